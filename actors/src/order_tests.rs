@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 /// The modules in the order in which the crate's documentation names them.
 const ORDER: [&str; 4] = ["data_dir", "node_config", "node", "embedded"];
 
-/// The source files of a module, which is a file or a folder.
+/// The source files of a module, which is a file or a directory.
 fn files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|entry| files(&entry.unwrap().path())).collect(),
-        Err(_) if path.extension().is_some_and(|ending| ending != "rs") => Vec::new(),
+        Err(_) if path.extension().is_some_and(|extension| extension != "rs") => Vec::new(),
         Err(_) => vec![path.with_extension("rs")],
     }
 }
@@ -18,15 +18,15 @@ fn files(path: &Path) -> Vec<PathBuf> {
 #[test]
 fn no_module_imports_one_that_builds_on_it() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (number, module) in ORDER.iter().enumerate() {
         for file in files(&src.join(module)) {
             let text = fs::read_to_string(&file).unwrap();
             // Tests may import everything.
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
             let later = ORDER[number + 1..].iter().filter(|later| code.contains(&format!("crate::{later}::")));
-            wrong.extend(later.map(|later| format!("{} imports {later}", file.display())));
+            violations.extend(later.map(|later| format!("{} imports {later}", file.display())));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

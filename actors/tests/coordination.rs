@@ -52,8 +52,8 @@ fn count_up(lock: &str, times: u64) -> Result<u64, Failed> {
     Ok(token)
 }
 
-async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TEST_TIMEOUT, what).await.expect("it ended in time")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future).await.expect("the operation timed out")
 }
 
 /// Waits until `find` returns a value.
@@ -86,7 +86,7 @@ async fn connect(addrs: &[Multiaddr]) -> Cluster {
 }
 
 /// Three nodes that may lead, once each has a vote. The leader comes first.
-async fn three() -> Vec<Node> {
+async fn three_voters() -> Vec<Node> {
     let first = node(NodeRole::Auto, "a", &[]).await;
     let join = first.listen_addrs();
     let mut nodes = vec![first, node(NodeRole::Auto, "b", &join).await, node(NodeRole::Auto, "c", &join).await];
@@ -105,37 +105,37 @@ async fn two_clients_share_locks_semaphores_and_events() {
     let scheduler = node(NodeRole::Scheduler, "scheduler", &[]).await;
     let [a, b] = [connect(&scheduler.listen_addrs()).await, connect(&scheduler.listen_addrs()).await];
 
-    let held = with_timeout(a.lock("l").acquire()).await.unwrap();
-    assert!(held.is_held() && with_timeout(b.lock("l").is_locked()).await.unwrap());
+    let acquired = with_timeout(a.lock("l").acquire()).await.unwrap();
+    assert!(acquired.is_held() && with_timeout(b.lock("l").is_locked()).await.unwrap());
     assert!(with_timeout(b.lock("l").try_acquire()).await.unwrap().is_none());
     assert!(with_timeout(b.lock("l").acquire_timeout(Duration::from_millis(100))).await.unwrap().is_none());
     let waiting = tokio::spawn({
         let lock = b.lock("l");
         async move { lock.acquire().await }
     });
-    let token = held.token();
+    let token = acquired.token();
     // Dropping the guard releases the lock.
-    drop(held);
+    drop(acquired);
     let next = with_timeout(waiting).await.unwrap().unwrap();
     assert!(next.token() > token);
     assert!(with_timeout(next.release()).await.unwrap());
     // A cancelled wait does not block others.
-    let held = with_timeout(a.lock("l").acquire()).await.unwrap();
+    let acquired = with_timeout(a.lock("l").acquire()).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(50), b.lock("l").acquire()).await.is_err());
-    with_timeout(held.release()).await.unwrap();
+    with_timeout(acquired.release()).await.unwrap();
     drop(with_timeout(a.lock("l").acquire()).await.unwrap());
 
-    let three = b.semaphore("s", 3);
-    let mut held = Vec::new();
+    let semaphore = b.semaphore("s", 3);
+    let mut acquired = Vec::new();
     for _ in 0..3 {
-        held.push(with_timeout(a.semaphore("s", 3).acquire()).await.unwrap());
+        acquired.push(with_timeout(a.semaphore("s", 3).acquire()).await.unwrap());
     }
-    assert_eq!(with_timeout(three.held()).await.unwrap(), 3);
-    assert!(with_timeout(three.try_acquire()).await.unwrap().is_none());
-    let differs = with_timeout(b.semaphore("s", 2).acquire()).await.unwrap_err();
-    assert!(matches!(differs, CoordinationError::Refused(Refused::LimitDiffers { limit: 3 })), "{differs}");
-    held.pop();
-    drop(with_timeout(three.acquire()).await.unwrap());
+    assert_eq!(with_timeout(semaphore.held()).await.unwrap(), 3);
+    assert!(with_timeout(semaphore.try_acquire()).await.unwrap().is_none());
+    let mismatch = with_timeout(b.semaphore("s", 2).acquire()).await.unwrap_err();
+    assert!(matches!(mismatch, CoordinationError::Refused(Refused::LimitDiffers { limit: 3 })), "{mismatch}");
+    acquired.pop();
+    drop(with_timeout(semaphore.acquire()).await.unwrap());
 
     let waiting = tokio::spawn({
         let event = b.event("e");
@@ -154,7 +154,7 @@ async fn two_clients_share_locks_semaphores_and_events() {
         guard.lost().await;
         guard.is_held()
     });
-    drop(held);
+    drop(acquired);
     with_timeout(a.shutdown()).await;
     with_timeout(b.lock("left").acquire()).await.unwrap();
     assert!(!with_timeout(closed).await.unwrap());
@@ -166,18 +166,18 @@ async fn two_clients_share_queues_variables_barriers_metadata_and_topics() {
     let scheduler = node(NodeRole::Scheduler, "scheduler", &[]).await;
     let [a, b] = [connect(&scheduler.listen_addrs()).await, connect(&scheduler.listen_addrs()).await];
 
-    let [put, got] = [a.queue::<(u64, String)>("q", 2), b.queue("q", 2)];
+    let [producer, consumer] = [a.queue::<(u64, String)>("q", 2), b.queue("q", 2)];
     for number in 0..2 {
-        with_timeout(put.put(&(number, "x".to_owned()))).await.unwrap();
+        with_timeout(producer.put(&(number, "x".to_owned()))).await.unwrap();
     }
-    assert!(!with_timeout(put.try_put(&(2, "y".to_owned()))).await.unwrap());
-    let waiting = tokio::spawn(async move { put.put(&(2, "y".to_owned())).await });
-    assert_eq!(with_timeout(got.get()).await.unwrap(), (0, "x".to_owned()));
+    assert!(!with_timeout(producer.try_put(&(2, "y".to_owned()))).await.unwrap());
+    let waiting = tokio::spawn(async move { producer.put(&(2, "y".to_owned())).await });
+    assert_eq!(with_timeout(consumer.get()).await.unwrap(), (0, "x".to_owned()));
     with_timeout(waiting).await.unwrap().unwrap();
-    assert_eq!(with_timeout(got.len()).await.unwrap(), 2);
-    assert_eq!(with_timeout(got.try_get()).await.unwrap().map(|(number, _)| number), Some(1));
-    assert_eq!(with_timeout(got.clear()).await.unwrap(), 1);
-    assert_eq!(with_timeout(got.get_timeout(Duration::from_millis(50))).await.unwrap(), None);
+    assert_eq!(with_timeout(consumer.len()).await.unwrap(), 2);
+    assert_eq!(with_timeout(consumer.try_get()).await.unwrap().map(|(number, _)| number), Some(1));
+    assert_eq!(with_timeout(consumer.clear()).await.unwrap(), 1);
+    assert_eq!(with_timeout(consumer.get_timeout(Duration::from_millis(50))).await.unwrap(), None);
     let large = a.queue::<Vec<u8>>("large", 0);
     with_timeout(large.put(&vec![7; 1_000_000])).await.unwrap();
     assert_eq!(with_timeout(b.queue::<Vec<u8>>("large", 0).get()).await.unwrap().len(), 1_000_000);
@@ -197,23 +197,26 @@ async fn two_clients_share_queues_variables_barriers_metadata_and_topics() {
         let barrier = b.barrier("b", 2);
         async move { barrier.wait().await }
     });
-    let here: Passed = with_timeout(a.barrier("b", 2).wait()).await.unwrap();
-    let there = with_timeout(other).await.unwrap().unwrap();
-    assert_eq!((here.generation, BTreeSet::from([here.index, there.index])), (there.generation, [0, 1].into()));
+    let first_passed: Passed = with_timeout(a.barrier("b", 2).wait()).await.unwrap();
+    let second_passed = with_timeout(other).await.unwrap().unwrap();
+    assert_eq!(
+        (first_passed.generation, BTreeSet::from([first_passed.index, second_passed.index])),
+        (second_passed.generation, [0, 1].into())
+    );
     assert_eq!(with_timeout(a.barrier("b", 2).wait_timeout(Duration::from_millis(50))).await.unwrap(), None);
 
-    let [ours, theirs] = [a.metadata(), b.metadata()];
-    with_timeout(ours.set("run", &json!({"rate": 0.5, "files": ["a", "b"], "by": {"name": "x"}}))).await.unwrap();
-    with_timeout(ours.set(["run", "by", "host.name"], "h")).await.unwrap();
-    assert_eq!(with_timeout(theirs.get::<f64>("run.rate")).await.unwrap(), Some(0.5));
-    let by = with_timeout(theirs.get::<serde_json::Value>("run.by")).await.unwrap();
+    let [metadata_a, metadata_b] = [a.metadata(), b.metadata()];
+    with_timeout(metadata_a.set("run", &json!({"rate": 0.5, "files": ["a", "b"], "by": {"name": "x"}}))).await.unwrap();
+    with_timeout(metadata_a.set(["run", "by", "host.name"], "h")).await.unwrap();
+    assert_eq!(with_timeout(metadata_b.get::<f64>("run.rate")).await.unwrap(), Some(0.5));
+    let by = with_timeout(metadata_b.get::<serde_json::Value>("run.by")).await.unwrap();
     assert_eq!(by, Some(json!({"name": "x", "host.name": "h"})));
-    assert!(with_timeout(theirs.delete("run.by")).await.unwrap());
-    let all = with_timeout(ours.get::<serde_json::Value>("")).await.unwrap();
+    assert!(with_timeout(metadata_b.delete("run.by")).await.unwrap());
+    let all = with_timeout(metadata_a.get::<serde_json::Value>("")).await.unwrap();
     assert_eq!(all, Some(json!({"run": {"rate": 0.5, "files": ["a", "b"]}})));
-    let wrong = with_timeout(ours.get::<u64>("run.files")).await.unwrap_err();
-    assert!(matches!(wrong, CoordinationError::Json(_)), "{wrong}");
-    assert_eq!(with_timeout(ours.get::<u64>("gone")).await.unwrap(), None);
+    let type_error = with_timeout(metadata_a.get::<u64>("run.files")).await.unwrap_err();
+    assert!(matches!(type_error, CoordinationError::Json(_)), "{type_error}");
+    assert_eq!(with_timeout(metadata_a.get::<u64>("gone")).await.unwrap(), None);
 
     with_timeout(a.log_event("steps", &"before")).await.unwrap();
     let mut stream = Box::pin(with_timeout(b.subscribe("steps")).await.unwrap().into_stream());
@@ -264,7 +267,7 @@ async fn holder_that_is_killed() {
     let guard = cluster.lock("l").lease(Duration::from_secs(2)).acquire().await.unwrap();
     println!("\nholds {}", guard.token());
     guard.lost().await;
-    panic!("the lease of a holder that lives was lost");
+    panic!("a live holder lost its lease");
 }
 
 /// A process that is killed when this value is dropped.
@@ -290,10 +293,10 @@ async fn a_lock_whose_holder_is_killed_goes_to_the_next_with_a_greater_token() {
             .unwrap(),
     );
     let lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
-    let held = tokio::task::spawn_blocking(move || {
+    let token_reader = tokio::task::spawn_blocking(move || {
         lines.map_while(Result::ok).find_map(|line| line.strip_prefix("holds ")?.parse::<u64>().ok())
     });
-    let token = with_timeout(held).await.unwrap().expect("the holder says that it holds the lock");
+    let token = with_timeout(token_reader).await.unwrap().expect("the holder prints its token");
     assert!(with_timeout(cluster.lock("l").try_acquire()).await.unwrap().is_none());
     holder.0.kill().unwrap();
     let next = with_timeout(cluster.lock("l").acquire()).await.unwrap();
@@ -303,7 +306,7 @@ async fn a_lock_whose_holder_is_killed_goes_to_the_next_with_a_greater_token() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn coordination_state_survives_a_failover() {
-    let mut nodes = three().await;
+    let mut nodes = three_voters().await;
     let [a, b] = [connect(&nodes[1].listen_addrs()).await, connect(&nodes[2].listen_addrs()).await];
     let guard = with_timeout(a.lock("l").acquire()).await.unwrap();
     let lease = with_timeout(a.semaphore("s", 1).acquire()).await.unwrap();
@@ -325,7 +328,7 @@ async fn coordination_state_survives_a_failover() {
         let queue = queue.clone();
         async move { queue.put(&3).await }
     });
-    let heard = tokio::spawn(async move { events.next().await });
+    let next_event = tokio::spawn(async move { events.next().await });
     let at_barrier = tokio::spawn({
         let barrier = b.barrier("b", 2);
         async move { barrier.wait().await }
@@ -345,7 +348,7 @@ async fn coordination_state_survives_a_failover() {
     }
     with_timeout(full).await.unwrap().unwrap();
     assert_eq!(with_timeout(a.log_event("t", &2)).await.unwrap(), 2);
-    assert_eq!(with_timeout(heard).await.unwrap().unwrap().value, 2);
+    assert_eq!(with_timeout(next_event).await.unwrap().unwrap().value, 2);
     with_timeout(a.barrier("b", 2).wait()).await.unwrap();
     with_timeout(at_barrier).await.unwrap().unwrap();
     assert!(with_timeout(lease.release()).await.unwrap());
@@ -356,34 +359,34 @@ async fn coordination_state_survives_a_failover() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_put_during_a_failover_are_received_exactly_once() {
     const VALUES: u64 = 60;
-    let mut nodes = three().await;
+    let mut nodes = three_voters().await;
     let [a, b] = [connect(&nodes[1].listen_addrs()).await, connect(&nodes[2].listen_addrs()).await];
-    let putting: Vec<_> = (0..VALUES)
+    let puts: Vec<_> = (0..VALUES)
         .map(|number| {
             let queue = a.queue::<u64>("q", 0);
             // The values are put at different times, so that the loss hits some of them at each step.
-            let later = Duration::from_millis(number);
+            let delay = Duration::from_millis(number);
             tokio::spawn(async move {
-                tokio::time::sleep(later).await;
+                tokio::time::sleep(delay).await;
                 queue.put(&number).await
             })
         })
         .collect();
-    let getting: Vec<_> = (0..VALUES)
+    let gets: Vec<_> = (0..VALUES)
         .map(|_| {
             let queue = b.queue::<u64>("q", 0);
             tokio::spawn(async move { queue.get().await })
         })
         .collect();
     with_timeout(nodes.remove(0).shutdown()).await;
-    for put in putting {
+    for put in puts {
         with_timeout(put).await.unwrap().unwrap();
     }
-    let mut got = BTreeSet::new();
-    for value in getting {
-        assert!(got.insert(with_timeout(value).await.unwrap().unwrap()), "a value twice");
+    let mut received = BTreeSet::new();
+    for value in gets {
+        assert!(received.insert(with_timeout(value).await.unwrap().unwrap()), "a value was received twice");
     }
-    assert_eq!(got, (0..VALUES).collect());
+    assert_eq!(received, (0..VALUES).collect());
     assert!(with_timeout(b.queue::<u64>("q", 0).is_empty()).await.unwrap());
     with_timeout(a.shutdown()).await;
     with_timeout(b.shutdown()).await;

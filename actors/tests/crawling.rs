@@ -37,8 +37,8 @@ fn waits_for_itself() -> Result<(), Failed> {
     Ok(block_on(Cluster::current()?.wait_for_nested())?)
 }
 
-async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TEST_TIMEOUT, what).await.expect("it ended in time")
+async fn with_timeout<T>(operation: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, operation).await.expect("the operation timed out")
 }
 
 #[tokio::test(flavor = "multi_thread")]

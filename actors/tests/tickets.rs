@@ -19,15 +19,15 @@ fn double(x: u64) -> u64 {
     2 * x
 }
 
-async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(50), work).await.expect("it ends in time")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(50), work).await.expect("the operation timed out")
 }
 
 fn config(role: NodeRole) -> NodeConfig {
     NodeConfig { listen: vec![parse_addr("127.0.0.1:0").unwrap()], nthreads: 1, ..NodeConfig::new(role) }
 }
 
-async fn first(secret: &ClusterSecret) -> Node {
+async fn start_first_node(secret: &ClusterSecret) -> Node {
     Node::start(NodeConfig { secret: Some(secret.clone()), ..config(NodeRole::Auto) }).await.unwrap()
 }
 
@@ -47,12 +47,12 @@ fn assert_refused<T>(outcome: Result<T, impl ToString>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_viewer_reads_the_state_and_its_other_calls_fail_at_once() {
-    let node = first(&ClusterSecret::generate()).await;
+    let node = start_first_node(&ClusterSecret::generate()).await;
     let owner = connect(&ticket(&node, TicketRole::Client)).await;
     let job = owner.submit_detached(double::task(21_u64)).await.unwrap().job();
-    let viewing = ticket(&node, TicketRole::Viewer);
-    let viewer = connect(&viewing).await;
-    within(async {
+    let viewer_ticket = ticket(&node, TicketRole::Viewer);
+    let viewer = connect(&viewer_ticket).await;
+    with_timeout(async {
         assert_refused(viewer.submit(double::task(1_u64)).result().await);
         assert_refused(viewer.submit_detached(double::task(1_u64)).await);
         assert_refused(viewer.scatter(1_u64).await);
@@ -62,22 +62,22 @@ async fn a_viewer_reads_the_state_and_its_other_calls_fail_at_once() {
         assert_refused(viewer.retire_workers([node.id().hex()]).await);
         assert_refused(viewer.actors_list().await);
         assert_refused(viewer.metadata().get::<u64>(["key"]).await);
-        assert_refused(viewer.access_control().revoke_ticket(viewing.id()).await);
+        assert_refused(viewer.access_control().revoke_ticket(viewer_ticket.id()).await);
         assert!(viewer.jobs().await.unwrap().iter().any(|listed| listed.job == job));
         assert_eq!(viewer.settled_workers().await.unwrap().len(), 1);
     })
     .await;
-    let status = Cluster::status_of(&viewing.to_text(), ConnectOptions::default()).await.unwrap();
+    let status = Cluster::status_of(&viewer_ticket.to_text(), ConnectOptions::default()).await.unwrap();
     assert_eq!(status.leader, Some(node.id()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions() {
-    let node = first(&ClusterSecret::generate()).await;
+    let node = start_first_node(&ClusterSecret::generate()).await;
     let owner = connect(&ticket(&node, TicketRole::Client)).await;
     let job = owner.submit_detached(double::task(21_u64)).await.unwrap().job();
-    let kept = owner.detached::<u64>(job).await.unwrap();
-    assert_eq!(kept[0].result().await.unwrap(), 42);
+    let futures = owner.detached::<u64>(job).await.unwrap();
+    assert_eq!(futures[0].result().await.unwrap(), 42);
     let viewer = connect(&ticket(&node, TicketRole::Viewer)).await;
 
     let is_answered = async |message: ClientMessage| {
@@ -96,11 +96,11 @@ async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions()
         }
         false
     };
-    assert!(within(is_answered(FromClient::Explain { token: 1, task: kept[0].task() }.into())).await);
+    assert!(with_timeout(is_answered(FromClient::Explain { token: 1, task: futures[0].task() }.into())).await);
     for message in [
         FromClient::OpenJob { name: "mine".into(), token: 1 },
         FromClient::Resume { token: 1, job: owner.job(), name: "mine".into() },
-        FromClient::Watch { tasks: vec![kept[0].task()] },
+        FromClient::Watch { tasks: vec![futures[0].task()] },
         FromClient::Forget { token: 1, name: KeptName::Job(job) },
     ]
     .map(ClientMessage::from)
@@ -108,13 +108,13 @@ async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions()
     .chain([
         ClientMessage::CancelAnyJob { token: 1, job },
         ClientMessage::Shrink { nodes: vec![node.id()] },
-        ClientMessage::FireAndForget { tasks: vec![kept[0].task()] },
+        ClientMessage::FireAndForget { tasks: vec![futures[0].task()] },
     ]) {
-        assert!(!within(is_answered(message.clone())).await, "{message:?}");
+        assert!(!with_timeout(is_answered(message.clone())).await, "{message:?}");
     }
     for hello in [Hello::Directory, Hello::Actors, Hello::Python, Hello::Registry, Hello::Quorum] {
         let mut link = viewer.mesh().open_link(node.id(), encode_one(&hello).unwrap()).await.unwrap();
-        let welcome: Welcome = postcard::from_bytes(&within(link.rx.recv()).await.unwrap()).unwrap();
+        let welcome: Welcome = postcard::from_bytes(&with_timeout(link.rx.recv()).await.unwrap()).unwrap();
         assert!(matches!(welcome, Welcome::Refused(LinkRefusal::NotAllowed(_))), "{hello:?}");
     }
     assert!(owner.detached::<u64>(job).await.is_ok());
@@ -124,68 +124,68 @@ async fn the_leader_closes_the_link_of_a_viewer_that_sends_more_than_questions()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_viewer_follows_the_next_leader() {
     let secret = ClusterSecret::generate();
-    let leader = first(&secret).await;
-    let joining = NodeConfig { secret: Some(secret), join: leader.listen_addrs(), ..config(NodeRole::Auto) };
-    let others = [Node::start(joining.clone()).await.unwrap(), Node::start(joining).await.unwrap()];
+    let leader = start_first_node(&secret).await;
+    let follower_config = NodeConfig { secret: Some(secret), join: leader.listen_addrs(), ..config(NodeRole::Auto) };
+    let followers = [Node::start(follower_config.clone()).await.unwrap(), Node::start(follower_config).await.unwrap()];
     let has_voters = |node: &Node| node.status().quorum.is_some_and(|quorum| quorum.voters.len() == 3);
-    within(async {
-        while !others.iter().chain([&leader]).all(has_voters) {
+    with_timeout(async {
+        while !followers.iter().chain([&leader]).all(has_voters) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
     .await;
     let viewer = connect(&ticket(&leader, TicketRole::Viewer)).await;
-    let lost = leader.id();
+    let old_leader = leader.id();
     drop(leader);
 
-    within(viewer.jobs()).await.unwrap();
-    assert_ne!(viewer.leader(), Some(lost));
-    within(viewer.wait_for_workers(2)).await.unwrap();
+    with_timeout(viewer.jobs()).await.unwrap();
+    assert_ne!(viewer.leader(), Some(old_leader));
+    with_timeout(viewer.wait_for_workers(2)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_outlasts_a_rotation_and_ends_with_its_ticket() {
-    let folder = tempfile::tempdir().unwrap();
-    let (old, _) = ClusterSecret::create(&folder.path().join("secret")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (old, _) = ClusterSecret::create(&temp_dir.path().join("secret")).unwrap();
     let scheduler = Node::start(NodeConfig { secret: Some(old), ..config(NodeRole::Scheduler) }).await.unwrap();
-    let [working, submitting] = [TicketRole::Worker, TicketRole::Client].map(|role| ticket(&scheduler, role));
-    let worker = Node::start(config(NodeRole::Worker).with_ticket(&working)).await.unwrap();
-    let client = connect(&submitting).await;
+    let [worker_ticket, client_ticket] = [TicketRole::Worker, TicketRole::Client].map(|role| ticket(&scheduler, role));
+    let worker = Node::start(config(NodeRole::Worker).with_ticket(&worker_ticket)).await.unwrap();
+    let client = connect(&client_ticket).await;
     let before = client.submit(double::task(3_u64));
     let access = scheduler.access_control();
 
     let rotation = access.rotate_secret(RotateOptions::default()).await.unwrap();
     assert_eq!((rotation.confirmation.confirmed, rotation.is_in_place), (2, true));
-    assert_eq!(rotation.confirmation.not_saved.iter().map(|it| it.node).collect::<Vec<_>>(), [worker.id()]);
+    assert_eq!(rotation.confirmation.not_saved.iter().map(|problem| problem.node).collect::<Vec<_>>(), [worker.id()]);
     assert_eq!(client.submit(double::task(&before)).result().await.unwrap(), 12);
     let unchanged = RotateOptions::default().new_secret_file(&rotation.file);
     assert!(matches!(access.rotate_secret(unchanged).await, Err(AccessError::Mesh(_))));
 
-    assert!(access.revoke_ticket(working.id()).await.unwrap().unconfirmed.is_empty());
-    assert!(matches!(within(worker.stopped()).await, Stopped::Refused(_)));
+    assert!(access.revoke_ticket(worker_ticket.id()).await.unwrap().unconfirmed.is_empty());
+    assert!(matches!(with_timeout(worker.stopped()).await, Stopped::Refused(_)));
     let pending = client.submit(double::task(4_u64));
-    access.revoke_ticket(submitting.id()).await.unwrap();
-    let error = within(pending.result()).await.unwrap_err().to_string();
+    access.revoke_ticket(client_ticket.id()).await.unwrap();
+    let error = with_timeout(pending.result()).await.unwrap_err().to_string();
     assert!(error.contains("the ticket was revoked"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_stops_if_its_ticket_was_revoked_while_it_was_cut_off() {
-    let folder = tempfile::tempdir().unwrap();
-    let plain = NodeConfig { secret: Some(ClusterSecret::generate()), ..config(NodeRole::Scheduler) };
-    let storing = NodeConfig { data_dir: Some(DataDir::At(folder.path().to_owned())), ..plain.clone() };
-    let scheduler = Node::start(plain).await.unwrap();
-    let (listen, working) = (scheduler.listen_addrs(), ticket(&scheduler, TicketRole::Worker));
-    let service = Node::start(config(NodeRole::Service).with_ticket(&working)).await.unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let in_memory = NodeConfig { secret: Some(ClusterSecret::generate()), ..config(NodeRole::Scheduler) };
+    let persistent = NodeConfig { data_dir: Some(DataDir::At(temp_dir.path().to_owned())), ..in_memory.clone() };
+    let scheduler = Node::start(in_memory).await.unwrap();
+    let (listen, worker_ticket) = (scheduler.listen_addrs(), ticket(&scheduler, TicketRole::Worker));
+    let service = Node::start(config(NodeRole::Service).with_ticket(&worker_ticket)).await.unwrap();
     scheduler.shutdown().await;
 
     // The service does not know the address of this scheduler.
-    let elsewhere = Node::start(storing.clone()).await.unwrap();
-    elsewhere.access_control().revoke_ticket(working.id()).await.unwrap();
+    let elsewhere = Node::start(persistent.clone()).await.unwrap();
+    elsewhere.access_control().revoke_ticket(worker_ticket.id()).await.unwrap();
     elsewhere.shutdown().await;
-    let _scheduler = Node::start(NodeConfig { listen, ..storing }).await.unwrap();
+    let _scheduler = Node::start(NodeConfig { listen, ..persistent }).await.unwrap();
 
-    let stopped = within(service.stopped()).await.to_string();
+    let stopped = with_timeout(service.stopped()).await.to_string();
     assert!(stopped.contains("the ticket was revoked"), "{stopped}");
 }
 
@@ -201,9 +201,9 @@ fn copy_once_there(from: std::path::PathBuf, to: std::path::PathBuf) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fired_task_outlives_a_program_that_ends_at_once() {
-    let (node, folder) = (first(&ClusterSecret::generate()).await, tempfile::tempdir().unwrap());
+    let (node, temp_dir) = (start_first_node(&ClusterSecret::generate()).await, tempfile::tempdir().unwrap());
     for name in ["shutdown", "drop"] {
-        let (from, to) = (folder.path().join(name), folder.path().join(format!("{name}-copy")));
+        let (from, to) = (temp_dir.path().join(name), temp_dir.path().join(format!("{name}-copy")));
         let (ticket, call) = (ticket(&node, TicketRole::Client), copy_once_there::task(from.clone(), to.clone()));
         let program = async move {
             let cluster = connect(&ticket).await;
@@ -217,7 +217,7 @@ async fn a_fired_task_outlives_a_program_that_ends_at_once() {
         let observer = connect(&self::ticket(&node, TicketRole::Client)).await;
         let is_abandoned = async || observer.jobs().await.unwrap().iter().any(|job| !job.has_client);
         for expected in [true, false] {
-            within(async {
+            with_timeout(async {
                 while is_abandoned().await != expected {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

@@ -38,11 +38,11 @@ fn meets_twice() -> u64 {
     2
 }
 
-async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TEST_TIMEOUT, what).await.expect("it ended in time")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future).await.expect("the operation timed out")
 }
 
-async fn meet() {
+async fn rendezvous() {
     with_timeout(tokio::task::spawn_blocking(|| RENDEZVOUS.wait())).await.unwrap();
 }
 
@@ -83,9 +83,9 @@ async fn a_worker_counts_the_tasks_that_have_finished_and_failed() {
 async fn a_worker_without_a_free_thread_answers() {
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(1) }).await.unwrap();
     let running = cluster.submit(meets_twice::task());
-    meet().await;
+    rendezvous().await;
     let reports = with_timeout(cluster.vitals()).await;
-    meet().await;
+    rendezvous().await;
     with_timeout(running.result()).await.unwrap();
     assert_eq!(reports.unwrap().len(), 1);
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use starling_runtime::whole_file;
 
 /// The name of the file with the label.
-const FILE: &str = "cluster";
+const LABEL_FILE: &str = "cluster";
 /// The label of the cluster without a scheduler file.
 const UNLABELLED: &str = "default";
 
@@ -19,40 +19,42 @@ const UNLABELLED: &str = "default";
 pub(crate) struct ClusterLabel(pub(crate) Option<String>);
 
 impl ClusterLabel {
-    fn text(&self) -> &str {
+    fn as_str(&self) -> &str {
         self.0.as_deref().unwrap_or(UNLABELLED)
     }
 
-    /// The directories that this cluster may use instead of the `usual` ones, in order of preference.
-    pub(super) fn candidates(&self, usual: Vec<PathBuf>) -> Box<dyn Iterator<Item = PathBuf> + '_> {
+    /// The directories that this cluster may use instead of `base_paths`, in order of preference.
+    pub(super) fn candidates(&self, base_paths: Vec<PathBuf>) -> Box<dyn Iterator<Item = PathBuf> + '_> {
         if self.0.is_none() {
-            let is_free = |path: &Path| owner(path).is_none_or(|owner| owner == UNLABELLED);
-            return Box::new(usual.into_iter().map(move |path| if is_free(&path) { path } else { self.own(&path) }));
+            let is_free = |path: &Path| stored_label(path).is_none_or(|stored_label| stored_label == UNLABELLED);
+            return Box::new(
+                base_paths.into_iter().map(move |path| if is_free(&path) { path } else { self.labelled_path(&path) }),
+            );
         }
-        let stored = usual.iter().take_while(|path| path.exists() || self.own(path).exists());
-        let stored = stored.flat_map(|path| [self.own(path), path.clone()]).filter(|path| has_state(path));
-        let (labelled, earlier): (Vec<_>, Vec<_>) = stored.partition(|path| owner(path).is_some());
-        let labelled = labelled.into_iter().filter(|path| owner(path).as_deref() == Some(self.text()));
-        Box::new(labelled.chain(earlier).chain(usual.into_iter().map(|path| self.own(&path))))
+        let stored = base_paths.iter().take_while(|path| path.exists() || self.labelled_path(path).exists());
+        let stored = stored.flat_map(|path| [self.labelled_path(path), path.clone()]).filter(|path| has_state(path));
+        let (labelled, unlabelled): (Vec<_>, Vec<_>) = stored.partition(|path| stored_label(path).is_some());
+        let labelled = labelled.into_iter().filter(|path| stored_label(path).as_deref() == Some(self.as_str()));
+        Box::new(labelled.chain(unlabelled).chain(base_paths.into_iter().map(|path| self.labelled_path(&path))))
     }
 
     /// Writes the label into a locked directory, before the cluster stores anything there.
-    pub(super) fn mark(&self, directory: &Path) -> io::Result<()> {
-        if owner(directory).is_some() {
+    pub(super) fn write_label(&self, directory: &Path) -> io::Result<()> {
+        if stored_label(directory).is_some() {
             return Ok(());
         }
-        whole_file::write_private(&directory.join(FILE), format!("{}\n", self.text()).as_bytes())
+        whole_file::write_private(&directory.join(LABEL_FILE), format!("{}\n", self.as_str()).as_bytes())
     }
 
-    pub(super) fn own(&self, usual: &Path) -> PathBuf {
-        let mut own = usual.as_os_str().to_owned();
-        own.push(format!("-{}", self.text()));
-        own.into()
+    pub(super) fn labelled_path(&self, base_path: &Path) -> PathBuf {
+        let mut path = base_path.as_os_str().to_owned();
+        path.push(format!("-{}", self.as_str()));
+        path.into()
     }
 }
 
-fn owner(directory: &Path) -> Option<String> {
-    std::fs::read_to_string(directory.join(FILE)).ok().map(|label| label.trim().to_owned())
+fn stored_label(directory: &Path) -> Option<String> {
+    std::fs::read_to_string(directory.join(LABEL_FILE)).ok().map(|label| label.trim().to_owned())
 }
 
 pub(super) fn has_state(directory: &Path) -> bool {

@@ -1,7 +1,7 @@
 //! Selection of the default data directory for a node that has belonged to several clusters.
 //!
 //! A node that joins by address has no scheduler file to identify its cluster, so it compares voters instead. If the
-//! usual directory holds another cluster's state, the node uses a directory with the suffix `+TAG`.
+//! default directory holds another cluster's state, the node uses a directory with the suffix `+TAG`.
 
 use std::cmp::Reverse;
 use std::io;
@@ -42,40 +42,47 @@ impl RunningCluster {
     }
 }
 
-/// The directories that a node may use instead of the `usual` ones, in order of preference. Without a `running`
+/// The directories that a node may use instead of `base_paths`, in order of preference. Without a `running`
 /// cluster, the most recently used comes first.
-pub(super) fn candidates(label: &ClusterLabel, usual: &[PathBuf], running: Option<&RunningCluster>) -> Vec<PathBuf> {
-    let (plain, tagged): (Vec<_>, _) = (label.candidates(usual.to_vec()).collect(), tagged_directories(label, usual));
+pub(super) fn candidates(
+    label: &ClusterLabel,
+    base_paths: &[PathBuf],
+    running: Option<&RunningCluster>,
+) -> Vec<PathBuf> {
+    let (untagged, tagged): (Vec<_>, _) =
+        (label.candidates(base_paths.to_vec()).collect(), tagged_directories(label, base_paths));
     if running.is_none() && tagged.is_empty() {
-        return plain;
+        return untagged;
     }
-    let mut stored: Vec<PathBuf> = plain.iter().chain(&tagged).filter(|path| has_state(path)).cloned().collect();
+    let mut stored: Vec<PathBuf> = untagged.iter().chain(&tagged).filter(|path| has_state(path)).cloned().collect();
     let Some(running) = running else {
-        stored.sort_by_cached_key(|path| Reverse(path.join(LOCK_FILE).metadata().and_then(|it| it.modified()).ok()));
-        return [stored, plain].concat();
+        stored.sort_by_cached_key(|path| {
+            Reverse(path.join(LOCK_FILE).metadata().and_then(|metadata| metadata.modified()).ok())
+        });
+        return [stored, untagged].concat();
     };
     stored.retain(|path| running.owns(path));
     // The cluster may be waiting for a voter.
     stored.sort_by_cached_key(|path| !stored_node(path).is_some_and(|node| running.voters.contains(&node)));
     let tag = running.voters.first().map(NodeId::hex).unwrap_or_default();
-    let fresh = usual.iter().map(|path| {
+    let new_paths = base_paths.iter().map(|path| {
         let unused = label.candidates(vec![path.clone()]).next().filter(|path| !has_state(path));
         unused.unwrap_or_else(|| {
-            let mut name = label.own(path).into_os_string();
+            let mut name = label.labelled_path(path).into_os_string();
             name.push(format!("+{tag:.TAG_LEN$}"));
             name.into()
         })
     });
-    stored.into_iter().chain(fresh).collect()
+    stored.into_iter().chain(new_paths).collect()
 }
 
 /// The existing directories with a tag.
-fn tagged_directories(label: &ClusterLabel, usual: &[PathBuf]) -> Vec<PathBuf> {
-    let own: Vec<PathBuf> = usual.iter().map(|path| label.own(path)).collect();
-    let entries = usual.first().and_then(|path| path.parent()?.read_dir().ok()).into_iter().flatten().flatten();
+fn tagged_directories(label: &ClusterLabel, base_paths: &[PathBuf]) -> Vec<PathBuf> {
+    let labelled: Vec<PathBuf> = base_paths.iter().map(|path| label.labelled_path(path)).collect();
+    let entries = base_paths.first().and_then(|path| path.parent()?.read_dir().ok()).into_iter().flatten().flatten();
     let is_tagged = |path: &PathBuf| {
         let stem = path.file_name().and_then(|name| name.to_str()?.rsplit_once('+'));
-        stem.is_some_and(|(stem, _)| own.contains(&path.with_file_name(stem)))
+        stem.is_some_and(|(stem, _)| labelled.contains(&path.with_file_name(stem)))
     };
     entries.map(|entry| entry.path()).filter(is_tagged).collect()
 }

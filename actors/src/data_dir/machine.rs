@@ -14,7 +14,7 @@ use starling_runtime::os;
 use super::{DataError, LOCK_RETRY_INTERVAL, LOCK_TIMEOUT, lock};
 
 /// The name of the file with the machine's name.
-const FILE: &str = "machine";
+const OWNER_FILE: &str = "machine";
 
 /// The hostname. `None` if there is none, or if it was generated for a container and will change on restart.
 pub(crate) fn name() -> Option<String> {
@@ -28,43 +28,43 @@ pub(crate) fn name() -> Option<String> {
 fn is_generated_hostname(name: &str) -> bool {
     let consists_of = |text: &str, chars: &str| text.chars().all(|char| chars.contains(char));
     // Kubernetes leaves out characters that could form words.
-    const PARTS: &str = "bcdfghjklmnpqrstvwxz2456789";
+    const SUFFIX_CHARS: &str = "bcdfghjklmnpqrstvwxz2456789";
     let mut parts = name.rsplit('-');
     let (pod, deployment) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let is_pod_name = pod.len() == 5
-        && consists_of(pod, PARTS)
+        && consists_of(pod, SUFFIX_CHARS)
         && (8..=10).contains(&deployment.len())
-        && consists_of(deployment, PARTS);
+        && consists_of(deployment, SUFFIX_CHARS);
     name.len() == 12 && consists_of(name, "0123456789abcdef") || is_pod_name && parts.next().is_some()
 }
 
 /// Chooses the directory for this machine: see [`DataDir::of_machine`](crate::DataDir::of_machine).
-pub(crate) fn choose_directory(first: &Path, machine: Option<&str>) -> PathBuf {
-    let mut own = first.as_os_str().to_owned();
-    own.push(format!("-{}", file_name(machine.unwrap_or("unnamed"))));
-    let own = PathBuf::from(own);
-    // This machine has used its own directory before, while another one used the first.
-    if own.join("quorum").exists() {
-        return own;
+pub(crate) fn choose_directory(shared_path: &Path, machine: Option<&str>) -> PathBuf {
+    let mut host_path = shared_path.as_os_str().to_owned();
+    host_path.push(format!("-{}", file_name(machine.unwrap_or("unnamed"))));
+    let host_path = PathBuf::from(host_path);
+    // This machine has used its own directory before, while another one used `shared_path`.
+    if host_path.join("quorum").exists() {
+        return host_path;
     }
-    if let Some(owner) = owner(first) {
-        return if Some(owner.as_str()) == machine { first.to_owned() } else { own };
+    if let Some(owner) = owner(shared_path) {
+        return if Some(owner.as_str()) == machine { shared_path.to_owned() } else { host_path };
     }
-    match lock_with_retry(first) {
-        Ok(_lock) if try_own(first, machine) => first.to_owned(),
+    match lock_with_retry(shared_path) {
+        Ok(_lock) if claim_for_machine(shared_path, machine) => shared_path.to_owned(),
         // The directory may be in use by an earlier release, which does not name its machine.
-        Ok(_) | Err(DataError::InUse(_)) => own,
+        Ok(_) | Err(DataError::InUse(_)) => host_path,
         // The node reports this error when it claims the directory.
-        Err(_) => first.to_owned(),
+        Err(_) => shared_path.to_owned(),
     }
 }
 
 /// Locks a directory. Retries briefly if it is in use, because the node being replaced may not have exited yet.
 fn lock_with_retry(directory: &Path) -> Result<File, DataError> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match lock(directory) {
-            Err(DataError::InUse(_)) if began.elapsed() < LOCK_TIMEOUT => sleep(LOCK_RETRY_INTERVAL),
+            Err(DataError::InUse(_)) if started.elapsed() < LOCK_TIMEOUT => sleep(LOCK_RETRY_INTERVAL),
             outcome => return outcome,
         }
     }
@@ -72,7 +72,7 @@ fn lock_with_retry(directory: &Path) -> Result<File, DataError> {
 
 /// Returns whether a directory, which the caller has locked, belongs to this machine. A directory without an owner
 /// becomes this machine's.
-pub(crate) fn try_own(directory: &Path, machine: Option<&str>) -> bool {
+pub(crate) fn claim_for_machine(directory: &Path, machine: Option<&str>) -> bool {
     let Some(name) = machine else { return owner(directory).is_none() };
     if owner(directory).is_none()
         && let Err(error) = write(directory, name)
@@ -85,19 +85,19 @@ pub(crate) fn try_own(directory: &Path, machine: Option<&str>) -> bool {
 
 /// The machine that owns the directory, if it is known.
 fn owner(directory: &Path) -> Option<String> {
-    std::fs::read_to_string(directory.join(FILE)).ok().map(|name| name.trim().to_owned())
+    std::fs::read_to_string(directory.join(OWNER_FILE)).ok().map(|name| name.trim().to_owned())
 }
 
 /// Writes the machine's name, unless another machine has written its own.
 fn write(directory: &Path, name: &str) -> io::Result<()> {
-    let draft = directory.join(format!(".{FILE}-{:016x}", rand::random::<u64>()));
-    let written = File::create_new(&draft).and_then(|mut file| {
+    let temp_path = directory.join(format!(".{OWNER_FILE}-{:016x}", rand::random::<u64>()));
+    let written = File::create_new(&temp_path).and_then(|mut file| {
         writeln!(file, "{name}")?;
         file.sync_all()
     });
     // Linking never replaces a file.
-    let linked = written.and_then(|()| std::fs::hard_link(&draft, directory.join(FILE)));
-    drop(std::fs::remove_file(&draft));
+    let linked = written.and_then(|()| std::fs::hard_link(&temp_path, directory.join(OWNER_FILE)));
+    drop(std::fs::remove_file(&temp_path));
     linked.or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
 }
 
@@ -112,9 +112,9 @@ mod tests {
 
     use super::*;
 
-    /// Simulates a node of this machine starting in `folder`, which creates its Raft log.
-    fn start(folder: &Path, machine: &str) -> PathBuf {
-        let path = choose_directory(&folder.join("node-8786"), Some(machine));
+    /// Simulates a node of this machine starting in `parent`, which creates its Raft log.
+    fn start(parent: &Path, machine: &str) -> PathBuf {
+        let path = choose_directory(&parent.join("node-8786"), Some(machine));
         std::fs::create_dir_all(path.join("quorum")).unwrap();
         path
     }
@@ -140,25 +140,25 @@ mod tests {
         assert_eq!(start(home.path(), "beta"), home.path().join("node-8786-beta"));
         drop(in_use);
         let machines = ["alpha", "beta", "gamma", "delta"];
-        let folder = home.path();
+        let parent = home.path();
         let paths: Vec<PathBuf> = std::thread::scope(|scope| {
-            let starts = machines.map(|name| scope.spawn(move || start(folder, name)));
+            let starts = machines.map(|name| scope.spawn(move || start(parent, name)));
             starts.into_iter().map(|start| start.join().unwrap()).collect()
         });
         assert_eq!(paths.iter().collect::<BTreeSet<_>>().len(), machines.len(), "{paths:?}");
-        assert_eq!(paths[1], home.path().join("node-8786-beta"), "it goes on where it was");
+        assert_eq!(paths[1], home.path().join("node-8786-beta"), "a machine resumes its own directory");
         assert_eq!(machines.map(|name| start(home.path(), name)).to_vec(), paths);
     }
 
     #[test]
     fn an_upgraded_node_resumes_the_directory_of_its_predecessor() {
         let home = tempfile::tempdir().unwrap();
-        let folder = home.path();
-        let old = folder.join("node-8786");
+        let parent = home.path();
+        let old = parent.join("node-8786");
         std::fs::create_dir_all(old.join("quorum")).unwrap();
         let in_use = lock(&old).unwrap();
         std::thread::scope(|scope| {
-            let starting = scope.spawn(move || start(folder, "alpha"));
+            let starting = scope.spawn(move || start(parent, "alpha"));
             // The old node exits while the new one starts.
             sleep(2 * LOCK_RETRY_INTERVAL);
             drop(in_use);
@@ -187,7 +187,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         std::fs::create_dir(home.path().join("1")).unwrap();
         let one = home.path().join("1");
-        assert!(try_own(&one, Some("alpha")) && try_own(&one, Some("alpha")));
-        assert!(!try_own(&one, Some("beta")) && !try_own(&one, None));
+        assert!(claim_for_machine(&one, Some("alpha")) && claim_for_machine(&one, Some("alpha")));
+        assert!(!claim_for_machine(&one, Some("beta")) && !claim_for_machine(&one, None));
     }
 }

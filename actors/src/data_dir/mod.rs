@@ -27,8 +27,8 @@ use self::joining::RunningCluster;
 pub enum DataDir {
     /// This directory, which no other node may use at the same time.
     At(PathBuf),
-    /// The first numbered folder in this directory that no other node and no other machine uses. It suits several nodes
-    /// with the same options on one machine.
+    /// The first numbered subdirectory of this directory that no other node and no other machine uses. It suits several
+    /// nodes with the same options on one machine.
     FirstFree(PathBuf),
 }
 
@@ -54,13 +54,13 @@ impl DataDir {
 
     /// The directories that may be used, the preferred one first. Only a default directory has a `label`.
     fn candidates(&self, label: Option<&ClusterLabel>, running: Option<&RunningCluster>) -> Vec<PathBuf> {
-        let usual = match self {
+        let base_paths = match self {
             DataDir::At(path) => vec![path.clone()],
-            DataDir::FirstFree(base) => (1..=FOLDERS_MAX).map(|number| base.join(number.to_string())).collect(),
+            DataDir::FirstFree(base) => (1..=NUMBERED_DIRS_MAX).map(|number| base.join(number.to_string())).collect(),
         };
         match label {
-            Some(label) => joining::candidates(label, &usual, running),
-            None => usual,
+            Some(label) => joining::candidates(label, &base_paths, running),
+            None => base_paths,
         }
     }
 }
@@ -69,8 +69,8 @@ impl DataDir {
 pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between attempts to lock a directory.
 pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The largest number of folders that are tried.
-const FOLDERS_MAX: u32 = 256;
+/// The largest number of numbered subdirectories that are tried.
+const NUMBERED_DIRS_MAX: u32 = 256;
 /// The name of the locked file. Its modification time is that of the last start with a quorum.
 const LOCK_FILE: &str = "lock";
 /// The name of the file with the node's key pair.
@@ -90,7 +90,7 @@ impl ClaimedDirectory {
     /// Reserves a default directory for the cluster that is about to store its state there.
     pub(crate) fn reserve_for(&self, cluster: &ClusterLabel) {
         // The disk may be full, which does not keep a node from resuming.
-        if let Err(error) = cluster.mark(&self.path).and_then(|()| self.lock.set_modified(SystemTime::now())) {
+        if let Err(error) = cluster.write_label(&self.path).and_then(|()| self.lock.set_modified(SystemTime::now())) {
             tracing::warn!(directory = %self.path.display(), %error, "another cluster may resume this data directory");
         }
     }
@@ -118,24 +118,26 @@ fn claim(
     cluster: Option<&ClusterLabel>,
     running: Option<&RunningCluster>,
 ) -> Result<ClaimedDirectory, DataError> {
-    let folders = directory.candidates(cluster, running);
+    let candidates = directory.candidates(cluster, running);
     match directory {
         DataDir::At(path) => {
-            let path = folders.first().unwrap_or(path);
+            let path = candidates.first().unwrap_or(path);
             open_claimed(path, lock(path)?)
         }
         DataDir::FirstFree(base) => {
-            let mut last = DataError::InUse(base.clone());
+            let mut last_error = DataError::InUse(base.clone());
             let machine = machine::name();
-            for folder in folders {
-                match lock(&folder) {
-                    Err(error @ DataError::InUse(_)) => last = error,
-                    Ok(lock) if machine::try_own(&folder, machine.as_deref()) => return open_claimed(&folder, lock),
+            for candidate in candidates {
+                match lock(&candidate) {
+                    Err(error @ DataError::InUse(_)) => last_error = error,
+                    Ok(lock) if machine::claim_for_machine(&candidate, machine.as_deref()) => {
+                        return open_claimed(&candidate, lock);
+                    }
                     Ok(_) => {}
                     Err(error) => return Err(error),
                 }
             }
-            Err(last)
+            Err(last_error)
         }
     }
 }
@@ -147,33 +149,33 @@ fn open_claimed(directory: &Path, lock: File) -> Result<ClaimedDirectory, DataEr
 /// Locks a directory, and creates it if it does not exist.
 pub(crate) fn lock(directory: &Path) -> Result<File, DataError> {
     let path = directory.join(LOCK_FILE);
-    let failed = |source| DataError::Io { path: path.clone(), source };
+    let io_error = |source| DataError::Io { path: path.clone(), source };
     let mut builder = DirBuilder::new();
     builder.recursive(true);
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(directory).map_err(failed)?;
-    let lock = OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(failed)?;
+    builder.create(directory).map_err(io_error)?;
+    let lock = OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(io_error)?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(DataError::InUse(directory.to_owned())),
-        Err(TryLockError::Error(error)) => Err(failed(error)),
+        Err(TryLockError::Error(error)) => Err(io_error(error)),
     }
 }
 
 /// Reads the key pair from a directory, or generates one if there is none.
 fn identity(directory: &Path) -> Result<Keypair, DataError> {
     let path = directory.join(IDENTITY_FILE);
-    let failed = |source| DataError::Io { path: path.clone(), source };
+    let io_error = |source| DataError::Io { path: path.clone(), source };
     match std::fs::read(&path) {
         Ok(bytes) => Keypair::from_protobuf_encoding(&bytes).map_err(|_| DataError::Identity(path.clone())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let keypair = Keypair::generate_ed25519();
-            let bytes = keypair.to_protobuf_encoding().map_err(|error| failed(io::Error::other(error)))?;
-            whole_file::write_private(&path, &bytes).map_err(failed)?;
+            let bytes = keypair.to_protobuf_encoding().map_err(|error| io_error(io::Error::other(error)))?;
+            whole_file::write_private(&path, &bytes).map_err(io_error)?;
             Ok(keypair)
         }
-        Err(error) => Err(failed(error)),
+        Err(error) => Err(io_error(error)),
     }
 }
 
@@ -187,8 +189,8 @@ mod tests {
 
     #[test]
     fn the_identity_is_persistent_and_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path().join("a/b");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directory = temp_dir.path().join("a/b");
         let first = claim(&DataDir::At(directory.clone())).unwrap().keypair;
         assert_eq!(claim(&DataDir::At(directory.clone())).unwrap().keypair.public(), first.public());
         #[cfg(unix)]
@@ -201,30 +203,30 @@ mod tests {
 
     #[test]
     fn a_directory_has_one_node_at_a_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = DataDir::At(folder.path().join("1"));
-        let first_free = DataDir::FirstFree(folder.path().to_owned());
-        let one = claim(&at).unwrap();
-        let error = claim(&at).unwrap_err();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let fixed = DataDir::At(temp_dir.path().join("1"));
+        let first_free = DataDir::FirstFree(temp_dir.path().to_owned());
+        let first_claim = claim(&fixed).unwrap();
+        let error = claim(&fixed).unwrap_err();
         assert!(error.to_string().contains("in use by another node"), "{error}");
-        let other = claim(&first_free).unwrap();
-        assert!(other.path.ends_with("2") && other.keypair.public() != one.keypair.public());
-        let public = one.keypair.public();
-        drop(one);
-        let again = claim(&first_free).unwrap();
-        assert!(again.path.ends_with("1") && again.keypair.public() == public);
+        let second_claim = claim(&first_free).unwrap();
+        assert!(second_claim.path.ends_with("2") && second_claim.keypair.public() != first_claim.keypair.public());
+        let public = first_claim.keypair.public();
+        drop(first_claim);
+        let third_claim = claim(&first_free).unwrap();
+        assert!(third_claim.path.ends_with("1") && third_claim.keypair.public() == public);
     }
 
     #[test]
     fn an_invalid_identity_file_is_reported_and_not_overwritten() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("identity");
-        for damaged in [&b""[..], b"something else"] {
-            std::fs::write(&path, damaged).unwrap();
-            let error = claim(&DataDir::At(folder.path().to_owned())).unwrap_err();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("identity");
+        for invalid in [&b""[..], b"something else"] {
+            std::fs::write(&path, invalid).unwrap();
+            let error = claim(&DataDir::At(temp_dir.path().to_owned())).unwrap_err();
             assert!(matches!(&error, DataError::Identity(named) if *named == path), "{error}");
             assert!(error.to_string().contains("--data-dir"));
-            assert_eq!(std::fs::read(&path).unwrap(), damaged);
+            assert_eq!(std::fs::read(&path).unwrap(), invalid);
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
 
 /// The name of the file.
-const FILE: &str = "peers";
+const PEERS_FILE: &str = "peers";
 /// The version of the file's format. Files of other versions are ignored.
 const FORMAT: u32 = 1;
 /// The largest number of peers in the file.
@@ -36,7 +36,7 @@ struct SavedPeer {
 }
 
 impl SavedPeer {
-    fn of(member: &Member) -> Option<SavedPeer> {
+    fn from_member(member: &Member) -> Option<SavedPeer> {
         Some(SavedPeer {
             id: peer_of(&member.node)?.to_string(),
             addrs: member.addrs.iter().map(ToString::to_string).collect(),
@@ -44,7 +44,7 @@ impl SavedPeer {
         })
     }
 
-    fn member(self) -> Option<Member> {
+    fn into_member(self) -> Option<Member> {
         let node: NodeId = node_of(&self.id.parse().ok()?)?;
         let addrs = self.addrs.iter().map(|addr| parse_addr(addr)).collect::<Result<_, _>>().ok()?;
         Some(Member { node, info: self.info, addrs, incarnation: 0 })
@@ -53,7 +53,7 @@ impl SavedPeer {
 
 /// Reads the peers from a data directory. Returns none if there is no file, as in directories of earlier releases.
 pub(crate) fn read(directory: &Path) -> Vec<Member> {
-    let path = directory.join(FILE);
+    let path = directory.join(PEERS_FILE);
     let content = match std::fs::read(&path) {
         Ok(content) => content,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
@@ -70,16 +70,16 @@ pub(crate) fn read(directory: &Path) -> Vec<Member> {
 
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Member>> {
     let content = serde_json::from_slice::<PeersFile>(bytes).ok().filter(|content| content.format == FORMAT)?;
-    Some(content.peers.into_iter().filter_map(SavedPeer::member).take(PEERS_MAX).collect())
+    Some(content.peers.into_iter().filter_map(SavedPeer::into_member).take(PEERS_MAX).collect())
 }
 
 /// Writes the file whenever the peers change, until the sender is dropped.
 pub(crate) async fn persist_changes(directory: PathBuf, mut peers: watch::Receiver<Vec<Member>>) {
     while peers.changed().await.is_ok() {
         loop {
-            let known = peers.borrow_and_update().clone();
-            let (directory, path) = (directory.clone(), directory.join(FILE));
-            let written = tokio::task::spawn_blocking(move || write(&directory, &known)).await;
+            let latest = peers.borrow_and_update().clone();
+            let (directory, path) = (directory.clone(), directory.join(PEERS_FILE));
+            let written = tokio::task::spawn_blocking(move || write(&directory, &latest)).await;
             let Ok(Err(error)) = written else { break };
             tracing::warn!(path = %path.display(), %error, "could not write the peers file; retrying");
             sleep(WRITE_RETRY_INTERVAL).await;
@@ -88,11 +88,11 @@ pub(crate) async fn persist_changes(directory: PathBuf, mut peers: watch::Receiv
 }
 
 fn write(directory: &Path, peers: &[Member]) -> io::Result<()> {
-    whole_file::write_private(&directory.join(FILE), &encode(peers)?)
+    whole_file::write_private(&directory.join(PEERS_FILE), &encode(peers)?)
 }
 
 pub(super) fn encode(peers: &[Member]) -> io::Result<Vec<u8>> {
-    let content = PeersFile { format: FORMAT, peers: peers.iter().filter_map(SavedPeer::of).collect() };
+    let content = PeersFile { format: FORMAT, peers: peers.iter().filter_map(SavedPeer::from_member).collect() };
     serde_json::to_vec_pretty(&content).map_err(io::Error::other)
 }
 
@@ -112,30 +112,30 @@ mod tests {
 
     #[tokio::test]
     async fn the_latest_peers_are_written_and_read_back() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(read(folder.path()).is_empty());
+        let temp_dir = tempfile::tempdir().unwrap();
+        assert!(read(temp_dir.path()).is_empty());
         let (sender, receiver) = watch::channel(Vec::new());
-        let writer = tokio::spawn(persist_changes(folder.path().to_owned(), receiver));
+        let writer = tokio::spawn(persist_changes(temp_dir.path().to_owned(), receiver));
         let peers = vec![member("one"), member("\"two\"\n")];
         sender.send_replace(vec![member("other")]);
         sender.send_replace(peers.clone());
         drop(sender);
         writer.await.unwrap();
-        assert_eq!(read(folder.path()), peers);
-        let names: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
-        assert_eq!(names, [FILE], "something is left over");
+        assert_eq!(read(temp_dir.path()), peers);
+        let names: Vec<_> = std::fs::read_dir(temp_dir.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+        assert_eq!(names, [PEERS_FILE], "a temporary file was left behind");
     }
 
     #[test]
     fn a_corrupt_or_newer_file_yields_no_peers() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), &[member("one")]).unwrap();
-        let path = folder.path().join(FILE);
+        let temp_dir = tempfile::tempdir().unwrap();
+        write(temp_dir.path(), &[member("one")]).unwrap();
+        let path = temp_dir.path().join(PEERS_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
         for bad in [&text[..text.len() / 2], "", "{}", &text.replace("\"format\": 1", "\"format\": 2")] {
             assert_ne!(bad, text);
             std::fs::write(&path, bad).unwrap();
-            assert!(read(folder.path()).is_empty(), "{bad}");
+            assert!(read(temp_dir.path()).is_empty(), "{bad}");
         }
     }
 }

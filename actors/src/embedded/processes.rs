@@ -37,12 +37,12 @@ pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
         if current_task().is_some() {
             return Err(ProcessesError::InWorker);
         }
-        let ended = run_worker().await;
-        if let Err(problem) = &ended {
+        let result = run_worker().await;
+        if let Err(error) = &result {
             // Ignore a closed stderr.
-            let _ = writeln!(std::io::stderr(), "error: this process could not become a worker: {problem}");
+            let _ = writeln!(std::io::stderr(), "error: this process could not become a worker: {error}");
         }
-        std::process::exit(i32::from(ended.is_err()));
+        std::process::exit(i32::from(result.is_err()));
     }
     let secret = ClusterSecret::generate();
     let options = LocalOptions { workers: 0, ..LocalOptions::new(workers) };
@@ -61,8 +61,8 @@ pub(super) async fn start(workers: usize) -> Result<Cluster, ProcessesError> {
             joined.map_err(ClusterError::from)?;
             return Ok(cluster);
         }
-        let ended = processes.lock().iter_mut().find_map(|child| child.try_wait().ok().flatten());
-        if let Some(status) = ended {
+        let exit_status = processes.lock().iter_mut().find_map(|child| child.try_wait().ok().flatten());
+        if let Some(status) = exit_status {
             return Err(ProcessesError::Ended(status));
         }
         if Instant::now() >= deadline {
@@ -108,23 +108,23 @@ impl WorkerSettings {
 
 /// Runs a worker until the standard input is closed.
 async fn run_worker() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let (sender, order) = oneshot::channel();
-    let (here, gone) = oneshot::channel::<()>();
-    let listening = std::thread::Builder::new().name("starling-order".to_owned()).spawn(move || {
+    let (sender, settings) = oneshot::channel();
+    let (stdin_open, stdin_closed) = oneshot::channel::<()>();
+    let reader = std::thread::Builder::new().name("starling-order".to_owned()).spawn(move || {
         let mut input = std::io::stdin().lock();
         let _ = sender.send(WorkerSettings::read(&mut input));
         // This returns when the input is closed, or with an error, which means the same.
         let _ = std::io::copy(&mut input, &mut std::io::sink());
-        drop(here);
+        drop(stdin_open);
     });
-    listening?;
-    let order = order.await.ok().flatten().ok_or("its standard input does not name a cluster")?;
-    let LocalOptions { nthreads, memory, .. } = LocalOptions::new(order.workers);
+    reader?;
+    let settings = settings.await.ok().flatten().ok_or("its standard input does not name a cluster")?;
+    let LocalOptions { nthreads, memory, .. } = LocalOptions::new(settings.workers);
     let config = NodeConfig {
-        name: format!("worker-{}", order.number),
+        name: format!("worker-{}", settings.number),
         listen: vec![parse_addr(LOOPBACK)?],
-        join: vec![order.join],
-        secret: Some(order.secret),
+        join: vec![settings.join],
+        secret: Some(settings.secret),
         nthreads,
         memory: MemoryConfig { counts_process: true, ..memory },
         ..NodeConfig::new(NodeRole::Worker)
@@ -132,7 +132,7 @@ async fn run_worker() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let node = Node::start(config).await?;
     tokio::select! {
         _ = node.stopped() => {}
-        _ = gone => {}
+        _ = stdin_closed => {}
     }
     node.shutdown().await;
     Ok(())

@@ -81,17 +81,17 @@ impl ActorHost {
     }
 
     /// Starts an actor with an arbiter of its own. The actor runs whenever its inbox has inputs. The inbox is full at
-    /// `full` inputs.
+    /// `capacity` inputs.
     pub(crate) fn spawn<A: NodeActor>(
         &self,
         name: &'static str,
-        full: usize,
-        make: impl FnOnce(Inbox<A::Input>) -> A,
+        capacity: usize,
+        create_actor: impl FnOnce(Inbox<A::Input>) -> A,
     ) -> std::io::Result<Inbox<A::Input>> {
         let arbiter = self.new_arbiter()?;
         let fault = self.fault.clone();
         let runner = Arc::new_cyclic(|runner: &Weak<ActorRunner<A>>| {
-            let inbox = Inbox::new(full, {
+            let inbox = Inbox::new(capacity, {
                 let runner = runner.clone();
                 move || {
                     if let Some(runner) = runner.upgrade() {
@@ -99,7 +99,7 @@ impl ActorHost {
                     }
                 }
             });
-            let running = ActorRun { actor: Some(make(inbox.clone())), inputs: Vec::new() };
+            let running = ActorRun { actor: Some(create_actor(inbox.clone())), inputs: Vec::new() };
             ActorRunner {
                 // The actor must not run before its arbiter exists.
                 state: AtomicU8::new(RUNNING),
@@ -112,7 +112,7 @@ impl ActorHost {
                 fault,
             }
         });
-        let address = ArbiterActor::begin(runner.clone(), &arbiter);
+        let address = ArbiterActor::start_on(runner.clone(), &arbiter);
         // This is the only place that sets it.
         let _ = runner.arbiter.set(address);
         runner.run(INLINE_ROUNDS_MAX);
@@ -145,7 +145,7 @@ pub(crate) struct Arbiters(System);
 
 impl Arbiters {
     /// Creates an arbiter. The error names the system's limit that was reached, if one was.
-    pub(crate) async fn make(&self) -> Result<ArbiterHandle, String> {
+    pub(crate) async fn create(&self) -> Result<ArbiterHandle, String> {
         let (ready, created) = tokio::sync::oneshot::channel();
         self.0.arbiter().spawn_fn(move || {
             let arbiter = limits::check_spare_descriptors()
@@ -197,16 +197,16 @@ struct ActorRun<A: NodeActor> {
 impl<A: NodeActor> ActorRunner<A> {
     /// Called when there is an input or a tick. Runs the actor here, unless another thread runs it already.
     fn wake(&self) {
-        let took = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, |state| {
+        let previous_state = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, |state| {
             Some(if state == IDLE { RUNNING } else { PENDING })
         });
-        if took == Ok(IDLE) {
-            if A::RUNS_INLINE { self.run(INLINE_ROUNDS_MAX) } else { self.hand_over() }
+        if previous_state == Ok(IDLE) {
+            if A::RUNS_INLINE { self.run(INLINE_ROUNDS_MAX) } else { self.defer_to_arbiter() }
         }
     }
 
     /// Hands the actor over to its arbiter. Only the thread that has set the state to running may call this.
-    fn hand_over(&self) {
+    fn defer_to_arbiter(&self) {
         if let Some(arbiter) = self.arbiter.get() {
             arbiter.do_send(RunActor);
         }
@@ -216,8 +216,8 @@ impl<A: NodeActor> ActorRunner<A> {
     fn run(&self, rounds: u32) {
         for _ in 0..rounds {
             // A panic is an internal error: drop the actor and notify the node.
-            if catch_unwind(AssertUnwindSafe(|| self.round())).is_err() {
-                self.end();
+            if catch_unwind(AssertUnwindSafe(|| self.run_round())).is_err() {
+                self.drop_actor();
                 self.fault.send_replace(Some(self.name));
                 return;
             }
@@ -227,10 +227,10 @@ impl<A: NodeActor> ActorRunner<A> {
             // More inputs have come.
             self.state.store(RUNNING, Ordering::Release);
         }
-        self.hand_over();
+        self.defer_to_arbiter();
     }
 
-    fn round(&self) {
+    fn run_round(&self) {
         let mut running = self.running.lock();
         let ActorRun { actor: Some(actor), inputs } = &mut *running else { return };
         if self.is_tick_due.swap(false, Ordering::AcqRel) {
@@ -247,10 +247,10 @@ impl<A: NodeActor> ActorRunner<A> {
     }
 
     /// Drops the actor and closes its inbox, so that nobody waits for it.
-    fn end(&self) {
+    fn drop_actor(&self) {
         self.inbox.close();
-        let gone = self.running.lock().actor.take();
-        if catch_unwind(AssertUnwindSafe(|| drop(gone))).is_err() {
+        let dropped = self.running.lock().actor.take();
+        if catch_unwind(AssertUnwindSafe(|| drop(dropped))).is_err() {
             tracing::error!(actor = self.name, "an actor panicked while it was dropped");
         }
     }
@@ -300,7 +300,7 @@ struct ArbiterActor {
 }
 
 impl ArbiterActor {
-    fn begin(runner: Arc<dyn AnyRunner>, arbiter: &ArbiterHandle) -> Addr<ArbiterActor> {
+    fn start_on(runner: Arc<dyn AnyRunner>, arbiter: &ArbiterHandle) -> Addr<ArbiterActor> {
         ArbiterActor::start_in_arbiter(arbiter, move |_| ArbiterActor { runner })
     }
 }
@@ -310,12 +310,12 @@ impl Actor for ArbiterActor {
 
     fn started(&mut self, context: &mut Context<Self>) {
         if let Some(tick_interval) = self.runner.tick_interval() {
-            context.spawn(actix::fut::wrap_future(keep_ticking(self.runner.clone(), tick_interval)));
+            context.spawn(actix::fut::wrap_future(run_ticker(self.runner.clone(), tick_interval)));
         }
     }
 }
 
-async fn keep_ticking(runner: Arc<dyn AnyRunner>, tick_interval: Duration) {
+async fn run_ticker(runner: Arc<dyn AnyRunner>, tick_interval: Duration) {
     let mut needed_at = Instant::now();
     loop {
         // Nothing waits for the notification until the actor is idle, so that a task's round trip wakes no thread.
@@ -352,12 +352,12 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct CountsTicks {
+    struct TickCounter {
         ticks: std::sync::atomic::AtomicU32,
         needed: Notify,
     }
 
-    impl AnyRunner for CountsTicks {
+    impl AnyRunner for TickCounter {
         fn tick_interval(&self) -> Option<Duration> {
             None
         }
@@ -377,8 +377,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_actor_ticks_slowly_until_it_needs_ticks() {
-        let runner = Arc::<CountsTicks>::default();
-        tokio::spawn(keep_ticking(runner.clone(), Duration::from_millis(20)));
+        let runner = Arc::<TickCounter>::default();
+        tokio::spawn(run_ticker(runner.clone(), Duration::from_millis(20)));
         let ticks_in = async |ms| {
             sleep(Duration::from_millis(ms)).await;
             runner.ticks.swap(0, Ordering::Relaxed)
@@ -389,9 +389,9 @@ mod tests {
         assert_eq!(ticks_in(110).await, 5);
     }
 
-    struct Panics;
+    struct PanickingActor;
 
-    impl NodeActor for Panics {
+    impl NodeActor for PanickingActor {
         type Input = ();
 
         fn input(&mut self, (): ()) {
@@ -403,11 +403,11 @@ mod tests {
     async fn a_panic_is_reported_and_closes_the_inbox() {
         let host = ActorHost::start().unwrap();
         let mut fault = host.fault();
-        let inbox = host.spawn("panicking", 1, |_| Panics).unwrap();
+        let inbox = host.spawn("panicking", 1, |_| PanickingActor).unwrap();
         inbox.push(());
         let name = *tokio::time::timeout(Duration::from_secs(20), fault.wait_for(Option::is_some))
             .await
-            .expect("the fault is told")
+            .expect("the panic is reported")
             .unwrap();
         assert_eq!(name, Some("panicking"));
         // These calls return although the inbox is full.
@@ -416,13 +416,13 @@ mod tests {
     }
 
     /// Adds up its inputs, and fails if two threads run it at the same time.
-    struct Summer {
+    struct SumActor {
         is_running: Arc<AtomicBool>,
         sum: u64,
         total: watch::Sender<u64>,
     }
 
-    impl NodeActor for Summer {
+    impl NodeActor for SumActor {
         type Input = u64;
 
         fn input(&mut self, input: u64) {
@@ -440,7 +440,7 @@ mod tests {
     async fn concurrent_inputs_are_handled_once_and_by_one_thread_at_a_time() {
         let host = ActorHost::start().unwrap();
         let (total, mut receiver) = watch::channel(0);
-        let inbox = host.spawn("adding", 1, |_| Summer { is_running: Arc::default(), sum: 0, total }).unwrap();
+        let inbox = host.spawn("adding", 1, |_| SumActor { is_running: Arc::default(), sum: 0, total }).unwrap();
         let threads: Vec<_> = (0..4)
             .map(|_| {
                 let inbox = inbox.clone();
@@ -449,7 +449,7 @@ mod tests {
             .collect();
         threads.into_iter().for_each(|thread| thread.join().unwrap());
         let all = tokio::time::timeout(Duration::from_secs(20), receiver.wait_for(|total| *total == 40_000)).await;
-        assert!(all.is_ok_and(|all| all.is_ok()), "something was lost");
+        assert!(all.is_ok_and(|all| all.is_ok()), "an input was lost");
         assert_eq!(*host.fault().borrow(), None);
     }
 

@@ -63,7 +63,7 @@ pub(crate) enum CoordinationInput {
 
 /// Drives the coordinator while this node is the leader.
 pub(crate) struct CoordinationActor {
-    leading: Option<LeadingCoordinator>,
+    leader_state: Option<LeadingCoordinator>,
     /// Receives the outcomes of proposed steps.
     inbox: Inbox<CoordinationInput>,
     /// Runs the requests to the quorum.
@@ -78,7 +78,7 @@ struct LeadingCoordinator {
     /// `None` while the committed state is unknown.
     machine: Option<Coordinator>,
     term: LeaderTerm,
-    since: Instant,
+    term_started: Instant,
 }
 
 impl LeadingCoordinator {
@@ -87,14 +87,14 @@ impl LeadingCoordinator {
     }
 
     fn now(&self) -> Time {
-        Time(self.since.elapsed().as_micros() as u64)
+        Time(self.term_started.elapsed().as_micros() as u64)
     }
 }
 
 impl CoordinationActor {
     pub(crate) fn new(inbox: Inbox<CoordinationInput>, runtime: Handle) -> CoordinationActor {
         CoordinationActor {
-            leading: None,
+            leader_state: None,
             inbox,
             runtime,
             links: HashMap::new(),
@@ -104,9 +104,9 @@ impl CoordinationActor {
     }
 
     fn event(&mut self, event: Event) {
-        if let Some(leading) = &mut self.leading {
-            let now = leading.now();
-            if let Some(machine) = &mut leading.machine {
+        if let Some(leader_state) = &mut self.leader_state {
+            let now = leader_state.now();
+            if let Some(machine) = &mut leader_state.machine {
                 machine.handle(now, event, &mut self.effects);
                 // The next event may produce other steps.
                 if let Some(steps) = self.effects.to_log.take() {
@@ -117,7 +117,7 @@ impl CoordinationActor {
     }
 
     fn propose(&self, steps: Vec<Step>) {
-        let Some(LeadingCoordinator { term, .. }) = &self.leading else { return };
+        let Some(LeadingCoordinator { term, .. }) = &self.leader_state else { return };
         let (term, inbox) = (term.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             let outcome = term.quorum.propose(Entry::Coordinate(Arc::new(steps))).await;
@@ -144,17 +144,17 @@ impl CoordinationActor {
 
     /// Disconnects all sessions after a failed proposal, and recovers the committed state.
     fn recover_committed_state(&mut self) {
-        if let Some(leading) = &mut self.leading {
-            leading.machine = None;
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.machine = None;
         }
         self.disconnect_sessions();
-        let Some(LeadingCoordinator { term, .. }) = &self.leading else { return };
+        let Some(LeadingCoordinator { term, .. }) = &self.leader_state else { return };
         let (LeaderTerm { id: term, raft_term, quorum }, inbox) = (term.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             // This entry is a barrier: earlier proposals are committed before it, or never.
-            let nothing = Entry::Coordinate(Arc::default());
+            let barrier = Entry::Coordinate(Arc::default());
             while quorum.view().borrow().term == raft_term {
-                match quorum.propose(nothing.clone()).await {
+                match quorum.propose(barrier.clone()).await {
                     Ok(()) => {
                         let state = Arc::clone(&quorum.ledger().coordination);
                         return inbox.push(CoordinationInput::Committed { term, state });
@@ -168,7 +168,7 @@ impl CoordinationActor {
     }
 
     fn is_in_term(&self, term: Term) -> bool {
-        self.leading.as_ref().is_some_and(|leading| leading.term.id == term)
+        self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term.id == term)
     }
 }
 
@@ -177,7 +177,7 @@ impl NodeActor for CoordinationActor {
     const TICK: Option<Duration> = Some(Duration::from_millis(50));
 
     fn needs_ticks(&self) -> bool {
-        self.leading.is_some()
+        self.leader_state.is_some()
     }
 
     fn tick(&mut self) {
@@ -189,22 +189,22 @@ impl NodeActor for CoordinationActor {
     fn input(&mut self, input: CoordinationInput) {
         match input {
             CoordinationInput::BeginTerm(term) => {
-                self.leading = None;
+                self.leader_state = None;
                 self.disconnect_sessions();
                 let state = Arc::clone(&term.quorum.ledger().coordination);
-                let mut leading = LeadingCoordinator { machine: None, term, since: Instant::now() };
-                leading.begin(&state);
-                self.leading = Some(leading);
+                let mut leader_state = LeadingCoordinator { machine: None, term, term_started: Instant::now() };
+                leader_state.begin(&state);
+                self.leader_state = Some(leader_state);
             }
             CoordinationInput::EndTerm => {
-                self.leading = None;
+                self.leader_state = None;
                 self.disconnect_sessions();
             }
             CoordinationInput::Committed { term, state } => {
                 if self.is_in_term(term)
-                    && let Some(leading) = &mut self.leading
+                    && let Some(leader_state) = &mut self.leader_state
                 {
-                    leading.begin(&state);
+                    leader_state.begin(&state);
                 }
             }
             CoordinationInput::Logged { term, outcome } if self.is_in_term(term) => match outcome {
@@ -216,7 +216,7 @@ impl NodeActor for CoordinationActor {
             },
             CoordinationInput::Logged { .. } => {}
             CoordinationInput::Joined { node, session, is_new, outbox, welcome } => {
-                let Some(LeadingCoordinator { machine, term, .. }) = &self.leading else { return };
+                let Some(LeadingCoordinator { machine, term, .. }) = &self.leader_state else { return };
                 if machine.is_none() {
                     // If an operator can fix the delay, report the reason to the session.
                     let problem = term.quorum.view().borrow().problem.clone();
@@ -257,7 +257,7 @@ impl NodeActor for CoordinationActor {
 impl CoordinationActor {
     /// True if this node's leader lease is still valid.
     fn still_leads(&self) -> bool {
-        self.leading.as_ref().is_some_and(|leading| leading.term.still_leads())
+        self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term.still_leads())
     }
 
     /// Sends the state machine's messages, and then closes the links that it asked to close.
@@ -285,11 +285,11 @@ impl CoordinationActor {
 /// Serves a session's link until it is closed.
 pub(crate) async fn serve(link: Link, session: SessionId, is_new: bool, inbox: Inbox<CoordinationInput>) {
     let outbox = Outbox::new();
-    let (welcome, welcomed) = oneshot::channel();
+    let (welcome, welcome_rx) = oneshot::channel();
     let joined = CoordinationInput::Joined { node: link.peer, session, is_new, outbox: outbox.clone(), welcome };
     inbox.extend_when_free([joined]).await;
-    let (id, term) = match welcomed.await.unwrap_or(Err(LinkRefusal::NotScheduler { leader: None })) {
-        Ok(welcomed) => welcomed,
+    let (id, term) = match welcome_rx.await.unwrap_or(Err(LinkRefusal::NotScheduler { leader: None })) {
+        Ok(accepted) => accepted,
         Err(refusal) => {
             if let Ok(frame) = encode_one(&Welcome::Refused(refusal)) {
                 // An error means that the peer has gone.

@@ -16,7 +16,7 @@ use crate::data_dir::{self, ClaimedDirectory, DataDir};
 use crate::node_config::{MeshOptions, NodeConfig};
 
 /// The longest wait for a cluster whose first node starts at the same time as this one.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between discovery attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest number of addresses that are tried after a node without a quorum has answered.
@@ -30,7 +30,7 @@ pub(super) async fn claim(
     let label = options.cluster.as_ref();
     let mut running = None;
     if !config.join.is_empty() && label.is_some_and(|label| directory.has_state_for(label)) {
-        let time_limit = options.death_timeout.map_or(ANSWER_TIMEOUT, |timeout| ANSWER_TIMEOUT.min(timeout / 2));
+        let time_limit = options.death_timeout.map_or(DISCOVERY_TIMEOUT, |timeout| DISCOVERY_TIMEOUT.min(timeout / 2));
         running = find_cluster(config, Instant::now() + time_limit).await;
     }
     data_dir::claim_with_retry(directory, label, running.as_ref()).await
@@ -38,14 +38,14 @@ pub(super) async fn claim(
 
 /// Queries the join addresses until one leads to a cluster or the deadline passes.
 async fn find_cluster(config: &NodeConfig, deadline: Instant) -> Option<RunningCluster> {
-    let ask = |addr: String| async move {
+    let fetch_status = |addr: String| async move {
         let secret = config.secret.clone();
         let options = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
         Cluster::status_of(&addr, options).await.ok()
     };
     loop {
         for addr in &config.join {
-            let Some(status) = ask(addr.to_string()).await else { continue };
+            let Some(status) = fetch_status(addr.to_string()).await else { continue };
             if let Some(cluster) = cluster_of(&status) {
                 return Some(cluster);
             }
@@ -57,7 +57,7 @@ async fn find_cluster(config: &NodeConfig, deadline: Instant) -> Option<RunningC
             }
             referrals.truncate(REFERRALS_MAX);
             for addr in referrals {
-                if let Some(cluster) = ask(addr).await.as_ref().and_then(cluster_of) {
+                if let Some(cluster) = fetch_status(addr).await.as_ref().and_then(cluster_of) {
                     return Some(cluster);
                 }
             }

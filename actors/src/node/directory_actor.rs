@@ -49,7 +49,7 @@ pub(crate) struct DirectoryTerm {
 }
 
 pub(crate) struct DirectoryActor {
-    leading: Option<LeadingDirectory>,
+    leader_state: Option<LeadingDirectory>,
     /// Receives the outcomes of proposed entries.
     inbox: Inbox<DirectoryInput>,
     /// Runs the requests to the quorum.
@@ -72,7 +72,7 @@ impl DirectoryActor {
     /// Creates the actor. Its proposals run on `runtime`.
     pub(crate) fn new(inbox: Inbox<DirectoryInput>, runtime: Handle) -> DirectoryActor {
         DirectoryActor {
-            leading: None,
+            leader_state: None,
             inbox,
             runtime,
             started: Instant::now(),
@@ -82,13 +82,13 @@ impl DirectoryActor {
         }
     }
 
-    fn begin_term(&mut self, begin: DirectoryTerm) {
+    fn begin_term(&mut self, initial: DirectoryTerm) {
         self.end_term();
-        let DirectoryTerm { term, spawned, expected } = begin;
-        let (to_log, logging) = mpsc::channel(PENDING_PROPOSALS_MAX);
-        spawn_on(&self.runtime, log(term.clone(), logging, self.inbox.clone()));
+        let DirectoryTerm { term, spawned, expected } = initial;
+        let (to_log, proposals) = mpsc::channel(PENDING_PROPOSALS_MAX);
+        spawn_on(&self.runtime, propose_entries(term.clone(), proposals, self.inbox.clone()));
         let machine = Directory::new(term.id, self.now(), expected);
-        self.leading = Some(LeadingDirectory { machine, term, to_log });
+        self.leader_state = Some(LeadingDirectory { machine, term, to_log });
         for spec in spawned {
             self.event(Event::Restored(spec));
         }
@@ -96,7 +96,7 @@ impl DirectoryActor {
 
     /// Closes all links and drops the machine.
     fn end_term(&mut self) {
-        self.leading = None;
+        self.leader_state = None;
         self.close_links();
         self.effects = Effects::default();
     }
@@ -113,8 +113,8 @@ impl DirectoryActor {
 
     fn event(&mut self, event: Event) {
         let now = self.now();
-        if let Some(leading) = &mut self.leading {
-            leading.machine.handle(now, event, &mut self.effects);
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.machine.handle(now, event, &mut self.effects);
         }
     }
 
@@ -128,8 +128,8 @@ impl DirectoryActor {
     /// True if this node's leader lease is still valid. If not, closes all links, so that the nodes rediscover the
     /// leader, which may be this node again.
     fn still_leads(&mut self) -> bool {
-        let Some(leading) = &self.leading else { return false };
-        if leading.term.still_leads() {
+        let Some(leader_state) = &self.leader_state else { return false };
+        if leader_state.term.still_leads() {
             return true;
         }
         for entry in std::mem::take(&mut self.effects).to_log {
@@ -150,21 +150,21 @@ impl NodeActor for DirectoryActor {
     const TICK: Option<Duration> = Some(Duration::from_millis(100));
 
     fn needs_ticks(&self) -> bool {
-        self.leading.is_some()
+        self.leader_state.is_some()
     }
 
     fn tick(&mut self) {
-        if self.leading.is_some() && self.still_leads() {
+        if self.leader_state.is_some() && self.still_leads() {
             self.event(Event::Tick);
         }
     }
 
     fn input(&mut self, input: DirectoryInput) {
         match input {
-            DirectoryInput::BeginTerm(begin) => self.begin_term(*begin),
+            DirectoryInput::BeginTerm(initial) => self.begin_term(*initial),
             DirectoryInput::EndTerm => self.end_term(),
             DirectoryInput::Logged { term, entry, outcome } => {
-                if self.leading.as_ref().is_some_and(|leading| leading.term.id == term) {
+                if self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term.id == term) {
                     self.event(match outcome {
                         Ok(()) => Event::Logged(entry),
                         Err(problem) => Event::NotLogged { entry, problem },
@@ -172,7 +172,7 @@ impl NodeActor for DirectoryActor {
                 }
             }
             DirectoryInput::Link { node, outbox, welcome } => {
-                let Some(term) = self.leading.as_ref().map(|leading| leading.term.id) else { return };
+                let Some(term) = self.leader_state.as_ref().map(|leader_state| leader_state.term.id) else { return };
                 self.next_link += 1;
                 let link = LinkId(self.next_link);
                 // An error means that the node has gone, and its link with it.
@@ -198,15 +198,15 @@ impl NodeActor for DirectoryActor {
                 return;
             }
             let Effects { to_nodes, to_log, to_close } = std::mem::take(&mut self.effects);
-            let mut lost = Vec::new();
+            let mut failed_links = Vec::new();
             for (link, message) in to_nodes {
                 if self.links.get(&link).is_some_and(|outbox| outbox.send([message]).is_err()) {
-                    lost.push(link);
+                    failed_links.push(link);
                 }
             }
-            to_close.into_iter().chain(lost).for_each(|link| self.drop_link(link));
-            let Some(leading) = self.leading.as_ref().filter(|_| !to_log.is_empty()) else { continue };
-            if let Err(error) = leading.to_log.try_send(to_log) {
+            to_close.into_iter().chain(failed_links).for_each(|link| self.drop_link(link));
+            let Some(leader_state) = self.leader_state.as_ref().filter(|_| !to_log.is_empty()) else { continue };
+            if let Err(error) = leader_state.to_log.try_send(to_log) {
                 for entry in error.into_inner() {
                     let problem = "too many entries wait for the quorum".to_owned();
                     self.event(Event::NotLogged { entry, problem });
@@ -217,7 +217,7 @@ impl NodeActor for DirectoryActor {
 }
 
 /// Proposes entries for the ledger, one after the other, until the term ends.
-async fn log(term: LeaderTerm, mut entries: mpsc::Receiver<Vec<Entry>>, inbox: Inbox<DirectoryInput>) {
+async fn propose_entries(term: LeaderTerm, mut entries: mpsc::Receiver<Vec<Entry>>, inbox: Inbox<DirectoryInput>) {
     while let Some(entries) = entries.recv().await {
         for entry in entries {
             let outcome = term.quorum.propose(entry.clone()).await.map_err(|error| error.to_string());
@@ -229,9 +229,9 @@ async fn log(term: LeaderTerm, mut entries: mpsc::Receiver<Vec<Entry>>, inbox: I
 /// Serves the link of a node or client until it is closed.
 pub(crate) async fn serve(link: Link, inbox: Inbox<DirectoryInput>) {
     let outbox = Outbox::new();
-    let (welcome, welcomed) = oneshot::channel();
+    let (welcome, welcome_rx) = oneshot::channel();
     inbox.extend_when_free([DirectoryInput::Link { node: link.peer, outbox: outbox.clone(), welcome }]).await;
-    let Ok((id, term)) = welcomed.await else { return };
+    let Ok((id, term)) = welcome_rx.await else { return };
     let input = |messages| DirectoryInput::FromNode { link: id, messages };
     serving::serve(link, term, Welcome::Directory { term }, &outbox, &inbox, |_| false, input).await;
     inbox.push(DirectoryInput::LinkClosed { link: id });

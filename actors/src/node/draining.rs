@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::worker_actor::WorkerInput;
-use super::{LeaveHandle, Node};
+use super::{Node, RetirementHandle};
 
 /// The time between two requests to leave.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,9 +31,9 @@ const CHECKED_TASKS_MAX: usize = 1_024;
 /// A command for the worker actor.
 pub(crate) enum DrainCommand {
     /// Starts no further task, and requests retirement.
-    Ask { hold: Hold, activity: oneshot::Sender<Activity> },
-    /// Leaves as soon as the scheduler allows it.
-    End,
+    RequestRetirement { keep_alive: KeepAlive, activity: oneshot::Sender<Activity> },
+    /// Stops draining: the worker leaves as soon as the scheduler allows it.
+    Stop,
 }
 
 /// The state of a draining worker's tasks.
@@ -49,7 +49,7 @@ pub(crate) enum Activity {
 
 /// What keeps a worker running although the scheduler has retired it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum KeepAlive {
     Tasks,
     TasksAndOutputs,
 }
@@ -58,17 +58,19 @@ pub(crate) enum Hold {
 #[derive(Default)]
 pub(super) struct DrainState {
     /// `None` if the worker leaves as soon as the scheduler allows it.
-    pub(super) hold: Option<Hold>,
+    pub(super) keep_alive: Option<KeepAlive>,
     /// When the scheduler last retired the worker.
     retired_at: Option<Instant>,
 }
 
 impl DrainState {
     /// Records that the scheduler retired the worker. Returns true if the worker keeps running.
-    pub(super) fn declines_leave(&mut self, worker: &Worker) -> bool {
+    pub(super) fn postpones_retirement(&mut self, worker: &Worker) -> bool {
         self.retired_at = Some(Instant::now());
         let has_outputs = || !worker.has_what().is_empty();
-        self.hold.is_some_and(|hold| worker.executing_len() > 0 || hold == Hold::TasksAndOutputs && has_outputs())
+        self.keep_alive.is_some_and(|keep_alive| {
+            worker.executing_len() > 0 || keep_alive == KeepAlive::TasksAndOutputs && has_outputs()
+        })
     }
 
     pub(super) fn activity(&self, worker: &Worker) -> Activity {
@@ -86,48 +88,48 @@ impl Node {
     /// starts when they finish. On the last worker, seceded tasks count as running only while
     /// `has_seceded_work` returns true.
     pub async fn retire_after_tasks(&self, time_limit: Duration, has_seceded_work: fn() -> bool) -> bool {
-        let Some(leaving) = &self.parts().leaving else { return false };
+        let Some(retirement) = &self.parts().retirement else { return false };
         tokio::select! {
-            is_let_go = self.wait_until_retired(leaving) => is_let_go,
-            () = self.drain(leaving, time_limit, has_seceded_work) => false,
+            is_retired = self.wait_until_retired(retirement) => is_retired,
+            () = self.drain(retirement, time_limit, has_seceded_work) => false,
         }
     }
 
     /// Repeats the retirement request until no task has run for `time_limit`.
-    async fn drain(&self, leaving: &LeaveHandle, time_limit: Duration, has_seceded_work: fn() -> bool) {
-        let (mut ran_at, mut sent_at, mut sent_bytes) = (Instant::now(), Instant::now(), self.mesh().sent_bytes());
-        let (mut before, mut checked_at) = (Activity::Running, Instant::now());
-        while ran_at.elapsed() < time_limit {
+    async fn drain(&self, retirement: &RetirementHandle, time_limit: Duration, has_seceded_work: fn() -> bool) {
+        let (mut last_run_at, mut sent_at, mut sent_bytes) = (Instant::now(), Instant::now(), self.mesh().sent_bytes());
+        let (mut previous_activity, mut checked_at) = (Activity::Running, Instant::now());
+        while last_run_at.elapsed() < time_limit {
             if self.mesh().is_sending() || sent_bytes != self.mesh().sent_bytes() {
                 (sent_at, sent_bytes) = (Instant::now(), self.mesh().sent_bytes());
             }
-            let lingers = before != Activity::Idle || ran_at.max(sent_at).elapsed() < LINGER;
-            let hold = if lingers { Hold::TasksAndOutputs } else { Hold::Tasks };
-            let (activity, answer) = oneshot::channel();
-            leaving.inbox.push(WorkerInput::Drain(DrainCommand::Ask { hold, activity }));
-            let activity = answer.await.unwrap_or(Activity::Idle);
+            let lingers = previous_activity != Activity::Idle || last_run_at.max(sent_at).elapsed() < LINGER;
+            let keep_alive = if lingers { KeepAlive::TasksAndOutputs } else { KeepAlive::Tasks };
+            let (activity, activity_rx) = oneshot::channel();
+            retirement.inbox.push(WorkerInput::Drain(DrainCommand::RequestRetirement { keep_alive, activity }));
+            let activity = activity_rx.await.unwrap_or(Activity::Idle);
             sleep(REQUEST_INTERVAL).await;
             let has_run = match activity {
                 Activity::Running => true,
-                Activity::Idle => before != Activity::Idle,
+                Activity::Idle => previous_activity != Activity::Idle,
                 Activity::Stalled if has_seceded_work() => true,
                 Activity::Stalled if checked_at.elapsed() < CHECK_INTERVAL => false,
                 Activity::Stalled => {
-                    let others_run = timeout(CHECK_INTERVAL, Box::pin(self.others_run_tasks())).await;
+                    let others_are_busy = timeout(CHECK_INTERVAL, Box::pin(self.other_workers_are_busy())).await;
                     checked_at = Instant::now();
-                    matches!(others_run, Ok(Some(true)))
+                    matches!(others_are_busy, Ok(Some(true)))
                 }
             };
             if has_run {
-                ran_at = Instant::now();
+                last_run_at = Instant::now();
             }
-            before = activity;
+            previous_activity = activity;
         }
     }
 
     /// Whether another worker, which may be draining too, has a task that is not suspended. `None` if the scheduler
     /// does not respond.
-    async fn others_run_tasks(&self) -> Option<bool> {
+    async fn other_workers_are_busy(&self) -> Option<bool> {
         let cluster = self.cluster().await.ok()?;
         let mut processing = cluster.processing(Scope::All).await.ok()?;
         processing.remove(&self.id());

@@ -18,12 +18,12 @@ impl ExecutionCounters {
     pub(crate) fn count(&self, event: &Event) {
         let Event::Executed { run_us, outcome, .. } = event else { return };
         self.run_us.fetch_add(*run_us, Ordering::Relaxed);
-        let ended = match outcome {
+        let counter = match outcome {
             Outcome::Stored { .. } => &self.finished,
             Outcome::Failed { cause: FailureCause::Cancelled, .. } => return,
             Outcome::Failed { .. } => &self.failed,
         };
-        ended.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(crate) fn finished(&self) -> u64 {

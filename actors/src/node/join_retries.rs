@@ -38,17 +38,17 @@ impl JoinRetries {
         let mut outcome = attempt().await;
         let mut backoff = BACKOFF_MIN;
         while let Err(error) = &outcome
-            && let Some(left) = self.timeout_after(error).checked_sub(self.started.elapsed())
+            && let Some(remaining) = self.timeout_after(error).checked_sub(self.started.elapsed())
         {
             tracing::info!(%error, "the node has not joined yet; trying again");
             // Jitter keeps nodes that failed together from retrying together.
-            let pause = backoff.mul_f64(rand::random_range(0.5..1.5));
+            let delay = backoff.mul_f64(rand::random_range(0.5..1.5));
             backoff = (2 * backoff).min(BACKOFF_MAX);
             let retry = async {
-                sleep(pause).await;
+                sleep(delay).await;
                 attempt().await
             };
-            match timeout(left, retry).await {
+            match timeout(remaining, retry).await {
                 Ok(next) => outcome = next,
                 Err(_) => break,
             }

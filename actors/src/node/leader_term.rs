@@ -29,14 +29,14 @@ pub(crate) struct CommitError {
 impl LeaderTerm {
     /// Proposes an entry in an encoding that all voters can read. The first entry that needs a newer protocol is
     /// proposed only if every node supports that protocol.
-    pub(crate) async fn log(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), CommitError> {
-        let readable = entry.readable_in(&self.quorum.ledger());
-        if readable.is_none() {
+    pub(crate) async fn commit(&self, mesh: &Mesh, entry: &LedgerEntry) -> Result<(), CommitError> {
+        let compatible = entry.readable_in(&self.quorum.ledger());
+        if compatible.is_none() {
             let voters = self.quorum.view().borrow().voters.to_vec();
             let checked = check_every_node_speaks(mesh, voters, entry.protocol()).await;
             checked.map_err(|error| CommitError { problem: error.to_string(), was_proposed: false })?;
         }
-        let proposed = self.quorum.propose(readable.unwrap_or_else(|| entry.clone())).await;
+        let proposed = self.quorum.propose(compatible.unwrap_or_else(|| entry.clone())).await;
         proposed.map_err(|error| CommitError { problem: error.to_string(), was_proposed: true })
     }
 

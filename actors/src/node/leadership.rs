@@ -28,10 +28,10 @@ use starling_link::{Hello, Leaders};
 /// The timeout for announcing the new leader to one node.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time that a new scheduler waits for the workers that the mesh knows.
-const RECOVERY: Duration = Duration::from_secs(2);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The recovery timeout of a single scheduler after a restart. Its workers back off for up to 2 s between dials, and
 /// again between attempts to register.
-const RECOVERY_AFTER_RESTART: Duration = Duration::from_secs(6);
+const RESTART_RECOVERY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The time until a failed write to the ledger is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -74,13 +74,13 @@ impl Leadership {
             if let Some((term, leader)) = self.quorum_member.leader() {
                 self.leaders.hear(term, leader);
             }
-            let leads = view.is_leader.then_some(view.term);
-            if active_term.is_some() && active_term != leads {
-                self.end();
+            let leading_term = view.is_leader.then_some(view.term);
+            if active_term.is_some() && active_term != leading_term {
+                self.end_term();
                 active_term = None;
             }
-            if let Some(term) = leads.filter(|_| active_term.is_none()) {
-                match self.begin(term).await {
+            if let Some(term) = leading_term.filter(|_| active_term.is_none()) {
+                match self.begin_term(term).await {
                     Ok(()) => active_term = Some(term),
                     Err(error) => {
                         tracing::warn!(%error, "could not start as leader; trying again");
@@ -90,18 +90,18 @@ impl Leadership {
                 }
             }
             previous = view;
-            let is_over = tokio::select! {
+            let is_closed = tokio::select! {
                 changed = views.changed() => changed.is_err(),
                 // With this entry, the number of the leader's term may become known.
                 changed = applied.changed() => changed.is_err(),
             };
-            if is_over {
-                return self.end();
+            if is_closed {
+                return self.end_term();
             }
         }
     }
 
-    fn end(&self) {
+    fn end_term(&self) {
         if self.term.send_replace(None).is_some() {
             tracing::warn!("this node is no longer the leader");
             self.inboxes.scheduler.push(scheduler_actor::SchedulerInput::EndTerm);
@@ -111,12 +111,12 @@ impl Leadership {
     }
 
     /// Activates the actors for the Raft term `raft_term`.
-    async fn begin(&self, raft_term: Term) -> Result<(), ProposeError> {
+    async fn begin_term(&self, raft_term: Term) -> Result<(), ProposeError> {
         let quorum = &self.quorum_member.quorum;
         let is_first = quorum.ledger().terms_after == Term::default();
         if is_first {
-            let before = Term::before_founding(unix_time::now_ms() / 1_000, rand::random());
-            quorum.propose(Entry::Founded(before)).await?;
+            let base_term = Term::before_founding(unix_time::now_ms() / 1_000, rand::random());
+            quorum.propose(Entry::Founded(base_term)).await?;
             quorum.propose(Entry::JobsBelow(JobId(rand::random()))).await?;
         }
         let ledger = quorum.ledger();
@@ -131,7 +131,8 @@ impl Leadership {
             started_unix_ms: unix_time::now_ms(),
         };
         let recording = self.record.as_ref().and_then(|record| start_recording(record, &header));
-        let (expected, recovery_timeout) = if is_first { (Vec::new(), RECOVERY) } else { self.expected_workers() };
+        let (expected, recovery_timeout) =
+            if is_first { (Vec::new(), RECOVERY_TIMEOUT) } else { self.expected_workers() };
         tracing::info!(term = term.number(), kept = ledger.kept.len(), workers = expected.len(), "this node leads");
         self.leaders.hear(term, self.mesh.node());
         let leader_term = LeaderTerm { id: term, raft_term, quorum: quorum.clone() };
@@ -139,7 +140,7 @@ impl Leadership {
             directory_actor::DirectoryTerm {
                 term: leader_term.clone(),
                 spawned: quorum.ledger().actors.values().cloned().collect(),
-                expected: if is_first { Vec::new() } else { self.nodes() },
+                expected: if is_first { Vec::new() } else { self.expected_nodes() },
             },
         )));
         self.inboxes.scheduler.push(scheduler_actor::SchedulerInput::BeginTerm(Box::new(
@@ -162,26 +163,30 @@ impl Leadership {
     /// The nodes that run workers, and how long to wait for them. A restarted single scheduler is elected before the
     /// mesh has discovered its workers, so it also expects the workers from before the restart.
     fn expected_workers(&self) -> (Vec<NodeId>, Duration) {
-        let is_lone = self.quorum_member.quorum.view().borrow().voters.len() == 1;
-        let mut former = self.quorum_member.take_former_peers();
-        former.retain(|peer| is_lone && runs_worker(peer));
-        let recovery_timeout = if former.is_empty() { RECOVERY } else { RECOVERY_AFTER_RESTART };
+        let is_only_voter = self.quorum_member.quorum.view().borrow().voters.len() == 1;
+        let mut former_workers = self.quorum_member.take_former_peers();
+        former_workers.retain(|peer| is_only_voter && runs_worker(peer));
+        let recovery_timeout = if former_workers.is_empty() { RECOVERY_TIMEOUT } else { RESTART_RECOVERY_TIMEOUT };
         let members = self.mesh.members();
-        let workers: BTreeSet<NodeId> =
-            members.iter().filter(|member| runs_worker(member)).chain(&former).map(|member| member.node).collect();
+        let workers: BTreeSet<NodeId> = members
+            .iter()
+            .filter(|member| runs_worker(member))
+            .chain(&former_workers)
+            .map(|member| member.node)
+            .collect();
         (workers.into_iter().collect(), recovery_timeout)
     }
 
     /// The nodes that may hold actor names, according to the mesh. A restarted single scheduler is elected before the
     /// mesh has discovered them, and would spawn their actors twice. So it also expects a dummy id that never reports,
     /// which makes the directory wait for its full timeout.
-    fn nodes(&self) -> Vec<NodeId> {
+    fn expected_nodes(&self) -> Vec<NodeId> {
         let quorum = &self.quorum_member.quorum;
-        let is_lone = quorum.view().borrow().voters.len() == 1;
-        let unknown = (is_lone && !quorum.ledger().actors.is_empty()).then(NodeId::default);
+        let is_only_voter = quorum.view().borrow().voters.len() == 1;
+        let placeholder = (is_only_voter && !quorum.ledger().actors.is_empty()).then(NodeId::default);
         let members = self.mesh.members();
-        let known = members.iter().filter(|member| member.info.role != Role::Client).map(|member| member.node);
-        known.chain(unknown).collect()
+        let member_ids = members.iter().filter(|member| member.info.role != Role::Client).map(|member| member.node);
+        member_ids.chain(placeholder).collect()
     }
 
     /// Announces this leader to every node, so that none waits for the previous scheduler.
@@ -214,14 +219,14 @@ fn start_recording(record: &RecordConfig, header: &Header) -> Option<Recording> 
     }
 }
 
-fn log_changes(before: &View, now: &View) {
-    if before.problem != now.problem
-        && let Some(problem) = &now.problem
+fn log_changes(previous: &View, current: &View) {
+    if previous.problem != current.problem
+        && let Some(problem) = &current.problem
     {
         tracing::warn!(problem, "the quorum has a problem");
     }
-    if before.voters != now.voters {
-        let voters: Vec<String> = now.voters.iter().map(ToString::to_string).collect();
+    if previous.voters != current.voters {
+        let voters: Vec<String> = current.voters.iter().map(ToString::to_string).collect();
         tracing::info!(voters = voters.join(", "), "the quorum's voters have changed");
     }
 }

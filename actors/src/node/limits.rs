@@ -60,11 +60,11 @@ fn describe_thread_limit() -> String {
     if let Some((threads, limit, file)) = find_exhausted_cgroup() {
         return format!("the limit of threads is reached: {threads} of {limit} run; raise {}", file.display());
     }
-    let running = ProcFs::system().status().and_then(|status| status.threads());
+    let thread_count = ProcFs::system().status().and_then(|status| status.threads());
     // Only Linux counts threads toward this limit.
     #[cfg(target_os = "linux")]
     if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NPROC)
-        && running.is_some_and(|running| running + 64 >= limit)
+        && thread_count.is_some_and(|thread_count| thread_count + 64 >= limit)
     {
         return format!(
             "the limit of threads is reached: the user may have {limit}; raise it with `ulimit -u` or LimitNPROC of the service"
@@ -73,7 +73,7 @@ fn describe_thread_limit() -> String {
     format!(
         "a thread could not be started: {} run, and the user's or the machine's limit of threads (`ulimit -u`, \
          kernel.threads-max) or of memory is reached",
-        running.map_or("many".to_owned(), |running| running.to_string())
+        thread_count.map_or("many".to_owned(), |thread_count| thread_count.to_string())
     )
 }
 
@@ -88,16 +88,16 @@ fn find_exhausted_cgroup() -> Option<(u64, u64, PathBuf)> {
             }
             _ => return None,
         };
-        let own = root.join(cgroup.pathname.trim_start_matches('/'));
-        own.ancestors().take_while(|group| group.starts_with(root)).find_map(exhausted_cgroup)
+        let cgroup_dir = root.join(cgroup.pathname.trim_start_matches('/'));
+        cgroup_dir.ancestors().take_while(|dir| dir.starts_with(root)).find_map(exhausted_cgroup)
     })
 }
 
-fn exhausted_cgroup(group: &Path) -> Option<(u64, u64, PathBuf)> {
-    let number = |file: &str| read_to_string(group.join(file)).ok()?.trim().parse::<u64>().ok();
+fn exhausted_cgroup(dir: &Path) -> Option<(u64, u64, PathBuf)> {
+    let number = |file: &str| read_to_string(dir.join(file)).ok()?.trim().parse::<u64>().ok();
     // Without a limit the file contains `max`, which does not parse.
     let (threads, limit) = (number("pids.current")?, number("pids.max")?);
-    (threads >= limit).then(|| (threads, limit, group.join("pids.max")))
+    (threads >= limit).then(|| (threads, limit, dir.join("pids.max")))
 }
 
 #[cfg(test)]
@@ -123,12 +123,12 @@ mod tests {
 
     #[test]
     fn an_exhausted_cgroup_is_reported_with_its_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |file: &str, text: &str| std::fs::write(folder.path().join(file), text).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let write = |file: &str, text: &str| std::fs::write(temp_dir.path().join(file), text).unwrap();
         write("pids.current", "100\n");
         for (limit, is_full) in [("max\n", false), ("101\n", false), ("100\n", true)] {
             write("pids.max", limit);
-            assert_eq!(exhausted_cgroup(folder.path()).is_some(), is_full, "{limit}");
+            assert_eq!(exhausted_cgroup(temp_dir.path()).is_some(), is_full, "{limit}");
         }
     }
 }

@@ -26,7 +26,7 @@ use starling_link::{
 const HELLO_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The rate-limit cost of a profile, in requests.
-const PROFILE_UNITS: usize = 40;
+const PROFILE_COST: usize = 40;
 
 /// The handles that a node needs to serve incoming links.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl LinkAcceptor {
     /// Handles the events of the mesh until it ends.
     pub(crate) async fn watch(self, mut events: mpsc::Receiver<MeshEvent>) {
         let mut members_changed = false;
-        let mut refusal_lines = LogLimit::default();
+        let mut refusal_log_limit = LogLimit::default();
         while let Some(event) = events.recv().await {
             members_changed |= matches!(event, MeshEvent::MemberUp(_) | MeshEvent::MemberDown { .. });
             match event {
@@ -78,7 +78,7 @@ impl LinkAcceptor {
                 }
                 MeshEvent::Link { link, hello } => drop(spawn(self.clone().accept(link, hello))),
                 MeshEvent::Refused { addr, refusal } => {
-                    if let Some(omitted) = refusal_lines.allow(Instant::now()) {
+                    if let Some(omitted) = refusal_log_limit.allow(Instant::now()) {
                         tracing::warn!(%addr, %refusal, omitted, "a peer was not admitted");
                     }
                 }
@@ -98,9 +98,9 @@ impl LinkAcceptor {
         // A leader notices the loss of its quorum with a delay, during which its actors would accept links and then
         // drop them.
         let still_leads = self.quorum_member.as_ref().is_some_and(|member| member.quorum.still_leads().is_some());
-        let leading = self.inboxes.filter(|inboxes| still_leads && inboxes.term.borrow().is_some());
+        let leader_inboxes = self.inboxes.filter(|inboxes| still_leads && inboxes.term.borrow().is_some());
         let hello = decode_hello(hello);
-        let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leading) {
+        let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leader_inboxes) {
             (Ok(Hello::Registry), _) => return registry_actor::serve(link, self.registry.inbox).await,
             (Ok(Hello::Actors), _) => return self.actors.serve(link).await,
             (Ok(Hello::Leads { term }), _) => return self.leaders.hear_from(&self.mesh, term, link.peer),
@@ -129,7 +129,7 @@ impl LinkAcceptor {
                 return question::answer(link, async { NodeLog::last_lines(lines_max) }).await;
             }
             (Ok(Hello::Profile { ms }), _) => {
-                link.rx.account().spend(Budget::Requests, PROFILE_UNITS).await;
+                link.rx.account().spend(Budget::Requests, PROFILE_COST).await;
                 return question::answer(link, self.profiler.profile(Duration::from_millis(ms.into()))).await;
             }
             (Ok(Hello::Quorum), _)
@@ -139,10 +139,10 @@ impl LinkAcceptor {
                 return mesh_transport::serve(link, quorum_member.quorum.clone()).await;
             }
             (Ok(Hello::Worker { info, kinds }), Some(inboxes)) => {
-                let ours = kinds_to_compare(Tasks::linked().infos(), &kinds, link.protocol());
+                let scheduler_kinds = kinds_to_compare(Tasks::linked().infos(), &kinds, link.protocol());
                 if info.node != link.peer {
                     LinkRefusal::BadHello
-                } else if let Err(refusal) = compare_kinds(&kinds, &ours) {
+                } else if let Err(refusal) = compare_kinds(&kinds, &scheduler_kinds) {
                     refusal
                 } else {
                     return scheduler_actor::serve_worker(link, info, &self.mesh, inboxes.scheduler).await;

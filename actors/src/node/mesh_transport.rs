@@ -42,13 +42,13 @@ type PeerSlot = Arc<tokio::sync::Mutex<Option<Arc<PeerLink>>>>;
 /// A link and its in-flight requests.
 struct PeerLink {
     tx: LinkSender,
-    waiting: Mutex<PendingAnswers>,
+    pending: Mutex<PendingResponses>,
 }
 
 #[derive(Default)]
-struct PendingAnswers {
+struct PendingResponses {
     next: u64,
-    answers: HashMap<u64, oneshot::Sender<Bytes>>,
+    senders: HashMap<u64, oneshot::Sender<Bytes>>,
 }
 
 impl MeshTransport {
@@ -60,7 +60,7 @@ impl MeshTransport {
 impl Transport for MeshTransport {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let peers = Arc::clone(&self.peers);
-        async move { PendingCall::of(peers.open(to).await?)?.send(&request).await }.boxed()
+        async move { PendingCall::register(peers.open(to).await?)?.send(&request).await }.boxed()
     }
 }
 
@@ -73,87 +73,88 @@ impl PeerLinks {
             return Ok(Arc::clone(peer));
         }
         let opened = timeout(OPEN_TIMEOUT, Hello::Quorum.open(&self.mesh, node)).await;
-        let link =
-            opened.map_err(|_| TransportError("a link could not be opened in time".to_owned()))?.map_err(failed)?;
-        let peer = Arc::new(PeerLink { tx: link.tx, waiting: Mutex::default() });
+        let link = opened
+            .map_err(|_| TransportError("a link could not be opened in time".to_owned()))?
+            .map_err(transport_error)?;
+        let peer = Arc::new(PeerLink { tx: link.tx, pending: Mutex::default() });
         spawn(route_responses(Arc::downgrade(&peer), link.rx));
         *slot = Some(Arc::clone(&peer));
         Ok(peer)
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> TransportError {
+fn transport_error(error: impl std::fmt::Display) -> TransportError {
     TransportError(error.to_string())
 }
 
 /// An in-flight request. If it is dropped, the response is ignored.
 struct PendingCall {
     peer: Arc<PeerLink>,
-    number: u64,
-    answer: oneshot::Receiver<Bytes>,
+    request_id: u64,
+    response: oneshot::Receiver<Bytes>,
 }
 
 impl PendingCall {
-    fn of(peer: Arc<PeerLink>) -> Result<PendingCall, TransportError> {
-        let (waiter, answer) = oneshot::channel();
-        let number = {
-            let mut waiting = peer.waiting();
-            if waiting.answers.len() >= IN_FLIGHT_MAX {
+    fn register(peer: Arc<PeerLink>) -> Result<PendingCall, TransportError> {
+        let (response_tx, response) = oneshot::channel();
+        let request_id = {
+            let mut pending = peer.pending();
+            if pending.senders.len() >= IN_FLIGHT_MAX {
                 return Err(TransportError(format!("{IN_FLIGHT_MAX} requests wait for answers already")));
             }
-            waiting.next += 1;
-            let number = waiting.next;
-            waiting.answers.insert(number, waiter);
-            number
+            pending.next += 1;
+            let request_id = pending.next;
+            pending.senders.insert(request_id, response_tx);
+            request_id
         };
-        Ok(PendingCall { peer, number, answer })
+        Ok(PendingCall { peer, request_id, response })
     }
 
     async fn send(mut self, request: &Bytes) -> Result<Bytes, TransportError> {
-        self.peer.tx.send(encode_frame(self.number, request)).await.map_err(failed)?;
-        (&mut self.answer).await.map_err(|_| TransportError("the link was closed".to_owned()))
+        self.peer.tx.send(encode_frame(self.request_id, request)).await.map_err(transport_error)?;
+        (&mut self.response).await.map_err(|_| TransportError("the link was closed".to_owned()))
     }
 }
 
 impl Drop for PendingCall {
     fn drop(&mut self) {
-        self.peer.waiting().answers.remove(&self.number);
+        self.peer.pending().senders.remove(&self.request_id);
     }
 }
 
 impl PeerLink {
-    fn waiting(&self) -> parking_lot::MutexGuard<'_, PendingAnswers> {
-        self.waiting.lock()
+    fn pending(&self) -> parking_lot::MutexGuard<'_, PendingResponses> {
+        self.pending.lock()
     }
 }
 
-fn encode_frame(number: u64, body: &Bytes) -> Bytes {
+fn encode_frame(request_id: u64, body: &Bytes) -> Bytes {
     let mut frame = BytesMut::with_capacity(8 + body.len());
-    frame.put_u64_le(number);
+    frame.put_u64_le(request_id);
     frame.extend_from_slice(body);
     frame.freeze()
 }
 
 fn decode_frame(mut frame: Bytes) -> Option<(u64, Bytes)> {
-    let number = u64::from_le_bytes(*frame.first_chunk()?);
-    Some((number, frame.split_off(8)))
+    let request_id = u64::from_le_bytes(*frame.first_chunk()?);
+    Some((request_id, frame.split_off(8)))
 }
 
 /// Routes responses to the pending requests, which fail when the link closes.
 async fn route_responses(peer: Weak<PeerLink>, mut rx: LinkReceiver) {
     while let Some(frame) = rx.recv().await {
         let Some(peer) = peer.upgrade() else { return };
-        let waiter = decode_frame(frame).and_then(|(number, body)| {
-            let waiter = peer.waiting().answers.remove(&number)?;
-            Some((waiter, body))
+        let response_tx = decode_frame(frame).and_then(|(request_id, body)| {
+            let response_tx = peer.pending().senders.remove(&request_id)?;
+            Some((response_tx, body))
         });
-        if let Some((waiter, body)) = waiter {
+        if let Some((response_tx, body)) = response_tx {
             // An error means that the request was cancelled.
-            let _ = waiter.send(body);
+            let _ = response_tx.send(body);
         }
     }
     if let Some(peer) = peer.upgrade() {
-        peer.waiting().answers.clear();
+        peer.pending().senders.clear();
     }
 }
 
@@ -162,15 +163,15 @@ pub(crate) async fn serve(link: Link, quorum: Quorum) {
     let Link { peer, tx, mut rx } = link;
     let permits = Arc::new(Semaphore::new(CONCURRENT_REQUESTS_MAX));
     while let Some(frame) = rx.recv().await {
-        let Some((number, request)) = decode_frame(frame) else {
+        let Some((request_id, request)) = decode_frame(frame) else {
             return rx.account().report(Offence::Malformed, &"a request to the quorum is too short");
         };
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let (quorum, tx) = (quorum.clone(), tx.clone());
         spawn(async move {
-            let answer = quorum.answer(peer, request).await;
+            let response = quorum.answer(peer, request).await;
             // An error means that the peer has gone.
-            let _ = tx.send(encode_frame(number, &answer)).await;
+            let _ = tx.send(encode_frame(request_id, &response)).await;
             drop(permit);
         });
     }
@@ -204,25 +205,26 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn concurrent_requests_get_their_own_responses_and_a_lost_peer_is_an_error() {
-        let ((near, _events), (far, far_events)) = (mesh().await, mesh().await);
-        near.join(&far.listen_addrs()[0]).await.unwrap();
-        let quorum =
-            Quorum::start(QuorumConfig::new(far.node()), Arc::new(MeshTransport::new(far.clone()))).await.unwrap();
-        let serving = tokio::spawn(serve_links(far_events, quorum.clone()));
-        let transport = MeshTransport::new(near.clone());
-        let calls = (0..50_u8).map(|number| transport.call(far.node(), Bytes::from(vec![number; 3])));
-        for answer in futures::future::join_all(calls).await {
+        let ((client, _events), (server, server_events)) = (mesh().await, mesh().await);
+        client.join(&server.listen_addrs()[0]).await.unwrap();
+        let quorum = Quorum::start(QuorumConfig::new(server.node()), Arc::new(MeshTransport::new(server.clone())))
+            .await
+            .unwrap();
+        let serving = tokio::spawn(serve_links(server_events, quorum.clone()));
+        let transport = MeshTransport::new(client.clone());
+        let calls = (0..50_u8).map(|request_id| transport.call(server.node(), Bytes::from(vec![request_id; 3])));
+        for response in futures::future::join_all(calls).await {
             // The bytes are not a valid request, so the response is a refusal.
-            assert!(!answer.unwrap().is_empty());
+            assert!(!response.unwrap().is_empty());
         }
         assert_eq!(transport.peers.links.lock().len(), 1);
 
-        let peer = transport.peers.open(far.node()).await.unwrap();
-        assert!(peer.waiting().answers.is_empty());
+        let peer = transport.peers.open(server.node()).await.unwrap();
+        assert!(peer.pending().senders.is_empty());
         serving.abort();
-        far.close();
+        server.close();
         let error =
-            timeout(Duration::from_secs(30), transport.call(far.node(), Bytes::from_static(b"x"))).await.unwrap();
+            timeout(Duration::from_secs(30), transport.call(server.node(), Bytes::from_static(b"x"))).await.unwrap();
         assert!(error.is_err());
     }
 }

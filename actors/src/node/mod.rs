@@ -1,24 +1,23 @@
 //! One node of a cluster, with its mesh and its actors.
 //!
-//! This folder imports `client`, because tasks and actors on a node are clients of the cluster. It also imports `link`,
-//! `node_config` and `data_dir`. Only `embedded` imports this folder.
+//! This module imports `client`, because tasks and actors on a node are clients of the cluster. It also imports `link`,
+//! `node_config` and `data_dir`. Only `embedded` imports this module.
 
 mod actor_host;
+mod cluster_identity;
 mod coordination_actor;
 mod default_directory;
 mod directory_actor;
-mod dismissal;
 mod draining;
 mod execution_counters;
+mod failure_bursts;
 mod handle;
 mod join_retries;
 mod leader_term;
 mod leadership;
 mod limits;
 mod link_acceptor;
-mod loss_bursts;
 mod mesh_transport;
-mod own_cluster;
 mod profiler;
 mod quorum_member;
 mod registry_actor;
@@ -29,6 +28,7 @@ mod spans;
 pub(crate) mod spawning;
 mod starting;
 mod status;
+mod ticket_expiry;
 mod vitals;
 mod worker_actor;
 mod worker_loop;
@@ -67,7 +67,7 @@ use starling_client::{AccessControl, ActorsError, RemoteActor, Spawning, list_ac
 use starling_link::{DataReport, Leaders, NodeStatus};
 
 /// The longest time that a leaving worker waits for a new scheduler.
-const LEAVE_WITHOUT_SCHEDULER: Duration = Duration::from_secs(10);
+const RETIREMENT_RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running node. Dropping it stops it immediately; [`Node::shutdown`] first notifies the other nodes.
 pub struct Node {
@@ -110,13 +110,13 @@ struct NodeParts {
     stopped: watch::Receiver<Option<Stopped>>,
     tasks: Vec<JoinHandle<()>>,
     /// The task that keeps the worker registered.
-    registering: Option<JoinHandle<()>>,
+    registration_task: Option<JoinHandle<()>>,
     /// The handle for retiring the worker; `None` if the node has no worker.
-    leaving: Option<LeaveHandle>,
+    retirement: Option<RetirementHandle>,
 }
 
 /// The handle for requesting a worker's retirement.
-struct LeaveHandle {
+struct RetirementHandle {
     inbox: Inbox<worker_actor::WorkerInput>,
     /// True while the worker is registered at a scheduler.
     is_registered: watch::Receiver<bool>,
@@ -221,9 +221,9 @@ impl Node {
     /// Fails if the node's actix system has ended, as it does with the node.
     pub fn start_actor<A: Actor<Context = Context<A>>>(
         &self,
-        make: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+        create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> std::io::Result<Addr<A>> {
-        Ok(A::start_in_arbiter(&self.parts().host.new_arbiter()?, make))
+        Ok(A::start_in_arbiter(&self.parts().host.new_arbiter()?, create_actor))
     }
 
     /// Registers an actor under a name in the whole cluster: [`Actors::register`].
@@ -303,23 +303,23 @@ impl Node {
     /// node stops, as [`stopped`](Node::stopped) reports. Returns whether the worker was retired: `false` after
     /// `time_limit`, after 10 seconds without a scheduler, and immediately on a node without a worker.
     pub async fn retire(&self, time_limit: Duration) -> bool {
-        let Some(leaving) = &self.parts().leaving else { return false };
-        leaving.inbox.push(worker_actor::WorkerInput::Drain(draining::DrainCommand::End));
-        leaving.inbox.push(worker_actor::WorkerInput::Event(worker::Event::LeaveWanted));
-        timeout(time_limit, self.wait_until_retired(leaving)).await.unwrap_or(false)
+        let Some(retirement) = &self.parts().retirement else { return false };
+        retirement.inbox.push(worker_actor::WorkerInput::Drain(draining::DrainCommand::Stop));
+        retirement.inbox.push(worker_actor::WorkerInput::Event(worker::Event::LeaveWanted));
+        timeout(time_limit, self.wait_until_retired(retirement)).await.unwrap_or(false)
     }
 
     /// Waits until the scheduler has retired the worker. Returns false if the node stopped for another reason, or lost
     /// its scheduler.
-    async fn wait_until_retired(&self, leaving: &LeaveHandle) -> bool {
-        let mut is_registered = leaving.is_registered.clone();
+    async fn wait_until_retired(&self, retirement: &RetirementHandle) -> bool {
+        let mut is_registered = retirement.is_registered.clone();
         let mut stopped = self.parts().stopped.clone();
         // The request is repeated to the next scheduler.
-        let is_lost_for_good = async {
+        let scheduler_lost = async {
             loop {
-                let is_gone = is_registered.wait_for(|is_registered| !is_registered).await.is_err();
+                let is_closed = is_registered.wait_for(|is_registered| !is_registered).await.is_err();
                 let reregistered = is_registered.wait_for(|is_registered| *is_registered);
-                if is_gone || !matches!(timeout(LEAVE_WITHOUT_SCHEDULER, reregistered).await, Ok(Ok(_))) {
+                if is_closed || !matches!(timeout(RETIREMENT_RECONNECT_TIMEOUT, reregistered).await, Ok(Ok(_))) {
                     return;
                 }
             }
@@ -328,7 +328,7 @@ impl Node {
             // A retired worker is also unregistered, and both channels change at about the same time.
             biased;
             reason = stopped.wait_for(Option::is_some) => matches!(reason.as_deref(), Ok(Some(Stopped::Retired))),
-            () = is_lost_for_good => false,
+            () = scheduler_lost => false,
         }
     }
 
@@ -345,8 +345,8 @@ impl Node {
 
 impl NodeParts {
     async fn leave(&self) {
-        if let Some(registering) = &self.registering {
-            registering.abort();
+        if let Some(registration_task) = &self.registration_task {
+            registration_task.abort();
         }
         self.spawner.leave().await;
         if let Some(quorum_member) = &self.quorum_member {
@@ -363,7 +363,7 @@ impl NodeParts {
 
 impl Drop for NodeParts {
     fn drop(&mut self) {
-        for task in self.tasks.iter().chain(&self.registering) {
+        for task in self.tasks.iter().chain(&self.registration_task) {
             task.abort();
         }
         // Others may hold clones of these handles.

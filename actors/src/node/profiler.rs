@@ -9,19 +9,19 @@ use parking_lot::Mutex;
 use starling_core::ids::NodeId;
 use starling_runtime::profile::{ProfileTable, TaskThreads, sample};
 
-type Profiling = BoxFuture<'static, Arc<ProfileTable>>;
+type ProfileFuture = BoxFuture<'static, Arc<ProfileTable>>;
 
 pub(crate) struct Profiler {
     node: NodeId,
     /// Set when the worker starts.
     threads: OnceLock<Arc<TaskThreads>>,
     /// A weak handle to the latest profile, valid while it is being recorded.
-    last: Mutex<Option<WeakShared<Profiling>>>,
+    latest: Mutex<Option<WeakShared<ProfileFuture>>>,
 }
 
 impl Profiler {
     pub(crate) fn new(node: NodeId) -> Profiler {
-        Profiler { node, threads: OnceLock::new(), last: Mutex::default() }
+        Profiler { node, threads: OnceLock::new(), latest: Mutex::default() }
     }
 
     /// Sets the task threads to sample.
@@ -32,25 +32,26 @@ impl Profiler {
 
     /// Records a profile for `duration`. If one is already being recorded, waits for that one instead.
     pub(crate) async fn profile(&self, duration: Duration) -> Arc<ProfileTable> {
-        self.join(duration).await
+        self.join_or_start(duration).await
     }
 
-    fn join(&self, duration: Duration) -> Shared<Profiling> {
-        let mut last = self.last.lock();
-        let taken = last.as_ref().and_then(WeakShared::upgrade).filter(|taken| taken.peek().is_none());
-        taken.unwrap_or_else(|| {
-            let begun = self.begin(duration);
-            *last = begun.downgrade();
-            begun
+    fn join_or_start(&self, duration: Duration) -> Shared<ProfileFuture> {
+        let mut latest = self.latest.lock();
+        let in_progress =
+            latest.as_ref().and_then(WeakShared::upgrade).filter(|in_progress| in_progress.peek().is_none());
+        in_progress.unwrap_or_else(|| {
+            let started = self.start_sampling(duration);
+            *latest = started.downgrade();
+            started
         })
     }
 
-    fn begin(&self, duration: Duration) -> Shared<Profiling> {
+    fn start_sampling(&self, duration: Duration) -> Shared<ProfileFuture> {
         let (node, threads) = (self.node, self.threads.get().cloned());
         let sampling = tokio::task::spawn_blocking(move || {
             Arc::new(ProfileTable::from(&sample(node, threads.as_deref(), duration)))
         });
-        let profiling: Profiling = Box::pin(async move {
+        let profiling: ProfileFuture = Box::pin(async move {
             sampling.await.unwrap_or_else(|error| {
                 tracing::error!(%error, "the tasks could not be profiled");
                 Arc::default()

@@ -24,7 +24,7 @@ const CANDIDATES_MAX: usize = 16;
 /// The longest time that a starting node waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest number of possible voters that the node remembers.
-const SEEN_MAX: usize = 1_024;
+const SEEN_CANDIDATES_MAX: usize = 1_024;
 
 /// The node's handle to its quorum membership.
 #[derive(Clone)]
@@ -32,9 +32,9 @@ pub(crate) struct QuorumMember {
     pub(crate) quorum: Quorum,
     mesh: Mesh,
     /// The last known data of the nodes that could vote, those from before this node's start included.
-    seen: Arc<Mutex<BTreeMap<NodeId, Member>>>,
+    seen_candidates: Arc<Mutex<BTreeMap<NodeId, Member>>>,
     /// The peers from before this node's start, until its first term begins.
-    former: Arc<Mutex<Vec<Member>>>,
+    former_peers: Arc<Mutex<Vec<Member>>>,
     /// The peers that the data directory keeps for the next start.
     peers: watch::Sender<Vec<Member>>,
 }
@@ -45,25 +45,30 @@ impl QuorumMember {
         mesh: &Mesh,
         data: Option<&Path>,
         voters_max: usize,
-        own: &Member,
-        remembered: Vec<Member>,
+        local_member: &Member,
+        saved_peers: Vec<Member>,
     ) -> Result<QuorumMember, QuorumError> {
         let config = QuorumConfig {
             data: data.map(|data| data.join("quorum")),
-            rank: rank_of(own),
+            rank: rank_of(local_member),
             voters_max,
             ..QuorumConfig::new(mesh.node())
         };
         let quorum = Quorum::start(config, Arc::new(MeshTransport::new(mesh.clone()))).await?;
-        let former = Arc::new(Mutex::new(remembered.clone()));
-        let seen = remembered.into_iter().map(|member| (member.node, member)).collect();
+        let former_peers = Arc::new(Mutex::new(saved_peers.clone()));
+        let seen_candidates = saved_peers.into_iter().map(|member| (member.node, member)).collect();
         let (peers, changed_peers) = watch::channel(Vec::new());
         if let Some(data) = data {
             // The task ends with the last clone of this value.
             spawn(peers::persist_changes(data.to_owned(), changed_peers));
         }
-        let quorum_member =
-            QuorumMember { quorum, mesh: mesh.clone(), seen: Arc::new(Mutex::new(seen)), former, peers };
+        let quorum_member = QuorumMember {
+            quorum,
+            mesh: mesh.clone(),
+            seen_candidates: Arc::new(Mutex::new(seen_candidates)),
+            former_peers,
+            peers,
+        };
         quorum_member.report_candidates();
         Ok(quorum_member)
     }
@@ -77,19 +82,20 @@ impl QuorumMember {
         is_alone: bool,
         had_peers: bool,
         leaders: &Leaders,
-        mut own_term: watch::Receiver<Option<Term>>,
+        mut local_term: watch::Receiver<Option<Term>>,
     ) -> Result<(), QuorumError> {
-        let others = self.mesh.members().into_iter().filter(|member| member.node != self.mesh.node());
-        let has_others = others.into_iter().any(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
+        let other_members = self.mesh.members().into_iter().filter(|member| member.node != self.mesh.node());
+        let has_other_candidates =
+            other_members.into_iter().any(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
         // A pinned scheduler may join a mesh that has lost its scheduler.
         let should_bootstrap =
-            self.quorum.is_new() && !had_peers && (is_alone || role == NodeRole::Scheduler && !has_others);
+            self.quorum.is_new() && !had_peers && (is_alone || role == NodeRole::Scheduler && !has_other_candidates);
         if should_bootstrap {
             self.quorum.found().await?;
         }
         let has_leader = async {
             tokio::select! {
-                _ = own_term.wait_for(Option::is_some) => {}
+                _ = local_term.wait_for(Option::is_some) => {}
                 () = leaders.later_than(Term::default()) => {}
             }
         };
@@ -105,15 +111,15 @@ impl QuorumMember {
     pub(crate) fn report_candidates(&self) {
         let members = self.mesh.members();
         let candidates = members.iter().filter(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
-        let mut seen = self.seen.lock();
+        let mut seen_candidates = self.seen_candidates.lock();
         for member in candidates.clone() {
-            if seen.len() < SEEN_MAX || seen.contains_key(&member.node) {
-                seen.insert(member.node, member.clone());
+            if seen_candidates.len() < SEEN_CANDIDATES_MAX || seen_candidates.contains_key(&member.node) {
+                seen_candidates.insert(member.node, member.clone());
             }
         }
-        drop(seen);
+        drop(seen_candidates);
         let voters = self.quorum.view().borrow().voters.clone();
-        self.remember(&members, &voters);
+        self.save_peers(&members, &voters);
         let mut live: Vec<(NodeId, Rank)> = candidates.map(|member| (member.node, rank_of(member))).collect();
         // The current voters are needed, whatever their rank.
         live.sort_by_key(|(node, rank)| (!voters.contains(node), std::cmp::Reverse(*rank), *node));
@@ -123,9 +129,9 @@ impl QuorumMember {
 
     /// Persists the peers needed to rejoin the cluster, and makes the mesh dial the voters. If no peer is alive, the
     /// mesh dials all saved peers.
-    fn remember(&self, members: &[Member], voters: &[NodeId]) {
+    fn save_peers(&self, members: &[Member], voters: &[NodeId]) {
         let is_peer = |member: &&Member| member.node != self.mesh.node() && member.info.role != Role::Client;
-        let mut peers: BTreeMap<NodeId, Member> = self.seen.lock().clone();
+        let mut peers: BTreeMap<NodeId, Member> = self.seen_candidates.lock().clone();
         peers.extend(members.iter().map(|member| (member.node, member.clone())));
         let mut peers: Vec<Member> =
             peers.into_values().filter(|peer| is_peer(&peer) && !peer.addrs.is_empty()).collect();
@@ -139,21 +145,21 @@ impl QuorumMember {
         let is_alone = !members.iter().any(|member| is_peer(&member));
         let dialed = peers.iter().filter(|peer| is_alone || voters.contains(&peer.node));
         self.mesh.keep_dialing(dialed.map(|peer| (peer.node, peer.addrs.clone())).collect());
-        self.peers.send_if_modified(|kept| {
-            let has_changed = *kept != peers;
-            *kept = peers;
+        self.peers.send_if_modified(|saved| {
+            let has_changed = *saved != peers;
+            *saved = peers;
             has_changed
         });
     }
 
     /// Takes the peers from before this node's start. Later calls return an empty list.
     pub(crate) fn take_former_peers(&self) -> Vec<Member> {
-        std::mem::take(&mut self.former.lock())
+        std::mem::take(&mut self.former_peers.lock())
     }
 
     /// The last known data of a node that could vote.
     pub(crate) fn last_seen(&self, node: NodeId) -> Option<Member> {
-        self.seen.lock().get(&node).cloned()
+        self.seen_candidates.lock().get(&node).cloned()
     }
 
     /// Converts the Raft term `raft_term` to the scheduler's term.
@@ -165,8 +171,8 @@ impl QuorumMember {
     /// until it has the first ledger entries.
     pub(crate) fn leader(&self) -> Option<(Term, NodeId)> {
         let view = self.quorum.view().borrow().clone();
-        let is_founded = self.quorum.ledger().terms_after != Term::default();
-        view.leader.filter(|_| is_founded).map(|leader| (self.term(view.term), leader))
+        let is_bootstrapped = self.quorum.ledger().terms_after != Term::default();
+        view.leader.filter(|_| is_bootstrapped).map(|leader| (self.term(view.term), leader))
     }
 }
 
@@ -202,8 +208,8 @@ mod tests {
 
     use super::*;
 
-    fn member(role: Role, addrs: &[&str], room: u64) -> Member {
-        let info = MemberInfo { name: "node".to_owned(), role, room, keeps: false };
+    fn member(role: Role, addrs: &[&str], memory_mib: u64) -> Member {
+        let info = MemberInfo { name: "node".to_owned(), role, room: memory_mib, keeps: false };
         let addrs = addrs.iter().map(|text| parse_addr(text).unwrap()).collect();
         Member { node: NodeId([1; 32]), info, addrs, incarnation: 1 }
     }

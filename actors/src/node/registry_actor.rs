@@ -45,7 +45,7 @@ const CHANGES_MAX: usize = 20_000;
 /// The gossip messages about data locations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Gossip {
-    /// The sender's digest, which requests the changes that it lacks. The peer replies with `News` and, if `answer` is
+    /// Requests the changes that the sender lacks, given its digest. The peer replies with `News` and, if `answer` is
     /// true, with an `Ask` of its own.
     Ask { digest: Digest, answer: bool },
     /// The changes that the peer lacks.
@@ -68,7 +68,7 @@ pub(crate) enum RegistryInput {
     NodeUp(NodeId),
     NodeDown(NodeId),
     /// This node has gained or dropped these published outputs.
-    Own(Vec<(TaskId, Option<Holding>)>),
+    LocalChanges(Vec<(TaskId, Option<Holding>)>),
     /// A link to a peer is open.
     Link {
         peer: PeerLink,
@@ -94,10 +94,10 @@ pub(crate) struct Locations {
 impl Locations {
     /// A node with a persistent identity must continue with higher version numbers after a restart. Other nodes appear
     /// in no digest until they hold an output.
-    pub(crate) fn new(node: NodeId, keeps_identity: bool) -> Locations {
+    pub(crate) fn new(node: NodeId, has_persistent_identity: bool) -> Locations {
         let now_us = unix_time::now_us();
-        let first = if keeps_identity { now_us } else { 0 };
-        Locations { registry: Arc::new(RwLock::new(Registry::new(node, first))), bytes_sent: Arc::default() }
+        let first_version = if has_persistent_identity { now_us } else { 0 };
+        Locations { registry: Arc::new(RwLock::new(Registry::new(node, first_version))), bytes_sent: Arc::default() }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Registry> {
@@ -165,14 +165,14 @@ impl RegistryActor {
 
     fn on_message(&mut self, peer: PeerLink, message: Gossip) {
         match message {
-            Gossip::Ask { digest, answer } => {
+            Gossip::Ask { digest, answer: wants_digest } => {
                 let registry = self.locations.read();
                 let deltas = registry.lacking(&digest, CHANGES_MAX);
-                let own = answer.then(|| registry.sparse_digest());
+                let local_digest = wants_digest.then(|| registry.sparse_digest());
                 drop(registry);
-                let news = (!deltas.is_empty()).then_some(Gossip::News(deltas));
-                let ask = own.map(|digest| Gossip::Ask { digest, answer: false });
-                self.send_gossip(peer, news.into_iter().chain(ask).collect());
+                let delta_message = (!deltas.is_empty()).then_some(Gossip::News(deltas));
+                let digest_request = local_digest.map(|digest| Gossip::Ask { digest, answer: false });
+                self.send_gossip(peer, delta_message.into_iter().chain(digest_request).collect());
             }
             Gossip::Compare(hash) => {
                 let digest = self.locations.read().sparse_digest();
@@ -234,9 +234,9 @@ impl RegistryActor {
         }
     }
 
-    fn close_links(&mut self, is_needless: impl Fn(&PeerLink) -> bool) {
-        let needless = self.links.iter_mut().filter(|(peer, _)| is_needless(peer));
-        needless.filter_map(|(_, outbox)| outbox.take()).for_each(|outbox| outbox.close());
+    fn close_links(&mut self, is_unused: impl Fn(&PeerLink) -> bool) {
+        let unused = self.links.iter_mut().filter(|(peer, _)| is_unused(peer));
+        unused.filter_map(|(_, outbox)| outbox.take()).for_each(|outbox| outbox.close());
     }
 
     fn open(&mut self, peer: PeerLink) {
@@ -276,7 +276,7 @@ impl NodeActor for RegistryActor {
                 self.locations.write().node_down(node);
                 self.close_links(|peer| peer.node == node);
             }
-            RegistryInput::Own(changes) => self.update_holdings(changes),
+            RegistryInput::LocalChanges(changes) => self.update_holdings(changes),
             RegistryInput::Link { peer, outbox } => {
                 self.links.insert(peer, Some(outbox));
             }
@@ -305,10 +305,10 @@ impl NodeActor for RegistryActor {
             return;
         }
         self.last_round = now;
-        let chosen = self.mesh.gossip_peers();
+        let selected = self.mesh.gossip_peers();
         // A link to any other node would keep a connection open.
-        self.close_links(|peer| peer.is_outbound && !chosen.contains(&peer.node));
-        for node in chosen {
+        self.close_links(|peer| peer.is_outbound && !selected.contains(&peer.node));
+        for node in selected {
             if [true, false].into_iter().all(|is_outbound| !self.links.contains_key(&PeerLink { node, is_outbound })) {
                 self.open(PeerLink { node, is_outbound: true });
             }

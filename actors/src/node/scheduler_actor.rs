@@ -22,8 +22,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::actor_host::NodeActor;
+use super::failure_bursts::FailureBursts;
 use super::leader_term::{CommitError, LeaderTerm};
-use super::loss_bursts::LossBursts;
 use super::serving;
 use super::spans::SchedulerSpans;
 use crate::node_config::NTHREADS_MAX;
@@ -78,7 +78,7 @@ pub(crate) struct SchedulerTerm {
 }
 
 pub(crate) struct SchedulerActor {
-    leading: Option<LeadingScheduler>,
+    leader_state: Option<LeadingScheduler>,
     /// Receives the outcomes of proposed entries.
     inbox: Inbox<SchedulerInput>,
     /// Runs the requests to the quorum.
@@ -87,7 +87,7 @@ pub(crate) struct SchedulerActor {
     spans: Option<Spans>,
     started: Instant,
     workers: HashMap<WorkerId, WorkerLink>,
-    bursts: LossBursts,
+    bursts: FailureBursts,
     clients: HashMap<ClientId, ClientLink>,
     /// The disconnected clients, with their deadlines to reconnect.
     disconnected: Vec<(Instant, ClientId, NodeId)>,
@@ -110,17 +110,17 @@ struct LeadingScheduler {
     mesh: Mesh,
     /// Jobs and data sets whose clients got an error because the ledger write timed out. The entries may still be
     /// committed.
-    refused_keeps: Vec<RefusedKeep>,
+    rejected_entries: Vec<RejectedEntry>,
     /// During recovery: the nodes whose workers have not reported their outputs yet, and the recovery deadline.
     recovery: Option<(BTreeSet<NodeId>, Instant)>,
 }
 
 /// A job or data set that was reported to its client as not persisted, so no later scheduler may restore it.
-struct RefusedKeep {
+struct RejectedEntry {
     name: KeptName,
     job: JobId,
     /// True while its removal from the ledger is in flight.
-    is_leaving: bool,
+    is_being_removed: bool,
 }
 
 struct WorkerLink {
@@ -136,26 +136,26 @@ struct ClientLink {
     unsent: Vec<ClientReply>,
 }
 
-/// The largest number of refused jobs and data sets that the actor remembers.
-const REFUSED_KEEPS_MAX: usize = 1_000;
+/// The largest number of rejected jobs and data sets that the actor remembers.
+const REJECTED_ENTRIES_MAX: usize = 1_000;
 
 /// The largest number of characters of a client's name in the log.
 const LOGGED_NAME_CHARS_MAX: usize = 128;
 
 /// The capacity, in messages, that a reused list keeps.
-const UNSENT_KEPT_MAX: usize = 4_096;
+const BUFFER_CAPACITY_MAX: usize = 4_096;
 
 impl SchedulerActor {
     /// Creates the actor. Its proposals run on `runtime`, and it traces tasks to `spans`.
     pub(crate) fn new(inbox: Inbox<SchedulerInput>, runtime: Handle, spans: Option<Spans>) -> SchedulerActor {
         SchedulerActor {
-            leading: None,
+            leader_state: None,
             inbox,
             runtime,
             spans,
             started: Instant::now(),
             workers: HashMap::new(),
-            bursts: LossBursts::default(),
+            bursts: FailureBursts::default(),
             clients: HashMap::new(),
             disconnected: Vec::new(),
             next_worker: 0,
@@ -164,21 +164,21 @@ impl SchedulerActor {
         }
     }
 
-    fn begin_term(&mut self, begin: SchedulerTerm) {
+    fn begin_term(&mut self, initial: SchedulerTerm) {
         self.end_term();
-        let SchedulerTerm { term, header, recording, mesh, restored, expected, recovery_timeout } = begin;
+        let SchedulerTerm { term, header, recording, mesh, restored, expected, recovery_timeout } = initial;
         // Ids of an earlier scheduler must not name workers of this one.
         self.next_worker = self.next_worker.max(WorkerId::first_of(term.id).0);
         self.started = Instant::now();
         let recovery = Some((expected.into_iter().collect(), Instant::now() + recovery_timeout));
-        self.leading = Some(LeadingScheduler {
+        self.leader_state = Some(LeadingScheduler {
             machine: header.scheduler(),
             recorder: recording.as_ref().map(Recording::recorder),
             _recording: recording,
             spans: self.spans.clone().map(|spans| SchedulerSpans::new(spans, self.started)),
             term,
             mesh,
-            refused_keeps: Vec::new(),
+            rejected_entries: Vec::new(),
             recovery,
         });
         restored.into_iter().for_each(|input| self.event(input));
@@ -187,7 +187,7 @@ impl SchedulerActor {
 
     /// Closes all links and drops the machine.
     fn end_term(&mut self) {
-        self.leading = None;
+        self.leader_state = None;
         self.workers.drain().for_each(|(_, link)| link.outbox.close());
         self.clients.drain().for_each(|(_, link)| link.outbox.close());
         self.disconnected.clear();
@@ -204,20 +204,20 @@ impl SchedulerActor {
     }
 
     fn event_at(&mut self, now: Time, event: Input) {
-        let Some(leading) = &mut self.leading else { return };
-        if let Some(recorder) = &leading.recorder {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        if let Some(recorder) = &leader_state.recorder {
             recorder.record_input(now, &event);
         }
-        let Some(spans) = &mut leading.spans else {
-            return leading.machine.apply(now, event, &mut self.effects);
+        let Some(spans) = &mut leader_state.spans else {
+            return leader_state.machine.apply(now, event, &mut self.effects);
         };
         let (to_workers, to_clients) = (self.effects.to_workers.len(), self.effects.to_clients.len());
         spans.event(now, &event);
-        leading.machine.apply(now, event, &mut self.effects);
+        leader_state.machine.apply(now, event, &mut self.effects);
         spans.effects(now, &self.effects.to_workers[to_workers..], &self.effects.to_clients[to_clients..]);
     }
 
-    fn lose_worker(&mut self, worker: WorkerId, reason: &'static str, is_silent: bool) {
+    fn remove_worker(&mut self, worker: WorkerId, reason: &'static str, is_silent: bool) {
         if let Some(link) = self.workers.remove(&worker) {
             tracing::warn!(worker = worker.number(), node = %link.node, reason, "worker lost");
             link.outbox.close();
@@ -226,7 +226,7 @@ impl SchedulerActor {
         }
     }
 
-    fn lose_client(&mut self, client: ClientId) {
+    fn remove_client(&mut self, client: ClientId) {
         if let Some(link) = self.clients.remove(&client) {
             link.outbox.close();
         }
@@ -235,25 +235,27 @@ impl SchedulerActor {
 
     /// Ends the recovery once all expected workers have reported, or when its time is over.
     fn end_recovery_if_complete(&mut self) {
-        let Some(LeadingScheduler { recovery: Some((awaited, deadline)), .. }) = &self.leading else { return };
-        if !awaited.is_empty() && Instant::now() < *deadline {
+        let Some(LeadingScheduler { recovery: Some((pending_workers, deadline)), .. }) = &self.leader_state else {
+            return;
+        };
+        if !pending_workers.is_empty() && Instant::now() < *deadline {
             return;
         }
-        if !awaited.is_empty() {
+        if !pending_workers.is_empty() {
             tracing::warn!(
-                workers = awaited.len(),
+                workers = pending_workers.len(),
                 "some workers have not registered in time: the jobs continue without them"
             );
         }
-        if let Some(leading) = &mut self.leading {
-            leading.recovery = None;
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.recovery = None;
         }
         self.event(Input::Recovered);
     }
 
     fn stop_waiting_for(&mut self, node: NodeId) {
-        if let Some(LeadingScheduler { recovery: Some((awaited, _)), .. }) = &mut self.leading {
-            awaited.remove(&node);
+        if let Some(LeadingScheduler { recovery: Some((pending_workers, _)), .. }) = &mut self.leader_state {
+            pending_workers.remove(&node);
         }
     }
 
@@ -262,34 +264,40 @@ impl SchedulerActor {
         let on_node = self.workers.iter().filter(|(_, link)| link.node == node);
         let lost: Vec<WorkerId> = on_node.map(|(&worker, _)| worker).collect();
         for worker in lost {
-            self.lose_worker(worker, "its node is down", true);
+            self.remove_worker(worker, "its node is down", true);
         }
     }
 
     /// Drops the clients of a node that has left or exited. They will not reconnect, even if their links still appear
     /// open.
-    fn on_node_gone(&mut self, node: NodeId) {
-        let disconnected = self.disconnected.extract_if(.., |(_, _, at)| *at == node).map(|(_, client, _)| client);
+    fn on_node_exited(&mut self, node: NodeId) {
+        let disconnected =
+            self.disconnected.extract_if(.., |(_, _, client_node)| *client_node == node).map(|(_, client, _)| client);
         let linked = self.clients.iter().filter(|(_, link)| link.node == node).map(|(client, _)| *client);
         let gone: Vec<ClientId> = disconnected.chain(linked).collect();
-        gone.into_iter().for_each(|client| self.lose_client(client));
+        gone.into_iter().for_each(|client| self.remove_client(client));
     }
 
     /// Closes all links because the leader lease has expired. If this node keeps its term, as after a pause of the
     /// whole cluster, workers and clients reconnect. Otherwise the actor receives `EndTerm`.
     fn close_links(&mut self) {
         let unsent = std::mem::take(&mut self.effects);
-        if let Some(leading) = self.leading.as_ref().filter(|_| !self.workers.is_empty() || !self.clients.is_empty()) {
-            tracing::warn!(term = leading.term.id.number(), "this node may have lost its quorum: it closes all links");
+        if let Some(leader_state) =
+            self.leader_state.as_ref().filter(|_| !self.workers.is_empty() || !self.clients.is_empty())
+        {
+            tracing::warn!(
+                term = leader_state.term.id.number(),
+                "this node may have lost its quorum: it closes all links"
+            );
         }
         for entry in unsent.to_log {
             let problem = "the scheduler may have lost its quorum".to_owned();
             self.event(Input::NotLogged { entry, problem, was_proposed: false });
         }
-        let until = Instant::now() + CLIENT_GRACE;
+        let reconnect_deadline = Instant::now() + CLIENT_GRACE;
         for (client, link) in self.clients.drain() {
             link.outbox.close();
-            self.disconnected.push((until, client, link.node));
+            self.disconnected.push((reconnect_deadline, client, link.node));
         }
         let workers: Vec<(WorkerId, WorkerLink)> = self.workers.drain().collect();
         for (worker, link) in workers {
@@ -302,8 +310,8 @@ impl SchedulerActor {
 
     /// True if this node's leader lease is still valid.
     fn still_leads(&mut self) -> bool {
-        let Some(leading) = &self.leading else { return false };
-        if leading.term.still_leads() {
+        let Some(leader_state) = &self.leader_state else { return false };
+        if leader_state.term.still_leads() {
             return true;
         }
         self.close_links();
@@ -312,33 +320,33 @@ impl SchedulerActor {
 
     /// Removes jobs and data sets that were committed too late from the ledger, so that no later scheduler restores
     /// them. Their clients have already received an error.
-    fn forget_refused_keeps(&mut self) {
-        let Some(LeadingScheduler { machine, term, refused_keeps, .. }) = &mut self.leading else { return };
-        if refused_keeps.is_empty() {
+    fn remove_rejected_entries(&mut self) {
+        let Some(LeadingScheduler { machine, term, rejected_entries, .. }) = &mut self.leader_state else { return };
+        if rejected_entries.is_empty() {
             return;
         }
         let ledger = term.quorum.ledger();
         // If the name has been persisted again since, keep the new entry.
-        refused_keeps.retain(|it| !machine.keeps(&it.name));
-        for it in refused_keeps.iter_mut().filter(|it| !it.is_leaving) {
-            if ledger.kept.get(&it.name).is_some_and(|stored| stored.job == it.job) {
-                it.is_leaving = true;
-                self.effects.to_log.push(LedgerEntry::Forget(it.name.clone()));
+        rejected_entries.retain(|rejected| !machine.keeps(&rejected.name));
+        for rejected in rejected_entries.iter_mut().filter(|rejected| !rejected.is_being_removed) {
+            if ledger.kept.get(&rejected.name).is_some_and(|stored| stored.job == rejected.job) {
+                rejected.is_being_removed = true;
+                self.effects.to_log.push(LedgerEntry::Forget(rejected.name.clone()));
             }
         }
     }
 
     /// Proposes entries for the ledger, one after the other.
-    fn log(&mut self) {
-        let Some(leading) = &self.leading else { return };
+    fn propose_entries(&mut self) {
+        let Some(leader_state) = &self.leader_state else { return };
         if self.effects.to_log.is_empty() {
             return;
         }
         let entries = std::mem::take(&mut self.effects.to_log);
-        let (term, mesh, inbox) = (leading.term.clone(), leading.mesh.clone(), self.inbox.clone());
+        let (term, mesh, inbox) = (leader_state.term.clone(), leader_state.mesh.clone(), self.inbox.clone());
         spawn_on(&self.runtime, async move {
             for entry in entries {
-                let outcome = term.log(&mesh, &entry).await;
+                let outcome = term.commit(&mesh, &entry).await;
                 inbox.push(SchedulerInput::Logged { term: term.id, entry, outcome });
             }
         });
@@ -350,43 +358,51 @@ impl NodeActor for SchedulerActor {
     const TICK: Option<Duration> = Some(Duration::from_micros(TICK_US));
 
     fn needs_ticks(&self) -> bool {
-        self.leading.is_some()
+        self.leader_state.is_some()
     }
 
     fn tick(&mut self) {
         let now = Instant::now();
         self.bursts.tick(now);
-        if self.leading.is_none() || !self.still_leads() {
+        if self.leader_state.is_none() || !self.still_leads() {
             return;
         }
-        let gone: Vec<ClientId> =
-            self.disconnected.extract_if(.., |(until, ..)| *until <= now).map(|(_, client, _)| client).collect();
-        gone.into_iter().for_each(|client| self.lose_client(client));
-        self.forget_refused_keeps();
+        let gone: Vec<ClientId> = self
+            .disconnected
+            .extract_if(.., |(reconnect_deadline, ..)| *reconnect_deadline <= now)
+            .map(|(_, client, _)| client)
+            .collect();
+        gone.into_iter().for_each(|client| self.remove_client(client));
+        self.remove_rejected_entries();
         self.event(Input::Tick);
     }
 
     fn input(&mut self, input: SchedulerInput) {
         match input {
-            SchedulerInput::BeginTerm(begin) => self.begin_term(*begin),
+            SchedulerInput::BeginTerm(initial) => self.begin_term(*initial),
             SchedulerInput::EndTerm => self.end_term(),
             SchedulerInput::Logged { term, entry, outcome } => {
-                let Some(leading) = self.leading.as_mut().filter(|leading| leading.term.id == term) else { return };
+                let Some(leader_state) = self.leader_state.as_mut().filter(|leader_state| leader_state.term.id == term)
+                else {
+                    return;
+                };
                 match (&entry, &outcome) {
-                    (LedgerEntry::Keep(kept), Err(_)) if leading.refused_keeps.len() < REFUSED_KEEPS_MAX => {
-                        leading.refused_keeps.push(RefusedKeep {
+                    (LedgerEntry::Keep(kept), Err(_)) if leader_state.rejected_entries.len() < REJECTED_ENTRIES_MAX => {
+                        leader_state.rejected_entries.push(RejectedEntry {
                             name: kept.name.clone(),
                             job: kept.job,
-                            is_leaving: false,
+                            is_being_removed: false,
                         });
                     }
-                    (LedgerEntry::Forget(name), Ok(())) => leading.refused_keeps.retain(|it| it.name != *name),
+                    (LedgerEntry::Forget(name), Ok(())) => {
+                        leader_state.rejected_entries.retain(|rejected| rejected.name != *name)
+                    }
                     (LedgerEntry::Forget(name), Err(_)) => {
-                        leading
-                            .refused_keeps
+                        leader_state
+                            .rejected_entries
                             .iter_mut()
-                            .filter(|it| it.name == *name)
-                            .for_each(|it| it.is_leaving = false);
+                            .filter(|rejected| rejected.name == *name)
+                            .for_each(|rejected| rejected.is_being_removed = false);
                     }
                     _ => {}
                 }
@@ -396,7 +412,7 @@ impl NodeActor for SchedulerActor {
                 });
             }
             SchedulerInput::WorkerLink { info, protocol, outbox, welcome } => {
-                let Some(term) = self.leading.as_ref().map(|leading| leading.term.id) else { return };
+                let Some(term) = self.leader_state.as_ref().map(|leader_state| leader_state.term.id) else { return };
                 let worker = WorkerId(self.next_worker);
                 // An error means that the worker has gone, and its link with it.
                 if welcome.send((worker, term)).is_err() {
@@ -410,19 +426,21 @@ impl NodeActor for SchedulerActor {
             SchedulerInput::FromWorker { worker, messages } => {
                 let now = self.now();
                 for message in messages {
-                    let is_all =
+                    let is_inventory_complete =
                         matches!(&message, WorkerMessage::Base(FromWorker::Inventory(Inventory { is_last: true, .. })));
                     self.event_at(now, Input::FromWorker { worker, message });
-                    if let Some(node) = self.workers.get(&worker).map(|link| link.node).filter(|_| is_all) {
+                    if let Some(node) =
+                        self.workers.get(&worker).map(|link| link.node).filter(|_| is_inventory_complete)
+                    {
                         self.stop_waiting_for(node);
                     }
                 }
             }
             SchedulerInput::WorkerLinkClosed { worker, is_silent } => {
-                self.lose_worker(worker, "its link is closed", is_silent)
+                self.remove_worker(worker, "its link is closed", is_silent)
             }
             SchedulerInput::ClientLink { node, outbox, welcome } => {
-                let Some(term) = self.leading.as_ref().map(|leading| leading.term.id) else { return };
+                let Some(term) = self.leader_state.as_ref().map(|leader_state| leader_state.term.id) else { return };
                 let client = ClientId(self.next_client);
                 if welcome.send((client, term)).is_err() {
                     return;
@@ -446,7 +464,7 @@ impl NodeActor for SchedulerActor {
             SchedulerInput::NodeDown { node, is_gone } => {
                 self.on_node_down(node);
                 if is_gone {
-                    self.on_node_gone(node);
+                    self.on_node_exited(node);
                 }
             }
         }
@@ -463,14 +481,14 @@ impl NodeActor for SchedulerActor {
             let lost_workers = send_grouped(&mut self.effects.to_workers, &mut self.workers);
             let lost_clients = send_grouped(&mut self.effects.to_clients, &mut self.clients);
             for worker in lost_workers {
-                self.lose_worker(worker, "it does not read", false);
+                self.remove_worker(worker, "it is not reading its messages", false);
             }
             for client in lost_clients {
                 self.input(SchedulerInput::ClientLinkClosed { client });
             }
         }
         self.effects.warnings.drain(..).for_each(|warning| tracing::warn!(warning));
-        self.log();
+        self.propose_entries();
     }
 }
 
@@ -506,13 +524,13 @@ fn send_grouped<K: Copy + Eq + Hash, M: Serialize + Send + 'static>(
         }
         unsent.push(message);
     }
-    messages.shrink_to(UNSENT_KEPT_MAX);
+    messages.shrink_to(BUFFER_CAPACITY_MAX);
     receivers.retain(|receiver| {
         let Some(link) = links.get_mut(receiver) else { return false };
         let (outbox, unsent) = link.parts();
         let sent = outbox.send(unsent.drain(..));
         unsent.clear();
-        unsent.shrink_to(UNSENT_KEPT_MAX);
+        unsent.shrink_to(BUFFER_CAPACITY_MAX);
         sent.is_err()
     });
     receivers
@@ -570,7 +588,7 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
         Welcome::Client { client, term, kinds },
         &outbox,
         &inbox,
-        is_question,
+        is_rate_limited,
         input,
     )
     .await;
@@ -578,7 +596,7 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
 }
 
 /// True for the small messages of a client that cause much work or a large answer, and that no task waits for.
-fn is_question(message: &ClientMessage) -> bool {
+fn is_rate_limited(message: &ClientMessage) -> bool {
     matches!(
         message,
         ClientMessage::Shares { .. }

@@ -42,14 +42,14 @@ impl BlockStore for ServedStore {
     fn get_try(&self, task: TaskId, attempt: Attempt) -> Option<Encoded> {
         // Only the state machine knows which attempt produced an output. If the attempt matches both before and after
         // the read, the value belongs to it.
-        let holds = || {
-            let (answer, answered) = std::sync::mpsc::sync_channel(1);
+        let has_attempt = || {
+            let (answer, reply_rx) = std::sync::mpsc::sync_channel(1);
             self.worker.get()?.push(WorkerInput::Holds { task, attempt, answer });
-            answered.recv().ok().filter(|holds| *holds)
+            reply_rx.recv().ok().filter(|has_attempt| *has_attempt)
         };
-        holds()?;
+        has_attempt()?;
         let value = self.get(task)?;
-        holds().map(|_| value)
+        has_attempt().map(|_| value)
     }
 
     fn put(&self, task: TaskId, value: Encoded) -> Result<(), String> {
@@ -57,8 +57,8 @@ impl BlockStore for ServedStore {
         // This may wait for the disk, which the actor must not do.
         let value = self.store.admit(Value::Encoded(value)).map_err(|refused| refused.to_string())?;
         // Only the machine knows whether a running task or fetch may still write an output with this id.
-        let (answer, answered) = std::sync::mpsc::sync_channel(1);
+        let (answer, reply_rx) = std::sync::mpsc::sync_channel(1);
         worker.push(WorkerInput::Put { task, value, answer });
-        answered.recv().unwrap_or_else(|_| Err(format!("the node is shutting down: {}", starling_link::TRY_AGAIN)))
+        reply_rx.recv().unwrap_or_else(|_| Err(format!("the node is shutting down: {}", starling_link::TRY_AGAIN)))
     }
 }

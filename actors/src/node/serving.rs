@@ -9,33 +9,36 @@ use starling_runtime::mesh::{Budget, Link};
 use starling_link::{Decoding, Encoding, MessageReceiver, Outbox, Welcome, encode_one, next_messages};
 
 /// The rate-limit cost of a new link to an actor, in requests.
-const REGISTRATION_UNITS: usize = 20;
+const REGISTRATION_COST: usize = 20;
 
 /// Waits until the peer's rate limit allows another registration.
 pub(super) async fn throttle_registration(link: &Link) {
-    link.rx.account().spend(Budget::Requests, REGISTRATION_UNITS).await;
+    link.rx.account().spend(Budget::Requests, REGISTRATION_COST).await;
 }
 
 /// Answers the first message of a link with `welcome`, and then serves both directions until the link is closed. It
-/// sends the messages of `outbox`, and puts received messages into `inbox` as `input` wraps them. The caller has to
-/// report that the link is closed. Messages for which `is_question` is true are rate-limited.
+/// sends the messages of `outbox`, and puts received messages into `inbox` as `to_input` wraps them. The caller has to
+/// report that the link is closed. Messages for which `is_rate_limited` is true are rate-limited.
 pub(super) async fn serve<Sent, Received, I>(
     link: Link,
     term: Term,
     welcome: Welcome,
     outbox: &Outbox<Sent>,
     inbox: &Inbox<I>,
-    is_question: impl Fn(&Received) -> bool,
-    input: impl Fn(Vec<Received>) -> I,
+    is_rate_limited: impl Fn(&Received) -> bool,
+    to_input: impl Fn(Vec<Received>) -> I,
 ) where
     Sent: Serialize + Send + 'static,
     Received: DeserializeOwned,
 {
     let codec = (Encoding::plain(), Decoding::plain());
-    serve_while_allowed(link, codec, term, welcome, outbox, inbox, is_question, |messages| Some(input(messages))).await;
+    serve_while_allowed(link, codec, term, welcome, outbox, inbox, is_rate_limited, |messages| {
+        Some(to_input(messages))
+    })
+    .await;
 }
 
-/// As [`serve`], in this encoding, and closes the link when `input` refuses messages.
+/// As [`serve`], in this encoding, and closes the link when `to_input` refuses messages.
 pub(super) async fn serve_while_allowed<Sent, Received, I>(
     link: Link,
     (encoding, decoding): (Encoding<Sent>, Decoding<Received>),
@@ -43,8 +46,8 @@ pub(super) async fn serve_while_allowed<Sent, Received, I>(
     welcome: Welcome,
     outbox: &Outbox<Sent>,
     inbox: &Inbox<I>,
-    is_question: impl Fn(&Received) -> bool,
-    input: impl Fn(Vec<Received>) -> Option<I>,
+    is_rate_limited: impl Fn(&Received) -> bool,
+    to_input: impl Fn(Vec<Received>) -> Option<I>,
 ) where
     Sent: Serialize + Send + 'static,
     Received: DeserializeOwned,
@@ -57,11 +60,11 @@ pub(super) async fn serve_while_allowed<Sent, Received, I>(
         let account = link.rx.account().clone();
         let mut messages = MessageReceiver::new_in(decoding, link.rx, term);
         while let Some(messages) = next_messages(&mut messages, link.peer).await {
-            let questions = messages.iter().filter(|message| is_question(message)).count();
-            if questions > 0 {
-                account.spend(Budget::Requests, questions).await;
+            let limited_count = messages.iter().filter(|message| is_rate_limited(message)).count();
+            if limited_count > 0 {
+                account.spend(Budget::Requests, limited_count).await;
             }
-            let Some(input) = input(messages) else { return };
+            let Some(input) = to_input(messages) else { return };
             inbox.extend_when_free([input]).await;
         }
     }

@@ -23,7 +23,6 @@ use tokio::time::timeout;
 use super::actor_host::ActorHost;
 use super::coordination_actor::CoordinationActor;
 use super::directory_actor::DirectoryActor;
-use super::dismissal::watch_dismissal;
 use super::execution_counters::ExecutionCounters;
 use super::join_retries::JoinRetries;
 use super::leadership::{LeaderInboxes, Leadership};
@@ -34,10 +33,11 @@ use super::registry_actor::{Locations, Locator, RegistryActor};
 use super::scheduler_actor::SchedulerActor;
 use super::served_store::ServedStore;
 use super::spawning::{ActorDef, Spawner};
+use super::ticket_expiry::watch_ticket_validity;
 use super::vitals::VitalsServer;
 use super::worker_actor::WorkerActor;
 use super::worker_loop::{RegisteredLink, WorkerLoop};
-use super::{LeaveHandle, Node, NodeParts, default_directory, limits, worker_actor};
+use super::{Node, NodeParts, RetirementHandle, default_directory, limits, worker_actor};
 use crate::data_dir::{ClaimedDirectory, peers};
 use crate::node_config::{MeshOptions, NTHREADS_MAX, NodeConfig, NodeRole, Stopped};
 use starling_client::NodeClient;
@@ -85,10 +85,11 @@ impl Node {
             member: member_info(&config),
             limits: options.limits.clone(),
         };
-        let served = ServedStore::new(store.clone());
-        let (mesh, events) = Mesh::start(mesh_config, served.clone()).await?;
+        let served_store = ServedStore::new(store.clone());
+        let (mesh, events) = Mesh::start(mesh_config, served_store.clone()).await?;
         let started =
-            async { Startup::new(config, options, mesh.clone(), store, claimed)?.run(events, &served).await }.await;
+            async { Startup::new(config, options, mesh.clone(), store, claimed)?.run(events, &served_store).await }
+                .await;
         if started.is_err() {
             mesh.shutdown().await;
         }
@@ -166,7 +167,7 @@ impl Startup {
     }
 
     /// Runs the remaining steps in order.
-    async fn run(mut self, events: mpsc::Receiver<MeshEvent>, served: &ServedStore) -> Result<Node, NodeError> {
+    async fn run(mut self, events: mpsc::Receiver<MeshEvent>, served_store: &ServedStore) -> Result<Node, NodeError> {
         let saved_peers = self.dial_saved_peers();
         if self.config.role == NodeRole::Joining {
             self.join_and_choose_role().await?;
@@ -181,10 +182,10 @@ impl Startup {
         self.accept_links(events, &node_client);
         self.join_cluster().await?;
         let (stop, stopped) = watch::channel(None);
-        let (registering, leaving) = if self.config.role.runs_tasks() {
-            let (worker, leaving) = self.start_worker(&node_client, served)?;
-            let first = self.register_worker(&worker).await?;
-            (Some(spawn(worker.run(first, stop.clone()))), Some(leaving))
+        let (registration_task, retirement) = if self.config.role.runs_tasks() {
+            let (worker, retirement) = self.start_worker(&node_client, served_store)?;
+            let first_link = self.register_worker(&worker).await?;
+            (Some(spawn(worker.run(first_link, stop.clone()))), Some(retirement))
         } else {
             (None, None)
         };
@@ -208,8 +209,8 @@ impl Startup {
             leaders: self.leaders,
             stopped,
             tasks: self.tasks,
-            registering,
-            leaving,
+            registration_task,
+            retirement,
         };
         Ok(Node { running: Box::new(parts) })
     }
@@ -241,13 +242,13 @@ impl Startup {
     /// Starts the Raft node, and the actors that it activates when it is elected.
     async fn start_quorum(&mut self, saved_peers: Vec<Member>) -> Result<(), NodeError> {
         let (info, addrs) = (member_info(&self.config), self.mesh.listen_addrs());
-        let own = Member { node: self.mesh.node(), info, addrs, incarnation: 0 };
+        let local_member = Member { node: self.mesh.node(), info, addrs, incarnation: 0 };
         let default_dir = self.claimed.as_ref().zip(self.options.cluster.as_ref());
         if let Some((claimed, cluster)) = default_dir {
             claimed.reserve_for(cluster);
         }
         let data = self.claimed.as_ref().map(|claimed| claimed.path.as_path());
-        let member = QuorumMember::start(&self.mesh, data, self.config.voters, &own, saved_peers).await?;
+        let member = QuorumMember::start(&self.mesh, data, self.config.voters, &local_member, saved_peers).await?;
         if let Some((claimed, _)) = default_dir {
             self.tasks
                 .push(spawn(default_directory::record_bootstrap_time(claimed.path.clone(), member.quorum.clone())));
@@ -332,13 +333,13 @@ impl Startup {
     fn start_worker(
         &mut self,
         node_client: &Arc<NodeClient>,
-        served: &ServedStore,
-    ) -> Result<(WorkerLoop, LeaveHandle), NodeError> {
-        let leave: Arc<Notify> = Arc::default();
-        let inbox = spawn_worker(self, node_client, leave.clone())?;
-        served.set_worker(inbox.clone());
+        served_store: &ServedStore,
+    ) -> Result<(WorkerLoop, RetirementHandle), NodeError> {
+        let retired: Arc<Notify> = Arc::default();
+        let inbox = spawn_worker(self, node_client, retired.clone())?;
+        served_store.set_worker(inbox.clone());
         let (registered, is_registered) = watch::channel(false);
-        let leaving = LeaveHandle { inbox: inbox.clone(), is_registered };
+        let retirement = RetirementHandle { inbox: inbox.clone(), is_registered };
         self.tasks.push(spawn(memory::watch(self.store.clone(), self.config.memory.counts_process, {
             let inbox = inbox.clone();
             move |status| inbox.push(worker_actor::WorkerInput::Event(worker::Event::Status(status)))
@@ -346,7 +347,7 @@ impl Startup {
         let worker = WorkerLoop {
             inbox,
             registered,
-            leave,
+            retired,
             info: worker_info(&self.config, &self.mesh),
             mesh: self.mesh.clone(),
             leaders: self.leaders.clone(),
@@ -355,7 +356,7 @@ impl Startup {
             node_client: Arc::downgrade(node_client),
         };
         node_client.set_worker_info(&worker.info);
-        Ok((worker, leaving))
+        Ok((worker, retirement))
     }
 
     /// Registers the worker for the first time. `None` if a node that can lead has found no scheduler yet.
@@ -368,7 +369,7 @@ impl Startup {
                     Err(self.joined.clone().map_or(NodeError::NoJoin, NodeError::NoScheduler))
                 }
                 Err(NodeError::Mesh(MeshError::Timeout { .. })) if self.config.role.may_lead() => Ok(None),
-                first => first,
+                first_link => first_link,
             }
         };
         Box::pin(self.retries.run(register)).await
@@ -378,7 +379,7 @@ impl Startup {
     fn watch_stop_conditions(&mut self, stop: watch::Sender<Option<Stopped>>) {
         // A worker rejoins in its own loop.
         let rejoin = if self.config.role.runs_tasks() { Vec::new() } else { self.config.join.clone() };
-        self.tasks.push(spawn(watch_dismissal(stop.clone(), self.mesh.clone(), rejoin)));
+        self.tasks.push(spawn(watch_ticket_validity(stop.clone(), self.mesh.clone(), rejoin)));
         self.tasks.push(spawn(watch_faults(self.host.fault(), stop, self.mesh.clone())));
     }
 }
@@ -463,12 +464,12 @@ fn prepare_to_lead(
     let scheduler = host.spawn("scheduler", INBOX_FULL, move |inbox| SchedulerActor::new(inbox, runtime, spans))?;
     let runtime = tokio::runtime::Handle::current();
     let coordination = host.spawn("coordination", INBOX_FULL, move |inbox| CoordinationActor::new(inbox, runtime))?;
-    let (term, seen) = watch::channel(None);
+    let (term, term_rx) = watch::channel(None);
     Ok(Leadership {
         quorum_member: quorum_member.clone(),
         mesh: mesh.clone(),
         leaders: leaders.clone(),
-        inboxes: LeaderInboxes { scheduler, coordination, directory, term: seen },
+        inboxes: LeaderInboxes { scheduler, coordination, directory, term: term_rx },
         config: scheduler_config,
         record: config.record.clone(),
         term,
@@ -479,7 +480,7 @@ fn prepare_to_lead(
 fn spawn_worker(
     startup: &Startup,
     node_client: &Arc<NodeClient>,
-    leave: Arc<Notify>,
+    retired: Arc<Notify>,
 ) -> Result<Inbox<worker_actor::WorkerInput>, NodeError> {
     let Startup { host, config, mesh, store, profiler, .. } = startup;
     let (registry, counters) = (startup.registry.clone(), startup.counters.clone());
@@ -516,12 +517,12 @@ fn spawn_worker(
     let (spans, name) = (Spans::installed(), config.name.clone());
     let inbox = host.spawn("worker", INBOX_FULL, move |inbox| {
         let actor = WorkerActor::new(machine, inbox, registry, executor, store, mesh, runtime);
-        actor.with_leave_signal(leave).with_spans(spans, name)
+        actor.with_retirement_signal(retired).with_spans(spans, name)
     })?;
     // It is set before any task can be assigned, since registration follows.
     let _ = inbox_slot.set(inbox.clone());
-    let pins = inbox.clone();
-    node_client.on_pin_change(move |change| pins.push(worker_actor::WorkerInput::Pin(change)));
+    let pin_inbox = inbox.clone();
+    node_client.on_pin_change(move |change| pin_inbox.push(worker_actor::WorkerInput::Pin(change)));
     Ok(inbox)
 }
 

@@ -35,8 +35,8 @@ pub(super) fn gather(
     let quorum = quorum_member.map(|quorum_member| {
         let view = quorum_member.quorum.view().borrow().clone();
         let votes = |node: &NodeId| voting.is_none_or(|voting| voting.contains(node));
-        let is_away = |node: &&NodeId| !votes(node) || !members.iter().any(|member| member.node == **node);
-        let away = view.voters.iter().filter(is_away).filter_map(|node| quorum_member.last_seen(*node));
+        let is_unavailable = |node: &&NodeId| !votes(node) || !members.iter().any(|member| member.node == **node);
+        let away = view.voters.iter().filter(is_unavailable).filter_map(|node| quorum_member.last_seen(*node));
         QuorumStatus {
             has_quorum: view.has_quorum,
             away: away.map(member_status).collect(),
@@ -45,12 +45,12 @@ pub(super) fn gather(
             problem: view.problem,
         }
     });
-    let known = known_leader(leaders, quorum_member);
+    let leader = known_leader(leaders, quorum_member);
     NodeStatus {
         node: mesh.node(),
         name: name.to_owned(),
-        term: known.map(|known| known.0).or_else(|| leaders.known().map(|known| known.0)),
-        leader: known.map(|known| known.1),
+        term: leader.map(|leader| leader.0).or_else(|| leaders.known().map(|leader| leader.0)),
+        leader: leader.map(|leader| leader.1),
         quorum,
         members: members.into_iter().map(member_status).collect(),
     }

@@ -35,7 +35,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(2);
 const BATCH_LEN_MAX: usize = 64;
 /// The longest run time of a tiny task, in microseconds. Waking a thread to report such a task takes longer than the
 /// task.
-const TINY_US: u64 = 20;
+const TINY_TASK_US: u64 = 20;
 /// The maximum delay for batching completions of tiny tasks, even if other tasks need their outputs.
 const TINY_BATCH_DELAY: Duration = Duration::from_micros(100);
 /// The maximum number of nodes to try when searching for an output.
@@ -77,7 +77,7 @@ pub(crate) struct WorkerActor {
     /// Runs fetches.
     runtime: Handle,
     /// Notified when the scheduler has retired this worker.
-    leave: Arc<Notify>,
+    retired: Arc<Notify>,
     /// Decides whether a draining worker postpones its retirement.
     draining: DrainState,
     /// `None` while there is no scheduler.
@@ -87,7 +87,7 @@ pub(crate) struct WorkerActor {
     /// The effects of the last events. The list is reused.
     effects: WorkerEffects,
     /// An empty buffer that is swapped with `effects` while they are performed.
-    spare: WorkerEffects,
+    spare_effects: WorkerEffects,
     to_scheduler: Vec<WorkerMessage>,
     /// True if a message in `to_scheduler` must be sent without batching delay.
     is_urgent: bool,
@@ -120,12 +120,12 @@ impl WorkerActor {
             store,
             mesh,
             runtime,
-            leave: Arc::default(),
+            retired: Arc::default(),
             draining: DrainState::default(),
             outbox: None,
             status: WorkerStatus::default(),
             effects: WorkerEffects::default(),
-            spare: WorkerEffects::default(),
+            spare_effects: WorkerEffects::default(),
             to_scheduler: Vec::new(),
             is_urgent: false,
             is_flush_due: false,
@@ -136,8 +136,8 @@ impl WorkerActor {
     }
 
     /// Sets the signal to notify when the scheduler has retired the worker.
-    pub(crate) fn with_leave_signal(self, leave: Arc<Notify>) -> WorkerActor {
-        WorkerActor { leave, ..self }
+    pub(crate) fn with_retirement_signal(self, retired: Arc<Notify>) -> WorkerActor {
+        WorkerActor { retired, ..self }
     }
 
     /// Traces tasks to `spans`, under the worker's name.
@@ -158,9 +158,11 @@ impl WorkerActor {
         self.machine.apply(now, WorkerEvent::Base(event), &mut self.effects);
     }
 
-    fn drain(&mut self, step: DrainCommand) {
-        let DrainCommand::Ask { hold, activity } = step else { return self.draining.hold = None };
-        self.draining.hold = Some(hold);
+    fn drain(&mut self, command: DrainCommand) {
+        let DrainCommand::RequestRetirement { keep_alive, activity } = command else {
+            return self.draining.keep_alive = None;
+        };
+        self.draining.keep_alive = Some(keep_alive);
         self.machine.drain(&mut self.effects);
         self.event(Event::LeaveWanted);
         // An error means that nobody waits any longer.
@@ -195,21 +197,21 @@ impl WorkerActor {
     /// Drops values. Their `Drop` may be the user's code. Large values are dropped on another thread, because that
     /// takes time.
     fn drop_values(&self, values: Vec<Removed>) {
-        const LARGE: u64 = 64 * 1024;
+        const LARGE_BYTES: u64 = 64 * 1024;
         if values.is_empty() {
             return;
         }
         let nbytes = values.iter().map(Removed::memory_bytes).sum::<u64>();
-        let is_large = nbytes > LARGE;
-        let dropping = move || {
+        let is_large = nbytes > LARGE_BYTES;
+        let drop_all = move || {
             if catch_unwind(AssertUnwindSafe(|| on_deep_stack(nbytes, || drop(values)))).is_err() {
                 tracing::warn!("a value panicked when it was dropped");
             }
         };
         if is_large {
-            self.runtime.spawn_blocking(dropping);
+            self.runtime.spawn_blocking(drop_all);
         } else {
-            dropping();
+            drop_all();
         }
     }
 
@@ -219,32 +221,32 @@ impl WorkerActor {
         spawn_on(&self.runtime, async move {
             let mut outcome: FixedMap<TaskId, Option<u64>> = tasks.iter().map(|&task| (task, None)).collect();
             // Values that have to wait for the disk do so on another thread. The size of a fetch bounds them.
-            let mut waiting = Vec::new();
-            let mut refused = Vec::new();
+            let mut deferred = Vec::new();
+            let mut rejected = Vec::new();
             let fetched = mesh
                 .fetch(node, &tasks, &mut |task, block| {
                     let Some(encoded) = block else { return };
                     match store.admit_now(Value::Encoded(encoded)) {
                         Ok(Ok(admitted)) => drop(outcome.insert(task, Some(store.place(task, admitted)))),
-                        Ok(Err(value)) => waiting.push((task, value)),
-                        Err(error) => refused.push((task, error)),
+                        Ok(Err(value)) => deferred.push((task, value)),
+                        Err(error) => rejected.push((task, error)),
                     }
                 })
                 .await;
-            if !waiting.is_empty() {
+            if !deferred.is_empty() {
                 let store = Arc::clone(&store);
-                let inserting = move || -> Vec<(TaskId, Result<u64, StoreError>)> {
-                    waiting.into_iter().map(|(task, value)| (task, store.insert(task, value))).collect()
+                let insert_all = move || -> Vec<(TaskId, Result<u64, StoreError>)> {
+                    deferred.into_iter().map(|(task, value)| (task, store.insert(task, value))).collect()
                 };
                 // This fails only when the node shuts down.
-                for (task, inserted) in tokio::task::spawn_blocking(inserting).await.unwrap_or_default() {
+                for (task, inserted) in tokio::task::spawn_blocking(insert_all).await.unwrap_or_default() {
                     match inserted {
                         Ok(nbytes) => drop(outcome.insert(task, Some(nbytes))),
-                        Err(error) => refused.push((task, error)),
+                        Err(error) => rejected.push((task, error)),
                     }
                 }
             }
-            for (task, error) in refused {
+            for (task, error) in rejected {
                 tracing::warn!(%task, %error, "a fetched value could not be stored");
                 inbox.push(WorkerInput::Event(Event::NoRoom { task, message: error.to_string() }));
             }
@@ -256,10 +258,10 @@ impl WorkerActor {
     }
 
     /// Looks for an output at the nodes that the registry names, one after the other.
-    fn seek(&mut self, task: TaskId, attempt: Attempt) {
-        let own = self.mesh.node();
+    fn search_output(&mut self, task: TaskId, attempt: Attempt) {
+        let local_node = self.mesh.node();
         let mut nodes = self.registry.locations.read().who_has_try(task, attempt);
-        nodes.retain(|node| *node != own);
+        nodes.retain(|node| *node != local_node);
         nodes.truncate(SEARCHED_NODES_MAX);
         if nodes.is_empty() {
             return self.event(Event::Sought { task, nbytes: None });
@@ -292,7 +294,7 @@ impl WorkerActor {
         }
         match effect {
             Effect::ToScheduler(message) => {
-                self.is_urgent |= !matches!(message, FromWorker::Finished { .. }) || !self.is_tiny();
+                self.is_urgent |= !matches!(message, FromWorker::Finished { .. }) || !self.has_tiny_tasks();
                 self.to_scheduler.push(message.into());
             }
             Effect::ToSchedulerSoon(message) => self.to_scheduler.push(message.into()),
@@ -310,42 +312,42 @@ impl WorkerActor {
                 // If the task has finished meanwhile, its end is reported as usual.
                 if self.executor.abandon(task, attempt) {
                     tracing::warn!(%task, attempt = attempt.0, "a task was abandoned after its timeout");
-                    self.failed(task, attempt, FailureCause::Cancelled);
+                    self.fail_task(task, attempt, FailureCause::Cancelled);
                 }
             }
-            Effect::Leave if self.draining.declines_leave(&self.machine) => {}
-            Effect::Leave => self.leave.notify_one(),
-            Effect::Seek { task, attempt } => self.seek(task, attempt),
+            Effect::Leave if self.draining.postpones_retirement(&self.machine) => {}
+            Effect::Leave => self.retired.notify_one(),
+            Effect::Seek { task, attempt } => self.search_output(task, attempt),
             Effect::List { task, holding } => {
                 self.published.insert(task);
                 self.to_registry.push((task, Some(holding)));
             }
-            Effect::Unlist { task } => self.withdraw(task),
+            Effect::Unlist { task } => self.unpublish(task),
             Effect::Free { task } => {
                 freed.extend(self.store.remove(task));
-                self.withdraw(task);
+                self.unpublish(task);
             }
         }
     }
 
-    fn withdraw(&mut self, task: TaskId) {
+    fn unpublish(&mut self, task: TaskId) {
         if self.published.remove(&task) {
             self.to_registry.push((task, None));
         }
     }
 
     /// True if most tasks here take less time than waking a thread to report them.
-    fn is_tiny(&self) -> bool {
-        self.machine.mean_us().is_some_and(|mean_us| mean_us <= TINY_US)
+    fn has_tiny_tasks(&self) -> bool {
+        self.machine.mean_us().is_some_and(|mean_us| mean_us <= TINY_TASK_US)
     }
 
     /// True if the messages can be held for batching, because other running tasks will finish soon.
     fn may_batch(&self) -> bool {
-        let gather = if self.is_tiny() { TINY_BATCH_DELAY } else { BATCH_DELAY };
+        let batch_delay = if self.has_tiny_tasks() { TINY_BATCH_DELAY } else { BATCH_DELAY };
         !self.is_urgent
             && self.machine.is_busy()
             && self.to_scheduler.len() < BATCH_LEN_MAX
-            && self.last_sent.elapsed() < gather
+            && self.last_sent.elapsed() < batch_delay
     }
 
     /// Schedules a flush of the batched messages, in case no other input arrives.
@@ -377,11 +379,11 @@ impl WorkerActor {
             // does not wait forever.
             tracing::error!(task = %execution.task, "no thread is free for a task");
             let cause = FailureCause::Store { message: "no thread is free".into() };
-            self.failed(execution.task, execution.attempt, cause);
+            self.fail_task(execution.task, execution.attempt, cause);
         }
     }
 
-    fn failed(&mut self, task: TaskId, attempt: Attempt, cause: FailureCause) {
+    fn fail_task(&mut self, task: TaskId, attempt: Attempt, cause: FailureCause) {
         let outcome = Outcome::Failed { name: String::new(), cause };
         self.event(Event::Executed { task, attempt, run_us: 0, outcome });
     }
@@ -416,7 +418,7 @@ impl NodeActor for WorkerActor {
                 // An error means that the peer waits no longer.
                 let _ = answer.send(self.machine.holds_try(task, attempt));
             }
-            WorkerInput::Drain(step) => self.drain(step),
+            WorkerInput::Drain(command) => self.drain(command),
             WorkerInput::Flush => (self.is_flush_due, self.is_urgent) = (false, true),
             WorkerInput::SchedulerLost => {
                 self.perform();
@@ -429,7 +431,7 @@ impl NodeActor for WorkerActor {
     }
 
     fn perform(&mut self) {
-        let mut effects = std::mem::take(&mut self.spare);
+        let mut effects = std::mem::take(&mut self.spare_effects);
         let mut freed = Vec::new();
         // Performing an effect may produce further ones.
         while !self.effects.0.is_empty() {
@@ -444,10 +446,12 @@ impl NodeActor for WorkerActor {
                 }
             }
         }
-        self.spare = effects;
+        self.spare_effects = effects;
         self.drop_values(freed);
         if !self.to_registry.is_empty() {
-            self.registry.inbox.push(registry_actor::RegistryInput::Own(std::mem::take(&mut self.to_registry)));
+            self.registry
+                .inbox
+                .push(registry_actor::RegistryInput::LocalChanges(std::mem::take(&mut self.to_registry)));
         }
         if self.to_scheduler.is_empty() {
             return;

@@ -11,8 +11,8 @@ use starling_runtime::task::Tasks;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use super::dismissal::has_ticket_ended;
-use super::{own_cluster, worker_actor};
+use super::ticket_expiry::is_refusal_permanent;
+use super::{cluster_identity, worker_actor};
 use crate::node_config::{JoinedByFile, Stopped};
 use starling_client::{NodeClient, NodeError, RegistrationListener};
 use starling_link::{
@@ -31,7 +31,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// A link that closes sooner than this triggers an exponential backoff. The backoff ends when another scheduler takes
 /// over, because a new scheduler soon recomputes the outputs of absent workers.
-const SHORT_LINK: Duration = Duration::from_secs(1);
+const SHORT_LINK_DURATION: Duration = Duration::from_secs(1);
 
 /// The backoff for an operation whose first attempt was at `since`.
 fn backoff(since: Instant) -> Duration {
@@ -49,7 +49,7 @@ pub(crate) struct WorkerLoop {
     pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) registered: watch::Sender<bool>,
     /// Notified when the scheduler has retired the worker.
-    pub(crate) leave: Arc<Notify>,
+    pub(crate) retired: Arc<Notify>,
 }
 
 /// A link on which a worker is registered, with its term.
@@ -89,22 +89,22 @@ impl WorkerLoop {
             let answer = open(Hello::Worker { info: self.info.clone(), kinds: kinds.clone() }).await?;
             let Some((link, Welcome::Refused(LinkRefusal::TasksDiffer { .. }))) = &answer else { return Ok(answer) };
             // Another scheduler may take over between any two of these requests.
-            let mut fitting = Tasks::linked().infos();
+            let mut compatible_kinds = Tasks::linked().infos();
             if link.protocol() < PROTOCOL_VERSION {
                 match open(Hello::Client { name: self.info.name.clone() }).await? {
-                    Some((asked, Welcome::Client { kinds: theirs, .. }))
-                        if (asked.peer, asked.protocol()) == (link.peer, link.protocol()) =>
+                    Some((client_link, Welcome::Client { kinds: scheduler_kinds, .. }))
+                        if (client_link.peer, client_link.protocol()) == (link.peer, link.protocol()) =>
                     {
-                        fitting = kinds_to_compare(fitting, &theirs, asked.protocol());
+                        compatible_kinds = kinds_to_compare(compatible_kinds, &scheduler_kinds, client_link.protocol());
                     }
                     Some((_, Welcome::Client { .. })) => continue,
                     other => return Ok(other),
                 }
             }
-            if fitting == kinds {
+            if compatible_kinds == kinds {
                 return Ok(answer);
             }
-            kinds = fitting;
+            kinds = compatible_kinds;
         }
     }
 
@@ -112,7 +112,7 @@ impl WorkerLoop {
     pub(crate) async fn run(self, first: Option<RegisteredLink>, stop: watch::Sender<Option<Stopped>>) {
         let reason = tokio::select! {
             refusal = self.stay_registered(first) => Stopped::Refused(refusal),
-            () = self.leave.notified() => {
+            () = self.retired.notified() => {
                 tracing::info!("the scheduler has retired this worker");
                 self.mesh.shutdown().await;
                 Stopped::Retired
@@ -123,28 +123,28 @@ impl WorkerLoop {
 
     async fn stay_registered(&self, first: Option<RegisteredLink>) -> LinkRefusal {
         let mut next = first;
-        let mut pause = BACKOFF_MIN;
+        let mut delay = BACKOFF_MIN;
         let mut last_term = None;
         loop {
             if let Some(registered) = next.take() {
                 let (since, term) = (Instant::now(), registered.term);
                 if let (Some(file), Some(last)) = (&self.joined_by_file, last_term.replace(term))
-                    && let Err(refusal) = own_cluster::check(file, &self.mesh, last, term).await
+                    && let Err(refusal) = cluster_identity::check(file, &self.mesh, last, term).await
                 {
                     self.mesh.shutdown().await;
                     return refusal;
                 }
                 self.serve(registered).await;
-                let is_short = since.elapsed() < SHORT_LINK;
-                pause = if is_short && !self.leaders.later_within(term, pause).await {
-                    (2 * pause).min(BACKOFF_MAX)
+                let is_short = since.elapsed() < SHORT_LINK_DURATION;
+                delay = if is_short && !self.leaders.later_within(term, delay).await {
+                    (2 * delay).min(BACKOFF_MAX)
                 } else {
                     BACKOFF_MIN
                 };
             }
             let registered = tokio::select! {
-                registered = self.register_again() => registered,
-                refusal = self.join_again() => Err(LinkRefusal::NotAllowed(refusal.to_string())),
+                registered = self.reregister() => registered,
+                refusal = self.rejoin() => Err(LinkRefusal::NotAllowed(refusal.to_string())),
             };
             match registered {
                 Ok(registered) => next = Some(registered),
@@ -154,7 +154,7 @@ impl WorkerLoop {
     }
 
     /// Registers at the next scheduler that is found.
-    async fn register_again(&self) -> Result<RegisteredLink, LinkRefusal> {
+    async fn reregister(&self) -> Result<RegisteredLink, LinkRefusal> {
         let since = Instant::now();
         let mut search_timeout = SEARCH_TIMEOUT;
         loop {
@@ -175,7 +175,7 @@ impl WorkerLoop {
     /// Keeps dialing the join addresses, in case the mesh has lost all its nodes. Dialing a dead host may take seconds,
     /// so this runs concurrently with the search. Returns if the worker's ticket became invalid while it was
     /// disconnected.
-    async fn join_again(&self) -> Refusal {
+    async fn rejoin(&self) -> Refusal {
         let since = Instant::now();
         loop {
             sleep(backoff(since)).await;
@@ -183,7 +183,7 @@ impl WorkerLoop {
             let is_connected = self.leaders.known().is_some_and(|(_, leader)| self.mesh.peers().contains(&leader));
             if !is_connected && let Err(error) = join_any(&self.mesh, &self.join).await {
                 if let MeshError::Refused { refusal, .. } = error
-                    && has_ticket_ended(&self.mesh, refusal, since)
+                    && is_refusal_permanent(&self.mesh, refusal, since)
                 {
                     return refusal;
                 }
@@ -237,24 +237,25 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_worker_that_is_disconnected_immediately_backs_off() {
-        let ((near, _events), (far, mut far_events)) = (mesh(Role::Worker).await, mesh(Role::Scheduler).await);
-        near.join(&far.listen_addrs()[0]).await.unwrap();
+        let ((worker_mesh, _events), (scheduler_mesh, mut scheduler_events)) =
+            (mesh(Role::Worker).await, mesh(Role::Scheduler).await);
+        worker_mesh.join(&scheduler_mesh.listen_addrs()[0]).await.unwrap();
         let worker = WorkerLoop {
             inbox: Inbox::new(1_000, || {}),
-            info: WorkerInfo { node: near.node(), ..WorkerInfo::default() },
-            mesh: near.clone(),
+            info: WorkerInfo { node: worker_mesh.node(), ..WorkerInfo::default() },
+            mesh: worker_mesh.clone(),
             node_client: Weak::new(),
             leaders: Leaders::new(),
             join: Vec::new(),
             joined_by_file: None,
             registered: watch::Sender::new(false),
-            leave: Arc::default(),
+            retired: Arc::default(),
         };
         let running = tokio::spawn(worker.run(None, watch::Sender::new(None)));
         let mut registered_at = Vec::new();
         let dropping = async {
             while registered_at.len() < 4 {
-                let Some(event) = far_events.recv().await else { panic!("the mesh has ended") };
+                let Some(event) = scheduler_events.recv().await else { panic!("the mesh has ended") };
                 if let MeshEvent::Link { link, .. } = event {
                     registered_at.push(Instant::now());
                     let welcome = Welcome::Worker { worker: WorkerId(1), term: Term(1) };

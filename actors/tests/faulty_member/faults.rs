@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 pub(crate) const BANNED: Option<&str> = Some("is banned");
 
-/// A fault, which is also the name of its member, and the words of the line in the log that names that member. `None`
+/// A fault, which is also the name of its member, and the text of the log line about that member. `None`
 /// if only a fast machine lets the member exceed its rate.
 pub(crate) const FAULTS: [(&str, Option<&str>); 16] = [
     ("garbage-gossip", BANNED),
@@ -57,12 +57,12 @@ impl FaultyMember {
             if !self.mesh.peers().contains(&self.leader) {
                 drop(self.mesh.join(&self.addr).await);
             }
-            self.once(fault).await;
+            self.inject_once(fault).await;
             sleep(PAUSE).await;
         }
     }
 
-    async fn once(&self, fault: &str) -> Option<()> {
+    async fn inject_once(&self, fault: &str) -> Option<()> {
         let (mesh, leader) = (&self.mesh, self.leader);
         match fault {
             "garbage-gossip" => mesh.send_raw_gossip(leader, GARBAGE).await.ok(),
@@ -75,35 +75,39 @@ impl FaultyMember {
             }
             "garbage-requests" => self.write(false, &framed(&GARBAGE), 0).await,
             "oversized-frames" => self.write(true, &u32::MAX.to_le_bytes(), 0).await,
-            "oversized-blocks" => self.write(false, &put_of(u64::MAX), 0).await,
+            "oversized-blocks" => self.write(false, &put_request(u64::MAX), 0).await,
             // Together these would take 12 GiB.
-            "half-frames" => times(200, async || self.write(true, &(64_u32 << 20).to_le_bytes(), 63 << 20).await).await,
-            "slow-bytes" => times(200, async || self.drip().await).await,
-            "half-blocks" => times(200, async || self.write(false, &put_of(16 << 30), 2 << 20).await).await,
+            "half-frames" => {
+                run_concurrently(200, async || self.write(true, &(64_u32 << 20).to_le_bytes(), 63 << 20).await).await
+            }
+            "slow-bytes" => run_concurrently(200, async || self.write_slowly().await).await,
+            "half-blocks" => {
+                run_concurrently(200, async || self.write(false, &put_request(16 << 30), 2 << 20).await).await
+            }
             "many-streams" => {
                 // With more at once, this member's own multiplexer would end the connection.
-                let opening = async || {
+                let open_streams = async || {
                     while mesh.peers().contains(&leader) {
                         self.write(true, &[], 0).await;
                     }
                     Some(())
                 };
-                times(440, opening).await
+                run_concurrently(440, open_streams).await
             }
-            "many-connections" => times(12, async || mesh.join(&self.addr).await.ok()).await,
+            "many-connections" => run_concurrently(12, async || mesh.join(&self.addr).await.ok()).await,
             "repeated-syncs" => loop {
                 // Gossip that asks for all members.
                 mesh.send_raw_gossip(leader, encode_one(&(0_u8, 3_u8, vec![0_u64; 64])).ok()?).await.ok()?;
             },
             "repeated-status" => {
-                let asking = async || loop {
+                let send_requests = async || loop {
                     let hello = if rand::random() { Hello::Status } else { Hello::Profile { ms: 1 } };
                     hello.open(mesh, leader).await.ok()?.rx.recv().await?;
                 };
-                times::<()>(32, asking).await
+                run_concurrently::<()>(32, send_requests).await
             }
             "repeated-clients" => {
-                times::<()>(8, async || {
+                run_concurrently::<()>(8, async || {
                     loop {
                         self.register().await?;
                     }
@@ -136,7 +140,7 @@ impl FaultyMember {
     }
 
     /// Writes a frame with one byte a second.
-    async fn drip(&self) -> Option<()> {
+    async fn write_slowly(&self) -> Option<()> {
         let mut stream = self.open(true).await?;
         for byte in framed(&ZEROS[..1000]) {
             stream.write_all(&[byte]).await.ok()?;
@@ -164,8 +168,8 @@ impl FaultyMember {
 }
 
 /// Does something this many times at once.
-async fn times<T>(count: usize, act: impl AsyncFn() -> Option<T>) -> Option<()> {
-    join_all((0..count).map(|_| act())).await;
+async fn run_concurrently<T>(count: usize, action: impl AsyncFn() -> Option<T>) -> Option<()> {
+    join_all((0..count).map(|_| action())).await;
     None
 }
 
@@ -174,6 +178,6 @@ fn framed(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The request to store a block of this size.
-fn put_of(nbytes: u64) -> Vec<u8> {
+fn put_request(nbytes: u64) -> Vec<u8> {
     framed(&encode_one(&(1_u8, TaskId::new(JobId(1), 0), nbytes, Vec::<u64>::new())).unwrap())
 }

@@ -25,15 +25,15 @@ use starling_runtime::value::Buffer;
 use self::faults::{BANNED, FAULTS, FaultyMember};
 
 /// The time after which the test fails.
-const DEADLINE: Duration = Duration::from_secs(75);
+const TEST_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// The most that all faulty members together may add to the resident memory. They offer more than 12 GiB.
+/// The maximum growth of the resident memory. Together, the faulty members send more than 12 GiB.
 const GROWTH_MIB_MAX: u64 = 640;
 
-/// The variable that tells a process its fault, the leader's address and the secret.
+/// The environment variable with a process's fault, the leader's address and the secret.
 const FAULT_ENV: &str = "STARLING_TEST_FAULT";
 
-/// The line with which a faulty member says that it has opened 10,000 streams.
+/// The line that a faulty member prints when it has opened 10,000 streams.
 const STREAMS_OPENED: &str = "10,000 streams were opened";
 
 /// The number of small tasks in a round of the honest job.
@@ -55,9 +55,9 @@ impl io::Write for LogWriter {
     }
 }
 
-/// True if a warning has these words, with the id, the name and the address of this fault's member.
-fn is_named(fault: &str, words: &str) -> bool {
-    let parts = [words, "node=", &format!("name=\"{fault}\""), "addr=/ip4/127.0.0.1/"];
+/// True if a warning has this text, with the id, the name and the address of this fault's member.
+fn is_logged(fault: &str, log_text: &str) -> bool {
+    let parts = [log_text, "node=", &format!("name=\"{fault}\""), "addr=/ip4/127.0.0.1/"];
     LOG.lock().unwrap().iter().any(|line| parts.iter().all(|part| line.contains(part)))
 }
 
@@ -105,7 +105,7 @@ impl HonestCluster {
     }
 
     /// Runs small tasks and a transfer to the leader, and checks the results.
-    async fn round(&self) {
+    async fn run_round(&self) {
         let output = self.client.submit(ones::task(100_000).workers(["honest-worker"]));
         let moved = self.client.submit(length::task(&output).workers(["honest-leader"]));
         let squares = self.client.gather(&self.client.map((0..ROUND_TASKS).map(square::task))).await.unwrap();
@@ -114,20 +114,23 @@ impl HonestCluster {
     }
 
     /// Runs rounds until a condition holds.
-    async fn work_until(&self, mut is_done: impl FnMut() -> bool) -> Speed {
-        let (begun, cpu_before, mut tasks) = (Instant::now(), cpu_seconds(), 0.0);
+    async fn work_until(&self, mut is_done: impl FnMut() -> bool) -> Throughput {
+        let (started, cpu_before, mut tasks) = (Instant::now(), cpu_seconds(), 0.0);
         let working = async {
             while tasks == 0.0 || !is_done() {
-                self.round().await;
+                self.run_round().await;
                 tasks += ROUND_TASKS as f64;
             }
         };
-        let outcome = tokio::time::timeout(DEADLINE, working).await;
+        let outcome = tokio::time::timeout(TEST_TIMEOUT, working).await;
         assert!(outcome.is_ok(), "not done in time; the log:\n{}", LOG.lock().unwrap().concat());
-        Speed { by_clock: tasks / begun.elapsed().as_secs_f64(), by_cpu: tasks / (cpu_seconds() - cpu_before) }
+        Throughput {
+            per_wall_second: tasks / started.elapsed().as_secs_f64(),
+            per_cpu_second: tasks / (cpu_seconds() - cpu_before),
+        }
     }
 
-    async fn work_for(&self, time: Duration) -> Speed {
+    async fn work_for(&self, time: Duration) -> Throughput {
         let end = Instant::now() + time;
         self.work_until(|| Instant::now() >= end).await
     }
@@ -162,21 +165,30 @@ impl Drop for FaultyProcess {
     }
 }
 
-/// Tasks for each second of the clock, and for each second of this process's CPU time.
+/// Tasks per wall-clock second, and per second of this process's CPU time.
 #[derive(Clone, Copy, Default)]
-struct Speed {
-    by_clock: f64,
-    by_cpu: f64,
+struct Throughput {
+    per_wall_second: f64,
+    per_cpu_second: f64,
 }
 
-impl Speed {
-    fn best(self, other: Speed) -> Speed {
-        Speed { by_clock: self.by_clock.max(other.by_clock), by_cpu: self.by_cpu.max(other.by_cpu) }
+impl Throughput {
+    fn best(self, other: Throughput) -> Throughput {
+        Throughput {
+            per_wall_second: self.per_wall_second.max(other.per_wall_second),
+            per_cpu_second: self.per_cpu_second.max(other.per_cpu_second),
+        }
     }
 
-    fn print(self, what: &str, alone: Speed) {
-        let (by_clock, by_cpu) = (100.0 * self.by_clock / alone.by_clock, 100.0 * self.by_cpu / alone.by_cpu);
-        println!("{what}: {by_clock:.0}% of {:.0} tasks a second, {by_cpu:.0}% by CPU time", alone.by_clock);
+    fn print(self, label: &str, baseline: Throughput) {
+        let (per_wall_second, per_cpu_second) = (
+            100.0 * self.per_wall_second / baseline.per_wall_second,
+            100.0 * self.per_cpu_second / baseline.per_cpu_second,
+        );
+        println!(
+            "{label}: {per_wall_second:.0}% of {:.0} tasks a second, {per_cpu_second:.0}% by CPU time",
+            baseline.per_wall_second
+        );
     }
 }
 
@@ -194,28 +206,30 @@ fn peak_resident_mib() -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_goes_on_in_bounded_memory_and_the_log_names_each_faulty_member() {
     let cluster = HonestCluster::start().await;
-    let alone = cluster.work_for(Duration::from_secs(1)).await;
+    let baseline = cluster.work_for(Duration::from_secs(1)).await;
     let before = peak_resident_mib();
 
-    let mut faulty = Vec::from(FAULTS.map(|(fault, words)| (fault, words, cluster.start_faulty(fault))));
+    let mut faulty = Vec::from(FAULTS.map(|(fault, log_text)| (fault, log_text, cluster.start_faulty(fault))));
     // Kill a member once it has been logged, to free CPU time for the others.
-    let all_are_named = || {
-        faulty.retain(|(fault, words, _)| *fault == "many-streams" || words.is_none_or(|it| !is_named(fault, it)));
-        FAULTS.iter().all(|(fault, words)| words.is_none_or(|words| is_named(fault, words)))
+    let all_are_logged = || {
+        faulty.retain(|(fault, log_text, _)| {
+            *fault == "many-streams" || log_text.is_none_or(|candidate| !is_logged(fault, candidate))
+        });
+        FAULTS.iter().all(|(fault, log_text)| log_text.is_none_or(|log_text| is_logged(fault, log_text)))
     };
-    cluster.work_until(all_are_named).await.print("with all faults at once", alone);
+    cluster.work_until(all_are_logged).await.print("with all faults at once", baseline);
     faulty.retain(|(fault, ..)| *fault == "many-streams");
     let has_opened_streams = || faulty[0].2.has_opened_streams.load(Ordering::Relaxed);
-    cluster.work_until(has_opened_streams).await.print("with 10,000 streams", alone);
+    cluster.work_until(has_opened_streams).await.print("with 10,000 streams", baseline);
 
     let (growth, log) = (peak_resident_mib() - before, LOG.lock().unwrap().clone());
     println!("the memory has grown by {growth} MiB; the log:\n{}", log.concat());
     assert!(growth <= GROWTH_MIB_MAX);
     assert!(!log.iter().any(|line| line.contains("name=\"honest") && line.contains("accounts")));
-    for (fault, words) in FAULTS {
+    for (fault, log_text) in FAULTS {
         let lines = log.iter().filter(|line| line.contains(&format!("name=\"{fault}\""))).count();
         assert!(lines <= 8, "{lines} lines about {fault}");
-        assert_eq!(is_named(fault, "is banned"), words == BANNED, "{fault}");
+        assert_eq!(is_logged(fault, "is banned"), log_text == BANNED, "{fault}");
     }
 }
 
@@ -227,31 +241,33 @@ async fn measure_the_speed_of_honest_work() {
     const RUN: Duration = Duration::from_secs(1);
     let cluster = HonestCluster::start().await;
     let selected = std::env::var("FAULTS").ok();
-    for (fault, words) in FAULTS.into_iter().filter(|(it, _)| selected.as_ref().is_none_or(|all| all.contains(it))) {
-        let (mut alone, mut disturbed) = (Speed::default(), Speed::default());
+    for (fault, log_text) in
+        FAULTS.into_iter().filter(|(candidate, _)| selected.as_ref().is_none_or(|all| all.contains(candidate)))
+    {
+        let (mut baseline, mut with_fault) = (Throughput::default(), Throughput::default());
         for _ in 0..2 {
-            alone = alone.best(cluster.work_for(RUN).await);
+            baseline = baseline.best(cluster.work_for(RUN).await);
         }
         let faulty = cluster.start_faulty(fault);
         // The member first uses up the burst that it is allowed.
         let end = Instant::now() + 12 * RUN;
-        let is_named = || is_named(fault, words.unwrap_or("too many"));
-        let burst = cluster.work_until(|| is_named() || Instant::now() >= end).await;
-        burst.print(&format!("{fault}, at first (named: {})", is_named()), alone);
+        let is_logged = || is_logged(fault, log_text.unwrap_or("too many"));
+        let burst = cluster.work_until(|| is_logged() || Instant::now() >= end).await;
+        burst.print(&format!("{fault}, at first (named: {})", is_logged()), baseline);
         for _ in 0..3 {
-            disturbed = disturbed.best(cluster.work_for(RUN).await);
+            with_fault = with_fault.best(cluster.work_for(RUN).await);
         }
         drop(faulty);
-        alone = alone.best(cluster.work_for(RUN).await);
-        disturbed.print(fault, alone);
+        baseline = baseline.best(cluster.work_for(RUN).await);
+        with_fault.print(fault, baseline);
     }
 }
 
 #[tokio::test]
 #[ignore = "the process of a faulty member, which the other tests start"]
 async fn play_a_faulty_member() {
-    let Ok(order) = std::env::var(FAULT_ENV) else { return };
-    let [fault, addr, secret] = order.split(' ').collect::<Vec<_>>()[..] else { panic!("{order}") };
+    let Ok(settings) = std::env::var(FAULT_ENV) else { return };
+    let [fault, addr, secret] = settings.split(' ').collect::<Vec<_>>()[..] else { panic!("{settings}") };
     // The process ends with the test, even if that is killed.
     std::thread::spawn(|| {
         drop(io::copy(&mut io::stdin(), &mut io::sink()));

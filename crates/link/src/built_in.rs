@@ -8,12 +8,12 @@
 use starling_core::wire::{KindInfo, PROTOCOL_VERSION};
 
 /// The task list to compare with a peer's, on a link of this protocol. It is sorted by id if `ours` is.
-pub fn kinds_to_compare(ours: Vec<KindInfo>, theirs: &[KindInfo], protocol: u32) -> Vec<KindInfo> {
+pub fn kinds_to_compare(local_kinds: Vec<KindInfo>, peer_kinds: &[KindInfo], protocol: u32) -> Vec<KindInfo> {
     if protocol >= PROTOCOL_VERSION {
-        return ours;
+        return local_kinds;
     }
-    let own = ours.into_iter().filter(|kind| !is_built_in(kind));
-    let mut kinds: Vec<_> = own.chain(theirs.iter().filter(|kind| is_built_in(kind)).cloned()).collect();
+    let user_defined = local_kinds.into_iter().filter(|kind| !is_built_in(kind));
+    let mut kinds: Vec<_> = user_defined.chain(peer_kinds.iter().filter(|kind| is_built_in(kind)).cloned()).collect();
     kinds.sort_by_key(|kind| kind.kind);
     kinds
 }

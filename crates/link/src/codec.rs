@@ -73,7 +73,7 @@ mod tests {
         for protocol in [10, V11] {
             assert_eq!(Decoding::of_protocol(protocol).first(&encoded(cancel.clone(), protocol)), Ok(cancel.clone()));
         }
-        let fire = ClientMessage::FireAndForget { tasks: Vec::new() };
-        assert!(encoded(fire.clone(), 10).is_empty() && !encoded(fire, V11).is_empty());
+        let fire_and_forget = ClientMessage::FireAndForget { tasks: Vec::new() };
+        assert!(encoded(fire_and_forget.clone(), 10).is_empty() && !encoded(fire_and_forget, V11).is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! The connection from a node or client to the leader's directory of named actors.
 //!
 //! On each new link a node reports the names that its actors hold, and then executes the directory's commands. After
-//! [`GRACE`] without a link, it suspends its named actors, because their names may have been reassigned by then. A
-//! client connects lazily, on its first request.
+//! [`SUSPEND_GRACE`] without a link, it suspends its named actors, because their names may have been reassigned by
+//! then. A client connects lazily, on its first request.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -25,17 +25,17 @@ use crate::{Hello, Leaders, MessageReceiver, Outbox, Welcome, next_messages};
 
 /// The time without a link after which a node suspends its named actors. The directory waits longer before it reassigns
 /// their names.
-const GRACE: Duration = Duration::from_secs(4);
+const SUSPEND_GRACE: Duration = Duration::from_secs(4);
 /// The timeout of one search for the leader.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two searches.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of a name lookup, including reconnects.
-const FIND_TIMEOUT: Duration = Duration::from_secs(3);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The extra timeout on a link to a new directory, which defers lookups until it has restored the ledger's actors.
 const RESTORE_TIMEOUT: Duration = Duration::from_micros(GRACE_US);
 /// The timeout of other requests.
-const ASK_TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest wait for an actor to be spawned, which the ledger has to record first.
 const SPAWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a starting node waits for the directory to confirm its registration.
@@ -84,8 +84,8 @@ struct DirectoryLinkShared {
     /// Reports that wait for a link. Locked while messages are added to the outbox, so that reports and held names stay
     /// in order.
     reports: Mutex<Vec<FromNode>>,
-    asks: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
-    next_ask: AtomicU64,
+    pending_requests: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
+    next_request_id: AtomicU64,
 }
 
 impl DirectoryLink {
@@ -108,8 +108,8 @@ impl DirectoryLink {
                 outbox: watch::Sender::new(None),
                 is_confirmed: watch::Sender::new(false),
                 reports: Mutex::default(),
-                asks: Mutex::default(),
-                next_ask: AtomicU64::new(0),
+                pending_requests: Mutex::default(),
+                next_request_id: AtomicU64::new(0),
             }),
         }
     }
@@ -164,7 +164,7 @@ impl DirectoryLink {
             match opened {
                 Some((link, term)) => {
                     self.serve(link, term, &actors).await;
-                    suspend_at = Some(Instant::now() + GRACE);
+                    suspend_at = Some(Instant::now() + SUSPEND_GRACE);
                 }
                 None => sleep(RETRY_INTERVAL).await,
             }
@@ -205,15 +205,15 @@ impl DirectoryLink {
         }
         outbox.close();
         // Pending requests are retried by their callers.
-        shared.asks().clear();
+        shared.pending_requests().clear();
     }
 
     fn handle_message(&self, message: ToNode, actors: &Actors) {
         match message {
             ToNode::Answer { ask, answer } => {
-                if let Some(waiting) = self.shared.asks().remove(&ask) {
+                if let Some(response_tx) = self.shared.pending_requests().remove(&ask) {
                     // An error means that the caller has stopped waiting.
-                    let _ = waiting.send(answer);
+                    let _ = response_tx.send(answer);
                 }
             }
             ToNode::Confirmed => {
@@ -255,23 +255,23 @@ impl Directory for DirectoryLink {
         self.start(actors);
         let shared = self.shared.clone();
         let time_limit = match question {
-            Ask::Find(_) => FIND_TIMEOUT,
+            Ask::Find(_) => LOOKUP_TIMEOUT,
             Ask::Spawn(_) => SPAWN_TIMEOUT,
-            Ask::Claim { .. } | Ask::Stop(_) | Ask::List => ASK_TIMEOUT,
+            Ask::Claim { .. } | Ask::Stop(_) | Ask::List => REQUEST_TIMEOUT,
         };
         Box::pin(async move {
-            let mut asking = pin!(async {
+            let mut retry_loop = pin!(async {
                 loop {
-                    if let Some(answer) = shared.ask_once(&question).await {
+                    if let Some(answer) = shared.request_once(&question).await {
                         return answer;
                     }
                 }
             });
-            let mut answer = timeout(time_limit, &mut asking).await;
+            let mut answer = timeout(time_limit, &mut retry_loop).await;
             let is_linked = shared.outbox.borrow().is_some();
             let linked_at = shared.linked_at.borrow().filter(|_| is_linked);
             if let (Err(_), Ask::Find(_), Some(linked_at)) = (&answer, &question, linked_at) {
-                answer = timeout_at(linked_at + RESTORE_TIMEOUT + FIND_TIMEOUT, asking).await;
+                answer = timeout_at(linked_at + RESTORE_TIMEOUT + LOOKUP_TIMEOUT, retry_loop).await;
             }
             answer.map_err(|_| format!("the cluster's leader has not answered within {time_limit:?}"))
         })
@@ -295,8 +295,8 @@ impl DirectoryLinkShared {
         self.reports.lock()
     }
 
-    fn asks(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Answer>>> {
-        self.asks.lock()
+    fn pending_requests(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Answer>>> {
+        self.pending_requests.lock()
     }
 
     /// Opens a link to the leader, if one is found soon.
@@ -316,29 +316,29 @@ impl DirectoryLinkShared {
     }
 
     /// Sends a request over the current link, or the next one. `None` if that link is lost before the response.
-    async fn ask_once(&self, question: &Ask) -> Option<Answer> {
-        let mut changes = self.outbox.subscribe();
+    async fn request_once(&self, question: &Ask) -> Option<Answer> {
+        let mut outbox_rx = self.outbox.subscribe();
         // The sender lives as long as `self`.
-        let outbox = changes.wait_for(Option::is_some).await.ok()?.clone()?;
-        let ask = self.next_ask.fetch_add(1, Ordering::Relaxed);
-        let (answer, answered) = oneshot::channel();
-        let forget = PendingRequestGuard { shared: self, ask };
-        self.asks().insert(ask, answer);
+        let outbox = outbox_rx.wait_for(Option::is_some).await.ok()?.clone()?;
+        let ask = self.next_request_id.fetch_add(1, Ordering::Relaxed);
+        let (answer, response) = oneshot::channel();
+        let guard = PendingRequestGuard { shared: self, ask };
+        self.pending_requests().insert(ask, answer);
         if outbox.send([FromNode::Ask { ask, question: question.clone() }]).is_err() {
             sleep(RETRY_INTERVAL).await;
             return None;
         }
         // If the link closed just before the request was recorded, nothing else would end the wait.
-        let is_over = async {
-            let _ = changes.wait_for(Option::is_none).await;
+        let link_closed = async {
+            let _ = outbox_rx.wait_for(Option::is_none).await;
         };
-        let answered = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answered = answered => answered.ok(),
-            () = is_over => None,
+            response = response => response.ok(),
+            () = link_closed => None,
         };
-        drop(forget);
-        answered
+        drop(guard);
+        response
     }
 }
 
@@ -350,6 +350,6 @@ struct PendingRequestGuard<'a> {
 
 impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
-        self.shared.asks().remove(&self.ask);
+        self.shared.pending_requests().remove(&self.ask);
     }
 }

@@ -157,13 +157,14 @@ pub enum LinkRefusal {
 }
 
 /// Fails if a worker's tasks differ from those of this program.
-pub fn compare_kinds(theirs: &[KindInfo], ours: &[KindInfo]) -> Result<(), LinkRefusal> {
-    let only_in = |these: &[KindInfo], those: &[KindInfo]| -> Vec<String> {
-        let known: std::collections::BTreeSet<_> = those.iter().map(|kind| kind.kind).collect();
-        let missing = these.iter().filter(|kind| !known.contains(&kind.kind));
+pub fn compare_kinds(worker_kinds: &[KindInfo], scheduler_kinds: &[KindInfo]) -> Result<(), LinkRefusal> {
+    let only_in = |left: &[KindInfo], right: &[KindInfo]| -> Vec<String> {
+        let right_ids: std::collections::BTreeSet<_> = right.iter().map(|kind| kind.kind).collect();
+        let missing = left.iter().filter(|kind| !right_ids.contains(&kind.kind));
         missing.map(|kind| format!("{} {}", kind.name, kind.signature)).collect()
     };
-    let (only_worker, only_scheduler) = (only_in(theirs, ours), only_in(ours, theirs));
+    let (only_worker, only_scheduler) =
+        (only_in(worker_kinds, scheduler_kinds), only_in(scheduler_kinds, worker_kinds));
     if only_worker.is_empty() && only_scheduler.is_empty() {
         return Ok(());
     }

@@ -35,7 +35,12 @@ impl LeaderRoute {
     /// Begins a search for the leader.
     pub fn search(&self) -> LeaderSearch<'_> {
         let deadline = Instant::now() + self.search_timeout;
-        LeaderSearch { route: self, deadline, why: "no other scheduler was found".to_owned(), is_forbidden: false }
+        LeaderSearch {
+            route: self,
+            deadline,
+            last_error: "no other scheduler was found".to_owned(),
+            is_forbidden: false,
+        }
     }
 }
 
@@ -44,7 +49,7 @@ pub struct LeaderSearch<'a> {
     route: &'a LeaderRoute,
     deadline: Instant,
     /// The reason why the last attempt failed.
-    why: String,
+    last_error: String,
     /// True if this node's ticket does not allow the link, so that retrying cannot succeed.
     is_forbidden: bool,
 }
@@ -52,30 +57,30 @@ pub struct LeaderSearch<'a> {
 impl LeaderSearch<'_> {
     /// Makes one attempt, and returns the leader's answer unless it is a refusal. The caller must validate the answer.
     pub async fn ask(&mut self, hello: &Hello) -> Option<(Link, Welcome)> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        match self.route.leaders.open(&self.route.mesh, hello, ATTEMPT_TIMEOUT.min(left)).await {
-            Ok(Some((_, Welcome::Refused(refusal)))) => self.why = refusal.to_string(),
-            Ok(Some(answered)) => return Some(answered),
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        match self.route.leaders.open(&self.route.mesh, hello, ATTEMPT_TIMEOUT.min(remaining)).await {
+            Ok(Some((_, Welcome::Refused(refusal)))) => self.last_error = refusal.to_string(),
+            Ok(Some(response)) => return Some(response),
             Ok(None) => {}
             Err(error) => {
                 self.is_forbidden = matches!(error, MeshError::NotAllowed { .. });
-                self.why = error.to_string();
+                self.last_error = error.to_string();
             }
         }
         None
     }
 
     /// Records why the answer of the last attempt was unusable.
-    pub fn has_failed(&mut self, why: String) {
-        self.why = why;
+    pub fn has_failed(&mut self, reason: String) {
+        self.last_error = reason;
     }
 
     /// Waits until the next attempt is due.
     ///
     /// # Errors
-    /// The mesh or the cluster has shut down, the deadline has passed, or `is_wanted` is false. The error string gives
-    /// the reason.
-    pub async fn next_try(&self, is_wanted: bool) -> Result<(), String> {
+    /// The mesh or the cluster has shut down, the deadline has passed, or `should_retry` is false. The error string
+    /// gives the reason.
+    pub async fn next_try(&self, should_retry: bool) -> Result<(), String> {
         let LeaderRoute { mesh, leaders, .. } = self.route;
         if mesh.is_closed() {
             return Err(MeshError::Closed.to_string());
@@ -86,11 +91,11 @@ impl LeaderSearch<'_> {
         if leaders.are_shut_down(mesh) {
             return Err("the cluster was shut down".to_owned());
         }
-        if !is_wanted || self.is_forbidden {
-            return Err(self.why.clone());
+        if !should_retry || self.is_forbidden {
+            return Err(self.last_error.clone());
         }
         if Instant::now() >= self.deadline {
-            return Err(why_nobody_leads(mesh).await.unwrap_or_else(|| self.why.clone()));
+            return Err(why_nobody_leads(mesh).await.unwrap_or_else(|| self.last_error.clone()));
         }
         sleep(RETRY_INTERVAL).await;
         Ok(())
@@ -101,11 +106,11 @@ impl LeaderSearch<'_> {
 /// the first address.
 pub async fn join_any(mesh: &Mesh, addrs: &[Multiaddr]) -> Result<Option<Multiaddr>, MeshError> {
     let mut first_error = None;
-    for (at, addr) in addrs.iter().enumerate() {
+    for (index, addr) in addrs.iter().enumerate() {
         match mesh.join(addr).await {
             Ok(node) => {
                 tracing::info!(%addr, %node, "joined the mesh");
-                for other in &addrs[at + 1..] {
+                for other in &addrs[index + 1..] {
                     mesh.join_later(other).await?;
                 }
                 return Ok(Some(addr.clone()));

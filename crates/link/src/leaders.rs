@@ -18,7 +18,7 @@ use crate::{Hello, LinkRefusal, Welcome};
 /// The timeout of a link's handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a node that may be gone, before trying others.
-const TRY_TIMEOUT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after which the next node is tried concurrently.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// The time after which all nodes are asked again.
@@ -30,16 +30,16 @@ const SMALL_MESH: usize = 8;
 const SLOWDOWN_MAX: usize = 20;
 /// The number of nodes per round after which only a known leader is tried. A new leader announces itself to all nodes,
 /// so trying every node of a large mesh would only create all-to-all connections.
-const ASKED_MAX: usize = 5;
+const CONTACTED_NODES_MAX: usize = 5;
 
 /// The last known leader. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Leaders {
-    known: Arc<watch::Sender<Option<(Term, NodeId)>>>,
+    latest: Arc<watch::Sender<Option<(Term, NodeId)>>>,
     /// The former leaders that have left the mesh.
-    left: Arc<Mutex<BTreeSet<NodeId>>>,
+    departed: Arc<Mutex<BTreeSet<NodeId>>>,
     /// True if the leader that responded last can restart with the same identity.
-    may_return: Arc<AtomicBool>,
+    may_restart: Arc<AtomicBool>,
 }
 
 impl Default for Leaders {
@@ -51,43 +51,43 @@ impl Default for Leaders {
 impl Leaders {
     /// Creates the tracker, with no known leader.
     pub fn new() -> Leaders {
-        Leaders { known: Arc::new(watch::Sender::new(None)), left: Arc::default(), may_return: Arc::default() }
+        Leaders { latest: Arc::new(watch::Sender::new(None)), departed: Arc::default(), may_restart: Arc::default() }
     }
 
     /// Records that a member has joined.
     pub fn is_up(&self, member: &Member) {
-        self.left.lock().remove(&member.node);
+        self.departed.lock().remove(&member.node);
     }
 
     /// Records that a member is down.
     pub fn is_down(&self, node: NodeId, reason: DownReason) {
         let is_leader = self.known().is_some_and(|(_, leader)| leader == node);
         if reason == DownReason::Left && is_leader {
-            self.left.lock().insert(node);
+            self.departed.lock().insert(node);
         }
     }
 
     /// True if the last leader has left, and no other node could lead.
     pub fn have_left(&self, mesh: &Mesh) -> bool {
-        let left = self.left.lock();
+        let departed = self.departed.lock();
         // The mesh reports no departure for a member that left before it was reported as up, or that timed out first.
-        let has_left = self.known().is_some_and(|(_, leader)| left.contains(&leader) || mesh.has_left(leader));
-        has_left && !mesh.members().iter().any(|member| may_lead(member) && !left.contains(&member.node))
+        let has_left = self.known().is_some_and(|(_, leader)| departed.contains(&leader) || mesh.has_left(leader));
+        has_left && !mesh.members().iter().any(|member| may_lead(member) && !departed.contains(&member.node))
     }
 
     /// True if the leaders [have left](Leaders::have_left) permanently. One with a data directory is expected back
     /// while its workers wait for it, as during an upgrade.
     pub fn are_shut_down(&self, mesh: &Mesh) -> bool {
         let has_workers = || mesh.members().iter().any(|member| member.info.role == Role::Worker);
-        self.have_left(mesh) && !(self.may_return.load(Ordering::Relaxed) && has_workers())
+        self.have_left(mesh) && !(self.may_restart.load(Ordering::Relaxed) && has_workers())
     }
 
     /// Records that a node leads, or has led, in this term. Older terms than the known one are ignored.
     pub fn hear(&self, term: Term, node: NodeId) {
-        self.known.send_if_modified(|known| {
-            let is_newer = known.is_none_or(|(known, _)| known < term);
+        self.latest.send_if_modified(|latest| {
+            let is_newer = latest.is_none_or(|(latest, _)| latest < term);
             if is_newer {
-                *known = Some((term, node));
+                *latest = Some((term, node));
             }
             is_newer
         });
@@ -98,7 +98,7 @@ impl Leaders {
         if member_may_lead(mesh, node) {
             self.hear(term, node);
             // A search may have learned of this term, and tried its leader before that was ready.
-            self.known.send_modify(|_| {});
+            self.latest.send_modify(|_| {});
         } else {
             tracing::warn!(%node, "ignored a leadership claim from a node that cannot lead");
         }
@@ -106,24 +106,24 @@ impl Leaders {
 
     /// The last known leader with its term.
     pub fn known(&self) -> Option<(Term, NodeId)> {
-        *self.known.borrow()
+        *self.latest.borrow()
     }
 
     /// True if no later term is known.
     pub fn is_current(&self, term: Term) -> bool {
-        self.known().is_none_or(|(known, _)| known <= term)
+        self.known().is_none_or(|(latest_term, _)| latest_term <= term)
     }
 
     /// Returns when a later term is known.
     pub async fn later_than(&self, term: Term) {
-        let mut known = self.known.subscribe();
+        let mut latest = self.latest.subscribe();
         // The sender lives as long as `self`.
-        let _ = known.wait_for(|known| known.is_some_and(|(known, _)| known > term)).await;
+        let _ = latest.wait_for(|latest| latest.is_some_and(|(latest, _)| latest > term)).await;
     }
 
-    /// Waits for a later term, but not longer than `pause`. Returns true if a later term is known.
-    pub async fn later_within(&self, term: Term, pause: Duration) -> bool {
-        timeout(pause, self.later_than(term)).await.is_ok()
+    /// Waits for a later term, but not longer than `delay`. Returns true if a later term is known.
+    pub async fn later_within(&self, term: Term, delay: Duration) -> bool {
+        timeout(delay, self.later_than(term)).await.is_ok()
     }
 
     /// Opens a link to the scheduler and returns the link with the answer. `None` if no scheduler is found in time.
@@ -143,42 +143,42 @@ impl Leaders {
         mesh.access().require(hello.terms().opener, hello.terms().what)?;
         let deadline = Instant::now() + search_timeout;
         let slowdown = (mesh.members().len() / SMALL_MESH).clamp(1, SLOWDOWN_MAX) as u32;
-        let limit = (slowdown * TRY_TIMEOUT).max(search_timeout).min(HELLO_TIMEOUT);
+        let attempt_timeout = (slowdown * ATTEMPT_TIMEOUT).max(search_timeout).min(HELLO_TIMEOUT);
         // While a node may still answer, another one may have become the leader.
-        let last_round = Instant::now() + search_timeout.max(limit);
-        let mut failure = None;
+        let last_round_at = Instant::now() + search_timeout.max(attempt_timeout);
+        let mut last_error = None;
         let mut any_answered = false;
-        let mut asking = FuturesUnordered::new();
+        let mut requests = FuturesUnordered::new();
         // The nodes that were asked in this round, or that have not answered yet.
-        let mut asked = Vec::new();
-        let mut waiting = BTreeSet::new();
-        let mut news = self.known.subscribe();
+        let mut contacted = Vec::new();
+        let mut pending = BTreeSet::new();
+        let mut leader_updates = self.latest.subscribe();
         loop {
-            let next = self.next_to_ask(mesh, &asked);
-            let pause = slowdown * if next.is_some() { HEDGE_DELAY } else { RETRY_INTERVAL };
+            let next = self.next_candidate(mesh, &contacted);
+            let delay = slowdown * if next.is_some() { HEDGE_DELAY } else { RETRY_INTERVAL };
             match next {
                 Some(node) => {
-                    asked.push(node);
-                    waiting.insert(node);
-                    asking.push(async move { (node, timeout(limit, ask(mesh, node, hello)).await) });
+                    contacted.push(node);
+                    pending.insert(node);
+                    requests.push(async move { (node, timeout(attempt_timeout, handshake(mesh, node, hello)).await) });
                 }
-                None if asking.is_empty() && Instant::now() >= deadline => return failure.map_or(Ok(None), Err),
+                None if requests.is_empty() && Instant::now() >= deadline => return last_error.map_or(Ok(None), Err),
                 None => {}
             }
             let (node, answer) = tokio::select! {
-                Some(answered) = asking.next() => answered,
-                Ok(()) = news.changed() => {
-                    asked = waiting.iter().copied().collect();
+                Some(response) = requests.next() => response,
+                Ok(()) = leader_updates.changed() => {
+                    contacted = pending.iter().copied().collect();
                     continue;
                 }
-                () = sleep(pause) => {
-                    if next.is_none() && Instant::now() < last_round {
-                        asked = waiting.iter().copied().collect();
+                () = sleep(delay) => {
+                    if next.is_none() && Instant::now() < last_round_at {
+                        contacted = pending.iter().copied().collect();
                     }
                     continue;
                 }
             };
-            waiting.remove(&node);
+            pending.remove(&node);
             any_answered |= matches!(answer, Ok(Ok(_)));
             match answer {
                 Ok(Ok((_, Welcome::Refused(LinkRefusal::NotScheduler { leader })))) => {
@@ -193,27 +193,28 @@ impl Leaders {
                     Some(term) => {
                         self.hear(term, node);
                         let keeps = mesh.member(node).is_some_and(|member| member.info.keeps);
-                        self.may_return.store(keeps, Ordering::Relaxed);
+                        self.may_restart.store(keeps, Ordering::Relaxed);
                         return Ok(Some((link, welcome)));
                     }
                     None => return Ok(Some((link, welcome))),
                 },
-                Ok(Err(error)) => failure = Some(error),
+                Ok(Err(error)) => last_error = Some(error),
                 Err(_) if any_answered => tracing::debug!(%node, "a node did not answer the first message of a link"),
-                Err(_) => failure = Some(timed_out(node, limit)),
+                Err(_) => last_error = Some(timed_out(node, attempt_timeout)),
             }
         }
     }
 
     /// The next node to ask: the known leader first, then the others that may lead, connected ones first.
-    fn next_to_ask(&self, mesh: &Mesh, asked: &[NodeId]) -> Option<NodeId> {
-        let leader = self.known().map(|(_, node)| node).filter(|node| !asked.contains(node));
+    fn next_candidate(&self, mesh: &Mesh, contacted: &[NodeId]) -> Option<NodeId> {
+        let leader = self.known().map(|(_, node)| node).filter(|node| !contacted.contains(node));
         let leader = leader.filter(|node| mesh.member(*node).is_some());
-        if leader.is_some() || asked.len() >= ASKED_MAX {
+        if leader.is_some() || contacted.len() >= CONTACTED_NODES_MAX {
             return leader;
         }
         let peers: BTreeSet<NodeId> = mesh.peers().into_iter().chain([mesh.node()]).collect();
-        let candidates = mesh.members().into_iter().filter(|member| may_lead(member) && !asked.contains(&member.node));
+        let candidates =
+            mesh.members().into_iter().filter(|member| may_lead(member) && !contacted.contains(&member.node));
         // The oldest nodes are the likeliest to know the leader.
         let rank = |member: &Member| (!peers.contains(&member.node), member.info.role, member.incarnation);
         candidates.min_by_key(rank).map(|member| member.node)
@@ -230,7 +231,7 @@ fn may_lead(member: &Member) -> bool {
 }
 
 /// Opens a link, sends its first message, and returns the answer.
-async fn ask(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<(Link, Welcome), MeshError> {
+async fn handshake(mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<(Link, Welcome), MeshError> {
     let mut link = hello.open(mesh, node).await?;
     let answer = first_frame(&mut link, HELLO_TIMEOUT).await?;
     let welcome =
@@ -286,10 +287,10 @@ mod tests {
     #[tokio::test]
     async fn a_later_term_ends_a_pause() {
         let leaders = Leaders::new();
-        let pause = Duration::from_millis(1);
-        assert!(!leaders.later_within(Term(0), pause).await);
+        let delay = Duration::from_millis(1);
+        assert!(!leaders.later_within(Term(0), delay).await);
         leaders.hear(Term(4), NodeId([1; 32]));
-        assert!(!leaders.later_within(Term(4), pause).await);
+        assert!(!leaders.later_within(Term(4), delay).await);
         let hour = Duration::from_secs(3_600);
         let announcement = async { leaders.hear(Term(5), NodeId([2; 32])) };
         let (is_later, ()) = tokio::join!(leaders.later_within(Term(4), hour), announcement);

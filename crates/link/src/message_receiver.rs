@@ -26,11 +26,11 @@ pub struct MessageReceiver<M> {
 
 /// The errors of a frame that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadFrame {
+pub enum FrameError {
     #[error("node {peer} sent a frame that cannot be read: {source}")]
-    NoMessage { peer: NodeId, source: postcard::Error },
-    #[error("node {peer} sent a frame of term {}, on a link of term {}", .said.number(), .term.number())]
-    OtherTerm { peer: NodeId, said: Term, term: Term },
+    Undecodable { peer: NodeId, source: postcard::Error },
+    #[error("node {peer} sent a frame of term {}, on a link of term {}", .frame_term.number(), .term.number())]
+    WrongTerm { peer: NodeId, frame_term: Term, term: Term },
 }
 
 impl<M: DeserializeOwned> MessageReceiver<M> {
@@ -47,15 +47,15 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
 
     /// Returns the next messages, or `None` when the link is closed. A bad frame is reported to the peer's account.
     /// Cancel safe.
-    pub async fn recv(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
+    pub async fn recv(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, FrameError> {
         self.decode_next(peer).await.inspect_err(|error| {
             let offence =
-                if matches!(error, BadFrame::NoMessage { .. }) { Offence::Malformed } else { Offence::Refused };
+                if matches!(error, FrameError::Undecodable { .. }) { Offence::Malformed } else { Offence::Refused };
             self.frames.account().report(offence, error);
         })
     }
 
-    async fn decode_next(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, BadFrame> {
+    async fn decode_next(&mut self, peer: NodeId) -> Result<Option<Vec<M>>, FrameError> {
         if self.rest.is_empty() {
             let Some(frame) = self.frames.recv().await else { return Ok(None) };
             self.rest = strip_term(&frame, self.term, peer)?;
@@ -76,23 +76,27 @@ impl<M: DeserializeOwned> MessageReceiver<M> {
 }
 
 /// The encoded messages of a frame, which must be of this term.
-pub(crate) fn strip_term(frame: &Bytes, term: Term, peer: NodeId) -> Result<Bytes, BadFrame> {
-    let (said, messages) =
-        postcard::take_from_bytes::<Term>(frame).map_err(|source| BadFrame::NoMessage { peer, source })?;
-    if said != term {
-        return Err(BadFrame::OtherTerm { peer, said, term });
+pub(crate) fn strip_term(frame: &Bytes, term: Term, peer: NodeId) -> Result<Bytes, FrameError> {
+    let (frame_term, messages) =
+        postcard::take_from_bytes::<Term>(frame).map_err(|source| FrameError::Undecodable { peer, source })?;
+    if frame_term != term {
+        return Err(FrameError::WrongTerm { peer, frame_term, term });
     }
     Ok(frame.slice_ref(messages))
 }
 
 /// Decodes and removes up to [`DECODED_MAX`] messages.
-pub(crate) fn take_messages<M>(decoding: &Decoding<M>, encoded: &mut Bytes, peer: NodeId) -> Result<Vec<M>, BadFrame> {
+pub(crate) fn take_messages<M>(
+    decoding: &Decoding<M>,
+    encoded: &mut Bytes,
+    peer: NodeId,
+) -> Result<Vec<M>, FrameError> {
     let mut messages = Vec::with_capacity(DECODED_MAX.min(encoded.len()));
     let mut rest: &[u8] = encoded;
     while !rest.is_empty() && messages.len() < DECODED_MAX {
-        let (message, after) = (decoding.0)(rest).map_err(|source| BadFrame::NoMessage { peer, source })?;
+        let (message, remaining) = (decoding.0)(rest).map_err(|source| FrameError::Undecodable { peer, source })?;
         messages.push(message);
-        rest = after;
+        rest = remaining;
     }
     encoded.advance(encoded.len() - rest.len());
     Ok(messages)

@@ -12,7 +12,7 @@ use crate::{Hello, NodeStatus, question};
 /// The longest wait for the nodes' answers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of nodes that are asked.
-const ASKED_MAX: usize = 8;
+const CONTACTED_NODES_MAX: usize = 8;
 
 /// Asks the nodes that can lead why there is no leader. `None` if none reports a reason, as in a cluster without
 /// voters.
@@ -20,11 +20,12 @@ pub async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
     let hello = Hello::Status;
     let members = mesh.members().into_iter();
     let candidates = members.filter(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));
-    let asked = candidates.take(ASKED_MAX).map(|member| question::ask::<NodeStatus>(mesh, member.node, &hello));
-    let mut answers: FuturesUnordered<_> = asked.collect();
+    let requests =
+        candidates.take(CONTACTED_NODES_MAX).map(|member| question::ask::<NodeStatus>(mesh, member.node, &hello));
+    let mut answers: FuturesUnordered<_> = requests.collect();
     let first_reason = async {
         while let Some(answer) = answers.next().await {
-            if let Some(reason) = answer.ok().as_ref().and_then(reason_of) {
+            if let Some(reason) = answer.ok().as_ref().and_then(diagnose) {
                 return Some(reason);
             }
         }
@@ -35,31 +36,31 @@ pub async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
 
 /// The diagnosis from a node's status: the missing voters and the remedy, or else the node's own problem. `None` if
 /// there is a leader.
-fn reason_of(status: &NodeStatus) -> Option<String> {
+fn diagnose(status: &NodeStatus) -> Option<String> {
     let quorum = status.quorum.as_ref().filter(|quorum| status.leader.is_none() && !quorum.voters.is_empty())?;
-    let is_away = |voter: &&NodeId| {
+    let is_unavailable = |voter: &&NodeId| {
         quorum.away.iter().any(|member| member.node == **voter)
             || status.members.iter().all(|member| member.node != **voter)
     };
     let away: Vec<String> = quorum
         .voters
         .iter()
-        .filter(is_away)
+        .filter(is_unavailable)
         .map(|voter| {
             let member = quorum.away.iter().find(|member| member.node == *voter);
             member.map_or_else(|| voter.to_string(), |member| member.name.clone())
         })
         .collect();
     let (all, needed) = (quorum.voters.len(), quorum.voters.len() / 2 + 1);
-    let answering = all - away.len();
+    let available = all - away.len();
     let names = away.join(", ");
-    let remedy = match needed.saturating_sub(answering) {
+    let remedy = match needed.saturating_sub(available) {
         0 => return quorum.problem.clone(),
         missing if missing == away.len() => format!("start {names} again"),
         1 => format!("start one of {names} again"),
         missing => format!("start {missing} of {names} again"),
     };
-    Some(format!("nobody can lead the cluster while only {answering} of its {all} voters can vote: {remedy}"))
+    Some(format!("nobody can lead the cluster while only {available} of its {all} voters can vote: {remedy}"))
 }
 
 #[cfg(test)]
@@ -96,7 +97,7 @@ mod tests {
     #[test]
     fn missing_voters_are_counted_and_named() {
         let start = |voters: &[&str]| {
-            let reason = reason_of(&status(voters, Some("no quorum"))).unwrap();
+            let reason = diagnose(&status(voters, Some("no quorum"))).unwrap();
             reason.strip_prefix("nobody can lead the cluster while only ").unwrap().to_owned()
         };
         assert_eq!(start(&["a", "b-", "c-"]), "1 of its 3 voters can vote: start one of b, c again");
@@ -108,18 +109,18 @@ mod tests {
     fn an_unknown_voter_is_named_by_its_id() {
         let mut status = status(&["a", "b-"], None);
         status.quorum.as_mut().unwrap().away.clear();
-        assert!(reason_of(&status).unwrap().ends_with("start 020202020202 again"));
+        assert!(diagnose(&status).unwrap().ends_with("start 020202020202 again"));
     }
 
     #[test]
     fn without_missing_voters_the_problem_of_the_node_is_the_reason() {
-        let full = reason_of(&status(&["a"], Some("the disk is full")));
+        let full = diagnose(&status(&["a"], Some("the disk is full")));
         assert_eq!(full.as_deref(), Some("the disk is full"));
-        assert_eq!(reason_of(&status(&["a"], None)), None);
-        assert_eq!(reason_of(&status(&[], Some("anything"))), None);
+        assert_eq!(diagnose(&status(&["a"], None)), None);
+        assert_eq!(diagnose(&status(&[], Some("anything"))), None);
         let without_quorum = |status: NodeStatus| NodeStatus { quorum: None, ..status };
-        assert_eq!(reason_of(&without_quorum(status(&["a", "b-"], None))), None);
+        assert_eq!(diagnose(&without_quorum(status(&["a", "b-"], None))), None);
         let led = |status: NodeStatus| NodeStatus { leader: Some(NodeId([1; 32])), ..status };
-        assert_eq!(reason_of(&led(status(&["a", "b", "c-"], None))), None);
+        assert_eq!(diagnose(&led(status(&["a", "b", "c-"], None))), None);
     }
 }

@@ -21,7 +21,7 @@ const LINES_MAX: usize = 100;
 /// The length in bytes at which a line is truncated.
 const TEXT_BYTES_MAX: usize = 1_000;
 /// The largest number of nodes that are asked at the same time.
-const ASKED_MAX: usize = 64;
+const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// The longest wait for one node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -55,41 +55,41 @@ impl NodeLog {
     pub fn keep(is_error: bool, text: &str) {
         let at_ms = unix_time::now_ms();
         let text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-        let mut kept = RECENT_LINES.lock();
-        if kept.len() == LINES_MAX {
-            kept.pop_front();
+        let mut recent = RECENT_LINES.lock();
+        if recent.len() == LINES_MAX {
+            recent.pop_front();
         }
-        kept.push_back(LogLine { at_ms, is_error, text });
+        recent.push_back(LogLine { at_ms, is_error, text });
     }
 
     /// The last lines of this process, oldest first.
     #[doc(hidden)]
     pub fn last_lines(lines_max: u32) -> Vec<LogLine> {
-        let kept = RECENT_LINES.lock();
-        kept.iter().skip(kept.len().saturating_sub(lines_max as usize)).cloned().collect()
+        let recent = RECENT_LINES.lock();
+        recent.iter().skip(recent.len().saturating_sub(lines_max as usize)).cloned().collect()
     }
 
     /// Fetches the recent lines of these nodes. Nodes that time out are omitted.
     #[doc(hidden)]
     pub fn ask_all<'a>(mesh: &'a Mesh, nodes: &[NodeId], lines_max: u32) -> BoxFuture<'a, Vec<NodeLog>> {
-        let asking = |node: &NodeId| with_timeout(ask(mesh, *node, lines_max)).boxed();
-        let questions: Vec<BoxFuture<'a, Option<NodeLog>>> = nodes.iter().map(asking).collect();
-        let answers = stream::iter(questions).buffer_unordered(ASKED_MAX).collect::<Vec<_>>();
+        let request_log = |node: &NodeId| with_timeout(fetch_log(mesh, *node, lines_max)).boxed();
+        let requests: Vec<BoxFuture<'a, Option<NodeLog>>> = nodes.iter().map(request_log).collect();
+        let answers = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect::<Vec<_>>();
         answers.map(|answers| answers.into_iter().flatten().collect()).boxed()
     }
 }
 
 /// Applies the timeout, which starts when the request is first polled.
-async fn with_timeout(question: impl Future<Output = Option<NodeLog>>) -> Option<NodeLog> {
-    timeout(RESPONSE_TIMEOUT, question).await.ok()?
+async fn with_timeout(request: impl Future<Output = Option<NodeLog>>) -> Option<NodeLog> {
+    timeout(RESPONSE_TIMEOUT, request).await.ok()?
 }
 
-async fn ask(mesh: &Mesh, node: NodeId, lines_max: u32) -> Option<NodeLog> {
+async fn fetch_log(mesh: &Mesh, node: NodeId, lines_max: u32) -> Option<NodeLog> {
     let mut link = Hello::Log { lines_max }.open(mesh, node).await.ok()?;
     // Opening a link takes round trips of its own.
-    let asked_at = Instant::now();
+    let sent_at = Instant::now();
     let frame = link.rx.recv().await?;
-    let round_trip = asked_at.elapsed();
+    let round_trip = sent_at.elapsed();
     Some(NodeLog { node, round_trip, lines: postcard::from_bytes(&frame).ok()? })
 }
 

@@ -80,9 +80,9 @@ impl<M: Serialize + Send + 'static> Outbox<M> {
         }
         let was_empty = state.pending.is_empty();
         state.pending.extend(messages);
-        let overfull = state.pending.len() > OUTBOX_MESSAGES_MAX;
+        let is_over_limit = state.pending.len() > OUTBOX_MESSAGES_MAX;
         drop(state);
-        if overfull {
+        if is_over_limit {
             tracing::warn!("closing the link to a peer that is not reading its messages");
             self.shared.close();
             return Err(OutboxClosed);
@@ -146,12 +146,12 @@ async fn write<M>(
             shared.changed.notified().await;
             continue;
         }
-        let mut frame = frame_of(term, FRAME_BYTES.min(batch.len() * MESSAGE_BYTES))?;
+        let mut frame = new_frame(term, FRAME_BYTES.min(batch.len() * MESSAGE_BYTES))?;
         let empty_len = frame.len();
         for message in batch.drain(..) {
             (encoding.0)(message, &mut frame)?;
             if frame.len() >= FRAME_BYTES {
-                let full = std::mem::replace(&mut frame, frame_of(term, FRAME_BYTES)?);
+                let full = std::mem::replace(&mut frame, new_frame(term, FRAME_BYTES)?);
                 link.send(full.into()).await.map_err(|_| OutboxWriteError::Closed)?;
             }
         }
@@ -162,14 +162,14 @@ async fn write<M>(
 }
 
 /// Creates a frame buffer that starts with the term.
-fn frame_of(term: Term, capacity: usize) -> Result<Vec<u8>, postcard::Error> {
+fn new_frame(term: Term, capacity: usize) -> Result<Vec<u8>, postcard::Error> {
     let mut frame = Vec::with_capacity(capacity);
     append(&term, &mut frame).map(|()| frame)
 }
 
 /// As [`frame_with`], in this encoding. `None` if the peer's protocol lacks the message.
 pub fn frame_in<M>(encoding: &Encoding<M>, term: Term, message: M) -> Result<Option<Bytes>, postcard::Error> {
-    let mut frame = frame_of(term, MESSAGE_BYTES)?;
+    let mut frame = new_frame(term, MESSAGE_BYTES)?;
     let empty_len = frame.len();
     (encoding.0)(message, &mut frame)?;
     Ok((frame.len() > empty_len).then(|| frame.into()))
@@ -177,6 +177,6 @@ pub fn frame_in<M>(encoding: &Encoding<M>, term: Term, message: M) -> Result<Opt
 
 /// Encodes a message of this term as a frame of its own.
 pub fn frame_with<M: Serialize>(term: Term, message: &M) -> Result<Bytes, postcard::Error> {
-    let mut frame = frame_of(term, MESSAGE_BYTES)?;
+    let mut frame = new_frame(term, MESSAGE_BYTES)?;
     append(message, &mut frame).map(|()| frame.into())
 }

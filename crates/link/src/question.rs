@@ -20,30 +20,30 @@ use crate::{Hello, encode_one};
 /// The timeout of a request that needs no computation.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest number of nodes that are asked for their protocol at a time.
-const ASKED_MAX: usize = 32;
+const CONCURRENT_REQUESTS_MAX: usize = 32;
 /// The chunk size of a long message, in bytes.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 /// The maximum size of a long message in bytes, the same as for a block.
 const LONG_BYTES_MAX: u64 = 16 << 30;
 /// The number of response bytes that count as one request for rate limiting.
-const ANSWER_BYTES_PER_UNIT: usize = 16 * 1024;
+const RESPONSE_BYTES_PER_REQUEST: usize = 16 * 1024;
 
 /// Responds to the request that opened this link. `answer` is polled once the peer's rate limit allows it, and never if
 /// the peer closes the link or sends more data first.
 pub async fn answer<A: Serialize>(link: Link, answer: impl Future<Output = A>) {
     let Link { tx, mut rx, .. } = link;
     let account = rx.account().clone();
-    let answering = async {
+    let respond = async {
         account.spend(Budget::Requests, 1).await;
         let Ok(frame) = encode_one(&answer.await) else { return };
-        let units = frame.len() / ANSWER_BYTES_PER_UNIT;
+        let cost = frame.len() / RESPONSE_BYTES_PER_REQUEST;
         // An error means that the peer has gone.
         let _ = tx.send(frame).await;
-        account.spend(Budget::Requests, units).await;
+        account.spend(Budget::Requests, cost).await;
         tx.closed().await;
     };
     tokio::select! {
-        () = answering => {}
+        () = respond => {}
         _ = rx.recv() => {}
     }
 }
@@ -104,24 +104,24 @@ pub enum NotSpoken {
     Unknown(NodeId, #[source] MeshError),
 }
 
-/// Fails unless all members other than clients speak this protocol, and so do `others`, such as voters that are down.
-/// Asks each of them.
-pub async fn check_every_node_speaks(mesh: &Mesh, others: Vec<NodeId>, protocol: u32) -> Result<(), NotSpoken> {
+/// Fails unless all members other than clients speak this protocol, and so do `extra_nodes`, such as voters that are
+/// down. Asks each of them.
+pub async fn check_every_node_speaks(mesh: &Mesh, extra_nodes: Vec<NodeId>, protocol: u32) -> Result<(), NotSpoken> {
     let members = mesh.members().into_iter().filter(|member| member.info.role != Role::Client);
     let mut nodes: BTreeSet<NodeId> = members.map(|member| member.node).collect();
-    nodes.extend(&others);
+    nodes.extend(&extra_nodes);
     nodes.remove(&mesh.node());
-    let others = &others;
+    let extra_nodes = &extra_nodes;
     let check = move |node| async move {
         match protocol_of(mesh, node).await {
-            Ok(spoken) if spoken >= protocol => Ok(()),
-            Ok(spoken) => Err(NotSpoken::Earlier(node, spoken)),
+            Ok(version) if version >= protocol => Ok(()),
+            Ok(version) => Err(NotSpoken::Earlier(node, version)),
             // A member may leave while it is asked.
-            Err(_) if mesh.member(node).is_none() && !others.contains(&node) => Ok(()),
+            Err(_) if mesh.member(node).is_none() && !extra_nodes.contains(&node) => Ok(()),
             Err(error) => Err(NotSpoken::Unknown(node, error)),
         }
     };
-    stream::iter(nodes).map(check).buffer_unordered(ASKED_MAX).try_collect().await
+    stream::iter(nodes).map(check).buffer_unordered(CONCURRENT_REQUESTS_MAX).try_collect().await
 }
 
 #[inline(never)]
@@ -131,11 +131,11 @@ fn ask_boxed<'a>(
     node: NodeId,
     hello: &'a Hello,
 ) -> BoxFuture<'a, Result<Bytes, MeshError>> {
-    Box::pin(answer_of(time_limit, mesh, node, hello))
+    Box::pin(request_frame(time_limit, mesh, node, hello))
 }
 
 /// The encoded answer of a node.
-async fn answer_of(time_limit: Duration, mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<Bytes, MeshError> {
+async fn request_frame(time_limit: Duration, mesh: &Mesh, node: NodeId, hello: &Hello) -> Result<Bytes, MeshError> {
     let mut link = hello.open(mesh, node).await?;
     first_frame(&mut link, time_limit).await
 }

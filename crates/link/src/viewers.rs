@@ -7,7 +7,7 @@ use starling_core::wire::FromClient;
 /// it changes no task and reveals no result.
 pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
     match message {
-        ClientMessage::Base(message) => released_action(message),
+        ClientMessage::Base(message) => base_action(message),
         ClientMessage::Shares { .. } | ClientMessage::Demand { .. } => None,
         ClientMessage::Shrink { .. } => Some("retire"),
         ClientMessage::CancelAnyJob { .. } => Some("cancel"),
@@ -17,7 +17,7 @@ pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
     }
 }
 
-fn released_action(message: &FromClient) -> Option<&'static str> {
+fn base_action(message: &FromClient) -> Option<&'static str> {
     match message {
         FromClient::WhoHas { .. }
         | FromClient::Query { .. }

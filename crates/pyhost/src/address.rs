@@ -21,55 +21,56 @@ const ID_DIGITS: usize = 16;
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cache size above which the addresses of departed nodes are evicted.
-const KNOWN_MAX: usize = 10_000;
+const CACHE_LEN_MAX: usize = 10_000;
 
 /// A cache of the addresses returned so far, which keeps a worker's address stable while gossip has lost the node.
 #[derive(Default)]
-struct KnownAddresses(Mutex<HashMap<NodeId, String>>);
+struct AddressCache(Mutex<HashMap<NodeId, String>>);
 
 /// The addresses of these workers. The map has an entry for each.
-pub(crate) async fn of_workers(cluster: &Cluster, mut nodes: Vec<NodeId>) -> HashMap<NodeId, String> {
+pub(crate) async fn worker_addresses(cluster: &Cluster, mut nodes: Vec<NodeId>) -> HashMap<NodeId, String> {
     nodes.sort_unstable();
     nodes.dedup();
-    let known = cluster.extension(KnownAddresses::default);
-    let new: Vec<NodeId> = nodes.iter().copied().filter(|node| !known.0.lock().contains_key(node)).collect();
-    await_gossip(cluster.mesh(), &new).await;
+    let cache = cluster.extension(AddressCache::default);
+    let uncached: Vec<NodeId> = nodes.iter().copied().filter(|node| !cache.0.lock().contains_key(node)).collect();
+    await_gossip(cluster.mesh(), &uncached).await;
 
-    let members: HashMap<_, _> = cluster.mesh().members().into_iter().map(|it| (it.node, it.addrs)).collect();
-    let hosts: HashMap<_, _> = cluster.worker_infos().into_iter().map(|it| (it.node, it.host)).collect();
-    let mut known = known.0.lock();
-    if known.len() > KNOWN_MAX {
-        known.retain(|node, _| members.contains_key(node));
+    let members: HashMap<_, _> =
+        cluster.mesh().members().into_iter().map(|member| (member.node, member.addrs)).collect();
+    let hosts: HashMap<_, _> = cluster.worker_infos().into_iter().map(|info| (info.node, info.host)).collect();
+    let mut cache = cache.0.lock();
+    if cache.len() > CACHE_LEN_MAX {
+        cache.retain(|node, _| members.contains_key(node));
     }
     let mut address_of = |node| {
         let (addrs, host) = (members.get(&node), hosts.get(&node));
-        let address = of_worker(node, host.map_or("", String::as_str), addrs.map_or(&[], Vec::as_slice));
+        let address = worker_address(node, host.map_or("", String::as_str), addrs.map_or(&[], Vec::as_slice));
         if addrs.is_some() && host.is_some() {
-            known.remove(&node);
+            cache.remove(&node);
         }
-        known.entry(node).or_insert(address).clone()
+        cache.entry(node).or_insert(address).clone()
     };
     nodes.into_iter().map(|node| (node, address_of(node))).collect()
 }
 
 /// The address of the leading scheduler. `None` if it cannot be dialed.
-pub(crate) async fn of_scheduler(cluster: &Cluster) -> Option<String> {
+pub(crate) async fn scheduler_address(cluster: &Cluster) -> Option<String> {
     let leader = cluster.leader()?;
     await_gossip(cluster.mesh(), &[leader]).await;
     preferred_endpoint(&addrs_of(cluster.mesh(), leader)).map(|endpoint| format!("tcp://{endpoint}"))
 }
 
 /// A dashboard of the cluster, at an address that other machines reach.
-pub(crate) async fn of_dashboard(mesh: &Mesh) -> Option<DashboardAddress> {
+pub(crate) async fn dashboard_address(mesh: &Mesh) -> Option<DashboardAddress> {
     let (member, DashboardAddress { mut addr, token }) = DashboardAddress::find(mesh).await?;
     if addr.ip().is_unspecified() {
-        addr.set_ip(preferred(&member.addrs).and_then(socket_addr).unwrap_or(addr).ip());
+        addr.set_ip(preferred_addr(&member.addrs).and_then(socket_addr).unwrap_or(addr).ip());
     }
     Some(DashboardAddress { addr, token })
 }
 
 async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {
-    let all_met = async {
+    let all_known = async {
         for &node in nodes {
             if !mesh.has_ended(node) {
                 mesh.met(move |member| member.node == node).await;
@@ -77,7 +78,7 @@ async fn await_gossip(mesh: &Mesh, nodes: &[NodeId]) {
         }
     };
     // A node without gossip counts as one that cannot be dialed.
-    let _ = tokio::time::timeout(GOSSIP_TIMEOUT, all_met).await;
+    let _ = tokio::time::timeout(GOSSIP_TIMEOUT, all_known).await;
 }
 
 /// The addresses that a node advertises.
@@ -86,16 +87,16 @@ pub(crate) fn addrs_of(mesh: &Mesh, node: NodeId) -> Vec<Multiaddr> {
 }
 
 /// The address of a worker. If it cannot be dialed, the address has its hostname and no port.
-pub(crate) fn of_worker(node: NodeId, host: &str, addrs: &[Multiaddr]) -> String {
+pub(crate) fn worker_address(node: NodeId, host: &str, addrs: &[Multiaddr]) -> String {
     format!("tcp://{}/{}", preferred_endpoint(addrs).as_deref().unwrap_or(host), &node.hex()[..ID_DIGITS])
 }
 
 /// The `HOST:PORT` that other machines can most likely reach. The choice is the same on all nodes.
 fn preferred_endpoint(addrs: &[Multiaddr]) -> Option<String> {
-    preferred(addrs).and_then(endpoint)
+    preferred_addr(addrs).and_then(endpoint)
 }
 
-fn preferred(addrs: &[Multiaddr]) -> Option<&Multiaddr> {
+fn preferred_addr(addrs: &[Multiaddr]) -> Option<&Multiaddr> {
     // The bridges of Docker and libvirt have the first address of their networks.
     let rank = |addr: &&Multiaddr| match addr.iter().next() {
         Some(Protocol::Ip4(ip)) => u8::from(ip.octets()[3] == 1),
@@ -125,14 +126,14 @@ pub(crate) fn id_or_name(name: &str) -> &str {
 /// Resolves worker names for the scheduler: addresses, `HOST:PORT` and IP addresses become the ids of the workers that
 /// currently match.
 pub(crate) fn resolve_worker_names(cluster: &Cluster, names: &[String]) -> Vec<String> {
-    let resolve = |name: &str| listening_at(cluster, name).unwrap_or_else(|| vec![name.to_owned()]);
+    let resolve = |name: &str| workers_at(cluster, name).unwrap_or_else(|| vec![name.to_owned()]);
     names.iter().flat_map(|name| resolve(id_or_name(name))).collect()
 }
 
 /// The ids of the workers at an IP address or at `HOST:PORT`. `None` if there is none, or if a worker has this name.
-fn listening_at(cluster: &Cluster, name: &str) -> Option<Vec<String>> {
+fn workers_at(cluster: &Cluster, name: &str) -> Option<Vec<String>> {
     let location = name.strip_prefix("tcp://").unwrap_or(name);
-    let wanted = match location.parse::<IpAddr>() {
+    let prefix = match location.parse::<IpAddr>() {
         Ok(ip) => Multiaddr::from(ip),
         Err(_) if location.contains(':') => parse_addr(location).ok()?,
         Err(_) => return None,
@@ -140,7 +141,7 @@ fn listening_at(cluster: &Cluster, name: &str) -> Option<Vec<String>> {
     let workers = cluster.worker_infos();
     let mut members = cluster.mesh().members();
     members.retain(|member| {
-        member.addrs.iter().any(|addr| addr.iter().zip(wanted.iter()).all(|(theirs, ours)| theirs == ours))
+        member.addrs.iter().any(|addr| addr.iter().zip(prefix.iter()).all(|(part, prefix_part)| part == prefix_part))
     });
     members.retain(|member| workers.iter().any(|worker| worker.node == member.node));
     let is_address = !members.is_empty() && workers.iter().all(|worker| worker.name != name);
@@ -151,9 +152,9 @@ fn listening_at(cluster: &Cluster, name: &str) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn address(listening: &[&str]) -> String {
-        let addrs: Vec<Multiaddr> = listening.iter().map(|text| parse_addr(text).unwrap()).collect();
-        of_worker(NodeId([0xab; 32]), "head", &addrs)
+    fn address(endpoints: &[&str]) -> String {
+        let addrs: Vec<Multiaddr> = endpoints.iter().map(|text| parse_addr(text).unwrap()).collect();
+        worker_address(NodeId([0xab; 32]), "head", &addrs)
     }
 
     #[test]

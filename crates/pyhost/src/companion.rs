@@ -44,7 +44,7 @@ impl Companion {
     /// # Errors
     /// The file descriptor is not open.
     pub fn open(descriptor: u16) -> io::Result<Companion> {
-        let socket = UnixStream::from(inherited(descriptor)?);
+        let socket = UnixStream::from(dup_inherited_fd(descriptor)?);
         let frame_writer = Arc::new(Mutex::new(FrameWriter::new(socket.try_clone()?)));
         Ok(Companion { socket, frame_writer })
     }
@@ -74,8 +74,8 @@ impl Companion {
         loop {
             match reader.next()? {
                 Received::Frame(frame) => session.handle(frame)?,
-                Received::Nothing => {}
-                Received::End => return Ok(()),
+                Received::TimedOut => {}
+                Received::Eof => return Ok(()),
             }
         }
     }
@@ -89,7 +89,7 @@ impl Companion {
 
 /// Duplicates a file descriptor that this process has inherited.
 #[allow(unsafe_code)]
-pub(crate) fn inherited(descriptor: u16) -> std::io::Result<OwnedFd> {
+pub(crate) fn dup_inherited_fd(descriptor: u16) -> std::io::Result<OwnedFd> {
     // SAFETY: the number is used only to duplicate the file, which fails if nothing is open under it.
     unsafe { BorrowedFd::borrow_raw(descriptor.into()) }.try_clone_to_owned()
 }

@@ -61,11 +61,11 @@ impl WorkerLog {
 
     /// These lines and the node's own warnings and errors, oldest first.
     pub(crate) fn lines(&self) -> Vec<LogLine> {
-        let of_node = NodeLog::last_lines(u32::MAX).into_iter().map(|line| {
+        let node_lines = NodeLog::last_lines(u32::MAX).into_iter().map(|line| {
             let level = if line.is_error { "ERROR" } else { "WARNING" };
             LogLine { at_ms: line.at_ms, level: level.to_owned(), text: line.text }
         });
-        let mut lines: Vec<LogLine> = of_node.chain(self.0.lock().iter().cloned()).collect();
+        let mut lines: Vec<LogLine> = node_lines.chain(self.0.lock().iter().cloned()).collect();
         lines.sort_by_key(|line| line.at_ms);
         lines
     }
@@ -73,8 +73,8 @@ impl WorkerLog {
 
 /// Creates the event socket for a process, and reads it until the process closes it.
 pub(crate) fn open(node: &CurrentNode, process: u32) -> io::Result<OwnedFd> {
-    let (own, child_end) = os::sockets::packet_pair()?;
-    tokio::spawn(serve(UnixDatagram::from_std(own.into())?, node.clone(), process));
+    let (host_end, child_end) = os::sockets::packet_pair()?;
+    tokio::spawn(serve(UnixDatagram::from_std(host_end.into())?, node.clone(), process));
     Ok(child_end)
 }
 
@@ -108,7 +108,7 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
             length = if nbytes < BATCH_BYTES_MAX { socket.try_recv(&mut packet).unwrap_or(0) } else { 0 };
         }
         for (topic, messages) in events {
-            if let Err(error) = log_for(node.clone(), &topic, &messages).await {
+            if let Err(error) = log_from_node(node.clone(), &topic, &messages).await {
                 tracing::warn!(topic, count = messages.len(), %error, "dropped events from tasks");
             }
         }
@@ -119,7 +119,7 @@ async fn serve(socket: UnixDatagram, node: CurrentNode, process: u32) {
     }
 }
 
-async fn log_for(
+async fn log_from_node(
     node: CurrentNode,
     topic: &str,
     messages: &[String],
@@ -132,11 +132,11 @@ async fn log_for(
 pub(crate) async fn log(cluster: &Cluster, topic: &str, mut messages: &[String]) -> Result<(), CoordinationError> {
     while !messages.is_empty() {
         let mut nbytes = 0;
-        let beyond = messages.iter().position(|message| {
+        let overflow_index = messages.iter().position(|message| {
             nbytes += message.len() + r#""","#.len();
             nbytes > EVENT_BYTES_MAX
         });
-        let (batch, rest) = messages.split_at(beyond.unwrap_or(messages.len()).max(1));
+        let (batch, rest) = messages.split_at(overflow_index.unwrap_or(messages.len()).max(1));
         cluster.log_event(topic, &json!({"starling.python": batch})).await?;
         messages = rest;
     }

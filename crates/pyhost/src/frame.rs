@@ -23,13 +23,13 @@ pub(crate) const PARTS: u16 = 2;
 /// On a prefetched task's first frame: the process may write the result to the prefetch buffer.
 pub(crate) const QUIET: u16 = 4;
 
-/// On `Waits`: the task waits for something other than tasks, such as a lock.
+/// On `Waits` (a task is suspended): the task waits for something other than tasks, such as a lock.
 pub(crate) const NOT_FOR_TASKS: u16 = 8;
 
 /// On `Waits`: no other task may start in the process during the wait.
 pub(crate) const KEEPS_PROCESS: u16 = 16;
 
-/// On `Waits` and its `GoesOn`: the task has seceded, and keeps working.
+/// On `Waits` and its `GoesOn` (the task resumes): the task has seceded, and keeps working.
 pub(crate) const SECEDES: u16 = 32;
 
 /// The kind of a frame.
@@ -41,10 +41,13 @@ pub(crate) enum Kind {
     Fetch = 4,
     Release = 5,
     Cancel = 6,
+    /// A JSON request from a client.
     Ask = 7,
     Value = 8,
+    /// A task has finished, and its output must be fetched separately.
     Ended = 9,
     Failed = 10,
+    /// The response to an `Ask`.
     Answer = 11,
     Query = 12,
     /// A batch of small calls that share a common prefix.
@@ -59,7 +62,9 @@ pub(crate) enum Kind {
     Ahead = 18,
     Return = 19,
     Raised = 20,
+    /// The task is suspended.
     Waits = 21,
+    /// The suspended task has resumed.
     GoesOn = 22,
     /// Passes a process the profiling socket. On that socket: a profile request or its response.
     Profile = 23,
@@ -125,7 +130,7 @@ impl Kind {
         Kind::Priority,
     ];
 
-    fn of(byte: u8) -> Option<Kind> {
+    fn from_byte(byte: u8) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 
@@ -183,7 +188,7 @@ impl Header {
         let length = bytes.get_u32_le() as usize;
         let (kind, descriptors) = (bytes.get_u8(), bytes.get_u8());
         let (flags, number) = (bytes.get_u16_le(), bytes.get_u64_le());
-        let kind = Kind::of(kind).ok_or_else(|| HostError::Protocol(format!("a message of kind {kind}")))?;
+        let kind = Kind::from_byte(kind).ok_or_else(|| HostError::Protocol(format!("a message of kind {kind}")))?;
         if length > BODY_BYTES_MAX && descriptors != LONG_BODY {
             return Err(HostError::Protocol(format!("a message of {length} bytes")));
         }
@@ -193,26 +198,26 @@ impl Header {
 
 /// Consumes a `u32` from the front of a body.
 pub(crate) fn take_u32(body: &mut Bytes) -> Result<u32, HostError> {
-    body.try_get_u32_le().map_err(|_| too_short())
+    body.try_get_u32_le().map_err(|_| truncated_error())
 }
 
 /// Consumes a `u64` from the front of a body.
 pub(crate) fn take_u64(body: &mut Bytes) -> Result<u64, HostError> {
-    body.try_get_u64_le().map_err(|_| too_short())
+    body.try_get_u64_le().map_err(|_| truncated_error())
 }
 
 /// Decodes the bytes as an array of `u64`.
 pub(crate) fn numbers(bytes: &[u8]) -> Result<Vec<u64>, HostError> {
-    let (numbers, []) = bytes.as_chunks() else { return Err(too_short()) };
+    let (numbers, []) = bytes.as_chunks() else { return Err(truncated_error()) };
     Ok(numbers.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// Consumes `length` bytes from the front of a body.
 pub(crate) fn take(body: &mut Bytes, length: usize) -> Result<Bytes, HostError> {
-    if length > body.len() { Err(too_short()) } else { Ok(body.split_to(length)) }
+    if length > body.len() { Err(truncated_error()) } else { Ok(body.split_to(length)) }
 }
 
-fn too_short() -> HostError {
+fn truncated_error() -> HostError {
     HostError::Protocol("a truncated message".to_owned())
 }
 

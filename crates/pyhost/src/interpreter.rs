@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use starling_core::spec::{Amount, Requirements, Resources};
 
-use crate::companion::inherited;
+use crate::companion::dup_inherited_fd;
 use crate::error::HostError;
 use crate::frame::PROTOCOL;
 use crate::threads::ThreadHost;
@@ -20,8 +20,9 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 const CAPABILITY: &str = "python";
 
 /// The bootstrap script. Unlike `python -m`, it puts the working directory after the standard library in `sys.path`, so
-/// that a local `random.py` cannot break the process. A local cluster passes the folders of its own packages instead.
-const PROGRAM: &str = "import os,sys;p=sys.path;p[:]=filter(None,p);\
+/// that a local `random.py` cannot break the process. A local cluster passes the directories of its own packages
+/// instead.
+const BOOTSTRAP_SCRIPT: &str = "import os,sys;p=sys.path;p[:]=filter(None,p);\
     i=next((i for i,d in enumerate(p) if d.endswith('-packages')),len(p));\
     p[i:i]=os.environ.pop('STARLING_PACKAGES','').split('\\n');\
     import starling.worker;starling.worker.main()";
@@ -62,8 +63,8 @@ impl Interpreter {
     pub fn probe(path: PathBuf) -> Result<Interpreter, HostError> {
         let interpreter = Interpreter::of_version(path, String::new());
         let mut command = interpreter.command();
-        let started = command.arg("--describe").stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-        let mut child = started.map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
+        let spawned = command.arg("--describe").stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
+        let mut child = spawned.map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
         let (mut output, (sender, receiver)) = (child.stdout.take(), mpsc::sync_channel(1));
         std::thread::Builder::new().name("python-probe".to_owned()).spawn(move || {
             let mut text = String::new();
@@ -74,8 +75,10 @@ impl Interpreter {
         let text = receiver.recv_timeout(START_TIMEOUT).inspect_err(|_| drop(child.kill())).unwrap_or_default();
         let status = child.wait()?;
         // Startup hooks of the environment may print other lines.
-        let described = text.lines().rev().find_map(|line| parse_handshake_version(line.as_bytes()).transpose());
-        let version = described.ok_or_else(|| HostError::NotReady { python: interpreter.path.clone(), status })??;
+        let handshake_version =
+            text.lines().rev().find_map(|line| parse_handshake_version(line.as_bytes()).transpose());
+        let version =
+            handshake_version.ok_or_else(|| HostError::NotReady { python: interpreter.path.clone(), status })??;
         Ok(Interpreter { version, ..interpreter })
     }
 
@@ -90,7 +93,7 @@ impl Interpreter {
     /// # Errors
     /// The file descriptor is not open.
     pub fn in_threads(self, descriptor: u16) -> io::Result<Interpreter> {
-        Ok(Interpreter { threads: Some(Arc::new(ThreadHost::new(inherited(descriptor)?.into()))), ..self })
+        Ok(Interpreter { threads: Some(Arc::new(ThreadHost::new(dup_inherited_fd(descriptor)?.into()))), ..self })
     }
 
     pub(crate) fn has_preload(&self) -> bool {
@@ -105,11 +108,13 @@ impl Interpreter {
     /// The command of a process, without its arguments.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
-        command.args(["-u", "-c", PROGRAM]);
+        command.args(["-u", "-c", BOOTSTRAP_SCRIPT]);
         if self.has_preload() {
             command.env("STARLING_PRELOAD", serde_json::json!({"scripts": self.preload}).to_string());
         }
-        command.envs(ENVIRONMENT.into_iter().filter(|(name, _)| std::env::var_os(name).is_none_or(|it| it.is_empty())));
+        command.envs(
+            ENVIRONMENT.into_iter().filter(|(name, _)| std::env::var_os(name).is_none_or(|value| value.is_empty())),
+        );
         command
     }
 }
@@ -118,8 +123,8 @@ impl Interpreter {
 ///
 /// # Errors
 /// The process speaks another protocol.
-pub(crate) fn parse_handshake_version(greeting: &[u8]) -> Result<Option<String>, HostError> {
-    let handshake: serde_json::Value = serde_json::from_slice(greeting).unwrap_or_default();
+pub(crate) fn parse_handshake_version(bytes: &[u8]) -> Result<Option<String>, HostError> {
+    let handshake: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
     match (&handshake["protocol"], handshake["python"].as_str()) {
         (_, None) => Ok(None),
         (protocol, Some(version)) if protocol == PROTOCOL => Ok(Some(version.to_owned())),

@@ -1,4 +1,4 @@
-//! Lends segments of shared memory to a Python process, which computes its results in them.
+//! Zero-copy results: lends shared memory segments to a Python process, which allocates its result arrays in them.
 //!
 //! The process sends an 8-byte size on a dedicated socket. The reply is one byte, with a file descriptor unless the
 //! request is refused. A loan ends when the descriptor comes back with a result, or when the process releases it.
@@ -39,10 +39,10 @@ impl Loans {
     ) -> io::Result<[(Kind, OwnedFd); 2]> {
         let mut library = SharedWriter::create()?;
         library.write_all(starling_allocator::SHARED_LIBRARY)?;
-        let (own, child_end) = UnixStream::pair()?;
+        let (host_end, child_end) = UnixStream::pair()?;
         let loans = Arc::clone(self);
         // After an error the socket is closed, and the process uses memory of its own.
-        let serve = move || loans.serve(&own, &pool, nbytes_max.min(SEGMENT_BYTES_MAX));
+        let serve = move || loans.serve(&host_end, &pool, nbytes_max.min(SEGMENT_BYTES_MAX));
         std::thread::Builder::new().name("python-loans".to_owned()).spawn(serve)?;
         Ok([(Kind::Allocator, library.seal()?.into()), (Kind::Loans, child_end.into())])
     }

@@ -69,7 +69,7 @@ impl AddedSlots {
     /// Shuts down the processes of a worker that has stopped.
     pub fn end_processes_of(self, node: NodeId) {
         let Some(host) = HOST.get() else { return };
-        host.of_node(node).iter().for_each(|process| process.retire());
+        host.processes_on(node).iter().for_each(|process| process.retire());
         host.drop_retired();
         host.interpreter.threads.iter().for_each(|threads| threads.end_worker(node));
     }
@@ -83,17 +83,17 @@ impl Drop for AddedSlots {
     }
 }
 
-/// The processes, and the settings for new ones.
+/// The process pool, and the settings for new processes.
 pub(crate) struct PythonHost {
     pub(crate) interpreter: Interpreter,
     /// The number of tasks that all workers run at the same time.
     slots: AtomicUsize,
-    processes: Mutex<Processes>,
+    processes: Mutex<PoolState>,
     is_closed: AtomicBool,
 }
 
 #[derive(Default)]
-struct Processes {
+struct PoolState {
     idle: Vec<Slot>,
     /// All live processes, and possibly some that have exited.
     started: Vec<Weak<Process>>,
@@ -107,9 +107,9 @@ pub(crate) enum ProcessRequirement {
     Any,
     /// A new, unshared process. Another task may have crashed this task's previous process; in isolation, the task can
     /// only fail by its own fault.
-    Own,
+    Isolated,
     /// A new process with this many bytes available. The previous one was killed because of other processes' memory.
-    Room(u64),
+    WithMemory(u64),
     /// Any process, without waiting for free memory.
     Immediate,
 }
@@ -124,7 +124,7 @@ impl PythonHost {
         HOST.get()?.interpreter.threads.as_deref()
     }
 
-    fn processes(&self) -> MutexGuard<'_, Processes> {
+    fn processes(&self) -> MutexGuard<'_, PoolState> {
         self.processes.lock()
     }
 
@@ -144,12 +144,12 @@ impl PythonHost {
 
     /// True if the worker can afford another process while one more waits for a lock.
     pub(crate) fn may_reserve(&self, worker: &PythonWorker) -> bool {
-        let reserved = self.of_node(worker.node).iter().filter(|process| process.is_reserved()).count();
+        let reserved = self.processes_on(worker.node).iter().filter(|process| process.is_reserved()).count();
         reserved < RESERVED_MAX && !worker.memory.as_ref().is_some_and(|memory| memory.is_under_pressure())
     }
 
     /// Counts one more task, until the returned value is dropped.
-    pub(crate) fn enter(&self) -> Result<TaskPermit<'_>, HostError> {
+    pub(crate) fn acquire_permit(&self) -> Result<TaskPermit<'_>, HostError> {
         let mut processes = self.processes();
         if processes.busy >= self.tasks_max() {
             return Err(HostError::TooManyProcesses { count: processes.busy });
@@ -161,17 +161,17 @@ impl PythonHost {
     /// Acquires a process for a task: the most recently used one, which has warm caches, or a new one. The wait does
     /// not count toward the task's timeout, since killing a starting process would only make the next task start
     /// another.
-    pub(crate) fn take(&self, node: &CurrentNode, need: ProcessRequirement) -> Result<Slot, HostError> {
+    pub(crate) fn acquire(&self, node: &CurrentNode, requirement: ProcessRequirement) -> Result<Slot, HostError> {
         let worker = PythonWorker::of(node);
         sync_blocking(self, node, &worker)?;
-        let memory = worker.memory.as_ref().filter(|_| need != ProcessRequirement::Immediate);
-        let take_idle = || {
-            matches!(need, ProcessRequirement::Any | ProcessRequirement::Immediate)
-                .then(|| self.take_idle(worker.node))
+        let memory = worker.memory.as_ref().filter(|_| requirement != ProcessRequirement::Immediate);
+        let acquire_idle = || {
+            matches!(requirement, ProcessRequirement::Any | ProcessRequirement::Immediate)
+                .then(|| self.acquire_idle(worker.node))
                 .flatten()
         };
         if !memory.is_some_and(|memory| memory.has_queue())
-            && let Some(slot) = take_idle()
+            && let Some(slot) = acquire_idle()
         {
             return Ok(slot);
         }
@@ -179,13 +179,16 @@ impl PythonHost {
             let mut slot = match memory {
                 None => self.spawn(&worker, 0)?,
                 Some(memory) => memory.wait_in_queue(|| {
-                    let nbytes =
-                        if let ProcessRequirement::Room(nbytes) = need { nbytes } else { memory.typical_bytes() };
-                    let has_capacity = || memory.has_capacity(&self.of_node(worker.node), nbytes);
-                    take_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, nbytes)))
+                    let nbytes = if let ProcessRequirement::WithMemory(nbytes) = requirement {
+                        nbytes
+                    } else {
+                        memory.typical_bytes()
+                    };
+                    let has_capacity = || memory.has_capacity(&self.processes_on(worker.node), nbytes);
+                    acquire_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, nbytes)))
                 })??,
             };
-            if let ProcessRequirement::Room(_) = need {
+            if let ProcessRequirement::WithMemory(_) = requirement {
                 slot.process().memory.protect();
             }
             slot.handshake(&self.interpreter, node)?;
@@ -195,21 +198,21 @@ impl PythonHost {
 
     /// Acquires the idle processes with pending setup calls, and spawns new ones up to the worker's `slots`, as far as
     /// memory allows. The new ones still need the handshake.
-    pub(crate) fn take_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
+    pub(crate) fn acquire_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
         let worker = PythonWorker::of(node);
         sync_blocking(self, node, &worker)?;
-        let mut present = self.of_node(worker.node);
-        present.retain(|process| !process.is_retired());
-        let capacity = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.spare_process_capacity(&present));
-        let new = (present.len()..slots).take(capacity).map(|_| self.spawn(&worker, 0));
-        let mut taken = new.collect::<Result<Vec<Slot>, HostError>>()?;
-        let is_behind = |slot: &mut Slot| {
+        let mut live = self.processes_on(worker.node);
+        live.retain(|process| !process.is_retired());
+        let capacity = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.spare_process_capacity(&live));
+        let spawned = (live.len()..slots).take(capacity).map(|_| self.spawn(&worker, 0));
+        let mut acquired = spawned.collect::<Result<Vec<Slot>, HostError>>()?;
+        let needs_setup = |slot: &mut Slot| {
             let process = slot.process();
             let is_eligible = process.worker.node == worker.node && !slot.has_prefetched_tasks() && slot.is_free();
-            is_eligible && !worker.setup.is_seen(&process.setup)
+            is_eligible && !worker.setup.is_caught_up(&process.setup)
         };
-        taken.extend(self.processes().idle.extract_if(.., is_behind));
-        Ok(taken)
+        acquired.extend(self.processes().idle.extract_if(.., needs_setup));
+        Ok(acquired)
     }
 
     /// Starts a process that is expected to reach this size.
@@ -227,41 +230,41 @@ impl PythonHost {
     }
 
     /// All live processes, including busy ones.
-    pub(crate) fn all(&self) -> Vec<Arc<Process>> {
+    pub(crate) fn live_processes(&self) -> Vec<Arc<Process>> {
         let mut started: Vec<Arc<Process>> = self.processes().started.iter().filter_map(Weak::upgrade).collect();
         started.retain(|process| process.is_alive());
         started
     }
 
-    /// As [`PythonHost::all`], of this node.
-    pub(crate) fn of_node(&self, node: NodeId) -> Vec<Arc<Process>> {
-        self.all().into_iter().filter(|process| process.worker.node == node).collect()
+    /// As [`PythonHost::live_processes`], but only those of this node.
+    pub(crate) fn processes_on(&self, node: NodeId) -> Vec<Arc<Process>> {
+        self.live_processes().into_iter().filter(|process| process.worker.node == node).collect()
     }
 
     /// True if this process has no task at all.
     pub(crate) fn is_idle(&self, process: &Arc<Process>) -> bool {
-        self.processes().idle.iter().any(|slot| Arc::ptr_eq(slot.process(), process) && slot.is_alone_in_process())
+        self.processes().idle.iter().any(|slot| Arc::ptr_eq(slot.process(), process) && slot.is_process_idle())
     }
 
     /// The process in which this task was prefetched, and the task's number there.
     pub(crate) fn take_prefetched(&self, task: TaskId, attempt: Attempt) -> Option<(Slot, u64)> {
         let mut processes = self.processes();
         let mut idle = processes.idle.iter().enumerate().rev();
-        let (at, number) = idle.find_map(|(at, slot)| Some((at, slot.make_current(task, attempt)?)))?;
-        Some((processes.idle.remove(at), number))
+        let (index, number) = idle.find_map(|(index, slot)| Some((index, slot.make_current(task, attempt)?)))?;
+        Some((processes.idle.remove(index), number))
     }
 
-    fn take_idle(&self, node: NodeId) -> Option<Slot> {
-        self.take_idle_if(|process| process.worker.node == node && !process.results.is_awaited())
+    fn acquire_idle(&self, node: NodeId) -> Option<Slot> {
+        self.acquire_idle_if(|process| process.worker.node == node && !process.results.has_waiters())
     }
 
     /// Acquires the most recently used free process that matches the predicate.
-    pub(crate) fn take_idle_if(&self, is_wanted: impl Fn(&Process) -> bool) -> Option<Slot> {
+    pub(crate) fn acquire_idle_if(&self, predicate: impl Fn(&Process) -> bool) -> Option<Slot> {
         loop {
             let mut processes = self.processes();
-            let is_eligible = |slot: &Slot| is_wanted(slot.process()) && !slot.has_prefetched_tasks();
-            let at = processes.idle.iter().rposition(is_eligible)?;
-            let slot = processes.idle.remove(at);
+            let is_eligible = |slot: &Slot| predicate(slot.process()) && !slot.has_prefetched_tasks();
+            let index = processes.idle.iter().rposition(is_eligible)?;
+            let slot = processes.idle.remove(index);
             drop(processes);
             if slot.is_free() {
                 return Some(slot);
@@ -269,32 +272,32 @@ impl PythonHost {
         }
     }
 
-    /// As [`PythonHost::put_back`], for a slot whose task has finished.
+    /// As [`PythonHost::return_slot`], for a slot whose task has finished.
     pub(crate) fn after_task(&self, slot: Slot) {
         if let Some(memory) = &slot.process().worker.memory {
             memory.after_task(slot.process());
         }
-        self.put_back(slot);
+        self.return_slot(slot);
     }
 
     /// Returns the slot to the pool, unless its process already has an idle slot. If the pool is full, evicts the least
     /// recently used process that holds no results.
-    pub(crate) fn put_back(&self, slot: Slot) {
+    pub(crate) fn return_slot(&self, slot: Slot) {
         let worker = Arc::clone(&slot.process().worker);
         let mut processes = self.processes();
         let is_only = !processes.idle.iter().any(|other| other.shares_process_with(&slot));
         let mut dropped = None;
-        if !is_only || !slot.process().is_free() || is_done(&slot) {
+        if !is_only || !slot.process().is_free() || is_drained(&slot) {
             dropped = Some(slot);
         } else {
             processes.idle.push(slot);
             let is_stateless = |slot: &Slot| slot.process().results.is_empty();
             if processes.idle.len() > self.idle_max()
                 && processes.idle.iter().filter(|slot| is_stateless(slot)).count() > self.idle_max()
-                && let Some(at) =
+                && let Some(index) =
                     processes.idle.iter().position(|slot| is_stateless(slot) && !slot.has_prefetched_tasks())
             {
-                dropped = Some(processes.idle.remove(at));
+                dropped = Some(processes.idle.remove(index));
             }
         }
         // Release the lock first, so that other threads do not wait while the slot is dropped.
@@ -306,21 +309,21 @@ impl PythonHost {
     /// Removes the idle slots of this slot's process from the pool, because its suspended task has resumed.
     pub(crate) fn remove_idle_siblings(&self, slot: &Slot) {
         let mut processes = self.processes();
-        let at = processes.idle.iter().position(|other| other.shares_process_with(slot));
-        let taken = at.map(|at| processes.idle.remove(at));
+        let index = processes.idle.iter().position(|other| other.shares_process_with(slot));
+        let sibling = index.map(|index| processes.idle.remove(index));
         drop(processes);
-        drop(taken);
+        drop(sibling);
     }
 
     /// Shuts down the idle processes that are retired.
     pub(crate) fn drop_retired(&self) {
-        let retired: Vec<Slot> = self.processes().idle.extract_if(.., |slot| is_done(slot)).collect();
+        let retired: Vec<Slot> = self.processes().idle.extract_if(.., |slot| is_drained(slot)).collect();
         drop(retired);
     }
 
     /// Retires the worker's processes, so that all later tasks get new ones.
     pub(crate) fn retire_all(&self, worker: &PythonWorker) {
-        self.of_node(worker.node).iter().for_each(|process| process.retire());
+        self.processes_on(worker.node).iter().for_each(|process| process.retire());
         self.drop_retired();
     }
 
@@ -328,11 +331,11 @@ impl PythonHost {
     /// running, and waits until the idle processes have exited.
     pub(crate) fn restart(&self, worker: &PythonWorker) {
         worker.setup.restart();
-        for process in self.of_node(worker.node) {
+        for process in self.processes_on(worker.node) {
             process.retire();
             if process.is_running_call() {
                 // If this fails, the process has exited.
-                let _ = process.end();
+                let _ = process.kill();
             }
         }
         self.drop_retired();
@@ -345,7 +348,7 @@ impl PythonHost {
 
     fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        let (processes, deadline) = (self.all(), Instant::now() + shutdown::GRACE_PERIOD);
+        let (processes, deadline) = (self.live_processes(), Instant::now() + shutdown::GRACE_PERIOD);
         processes.iter().for_each(|process| process.retire());
         // The memory guard may pause a process again.
         while Instant::now() < deadline && processes.iter().any(|process| process.is_alive()) {
@@ -353,14 +356,14 @@ impl PythonHost {
             std::thread::sleep(shutdown::POLL_INTERVAL);
         }
         // If this fails, the process has exited.
-        processes.iter().for_each(|process| drop(process.end()));
+        processes.iter().for_each(|process| drop(process.kill()));
         self.drop_retired();
         shutdown::wait_for_all();
     }
 }
 
 /// True if the slot's process is retired, and has no task left for it.
-fn is_done(slot: &Slot) -> bool {
+fn is_drained(slot: &Slot) -> bool {
     slot.process().is_retired() && !slot.has_prefetched_tasks()
 }
 

@@ -18,7 +18,7 @@ use starling_runtime::os::atomic_pipe_bytes;
 use starling_runtime::value::shared::SharedWriter;
 
 /// The size of the memory in bytes.
-const MEMORY_BYTES: u32 = 256 * 1024;
+const BUFFER_BYTES: u32 = 256 * 1024;
 /// The size of a ticket in bytes.
 const TICKET_BYTES: usize = 8;
 /// The largest number of tickets that are read at once.
@@ -40,17 +40,17 @@ impl Ticket {
     }
 
     fn decode(bytes: [u8; TICKET_BYTES]) -> Ticket {
-        let both = u64::from_le_bytes(bytes);
-        Ticket { start: both as u32, end: (both >> 32) as u32 }
+        let packed = u64::from_le_bytes(bytes);
+        Ticket { start: packed as u32, end: (packed >> 32) as u32 }
     }
 }
 
 /// The answer at the beginning of these bytes, if the process has written all of it.
 pub(crate) fn decode_answer(bytes: &[u8]) -> Option<Bytes> {
-    let (head, rest) = bytes.split_first_chunk::<8>()?;
-    let head = u64::from_le_bytes(*head);
-    let answer = rest.get(..(!head as u32) as usize)?;
-    (crc32fast::hash(answer) == (head >> 32) as u32).then(|| Bytes::copy_from_slice(answer))
+    let (header, rest) = bytes.split_first_chunk::<8>()?;
+    let header = u64::from_le_bytes(*header);
+    let answer = rest.get(..(!header as u32) as usize)?;
+    (crc32fast::hash(answer) == (header >> 32) as u32).then(|| Bytes::copy_from_slice(answer))
 }
 
 /// The Python process's side of a prefetch buffer.
@@ -74,7 +74,7 @@ pub(crate) struct PrefetchBuffer {
 impl PrefetchBuffer {
     pub(crate) fn new() -> io::Result<(PrefetchBuffer, PrefetchFiles)> {
         let memory = SharedWriter::create()?.into_file();
-        memory.set_len(MEMORY_BYTES.into())?;
+        memory.set_len(BUFFER_BYTES.into())?;
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&writer, true)?;
         // This also affects the process, which shares the open file description.
@@ -86,9 +86,10 @@ impl PrefetchBuffer {
         ))
     }
 
-    /// Adds a message, which the next [`hand_over`](PrefetchBuffer::hand_over) publishes. `None` if the buffer is full.
+    /// Adds a message, which the next [`publish_pending`](PrefetchBuffer::publish_pending) publishes. `None` if the
+    /// buffer is full.
     pub(crate) fn put(&mut self, message: &[u8]) -> Option<Ticket> {
-        let length = u32::try_from(message.len()).ok().filter(|length| (1..=MEMORY_BYTES).contains(length))?;
+        let length = u32::try_from(message.len()).ok().filter(|length| (1..=BUFFER_BYTES).contains(length))?;
         // The pending tickets must fit in one atomic write to the pipe.
         let has_capacity = self.pending_tickets.len() < atomic_pipe_bytes() / TICKET_BYTES;
         let start = self.offset_for(length).filter(|_| has_capacity)?;
@@ -104,7 +105,7 @@ impl PrefetchBuffer {
         if end < start {
             return (end + length < start).then_some(end);
         }
-        if end + length <= MEMORY_BYTES {
+        if end + length <= BUFFER_BYTES {
             return Some(end);
         }
         // The pending messages are written contiguously.
@@ -112,7 +113,7 @@ impl PrefetchBuffer {
     }
 
     /// Publishes the pending messages. After an error the process has none of them, and they can be recalled.
-    pub(crate) fn hand_over(&mut self) -> io::Result<()> {
+    pub(crate) fn publish_pending(&mut self) -> io::Result<()> {
         let Some(first) = self.pending_tickets.first() else { return Ok(()) };
         self.memory.write_all_at(&self.pending, first.start.into())?;
         self.write_tickets(&self.pending_tickets)?;
@@ -150,8 +151,8 @@ impl PrefetchBuffer {
     pub(crate) fn answers(&self, tickets: impl Iterator<Item = Ticket>) -> io::Result<Vec<Bytes>> {
         let mut tickets = tickets.peekable();
         let Some(&Ticket { start, end }) = tickets.peek() else { return Ok(Vec::new()) };
-        let read = self.message(Ticket { start, end: (start + SCAN_BYTES).clamp(end, MEMORY_BYTES) })?;
-        let answer = |ticket: Ticket| decode_answer(read.get(ticket.start.checked_sub(start)? as usize..)?);
+        let scanned = self.message(Ticket { start, end: (start + SCAN_BYTES).clamp(end, BUFFER_BYTES) })?;
+        let answer = |ticket: Ticket| decode_answer(scanned.get(ticket.start.checked_sub(start)? as usize..)?);
         Ok(tickets.map_while(answer).collect())
     }
 
@@ -175,8 +176,8 @@ impl PrefetchFiles {
 
     /// Writes the first bytes of an answer, as the process does.
     pub(crate) fn answer(&self, ticket: Ticket, answer: &[u8], written: usize) {
-        let head = [!(answer.len() as u32), crc32fast::hash(answer)].map(u32::to_le_bytes).concat();
-        rustix::io::pwrite(&self.memory, &[&head, &answer[..written]].concat(), ticket.start.into()).unwrap();
+        let header = [!(answer.len() as u32), crc32fast::hash(answer)].map(u32::to_le_bytes).concat();
+        rustix::io::pwrite(&self.memory, &[&header, &answer[..written]].concat(), ticket.start.into()).unwrap();
     }
 }
 
@@ -191,7 +192,7 @@ mod tests {
         let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         prefetch.put(b"one").unwrap();
         let before = child_files.take();
-        prefetch.hand_over().unwrap();
+        prefetch.publish_pending().unwrap();
         assert_eq!((before, child_files.take()), (None, Some(b"one".to_vec())));
     }
 
@@ -199,11 +200,11 @@ mod tests {
     fn unclaimed_messages_are_recalled() {
         let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         let [_, second] = [b"one", b"two"].map(|message| prefetch.put(message).unwrap());
-        prefetch.hand_over().unwrap();
+        prefetch.publish_pending().unwrap();
         let third = prefetch.put(b"three").unwrap();
         child_files.take().unwrap();
         assert_eq!(prefetch.recall(), [second, third]);
-        prefetch.hand_over().unwrap();
+        prefetch.publish_pending().unwrap();
         assert_eq!(child_files.take(), None);
     }
 
@@ -211,7 +212,7 @@ mod tests {
     fn answers_are_found_up_to_one_that_is_half_written() {
         let (mut prefetch, child_files) = PrefetchBuffer::new().unwrap();
         let tickets = [0; 4].map(|_| prefetch.put(&[0; 40]).unwrap());
-        prefetch.hand_over().unwrap();
+        prefetch.publish_pending().unwrap();
         let before = prefetch.answers(tickets.into_iter()).unwrap();
         for (ticket, (answer, written)) in tickets.into_iter().zip([(b"one", 3), (b"two", 3), (b"six", 2), (b"ten", 3)])
         {
@@ -223,9 +224,9 @@ mod tests {
 
     #[test]
     fn a_full_buffer_rejects_messages() {
-        let (mut prefetch, _its) = PrefetchBuffer::new().unwrap();
-        prefetch.put(&vec![0; MEMORY_BYTES as usize - 2]).unwrap();
-        prefetch.hand_over().unwrap();
+        let (mut prefetch, _child_files) = PrefetchBuffer::new().unwrap();
+        prefetch.put(&vec![0; BUFFER_BYTES as usize - 2]).unwrap();
+        prefetch.publish_pending().unwrap();
         assert_eq!(prefetch.put(b"one"), None);
     }
 
@@ -236,15 +237,15 @@ mod tests {
         let (mut seed, mut refused) = (7_u64, 0);
         for step in 0..5_000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let drawn = (seed >> 33) as usize;
-            if drawn % 5 < 3 {
-                let message = vec![step as u8; 1 + drawn % 32 * 1024];
+            let random = (seed >> 33) as usize;
+            if random % 5 < 3 {
+                let message = vec![step as u8; 1 + random % 32 * 1024];
                 match prefetch.put(&message) {
                     Some(ticket) => waiting.push_back((ticket, message)),
                     None => refused += 1,
                 }
             } else if let Some((_, message)) = waiting.pop_front() {
-                prefetch.hand_over().unwrap();
+                prefetch.publish_pending().unwrap();
                 assert!(child_files.take() == Some(message), "in step {step}");
                 prefetch.free_before(waiting.front().map(|(ticket, _)| *ticket));
             }

@@ -51,21 +51,22 @@ struct QueueState {
 
 impl QueueState {
     /// True if the ticket belongs to a task in `tasks`. Any other task already has a thread waiting for it.
-    fn lists(&self, ticket: Ticket) -> bool {
+    fn is_queued(&self, ticket: Ticket) -> bool {
         self.tasks.iter().any(|queued| queued.ticket == ticket)
     }
 
     /// Removes and returns the tasks whose tickets were recalled.
     fn split_off(&mut self, tickets: &[Ticket]) -> Vec<(TaskId, Attempt)> {
-        let awaited: Vec<Ticket> = tickets.iter().copied().take_while(|ticket| !self.lists(*ticket)).collect();
+        let still_awaited: Vec<Ticket> =
+            tickets.iter().copied().take_while(|ticket| !self.is_queued(*ticket)).collect();
         // The pipe has capacity for them, since it held them before.
-        let _ = self.prefetch.write_tickets(&awaited);
+        let _ = self.prefetch.write_tickets(&still_awaited);
         // Both lists have the same order.
-        let mut tickets = tickets[awaited.len()..].iter().peekable();
-        let (recalled, begun): (VecDeque<PrefetchedTask>, VecDeque<PrefetchedTask>) = std::mem::take(&mut self.tasks)
+        let mut tickets = tickets[still_awaited.len()..].iter().peekable();
+        let (recalled, started): (VecDeque<PrefetchedTask>, VecDeque<PrefetchedTask>) = std::mem::take(&mut self.tasks)
             .into_iter()
             .partition(|task| self.is_closed || tickets.next_if_eq(&&task.ticket).is_some());
-        self.tasks = begun;
+        self.tasks = started;
         recalled.into_iter().map(|queued| (queued.task, queued.attempt)).collect()
     }
 }
@@ -99,8 +100,8 @@ impl PrefetchQueue {
     }
 
     /// Publishes the [queued](TakesAhead::take) tasks to the process. After an error they can still be recalled.
-    pub(crate) fn hand_over(&self) -> io::Result<()> {
-        self.state().prefetch.hand_over()
+    pub(crate) fn publish_pending(&self) -> io::Result<()> {
+        self.state().prefetch.publish_pending()
     }
 
     /// True if there are prefetched tasks that no executor thread waits for yet.
@@ -110,7 +111,7 @@ impl PrefetchQueue {
 
     /// How long the reader can sleep because the process has many tasks queued. Waking a thread for each result would
     /// take longer than the tasks do.
-    pub(crate) fn busy_for(&self) -> Option<Duration> {
+    pub(crate) fn batch_delay(&self) -> Option<Duration> {
         let count = self.state().tasks.len() as u32;
         (count >= BATCH_READ_MIN).then(|| count * TASK_TIME_MIN)
     }
@@ -123,9 +124,9 @@ impl PrefetchQueue {
     /// Makes a prefetched task the current one, and returns its number. `None` if it was not prefetched here.
     pub(crate) fn make_current(&self, task: TaskId, attempt: Attempt) -> Option<u64> {
         let mut state = self.state();
-        let at = state.tasks.iter().position(|queued| queued.task == task && queued.attempt == attempt)?;
+        let position = state.tasks.iter().position(|queued| queued.task == task && queued.attempt == attempt)?;
         // Any earlier tasks failed before their thread requested the outcome.
-        let current = state.tasks.drain(..=at).next_back()?;
+        let current = state.tasks.drain(..=position).next_back()?;
         Some(state.current.insert(current).number)
     }
 
@@ -140,14 +141,14 @@ impl PrefetchQueue {
         let Some(current) = state.current.as_ref().filter(|current| current.is_quiet) else { return Ok(Vec::new()) };
         let tasks = || std::iter::once(current).chain(&state.tasks);
         let outputs = state.prefetch.answers(tasks().map(|task| task.ticket))?;
-        let end = |(task, body): (&PrefetchedTask, _)| Frame {
+        let to_frame = |(task, body): (&PrefetchedTask, _)| Frame {
             kind: Kind::Return,
             flags: 0,
             number: task.number,
             body,
             descriptor: None,
         };
-        Ok(tasks().zip(outputs).map(end).collect())
+        Ok(tasks().zip(outputs).map(to_frame).collect())
     }
 
     /// Frees the messages up to and including that of the current task, which has finished.
@@ -159,11 +160,11 @@ impl PrefetchQueue {
     }
 
     /// Stops prefetching. Returns the current task's message if the process has not claimed it.
-    pub(crate) fn end(&self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn close(&self) -> io::Result<Option<Vec<u8>>> {
         let mut state = self.state();
         state.is_closed = true;
-        let left = state.prefetch.recall().into_iter().rfind(|ticket| !state.lists(*ticket));
-        left.map(|ticket| state.prefetch.message(ticket)).transpose()
+        let unclaimed = state.prefetch.recall().into_iter().rfind(|ticket| !state.is_queued(*ticket));
+        unclaimed.map(|ticket| state.prefetch.message(ticket)).transpose()
     }
 }
 
@@ -229,7 +230,7 @@ mod tests {
             let (task, attempt) = task(index);
             assert!(queue.take(task, attempt, &mut TaskArgs::new(&payload, Vec::new()).unwrap()));
         }
-        queue.hand_over().unwrap();
+        queue.publish_pending().unwrap();
         (process, queue, files)
     }
 
@@ -246,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_task_claimed_during_a_recall_stays_in_the_process() {
-        let (_process, queue, _its) = with_three_tasks();
+        let (_process, queue, _child_files) = with_three_tasks();
         let mut state = queue.state();
         let tickets = state.prefetch.recall();
         assert_eq!(state.split_off(&[tickets[0], tickets[2]]), [task(0), task(2)]);
@@ -265,7 +266,7 @@ mod tests {
     fn all_tasks_are_recalled_from_an_exited_process() {
         let (_process, queue, files) = with_three_tasks();
         take_one(&files);
-        queue.end().unwrap();
+        queue.close().unwrap();
         assert_eq!(queue.give_back().len(), 3);
     }
 
@@ -274,7 +275,7 @@ mod tests {
         let (_process, queue, files) = with_three_tasks();
         queue.make_current(task(0).0, task(0).1).unwrap();
         take_one(&files);
-        assert_eq!(queue.end().unwrap(), None);
+        assert_eq!(queue.close().unwrap(), None);
     }
 
     #[test]
@@ -282,7 +283,7 @@ mod tests {
         let (_process, queue, files) = with_three_tasks();
         let number = queue.make_current(task(1).0, task(1).1).unwrap();
         take_one(&files);
-        assert_eq!(queue.end().unwrap(), encode_task(number, &PyValue::default(), &[]));
+        assert_eq!(queue.close().unwrap(), encode_task(number, &PyValue::default(), &[]));
     }
 
     #[test]
@@ -292,27 +293,28 @@ mod tests {
             files.answer(queued.ticket, b"out", 3);
         }
         let number = queue.make_current(task(20).0, task(20).1).unwrap();
-        let ends: Vec<_> = queue.buffered_results().unwrap().into_iter().map(|end| (end.number, end.body)).collect();
-        assert_eq!(ends, [(number, "out".into()), (number + 1, "out".into())]);
+        let results: Vec<_> =
+            queue.buffered_results().unwrap().into_iter().map(|frame| (frame.number, frame.body)).collect();
+        assert_eq!(results, [(number, "out".into()), (number + 1, "out".into())]);
     }
 
     #[test]
     fn only_tasks_deep_in_the_queue_are_quiet() {
-        let (_process, queue, _its) = with_tasks(40);
+        let (_process, queue, _child_files) = with_tasks(40);
         let is_quiet = |index| queue.make_current(task(index).0, task(index).1).is_some() && queue.is_quiet();
         assert_eq!([3, 20].map(is_quiet), [false, true]);
     }
 
     #[test]
     fn the_reader_sleeps_only_if_many_tasks_are_queued() {
-        let busy_for = |count| with_tasks(count).1.busy_for();
-        assert_eq!((busy_for(3), busy_for(40)), (None, Some(Duration::from_micros(200))));
+        let batch_delay = |count| with_tasks(count).1.batch_delay();
+        assert_eq!((batch_delay(3), batch_delay(40)), (None, Some(Duration::from_micros(200))));
     }
 
     #[test]
     fn an_exited_process_accepts_no_task() {
-        let (_process, queue, _its) = with_three_tasks();
-        queue.end().unwrap();
+        let (_process, queue, _child_files) = with_three_tasks();
+        queue.close().unwrap();
         assert!(!queue.has_capacity());
     }
 }

@@ -17,7 +17,7 @@ use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
 use crate::setup::SetupProgress;
 use crate::shutdown;
-use crate::state::results::HeldResults;
+use crate::state::results::PinnedResults;
 use crate::worker::PythonWorker;
 
 /// A Python process. Dropping it shuts it down gracefully.
@@ -47,7 +47,7 @@ pub(crate) struct Process {
     pub(crate) memory: ProcessMemory,
     pub(crate) loans: Arc<Loans>,
     /// The unpicklable results, which are lost when this process exits.
-    pub(crate) results: Arc<HeldResults>,
+    pub(crate) results: Arc<PinnedResults>,
     profiles: Option<Mutex<ProfileSocket>>,
     lifeline: Mutex<Option<Lifeline>>,
 }
@@ -56,11 +56,11 @@ pub(crate) struct Process {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TaskState {
     None,
-    Runs,
+    Running,
     /// The task waits, and another one may run in its process.
-    Waits,
+    Suspended,
     /// The task waits, and may hold a lock of its process. Another one may run in another process.
-    WaitsAlone,
+    SuspendedExclusive,
 }
 
 /// A pipe that is never written. Python arranges for the kernel to kill its process group when the write end closes.
@@ -83,19 +83,19 @@ impl Lifeline {
 impl Process {
     /// Wraps `child`, which leads a process group and exits when `socket` closes.
     pub(crate) fn new(child: Child, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
-        Process::of(child.id(), Some(child), socket, worker)
+        Process::from_parts(child.id(), Some(child), socket, worker)
     }
 
     /// Wraps the thread of the parent program that serves the other end of `socket`.
-    pub(crate) fn of_thread(socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
-        Process::of(std::os::unix::process::parent_id(), None, socket, worker)
+    pub(crate) fn from_thread(socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
+        Process::from_parts(std::os::unix::process::parent_id(), None, socket, worker)
     }
 
-    fn of(id: u32, child: Option<Child>, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
+    fn from_parts(id: u32, child: Option<Child>, socket: UnixStream, worker: Arc<PythonWorker>) -> Process {
         Process {
             id,
             thread_is_open: child.is_none().then(|| AtomicBool::new(true)),
-            setup: if child.is_none() { Arc::clone(&worker.setup_of_threads) } else { Arc::default() },
+            setup: if child.is_none() { Arc::clone(&worker.thread_setup) } else { Arc::default() },
             child: Mutex::new(child),
             socket,
             worker,
@@ -116,11 +116,11 @@ impl Process {
     /// A `cat` process for tests, on a worker without a memory limit. It exits when its socket closes.
     #[cfg(test)]
     pub(crate) fn spawn_cat() -> Process {
-        let (own, child_end) = UnixStream::pair().unwrap();
+        let (host_end, child_end) = UnixStream::pair().unwrap();
         let child = std::process::Command::new("cat").stdin(OwnedFd::from(child_end)).spawn().unwrap();
         let worker = PythonWorker::new(Default::default(), None);
         worker.plugins.set_synced(0);
-        Process::new(child, own, Arc::new(worker))
+        Process::new(child, host_end, Arc::new(worker))
     }
 
     /// Sets the socket for profile requests.
@@ -155,15 +155,15 @@ impl Process {
     }
 
     /// Updates the counters for a task's state transition.
-    pub(crate) fn count(&self, before: TaskState, after: TaskState) {
+    pub(crate) fn record_transition(&self, old_state: TaskState, new_state: TaskState) {
         let counter = |state| match state {
-            TaskState::Runs => Some(&self.running),
-            TaskState::WaitsAlone => Some(&self.exclusive_waits),
-            TaskState::None | TaskState::Waits => None,
+            TaskState::Running => Some(&self.running),
+            TaskState::SuspendedExclusive => Some(&self.exclusive_waits),
+            TaskState::None | TaskState::Suspended => None,
         };
         // In this order, the process never seems free in between.
-        counter(after).map(|count| count.fetch_add(1, Ordering::Relaxed));
-        counter(before).map(|count| count.fetch_sub(1, Ordering::Relaxed));
+        counter(new_state).map(|count| count.fetch_add(1, Ordering::Relaxed));
+        counter(old_state).map(|count| count.fetch_sub(1, Ordering::Relaxed));
     }
 
     /// True if a task is running here and is not suspended.
@@ -210,11 +210,14 @@ impl Process {
 
     /// True if tasks may be prefetched. Otherwise the process must return to the pool between tasks.
     pub(crate) fn allows_prefetch(&self) -> bool {
-        if self.results.is_awaited() {
+        if self.results.has_waiters() {
             return false;
         }
         let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());
-        !self.is_retired() && !has_queue && self.worker.plugins.is_current() && self.worker.setup.is_seen(&self.setup)
+        !self.is_retired()
+            && !has_queue
+            && self.worker.plugins.is_current()
+            && self.worker.setup.is_caught_up(&self.setup)
     }
 
     /// False if the process has exited.
@@ -245,7 +248,7 @@ impl Process {
     }
 
     /// Kills the process with all its tasks and subprocesses. A thread is only disconnected.
-    pub(crate) fn end(&self) -> io::Result<ExitStatus> {
+    pub(crate) fn kill(&self) -> io::Result<ExitStatus> {
         if self.is_thread() {
             self.close();
             return Ok(ExitStatus::default());
@@ -263,7 +266,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         if self.has_abandoned_task() || !self.is_alive() {
             // If this fails, the process is already gone.
-            let _ = self.end();
+            let _ = self.kill();
             return;
         }
         self.close();
@@ -279,19 +282,19 @@ mod tests {
 
     fn is_free_after(states: &[TaskState]) -> bool {
         let process = Process::spawn_cat();
-        states.windows(2).for_each(|change| process.count(change[0], change[1]));
+        states.windows(2).for_each(|change| process.record_transition(change[0], change[1]));
         process.is_free()
     }
 
     #[test]
     fn a_process_with_a_running_task_is_not_free() {
-        assert!(!is_free_after(&[TaskState::None, TaskState::Runs]));
+        assert!(!is_free_after(&[TaskState::None, TaskState::Running]));
     }
 
     #[test]
     fn a_process_whose_task_waits_is_free_unless_that_waits_alone() {
-        let is_free = |state| is_free_after(&[TaskState::None, TaskState::Runs, state]);
-        assert_eq!([TaskState::Waits, TaskState::WaitsAlone].map(is_free), [true, false]);
+        let is_free = |state| is_free_after(&[TaskState::None, TaskState::Running, state]);
+        assert_eq!([TaskState::Suspended, TaskState::SuspendedExclusive].map(is_free), [true, false]);
     }
 
     #[test]
@@ -304,7 +307,7 @@ mod tests {
     #[test]
     fn a_killed_process_is_not_alive() {
         let process = Process::spawn_cat();
-        process.end().unwrap();
+        process.kill().unwrap();
         assert!(!process.is_alive());
     }
 

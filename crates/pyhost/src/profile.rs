@@ -30,12 +30,13 @@ inventory::submit! { ForeignTasks { task: &PYTHON, sample } }
 /// Samples the tasks of all processes of a node concurrently.
 fn sample(node: NodeId, duration: Duration) -> Vec<ProfileStack> {
     let Ok(host) = PythonHost::get() else { return Vec::new() };
-    let processes = host.of_node(node);
-    let ask = |process: &Arc<Process>| process.profiles().is_some_and(|mut socket| socket.ask(duration).is_ok());
-    let asked: Vec<&Arc<Process>> = processes.iter().filter(|process| ask(process)).collect();
+    let processes = host.processes_on(node);
+    let request_profile =
+        |process: &Arc<Process>| process.profiles().is_some_and(|mut socket| socket.request_profile(duration).is_ok());
+    let sampling: Vec<&Arc<Process>> = processes.iter().filter(|process| request_profile(process)).collect();
     let deadline = Instant::now() + duration + RESPONSE_TIMEOUT;
-    let answers = asked.into_iter().filter_map(|process| process.profiles()?.answer(deadline));
-    answers.flat_map(ProfileTable::into_stacks).collect()
+    let responses = sampling.into_iter().filter_map(|process| process.profiles()?.read_response(deadline));
+    responses.flat_map(ProfileTable::into_stacks).collect()
 }
 
 /// The node's end of a process's profiling socket.
@@ -49,13 +50,13 @@ pub(crate) struct ProfileSocket {
 impl ProfileSocket {
     /// The socket, and the end for the process.
     pub(crate) fn pair() -> io::Result<(ProfileSocket, OwnedFd)> {
-        let (own, child_end) = UnixStream::pair()?;
-        own.set_read_timeout(Some(POLL_INTERVAL))?;
-        let writer = FrameWriter::new(own.try_clone()?);
-        Ok((ProfileSocket { writer, reader: FrameReader::new(own), request_id: 0 }, child_end.into()))
+        let (host_end, child_end) = UnixStream::pair()?;
+        host_end.set_read_timeout(Some(POLL_INTERVAL))?;
+        let writer = FrameWriter::new(host_end.try_clone()?);
+        Ok((ProfileSocket { writer, reader: FrameReader::new(host_end), request_id: 0 }, child_end.into()))
     }
 
-    fn ask(&mut self, duration: Duration) -> io::Result<()> {
+    fn request_profile(&mut self, duration: Duration) -> io::Result<()> {
         self.request_id += 1;
         let ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
         self.writer.frame(Kind::Profile, self.request_id, &ms.to_le_bytes(), None)?;
@@ -63,7 +64,7 @@ impl ProfileSocket {
     }
 
     /// The response to the last request. `None` on timeout, or if the process has exited.
-    fn answer(&mut self, deadline: Instant) -> Option<ProfileTable> {
+    fn read_response(&mut self, deadline: Instant) -> Option<ProfileTable> {
         loop {
             let received = self.reader.next();
             match received {
@@ -72,8 +73,8 @@ impl ProfileSocket {
                 }
                 // This is a late response to an earlier request.
                 Ok(Received::Frame(_)) => {}
-                Ok(Received::Nothing) if Instant::now() < deadline => {}
-                Ok(Received::Nothing | Received::End) | Err(_) => return None,
+                Ok(Received::TimedOut) if Instant::now() < deadline => {}
+                Ok(Received::TimedOut | Received::Eof) | Err(_) => return None,
             }
         }
     }
@@ -88,31 +89,31 @@ mod tests {
     use super::*;
 
     /// Sends one request to a mock process that returns these responses.
-    fn answered(answers: &[(u64, &str)]) -> Option<ProfileTable> {
+    fn round_trip(responses: &[(u64, &str)]) -> Option<ProfileTable> {
         let (mut socket, child_end) = ProfileSocket::pair().unwrap();
-        socket.ask(Duration::from_secs(1)).unwrap();
+        socket.request_profile(Duration::from_secs(1)).unwrap();
         let mut writer = FrameWriter::new(child_end.into());
-        for (number, body) in answers {
+        for (number, body) in responses {
             writer.frame(Kind::Profile, *number, body.as_bytes(), None).unwrap();
         }
         writer.flush().unwrap();
-        socket.answer(Instant::now())
+        socket.read_response(Instant::now())
     }
 
     #[test]
     fn an_answer_has_the_stacks_of_the_process() {
-        let table = answered(&[(1, r#"{"names": ["f", "f (a.py:3)"], "stacks": [[0, [1], 7]]}"#)]).unwrap();
+        let table = round_trip(&[(1, r#"{"names": ["f", "f (a.py:3)"], "stacks": [[0, [1], 7]]}"#)]).unwrap();
         let expected = ProfileStack { function: "f".to_owned(), frames: vec!["f (a.py:3)".to_owned()], samples: 7 };
         assert_eq!(table.into_stacks(), [expected]);
     }
 
     #[test]
     fn a_response_to_an_earlier_request_is_skipped() {
-        assert_eq!(answered(&[(0, r#"{"names": ["f"], "stacks": [[0, [], 1]]}"#)]), None);
+        assert_eq!(round_trip(&[(0, r#"{"names": ["f"], "stacks": [[0, [], 1]]}"#)]), None);
     }
 
     #[test]
     fn an_answer_that_cannot_be_read_is_none() {
-        assert_eq!(answered(&[(1, "[")]), None);
+        assert_eq!(round_trip(&[(1, "[")]), None);
     }
 }

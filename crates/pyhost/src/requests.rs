@@ -13,7 +13,7 @@ use starling_runtime::task::inventory;
 use crate::error::HostError;
 use crate::events::LogLine;
 use crate::outcome::Outcome;
-use crate::plugins::sync::call_of;
+use crate::plugins::sync::cached_setup_call;
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::setup::SetUpCall;
 use crate::slot::Slot;
@@ -27,10 +27,11 @@ inventory::submit! { PythonAnswerer(answer) }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Runs a call in one process. If it `sets_up` and returns, all other processes run it before their next task.
+    /// Runs a call in one process. If `sets_up` is true and the call succeeds, all other processes replay it before
+    /// their next task.
     Run { call: SetUpCall, sets_up: bool },
     /// Starts processes for this many slots, and runs the pending setup calls in all idle ones now. A call may clear a
-    /// folder, which must not happen after tasks have started to fill it.
+    /// directory, which must not happen after tasks have started to fill it.
     Prepare { slots: usize },
     /// Replaces all processes.
     Restart,
@@ -76,8 +77,8 @@ fn answer(node: CurrentNode, request: Bytes) -> BoxFuture<'static, Bytes> {
                     Request::Run { .. } => worker.calls.acquire().await.ok(),
                     _ => None,
                 };
-                let answered = tokio::task::spawn_blocking(move || execute(&node, request)).await;
-                let answer = answered.unwrap_or(Err(HostError::Closed));
+                let joined = tokio::task::spawn_blocking(move || execute(&node, request)).await;
+                let answer = joined.unwrap_or(Err(HostError::Closed));
                 answer.unwrap_or_else(|error| Answer::Failed(error.into_cause()))
             }
             Err(error) => failed(format!("the worker cannot read the request: {error}")),
@@ -95,10 +96,10 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
         Request::Restart => host?.restart(&worker),
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.invalidate(),
-        Request::HoldPlugin { id, call: Some(call) } => drop(worker.plugins.held.lock().insert(id, call)),
-        Request::HoldPlugin { id, call: None } => drop(worker.plugins.held.lock().remove(&id)),
+        Request::HoldPlugin { id, call: Some(call) } => drop(worker.plugins.stored_calls.lock().insert(id, call)),
+        Request::HoldPlugin { id, call: None } => drop(worker.plugins.stored_calls.lock().remove(&id)),
         Request::FetchPlugin { id } => {
-            if let Some(value) = call_of(&worker, &id) {
+            if let Some(value) = cached_setup_call(&worker, &id) {
                 return Ok(Answer::Returned { value, is_dropped: false });
             }
         }
@@ -110,16 +111,16 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
 /// Prepares the processes of this many slots in parallel.
 pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usize) -> Result<(), HostError> {
     let (in_progress, all_done) = mpsc::sync_channel::<()>(0);
-    for mut slot in host.take_unprepared(node, slots)? {
+    for mut slot in host.acquire_unprepared(node, slots)? {
         let (node, in_progress) = (node.clone(), in_progress.clone());
         tokio::task::spawn_blocking(move || {
             // A process that fails here is dropped. A task that meets the same failure reports it.
             if slot
                 .handshake(&host.interpreter, &node)
-                .and_then(|()| slot.outside(&node, Slot::run_setup_calls))
+                .and_then(|()| slot.out_of_band(&node, Slot::run_setup_calls))
                 .is_ok()
             {
-                host.put_back(slot);
+                host.return_slot(slot);
             }
             drop(in_progress);
         });
@@ -137,13 +138,13 @@ pub(crate) fn prepare(host: &'static PythonHost, node: &CurrentNode, slots: usiz
 fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) -> Result<Answer, HostError> {
     let worker = PythonWorker::of(node);
     let restarts = worker.setup.restarts();
-    let mut slot = host.take(node, ProcessRequirement::Immediate)?;
+    let mut slot = host.acquire(node, ProcessRequirement::Immediate)?;
     // Other threads see the effects of the call without repeating it.
     let sets_up = sets_up && !slot.process().is_thread();
-    let answer = match slot.outside(node, |slot| slot.run_setup_calls().and_then(|()| slot.run_call(&call)))? {
+    let answer = match slot.out_of_band(node, |slot| slot.run_setup_calls().and_then(|()| slot.run_call(&call)))? {
         Outcome::Returned(value) => {
             // Another call has finished meanwhile. This process would run the two in a different order than the others.
-            if sets_up && !worker.setup.is_seen(&slot.process().setup) {
+            if sets_up && !worker.setup.is_caught_up(&slot.process().setup) {
                 slot.process().retire();
             }
             let is_dropped = sets_up && !worker.setup.push(call, &slot.process().setup, restarts);
@@ -154,6 +155,6 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
             return Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()));
         }
     };
-    host.put_back(slot);
+    host.return_slot(slot);
     Ok(answer)
 }

@@ -57,7 +57,7 @@ impl Router {
     }
 
     /// Discards further frames of this task. Returns the number of remaining tasks.
-    pub(crate) fn forget(&self, task: u64) -> usize {
+    pub(crate) fn unsubscribe(&self, task: u64) -> usize {
         self.tasks.lock().as_mut().map_or(0, |tasks| {
             tasks.remove(&task);
             tasks.len()
@@ -69,15 +69,15 @@ impl Router {
     pub(crate) fn expect_cancel_ack(self: &Arc<Router>, task: u64, process: &Arc<Process>) -> io::Result<()> {
         self.unacknowledged.lock().insert(task);
         let (router, process) = (Arc::downgrade(self), Arc::downgrade(process));
-        let watch = move || {
+        let watchdog = move || {
             std::thread::sleep(CANCEL_ACK_TIMEOUT);
-            let is_silent = router.upgrade().is_some_and(|router| router.unacknowledged.lock().remove(&task));
-            if is_silent && let Some(process) = process.upgrade() {
+            let is_unacknowledged = router.upgrade().is_some_and(|router| router.unacknowledged.lock().remove(&task));
+            if is_unacknowledged && let Some(process) = process.upgrade() {
                 // If this fails, the process has exited.
-                let _ = process.end();
+                let _ = process.kill();
             }
         };
-        std::thread::Builder::new().name("python-cancel".to_owned()).spawn(watch).map(drop)
+        std::thread::Builder::new().name("python-cancel".to_owned()).spawn(watchdog).map(drop)
     }
 
     /// Delivers a frame to its task. Blocks while the task's queue is full.

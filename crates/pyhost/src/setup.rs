@@ -28,7 +28,7 @@ pub(crate) struct SetUpCall {
 }
 
 impl SetUpCall {
-    fn of(call: PyValue) -> Arc<SetUpCall> {
+    fn without_inputs(call: PyValue) -> Arc<SetUpCall> {
         Arc::new(SetUpCall { call, inputs: Vec::new() })
     }
 
@@ -47,7 +47,7 @@ struct SetupEntry {
 
 /// The calls of a worker.
 #[derive(Default)]
-pub(crate) struct SetupList {
+pub(crate) struct SetupLog {
     calls: Mutex<Vec<SetupEntry>>,
     /// Incremented whenever there is something new to run. Like `restarts`, it changes only while `calls` is locked.
     version: AtomicU64,
@@ -58,36 +58,38 @@ pub(crate) struct SetupList {
 #[derive(Default)]
 pub(crate) struct SetupProgress {
     /// The latest version of the list that the process has run completely.
-    seen: AtomicU64,
+    applied_version: AtomicU64,
     /// The numbers of the calls that the process has run, each with its teardown call if it belongs to a plugin.
-    done: Mutex<BTreeMap<u64, Option<PyValue>>>,
+    applied: Mutex<BTreeMap<u64, Option<PyValue>>>,
     /// Held by the thread that runs calls, if several threads share this progress.
-    pub(crate) turn: Mutex<()>,
+    pub(crate) replay_lock: Mutex<()>,
 }
 
-impl SetupList {
+impl SetupLog {
     /// True if the process has run all calls.
-    pub(crate) fn is_seen(&self, progress: &SetupProgress) -> bool {
-        progress.seen.load(Ordering::Acquire) == self.version.load(Ordering::Acquire)
+    pub(crate) fn is_caught_up(&self, progress: &SetupProgress) -> bool {
+        progress.applied_version.load(Ordering::Acquire) == self.version.load(Ordering::Acquire)
     }
 
     /// Takes the next call that the process has to run. Teardowns come first.
-    pub(crate) fn next_for(&self, progress: &SetupProgress) -> Option<Arc<SetUpCall>> {
-        if self.is_seen(progress) {
+    pub(crate) fn next_call_for(&self, progress: &SetupProgress) -> Option<Arc<SetUpCall>> {
+        if self.is_caught_up(progress) {
             return None;
         }
-        let (calls, mut done) = (self.calls.lock(), progress.done.lock());
-        let mut numbers: Vec<u64> = calls.iter().map(|listed| listed.number).collect();
+        let (calls, mut applied) = (self.calls.lock(), progress.applied.lock());
+        let mut numbers: Vec<u64> = calls.iter().map(|entry| entry.number).collect();
         numbers.sort_unstable();
-        let teardown = done.extract_if(.., |number, _| numbers.binary_search(number).is_err()).find_map(|it| it.1);
+        let teardown = applied
+            .extract_if(.., |number, _| numbers.binary_search(number).is_err())
+            .find_map(|(_, teardown)| teardown);
         if let Some(teardown) = teardown {
-            return Some(SetUpCall::of(teardown));
+            return Some(SetUpCall::without_inputs(teardown));
         }
-        let Some(next) = calls.iter().find(|listed| !done.contains_key(&listed.number)) else {
-            progress.seen.store(self.version.load(Ordering::Acquire), Ordering::Release);
+        let Some(next) = calls.iter().find(|entry| !applied.contains_key(&entry.number)) else {
+            progress.applied_version.store(self.version.load(Ordering::Acquire), Ordering::Release);
             return None;
         };
-        done.insert(next.number, next.plugin.as_ref().map(|plugin| plugin.teardown.clone()));
+        applied.insert(next.number, next.plugin.as_ref().map(|plugin| plugin.teardown.clone()));
         Some(Arc::clone(&next.call))
     }
 
@@ -106,22 +108,23 @@ impl SetupList {
         if restarts != self.restarts() {
             return true;
         }
-        let equal: Vec<usize> = (0..calls.len()).filter(|at| *calls[*at].call == call).collect();
-        if equal.len() >= DUPLICATES_MAX {
-            calls.remove(equal[0]);
+        let duplicates: Vec<usize> = (0..calls.len()).filter(|index| *calls[*index].call == call).collect();
+        if duplicates.len() >= DUPLICATES_MAX {
+            calls.remove(duplicates[0]);
         }
         let is_full = |calls: &[SetupEntry]| {
-            let sizes = calls.iter().filter(|listed| listed.plugin.is_none()).map(|listed| listed.call.nbytes());
+            let sizes = calls.iter().filter(|entry| entry.plugin.is_none()).map(|entry| entry.call.nbytes());
             sizes.clone().count() >= CALLS_MAX || sizes.sum::<usize>() + call.nbytes() > BYTES_MAX
         };
         while is_full(&calls) {
-            let is_repeated =
-                |at: &usize| *calls[*at].call == call || calls[at + 1..].iter().any(|it| it.call == calls[*at].call);
-            let Some(at) = (0..calls.len()).find(is_repeated) else { return false };
-            calls.remove(at);
+            let is_repeated = |index: &usize| {
+                *calls[*index].call == call || calls[index + 1..].iter().any(|later| later.call == calls[*index].call)
+            };
+            let Some(index) = (0..calls.len()).find(is_repeated) else { return false };
+            calls.remove(index);
         }
         let number = self.next_version();
-        progress.done.lock().insert(number, None);
+        progress.applied.lock().insert(number, None);
         calls.push(SetupEntry { number, call: Arc::new(call), plugin: None });
         true
     }
@@ -129,43 +132,44 @@ impl SetupList {
     /// Removes the calls of `client.run`.
     pub(crate) fn restart(&self) {
         let mut calls = self.calls.lock();
-        calls.retain(|listed| listed.plugin.is_some());
+        calls.retain(|entry| entry.plugin.is_some());
         self.restarts.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Replaces the set of plugins. A re-registered plugin keeps its position, since later calls may depend on it.
     pub(crate) fn set_plugins(&self, plugins: Vec<(Plugin, PyValue)>) {
         let mut calls = self.calls.lock();
-        let is_gone = |known: &Plugin| plugins.iter().all(|(plugin, _)| plugin.name != known.name);
-        if calls.extract_if(.., |listed| listed.plugin.as_ref().is_some_and(is_gone)).count() > 0 {
+        let is_removed = |existing: &Plugin| plugins.iter().all(|(plugin, _)| plugin.name != existing.name);
+        if calls.extract_if(.., |entry| entry.plugin.as_ref().is_some_and(is_removed)).count() > 0 {
             self.next_version();
         }
         for (plugin, call) in plugins {
-            let at = calls.iter().position(|listed| listed.plugin.as_ref().is_some_and(|it| it.name == plugin.name));
-            if at.is_some_and(|at| calls[at].plugin.as_ref() == Some(&plugin)) {
+            let index = calls.iter().position(|entry| entry.plugin.as_ref().is_some_and(|old| old.name == plugin.name));
+            if index.is_some_and(|index| calls[index].plugin.as_ref() == Some(&plugin)) {
                 continue;
             }
-            let listed = SetupEntry { number: self.next_version(), call: SetUpCall::of(call), plugin: Some(plugin) };
-            match at {
-                Some(at) => calls[at] = listed,
-                None => calls.push(listed),
+            let entry =
+                SetupEntry { number: self.next_version(), call: SetUpCall::without_inputs(call), plugin: Some(plugin) };
+            match index {
+                Some(index) => calls[index] = entry,
+                None => calls.push(entry),
             }
         }
     }
 
     pub(crate) fn has_plugins(&self) -> bool {
-        self.calls.lock().iter().any(|listed| listed.plugin.is_some())
+        self.calls.lock().iter().any(|entry| entry.plugin.is_some())
     }
 
     /// The setup call of the plugin with this id.
     pub(crate) fn plugin_call(&self, id: &str) -> Option<PyValue> {
-        let has_id = |listed: &&SetupEntry| listed.plugin.as_ref().is_some_and(|plugin| plugin.id == id);
-        self.calls.lock().iter().find(has_id).map(|listed| listed.call.call.clone())
+        let has_id = |entry: &&SetupEntry| entry.plugin.as_ref().is_some_and(|plugin| plugin.id == id);
+        self.calls.lock().iter().find(has_id).map(|entry| entry.call.call.clone())
     }
 
     /// The environment variables of all plugins. Later ones win.
     pub(crate) fn environment(&self) -> BTreeMap<String, String> {
-        self.calls.lock().iter().flat_map(|listed| &listed.plugin).flat_map(|it| it.environment.clone()).collect()
+        self.calls.lock().iter().flat_map(|entry| &entry.plugin).flat_map(|plugin| plugin.environment.clone()).collect()
     }
 }
 
@@ -182,53 +186,53 @@ mod tests {
         (Plugin { name: name.to_owned(), id: id.to_owned(), teardown, ..Plugin::default() }, call(id).call)
     }
 
-    fn unseen(list: &SetupList, progress: &SetupProgress) -> Vec<SetUpCall> {
-        std::iter::from_fn(|| list.next_for(progress)).map(|call| (*call).clone()).collect()
+    fn drain_pending(list: &SetupLog, progress: &SetupProgress) -> Vec<SetUpCall> {
+        std::iter::from_fn(|| list.next_call_for(progress)).map(|call| (*call).clone()).collect()
     }
 
     #[test]
     fn each_process_runs_each_call_once_and_in_order() {
-        let (list, [one, other, new]) = (SetupList::default(), [(); 3].map(|()| SetupProgress::default()));
+        let (list, [one, other, new]) = (SetupLog::default(), [(); 3].map(|()| SetupProgress::default()));
         list.push(call("a"), &one, 0);
         list.push(call("b"), &other, 0);
         let expected = [vec![call("b")], vec![call("a")], vec![call("a"), call("b")]];
-        assert_eq!([&one, &other, &new].map(|progress| unseen(&list, progress)), expected);
-        assert!([one, other, new].iter().all(|progress| list.is_seen(progress)));
+        assert_eq!([&one, &other, &new].map(|progress| drain_pending(&list, progress)), expected);
+        assert!([one, other, new].iter().all(|progress| list.is_caught_up(progress)));
     }
 
     #[test]
     fn only_plugins_outlive_a_restart() {
-        let list = SetupList::default();
+        let list = SetupLog::default();
         list.push(call("a"), &SetupProgress::default(), 0);
         list.set_plugins(vec![plugin("p", "p1")]);
         list.restart();
         list.push(call("begun before"), &SetupProgress::default(), 0);
-        assert_eq!(unseen(&list, &SetupProgress::default()), [call("p1")]);
+        assert_eq!(drain_pending(&list, &SetupProgress::default()), [call("p1")]);
     }
 
     #[test]
     fn only_processes_that_had_a_plugin_tear_it_down() {
-        let (list, old) = (SetupList::default(), SetupProgress::default());
+        let (list, old) = (SetupLog::default(), SetupProgress::default());
         list.set_plugins(vec![plugin("p", "p1"), plugin("q", "q1"), plugin("r", "r1")]);
-        unseen(&list, &old);
+        drain_pending(&list, &old);
         list.set_plugins(vec![plugin("p", "p2"), plugin("q", "q1")]);
-        assert_eq!(unseen(&list, &old), ["undo p1", "undo r1", "p2"].map(call));
-        assert_eq!(unseen(&list, &SetupProgress::default()), ["p2", "q1"].map(call));
+        assert_eq!(drain_pending(&list, &old), ["undo p1", "undo r1", "p2"].map(call));
+        assert_eq!(drain_pending(&list, &SetupProgress::default()), ["p2", "q1"].map(call));
     }
 
     #[test]
     fn duplicates_of_a_frequent_call_are_capped() {
-        let (list, first) = (SetupList::default(), SetupProgress::default());
+        let (list, first) = (SetupLog::default(), SetupProgress::default());
         assert!((0..100).all(|_| list.push(call("collect"), &first, 0)));
-        assert_eq!(unseen(&list, &SetupProgress::default()).len(), DUPLICATES_MAX);
+        assert_eq!(drain_pending(&list, &SetupProgress::default()).len(), DUPLICATES_MAX);
     }
 
     #[test]
     fn a_full_list_drops_only_calls_that_are_repeated() {
-        let (list, first) = (SetupList::default(), SetupProgress::default());
+        let (list, first) = (SetupLog::default(), SetupProgress::default());
         assert!((0..CALLS_MAX).all(|number| list.push(call(&number.to_string()), &first, 0)));
         assert_eq!([call("new"), call("7")].map(|call| list.push(call, &first, 0)), [false, true]);
-        let calls = unseen(&list, &SetupProgress::default());
+        let calls = drain_pending(&list, &SetupProgress::default());
         assert_eq!((calls.len(), &calls[7], calls.last()), (CALLS_MAX, &call("8"), Some(&call("7"))));
     }
 }

@@ -25,13 +25,13 @@ struct ExitingProcess {
 /// Waits on a background thread for an exiting process, and kills it after the grace period.
 pub(crate) fn reap(child: Child, lifeline: Option<Lifeline>) {
     *EXITING.lock() += 1;
-    let mut ending = ExitingProcess { child, lifeline };
+    let mut exiting = ExitingProcess { child, lifeline };
     let wait = move || {
         let deadline = Instant::now() + GRACE_PERIOD;
-        while matches!(ending.child.try_wait(), Ok(None)) && Instant::now() < deadline {
+        while matches!(exiting.child.try_wait(), Ok(None)) && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
-        drop(ending);
+        drop(exiting);
     };
     // Without a thread, the process is killed at once.
     let _ = std::thread::Builder::new().name("python-ending".to_owned()).spawn(wait);

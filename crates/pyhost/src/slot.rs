@@ -74,7 +74,7 @@ pub(crate) struct Slot {
     /// in-flight socket that no process has open.
     files_in_flight: Vec<(Kind, OwnedFd)>,
     /// The node, during a call that runs outside of its executor.
-    outside: Option<CurrentNode>,
+    out_of_band: Option<CurrentNode>,
 }
 
 /// The reading side of the socket.
@@ -93,16 +93,16 @@ impl Slot {
         // macOS sets close-on-exec only after it has opened a pipe or socket. Another slot must not inherit these.
         static SPAWNING: Mutex<()> = Mutex::new(());
         let _spawning = os::is_portable().then(|| SPAWNING.lock());
-        let (own, child_end) = os::sockets::stream_pair()?;
-        own.set_read_timeout(Some(POLL_INTERVAL))?;
-        let (written, closed) = (own.try_clone()?, own.try_clone()?);
+        let (host_end, child_end) = os::sockets::stream_pair()?;
+        host_end.set_read_timeout(Some(POLL_INTERVAL))?;
+        let (write_end, shutdown_end) = (host_end.try_clone()?, host_end.try_clone()?);
         let (profiles, child_profiles) = ProfileSocket::pair()?;
         let (frame_writer, incoming) =
-            (Arc::new(Mutex::new(FrameWriter::new(written))), Incoming::Direct(FrameReader::new(own)));
+            (Arc::new(Mutex::new(FrameWriter::new(write_end))), Incoming::Direct(FrameReader::new(host_end)));
         if let Some(threads) = &interpreter.threads {
             let child_end = OwnedFd::from(child_end);
             threads.start_thread(&child_end)?;
-            let process = Process::of_thread(closed, Arc::clone(worker)).with_profile_socket(profiles);
+            let process = Process::from_thread(shutdown_end, Arc::clone(worker)).with_profile_socket(profiles);
             let mut slot = Slot::new(Arc::new(process), frame_writer, incoming);
             slot.files.push((Kind::Profile, child_profiles));
             slot.files_in_flight.extend(os::is_portable().then_some((Kind::Hello, child_end)));
@@ -120,7 +120,7 @@ impl Slot {
             .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
         starling_runtime::processes::attribute(child.id(), worker.node);
         let process = Arc::new(
-            Process::new(child, closed, Arc::clone(worker)).with_profile_socket(profiles).with_lifeline(lifeline),
+            Process::new(child, shutdown_end, Arc::clone(worker)).with_profile_socket(profiles).with_lifeline(lifeline),
         );
         let (queue, PrefetchFiles { memory, tickets }) = PrefetchQueue::new(&process)?;
         let files = vec![
@@ -146,7 +146,7 @@ impl Slot {
             state: TaskState::None,
             files,
             files_in_flight: Vec::new(),
-            outside: None,
+            out_of_band: None,
         }
     }
 
@@ -163,14 +163,14 @@ impl Slot {
             files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
         }
         files.push((Kind::Events, crate::events::open(node, self.process.id)?));
-        let mut hello = crate::worker::describe_own(node);
+        let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["node"] = json!(node.node().hex());
         let started = Instant::now();
         // A process that has already exited is detected below.
         let _ = self.write(|writer| {
             writer.frame(Kind::Hello, 0, hello.to_string().as_bytes(), None)?;
-            files.iter().try_for_each(|(kind, file)| writer.frame_with(*kind, file))
+            files.iter().try_for_each(|(kind, file)| writer.send_descriptor(*kind, file))
         });
         if os::is_portable() {
             self.files_in_flight.extend(files);
@@ -204,7 +204,7 @@ impl Slot {
     }
 
     /// True if the process of this idle slot has neither suspended nor prefetched tasks.
-    pub(crate) fn is_alone_in_process(&self) -> bool {
+    pub(crate) fn is_process_idle(&self) -> bool {
         !self.has_prefetched_tasks() && !matches!(&self.incoming, Incoming::Routed { router, .. } if router.has_tasks())
     }
 
@@ -219,8 +219,8 @@ impl Slot {
     }
 
     /// True if both slots belong to the same process.
-    pub(crate) fn shares_process_with(&self, other: &Slot) -> bool {
-        Arc::ptr_eq(&self.process, &other.process)
+    pub(crate) fn shares_process_with(&self, sibling: &Slot) -> bool {
+        Arc::ptr_eq(&self.process, &sibling.process)
     }
 
     /// True if the process had other tasks when it exited, any of which may have crashed it.
@@ -234,21 +234,21 @@ impl Slot {
         let Incoming::Routed { router, .. } = &self.incoming else { return None };
         // Each task subscribes to its own frames when it starts.
         let incoming = Incoming::Routed { frames: mpsc::channel(1).1, router: Arc::clone(router) };
-        let mut other = Slot::new(Arc::clone(&self.process), Arc::clone(&self.frame_writer), incoming);
-        other.task = self.task;
-        Some(other)
+        let mut sibling = Slot::new(Arc::clone(&self.process), Arc::clone(&self.frame_writer), incoming);
+        sibling.task = self.task;
+        Some(sibling)
     }
 
     /// Runs the setup calls that the process has not seen. That does not count toward the time limit of a task.
     pub(crate) fn run_setup_calls(&mut self) -> Result<(), HostError> {
-        if self.process.worker.setup.is_seen(&self.process.setup) {
+        if self.process.worker.setup.is_caught_up(&self.process.setup) {
             return Ok(());
         }
         // One thread of a worker runs the calls for all, and the others wait for it.
         let shared = self.process.is_thread().then(|| Arc::clone(&self.process.setup));
-        let _turn = shared.as_ref().map(|progress| preparing(|| progress.turn.lock()));
-        while let Some(call) = self.process.worker.setup.next_for(&self.process.setup) {
-            // The call has succeeded once. It need not be repeatable, for example if it creates a folder.
+        let _replay_guard = shared.as_ref().map(|progress| preparing(|| progress.replay_lock.lock()));
+        while let Some(call) = self.process.worker.setup.next_call_for(&self.process.setup) {
+            // The call has succeeded once. It need not be repeatable, for example if it creates a directory.
             if let Outcome::Raised { message, .. } = preparing(|| self.run_call(&call))? {
                 tracing::warn!(
                     error = message,
@@ -259,14 +259,14 @@ impl Slot {
         Ok(())
     }
 
-    /// Lets `work` run calls in the process from a thread that does not belong to the executor.
-    pub(crate) fn outside<T>(&mut self, node: &CurrentNode, work: impl FnOnce(&mut Slot) -> T) -> T {
-        self.outside = Some(node.clone());
+    /// Lets `work` run out-of-band calls in the process, from a thread that does not belong to the executor.
+    pub(crate) fn out_of_band<T>(&mut self, node: &CurrentNode, work: impl FnOnce(&mut Slot) -> T) -> T {
+        self.out_of_band = Some(node.clone());
         self.process.set_running_call(true);
-        let done = work(self);
+        let result = work(self);
         self.process.set_running_call(false);
-        self.outside = None;
-        done
+        self.out_of_band = None;
+        result
     }
 
     pub(crate) fn run_call(&mut self, call: &SetUpCall) -> Result<Outcome, HostError> {
@@ -297,7 +297,7 @@ impl Slot {
         let loans = Arc::clone(&self.process.loans);
         Ok(async move {
             let frame = frames.recv().await?;
-            router.forget(number);
+            router.unsubscribe(number);
             Some(if frame.kind == Kind::Return {
                 Outcome::returned(frame, &loans)
             } else {
@@ -315,8 +315,8 @@ impl Slot {
         host: Option<&PythonHost>,
     ) -> Result<Outcome, HostError> {
         let task = self.process.next_task_number();
-        self.begin(task)?;
-        let written = self.write(|writer| {
+        self.begin_task(task)?;
+        let sent = self.write(|writer| {
             if self.process.is_thread() {
                 // A thread submits through the program's client, which knows nothing of this task.
                 let priority = current_task().map_or(0, |current| current.user_priority.saturating_add(1));
@@ -324,7 +324,7 @@ impl Slot {
             }
             task_frames(call, inputs, |kind, body, value| writer.frame(kind, task, body, value))
         });
-        if written.is_err() {
+        if sent.is_err() {
             return Err(self.exit_error()?);
         }
         self.run_to_end(task, host)
@@ -332,23 +332,23 @@ impl Slot {
 
     /// As [`Slot::run`], for a prefetched task. `None` if the process exited before it started the task.
     pub(crate) fn run_prefetched(&mut self, task: u64, host: &PythonHost) -> Result<Option<Outcome>, HostError> {
-        self.begin(task)?;
+        self.begin_task(task)?;
         let outcome = self.run_to_end(task, Some(host));
         let has_ended = matches!(outcome, Err(HostError::Ended { .. } | HostError::OverLimit(_)));
-        if has_ended && self.queue.as_ref().is_some_and(|queue| matches!(queue.end(), Ok(Some(_)))) {
+        if has_ended && self.queue.as_ref().is_some_and(|queue| matches!(queue.close(), Ok(Some(_)))) {
             return Ok(None);
         }
         outcome.map(Some)
     }
 
-    fn begin(&mut self, task: u64) -> Result<(), HostError> {
+    fn begin_task(&mut self, task: u64) -> Result<(), HostError> {
         self.task = task;
         if let Incoming::Routed { frames, router } = &mut self.incoming {
             // Subtasks take precedence over other tasks of their parent's priority.
-            router.session.use_cluster(cluster(self.outside.as_ref())?);
+            router.session.use_cluster(cluster(self.out_of_band.as_ref())?);
             *frames = router.subscribe(task);
         }
-        self.set_state(TaskState::Runs);
+        self.set_state(TaskState::Running);
         Ok(())
     }
 
@@ -361,7 +361,7 @@ impl Slot {
         self.queue.iter().for_each(|queue| queue.free_finished());
         self.set_state(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming {
-            router.forget(task);
+            router.unsubscribe(task);
         }
         Ok(outcome)
     }
@@ -375,14 +375,14 @@ impl Slot {
         }
         let has_to_wait = self.buffered_results.is_empty() && reader.is_empty();
         if has_to_wait || task.is_multiple_of(REFILL_PERIOD) {
-            let taker: Arc<dyn TakesAhead> = Arc::<PrefetchQueue>::clone(queue);
-            while queue.has_capacity() && self.process.allows_prefetch() && pass_on(&PYTHON, &taker) {}
-            if let Err(error) = queue.hand_over() {
+            let prefetcher: Arc<dyn TakesAhead> = Arc::<PrefetchQueue>::clone(queue);
+            while queue.has_capacity() && self.process.allows_prefetch() && pass_on(&PYTHON, &prefetcher) {}
+            if let Err(error) = queue.publish_pending() {
                 tracing::debug!(%error, "a Python process cannot prefetch tasks");
                 take_all_back();
             }
         }
-        if let Some(time) = has_to_wait.then(|| queue.busy_for()).flatten() {
+        if let Some(time) = has_to_wait.then(|| queue.batch_delay()).flatten() {
             std::thread::sleep(time);
         }
         Ok(())
@@ -392,19 +392,19 @@ impl Slot {
     /// read instead.
     fn next_prefetched_result(&mut self) -> Result<Option<Frame>, HostError> {
         let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else { return Ok(None) };
-        let began = Instant::now();
+        let started_at = Instant::now();
         while queue.is_quiet() && !is_cancelled() {
             // Check the prefetch buffer last, since data in the socket may belong to a later task.
             let is_readable = reader.is_readable();
-            let mut ends = queue.buffered_results()?.into_iter();
-            if let Some(end) = ends.next() {
-                self.buffered_results.extend(ends);
-                return Ok(Some(end));
+            let mut results = queue.buffered_results()?.into_iter();
+            if let Some(result_frame) = results.next() {
+                self.buffered_results.extend(results);
+                return Ok(Some(result_frame));
             }
             if is_readable {
                 break;
             }
-            std::thread::sleep((began.elapsed() / PREFETCH_DELAY_DIVISOR).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
+            std::thread::sleep((started_at.elapsed() / PREFETCH_DELAY_DIVISOR).clamp(PREFETCH_POLL_MIN, POLL_INTERVAL));
         }
         Ok(None)
     }
@@ -412,14 +412,14 @@ impl Slot {
     /// Stops prefetching. Returns the current task's message if the process has not claimed it.
     fn stop_prefetching(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(queue) = self.queue.take() else { return Ok(None) };
-        let left = queue.end();
+        let unclaimed = queue.close();
         take_all_back();
-        left
+        unclaimed
     }
 
     /// Sets the task's state, and updates the process's counters.
     fn set_state(&mut self, state: TaskState) {
-        self.process.count(std::mem::replace(&mut self.state, state), state);
+        self.process.record_transition(std::mem::replace(&mut self.state, state), state);
     }
 
     /// Waits for the outcome of a task.
@@ -427,10 +427,10 @@ impl Slot {
         let mut waits = OpenWaits::default();
         loop {
             let position = self.buffered_results.iter().position(|frame| frame.number <= task);
-            let frame = match position.and_then(|at| self.buffered_results.remove(at)) {
+            let frame = match position.and_then(|index| self.buffered_results.remove(index)) {
                 Some(frame) => frame,
-                None if self.state != TaskState::Runs => self.next_lending_slot()?,
-                None if let Some(end) = self.next_prefetched_result()? => end,
+                None if self.state != TaskState::Running => self.next_frame_suspended()?,
+                None if let Some(result_frame) = self.next_prefetched_result()? => result_frame,
                 None => self.next()?,
             };
             match frame.kind {
@@ -438,19 +438,21 @@ impl Slot {
                 Kind::Raised if frame.number == task => return Outcome::raised(frame.body),
                 // This is the result of a prefetched task that the node no longer needs.
                 Kind::Return | Kind::Raised if frame.number < task => {}
-                Kind::Return | Kind::Raised if self.queue.as_ref().is_some_and(|it| it.has_task(frame.number)) => {
+                Kind::Return | Kind::Raised
+                    if self.queue.as_ref().is_some_and(|queue| queue.has_task(frame.number)) =>
+                {
                     self.buffered_results.push_back(frame);
                 }
                 Kind::Waits => {
                     waits.open(frame.flags);
-                    if self.state == TaskState::Runs {
-                        self.wait(frame.flags, host);
+                    if self.state == TaskState::Running {
+                        self.suspend(frame.flags, host);
                     }
                 }
                 Kind::GoesOn => {
                     waits.close(frame.flags);
                     if waits.is_empty() {
-                        self.set_state(TaskState::Runs);
+                        self.set_state(TaskState::Running);
                         if let Some(host) = host {
                             host.remove_idle_siblings(self);
                         }
@@ -462,7 +464,7 @@ impl Slot {
     }
 
     /// Lets another task run while the current one is suspended, if the frame's flags and the limits allow it.
-    fn wait(&mut self, flags: u16, host: Option<&PythonHost>) {
+    fn suspend(&mut self, flags: u16, host: Option<&PythonHost>) {
         // Any number of tasks may wait for a lock. Tasks that would exceed the limit stay queued instead of failing.
         if flags & NOT_FOR_TASKS != 0 && host.is_some_and(PythonHost::is_near_task_limit) {
             return;
@@ -470,13 +472,13 @@ impl Slot {
         // Its dependencies must not wait for its memory, or they would deadlock.
         self.process.memory.expect(0);
         match host {
-            _ if self.process.is_thread() => self.set_state(TaskState::WaitsAlone),
+            _ if self.process.is_thread() => self.set_state(TaskState::SuspendedExclusive),
             Some(host) if flags & KEEPS_PROCESS == 0 => {
-                self.set_state(TaskState::Waits);
-                self.new_sibling().into_iter().for_each(|other| host.put_back(other));
+                self.set_state(TaskState::Suspended);
+                self.new_sibling().into_iter().for_each(|sibling| host.return_slot(sibling));
             }
             Some(host) if !host.may_reserve(&self.process.worker) => {}
-            _ => self.set_state(TaskState::WaitsAlone),
+            _ => self.set_state(TaskState::SuspendedExclusive),
         }
     }
 
@@ -488,7 +490,7 @@ impl Slot {
 
     /// Waits for the next frame that concerns a task, or for its cancellation.
     fn next(&mut self) -> Result<Frame, HostError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             // A thread cannot be stopped, so a cancelled task keeps its slot there until it returns, or until a
             // restart.
@@ -501,26 +503,26 @@ impl Slot {
                     let next = async { tokio::time::timeout(POLL_INTERVAL, frames.recv()).await };
                     match Handle::current().block_on(next) {
                         Ok(Some(frame)) => Received::Frame(frame),
-                        Ok(None) => Received::End,
-                        Err(_) => Received::Nothing,
+                        Ok(None) => Received::Eof,
+                        Err(_) => Received::TimedOut,
                     }
                 }
-                Incoming::Closed => Received::End,
+                Incoming::Closed => Received::Eof,
             };
             match received {
                 Received::Frame(frame) if frame.kind.is_task_report() || frame.kind == Kind::Hello => return Ok(frame),
                 Received::Frame(frame) => self.route(frame)?,
-                Received::Nothing if self.task == 0 && began.elapsed() > START_TIMEOUT => {
+                Received::TimedOut if self.task == 0 && started_at.elapsed() > START_TIMEOUT => {
                     return Err(HostError::Protocol(format!("nothing in its first {} s", START_TIMEOUT.as_secs())));
                 }
-                Received::Nothing => {}
-                Received::End => return Err(self.exit_error()?),
+                Received::TimedOut => {}
+                Received::Eof => return Err(self.exit_error()?),
             }
         }
     }
 
     /// As [`Slot::next`], but lets another task use the executor's slot meanwhile. Unwinds if the task is cancelled.
-    fn next_lending_slot(&mut self) -> Result<Frame, HostError> {
+    fn next_frame_suspended(&mut self) -> Result<Frame, HostError> {
         let Incoming::Routed { frames, .. } = &mut self.incoming else { return self.next() };
         match block_on(frames.recv()) {
             Some(frame) => Ok(frame),
@@ -531,7 +533,7 @@ impl Slot {
     /// Creates a client session for this process, whose first request is `frame`, and starts the reader thread.
     fn route(&mut self, frame: Frame) -> Result<(), HostError> {
         let session = Session::new(
-            cluster(self.outside.as_ref())?,
+            cluster(self.out_of_band.as_ref())?,
             Arc::clone(&self.frame_writer),
             Handle::current(),
             ClientLocation::Task,
@@ -550,8 +552,8 @@ impl Slot {
             })?;
         }
         session.handle(frame)?;
-        let read = move || {
-            let read = loop {
+        let read_loop = move || {
+            let result = loop {
                 match reader.next() {
                     Ok(Received::Frame(frame)) if frame.kind.is_task_report() => router.deliver(frame),
                     Ok(Received::Frame(frame)) => {
@@ -559,18 +561,18 @@ impl Slot {
                             break Err(error);
                         }
                     }
-                    Ok(Received::Nothing) => {}
-                    Ok(Received::End) => break Ok(()),
+                    Ok(Received::TimedOut) => {}
+                    Ok(Received::Eof) => break Ok(()),
                     Err(error) => break Err(error),
                 }
             };
-            if let Err(error) = read {
+            if let Err(error) = result {
                 tracing::warn!(%error, "a Python process is discarded");
             }
             session.end();
             router.close();
         };
-        std::thread::Builder::new().name("python-client".to_owned()).spawn(read)?;
+        std::thread::Builder::new().name("python-client".to_owned()).spawn(read_loop)?;
         Ok(())
     }
 
@@ -581,21 +583,21 @@ impl Slot {
             self.incoming = Incoming::Closed;
         }
         // Kill it, or a process that closed the socket but keeps running would block this forever.
-        let status = self.process.end()?;
-        Ok(self.process.memory.over_limit.get().map_or(HostError::Ended { status }, |it| HostError::OverLimit(*it)))
+        let status = self.process.kill()?;
+        Ok(self.process.memory.over_limit.get().map_or(HostError::Ended { status }, |over| HostError::OverLimit(*over)))
     }
 
     /// Aborts the current task.
     fn abort_task(&mut self) {
         if self.state == TaskState::None {
             if self.has_prefetched_tasks() {
-                let _ = self.process.end();
+                let _ = self.process.kill();
             }
             return;
         }
         self.set_state(TaskState::None);
         if let Incoming::Routed { router, .. } = &self.incoming
-            && router.forget(self.task) > 0
+            && router.unsubscribe(self.task) > 0
         {
             // The other tasks continue. Python raises an exception in this task when it next executes bytecode.
             self.process.mark_task_abandoned();
@@ -605,13 +607,13 @@ impl Slot {
             }
         }
         // If this fails, the process has exited.
-        let _ = self.process.end();
+        let _ = self.process.kill();
     }
 }
 
-/// The cluster for the current task, or for a call that runs `outside` of the executor on this node.
-fn cluster(outside: Option<&CurrentNode>) -> Result<Cluster, HostError> {
-    Ok(outside.map_or_else(Cluster::current, CurrentNode::cluster)?)
+/// The cluster for the current task, or for an out-of-band call on this node.
+fn cluster(out_of_band: Option<&CurrentNode>) -> Result<Cluster, HostError> {
+    Ok(out_of_band.map_or_else(Cluster::current, CurrentNode::cluster)?)
 }
 
 impl Drop for Slot {

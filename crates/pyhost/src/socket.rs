@@ -25,9 +25,9 @@ const CHUNK_BYTES: usize = 256 * 1024;
 pub(crate) enum Received {
     Frame(Frame),
     /// The socket's read timeout has expired.
-    Nothing,
+    TimedOut,
     /// The other process has closed the socket, or has exited.
-    End,
+    Eof,
 }
 
 /// The reading side of a socket.
@@ -71,12 +71,12 @@ impl FrameReader {
                 return Ok(Received::Frame(frame));
             }
             match self.read() {
-                Ok(0) => return Ok(Received::End),
+                Ok(0) => return Ok(Received::Eof),
                 Ok(_) => {}
                 Err(error) => match error.kind() {
                     ErrorKind::Interrupted => {}
-                    ErrorKind::WouldBlock | ErrorKind::TimedOut => return Ok(Received::Nothing),
-                    ErrorKind::ConnectionReset => return Ok(Received::End),
+                    ErrorKind::WouldBlock | ErrorKind::TimedOut => return Ok(Received::TimedOut),
+                    ErrorKind::ConnectionReset => return Ok(Received::Eof),
                     _ => return Err(error.into()),
                 },
             }
@@ -155,24 +155,24 @@ pub(crate) fn append(
     Ok(descriptor)
 }
 
-/// Passes the frames of a task to `put`, with the arguments of [`append`].
+/// Passes the frames of a task to `emit`, with the arguments of [`append`].
 pub(crate) fn task_frames(
     call: &PyValue,
     mut inputs: &[Arc<PyValue>],
-    mut put: impl FnMut(Kind, &[u8], Option<&PyValue>) -> io::Result<()>,
+    mut emit: impl FnMut(Kind, &[u8], Option<&PyValue>) -> io::Result<()>,
 ) -> io::Result<()> {
     while let Some(first) = inputs.first() {
         let small: Vec<&Buffer> = inputs.iter().take(BATCH_LEN_MAX).map_while(|input| input.as_small()).collect();
         if small.len() > 1 {
             let mut body = Vec::new();
             write_pieces(&small, &mut body);
-            put(Kind::Inputs, &body, None)?;
+            emit(Kind::Inputs, &body, None)?;
         } else {
-            put(Kind::Input, &[], Some(first))?;
+            emit(Kind::Input, &[], Some(first))?;
         }
         inputs = &inputs[small.len().max(1)..];
     }
-    put(Kind::Run, &[], Some(call))
+    emit(Kind::Run, &[], Some(call))
 }
 
 /// The writing side of a socket. Frames are buffered until [`flush`](FrameWriter::flush).
@@ -197,7 +197,7 @@ impl FrameWriter {
     }
 
     /// Flushes the buffer, and sends an empty frame that carries a copy of this descriptor.
-    pub(crate) fn frame_with(&mut self, kind: Kind, descriptor: &OwnedFd) -> io::Result<()> {
+    pub(crate) fn send_descriptor(&mut self, kind: Kind, descriptor: &OwnedFd) -> io::Result<()> {
         let start = self.pending.len();
         let header = Header { length: 0, kind, has_descriptor: true, flags: 0, number: 0 };
         self.pending.extend_from_slice(&header.encode());
@@ -219,8 +219,8 @@ impl FrameWriter {
 
     /// Writes as much of the buffer as possible without blocking. Returns true if nothing is left.
     pub(crate) fn try_flush(&mut self) -> bool {
-        let sent = try_send(&self.socket, &self.pending);
-        self.pending.drain(..sent);
+        let nbytes = try_send(&self.socket, &self.pending);
+        self.pending.drain(..nbytes);
         self.is_flushed()
     }
 
@@ -246,15 +246,15 @@ impl FrameWriter {
 mod tests {
     use super::*;
 
-    fn sent(frames: &[(Kind, u64, &[u8], Option<PyValue>)]) -> Vec<(Kind, u64, Bytes, bool)> {
-        let (one, other) = UnixStream::pair().unwrap();
-        let mut writer = FrameWriter::new(one);
+    fn round_trip_frames(frames: &[(Kind, u64, &[u8], Option<PyValue>)]) -> Vec<(Kind, u64, Bytes, bool)> {
+        let (left, right) = UnixStream::pair().unwrap();
+        let mut writer = FrameWriter::new(left);
         for (kind, number, body, value) in frames {
             writer.frame(*kind, *number, body, value.as_ref()).unwrap();
         }
         writer.flush().unwrap();
         drop(writer);
-        let mut reader = FrameReader::new(other);
+        let mut reader = FrameReader::new(right);
         let mut received = Vec::new();
         while let Received::Frame(frame) = reader.next().unwrap() {
             received.push((frame.kind, frame.number, frame.body, frame.descriptor.is_some()));
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn frames_come_in_their_order() {
-        let received = sent(&[(Kind::Hello, 0, b"one", None), (Kind::Run, 7, b"", None)]);
+        let received = round_trip_frames(&[(Kind::Hello, 0, b"one", None), (Kind::Run, 7, b"", None)]);
         let expected = [(Kind::Hello, 0, Bytes::from_static(b"one"), false), (Kind::Run, 7, Bytes::new(), false)];
         assert_eq!(received, expected);
     }
@@ -280,7 +280,7 @@ mod tests {
             },
             None,
         );
-        let received = sent(&[
+        let received = round_trip_frames(&[
             (Kind::Hello, 0, b"one", None),
             (Kind::Run, 7, b"", Some(large.unwrap())),
             (Kind::Run, 8, b"", None),
@@ -294,26 +294,26 @@ mod tests {
         let mut inputs = vec![input(1), input(5_000)];
         inputs.resize(BATCH_LEN_MAX + 4, input(1));
         let mut kinds = Vec::new();
-        let note = |kind, _: &[u8], _: Option<&PyValue>| {
+        let record = |kind, _: &[u8], _: Option<&PyValue>| {
             kinds.push(kind);
             Ok(())
         };
-        task_frames(&PyValue::default(), &inputs, note).unwrap();
+        task_frames(&PyValue::default(), &inputs, record).unwrap();
         assert_eq!(kinds, [Kind::Input, Kind::Input, Kind::Inputs, Kind::Inputs, Kind::Run]);
     }
 
     #[test]
     fn a_closed_writer_ends_the_other_side() {
-        let (one, other) = UnixStream::pair().unwrap();
-        let writer = FrameWriter::new(one);
+        let (left, right) = UnixStream::pair().unwrap();
+        let writer = FrameWriter::new(left);
         writer.close();
-        assert!(matches!(FrameReader::new(other).next().unwrap(), Received::End));
+        assert!(matches!(FrameReader::new(right).next().unwrap(), Received::Eof));
     }
 
     #[test]
     fn a_time_limit_ends_the_wait() {
-        let (_one, other) = UnixStream::pair().unwrap();
-        other.set_read_timeout(Some(std::time::Duration::from_millis(1))).unwrap();
-        assert!(matches!(FrameReader::new(other).next().unwrap(), Received::Nothing));
+        let (_left, right) = UnixStream::pair().unwrap();
+        right.set_read_timeout(Some(std::time::Duration::from_millis(1))).unwrap();
+        assert!(matches!(FrameReader::new(right).next().unwrap(), Received::TimedOut));
     }
 }

@@ -13,7 +13,7 @@ use starling_runtime::task::ClientError;
 /// The maximum number of tasks that one search visits.
 const VISITS_MAX: usize = 20_000;
 /// The largest number of workers that a reason names.
-const NAMED_MAX: usize = 3;
+const NAMED_WORKERS_MAX: usize = 3;
 
 /// A task that cannot start until somebody changes the cluster.
 #[derive(Debug, Serialize)]
@@ -51,7 +51,7 @@ pub(crate) async fn find(cluster: &Cluster, tasks: Vec<(u64, TaskId)>) -> Result
     let (mut visited, mut stalls, mut activity) = (BTreeSet::new(), Vec::new(), None);
     for (number, task) in tasks {
         let Some(Explanation { name, why, .. }) = first_blocker(cluster, task, &mut visited).await else { continue };
-        let Some(reason) = reason_of(&why) else { continue };
+        let Some(reason) = stall_reason(&why) else { continue };
         // Running tasks may free what the task needs, unless no worker has it at all.
         let suspended = if matches!(why, Why::NoWorker { .. }) {
             0
@@ -96,8 +96,8 @@ async fn first_blocker(cluster: &Cluster, mut task: TaskId, visited: &mut BTreeS
 }
 
 /// `None` if the task will start by itself.
-fn reason_of(why: &Why) -> Option<String> {
-    let has_turn = |obstacle: &Obstacle| {
+fn stall_reason(why: &Why) -> Option<String> {
+    let is_temporary = |obstacle: &Obstacle| {
         matches!(obstacle.what, ObstacleKind::Free | ObstacleKind::Full { .. }) || obstacle.what.is_suspicion()
     };
     match why {
@@ -107,7 +107,7 @@ fn reason_of(why: &Why) -> Option<String> {
             "no worker may run it ({}): start a worker that fits, or cancel the task",
             describe(obstacles, *more)
         )),
-        Why::Queued { obstacles, more, .. } if !obstacles.iter().any(has_turn) => Some(format!(
+        Why::Queued { obstacles, more, .. } if !obstacles.iter().any(is_temporary) => Some(format!(
             "no worker has room for it ({}): add a worker, or release what fills these",
             describe(obstacles, *more)
         )),
@@ -124,9 +124,12 @@ fn reason_of(why: &Why) -> Option<String> {
 }
 
 fn describe(obstacles: &[Obstacle], more: u32) -> String {
-    let mut parts: Vec<String> =
-        obstacles.iter().take(NAMED_MAX).map(|obstacle| format!("{} {}", obstacle.worker, obstacle.what)).collect();
-    let others = obstacles.len() - parts.len() + more as usize;
-    parts.extend((others > 0).then(|| format!("and {others} more")));
+    let mut parts: Vec<String> = obstacles
+        .iter()
+        .take(NAMED_WORKERS_MAX)
+        .map(|obstacle| format!("{} {}", obstacle.worker, obstacle.what))
+        .collect();
+    let omitted = obstacles.len() - parts.len() + more as usize;
+    parts.extend((omitted > 0).then(|| format!("and {omitted} more")));
     parts.join("; ")
 }

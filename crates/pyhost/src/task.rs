@@ -59,14 +59,14 @@ pub(crate) struct PartSelection {
 
 /// A call with its inputs.
 pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option<PartSelection>) -> Call<PyValue> {
-    let calling = Call::new(&PYTHON).arg::<PyValue>(call);
-    let Some(part) = part else { return calling.arg::<Vec<PyValue>>(inputs) };
+    let builder = Call::new(&PYTHON).arg::<PyValue>(call);
+    let Some(part) = part else { return builder.arg::<Vec<PyValue>>(inputs) };
     // The multi-part inputs must come last.
-    let others = inputs.split_off(part.outputs.min(inputs.len()));
-    let from = others.len();
-    let calling = calling.arg::<Vec<PyValue>>(others).arg::<u32>(part.number);
-    let calling = inputs.into_iter().fold(calling, |calling, output| calling.arg::<PyValue>(output));
-    calling.part(part.number as usize, part.of as usize, from)
+    let whole_inputs = inputs.split_off(part.outputs.min(inputs.len()));
+    let first_part_input = whole_inputs.len();
+    let builder = builder.arg::<Vec<PyValue>>(whole_inputs).arg::<u32>(part.number);
+    let builder = inputs.into_iter().fold(builder, |builder, output| builder.arg::<PyValue>(output));
+    builder.part(part.number as usize, part.of as usize, first_part_input)
 }
 
 /// A call that returns this value, before other tasks and without Python.
@@ -82,9 +82,9 @@ pub(crate) fn copying(future: Future<PyValue>) -> Call<PyValue> {
 fn run(args: &mut TaskArgs) -> TaskResult {
     match run_prefetched().map_err(HostError::into_cause)? {
         ControlFlow::Break(result) => result,
-        ControlFlow::Continue(need) => {
+        ControlFlow::Continue(requirement) => {
             let (call, inputs) = arguments(args)?;
-            run_in_slot(&call, &inputs, need).map_err(HostError::into_cause)?
+            run_in_slot(&call, &inputs, requirement).map_err(HostError::into_cause)?
         }
     }
 }
@@ -117,12 +117,12 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
         return Ok(Vec::new());
     }
     let number = *args.shared::<u32>(2)?;
-    let damaged = |message: String| FailureCause::Codec { message };
+    let codec_error = |message: String| FailureCause::Codec { message };
     let outputs = 3..args.len();
-    let parts = outputs.map(|at| {
-        let part = args.shared::<Parts>(at)?.get::<PyValue>(number as usize);
-        part.map_err(|error| damaged(error.to_string()))?
-            .ok_or_else(|| damaged(format!("an input has no part {number}")))
+    let parts = outputs.map(|index| {
+        let part = args.shared::<Parts>(index)?.get::<PyValue>(number as usize);
+        part.map_err(|error| codec_error(error.to_string()))?
+            .ok_or_else(|| codec_error(format!("an input has no part {number}")))
     });
     parts.collect()
 }
@@ -131,9 +131,9 @@ fn parts(args: &mut TaskArgs) -> Result<Vec<Arc<PyValue>>, FailureCause> {
 /// exited before starting it or while shared with other tasks.
 fn run_prefetched() -> Result<ControlFlow<TaskResult, ProcessRequirement>, HostError> {
     let host = PythonHost::get()?;
-    let _place = host.enter()?;
-    let given = current_task().and_then(|current| host.take_prefetched(current.task, current.attempt));
-    let Some((mut slot, number)) = given else { return Ok(ControlFlow::Continue(ProcessRequirement::Any)) };
+    let _permit = host.acquire_permit()?;
+    let prefetched = current_task().and_then(|current| host.take_prefetched(current.task, current.attempt));
+    let Some((mut slot, number)) = prefetched else { return Ok(ControlFlow::Continue(ProcessRequirement::Any)) };
     match slot.run_prefetched(number, host) {
         Ok(Some(outcome)) => Ok(ControlFlow::Break(finish(outcome, slot, host))),
         Ok(None) => Ok(ControlFlow::Continue(ProcessRequirement::Any)),
@@ -141,25 +141,31 @@ fn run_prefetched() -> Result<ControlFlow<TaskResult, ProcessRequirement>, HostE
     }
 }
 
-fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: ProcessRequirement) -> Result<TaskResult, HostError> {
+fn run_in_slot(
+    call: &PyValue,
+    inputs: &[Arc<PyValue>],
+    mut requirement: ProcessRequirement,
+) -> Result<TaskResult, HostError> {
     let host = PythonHost::get()?;
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
-    let _place = host.enter()?;
+    let _permit = host.acquire_permit()?;
     // If the input is on another worker, Python raises the error that says so. Threads share all inputs.
-    let pinned = Reference::among(inputs).filter(|it| it.node == node.node() && PythonHost::threads().is_none());
+    let pinned =
+        Reference::among(inputs).filter(|reference| reference.node == node.node() && PythonHost::threads().is_none());
     if pinned.is_some() {
         sync_blocking(host, &node, &PythonWorker::of(&node))?;
     }
     let mut reruns = 0;
     loop {
         // If a run fails or unwinds, its slot is dropped, which aborts the task.
-        let mut slot = pinned.map_or_else(|| host.take(&node, need), |reference| reference.take_process(host))?;
+        let mut slot =
+            pinned.map_or_else(|| host.acquire(&node, requirement), |reference| reference.take_process(host))?;
         match slot
             .run_setup_calls()
-            .and_then(|()| slot.run(call, inputs, Some(host).filter(|_| need != ProcessRequirement::Own)))
+            .and_then(|()| slot.run(call, inputs, Some(host).filter(|_| requirement != ProcessRequirement::Isolated)))
         {
             Ok(outcome) => return Ok(finish(outcome, slot, host)),
-            Err(error) if reruns < RERUNS_MAX && pinned.is_none() => need = rerun_requirement(error, &slot)?,
+            Err(error) if reruns < RERUNS_MAX && pinned.is_none() => requirement = rerun_requirement(error, &slot)?,
             Err(error) => return Err(error),
         }
         reruns += 1;
@@ -169,8 +175,8 @@ fn run_in_slot(call: &PyValue, inputs: &[Arc<PyValue>], mut need: ProcessRequire
 /// The kind of process for an immediate rerun, if other tasks may have caused the previous process to exit.
 fn rerun_requirement(error: HostError, slot: &Slot) -> Result<ProcessRequirement, HostError> {
     match error {
-        HostError::Ended { .. } | HostError::OverLimit(_) if slot.was_shared() => Ok(ProcessRequirement::Own),
-        HostError::OverLimit(over) if over.is_crowded_out => Ok(ProcessRequirement::Room(over.nbytes)),
+        HostError::Ended { .. } | HostError::OverLimit(_) if slot.was_shared() => Ok(ProcessRequirement::Isolated),
+        HostError::OverLimit(over) if over.is_crowded_out => Ok(ProcessRequirement::WithMemory(over.nbytes)),
         error => Err(error),
     }
 }

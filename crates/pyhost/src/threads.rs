@@ -21,13 +21,13 @@ use starling_core::ids::NodeId;
 use crate::frame::Kind;
 use crate::slot::SharedFrameWriter;
 use crate::socket::FrameWriter;
-use crate::state::results::HeldResults;
+use crate::state::results::PinnedResults;
 
 /// The program whose threads run the tasks.
 pub(crate) struct ThreadHost {
     pub(crate) frame_writer: SharedFrameWriter,
     /// The results that cannot be pickled. They outlast their threads.
-    pub(crate) results: Arc<HeldResults>,
+    pub(crate) results: Arc<PinnedResults>,
 }
 
 impl ThreadHost {
@@ -37,7 +37,7 @@ impl ThreadHost {
 
     /// Makes the program start a thread that serves this socket.
     pub(crate) fn start_thread(&self, socket: &OwnedFd) -> io::Result<()> {
-        self.frame_writer.lock().frame_with(Kind::Hello, socket)
+        self.frame_writer.lock().send_descriptor(Kind::Hello, socket)
     }
 
     /// Makes the program tear down the plugins of a worker that has stopped.

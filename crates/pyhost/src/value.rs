@@ -99,7 +99,7 @@ impl PyValue {
 
     /// Appends the value to a frame's body. Returns the shared memory that has to go with the frame.
     pub(crate) fn write(&self, body: &mut Vec<u8>) -> io::Result<Option<OwnedFd>> {
-        self.write_with(body, |place| place.seal().and_then(|()| place.file.try_clone()))
+        self.write_with(body, |location| location.seal().and_then(|()| location.file.try_clone()))
     }
 
     /// As [`PyValue::write`], for a task of this worker. The shared memory can be reused afterwards.
@@ -118,7 +118,7 @@ impl PyValue {
         }
         write_lengths(&self.pieces, body);
         let (memory, offsets) = match self.locate_in_shared() {
-            Some((place, offsets)) if let Ok(memory) = file_of(&place) => (memory, offsets),
+            Some((location, offsets)) if let Ok(memory) = file_of(&location) => (memory, offsets),
             _ => match self.copy_to_shared() {
                 // `ulimit -f` applies to shared memory, too.
                 Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
@@ -139,16 +139,16 @@ impl PyValue {
     fn locate_in_shared(&self) -> Option<(SharedPlace, Vec<u64>)> {
         let largest = self.pieces.iter().max_by_key(|piece| piece.len())?;
         let memory = shared::place_of(&largest.0)?;
-        let mut elsewhere = 0;
+        let mut inline_bytes = 0;
         let offset = |piece: &Buffer| match shared::place_of(&piece.0) {
-            Some(place) if Arc::ptr_eq(&place.file, &memory.file) => place.offset,
+            Some(location) if Arc::ptr_eq(&location.file, &memory.file) => location.offset,
             _ => {
-                elsewhere += piece.len();
+                inline_bytes += piece.len();
                 IN_BODY
             }
         };
         let offsets = self.pieces.iter().map(offset).collect();
-        (elsewhere <= INLINE_BYTES_MAX).then_some((memory, offsets))
+        (inline_bytes <= INLINE_BYTES_MAX).then_some((memory, offsets))
     }
 
     /// Copies all buffers to new shared memory, and returns it with their offsets.

@@ -16,7 +16,7 @@ use crate::interpreter::{python_of, version_of};
 use crate::memory::WorkerMemory;
 use crate::plugins::sync::PluginSync;
 use crate::pool::PythonHost;
-use crate::setup::{SetupList, SetupProgress};
+use crate::setup::{SetupLog, SetupProgress};
 
 /// The maximum number of concurrent out-of-band calls on a worker. Further calls wait.
 const CALLS_MAX: usize = 8;
@@ -24,9 +24,9 @@ const CALLS_MAX: usize = 8;
 /// The Python side of a worker.
 pub(crate) struct PythonWorker {
     pub(crate) node: NodeId,
-    pub(crate) setup: SetupList,
+    pub(crate) setup: SetupLog,
     /// The worker's progress through that list, if its slots are threads.
-    pub(crate) setup_of_threads: Arc<SetupProgress>,
+    pub(crate) thread_setup: Arc<SetupProgress>,
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
     /// `None` without a memory limit, or without processes.
@@ -40,8 +40,8 @@ impl PythonWorker {
         let (memory, calls) = (memory.map(WorkerMemory::new), Semaphore::new(CALLS_MAX));
         PythonWorker {
             node,
-            setup: SetupList::default(),
-            setup_of_threads: Arc::default(),
+            setup: SetupLog::default(),
+            thread_setup: Arc::default(),
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
             memory,
@@ -60,9 +60,9 @@ impl PythonWorker {
 
 /// A worker as Python sees it.
 pub(crate) fn describe(worker: &WorkerInfo, address: &str) -> Value {
-    let given = worker.resources.iter().filter(|resource| version_of(*resource).is_none());
+    let user_resources = worker.resources.iter().filter(|resource| version_of(*resource).is_none());
     let resources: serde_json::Map<String, Value> =
-        given.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
+        user_resources.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
     json!({
         "address": address,
         "id": worker.node.hex(),
@@ -76,8 +76,8 @@ pub(crate) fn describe(worker: &WorkerInfo, address: &str) -> Value {
 }
 
 /// The worker of this node as Python sees it. A node that runs no tasks has only a name and an address.
-pub(crate) fn describe_own(node: &CurrentNode) -> Value {
+pub(crate) fn describe_local_worker(node: &CurrentNode) -> Value {
     let (id, info) = (node.node(), node.worker_info());
-    let address = address::of_worker(id, info.map_or("", |info| &info.host), &address::addrs_of(node.mesh(), id));
+    let address = address::worker_address(id, info.map_or("", |info| &info.host), &address::addrs_of(node.mesh(), id));
     info.map_or_else(|| json!({"name": node.name(), "address": address}), |info| describe(info, &address))
 }

@@ -21,12 +21,12 @@ pub(crate) struct IncomingSnapshot {
 
 impl QuorumShared {
     pub(crate) async fn answer(&self, from: NodeId, request: &[u8]) -> Bytes {
-        let answer = self.answer_to(from, request).await.unwrap_or_else(QuorumAnswer::Refused);
+        let answer = self.handle_request(from, request).await.unwrap_or_else(QuorumAnswer::Refused);
         self.wake.notify_one();
         wire::encode(&answer).unwrap_or_default()
     }
 
-    async fn answer_to(&self, from: NodeId, request: &[u8]) -> Result<QuorumAnswer, QuorumRefusal> {
+    async fn handle_request(&self, from: NodeId, request: &[u8]) -> Result<QuorumAnswer, QuorumRefusal> {
         if self.problem().is_some() {
             return Err(QuorumRefusal::Stopped);
         }
@@ -47,12 +47,12 @@ impl QuorumShared {
                 let term = request.vote.leader_id.term;
                 let answer = self.raft.vote(request).await.map_err(|_| QuorumRefusal::Stopped)?;
                 if answer.vote_granted {
-                    self.rpc.lease.promise(term);
+                    self.rpc.lease.observe_term(term);
                 }
                 Ok(QuorumAnswer::Vote(answer))
             }
-            QuorumRequest::Snapshot(piece) => self.snapshot(piece).await,
-            QuorumRequest::PreVote(last) => Ok(QuorumAnswer::PreVote(self.would_vote(last, Instant::now()))),
+            QuorumRequest::Snapshot(chunk) => self.snapshot(chunk).await,
+            QuorumRequest::PreVote(last) => Ok(QuorumAnswer::PreVote(self.grants_pre_vote(last, Instant::now()))),
         }
     }
 
@@ -63,13 +63,13 @@ impl QuorumShared {
         cluster: ClusterId,
         request: &QuorumRequest,
     ) -> Result<(), QuorumRefusal> {
-        let own = self.store.promise().cluster;
-        if own == Some(cluster) {
+        let local_cluster = self.store.hard_state().cluster;
+        if local_cluster == Some(cluster) {
             return Ok(());
         }
-        let _founding = self.bootstrap_lock.lock().await;
-        let own = self.store.promise().cluster;
-        if own == Some(cluster) {
+        let _bootstrap_guard = self.bootstrap_lock.lock().await;
+        let local_cluster = self.store.hard_state().cluster;
+        if local_cluster == Some(cluster) {
             return Ok(());
         }
         if self.store.is_new() {
@@ -83,9 +83,9 @@ impl QuorumShared {
             tracing::info!(leader = %from, "joining the quorum of this leader");
             return self.store.save_cluster(cluster).await.map_err(|_| QuorumRefusal::Stopped);
         }
-        let place = self.store.place();
+        let path = self.store.path();
         self.rpc.report_problem(format!(
-            "this node's data directory {place} belongs to another cluster than node {from}: start one of them with \
+            "this node's data directory {path} belongs to another cluster than node {from}: start one of them with \
              another --data-dir"
         ));
         Err(QuorumRefusal::OtherCluster)
@@ -100,61 +100,61 @@ impl QuorumShared {
             request_guard.refused();
         } else {
             request_guard.accepted();
-            self.rpc.lease.promise(vote.leader_id.term);
+            self.rpc.lease.observe_term(vote.leader_id.term);
         }
         Ok(answer)
     }
 
     /// Openraft asserts that a term has one leader. Only a faulty node can claim to be the second one.
     fn check_leader(&self, vote: &Vote) -> Result<(), QuorumRefusal> {
-        let known = self.metrics.borrow().vote;
-        let same_term = known.committed && known.leader_id.term == vote.leader_id.term;
-        if same_term && known.leader_id.voted_for != vote.leader_id.voted_for {
-            tracing::error!(term = known.leader_id.term, "two nodes claim to be the leader in this term");
+        let current_vote = self.metrics.borrow().vote;
+        let same_term = current_vote.committed && current_vote.leader_id.term == vote.leader_id.term;
+        if same_term && current_vote.leader_id.voted_for != vote.leader_id.voted_for {
+            tracing::error!(term = current_vote.leader_id.term, "two nodes claim to be the leader in this term");
             return Err(QuorumRefusal::Malformed);
         }
         Ok(())
     }
 
-    async fn snapshot(&self, piece: SnapshotRequest) -> Result<QuorumAnswer, QuorumRefusal> {
-        self.check_leader(&piece.vote)?;
-        let known = self.metrics.borrow().vote;
-        if known > piece.vote {
-            return Ok(QuorumAnswer::Snapshot(SnapshotResponse { vote: known }));
+    async fn snapshot(&self, chunk: SnapshotRequest) -> Result<QuorumAnswer, QuorumRefusal> {
+        self.check_leader(&chunk.vote)?;
+        let current_vote = self.metrics.borrow().vote;
+        if current_vote > chunk.vote {
+            return Ok(QuorumAnswer::Snapshot(SnapshotResponse { vote: current_vote }));
         }
         let mut incoming = self.incoming_snapshot.lock().await;
-        let offset = usize::try_from(piece.offset).unwrap_or(usize::MAX);
+        let offset = usize::try_from(chunk.offset).unwrap_or(usize::MAX);
         if offset == 0 {
-            *incoming = IncomingSnapshot { id: piece.meta.snapshot_id.clone(), bytes: Vec::new() };
+            *incoming = IncomingSnapshot { id: chunk.meta.snapshot_id.clone(), bytes: Vec::new() };
         }
-        if incoming.id != piece.meta.snapshot_id || offset > incoming.bytes.len() {
+        if incoming.id != chunk.meta.snapshot_id || offset > incoming.bytes.len() {
             return Ok(QuorumAnswer::SnapshotMismatch);
         }
         incoming.bytes.truncate(offset);
-        incoming.bytes.extend_from_slice(&piece.data);
-        if !piece.done {
-            return Ok(QuorumAnswer::Snapshot(SnapshotResponse { vote: piece.vote }));
+        incoming.bytes.extend_from_slice(&chunk.data);
+        if !chunk.done {
+            return Ok(QuorumAnswer::Snapshot(SnapshotResponse { vote: chunk.vote }));
         }
         let bytes = std::mem::take(&mut *incoming).bytes;
         if postcard::from_bytes::<LedgerState>(&bytes).is_err() {
             return Err(QuorumRefusal::Malformed);
         }
-        let snapshot = RaftSnapshot { meta: piece.meta, snapshot: Box::new(Cursor::new(bytes)) };
+        let snapshot = RaftSnapshot { meta: chunk.meta, snapshot: Box::new(Cursor::new(bytes)) };
         let request_guard = self.rpc.lease.begin_leader_request();
-        let done = self.raft.install_full_snapshot(piece.vote, snapshot).await;
-        let done = done.map_err(|_| QuorumRefusal::Stopped)?;
-        if done.vote == piece.vote {
+        let response = self.raft.install_full_snapshot(chunk.vote, snapshot).await;
+        let response = response.map_err(|_| QuorumRefusal::Stopped)?;
+        if response.vote == chunk.vote {
             request_guard.accepted();
-            self.rpc.lease.promise(piece.vote.leader_id.term);
+            self.rpc.lease.observe_term(chunk.vote.leader_id.term);
         } else {
             request_guard.refused();
         }
-        Ok(QuorumAnswer::Snapshot(done.into()))
+        Ok(QuorumAnswer::Snapshot(response.into()))
     }
 
     /// Returns whether this node grants a pre-vote to a candidate whose log ends at `last`: it knows of no leader, and
     /// its own log is not more up to date.
-    fn would_vote(&self, last: Option<LogId>, now: Instant) -> bool {
+    fn grants_pre_vote(&self, last: Option<LogId>, now: Instant) -> bool {
         let metrics = self.metrics();
         !self.follows(&metrics, now) && self.still_leads(now).is_none() && last >= self.store.last()
     }

@@ -1,5 +1,5 @@
-//! Storage backends: [`Folder`] keeps a node's files on disk, and [`Memory`] keeps them in memory, for tests and for
-//! nodes without a data directory.
+//! Storage backends: [`DirectoryDisk`] keeps a node's files on disk, and [`Memory`] keeps them in memory, for tests and
+//! for nodes without a data directory.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,11 +19,11 @@ pub trait Disk: Send + 'static {
     /// Replaces the file atomically: after a crash it has either the old or the new content.
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()>;
     /// Appends to the file. A crash may leave a part of the data at its end.
-    fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()>;
+    fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()>;
     /// Truncates the file to `len` bytes.
-    fn cut(&mut self, name: &str, len: u64) -> io::Result<()>;
+    fn truncate(&mut self, name: &str, len: u64) -> io::Result<()>;
     /// The path or name of the file, for error messages.
-    fn place(&self, name: &str) -> String;
+    fn display_path(&self, name: &str) -> String;
     /// Returns whether the calls never block. Otherwise they run on a thread for blocking calls.
     fn is_fast(&self) -> bool {
         false
@@ -32,46 +32,46 @@ pub trait Disk: Send + 'static {
 
 /// A directory that is locked while this value exists.
 #[derive(Debug)]
-pub struct Folder {
+pub struct DirectoryDisk {
     path: PathBuf,
-    appending: Option<(String, File)>,
+    append_file: Option<(String, File)>,
     /// The open file carries the lock.
     _lock: File,
 }
 
-impl Folder {
+impl DirectoryDisk {
     /// Opens and locks the directory, and creates it if it is missing. The error is [`io::ErrorKind::WouldBlock`] if
     /// another process has locked it.
-    pub fn open(path: &Path) -> io::Result<Folder> {
+    pub fn open(path: &Path) -> io::Result<DirectoryDisk> {
         std::fs::create_dir_all(path)?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join("lock"))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Folder { path: path.to_owned(), appending: None, _lock: lock }),
+            Ok(()) => Ok(DirectoryDisk { path: path.to_owned(), append_file: None, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
+    fn sync_directory(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 
-    fn appending(&mut self, name: &str) -> io::Result<&mut File> {
-        if self.appending.as_ref().is_none_or(|(open, _)| open != name) {
+    fn append_file(&mut self, name: &str) -> io::Result<&mut File> {
+        if self.append_file.as_ref().is_none_or(|(open, _)| open != name) {
             let path = self.path.join(name);
             let is_new = !path.try_exists()?;
             let file = OpenOptions::new().create(true).append(true).open(path)?;
             if is_new {
-                self.sync_folder()?;
+                self.sync_directory()?;
             }
-            self.appending = Some((name.to_owned(), file));
+            self.append_file = Some((name.to_owned(), file));
         }
-        let open = self.appending.as_mut().map(|(_, file)| file);
+        let open = self.append_file.as_mut().map(|(_, file)| file);
         open.ok_or_else(|| io::Error::other("the file was closed"))
     }
 }
 
-impl Disk for Folder {
+impl Disk for DirectoryDisk {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match std::fs::read(self.path.join(name)) {
             Ok(content) => Ok(Some(content)),
@@ -81,36 +81,36 @@ impl Disk for Folder {
     }
 
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.appending.take_if(|(open, _)| open == name);
+        self.append_file.take_if(|(open, _)| open == name);
         // The runtime's `whole_file` does the same, but this crate does not depend on the runtime, and `core`, on which
         // both depend, touches no files.
-        let new = self.path.join(format!("{name}.new"));
-        let written = File::create(&new).and_then(|mut file| {
+        let temp_path = self.path.join(format!("{name}.new"));
+        let written = File::create(&temp_path).and_then(|mut file| {
             file.write_all(content)?;
             file.sync_all()
         });
         if written.is_err() {
             // The partial file uses space on a disk that may be full.
-            drop(std::fs::remove_file(&new));
+            drop(std::fs::remove_file(&temp_path));
         }
         written?;
-        std::fs::rename(&new, self.path.join(name))?;
-        self.sync_folder()
+        std::fs::rename(&temp_path, self.path.join(name))?;
+        self.sync_directory()
     }
 
-    fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()> {
-        let file = self.appending(name)?;
-        file.write_all(more)?;
+    fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()> {
+        let file = self.append_file(name)?;
+        file.write_all(data)?;
         file.sync_data()
     }
 
-    fn cut(&mut self, name: &str, len: u64) -> io::Result<()> {
-        let file = self.appending(name)?;
+    fn truncate(&mut self, name: &str, len: u64) -> io::Result<()> {
+        let file = self.append_file(name)?;
         file.set_len(len)?;
         file.sync_all()
     }
 
-    fn place(&self, name: &str) -> String {
+    fn display_path(&self, name: &str) -> String {
         self.path.join(name).display().to_string()
     }
 }
@@ -150,18 +150,18 @@ impl Disk for Memory {
         Ok(())
     }
 
-    fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()> {
-        self.files().entry(name.to_owned()).or_default().extend_from_slice(more);
+    fn append(&mut self, name: &str, data: &[u8]) -> io::Result<()> {
+        self.files().entry(name.to_owned()).or_default().extend_from_slice(data);
         Ok(())
     }
 
-    fn cut(&mut self, name: &str, len: u64) -> io::Result<()> {
+    fn truncate(&mut self, name: &str, len: u64) -> io::Result<()> {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         self.files().entry(name.to_owned()).or_default().truncate(len);
         Ok(())
     }
 
-    fn place(&self, name: &str) -> String {
+    fn display_path(&self, name: &str) -> String {
         format!("{name} in memory")
     }
 

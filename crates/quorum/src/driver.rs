@@ -35,7 +35,9 @@ pub(crate) async fn run(shared: Arc<QuorumShared>) {
             biased;
             changed = metrics.changed() => if changed.is_err() { break },
             () = driver.shared.wake.notified() => {}
-            Some(done) = driver.work.join_next() => driver.finish(done.unwrap_or(BackgroundOutcome::Nothing)),
+            Some(outcome) = driver.tasks.join_next() => {
+                driver.handle_outcome(outcome.unwrap_or(BackgroundOutcome::Nothing));
+            }
             () = sleep_until(tick.min(driver.wake_at)) => {}
         }
         metrics.mark_unchanged();
@@ -60,7 +62,7 @@ enum BackgroundOutcome {
 
 struct QuorumDriver {
     shared: Arc<QuorumShared>,
-    work: JoinSet<BackgroundOutcome>,
+    tasks: JoinSet<BackgroundOutcome>,
     /// The latest time at which the driver runs its next step.
     wake_at: Instant,
     heartbeat_at: Instant,
@@ -83,7 +85,7 @@ struct QuorumDriver {
     /// The time since which a pinned voter has been ready to lead instead of this node.
     transfer_ready_since: Option<Instant>,
     /// The earliest time for the next handover, after one has failed.
-    hand_over_at: Instant,
+    next_transfer_at: Instant,
 }
 
 impl QuorumDriver {
@@ -91,7 +93,7 @@ impl QuorumDriver {
         let now = Instant::now();
         QuorumDriver {
             shared,
-            work: JoinSet::new(),
+            tasks: JoinSet::new(),
             wake_at: now,
             heartbeat_at: now,
             heartbeats: 0,
@@ -106,12 +108,12 @@ impl QuorumDriver {
             leading_since: now,
             last_answers: BTreeMap::new(),
             transfer_ready_since: None,
-            hand_over_at: now,
+            next_transfer_at: now,
         }
     }
 
-    fn finish(&mut self, done: BackgroundOutcome) {
-        match done {
+    fn handle_outcome(&mut self, outcome: BackgroundOutcome) {
+        match outcome {
             BackgroundOutcome::Nothing => {}
             BackgroundOutcome::PreVoted { can_win } => {
                 self.is_pre_voting = false;
@@ -131,11 +133,11 @@ impl QuorumDriver {
             return;
         }
         if self.shared.is_elected(&metrics) {
-            self.lead(&metrics, now).await;
+            self.step_as_leader(&metrics, now).await;
         } else {
             self.transfer_ready_since = None;
-            *self.shared.handing_over.lock() = None;
-            self.follow(&metrics, now);
+            *self.shared.transfer_deadline.lock() = None;
+            self.step_as_follower(&metrics, now);
         }
         self.compact_log(now).await;
     }
@@ -157,21 +159,21 @@ impl QuorumDriver {
         }
     }
 
-    async fn lead(&mut self, metrics: &Metrics, now: Instant) {
+    async fn step_as_leader(&mut self, metrics: &Metrics, now: Instant) {
         if self.term != metrics.current_term {
             self.term = metrics.current_term;
             self.last_answers = metrics.membership_config.nodes().map(|(node, _)| (*node, now)).collect();
             (self.leading_since, self.heartbeat_at, self.election_attempts, self.transfer_ready_since) =
                 (now, now, 0, None);
         }
-        let until = *self.shared.handing_over.lock();
-        if let Some(until) = until {
-            if now < until {
-                return self.wake_by(until);
+        let deadline = *self.shared.transfer_deadline.lock();
+        if let Some(deadline) = deadline {
+            if now < deadline {
+                return self.wake_by(deadline);
             }
             tracing::warn!("no other node took over, so this node stays the leader");
-            *self.shared.handing_over.lock() = None;
-            self.hand_over_at = now + self.shared.config.timeouts.replace_voter_after;
+            *self.shared.transfer_deadline.lock() = None;
+            self.next_transfer_at = now + self.shared.config.timeouts.replace_voter_after;
         }
         if now >= self.heartbeat_at {
             self.heartbeat_at = now + self.shared.config.timeouts.heartbeat;
@@ -192,19 +194,19 @@ impl QuorumDriver {
 
     /// Sends all members a heartbeat, which reports whether this leader has a quorum. A newly elected leader has one.
     fn send_heartbeats(&mut self, metrics: &Metrics, now: Instant) {
-        let is_new = now.saturating_duration_since(self.leading_since) < self.shared.config.timeouts.lease;
-        let has_quorum = is_new || self.shared.has_lease(metrics, now);
-        let others = metrics.membership_config.nodes().map(|(node, _)| *node);
-        for to in others.filter(|node| *node != self.shared.config.node) {
+        let is_newly_elected = now.saturating_duration_since(self.leading_since) < self.shared.config.timeouts.lease;
+        let has_quorum = is_newly_elected || self.shared.has_lease(metrics, now);
+        let members = metrics.membership_config.nodes().map(|(node, _)| *node);
+        for to in members.filter(|node| *node != self.shared.config.node) {
             let (shared, vote) = (Arc::clone(&self.shared), metrics.vote);
-            self.work.spawn(async move {
-                let answer = shared.rpc.ask(to, QuorumRequest::Heartbeat { vote, has_quorum }).await;
+            self.tasks.spawn(async move {
+                let answer = shared.rpc.send_request(to, QuorumRequest::Heartbeat { vote, has_quorum }).await;
                 match answer {
                     Ok(QuorumAnswer::Heartbeat(AppendResponse::HigherVote(_))) => {
                         // Openraft's own heartbeat gets the same answer and makes this leader a follower.
                         let _ = shared.raft.trigger().heartbeat().await;
                     }
-                    Ok(QuorumAnswer::Heartbeat(_)) => shared.rpc.lease.record_answer(vote.leader_id.term, to, now),
+                    Ok(QuorumAnswer::Heartbeat(_)) => shared.rpc.lease.record_ack(vote.leader_id.term, to, now),
                     Ok(_) | Err(_) => {}
                 }
                 BackgroundOutcome::Nothing
@@ -217,9 +219,9 @@ impl QuorumDriver {
         let members: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(node, _)| *node).collect();
         self.last_answers.retain(|node, _| members.contains(node));
         for node in members {
-            let answers = self.shared.rpc.lease.has_answered(self.term, node, now, timeouts.lease);
+            let is_responsive = self.shared.rpc.lease.has_acked(self.term, node, now, timeouts.lease);
             let last_answer = self.last_answers.entry(node).or_insert(now);
-            if answers || node == self.shared.config.node {
+            if is_responsive || node == self.shared.config.node {
                 *last_answer = now;
             }
         }
@@ -239,7 +241,7 @@ impl QuorumDriver {
         self.is_changing_members = true;
         self.member_change_at = now + timeouts.heartbeat;
         let shared = Arc::clone(&self.shared);
-        self.work.spawn(async move {
+        self.tasks.spawn(async move {
             members::apply_change(&shared.raft, change, timeouts.lease * 4).await;
             BackgroundOutcome::MembersChanged
         });
@@ -248,9 +250,9 @@ impl QuorumDriver {
     /// Returns whether the node is responsive and lags by at most a few log entries.
     fn is_ready(&self, metrics: &Metrics, node: NodeId, now: Instant) -> bool {
         let matching = metrics.replication.as_ref().and_then(|all| all.get(&node).copied().flatten());
-        let is_near = matching.map(|id| id.index + members::LAG_ENTRIES_MAX) >= metrics.last_log_index;
-        let answers = self.shared.rpc.lease.has_answered(self.term, node, now, self.shared.config.timeouts.lease);
-        node == self.shared.config.node || (is_near && answers)
+        let is_caught_up = matching.map(|id| id.index + members::LAG_ENTRIES_MAX) >= metrics.last_log_index;
+        let is_responsive = self.shared.rpc.lease.has_acked(self.term, node, now, self.shared.config.timeouts.lease);
+        node == self.shared.config.node || (is_caught_up && is_responsive)
     }
 
     /// Leadership transfer: steps down once a pinned voter has caught up. That voter wins the election, because it has
@@ -258,22 +260,23 @@ impl QuorumDriver {
     fn transfer_to_pinned_voter(&mut self, metrics: &Metrics, now: Instant) {
         let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let is_voter = |other: &NodeId| configs(metrics).iter().all(|voters| voters.contains(other));
-        let is_better = |(other, rank): &(NodeId, election::Rank)| {
+        let is_successor = |(other, rank): &(NodeId, election::Rank)| {
             *other != node && rank.pinned && is_voter(other) && self.is_ready(metrics, *other, now)
         };
-        let better = self.shared.hints.lock().live.iter().find(|one| is_better(one)).map(|(other, _)| *other);
-        let Some(better) = better.filter(|_| !self.shared.config.rank.pinned && !self.is_changing_members) else {
+        let successor =
+            self.shared.hints.lock().live.iter().find(|candidate| is_successor(candidate)).map(|(other, _)| *other);
+        let Some(successor) = successor.filter(|_| !self.shared.config.rank.pinned && !self.is_changing_members) else {
             self.transfer_ready_since = None;
             return;
         };
         let since = *self.transfer_ready_since.get_or_insert(now);
-        if now >= self.hand_over_at.max(since + timeouts.hand_over_after) {
-            tracing::info!(%better, "handing over to a pinned node");
-            *self.shared.handing_over.lock() = Some(now + timeouts.follower_lease() * 4);
+        if now >= self.next_transfer_at.max(since + timeouts.hand_over_after) {
+            tracing::info!(better = %successor, "handing over to a pinned node");
+            *self.shared.transfer_deadline.lock() = Some(now + timeouts.follower_lease() * 4);
         }
     }
 
-    fn follow(&mut self, metrics: &Metrics, now: Instant) {
+    fn step_as_follower(&mut self, metrics: &Metrics, now: Instant) {
         let (node, timeouts) = (self.shared.config.node, self.shared.config.timeouts);
         let configs = configs(metrics);
         let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
@@ -294,18 +297,18 @@ impl QuorumDriver {
                 self.campaign_at = self.campaign_at.max(now + self.retry_delay(&voters));
             }
         }
-        let wait = self.election_delay(metrics, &voters);
-        let quiet = self.shared.rpc.lease.leader_silence(now);
-        if quiet < timeouts.heartbeat {
+        let delay = self.election_delay(metrics, &voters);
+        let silence = self.shared.rpc.lease.leader_silence(now);
+        if silence < timeouts.heartbeat {
             self.election_attempts = 0;
-            *self.shared.voters_answering.lock() = None;
+            *self.shared.responsive_voters.lock() = None;
         }
-        let at = (now + wait.saturating_sub(quiet)).max(self.campaign_at);
+        let campaign_time = (now + delay.saturating_sub(silence)).max(self.campaign_at);
         if self.is_pre_voting {
             return;
         }
-        if now < at {
-            return self.wake_by(at);
+        if now < campaign_time {
+            return self.wake_by(campaign_time);
         }
         self.election_attempts = self.election_attempts.saturating_add(1);
         self.is_pre_voting = true;
@@ -330,7 +333,7 @@ impl QuorumDriver {
         let timeouts = self.shared.config.timeouts;
         let hints = self.shared.hints.lock();
         let position = election::position(self.shared.config.node, voters, &hints.live, None);
-        let spread = self
+        let jitter_seed = self
             .shared
             .config
             .node
@@ -338,7 +341,7 @@ impl QuorumDriver {
             .iter()
             .fold(self.election_attempts, |sum, byte| sum.wrapping_mul(31).wrapping_add(u32::from(*byte)));
         let steps = 2 + u32::try_from(position).unwrap_or(0).min(8) + self.election_attempts.min(4);
-        timeouts.rank_delay * steps + timeouts.rank_delay * (spread % 64) / 64
+        timeouts.rank_delay * steps + timeouts.rank_delay * (jitter_seed % 64) / 64
     }
 
     /// Runs a pre-vote round, so that this node campaigns only if it can win. A hopeless election would raise the term,
@@ -347,25 +350,26 @@ impl QuorumDriver {
         let shared = Arc::clone(&self.shared);
         let configs = configs(metrics).to_vec();
         let time_limit = shared.config.timeouts.rank_delay * 2;
-        self.work.spawn(async move {
+        self.tasks.spawn(async move {
             let node = shared.config.node;
             let last = shared.store.last();
             let ask = |to: NodeId| {
                 let shared = &shared;
-                async move { (to, timeout(time_limit, shared.rpc.ask(to, QuorumRequest::PreVote(last))).await) }
+                let request = QuorumRequest::PreVote(last);
+                async move { (to, timeout(time_limit, shared.rpc.send_request(to, request)).await) }
             };
             let mut answers: FuturesUnordered<_> =
                 voters.iter().filter(|voter| **voter != node).map(|to| ask(*to)).collect();
-            let (mut answered, mut granted) = (1, BTreeSet::from([node]));
-            while let Some((by, answer)) = answers.next().await {
-                let Ok(Ok(QuorumAnswer::PreVote(is_willing))) = answer else { continue };
-                answered += 1;
-                if is_willing {
-                    granted.insert(by);
+            let (mut responses, mut granted) = (1, BTreeSet::from([node]));
+            while let Some((voter, answer)) = answers.next().await {
+                let Ok(Ok(QuorumAnswer::PreVote(is_granted))) = answer else { continue };
+                responses += 1;
+                if is_granted {
+                    granted.insert(voter);
                 }
             }
             drop(answers);
-            *shared.voters_answering.lock() = Some(answered);
+            *shared.responsive_voters.lock() = Some(responses);
             let can_win = configs.iter().all(|config| config.intersection(&granted).count() * 2 > config.len());
             BackgroundOutcome::PreVoted { can_win }
         });

@@ -17,13 +17,13 @@ pub(crate) struct LeaderLease(Mutex<LeaseState>);
 
 struct LeaseState {
     /// The highest term in which this node has voted, or acknowledged a leader.
-    promised: u64,
-    /// The term that the times in `answered` belong to.
+    highest_term: u64,
+    /// The term that the times in `acks` belong to.
     term: u64,
     /// For each node, the send time of the last request that it acknowledged in `term`.
-    answered: BTreeMap<NodeId, Instant>,
+    acks: BTreeMap<NodeId, Instant>,
     /// When this node last heard from a leader, or when it started.
-    leader_heard: Instant,
+    last_leader_contact: Instant,
     /// When a leader last reported that it has a quorum.
     quorum_reported: Option<Instant>,
     /// The number of leader requests that are being handled.
@@ -35,10 +35,10 @@ impl LeaderLease {
     /// before it restarted.
     pub(crate) fn new(now: Instant) -> LeaderLease {
         let state = LeaseState {
-            promised: 0,
+            highest_term: 0,
             term: 0,
-            answered: BTreeMap::new(),
-            leader_heard: now,
+            acks: BTreeMap::new(),
+            last_leader_contact: now,
             quorum_reported: None,
             requests_in_progress: 0,
         };
@@ -46,26 +46,26 @@ impl LeaderLease {
     }
 
     /// Records that this node has voted, or acknowledged a leader, in `term`. That ends its lease in all earlier terms.
-    pub(crate) fn promise(&self, term: u64) {
+    pub(crate) fn observe_term(&self, term: u64) {
         let mut state = self.state();
-        state.promised = state.promised.max(term);
+        state.highest_term = state.highest_term.max(term);
     }
 
     /// Records that a node has acknowledged a request of `term`, which was sent at `sent`.
-    pub(crate) fn record_answer(&self, term: u64, by: NodeId, sent: Instant) {
+    pub(crate) fn record_ack(&self, term: u64, follower: NodeId, sent: Instant) {
         let mut state = self.state();
         if term > state.term {
             state.term = term;
-            state.answered.clear();
+            state.acks.clear();
         }
         if term == state.term {
-            let last = state.answered.entry(by).or_insert(sent);
+            let last = state.acks.entry(follower).or_insert(sent);
             *last = sent.max(*last);
         }
     }
 
     /// Returns whether `node` holds the lease of `term`: a quorum of each voter set has acknowledged it within `lease`.
-    pub(crate) fn holds(
+    pub(crate) fn is_held(
         &self,
         term: u64,
         node: NodeId,
@@ -74,26 +74,25 @@ impl LeaderLease {
         lease: Duration,
     ) -> bool {
         let state = self.state();
-        let has_answered = |voter: &&NodeId| {
-            let sent = (state.term == term).then(|| state.answered.get(voter)).flatten();
+        let has_acked = |voter: &&NodeId| {
+            let sent = (state.term == term).then(|| state.acks.get(voter)).flatten();
             **voter == node || sent.is_some_and(|sent| now.saturating_duration_since(*sent) < lease)
         };
-        let is_quorum = |voters: &BTreeSet<NodeId>| voters.iter().filter(has_answered).count() * 2 > voters.len();
-        state.promised <= term && !configs.is_empty() && configs.iter().all(is_quorum)
+        let is_quorum = |voters: &BTreeSet<NodeId>| voters.iter().filter(has_acked).count() * 2 > voters.len();
+        state.highest_term <= term && !configs.is_empty() && configs.iter().all(is_quorum)
     }
 
-    /// The number of nodes in `of` that have acknowledged the leader of `term` within `lease`.
-    pub(crate) fn count_answered(&self, term: u64, of: &BTreeSet<NodeId>, now: Instant, lease: Duration) -> usize {
+    /// The number of nodes in `nodes` that have acknowledged the leader of `term` within `lease`.
+    pub(crate) fn count_acks(&self, term: u64, nodes: &BTreeSet<NodeId>, now: Instant, lease: Duration) -> usize {
         let state = self.state();
-        let recent = |voter: &&NodeId| {
-            state.answered.get(voter).is_some_and(|sent| now.saturating_duration_since(*sent) < lease)
-        };
-        if state.term == term { of.iter().filter(recent).count() } else { 0 }
+        let recent =
+            |voter: &&NodeId| state.acks.get(voter).is_some_and(|sent| now.saturating_duration_since(*sent) < lease);
+        if state.term == term { nodes.iter().filter(recent).count() } else { 0 }
     }
 
-    /// Returns whether the node `by` has acknowledged the leader of `term` within `lease`.
-    pub(crate) fn has_answered(&self, term: u64, by: NodeId, now: Instant, lease: Duration) -> bool {
-        self.count_answered(term, &BTreeSet::from([by]), now, lease) == 1
+    /// Returns whether the node `follower` has acknowledged the leader of `term` within `lease`.
+    pub(crate) fn has_acked(&self, term: u64, follower: NodeId, now: Instant, lease: Duration) -> bool {
+        self.count_acks(term, &BTreeSet::from([follower]), now, lease) == 1
     }
 
     /// Marks a leader's request as in progress. This node does not campaign until the guard is dropped.
@@ -105,7 +104,11 @@ impl LeaderLease {
     /// The time since this node last heard from a leader. Zero while a leader's request is in progress.
     pub(crate) fn leader_silence(&self, now: Instant) -> Duration {
         let state = self.state();
-        if state.requests_in_progress > 0 { Duration::ZERO } else { now.saturating_duration_since(state.leader_heard) }
+        if state.requests_in_progress > 0 {
+            Duration::ZERO
+        } else {
+            now.saturating_duration_since(state.last_leader_contact)
+        }
     }
 
     /// Records that a leader has reported that it has a quorum.
@@ -116,7 +119,7 @@ impl LeaderLease {
     /// Returns whether a leader has reported a quorum within `lease`. A leader that reaches this node may still be
     /// partitioned from the others.
     pub(crate) fn leader_had_quorum(&self, now: Instant, lease: Duration) -> bool {
-        self.state().quorum_reported.is_some_and(|led| now.saturating_duration_since(led) <= lease)
+        self.state().quorum_reported.is_some_and(|reported_at| now.saturating_duration_since(reported_at) <= lease)
     }
 
     /// Calls `campaign`, which starts an election, unless this node heard from a leader within `lease`. A leader's
@@ -128,8 +131,9 @@ impl LeaderLease {
         campaign: impl FnOnce() -> T,
     ) -> Option<T> {
         let state = self.state();
-        let is_quiet = state.requests_in_progress == 0 && now.saturating_duration_since(state.leader_heard) >= lease;
-        is_quiet.then(campaign)
+        let is_leader_silent =
+            state.requests_in_progress == 0 && now.saturating_duration_since(state.last_leader_contact) >= lease;
+        is_leader_silent.then(campaign)
     }
 
     fn state(&self) -> MutexGuard<'_, LeaseState> {
@@ -160,7 +164,7 @@ impl Drop for LeaderRequestGuard<'_> {
         let mut state = self.lease.state();
         state.requests_in_progress = state.requests_in_progress.saturating_sub(1);
         if !self.is_refused {
-            state.leader_heard = state.leader_heard.max(Instant::now());
+            state.last_leader_contact = state.last_leader_contact.max(Instant::now());
         }
     }
 }
@@ -186,14 +190,14 @@ mod tests {
         let start = Instant::now();
         let lease = LeaderLease::new(start);
         let later = start + LEASE / 2;
-        let holds = |configs: &[BTreeSet<NodeId>], now| lease.holds(7, node(1), configs, now, LEASE);
-        assert!(holds(&[set(&[1])], start) && !holds(&[set(&[1, 2, 3])], start) && !holds(&[], start));
-        lease.record_answer(7, node(2), start);
-        assert!(holds(&[set(&[1, 2, 3])], later) && !holds(&[set(&[1, 2, 3]), set(&[1, 3, 4])], later));
-        assert!(!holds(&[set(&[1, 2, 3])], start + LEASE));
-        lease.record_answer(7, node(2), later);
-        lease.record_answer(7, node(2), start);
-        assert!(holds(&[set(&[1, 2, 3])], start + LEASE), "an older answer that comes later takes nothing back");
+        let is_held = |configs: &[BTreeSet<NodeId>], now| lease.is_held(7, node(1), configs, now, LEASE);
+        assert!(is_held(&[set(&[1])], start) && !is_held(&[set(&[1, 2, 3])], start) && !is_held(&[], start));
+        lease.record_ack(7, node(2), start);
+        assert!(is_held(&[set(&[1, 2, 3])], later) && !is_held(&[set(&[1, 2, 3]), set(&[1, 3, 4])], later));
+        assert!(!is_held(&[set(&[1, 2, 3])], start + LEASE));
+        lease.record_ack(7, node(2), later);
+        lease.record_ack(7, node(2), start);
+        assert!(is_held(&[set(&[1, 2, 3])], start + LEASE), "a late, older acknowledgement does not shorten the lease");
     }
 
     #[test]
@@ -201,14 +205,17 @@ mod tests {
         let start = Instant::now();
         let lease = LeaderLease::new(start);
         let configs = [set(&[1, 2, 3])];
-        lease.record_answer(7, node(2), start);
-        assert!(!lease.holds(8, node(1), &configs, start, LEASE));
-        lease.record_answer(8, node(3), start);
-        lease.record_answer(7, node(2), start);
-        assert!(lease.holds(8, node(1), &configs, start, LEASE) && !lease.holds(7, node(1), &configs, start, LEASE));
-        lease.promise(9);
+        lease.record_ack(7, node(2), start);
+        assert!(!lease.is_held(8, node(1), &configs, start, LEASE));
+        lease.record_ack(8, node(3), start);
+        lease.record_ack(7, node(2), start);
         assert!(
-            !lease.holds(8, node(1), &configs, start, LEASE) && !lease.holds(8, node(1), &[set(&[1])], start, LEASE)
+            lease.is_held(8, node(1), &configs, start, LEASE) && !lease.is_held(7, node(1), &configs, start, LEASE)
+        );
+        lease.observe_term(9);
+        assert!(
+            !lease.is_held(8, node(1), &configs, start, LEASE)
+                && !lease.is_held(8, node(1), &[set(&[1])], start, LEASE)
         );
     }
 
@@ -216,7 +223,7 @@ mod tests {
     async fn no_election_starts_during_or_just_after_a_leader_request() {
         let lease = LeaderLease::new(Instant::now());
         let campaign = || lease.campaign_if_leader_silent(Instant::now(), LEASE, || ());
-        assert_eq!(campaign(), None, "it may have heard one before it started");
+        assert_eq!(campaign(), None, "the node may have acknowledged a leader before it restarted");
         advance(LEASE).await;
         let request_guard = lease.begin_leader_request();
         assert_eq!((campaign(), lease.leader_silence(Instant::now())), (None, Duration::ZERO));
@@ -226,6 +233,10 @@ mod tests {
         advance(LEASE / 2).await;
         assert_eq!((campaign(), lease.leader_silence(Instant::now())), (None, LEASE / 2));
         drop(lease.begin_leader_request());
-        assert_eq!(lease.leader_silence(Instant::now()), Duration::ZERO, "nobody knows what came of it");
+        assert_eq!(
+            lease.leader_silence(Instant::now()),
+            Duration::ZERO,
+            "a request with an unknown outcome counts as accepted"
+        );
     }
 }

@@ -59,7 +59,7 @@ impl RaftLogStorage<Types> for Log {
         // A restarted leader must not resume its term: its leader state was lost with the process.
         let uncommit =
             |vote: Vote| Vote { committed: vote.committed && vote.leader_id.voted_for != Some(self.0.node), ..vote };
-        Ok(self.0.promise().vote.map(uncommit))
+        Ok(self.0.hard_state().vote.map(uncommit))
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>

@@ -33,9 +33,8 @@ impl AppliedLedger {
     pub(crate) fn new(store: &QuorumStore, snapshot: Option<SavedSnapshot>) -> Result<AppliedLedger, QuorumError> {
         let state = match snapshot {
             None => AppliedState::default(),
-            Some((meta, bytes)) => AppliedState::of(meta, Arc::new(bytes)).map_err(|error| QuorumError::Damaged {
-                place: format!("{}/{SNAPSHOT}", store.place()),
-                what: error.to_string(),
+            Some((meta, bytes)) => AppliedState::from_snapshot(meta, Arc::new(bytes)).map_err(|error| {
+                QuorumError::Damaged { place: format!("{}/{SNAPSHOT}", store.path()), what: error.to_string() }
             })?,
         };
         let (count, _) = watch::channel(state.count());
@@ -56,7 +55,7 @@ impl AppliedLedger {
 }
 
 impl AppliedState {
-    fn of(meta: SnapshotMeta, bytes: Arc<Vec<u8>>) -> Result<AppliedState, postcard::Error> {
+    fn from_snapshot(meta: SnapshotMeta, bytes: Arc<Vec<u8>>) -> Result<AppliedState, postcard::Error> {
         Ok(AppliedState {
             ledger: Arc::new(postcard::from_bytes(&bytes)?),
             last: meta.last_log_id,
@@ -72,25 +71,25 @@ impl AppliedState {
 
 /// The state machine that openraft drives: the ledger, and the files for its snapshots.
 #[derive(Clone)]
-pub(crate) struct LedgerMachine {
+pub(crate) struct LedgerStateMachine {
     pub(crate) store: Arc<QuorumStore>,
     pub(crate) applied: Arc<AppliedLedger>,
 }
 
-impl RaftSnapshotBuilder<Types> for LedgerMachine {
+impl RaftSnapshotBuilder<Types> for LedgerStateMachine {
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, StorageError> {
         let state = self.applied.state().clone();
-        let failed = |error: &(dyn std::error::Error + 'static)| {
+        let storage_error = |error: &(dyn std::error::Error + 'static)| {
             StorageError::from(StorageIOError::write_snapshot(None, openraft::AnyError::error(error.to_string())))
         };
-        let bytes = Arc::new(postcard::to_stdvec(&*state.ledger).map_err(|error| failed(&error))?);
+        let bytes = Arc::new(postcard::to_stdvec(&*state.ledger).map_err(|error| storage_error(&error))?);
         let meta = SnapshotMeta {
             last_log_id: state.last,
             snapshot_id: format!("{}-{}", state.last.map_or(0, |id| id.leader_id.term), state.count()),
             last_membership: state.membership,
         };
         let saved = self.store.save_snapshot(WritePriority::Background, meta.clone(), Arc::clone(&bytes)).await;
-        saved.map_err(|error| failed(&error))?;
+        saved.map_err(|error| storage_error(&error))?;
         {
             let mut state = self.applied.state();
             // A later snapshot may have come from the leader in the meantime.
@@ -102,8 +101,8 @@ impl RaftSnapshotBuilder<Types> for LedgerMachine {
     }
 }
 
-impl RaftStateMachine<Types> for LedgerMachine {
-    type SnapshotBuilder = LedgerMachine;
+impl RaftStateMachine<Types> for LedgerStateMachine {
+    type SnapshotBuilder = LedgerStateMachine;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
         let state = self.applied.state();
@@ -115,7 +114,7 @@ impl RaftStateMachine<Types> for LedgerMachine {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         let mut state = self.applied.state();
         for entry in entries {
             state.last = Some(entry.log_id);
@@ -126,13 +125,13 @@ impl RaftStateMachine<Types> for LedgerMachine {
                     state.membership = StoredMembership::new(Some(entry.log_id), members);
                 }
             }
-            answers.push(());
+            results.push(());
         }
         self.applied.count.send_replace(state.count());
-        Ok(answers)
+        Ok(results)
     }
 
-    async fn get_snapshot_builder(&mut self) -> LedgerMachine {
+    async fn get_snapshot_builder(&mut self) -> LedgerStateMachine {
         self.clone()
     }
 
@@ -146,7 +145,7 @@ impl RaftStateMachine<Types> for LedgerMachine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError> {
         let bytes = Arc::new(snapshot.into_inner());
-        let state = AppliedState::of(meta.clone(), Arc::clone(&bytes)).map_err(|error| {
+        let state = AppliedState::from_snapshot(meta.clone(), Arc::clone(&bytes)).map_err(|error| {
             self.store.mark_failed(format!("a snapshot that cannot be read: {error}"));
             StorageIOError::read_snapshot(Some(meta.signature()), &error)
         })?;

@@ -45,12 +45,12 @@ pub(crate) fn next_change(
     let members: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(node, _)| *node).collect();
     let is_live = |node: &NodeId| live.iter().any(|(other, _)| other == node);
 
-    let mut best: Vec<&(NodeId, Rank)> = live.iter().filter(|(node, _)| !members.contains(node)).collect();
-    best.sort_by_key(|(node, rank)| (std::cmp::Reverse(*rank), *node));
-    let new: BTreeSet<NodeId> =
-        best.iter().map(|(node, _)| *node).take(MEMBERS_MAX.saturating_sub(members.len())).collect();
-    if !new.is_empty() {
-        return Some(MembershipChange::AddLearners(new));
+    let mut candidates: Vec<&(NodeId, Rank)> = live.iter().filter(|(node, _)| !members.contains(node)).collect();
+    candidates.sort_by_key(|(node, rank)| (std::cmp::Reverse(*rank), *node));
+    let new_learners: BTreeSet<NodeId> =
+        candidates.iter().map(|(node, _)| *node).take(MEMBERS_MAX.saturating_sub(members.len())).collect();
+    if !new_learners.is_empty() {
+        return Some(MembershipChange::AddLearners(new_learners));
     }
     let standing = |(node, rank): &(NodeId, Rank)| Standing { node: *node, rank: *rank, is_ready: is_ready(*node) };
     let standings: Vec<Standing> = live.iter().filter(|(node, _)| members.contains(node)).map(standing).collect();
@@ -58,9 +58,9 @@ pub(crate) fn next_change(
     if let Some(next) = next_voters(voters, &standings, &gone, voters_max) {
         return Some(MembershipChange::ReplaceVoters(next));
     }
-    let leaving: BTreeSet<NodeId> =
+    let removed: BTreeSet<NodeId> =
         gone.into_iter().filter(|node| !live.is_empty() && !voters.contains(node) && !is_live(node)).collect();
-    (!leaving.is_empty()).then_some(MembershipChange::RemoveMembers(leaving))
+    (!removed.is_empty()).then_some(MembershipChange::RemoveMembers(removed))
 }
 
 /// Applies the change, or times out after `time_limit`. The driver then decides again.

@@ -39,7 +39,7 @@ pub(crate) struct QuorumRpc {
     /// The timeout of a small request.
     pub(crate) request_timeout: Duration,
     /// The pause before an unreachable node is tried again.
-    pub(crate) retry_pause: Duration,
+    pub(crate) retry_interval: Duration,
     /// Recent problems with other nodes, each with the time when it last occurred.
     pub(crate) problems: Mutex<BTreeMap<String, Instant>>,
 }
@@ -62,11 +62,11 @@ const BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
 
 impl QuorumRpc {
     /// Sends a request and waits for its answer. The time limit grows with the size of the request.
-    pub(crate) async fn ask(&self, to: NodeId, ask: QuorumRequest) -> Result<QuorumAnswer, CallError> {
-        let promise = self.store.promise();
+    pub(crate) async fn send_request(&self, to: NodeId, message: QuorumRequest) -> Result<QuorumAnswer, CallError> {
+        let hard_state = self.store.hard_state();
         let cluster =
-            promise.cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
-        let request = wire::encode_request(cluster, promise.log_protocol(), ask).ok_or(CallError::TooLarge)?;
+            hard_state.cluster.ok_or_else(|| CallError::Failed("this node belongs to no cluster yet".to_owned()))?;
+        let request = wire::encode_request(cluster, hard_state.log_protocol(), message).ok_or(CallError::TooLarge)?;
         let time_limit = self.request_timeout + Duration::from_secs(request.len() as u64 / BYTES_PER_SECOND_MIN);
         let answer = timeout(time_limit, self.transport.call(to, request)).await;
         let answer = answer.map_err(|_| CallError::TimedOut(time_limit))?;
@@ -81,19 +81,20 @@ impl QuorumRpc {
         }
     }
 
-    fn report_refusal(&self, by: NodeId, refusal: &QuorumRefusal) {
+    fn report_refusal(&self, peer: NodeId, refusal: &QuorumRefusal) {
         let text = match refusal {
             QuorumRefusal::OtherCluster => {
                 format!(
-                    "node {by} belongs to another cluster: start it with another --data-dir if it should join this one"
+                    "node {peer} belongs to another cluster: start it with another --data-dir if it should join this \
+                     one"
                 )
             }
-            QuorumRefusal::Malformed if let Some(protocol) = self.store.promise().log_protocol() => format!(
-                "node {by} cannot read the ledger, which needs protocol {protocol}: upgrade it; until then it neither \
-                 votes nor leads"
+            QuorumRefusal::Malformed if let Some(protocol) = self.store.hard_state().log_protocol() => format!(
+                "node {peer} cannot read the ledger, which needs protocol {protocol}: upgrade it; until then it \
+                 neither votes nor leads"
             ),
             QuorumRefusal::Malformed => {
-                format!("node {by} does not understand this node: run the same version on both")
+                format!("node {peer} does not understand this node: run the same version on both")
             }
             QuorumRefusal::NoCluster | QuorumRefusal::Stopped => return,
         };
@@ -150,7 +151,7 @@ fn unreachable_error<E: std::error::Error>(error: CallError) -> RaftRpcError<E> 
     RPCError::Unreachable(Unreachable::new(&TransportError(text)))
 }
 
-fn wrong_answer<E: std::error::Error>() -> RaftRpcError<E> {
+fn mismatched_response<E: std::error::Error>() -> RaftRpcError<E> {
     RPCError::Network(NetworkError::new(&TransportError("the response does not match the request".to_owned())))
 }
 
@@ -162,16 +163,16 @@ impl RaftNetwork<Types> for RaftPeer {
     ) -> impl Future<Output = Result<AppendResponse, RaftRpcError<openraft::error::Infallible>>> + Send {
         let (term, count, sent) = (request.vote.leader_id.term, request.entries.len() as u64, Instant::now());
         async move {
-            let answer = match self.rpc.ask(self.node, QuorumRequest::Append(request)).await {
+            let answer = match self.rpc.send_request(self.node, QuorumRequest::Append(request)).await {
                 Ok(QuorumAnswer::Append(answer)) => answer,
-                Ok(_) => return Err(wrong_answer()),
+                Ok(_) => return Err(mismatched_response()),
                 Err(CallError::TooLarge) if count > 1 => {
                     return Err(PayloadTooLarge::new_entries_hint(count / 2).into());
                 }
                 Err(error) => return Err(unreachable_error(error)),
             };
             if !matches!(answer, AppendResponse::HigherVote(_)) {
-                self.rpc.lease.record_answer(term, self.node, sent);
+                self.rpc.lease.record_ack(term, self.node, sent);
             }
             Ok(answer)
         }
@@ -183,7 +184,7 @@ impl RaftNetwork<Types> for RaftPeer {
         _: RPCOption,
     ) -> Result<SnapshotResponse, RaftRpcError<InstallSnapshotError>> {
         let (id, offset) = (request.meta.snapshot_id.clone(), request.offset);
-        match self.rpc.ask(self.node, QuorumRequest::Snapshot(request)).await {
+        match self.rpc.send_request(self.node, QuorumRequest::Snapshot(request)).await {
             Ok(QuorumAnswer::Snapshot(answer)) => Ok(answer),
             Ok(QuorumAnswer::SnapshotMismatch) => {
                 let at = |offset| SnapshotSegmentId { id: id.clone(), offset };
@@ -191,7 +192,7 @@ impl RaftNetwork<Types> for RaftPeer {
                 let source = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
                 Err(RPCError::RemoteError(RemoteError::new(self.node, source)))
             }
-            Ok(_) => Err(wrong_answer()),
+            Ok(_) => Err(mismatched_response()),
             Err(error) => Err(unreachable_error(error)),
         }
     }
@@ -201,14 +202,14 @@ impl RaftNetwork<Types> for RaftPeer {
         request: VoteRequest,
         _: RPCOption,
     ) -> Result<VoteResponse, RaftRpcError<openraft::error::Infallible>> {
-        match self.rpc.ask(self.node, QuorumRequest::Vote(request)).await {
+        match self.rpc.send_request(self.node, QuorumRequest::Vote(request)).await {
             Ok(QuorumAnswer::Vote(answer)) => Ok(answer),
-            Ok(_) => Err(wrong_answer()),
+            Ok(_) => Err(mismatched_response()),
             Err(error) => Err(unreachable_error(error)),
         }
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.rpc.retry_pause))
+        Backoff::new(std::iter::repeat(self.rpc.retry_interval))
     }
 }

@@ -19,12 +19,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::answer::IncomingSnapshot;
 use crate::config::QuorumConfig;
-use crate::disk::{Disk, Folder, Memory};
+use crate::disk::{DirectoryDisk, Disk, Memory};
 use crate::driver;
 use crate::error::{ProposeError, QuorumError};
 use crate::lease::LeaderLease;
 use crate::log::Log;
-use crate::machine::{AppliedLedger, LedgerMachine};
+use crate::machine::{AppliedLedger, LedgerStateMachine};
 use crate::network::{CallError, QuorumRpc, RaftPeerFactory, Transport};
 use crate::raft::{Metrics, Raft};
 use crate::shared::{MeshHints, QuorumShared};
@@ -53,9 +53,9 @@ impl Drop for DriverHandle {
 }
 
 impl Quorum {
-    /// Starts a node from the files in its directory. A node without a log waits until it [bootstraps](Quorum::found) a
-    /// cluster, or until the leader of a cluster sends it the log. A leader does so for each of its
-    /// [candidates](Quorum::candidates).
+    /// Starts a node from the files in its directory. A node without a log waits until it
+    /// [bootstraps](Quorum::found) a cluster, or until the leader of a cluster sends it the log. A leader does so for
+    /// each of its [candidates](Quorum::candidates).
     ///
     /// # Errors
     /// Each error names the file and the remedy.
@@ -102,10 +102,10 @@ impl Quorum {
             transport,
             lease: LeaderLease::new(Instant::now()),
             request_timeout: timeouts.heartbeat * 2,
-            retry_pause: timeouts.heartbeat,
+            retry_interval: timeouts.heartbeat,
             problems: Mutex::default(),
         });
-        let machine = LedgerMachine { store: Arc::clone(&store), applied: Arc::clone(&applied) };
+        let machine = LedgerStateMachine { store: Arc::clone(&store), applied: Arc::clone(&applied) };
         let raft = Raft::new(
             node,
             Arc::new(raft_config(&config)),
@@ -124,8 +124,8 @@ impl Quorum {
             view: watch::Sender::new(View::default()),
             hints: Mutex::new(MeshHints::default()),
             wake: tokio::sync::Notify::new(),
-            handing_over: Mutex::new(None),
-            voters_answering: Mutex::new(None),
+            transfer_deadline: Mutex::new(None),
+            responsive_voters: Mutex::new(None),
             bootstrap_lock: tokio::sync::Mutex::new(()),
             incoming_snapshot: tokio::sync::Mutex::new(IncomingSnapshot::default()),
             config,
@@ -145,23 +145,23 @@ impl Quorum {
     pub async fn found(&self) -> Result<(), QuorumError> {
         let shared = &self.shared;
         // Read the problem before dropping the future: that cancels the wait for disk space, which clears the problem.
-        let mut bootstrap = self.found_boxed();
-        let founded = timeout(shared.config.timeouts.lease * 8, bootstrap.as_mut()).await;
-        let why = || shared.problem().unwrap_or_else(|| "this node was not elected in time".to_owned());
-        founded.unwrap_or_else(|_| Err(QuorumError::Stopped(why())))
+        let mut bootstrap = self.bootstrap_boxed();
+        let bootstrapped = timeout(shared.config.timeouts.lease * 8, bootstrap.as_mut()).await;
+        let reason = || shared.problem().unwrap_or_else(|| "this node was not elected in time".to_owned());
+        bootstrapped.unwrap_or_else(|_| Err(QuorumError::Stopped(reason())))
     }
 
     async fn bootstrap_and_lead(&self) -> Result<(), QuorumError> {
         let shared = &self.shared;
         {
-            let _founding = shared.bootstrap_lock.lock().await;
+            let _bootstrap_guard = shared.bootstrap_lock.lock().await;
             if !self.is_new() {
                 return Err(QuorumError::NotNew);
             }
             let saved = shared.store.save_cluster(ClusterId(rand::random())).await;
-            saved.map_err(|source| QuorumError::Io { place: shared.store.place().to_owned(), source })?;
-            let founded = shared.raft.initialize(BTreeSet::from([shared.config.node])).await;
-            founded.map_err(|error| match error {
+            saved.map_err(|source| QuorumError::Io { place: shared.store.path().to_owned(), source })?;
+            let bootstrapped = shared.raft.initialize(BTreeSet::from([shared.config.node])).await;
+            bootstrapped.map_err(|error| match error {
                 RaftError::APIError(_) => QuorumError::NotNew,
                 RaftError::Fatal(error) => QuorumError::Stopped(shared.problem().unwrap_or_else(|| error.to_string())),
             })?;
@@ -176,16 +176,16 @@ impl Quorum {
         }
     }
 
-    /// The voters in `of` that are healthy: they respond, and can write to their files. The call probes each of them
+    /// The healthy ones of `voters`: they respond, and can write to their files. The call probes each of them
     /// with a short timeout. `None` if this node belongs to no cluster yet.
-    pub async fn voting(&self, of: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        self.voting_boxed(of).await
+    pub async fn voting(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+        self.voting_boxed(voters).await
     }
 
-    async fn ask_voters(&self, of: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        self.shared.store.promise().cluster?;
-        let answers = join_all(of.iter().map(|node| self.is_voting(*node))).await;
-        Some(of.iter().zip(answers).filter(|(_, votes)| *votes).map(|(node, _)| *node).collect())
+    async fn probe_voters(&self, voters: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+        self.shared.store.hard_state().cluster?;
+        let answers = join_all(voters.iter().map(|node| self.is_voting(*node))).await;
+        Some(voters.iter().zip(answers).filter(|(_, votes)| *votes).map(|(node, _)| *node).collect())
     }
 
     async fn is_voting(&self, node: NodeId) -> bool {
@@ -195,7 +195,7 @@ impl Quorum {
         }
         for _ in 0..PROBE_ATTEMPTS {
             // The probe has no effect on the receiver.
-            match shared.rpc.ask(node, QuorumRequest::PreVote(None)).await {
+            match shared.rpc.send_request(node, QuorumRequest::PreVote(None)).await {
                 Err(CallError::TimedOut(_)) => {}
                 answer => return matches!(answer, Ok(QuorumAnswer::PreVote(_))),
             }
@@ -244,14 +244,14 @@ impl Quorum {
         self.propose_boxed(entry.into()).await
     }
 
-    async fn add(&self, entry: LedgerEntry) -> Result<(), ProposeError> {
+    async fn commit_entry(&self, entry: LedgerEntry) -> Result<(), ProposeError> {
         let shared = &self.shared;
         let bytes = postcard::experimental::serialized_size(&entry).unwrap_or(usize::MAX);
         if bytes > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes });
         }
         if self.still_leads().is_none() {
-            return Err(shared.why_not_leading());
+            return Err(shared.not_leader_error());
         }
         let time_limit = shared.config.timeouts.lease * 4 + Duration::from_secs(bytes as u64 / (1024 * 1024));
         // An entry that is not proposed in time must not be added later.
@@ -310,13 +310,13 @@ impl Quorum {
     }
 
     #[inline(never)]
-    fn found_boxed(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
+    fn bootstrap_boxed(&self) -> BoxFuture<'_, Result<(), QuorumError>> {
         Box::pin(self.bootstrap_and_lead())
     }
 
     #[inline(never)]
-    fn voting_boxed<'a>(&'a self, of: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Option<BTreeSet<NodeId>>> {
-        Box::pin(self.ask_voters(of))
+    fn voting_boxed<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Option<BTreeSet<NodeId>>> {
+        Box::pin(self.probe_voters(voters))
     }
 
     #[inline(never)]
@@ -326,7 +326,7 @@ impl Quorum {
 
     #[inline(never)]
     fn propose_boxed(&self, entry: LedgerEntry) -> BoxFuture<'_, Result<(), ProposeError>> {
-        Box::pin(self.add(entry))
+        Box::pin(self.commit_entry(entry))
     }
 }
 
@@ -334,13 +334,13 @@ impl Quorum {
 async fn open_disk(data: Option<PathBuf>) -> Result<Box<dyn Disk>, QuorumError> {
     let Some(path) = data else { return Ok(Box::new(Memory::new())) };
     let opened = tokio::task::spawn_blocking(move || open(&path)).await;
-    let folder = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
-    Ok(Box::new(folder))
+    let directory = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
+    Ok(Box::new(directory))
 }
 
-fn open(path: &Path) -> Result<Folder, QuorumError> {
+fn open(path: &Path) -> Result<DirectoryDisk, QuorumError> {
     let place = path.display().to_string();
-    Folder::open(path).map_err(|source| match source.kind() {
+    DirectoryDisk::open(path).map_err(|source| match source.kind() {
         std::io::ErrorKind::WouldBlock => QuorumError::InUse { place },
         _ => QuorumError::Io { place, source },
     })

@@ -15,14 +15,14 @@ pub(crate) fn frame(content: &[u8]) -> Option<Vec<u8>> {
     Some(record)
 }
 
-/// The range of the content of the record that begins at byte `at`. `None` if no intact record begins there.
-pub(crate) fn content(file: &[u8], at: usize) -> Option<Range<usize>> {
-    let word = |from: usize| {
+/// The range of the content of the record that begins at byte `offset`. `None` if no intact record begins there.
+pub(crate) fn content(file: &[u8], offset: usize) -> Option<Range<usize>> {
+    let read_u32 = |from: usize| {
         let bytes = file.get(from..from.checked_add(4)?)?;
         bytes.try_into().ok().map(u32::from_le_bytes)
     };
-    let (len, crc) = (word(at)?, word(at.checked_add(4)?)?);
-    let start = at + HEADER_BYTES;
+    let (len, crc) = (read_u32(offset)?, read_u32(offset.checked_add(4)?)?);
+    let start = offset + HEADER_BYTES;
     let range = start..start.checked_add(usize::try_from(len).ok()?)?;
     let content = file.get(range.clone())?;
     (checksum(len, content) == crc).then_some(range)

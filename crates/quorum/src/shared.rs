@@ -33,9 +33,9 @@ pub(crate) struct QuorumShared {
     /// Wakes the driver when there is something for it to do.
     pub(crate) wake: Notify,
     /// The time until which this leader waits for a pinned voter to be elected. `None` unless it is handing over.
-    pub(crate) handing_over: Mutex<Option<Instant>>,
+    pub(crate) transfer_deadline: Mutex<Option<Instant>>,
     /// The number of voters, including this node, that responded in its last pre-vote round.
-    pub(crate) voters_answering: Mutex<Option<usize>>,
+    pub(crate) responsive_voters: Mutex<Option<usize>>,
     /// Locked while the node bootstraps or joins a cluster.
     pub(crate) bootstrap_lock: tokio::sync::Mutex<()>,
     pub(crate) incoming_snapshot: tokio::sync::Mutex<IncomingSnapshot>,
@@ -56,9 +56,9 @@ impl QuorumShared {
     }
 
     pub(crate) fn set_candidates(&self, mut live: Vec<(NodeId, Rank)>) {
-        let own = (self.config.node, self.config.rank);
-        live.retain(|(node, _)| *node != own.0);
-        live.push(own);
+        let local = (self.config.node, self.config.rank);
+        live.retain(|(node, _)| *node != local.0);
+        live.push(local);
         let mut hints = self.hints.lock();
         hints.down.retain(|down| live.iter().all(|(node, _)| node != down));
         hints.live = live;
@@ -91,14 +91,14 @@ impl QuorumShared {
     /// Returns whether a quorum has answered this leader within its lease.
     pub(crate) fn has_lease(&self, metrics: &Metrics, now: Instant) -> bool {
         let (term, node) = (metrics.current_term, self.config.node);
-        self.rpc.lease.holds(term, node, configs(metrics), now, self.config.timeouts.lease)
+        self.rpc.lease.is_held(term, node, configs(metrics), now, self.config.timeouts.lease)
     }
 
     /// Returns whether this node is the only voter.
     pub(crate) fn is_only_voter(&self, metrics: &Metrics) -> bool {
         let configs = configs(metrics);
-        let is_own = |voters: &BTreeSet<NodeId>| voters.len() == 1 && voters.contains(&self.config.node);
-        !configs.is_empty() && configs.iter().all(is_own)
+        let is_only_self = |voters: &BTreeSet<NodeId>| voters.len() == 1 && voters.contains(&self.config.node);
+        !configs.is_empty() && configs.iter().all(is_only_self)
     }
 
     /// Returns whether a write that other voters rely on is waiting for disk space. A single voter remains the leader
@@ -112,20 +112,20 @@ impl QuorumShared {
         let term = metrics.current_term;
         let leads = self.is_elected(&metrics)
             && metrics.last_applied.is_some_and(|id| id.leader_id.term == term)
-            && self.handing_over.lock().is_none()
+            && self.transfer_deadline.lock().is_none()
             && self.has_lease(&metrics, now)
-            && self.store.broken().is_none()
+            && self.store.failure().is_none()
             && !self.is_blocked_on_disk(&metrics);
         leads.then_some(Term(term))
     }
 
-    pub(crate) fn why_not_leading(&self) -> ProposeError {
+    pub(crate) fn not_leader_error(&self) -> ProposeError {
         let metrics = self.metrics();
         if !self.is_running() {
             ProposeError::Closed
-        } else if let Some(why) = self.store.disk_full() {
-            ProposeError::Full(why)
-        } else if self.is_elected(&metrics) && self.handing_over.lock().is_none() {
+        } else if let Some(reason) = self.store.disk_full() {
+            ProposeError::Full(reason)
+        } else if self.is_elected(&metrics) && self.transfer_deadline.lock().is_none() {
             ProposeError::NoQuorum
         } else {
             let leader = metrics.current_leader.filter(|leader| *leader != self.config.node);
@@ -141,21 +141,21 @@ impl QuorumShared {
 
     /// The reason why this node cannot participate, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
-        if let Some(broken) = self.store.broken() {
-            return Some(format!("this node neither votes nor leads until it is started again: {broken}"));
+        if let Some(failure) = self.store.failure() {
+            return Some(format!("this node neither votes nor leads until it is started again: {failure}"));
         }
         if let Some(full) = self.store.disk_full() {
             let metrics = self.metrics();
-            let what = match self.is_only_voter(&metrics) {
+            let consequence = match self.is_only_voter(&metrics) {
                 true => "nothing new is stored until there is disk space",
                 false => "this node neither votes nor leads until there is disk space",
             };
-            return Some(format!("{what}, and it retries automatically: {full}"));
+            return Some(format!("{consequence}, and it retries automatically: {full}"));
         }
-        let stopped = self.metrics.borrow().running_state.clone().err();
-        let why = stopped.map(|error| error.to_string());
+        let local_problem = self.metrics.borrow().running_state.clone().err();
+        let reason = local_problem.map(|error| error.to_string());
         (!self.is_running()).then(|| {
-            format!("the quorum has stopped on this node: {}", why.as_deref().unwrap_or("openraft has panicked"))
+            format!("the quorum has stopped on this node: {}", reason.as_deref().unwrap_or("openraft has panicked"))
         })
     }
 
@@ -173,17 +173,17 @@ impl QuorumShared {
         let membership = metrics.membership_config.membership();
         let (voters, learners): (Vec<_>, Vec<_>) =
             (membership.voter_ids().collect(), membership.learner_ids().collect());
-        let stopped = self.problem();
+        let local_problem = self.problem();
         let is_elected = self.is_elected(&metrics);
         let leads = self.still_leads(now);
-        let is_following = stopped.is_none() && self.follows(&metrics, now);
+        let is_following = local_problem.is_none() && self.follows(&metrics, now);
         let follows = is_following && self.rpc.lease.leader_had_quorum(now, self.config.timeouts.follower_lease());
-        let has_quorum = stopped.is_none() && if is_elected { self.has_lease(&metrics, now) } else { follows };
+        let has_quorum = local_problem.is_none() && if is_elected { self.has_lease(&metrics, now) } else { follows };
         let leader = if follows { metrics.current_leader } else { leads.map(|_| self.config.node) };
-        let is_lost = !has_quorum && voters.contains(&self.config.node);
-        let problem = stopped.or_else(|| {
+        let has_lost_quorum = !has_quorum && voters.contains(&self.config.node);
+        let problem = local_problem.or_else(|| {
             let no_quorum =
-                is_lost.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, is_following, now));
+                has_lost_quorum.then(|| self.describe_lost_quorum(&metrics, &voters, is_elected, is_following, now));
             let problems: Vec<String> = no_quorum.into_iter().chain(self.rpc.recent_problems(now)).collect();
             (!problems.is_empty()).then(|| problems.join("; "))
         });
@@ -206,19 +206,19 @@ impl QuorumShared {
         is_following: bool,
         now: Instant,
     ) -> String {
-        let others = || {
+        let acked_followers = || {
             let voters = voters.iter().copied().filter(|voter| *voter != self.config.node).collect();
-            self.rpc.lease.count_answered(metrics.current_term, &voters, now, self.config.timeouts.lease)
+            self.rpc.lease.count_acks(metrics.current_term, &voters, now, self.config.timeouts.lease)
         };
-        let answering = if is_elected {
-            1 + others()
+        let responsive = if is_elected {
+            1 + acked_followers()
         } else {
-            self.voters_answering.lock().unwrap_or(1 + usize::from(is_following))
+            self.responsive_voters.lock().unwrap_or(1 + usize::from(is_following))
         };
-        if answering * 2 > voters.len() {
-            format!("no leader yet: {answering} of {} voters answer", voters.len())
+        if responsive * 2 > voters.len() {
+            format!("no leader yet: {responsive} of {} voters answer", voters.len())
         } else {
-            format!("no quorum: {answering} of {} voters answers", voters.len())
+            format!("no quorum: {responsive} of {} voters answers", voters.len())
         }
     }
 }

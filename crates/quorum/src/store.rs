@@ -50,8 +50,8 @@ pub(crate) type SavedSnapshot = (SnapshotMeta, Vec<u8>);
 
 /// The content of `vote`: Raft's hard state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Promise {
-    /// [`FORMAT`], or the [protocol of the log](Promise::log_protocol). So a release that cannot read the log refuses
+pub(crate) struct HardState {
+    /// [`FORMAT`], or the [protocol of the log](HardState::log_protocol). So a release that cannot read the log refuses
     /// the directory. It would otherwise read a snapshot without the fields that it does not know.
     format: u32,
     /// The node that wrote the file.
@@ -62,7 +62,7 @@ pub(crate) struct Promise {
     pub(crate) acknowledged: Option<u64>,
 }
 
-impl Promise {
+impl HardState {
     /// The latest protocol of any entry or snapshot that this node has stored. `None` if that is protocol 10.
     pub(crate) fn log_protocol(&self) -> Option<u32> {
         (V11..=PROTOCOL_VERSION).contains(&self.format).then_some(self.format)
@@ -81,7 +81,7 @@ struct LogHeader {
 pub(crate) struct QuorumStore {
     pub(crate) node: NodeId,
     /// The path of the files, for error messages.
-    place: String,
+    path: String,
     is_fast: bool,
     /// Locked during a write, so callers that must not wait do not lock it.
     disk: Mutex<Box<dyn Disk>>,
@@ -93,11 +93,11 @@ pub(crate) struct QuorumStore {
 
 /// The persisted hard state, and the health of the disk.
 struct StoreStatus {
-    promise: Promise,
+    hard_state: HardState,
     /// The error after which nothing is written any more, since the content of the files is unknown.
-    broken: Option<String>,
+    failure: Option<String>,
     /// The number of blocking writes that wait for disk space, and the disk's last error. `None` if there are none.
-    full: Option<(usize, String)>,
+    disk_full_state: Option<(usize, String)>,
     /// True if the node is stopping. Writes then fail instead of waiting for disk space.
     is_stopping: bool,
 }
@@ -120,36 +120,36 @@ impl QuorumStore {
         node: NodeId,
         mut disk: Box<dyn Disk>,
     ) -> Result<(QuorumStore, Option<SavedSnapshot>), QuorumError> {
-        let promise = read_promise(node, &mut *disk)?;
+        let hard_state = read_hard_state(node, &mut *disk)?;
         let snapshot = read_snapshot(&mut *disk)?;
-        let log = read_log(&mut *disk, &promise)?;
+        let log = read_log(&mut *disk, &hard_state)?;
         let snapshot_end = snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
         if log.purged.map(|id| id.index) > snapshot_end.map(|id| id.index) {
             let what = "it is missing or older than the log's beginning".to_owned();
-            return Err(QuorumError::Damaged { place: disk.place(SNAPSHOT), what });
+            return Err(QuorumError::Damaged { place: disk.display_path(SNAPSHOT), what });
         }
         let is_fast = disk.is_fast();
-        let place = disk.place("").trim_end_matches('/').to_owned();
-        let status = Mutex::new(StoreStatus { promise, broken: None, full: None, is_stopping: false });
+        let path = disk.display_path("").trim_end_matches('/').to_owned();
+        let status = Mutex::new(StoreStatus { hard_state, failure: None, disk_full_state: None, is_stopping: false });
         let snapshot_end = watch::Sender::new(snapshot_end.map(|id| id.index));
         let store =
-            QuorumStore { node, place, is_fast, disk: Mutex::new(disk), status, log: Mutex::new(log), snapshot_end };
+            QuorumStore { node, path, is_fast, disk: Mutex::new(disk), status, log: Mutex::new(log), snapshot_end };
         Ok((store, snapshot))
     }
 
     /// Returns whether this node has neither a log nor a vote.
     pub(crate) fn is_new(&self) -> bool {
-        let promise = self.promise();
-        promise.vote.is_none() && promise.acknowledged.is_none() && self.last().is_none()
+        let hard_state = self.hard_state();
+        hard_state.vote.is_none() && hard_state.acknowledged.is_none() && self.last().is_none()
     }
 
-    pub(crate) fn promise(&self) -> Promise {
-        self.status().promise.clone()
+    pub(crate) fn hard_state(&self) -> HardState {
+        self.status().hard_state.clone()
     }
 
     /// The path of the files, for error messages.
-    pub(crate) fn place(&self) -> &str {
-        &self.place
+    pub(crate) fn path(&self) -> &str {
+        &self.path
     }
 
     /// Closes the files, so that another store can open them.
@@ -158,13 +158,13 @@ impl QuorumStore {
         *self.disk() = Box::new(Memory::new());
     }
 
-    pub(crate) fn broken(&self) -> Option<String> {
-        self.status().broken.clone()
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.status().failure.clone()
     }
 
     /// The disk's error, while a write that other voters rely on waits for disk space.
     pub(crate) fn disk_full(&self) -> Option<String> {
-        self.status().full.as_ref().map(|(_, why)| why.clone())
+        self.status().disk_full_state.as_ref().map(|(_, reason)| reason.clone())
     }
 
     /// Fails all current and future writes that wait for disk space. Openraft cannot stop while a write is pending.
@@ -181,7 +181,7 @@ impl QuorumStore {
 
     /// Waits until no write is blocked on disk space, or until the store has failed.
     pub(crate) async fn wait_for_disk_space(&self) {
-        while self.disk_full().is_some() && self.broken().is_none() {
+        while self.disk_full().is_some() && self.failure().is_none() {
             sleep(DISK_FULL_RETRY_MIN).await;
         }
     }
@@ -208,15 +208,16 @@ impl QuorumStore {
         if from >= to {
             return Vec::new();
         }
-        let first = log.entries.get(&from).map_or(0, |(_, at)| *at);
-        let near = log.entries.range(from..to).take_while(|(_, (_, at))| at.saturating_sub(first) <= bytes_max);
-        near.map(|(_, (entry, _))| entry.clone()).collect()
+        let first = log.entries.get(&from).map_or(0, |(_, offset)| *offset);
+        let batch =
+            log.entries.range(from..to).take_while(|(_, (_, offset))| offset.saturating_sub(first) <= bytes_max);
+        batch.map(|(_, (entry, _))| entry.clone()).collect()
     }
 
     /// Persists the node's cluster id.
     pub(crate) async fn save_cluster(self: &Arc<QuorumStore>, cluster: ClusterId) -> io::Result<()> {
         self.run(WritePriority::Blocking, move |store, disk| {
-            store.update_promise(disk, |promise| promise.cluster = Some(cluster))
+            store.update_hard_state(disk, |hard_state| hard_state.cluster = Some(cluster))
         })
         .await
     }
@@ -224,18 +225,18 @@ impl QuorumStore {
     /// Persists the node's vote.
     pub(crate) async fn save_vote(self: &Arc<QuorumStore>, vote: Vote) -> io::Result<()> {
         self.run(WritePriority::Blocking, move |store, disk| {
-            store.update_promise(disk, |promise| promise.vote = Some(vote))
+            store.update_hard_state(disk, |hard_state| hard_state.vote = Some(vote))
         })
         .await
     }
 
-    /// Raises the [protocol of the log](Promise::log_protocol). Call this before data of that protocol is stored.
+    /// Raises the [protocol of the log](HardState::log_protocol). Call this before data of that protocol is stored.
     pub(crate) async fn require_protocol(self: &Arc<QuorumStore>, protocol: u32) -> io::Result<()> {
-        if protocol < V11 || self.promise().log_protocol() >= Some(protocol) {
+        if protocol < V11 || self.hard_state().log_protocol() >= Some(protocol) {
             return Ok(());
         }
         self.run(WritePriority::Blocking, move |store, disk| {
-            store.update_promise(disk, |promise| promise.format = promise.format.max(protocol))
+            store.update_hard_state(disk, |hard_state| hard_state.format = hard_state.format.max(protocol))
         })
         .await
     }
@@ -268,19 +269,21 @@ impl QuorumStore {
         };
         self.run(WritePriority::Blocking, move |store, disk| {
             if has_stale_tail {
-                if store.promise().acknowledged > last {
-                    store.update_promise(disk, |promise| promise.acknowledged = last)?;
+                if store.hard_state().acknowledged > last {
+                    store.update_hard_state(disk, |hard_state| hard_state.acknowledged = last)?;
                 }
-                disk.cut(LOG, len)?;
+                disk.truncate(LOG, len)?;
             }
             // From here on the file may end with a part of the records.
             has_stale_tail = true;
             disk.append(LOG, &records)?;
-            store.update_promise(disk, |promise| promise.acknowledged = Some(end))
+            store.update_hard_state(disk, |hard_state| hard_state.acknowledged = Some(end))
         })
         .await?;
         let mut log = self.log();
-        log.entries.extend(entries.into_iter().zip(offsets).map(|(entry, at)| (entry.log_id.index, (entry, len + at))));
+        log.entries.extend(
+            entries.into_iter().zip(offsets).map(|(entry, offset)| (entry.log_id.index, (entry, len + offset))),
+        );
         (log.len, log.has_stale_tail) = (len + added, false);
         Ok(())
     }
@@ -290,37 +293,37 @@ impl QuorumStore {
     pub(crate) fn truncate(&self, from: u64) {
         let mut log = self.log();
         let removed = log.entries.split_off(&from);
-        if let Some((_, (_, at))) = removed.first_key_value() {
-            (log.len, log.has_stale_tail) = (*at, true);
+        if let Some((_, (_, offset))) = removed.first_key_value() {
+            (log.len, log.has_stale_tail) = (*offset, true);
         }
     }
 
     /// Removes the entries up to this one, after the snapshot that covers them is on disk.
-    pub(crate) async fn purge(self: &Arc<QuorumStore>, upto: LogId) -> io::Result<()> {
+    pub(crate) async fn purge(self: &Arc<QuorumStore>, up_to: LogId) -> io::Result<()> {
         let mut snapshot_end = self.snapshot_end.subscribe();
-        let has_snapshot = |snapshot_end: &Option<u64>| self.broken().is_some() || *snapshot_end >= Some(upto.index);
+        let has_snapshot = |snapshot_end: &Option<u64>| self.failure().is_some() || *snapshot_end >= Some(up_to.index);
         drop(snapshot_end.wait_for(has_snapshot).await.map_err(io::Error::other)?);
-        let mut file = encode(&LogHeader { format: FORMAT, purged: Some(upto) })?;
+        let mut file = encode(&LogHeader { format: FORMAT, purged: Some(up_to) })?;
         let mut remaining = BTreeMap::new();
-        for (index, (entry, _)) in self.log().entries.range(upto.index.saturating_add(1)..) {
+        for (index, (entry, _)) in self.log().entries.range(up_to.index.saturating_add(1)..) {
             // Terms never decrease within a log. An entry of an older term is left from before a snapshot was
             // installed.
-            if entry.log_id.leader_id < upto.leader_id {
+            if entry.log_id.leader_id < up_to.leader_id {
                 break;
             }
             remaining.insert(*index, (entry.clone(), file.len() as u64));
             file.extend(encode(entry)?);
         }
         let len = file.len() as u64;
-        let end = remaining.last_key_value().map_or(upto.index, |(index, _)| *index);
+        let end = remaining.last_key_value().map_or(up_to.index, |(index, _)| *index);
         self.run(WritePriority::Blocking, move |store, disk| {
-            if store.promise().acknowledged > Some(end) {
-                store.update_promise(disk, |promise| promise.acknowledged = Some(end))?;
+            if store.hard_state().acknowledged > Some(end) {
+                store.update_hard_state(disk, |hard_state| hard_state.acknowledged = Some(end))?;
             }
             disk.replace(LOG, &file)
         })
         .await?;
-        *self.log() = CachedLog { entries: remaining, purged: Some(upto), len, has_stale_tail: false };
+        *self.log() = CachedLog { entries: remaining, purged: Some(up_to), len, has_stale_tail: false };
         Ok(())
     }
 
@@ -328,13 +331,13 @@ impl QuorumStore {
     /// waited for disk space.
     pub(crate) async fn save_snapshot(
         self: &Arc<QuorumStore>,
-        urgency: WritePriority,
+        priority: WritePriority,
         meta: SnapshotMeta,
         ledger: Arc<Vec<u8>>,
     ) -> io::Result<()> {
         let snapshot_end = meta.last_log_id.map(|id| id.index);
         let record = encode(&(FORMAT, meta, &*ledger))?;
-        self.run(urgency, move |store, disk| {
+        self.run(priority, move |store, disk| {
             // The log may begin where the later snapshot ends.
             if *store.snapshot_end.borrow() > snapshot_end {
                 return Ok(());
@@ -347,8 +350,8 @@ impl QuorumStore {
     }
 
     /// Marks the store as failed for this reason, which stops all writes.
-    pub(crate) fn mark_failed(&self, why: String) {
-        self.status().broken.get_or_insert(why);
+    pub(crate) fn mark_failed(&self, reason: String) {
+        self.status().failure.get_or_insert(reason);
         // Wakes the tasks that wait for a snapshot.
         self.snapshot_end.send_modify(|_| ());
     }
@@ -356,30 +359,30 @@ impl QuorumStore {
     /// Runs a write, and retries it while the disk is full. `write` must tolerate a partial earlier attempt.
     async fn run(
         self: &Arc<QuorumStore>,
-        urgency: WritePriority,
+        priority: WritePriority,
         mut write: impl FnMut(&QuorumStore, &mut dyn Disk) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        let mut pause = DISK_FULL_RETRY_MIN;
-        let mut waits = None;
+        let mut backoff = DISK_FULL_RETRY_MIN;
+        let mut disk_wait = None;
         loop {
-            let done;
-            (write, done) = self.try_once(write).await?;
-            match done {
-                Err(error) if is_full(&error) && self.broken().is_none() => {
-                    let why = format!("{}: {error}", self.place);
-                    if waits.is_none() {
-                        tracing::warn!(why, "the disk is full; retrying until it has free space");
+            let result;
+            (write, result) = self.try_once(write).await?;
+            match result {
+                Err(error) if is_full(&error) && self.failure().is_none() => {
+                    let reason = format!("{}: {error}", self.path);
+                    if disk_wait.is_none() {
+                        tracing::warn!(why = reason, "the disk is full; retrying until it has free space");
                     }
-                    waits.get_or_insert_with(|| DiskSpaceWait::new(self, urgency, why));
+                    disk_wait.get_or_insert_with(|| DiskSpaceWait::new(self, priority, reason));
                     // The channel also changes when the store fails or shuts down.
-                    drop(timeout(pause, self.snapshot_end.subscribe().changed()).await);
-                    pause = (pause * 2).min(DISK_FULL_RETRY_MAX);
+                    drop(timeout(backoff, self.snapshot_end.subscribe().changed()).await);
+                    backoff = (backoff * 2).min(DISK_FULL_RETRY_MAX);
                 }
-                done => {
-                    if waits.is_some() && done.is_ok() {
-                        tracing::info!(place = self.place, "the disk has free space again");
+                result => {
+                    if disk_wait.is_some() && result.is_ok() {
+                        tracing::info!(place = self.path, "the disk has free space again");
                     }
-                    return done;
+                    return result;
                 }
             }
         }
@@ -393,25 +396,25 @@ impl QuorumStore {
         let store = Arc::clone(self);
         let run = move || {
             let mut disk = store.disk();
-            if let Some(broken) = store.broken() {
-                return (write, Err(io::Error::other(broken)));
+            if let Some(failure) = store.failure() {
+                return (write, Err(io::Error::other(failure)));
             }
-            let done = write(&store, &mut **disk);
-            if let Err(error) = &done
+            let result = write(&store, &mut **disk);
+            if let Err(error) = &result
                 && !store.retries_after(error)
             {
-                store.mark_failed(format!("{}: {error}", store.place));
+                store.mark_failed(format!("{}: {error}", store.path));
             }
-            (write, done)
+            (write, result)
         };
         if self.is_fast { Ok(run()) } else { tokio::task::spawn_blocking(run).await.map_err(io::Error::other) }
     }
 
-    fn update_promise(&self, disk: &mut dyn Disk, change: impl FnOnce(&mut Promise)) -> io::Result<()> {
-        let mut promise = self.promise();
-        change(&mut promise);
-        disk.replace(VOTE, &encode(&promise)?)?;
-        self.status().promise = promise;
+    fn update_hard_state(&self, disk: &mut dyn Disk, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
+        let mut hard_state = self.hard_state();
+        change(&mut hard_state);
+        disk.replace(VOTE, &encode(&hard_state)?)?;
+        self.status().hard_state = hard_state;
         Ok(())
     }
 
@@ -441,13 +444,13 @@ pub(crate) enum WritePriority {
 struct DiskSpaceWait(Option<Arc<QuorumStore>>);
 
 impl DiskSpaceWait {
-    fn new(store: &Arc<QuorumStore>, urgency: WritePriority, why: String) -> DiskSpaceWait {
-        if urgency == WritePriority::Background {
+    fn new(store: &Arc<QuorumStore>, priority: WritePriority, reason: String) -> DiskSpaceWait {
+        if priority == WritePriority::Background {
             return DiskSpaceWait(None);
         }
         let mut status = store.status();
-        let count = status.full.take().map_or(0, |(count, _)| count);
-        status.full = Some((count + 1, why));
+        let count = status.disk_full_state.take().map_or(0, |(count, _)| count);
+        status.disk_full_state = Some((count + 1, reason));
         DiskSpaceWait(Some(Arc::clone(store)))
     }
 }
@@ -456,7 +459,11 @@ impl Drop for DiskSpaceWait {
     fn drop(&mut self) {
         if let Some(store) = &self.0 {
             let mut status = store.status();
-            status.full = status.full.take().filter(|(count, _)| *count > 1).map(|(count, why)| (count - 1, why));
+            status.disk_full_state = status
+                .disk_full_state
+                .take()
+                .filter(|(count, _)| *count > 1)
+                .map(|(count, reason)| (count - 1, reason));
         }
     }
 }
@@ -479,40 +486,40 @@ fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
 }
 
 fn corruption_error(disk: &dyn Disk, name: &str, what: impl Into<String>) -> QuorumError {
-    QuorumError::Damaged { place: disk.place(name), what: what.into() }
+    QuorumError::Damaged { place: disk.display_path(name), what: what.into() }
 }
 
 fn read(disk: &mut dyn Disk, name: &str) -> Result<Option<Vec<u8>>, QuorumError> {
-    disk.read(name).map_err(|source| QuorumError::Io { place: disk.place(name), source })
+    disk.read(name).map_err(|source| QuorumError::Io { place: disk.display_path(name), source })
 }
 
 /// Decodes a file that consists of one record.
 fn read_single_record<T: for<'a> Deserialize<'a>>(disk: &mut dyn Disk, name: &str) -> Result<Option<T>, QuorumError> {
     let Some(file) = read(disk, name)? else { return Ok(None) };
-    let whole = record::content(&file, 0).filter(|range| range.end == file.len());
-    let value = whole.and_then(|range| postcard::from_bytes(&file[range]).ok());
+    let content_range = record::content(&file, 0).filter(|range| range.end == file.len());
+    let value = content_range.and_then(|range| postcard::from_bytes(&file[range]).ok());
     value.map(Some).ok_or_else(|| corruption_error(disk, name, "its checksum or its content is wrong"))
 }
 
-fn read_promise(node: NodeId, disk: &mut dyn Disk) -> Result<Promise, QuorumError> {
-    if let Some(promise) = read_single_record::<Promise>(disk, VOTE)? {
-        if promise.format != FORMAT && promise.log_protocol().is_none() {
+fn read_hard_state(node: NodeId, disk: &mut dyn Disk) -> Result<HardState, QuorumError> {
+    if let Some(hard_state) = read_single_record::<HardState>(disk, VOTE)? {
+        if hard_state.format != FORMAT && hard_state.log_protocol().is_none() {
             return Err(corruption_error(disk, VOTE, "another version of the program wrote it"));
         }
-        if promise.node != node {
-            return Err(QuorumError::OtherNode { place: disk.place(VOTE), node: promise.node });
+        if hard_state.node != node {
+            return Err(QuorumError::OtherNode { place: disk.display_path(VOTE), node: hard_state.node });
         }
-        return Ok(promise);
+        return Ok(hard_state);
     }
     for name in [LOG, SNAPSHOT] {
         if read(disk, name)?.is_some() {
             return Err(corruption_error(disk, VOTE, format!("it is missing, although {name} exists")));
         }
     }
-    let promise = Promise { format: FORMAT, node, ..Promise::default() };
-    let written = encode(&promise).and_then(|record| disk.replace(VOTE, &record));
-    written.map_err(|source| QuorumError::Io { place: disk.place(VOTE), source })?;
-    Ok(promise)
+    let hard_state = HardState { format: FORMAT, node, ..HardState::default() };
+    let written = encode(&hard_state).and_then(|record| disk.replace(VOTE, &record));
+    written.map_err(|source| QuorumError::Io { place: disk.display_path(VOTE), source })?;
+    Ok(hard_state)
 }
 
 fn read_snapshot(disk: &mut dyn Disk) -> Result<Option<SavedSnapshot>, QuorumError> {
@@ -525,19 +532,19 @@ fn read_snapshot(disk: &mut dyn Disk) -> Result<Option<SavedSnapshot>, QuorumErr
     }
 }
 
-fn read_log(disk: &mut dyn Disk, promise: &Promise) -> Result<CachedLog, QuorumError> {
+fn read_log(disk: &mut dyn Disk, hard_state: &HardState) -> Result<CachedLog, QuorumError> {
     let Some(file) = read(disk, LOG)? else {
-        if promise.acknowledged.is_some() {
+        if hard_state.acknowledged.is_some() {
             return Err(corruption_error(disk, LOG, "it is missing"));
         }
-        let head = encode(&LogHeader { format: FORMAT, purged: None });
-        let written = head.and_then(|head| disk.replace(LOG, &head).map(|()| head.len() as u64));
-        let len = written.map_err(|source| QuorumError::Io { place: disk.place(LOG), source })?;
+        let header = encode(&LogHeader { format: FORMAT, purged: None });
+        let written = header.and_then(|header| disk.replace(LOG, &header).map(|()| header.len() as u64));
+        let len = written.map_err(|source| QuorumError::Io { place: disk.display_path(LOG), source })?;
         return Ok(CachedLog { len, ..CachedLog::default() });
     };
-    let head = record::content(&file, 0)
+    let header = record::content(&file, 0)
         .and_then(|range| Some((range.end, postcard::from_bytes::<LogHeader>(&file[range]).ok()?)));
-    let Some((mut at, head)) = head.filter(|(_, head)| head.format == FORMAT) else {
+    let Some((mut offset, header)) = header.filter(|(_, header)| header.format == FORMAT) else {
         return Err(corruption_error(
             disk,
             LOG,
@@ -545,33 +552,33 @@ fn read_log(disk: &mut dyn Disk, promise: &Promise) -> Result<CachedLog, QuorumE
         ));
     };
     let mut entries = BTreeMap::new();
-    let mut next = head.purged.map_or(0, |id| id.index + 1);
-    while at < file.len() {
-        let entry = record::content(&file, at)
+    let mut next = header.purged.map_or(0, |id| id.index + 1);
+    while offset < file.len() {
+        let entry = record::content(&file, offset)
             .and_then(|range| Some((range.end, postcard::from_bytes::<RaftEntry>(&file[range]).ok()?)))
             .filter(|(_, entry)| entry.log_id.index == next);
         let Some((end, entry)) = entry else { break };
-        entries.insert(next, (entry, at as u64));
-        (at, next) = (end, next + 1);
+        entries.insert(next, (entry, offset as u64));
+        (offset, next) = (end, next + 1);
     }
-    if promise.acknowledged.is_some_and(|end| next <= end) {
+    if hard_state.acknowledged.is_some_and(|end| next <= end) {
         return Err(corruption_error(
             disk,
             LOG,
-            format!("entry {next} is missing or wrong, at byte {at} of {}", file.len()),
+            format!("entry {next} is missing or wrong, at byte {offset} of {}", file.len()),
         ));
     }
-    if at < file.len() {
-        let place = disk.place(LOG);
+    if offset < file.len() {
+        let place = disk.display_path(LOG);
         tracing::warn!(
             place,
-            at,
+            at = offset,
             len = file.len(),
             "removed a record from the end of the log that was never acknowledged"
         );
-        disk.cut(LOG, at as u64).map_err(|source| QuorumError::Io { place, source })?;
+        disk.truncate(LOG, offset as u64).map_err(|source| QuorumError::Io { place, source })?;
     }
-    Ok(CachedLog { entries, purged: head.purged, len: at as u64, has_stale_tail: false })
+    Ok(CachedLog { entries, purged: header.purged, len: offset as u64, has_stale_tail: false })
 }
 
 #[cfg(test)]
@@ -585,14 +592,14 @@ mod tests {
         let (node, disk) = (NodeId([1; 32]), Memory::new());
         let (store, _) = QuorumStore::open(node, Box::new(disk.clone())).unwrap();
         let (store, ledger) = (Arc::new(store), Arc::new(Vec::new()));
-        let upto = |index| Some(LogId::new(CommittedLeaderId::new(1, node), index));
-        for (urgency, index) in
+        let up_to = |index| Some(LogId::new(CommittedLeaderId::new(1, node), index));
+        for (priority, index) in
             [(WritePriority::Background, 3), (WritePriority::Blocking, 9), (WritePriority::Background, 5)]
         {
-            let meta = SnapshotMeta { last_log_id: upto(index), ..SnapshotMeta::default() };
-            store.save_snapshot(urgency, meta, Arc::clone(&ledger)).await.unwrap();
+            let meta = SnapshotMeta { last_log_id: up_to(index), ..SnapshotMeta::default() };
+            store.save_snapshot(priority, meta, Arc::clone(&ledger)).await.unwrap();
         }
         let (_, saved) = QuorumStore::open(node, Box::new(disk)).unwrap();
-        assert_eq!(saved.unwrap().0.last_log_id, upto(9));
+        assert_eq!(saved.unwrap().0.last_log_id, up_to(9));
     }
 }

@@ -98,9 +98,9 @@ pub(crate) fn decode_request(from: NodeId, bytes: &[u8]) -> Option<RequestEnvelo
         && match &envelope.request {
             QuorumRequest::Append(append) => is_leader_vote(&append.vote, from) && is_consecutive(append),
             QuorumRequest::Vote(request) => !request.vote.committed && request.vote.leader_id.voted_for == Some(from),
-            QuorumRequest::Snapshot(piece) => {
-                let end = piece.offset.checked_add(piece.data.len() as u64);
-                is_leader_vote(&piece.vote, from) && end.is_some_and(|end| end <= SNAPSHOT_BYTES_MAX)
+            QuorumRequest::Snapshot(chunk) => {
+                let end = chunk.offset.checked_add(chunk.data.len() as u64);
+                is_leader_vote(&chunk.vote, from) && end.is_some_and(|end| end <= SNAPSHOT_BYTES_MAX)
             }
             QuorumRequest::Heartbeat { vote, .. } => is_leader_vote(vote, from),
             QuorumRequest::PreVote(_) => true,
@@ -118,12 +118,12 @@ fn is_leader_vote(vote: &Vote, from: NodeId) -> bool {
 fn is_consecutive(append: &AppendRequest) -> bool {
     let term = append.vote.leader_id.term;
     let mut next = append.prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
-    let mut term_before = append.prev_log_id.map_or(0, |id| id.leader_id.term);
-    let follow = append.entries.iter().all(|entry| {
+    let mut previous_term = append.prev_log_id.map_or(0, |id| id.leader_id.term);
+    let all_consecutive = append.entries.iter().all(|entry| {
         let id = entry.log_id;
-        let follows = next == Some(id.index) && id.leader_id.term >= term_before && id.leader_id.term <= term;
-        (next, term_before) = (id.index.checked_add(1), id.leader_id.term);
+        let follows = next == Some(id.index) && id.leader_id.term >= previous_term && id.leader_id.term <= term;
+        (next, previous_term) = (id.index.checked_add(1), id.leader_id.term);
         follows
     });
-    follow && term_before <= term && append.leader_commit.is_none_or(|id| id.leader_id.term <= term)
+    all_consecutive && previous_term <= term && append.leader_commit.is_none_or(|id| id.leader_id.term <= term)
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use common::{Net, config, id, jobs, until};
+use common::{Net, config, id, jobs_entry, wait_for_view};
 use futures::FutureExt;
 use starling_core::ids::{JobId, Term};
 use starling_core::ledger::{Entry, KeptEntry};
@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 async fn start(net: &Net, path: &Path) -> Result<Quorum, QuorumError> {
     for _ in 0..1_000 {
         let config = QuorumConfig { data: Some(path.to_owned()), ..config(1) };
-        match Quorum::start(config, net.port(1)).await {
+        match Quorum::start(config, net.transport(1)).await {
             Err(QuorumError::InUse { .. }) => sleep(Duration::from_millis(1)).await,
             other => return other,
         }
@@ -38,13 +38,13 @@ async fn write_and_crash(path: &Path) {
     let node = start(&net, path).await.unwrap();
     node.found().await.unwrap();
     for below in [10, 20, 30] {
-        node.propose(jobs(below)).await.unwrap();
+        node.propose(jobs_entry(below)).await.unwrap();
     }
 }
 
 async fn restart(path: &Path) -> Result<Quorum, QuorumError> {
     let node = start(&Net::default(), path).await?;
-    until(&node, |view| view.is_leader).await;
+    wait_for_view(&node, |view| view.is_leader).await;
     Ok(node)
 }
 
@@ -58,21 +58,21 @@ fn assert_damaged(started: Result<Quorum, QuorumError>, file: &str) {
 
 #[tokio::test(start_paused = true)]
 async fn a_crashed_node_starts_again_with_all_it_has_acknowledged() {
-    let folder = tempfile::tempdir().unwrap();
-    write_and_crash(folder.path()).await;
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_and_crash(temp_dir.path()).await;
     for term in 2..5 {
-        let node = restart(folder.path()).await.unwrap();
+        let node = restart(temp_dir.path()).await.unwrap();
         assert_eq!((node.ledger().jobs_below, node.still_leads()), (JobId(30), Some(Term(term))));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_has_one_node() {
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let net = Net::default();
-    let first = start(&net, folder.path()).await.unwrap();
-    let config = QuorumConfig { data: Some(folder.path().to_owned()), ..config(2) };
-    let second = Quorum::start(config, net.port(2)).await.map(|_| ());
+    let first = start(&net, temp_dir.path()).await.unwrap();
+    let config = QuorumConfig { data: Some(temp_dir.path().to_owned()), ..config(2) };
+    let second = Quorum::start(config, net.transport(2)).await.map(|_| ());
     let Err(error @ QuorumError::InUse { .. }) = second else { panic!("{second:?}") };
     assert!(error.to_string().contains("in use by another process"), "{error}");
     first.shutdown().await;
@@ -80,56 +80,56 @@ async fn a_directory_has_one_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_torn_record_at_the_end_that_was_never_acknowledged_is_cut_off() {
-    let folder = tempfile::tempdir().unwrap();
-    write_and_crash(folder.path()).await;
-    restart(folder.path()).await.unwrap().shutdown().await;
-    let path = folder.path().join("log");
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_and_crash(temp_dir.path()).await;
+    restart(temp_dir.path()).await.unwrap().shutdown().await;
+    let path = temp_dir.path().join("log");
     for torn in [&[1, 2, 3][..], &[200, 0, 0, 0, 1, 2, 3, 4, 9], &[0; 40]] {
-        let whole = fs::read(&path).unwrap();
-        fs::write(&path, [&whole[..], torn].concat()).unwrap();
-        let node = restart(folder.path()).await.unwrap();
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, [&intact[..], torn].concat()).unwrap();
+        let node = restart(temp_dir.path()).await.unwrap();
         assert_eq!(node.ledger().jobs_below, JobId(30));
-        node.propose(jobs(30)).await.unwrap();
+        node.propose(jobs_entry(30)).await.unwrap();
         node.shutdown().await;
         // The records that were written after the truncation are intact.
-        restart(folder.path()).await.unwrap().shutdown().await;
+        restart(temp_dir.path()).await.unwrap().shutdown().await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_with_missing_acknowledged_entries_does_not_start() {
-    let folder = tempfile::tempdir().unwrap();
-    write_and_crash(folder.path()).await;
-    drop(restart(folder.path()).await.unwrap());
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_and_crash(temp_dir.path()).await;
+    drop(restart(temp_dir.path()).await.unwrap());
     sleep(Duration::from_millis(50)).await;
-    let path = folder.path().join("log");
-    let whole = fs::read(&path).unwrap();
-    let mut changed = whole.clone();
-    changed[whole.len() / 2] ^= 1;
-    let cuts = [whole.len() - 1, whole.len() / 2, 3, 0].map(|len| whole[..len].to_vec());
+    let path = temp_dir.path().join("log");
+    let intact = fs::read(&path).unwrap();
+    let mut changed = intact.clone();
+    changed[intact.len() / 2] ^= 1;
+    let cuts = [intact.len() - 1, intact.len() / 2, 3, 0].map(|len| intact[..len].to_vec());
     for bad in cuts.into_iter().chain([changed]) {
         fs::write(&path, &bad).unwrap();
-        assert_damaged(start(&Net::default(), folder.path()).await, "log");
-        assert_eq!(fs::read(&path).unwrap(), bad, "the evidence stays");
+        assert_damaged(start(&Net::default(), temp_dir.path()).await, "log");
+        assert_eq!(fs::read(&path).unwrap(), bad, "the corrupt file is left unchanged");
     }
     fs::remove_file(&path).unwrap();
-    assert_damaged(start(&Net::default(), folder.path()).await, "log");
-    fs::write(&path, whole).unwrap();
-    assert_eq!(restart(folder.path()).await.unwrap().ledger().jobs_below, JobId(30));
+    assert_damaged(start(&Net::default(), temp_dir.path()).await, "log");
+    fs::write(&path, intact).unwrap();
+    assert_eq!(restart(temp_dir.path()).await.unwrap().ledger().jobs_below, JobId(30));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_vote_that_is_damaged_or_missing_does_not_start() {
-    let folder = tempfile::tempdir().unwrap();
-    write_and_crash(folder.path()).await;
-    let path = folder.path().join("vote");
-    let _ = restart(folder.path()).await.unwrap().shutdown().await;
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_and_crash(temp_dir.path()).await;
+    let path = temp_dir.path().join("vote");
+    let _ = restart(temp_dir.path()).await.unwrap().shutdown().await;
     let mut changed = fs::read(&path).unwrap();
     changed[9] ^= 1;
     fs::write(&path, changed).unwrap();
-    assert_damaged(start(&Net::default(), folder.path()).await, "vote");
+    assert_damaged(start(&Net::default(), temp_dir.path()).await, "vote");
     fs::remove_file(&path).unwrap();
-    assert_damaged(start(&Net::default(), folder.path()).await, "vote");
+    assert_damaged(start(&Net::default(), temp_dir.path()).await, "vote");
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,7 +141,7 @@ async fn files_of_another_node_are_left_alone() {
 }
 
 /// An entry of approximately this size.
-fn large(name: &str, bytes: usize) -> Entry {
+fn large_entry(name: &str, bytes: usize) -> Entry {
     Entry::Keep(Arc::new(KeptEntry {
         name: KeptName::DataSet(name.to_owned()),
         job: JobId(1),
@@ -154,40 +154,40 @@ fn large(name: &str, bytes: usize) -> Entry {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_log_becomes_a_snapshot_from_which_nodes_start_and_others_catch_up() {
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let net = Net::default();
-    let node = start(&net, folder.path()).await.unwrap();
+    let node = start(&net, temp_dir.path()).await.unwrap();
     net.add(1, node.clone());
     node.found().await.unwrap();
     for round in 0..60 {
-        node.propose(large("same", 300_000 + round)).await.unwrap();
+        node.propose(large_entry("same", 300_000 + round)).await.unwrap();
         sleep(Duration::from_secs(1)).await;
     }
     sleep(Duration::from_secs(20)).await;
-    let size = |name| fs::metadata(folder.path().join(name)).map_or(0, |meta| meta.len());
+    let size = |name| fs::metadata(temp_dir.path().join(name)).map_or(0, |meta| meta.len());
     assert!(size("snapshot") > 300_000 && size("log") < 9 * 1024 * 1024, "{} {}", size("snapshot"), size("log"));
     let ledger = node.ledger();
     node.shutdown().await;
     net.kill(1);
 
-    let node = restart(folder.path()).await.unwrap();
+    let node = restart(temp_dir.path()).await.unwrap();
     assert_eq!(node.ledger(), ledger);
     node.shutdown().await;
 
-    let node = start(&net, folder.path()).await.unwrap();
+    let node = start(&net, temp_dir.path()).await.unwrap();
     net.add(1, node.clone());
     let second = net.start(2, Box::new(Memory::new())).await.unwrap();
     net.announce_candidates();
-    net.until(2, |view| view.learners == [id(2)]).await;
+    net.wait_for_view(2, |view| view.learners == [id(2)]).await;
     let mut applied = second.applied();
     applied.wait_for(|_| second.ledger() == ledger).await.unwrap();
     drop(applied);
     node.shutdown().await;
 
-    fs::remove_file(folder.path().join("snapshot")).unwrap();
-    assert_damaged(start(&Net::default(), folder.path()).await, "snapshot");
-    fs::write(folder.path().join("snapshot"), b"something else").unwrap();
-    assert_damaged(start(&Net::default(), folder.path()).await, "snapshot");
+    fs::remove_file(temp_dir.path().join("snapshot")).unwrap();
+    assert_damaged(start(&Net::default(), temp_dir.path()).await, "snapshot");
+    fs::write(temp_dir.path().join("snapshot"), b"something else").unwrap();
+    assert_damaged(start(&Net::default(), temp_dir.path()).await, "snapshot");
 }
 
 #[tokio::test(start_paused = true)]
@@ -195,8 +195,8 @@ async fn the_largest_entry_fits_and_a_larger_one_is_refused() {
     let net = Net::default();
     net.cluster(3).await;
     let fits = starling_core::ledger::ENTRY_BYTES_MAX - 200;
-    net.node(1).propose(large("a", fits)).await.unwrap();
-    let refused = net.node(1).propose(large("b", fits + 300)).await;
+    net.node(1).propose(large_entry("a", fits)).await.unwrap();
+    let refused = net.node(1).propose(large_entry("b", fits + 300)).await;
     assert!(matches!(refused, Err(ProposeError::TooLarge { bytes }) if bytes > fits), "{refused:?}");
     assert_eq!(net.node(1).ledger().kept.len(), 1);
 }
@@ -205,7 +205,7 @@ async fn the_largest_entry_fits_and_a_larger_one_is_refused() {
 struct LimitedDisk(Memory, Arc<AtomicUsize>);
 
 impl LimitedDisk {
-    fn take(&self) -> io::Result<()> {
+    fn consume_space(&self) -> io::Result<()> {
         let left = self.1.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         left.map(drop).map_err(|_| io::ErrorKind::StorageFull.into())
     }
@@ -217,24 +217,24 @@ impl Disk for LimitedDisk {
     }
 
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.take()?;
+        self.consume_space()?;
         self.0.replace(name, content)
     }
 
-    fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()> {
-        if let Err(error) = self.take() {
-            self.0.append(name, &more[..more.len() / 2])?;
+    fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        if let Err(error) = self.consume_space() {
+            self.0.append(name, &bytes[..bytes.len() / 2])?;
             return Err(error);
         }
-        self.0.append(name, more)
+        self.0.append(name, bytes)
     }
 
-    fn cut(&mut self, name: &str, len: u64) -> io::Result<()> {
-        self.take()?;
-        self.0.cut(name, len)
+    fn truncate(&mut self, name: &str, len: u64) -> io::Result<()> {
+        self.consume_space()?;
+        self.0.truncate(name, len)
     }
 
-    fn place(&self, name: &str) -> String {
+    fn display_path(&self, name: &str) -> String {
         format!("/full/{name}")
     }
 
@@ -253,13 +253,13 @@ async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
         net.start(number, Box::new(Memory::new())).await.unwrap();
     }
     net.announce_candidates();
-    net.until(2, |view| view.voters.len() == 3).await;
+    net.wait_for_view(2, |view| view.voters.len() == 3).await;
     sleep(Duration::from_secs(1)).await;
-    full.propose(jobs(50)).await.unwrap();
+    full.propose(jobs_entry(50)).await.unwrap();
     writes_left.store(0, Ordering::SeqCst);
-    let refused = full.propose(jobs(60)).await;
+    let refused = full.propose(jobs_entry(60)).await;
     assert!(matches!(&refused, Err(ProposeError::Full(why)) if why.contains("/full")), "{refused:?}");
-    let view = until(&full, |view| view.problem.is_some()).await;
+    let view = wait_for_view(&full, |view| view.problem.is_some()).await;
     let problem = view.problem.clone().unwrap();
     assert!(
         problem.contains("/full") && problem.contains("neither votes nor leads until there is disk space"),
@@ -267,32 +267,32 @@ async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
     );
     assert_eq!((view.is_leader, view.has_quorum, full.still_leads()), (false, false, None));
 
-    let next = net.until_one_leads(&[2, 3]).await;
+    let next = net.wait_for_leader(&[2, 3]).await;
     assert!(net.node(next).ledger().jobs_below >= JobId(50));
 
     let voters = net.node(next).view().borrow().voters.iter().copied().collect();
     let voting = net.node(next).voting(&voters).await.unwrap();
-    assert_eq!(voting, BTreeSet::from([id(2), id(3)]), "it answers, and does not vote");
+    assert_eq!(voting, BTreeSet::from([id(2), id(3)]), "a node with a full disk responds, but cannot vote");
 
     // Once the disk has space, the node rejoins automatically.
     writes_left.store(usize::MAX, Ordering::SeqCst);
-    net.node(next).propose(jobs(70)).await.unwrap();
+    net.node(next).propose(jobs_entry(70)).await.unwrap();
     let mut applied = full.applied();
     applied.wait_for(|_| full.ledger().jobs_below == JobId(70)).await.unwrap();
-    until(&full, |view| view.problem.is_none() && view.leader == Some(id(next))).await;
+    wait_for_view(&full, |view| view.problem.is_none() && view.leader == Some(id(next))).await;
     assert_eq!(net.node(next).voting(&voters).await.unwrap(), voters);
 
     // A node whose disk was full restarts from its files, which end with half a record.
     writes_left.store(0, Ordering::SeqCst);
-    net.node(next).propose(jobs(80)).await.unwrap();
-    until(&full, |view| view.problem.is_some()).await;
+    net.node(next).propose(jobs_entry(80)).await.unwrap();
+    wait_for_view(&full, |view| view.problem.is_some()).await;
     net.kill(1);
     drop(full);
     sleep(Duration::from_millis(1)).await;
-    let again = net.start(1, Box::new(disk)).await.unwrap();
-    net.node(next).propose(jobs(90)).await.unwrap();
-    let mut applied = again.applied();
-    applied.wait_for(|_| again.ledger().jobs_below == JobId(90)).await.unwrap();
+    let restarted = net.start(1, Box::new(disk)).await.unwrap();
+    net.node(next).propose(jobs_entry(90)).await.unwrap();
+    let mut applied = restarted.applied();
+    applied.wait_for(|_| restarted.ledger().jobs_below == JobId(90)).await.unwrap();
 }
 
 /// A disk that becomes full when the flag is set. The next append then waits at the barrier at its beginning and its
@@ -300,7 +300,7 @@ async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
 struct BlockingDisk(Memory, Arc<AtomicBool>, Arc<Barrier>);
 
 impl BlockingDisk {
-    fn take(&self) -> io::Result<()> {
+    fn consume_space(&self) -> io::Result<()> {
         if self.1.load(Ordering::SeqCst) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
@@ -311,24 +311,24 @@ impl Disk for BlockingDisk {
     }
 
     fn replace(&mut self, name: &str, content: &[u8]) -> io::Result<()> {
-        self.take()?;
+        self.consume_space()?;
         self.0.replace(name, content)
     }
 
-    fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()> {
-        self.take().inspect_err(|_| {
+    fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.consume_space().inspect_err(|_| {
             self.2.wait();
             self.2.wait();
         })?;
-        self.0.append(name, more)
+        self.0.append(name, bytes)
     }
 
-    fn cut(&mut self, name: &str, len: u64) -> io::Result<()> {
-        self.take()?;
-        self.0.cut(name, len)
+    fn truncate(&mut self, name: &str, len: u64) -> io::Result<()> {
+        self.consume_space()?;
+        self.0.truncate(name, len)
     }
 
-    fn place(&self, name: &str) -> String {
+    fn display_path(&self, name: &str) -> String {
         format!("/slow/{name}")
     }
 }
@@ -339,18 +339,18 @@ async fn a_node_can_shut_down_during_a_write_to_a_full_disk() {
     let disk = BlockingDisk(Memory::new(), Arc::clone(&is_full), Arc::clone(&barrier));
     let node = Net::default().start(1, Box::new(disk)).await.unwrap();
     node.found().await.unwrap();
-    let meet = || {
+    let rendezvous = || {
         let barrier = Arc::clone(&barrier);
         tokio::task::spawn_blocking(move || barrier.wait())
     };
     is_full.store(true, Ordering::SeqCst);
     let proposer = node.clone();
-    let proposing = tokio::spawn(async move { proposer.propose(jobs(10)).await });
-    meet().await.unwrap();
+    let proposing = tokio::spawn(async move { proposer.propose(jobs_entry(10)).await });
+    rendezvous().await.unwrap();
     let mut stopping = Box::pin(node.shutdown());
-    assert!(stopping.as_mut().now_or_never().is_none(), "it is writing");
-    meet().await.unwrap();
-    timeout(Duration::from_secs(20), stopping).await.expect("it waits for room");
+    assert!(stopping.as_mut().now_or_never().is_none(), "the shutdown waits for the write");
+    rendezvous().await.unwrap();
+    timeout(Duration::from_secs(20), stopping).await.expect("the shutdown is blocked on disk space");
     assert!(proposing.await.unwrap().is_err());
 }
 
@@ -360,32 +360,32 @@ async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
     let (disk, writes_left) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
     let node = net.start(1, Box::new(LimitedDisk(disk.clone(), Arc::clone(&writes_left)))).await.unwrap();
     node.found().await.unwrap();
-    node.propose(jobs(10)).await.unwrap();
+    node.propose(jobs_entry(10)).await.unwrap();
     for round in 1..3 {
         // The disk has space for no write in the first round and for one in the second. An entry needs two.
         writes_left.store(round - 1, Ordering::SeqCst);
-        let refused = node.propose(jobs(10 + round as u32)).await;
+        let refused = node.propose(jobs_entry(10 + round as u32)).await;
         let Err(ProposeError::Full(why)) = &refused else { panic!("round {round}: {refused:?}") };
         assert!(why.contains("/full"), "{why}");
-        let view = until(&node, |view| view.problem.is_some()).await;
+        let view = wait_for_view(&node, |view| view.problem.is_some()).await;
         assert!(view.problem.as_ref().unwrap().contains("nothing new is stored until there is disk space"), "{view:?}");
         assert!(view.is_leader && !view.has_quorum && node.still_leads().is_some());
         assert_eq!(node.voting(&BTreeSet::from([id(1)])).await.unwrap(), BTreeSet::new());
         // After hours on a full disk the node still answers.
         sleep(Duration::from_secs(10_000)).await;
-        assert!(matches!(node.propose(jobs(99)).await, Err(ProposeError::Full(_))));
+        assert!(matches!(node.propose(jobs_entry(99)).await, Err(ProposeError::Full(_))));
 
         writes_left.store(usize::MAX, Ordering::SeqCst);
-        until(&node, |view| view.problem.is_none() && view.has_quorum).await;
+        wait_for_view(&node, |view| view.problem.is_none() && view.has_quorum).await;
         assert_eq!(node.still_leads(), Some(Term(1)), "in the same term");
-        node.propose(jobs(20 + round as u32)).await.unwrap();
+        node.propose(jobs_entry(20 + round as u32)).await.unwrap();
         assert_eq!(node.ledger().jobs_below, JobId(20 + round as u32));
     }
     node.shutdown().await;
-    let again = net.start(1, Box::new(disk.clone())).await.unwrap();
-    until(&again, |view| view.is_leader).await;
-    assert_eq!(again.ledger().jobs_below, JobId(22));
-    again.shutdown().await;
+    let restarted = net.start(1, Box::new(disk.clone())).await.unwrap();
+    wait_for_view(&restarted, |view| view.is_leader).await;
+    assert_eq!(restarted.ledger().jobs_below, JobId(22));
+    restarted.shutdown().await;
 
     // A node that starts on a full disk leads as soon as there is space, and can be shut down while the disk is full.
     writes_left.store(0, Ordering::SeqCst);
@@ -393,9 +393,9 @@ async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
     sleep(Duration::from_secs(100)).await;
     assert!(!node.view().borrow().is_leader && node.view().borrow().problem.is_some());
     writes_left.store(usize::MAX, Ordering::SeqCst);
-    until(&node, |view| view.is_leader).await;
+    wait_for_view(&node, |view| view.is_leader).await;
     writes_left.store(0, Ordering::SeqCst);
-    assert!(node.propose(jobs(30)).await.is_err());
+    assert!(node.propose(jobs_entry(30)).await.is_err());
     node.shutdown().await;
 }
 
@@ -407,9 +407,9 @@ async fn bootstrap_reports_a_full_disk() {
         match net.start(1, Box::new(disk)).await {
             Err(error) => assert!(matches!(&error, QuorumError::Io { .. }), "{error}"),
             Ok(node) => {
-                let error = node.found().await.expect_err("it has no room");
+                let error = node.found().await.expect_err("the disk is full");
                 let is_reported = matches!(error, QuorumError::Io { .. } | QuorumError::Stopped(_));
-                assert!(is_reported && error.to_string().contains("/full"), "room for {writes_left}: {error}");
+                assert!(is_reported && error.to_string().contains("/full"), "space for {writes_left} writes: {error}");
             }
         }
     }
@@ -420,15 +420,15 @@ async fn a_node_of_another_cluster_is_refused_and_both_sides_report_it() {
     let net = Net::default();
     let foreign_node = net.start(2, Box::new(Memory::new())).await.unwrap();
     foreign_node.found().await.unwrap();
-    foreign_node.propose(jobs(5)).await.unwrap();
+    foreign_node.propose(jobs_entry(5)).await.unwrap();
     net.start(1, Box::new(Memory::new())).await.unwrap();
     net.node(1).found().await.unwrap();
     net.node(1).candidates(vec![(id(2), common::rank(2))]);
-    let theirs = net.until(2, |view| view.problem.is_some()).await;
-    let problem = theirs.problem.unwrap();
+    let foreign_view = net.wait_for_view(2, |view| view.problem.is_some()).await;
+    let problem = foreign_view.problem.unwrap();
     assert!(problem.contains("belongs to another cluster") && problem.contains("--data-dir"), "{problem}");
-    assert!(theirs.is_leader);
-    let ours = net.until(1, |view| view.problem.is_some()).await;
-    assert!(ours.problem.unwrap().contains("belongs to another cluster") && ours.is_leader);
+    assert!(foreign_view.is_leader);
+    let local_view = net.wait_for_view(1, |view| view.problem.is_some()).await;
+    assert!(local_view.problem.unwrap().contains("belongs to another cluster") && local_view.is_leader);
     assert_eq!((foreign_node.ledger().jobs_below, net.node(1).ledger().jobs_below), (JobId(5), JobId(0)));
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Net, config, id, jobs};
+use common::{Net, config, id, jobs_entry};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId, Term};
@@ -17,9 +17,9 @@ use starling_quorum::{Memory, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport
 use tokio::time::{sleep, timeout};
 
 /// Forwards requests, and records each with its sender.
-struct Tap(Arc<dyn Transport>, NodeId, Arc<Mutex<Vec<(NodeId, Bytes)>>>);
+struct RecordingTransport(Arc<dyn Transport>, NodeId, Arc<Mutex<Vec<(NodeId, Bytes)>>>);
 
-impl Transport for Tap {
+impl Transport for RecordingTransport {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         self.2.lock().unwrap().push((self.1, request.clone()));
         self.0.call(to, request).boxed()
@@ -28,34 +28,34 @@ impl Transport for Tap {
 
 /// Starts three voters, and returns the requests that they have sent, which include every kind.
 async fn record_requests(net: &Net) -> Vec<(NodeId, Bytes)> {
-    let seen = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::new(Mutex::new(Vec::new()));
     for number in 1..=3 {
-        let tap = Tap(net.port(number), id(number), Arc::clone(&seen));
+        let tap = RecordingTransport(net.transport(number), id(number), Arc::clone(&recorded));
         let quorum = Quorum::start_on(config(number), Arc::new(tap), Box::new(Memory::new())).await.unwrap();
         net.add(number, quorum);
     }
     net.node(1).found().await.unwrap();
     net.announce_candidates();
     for number in 1..=3 {
-        net.until(number, |view| view.voters.len() == 3 && view.learners.is_empty()).await;
+        net.wait_for_view(number, |view| view.voters.len() == 3 && view.learners.is_empty()).await;
     }
-    net.node(1).propose(jobs(7)).await.unwrap();
+    net.node(1).propose(jobs_entry(7)).await.unwrap();
     net.isolate(1);
-    let leader = net.until_one_leads(&[2, 3]).await;
-    net.node(leader).propose(jobs(8)).await.unwrap();
+    let leader = net.wait_for_leader(&[2, 3]).await;
+    net.node(leader).propose(jobs_entry(8)).await.unwrap();
     net.heal();
-    net.until(1, |view| view.leader == Some(id(leader))).await;
-    let seen = seen.lock().unwrap().clone();
-    assert!(seen.len() > 30);
-    seen
+    net.wait_for_view(1, |view| view.leader == Some(id(leader))).await;
+    let recorded = recorded.lock().unwrap().clone();
+    assert!(recorded.len() > 30);
+    recorded
 }
 
 async fn assert_healthy(net: &Net, term: Term) {
-    let leader = net.until_one_leads(&[1, 2, 3]).await;
+    let leader = net.wait_for_leader(&[1, 2, 3]).await;
     assert_eq!(net.node(leader).still_leads(), Some(term), "nobody was deposed");
-    net.node(leader).propose(jobs(9)).await.unwrap();
+    net.node(leader).propose(jobs_entry(9)).await.unwrap();
     for number in 1..=3 {
-        let view = net.until(number, |view| view.leader == Some(id(leader))).await;
+        let view = net.wait_for_view(number, |view| view.leader == Some(id(leader))).await;
         assert_eq!(view.problem, None);
         let node = net.node(number);
         let mut applied = node.applied();
@@ -67,20 +67,23 @@ async fn assert_healthy(net: &Net, term: Term) {
 #[tokio::test(start_paused = true)]
 async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing() {
     let net = Net::default();
-    let seen = record_requests(&net).await;
+    let recorded = record_requests(&net).await;
     let term = net.leaders()[0].still_leads().unwrap();
     let mut random = 7u64;
     let mut next = || {
         random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (random >> 33) as usize
     };
-    for (from, request) in seen.iter().take(400) {
+    for (from, request) in recorded.iter().take(400) {
         // The cluster's id stays intact. Otherwise every request would be refused by its first check.
         let mut bad = request.to_vec();
         let offset = 20 + next() % (bad.len() - 20);
         bad.truncate(offset);
         assert!(!net.node(2).answer(*from, bad.into()).await.is_empty());
-        assert!(!net.node(3).answer(id(9), request.clone()).await.is_empty(), "it is another's");
+        assert!(
+            !net.node(3).answer(id(9), request.clone()).await.is_empty(),
+            "a request from the wrong sender gets a response"
+        );
     }
     for len in [0, 1, 17, 18, 100, 70_000] {
         let noise: Vec<u8> = (0..len).map(|_| next() as u8).collect();
@@ -94,9 +97,9 @@ async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing()
 #[tokio::test(start_paused = true)]
 async fn replayed_requests_change_nothing() {
     let net = Net::default();
-    let seen = record_requests(&net).await;
+    let recorded = record_requests(&net).await;
     let term = net.leaders()[0].still_leads().unwrap();
-    for (from, request) in seen.iter().rev().chain(&seen) {
+    for (from, request) in recorded.iter().rev().chain(&recorded) {
         for number in (1..=3).filter(|number| id(*number) != *from) {
             net.node(number).answer(*from, request.clone()).await;
         }
@@ -109,18 +112,18 @@ async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
     let net = Net::default();
     net.set_outdated(3, true);
     net.cluster(3).await;
-    net.node(1).propose(jobs(7)).await.unwrap();
+    net.node(1).propose(jobs_entry(7)).await.unwrap();
     assert_eq!(net.node(1).view().borrow().problem, None);
 
     net.node(1).propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
-    let problem = net.until(1, |view| view.problem.is_some()).await.problem.unwrap();
+    let problem = net.wait_for_view(1, |view| view.problem.is_some()).await.problem.unwrap();
     assert!(
         problem.starts_with(&format!("node {} cannot read the ledger, which needs protocol 11", id(3))),
         "{problem}"
     );
     net.start(4, Box::new(Memory::new())).await.unwrap();
     net.announce_candidates();
-    net.until(1, |view| view.voters == [id(1), id(2), id(4)]).await;
+    net.wait_for_view(1, |view| view.voters == [id(1), id(2), id(4)]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,7 +136,7 @@ async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
     first.propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
     // The entry leaves the log, and the leader is restarted.
     for below in 0..100 {
-        first.propose(jobs(below)).await.unwrap();
+        first.propose(jobs_entry(below)).await.unwrap();
     }
     sleep(Duration::from_secs(30)).await;
     first.shutdown().await;
@@ -149,7 +152,7 @@ async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
     assert!(net.node(2).is_new() && net.node(3).is_new());
 
     [2, 3].into_iter().for_each(|number| net.set_outdated(number, false));
-    net.until(2, |view| view.voters.len() == 3).await;
+    net.wait_for_view(2, |view| view.voters.len() == 3).await;
     assert_eq!(net.node(2).ledger().protocol(), 11);
     // A node that has the entry only from the snapshot refuses outdated ones too.
     net.set_outdated(3, true);

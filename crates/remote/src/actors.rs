@@ -30,7 +30,7 @@ use crate::spawned::Snapshots;
 use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, ToHost};
 
 /// The timeout of a request to another node.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two checks for hosted actors that have stopped. actix does not report an actor's end.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of nodes that are queried concurrently.
@@ -60,7 +60,7 @@ pub trait Directory: Send + Sync + 'static {
 
     /// Sends a request to the leader. `Err` if no leader is found in time or no answer comes. The leader may have
     /// received the request even then.
-    fn ask(&self, actors: &Actors, question: Ask) -> BoxFuture<'static, Result<Answer, String>>;
+    fn ask(&self, actors: &Actors, request: Ask) -> BoxFuture<'static, Result<Answer, String>>;
 
     /// Reports that an actor of this node no longer holds its name.
     fn release(&self, name: String, actor: u64);
@@ -82,9 +82,9 @@ thread_local! {
 
 /// Runs `decode`. Addresses that it decodes belong to `actors`.
 pub(crate) fn scope<R>(actors: &Actors, decode: impl FnOnce() -> R) -> R {
-    let before = SCOPE.replace(Some(actors.clone()));
+    let previous = SCOPE.replace(Some(actors.clone()));
     let decoded = decode();
-    SCOPE.set(before);
+    SCOPE.set(previous);
     decoded
 }
 
@@ -205,9 +205,9 @@ impl Actors {
     ///
     /// # Errors
     /// The reason why there is no answer. The leader may have received the request even then.
-    pub async fn ask_directory(&self, question: Ask) -> Result<Answer, String> {
+    pub async fn ask_directory(&self, request: Ask) -> Result<Answer, String> {
         match self.directory() {
-            Some(directory) => directory.ask(self, question).await,
+            Some(directory) => directory.ask(self, request).await,
             None => Err(format!("the mesh has no scheduler: start one with `{} --role scheduler`", command_name())),
         }
     }
@@ -218,20 +218,20 @@ impl Actors {
     }
 
     async fn claim_name(&self, name: &str, hosted: &HostedActor) -> Result<(), RegisterError> {
-        let taken_by = |node| Err(RegisterError::NameTaken { name: name.to_owned(), node });
-        let not_known = |problem| Err(RegisterError::NotKnown { name: name.to_owned(), problem });
+        let taken_error = |node| Err(RegisterError::NameTaken { name: name.to_owned(), node });
+        let unknown_error = |problem| Err(RegisterError::NotKnown { name: name.to_owned(), problem });
         if let Some(directory) = self.directory() {
             let (actor, type_name) = (hosted.id, hosted.type_name.to_owned());
             let claim = Ask::Claim { name: name.to_owned(), actor, type_name };
             return match directory.ask(self, claim).await {
                 Ok(Answer::Done) => Ok(()),
-                Ok(Answer::Taken(node)) => taken_by(node),
-                Ok(Answer::Problem(problem)) | Err(problem) => not_known(problem),
-                Ok(other) => not_known(format!("unexpected answer of the scheduler's node: {other:?}")),
+                Ok(Answer::Taken(node)) => taken_error(node),
+                Ok(Answer::Problem(problem)) | Err(problem) => unknown_error(problem),
+                Ok(other) => unknown_error(format!("unexpected answer of the scheduler's node: {other:?}")),
             };
         }
         match self.ask_nodes_for(name).await {
-            Ok(holder) => taken_by(holder.node),
+            Ok(holder) => taken_error(holder.node),
             // A holder on a node that does not answer could not be reached anyway.
             Err(_) => Ok(()),
         }
@@ -271,9 +271,9 @@ impl Actors {
     pub async fn lookup<A: Actor>(&self, name: impl Into<String>) -> Result<RemoteAddr<A>, RemoteError> {
         let name = name.into();
         let holder = self.find(&name).await?;
-        let wanted = type_name::<A>();
-        if holder.type_name != wanted {
-            return Err(RemoteError::WrongActor { name, held: holder.type_name, wanted: wanted.to_owned() });
+        let expected = type_name::<A>();
+        if holder.type_name != expected {
+            return Err(RemoteError::WrongActor { name, held: holder.type_name, wanted: expected.to_owned() });
         }
         Ok(self.address(name, &holder))
     }
@@ -320,7 +320,7 @@ impl Actors {
     async fn ask_nodes_for(&self, name: &str) -> Result<Holder, RemoteError> {
         let ask = |node| self.ask_node::<Option<ActorInfo>>(node, move |ask| ToHost::WhoIs { ask, name });
         let mut problem = None;
-        let mut answers = futures::stream::iter(self.other_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
+        let mut answers = futures::stream::iter(self.remote_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some(info)) => return Ok(self.holder(info, node)),
@@ -338,10 +338,10 @@ impl Actors {
     }
 
     async fn find_members(&self, group: &str) -> Vec<Holder> {
-        let here = self.shared.table.group(group).into_iter().map(|hosted| self.holder(hosted.info(), self.node()));
-        let mut members: Vec<Holder> = here.collect();
+        let local = self.shared.table.group(group).into_iter().map(|hosted| self.holder(hosted.info(), self.node()));
+        let mut members: Vec<Holder> = local.collect();
         let ask = |node| self.ask_node::<Vec<ActorInfo>>(node, move |ask| ToHost::Group { ask, name: group });
-        let mut answers = futures::stream::iter(self.other_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
+        let mut answers = futures::stream::iter(self.remote_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(infos) => members.extend(infos.into_iter().take(MEMBERS_MAX).map(|info| self.holder(info, node))),
@@ -361,7 +361,7 @@ impl Actors {
         // The link lives only as long as this value.
         let peer = self.peer(node);
         let pending = peer.ask_node(item);
-        let answered = async {
+        let response = async {
             let Ok(answer) = pending.map_err(|LinkLost(reason)| reason.to_string())?.await else {
                 return Err(peer
                     .lost()
@@ -370,15 +370,15 @@ impl Actors {
             let payload = answer.map_err(|why| format!("it refused: {why:?}"))?;
             postcard::from_bytes(&payload).map_err(|error| format!("its answer cannot be decoded: {error}"))
         };
-        let answer = timeout(QUESTION_TIMEOUT, answered).await;
+        let answer = timeout(REQUEST_TIMEOUT, response).await;
         (node, answer.unwrap_or_else(|_| Err("it does not answer".to_owned())))
     }
 
     /// The other nodes that may host actors.
-    pub(crate) fn other_hosts(&self) -> Vec<NodeId> {
+    pub(crate) fn remote_hosts(&self) -> Vec<NodeId> {
         let members = self.shared.mesh.members();
-        let others = members.iter().filter(|member| member.info.role != Role::Client && member.node != self.node());
-        others.map(|member| member.node).collect()
+        let hosts = members.iter().filter(|member| member.info.role != Role::Client && member.node != self.node());
+        hosts.map(|member| member.node).collect()
     }
 
     pub(crate) fn hosted(&self, actor: ActorId) -> Option<Arc<HostedActor>> {

@@ -26,9 +26,9 @@ use crate::receipt::Receipt;
 use crate::wire::{ActorId, MESSAGE_BYTES_MAX, NoReply, WINDOW};
 
 /// The default time limit for an answer.
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before a name without a holder is looked up again.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The address of an actor of type `A`, on this node or another. It is cheap to clone. It can be part of a message or
 /// an argument of a task; there it belongs to the node that receives it.
@@ -111,16 +111,16 @@ impl<A: Actor> Clone for RemoteAddr<A> {
 impl<A: Actor> RemoteAddr<A> {
     pub(crate) fn new(actors: &Actors, name: Option<String>, node: NodeId, actor: ActorId) -> RemoteAddr<A> {
         let location = ActorLocation { node, actor, route: ActorRoute::Unknown };
-        RemoteAddr::of(Some(actors), name, location)
+        RemoteAddr::from_parts(Some(actors), name, location)
     }
 
     pub(crate) fn local(actors: &Actors, name: Option<String>, hosted: &Arc<HostedActor>) -> RemoteAddr<A> {
         let location =
             ActorLocation { node: actors.node(), actor: hosted.id, route: ActorRoute::Local(Arc::downgrade(hosted)) };
-        RemoteAddr::of(Some(actors), name, location)
+        RemoteAddr::from_parts(Some(actors), name, location)
     }
 
-    fn of(actors: Option<&Actors>, name: Option<String>, location: ActorLocation) -> RemoteAddr<A> {
+    fn from_parts(actors: Option<&Actors>, name: Option<String>, location: ActorLocation) -> RemoteAddr<A> {
         let actors = actors.map_or_else(OnceLock::new, |actors| OnceLock::from(actors.clone()));
         RemoteAddr { inner: Arc::new(AddrInner { name, actors, location: Mutex::new(location) }), actor: PhantomData }
     }
@@ -155,7 +155,7 @@ impl<A: Actor> RemoteAddr<A> {
     where
         A: Accepts<M>,
     {
-        Asking { addr: self.clone(), message, deadline: DEADLINE }
+        Asking { addr: self.clone(), message, deadline: DEFAULT_TIMEOUT }
     }
 
     /// As [`send`](RemoteAddr::send), without a deadline, and without waiting for the next holder of the name. For
@@ -187,11 +187,13 @@ impl<A: Actor> RemoteAddr<A> {
         A: Accepts<M>,
     {
         let route = self.route().await?;
-        self.inner.check_lost(&route)?;
+        self.inner.check_lost_messages(&route)?;
         match &route {
             ActorRoute::Local(hosted) => {
-                let hosted =
-                    hosted.upgrade().filter(|hosted| hosted.is_reachable()).ok_or_else(|| self.inner.stopped())?;
+                let hosted = hosted
+                    .upgrade()
+                    .filter(|hosted| hosted.is_reachable())
+                    .ok_or_else(|| self.inner.stopped_error())?;
                 hosted.local.acquire().await;
                 self.deliver_locally(&hosted, message);
                 Ok(())
@@ -202,10 +204,10 @@ impl<A: Actor> RemoteAddr<A> {
                 }
                 let permit = match target.window.acquire().await {
                     Ok(permit) => permit,
-                    Err(_) => return Err(self.inner.lost(target)),
+                    Err(_) => return Err(self.inner.link_error(target)),
                 };
                 let queued = with_encoded(&message, |payload| target.tell(&M::DEF, payload))?;
-                queued.map_err(|lost| self.inner.node_lost(lost))?;
+                queued.map_err(|lost| self.inner.node_lost_error(lost))?;
                 permit.forget();
                 Ok(())
             }
@@ -223,29 +225,30 @@ impl<A: Actor> RemoteAddr<A> {
     where
         A: Accepts<M>,
     {
-        let route = match self.inner.current_route().and_then(|route| self.inner.check_lost(&route).map(|()| route)) {
-            Ok(route) => route,
-            Err(error) => return Err(Refused { message, error }),
-        };
+        let route =
+            match self.inner.current_route().and_then(|route| self.inner.check_lost_messages(&route).map(|()| route)) {
+                Ok(route) => route,
+                Err(error) => return Err(Refused { message, error }),
+            };
         match &route {
             ActorRoute::Local(hosted) => {
                 let Some(hosted) = hosted.upgrade().filter(|hosted| hosted.is_reachable()) else {
-                    return Err(Refused { message, error: self.inner.stopped() });
+                    return Err(Refused { message, error: self.inner.stopped_error() });
                 };
                 if !hosted.local.try_acquire() {
-                    return Err(Refused { message, error: self.inner.full() });
+                    return Err(Refused { message, error: self.inner.full_error() });
                 }
                 self.deliver_locally(&hosted, message);
                 Ok(())
             }
             ActorRoute::Remote(target) => {
                 let queued = match target.window.try_acquire() {
-                    Ok(_) if target.is_congested() => Err(self.inner.full()),
+                    Ok(_) if target.is_congested() => Err(self.inner.full_error()),
                     Ok(permit) => with_encoded(&message, |payload| target.tell(&M::DEF, payload))
-                        .and_then(|queued| queued.map_err(|lost| self.inner.node_lost(lost)))
+                        .and_then(|queued| queued.map_err(|lost| self.inner.node_lost_error(lost)))
                         .map(|()| permit.forget()),
-                    Err(tokio::sync::TryAcquireError::NoPermits) => Err(self.inner.full()),
-                    Err(tokio::sync::TryAcquireError::Closed) => Err(self.inner.lost(target)),
+                    Err(tokio::sync::TryAcquireError::NoPermits) => Err(self.inner.full_error()),
+                    Err(tokio::sync::TryAcquireError::Closed) => Err(self.inner.link_error(target)),
                 };
                 queued.map_err(|error| Refused { message, error })
             }
@@ -267,16 +270,16 @@ impl<A: Actor> RemoteAddr<A> {
             }
             ActorRoute::Remote(target) => {
                 if let Ok(permit) = target.window.acquire().await
-                    && let Ok(marked) = target.mark()
+                    && let Ok(ack_rx) = target.flush_marker()
                 {
                     permit.forget();
-                    // If the actor has stopped or the link is lost, `check_lost` reports the lost messages.
-                    let _ = marked.await;
+                    // If the actor has stopped or the link is lost, `check_lost_messages` reports the lost messages.
+                    let _ = ack_rx.await;
                 }
             }
             ActorRoute::Unknown => {}
         }
-        self.inner.check_lost(&route)
+        self.inner.check_lost_messages(&route)
     }
 
     /// Waits until the actor has stopped or its node is gone. This watches the actor that the address leads to at the
@@ -303,8 +306,8 @@ impl<A: Actor> RemoteAddr<A> {
                     return Ok(Ended::Stopped);
                 }
                 Ok(ActorRoute::Remote(target)) => {
-                    let mut changed = target.watch();
-                    let gone = changed.wait_for(|is_gone| *is_gone || target.peer().lost().is_some()).await;
+                    let mut gone_rx = target.watch();
+                    let gone = gone_rx.wait_for(|is_gone| *is_gone || target.peer().lost().is_some()).await;
                     if gone.is_ok_and(|is_gone| *is_gone) {
                         return Ok(Ended::Stopped);
                     }
@@ -319,7 +322,7 @@ impl<A: Actor> RemoteAddr<A> {
             if !actors.is_member(node) {
                 return Ok(Ended::NodeLost);
             }
-            sleep(RETRY_AFTER).await;
+            sleep(LOOKUP_RETRY_INTERVAL).await;
             let location = self.inner.location();
             if location.node != node || location.actor != actor {
                 return Ok(Ended::Stopped);
@@ -346,7 +349,7 @@ impl<A: Actor> RemoteAddr<A> {
         match self.inner.current_route() {
             Ok(route) => Ok(route),
             Err(RemoteError::Stopped { .. } | RemoteError::NodeLost { .. }) if self.inner.name.is_some() => {
-                self.inner.look_up::<A>().await?;
+                self.inner.resolve_name::<A>().await?;
                 self.inner.current_route()
             }
             Err(error) => Err(error),
@@ -357,16 +360,18 @@ impl<A: Actor> RemoteAddr<A> {
     where
         A: Accepts<M>,
     {
-        let until = Instant::now() + deadline;
+        let expires_at = Instant::now() + deadline;
         let mut message = Some(message);
         loop {
-            let sent = timeout_at(until, self.ask_once(&mut message)).await;
+            let sent = timeout_at(expires_at, self.ask_once(&mut message)).await;
             match sent {
                 Ok(Err(RemoteError::NotHeld { .. } | RemoteError::Stopped { .. } | RemoteError::NodeLost { .. }))
-                    if self.inner.name.is_some() && message.is_some() && Instant::now() + RETRY_AFTER < until =>
+                    if self.inner.name.is_some()
+                        && message.is_some()
+                        && Instant::now() + LOOKUP_RETRY_INTERVAL < expires_at =>
                 {
                     // The message was not sent, so the name's next holder gets it.
-                    sleep(RETRY_AFTER).await;
+                    sleep(LOOKUP_RETRY_INTERVAL).await;
                 }
                 Ok(outcome) => return outcome,
                 Err(_) => return Err(RemoteError::Deadline { actor: self.inner.label(), deadline }),
@@ -381,41 +386,43 @@ impl<A: Actor> RemoteAddr<A> {
         A: Accepts<M>,
     {
         let route = self.route().await?;
-        self.inner.check_lost(&route)?;
+        self.inner.check_lost_messages(&route)?;
         match &route {
             ActorRoute::Local(hosted) => {
-                let hosted =
-                    hosted.upgrade().filter(|hosted| hosted.is_reachable()).ok_or_else(|| self.inner.stopped())?;
+                let hosted = hosted
+                    .upgrade()
+                    .filter(|hosted| hosted.is_reachable())
+                    .ok_or_else(|| self.inner.stopped_error())?;
                 hosted.local.acquire().await;
-                let Some(message) = message.take() else { return Err(self.inner.stopped()) };
-                let (result, waiting) = oneshot::channel();
+                let Some(message) = message.take() else { return Err(self.inner.stopped_error()) };
+                let (reply_tx, reply_rx) = oneshot::channel();
                 let receipt = Receipt::new(hosted.local.clone());
                 if let Some(addr) = hosted.addr.downcast_ref::<Addr<A>>() {
-                    addr.do_send(Delivered::here(message, result, receipt));
+                    addr.do_send(Delivered::local_ask(message, reply_tx, receipt));
                 }
                 drop(hosted);
-                waiting.await.map_err(|_| self.inner.stopped())
+                reply_rx.await.map_err(|_| self.inner.stopped_error())
             }
             ActorRoute::Remote(target) => {
-                let permit = target.window.acquire().await.map_err(|_| self.inner.lost(target))?;
-                let Some(taken) = message.take() else { return Err(self.inner.stopped()) };
-                let sent = with_encoded(&taken, |payload| target.ask(&M::DEF, payload))?;
-                let waiting = match sent {
-                    Ok(waiting) => waiting,
+                let permit = target.window.acquire().await.map_err(|_| self.inner.link_error(target))?;
+                let Some(request) = message.take() else { return Err(self.inner.stopped_error()) };
+                let sent = with_encoded(&request, |payload| target.ask(&M::DEF, payload))?;
+                let reply_rx = match sent {
+                    Ok(reply_rx) => reply_rx,
                     Err(lost) => {
-                        *message = Some(taken);
-                        return Err(self.inner.node_lost(lost));
+                        *message = Some(request);
+                        return Err(self.inner.node_lost_error(lost));
                     }
                 };
                 permit.forget();
-                let Ok(answer) = target.peer().poller.wait(waiting).await else {
+                let Ok(answer) = target.peer().poller.wait(reply_rx).await else {
                     if !target.peer().was_open() {
-                        *message = Some(taken);
+                        *message = Some(request);
                     }
-                    return Err(self.inner.lost(target));
+                    return Err(self.inner.link_error(target));
                 };
                 if answer == Err(NoReply::NoActor) {
-                    *message = Some(taken);
+                    *message = Some(request);
                 }
                 self.inner.result::<M>(answer)
             }
@@ -443,19 +450,22 @@ impl AddrInner {
         match &location.route {
             ActorRoute::Local(hosted) => {
                 let is_reachable = hosted.upgrade().is_some_and(|hosted| hosted.is_reachable());
-                return if is_reachable { Ok(location.route.clone()) } else { Err(self.stopped()) };
+                return if is_reachable { Ok(location.route.clone()) } else { Err(self.stopped_error()) };
             }
             ActorRoute::Remote(target) if target.is_usable() => return Ok(location.route.clone()),
             // Messages that were lost with the link are reported first.
             ActorRoute::Remote(target) if *target.is_gone.borrow() => {
                 let lost = target.take_lost_tells();
                 drop(location);
-                return Err(lost.map_or_else(|| self.stopped(), |(messages, why)| self.undelivered(messages, &why)));
+                return Err(lost.map_or_else(
+                    || self.stopped_error(),
+                    |(messages, cause)| self.undelivered_error(messages, &cause),
+                ));
             }
             ActorRoute::Remote(target) => {
-                if let Some((messages, why)) = target.take_lost_tells() {
+                if let Some((messages, cause)) = target.take_lost_tells() {
                     drop(location);
-                    return Err(self.undelivered(messages, &why));
+                    return Err(self.undelivered_error(messages, &cause));
                 }
             }
             ActorRoute::Unknown => {}
@@ -466,14 +476,14 @@ impl AddrInner {
             let hosted = actors.hosted(actor);
             location.route = hosted.map_or(ActorRoute::Unknown, |hosted| ActorRoute::Local(Arc::downgrade(&hosted)));
             let is_local = matches!(location.route, ActorRoute::Local(_));
-            return if is_local { Ok(location.route.clone()) } else { Err(self.stopped()) };
+            return if is_local { Ok(location.route.clone()) } else { Err(self.stopped_error()) };
         }
         if !actors.may_be_up(node) {
             let reason = "it has left the mesh, or does not answer".to_owned();
-            return Err(RemoteError::NodeLost { actor: self.label_in(&location), node, reason });
+            return Err(RemoteError::NodeLost { actor: self.label_at(&location), node, reason });
         }
         let target = actors.target(node, actor).map_err(|LinkLost(reason)| RemoteError::NodeLost {
-            actor: self.label_in(&location),
+            actor: self.label_at(&location),
             node,
             reason: reason.to_string(),
         })?;
@@ -482,7 +492,7 @@ impl AddrInner {
     }
 
     /// Sets the location to that of the name's current holder.
-    async fn look_up<A: Actor>(&self) -> Result<(), RemoteError> {
+    async fn resolve_name<A: Actor>(&self) -> Result<(), RemoteError> {
         let Some(name) = &self.name else { return Ok(()) };
         let holder = self.actors()?.find(name).await?;
         if holder.type_name != type_name::<A>() {
@@ -495,15 +505,15 @@ impl AddrInner {
     }
 
     /// Reports the messages that were lost since the last call.
-    fn check_lost(&self, route: &ActorRoute) -> Result<(), RemoteError> {
+    fn check_lost_messages(&self, route: &ActorRoute) -> Result<(), RemoteError> {
         match route {
             ActorRoute::Local(hosted) => match hosted.upgrade().map_or(0, |hosted| hosted.local.take_dropped()) {
                 0 => Ok(()),
-                messages => Err(self.undelivered(messages, &NoReply::Stopped)),
+                messages => Err(self.undelivered_error(messages, &NoReply::Stopped)),
             },
-            ActorRoute::Remote(target) => {
-                target.take_lost_tells().map_or(Ok(()), |(messages, why)| Err(self.undelivered(messages, &why)))
-            }
+            ActorRoute::Remote(target) => target
+                .take_lost_tells()
+                .map_or(Ok(()), |(messages, cause)| Err(self.undelivered_error(messages, &cause))),
             ActorRoute::Unknown => Ok(()),
         }
     }
@@ -512,7 +522,7 @@ impl AddrInner {
         let type_name = type_name::<M>();
         match answer {
             Ok(payload) => self.decode::<M>(&payload),
-            Err(NoReply::Stopped | NoReply::NoActor) => Err(self.stopped()),
+            Err(NoReply::Stopped | NoReply::NoActor) => Err(self.stopped_error()),
             Err(NoReply::UnknownMessage { known }) => {
                 let (message, version) = (M::DEF.name, M::DEF.version);
                 Err(RemoteError::UnknownMessage { actor: self.label(), message, version, known })
@@ -534,35 +544,35 @@ impl AddrInner {
     /// The name of the actor for error messages.
     fn label(&self) -> String {
         let location = self.location();
-        self.label_in(&location)
+        self.label_at(&location)
     }
 
-    fn label_in(&self, location: &ActorLocation) -> String {
+    fn label_at(&self, location: &ActorLocation) -> String {
         self.name.clone().unwrap_or_else(|| format!("{:x} on node {}", location.actor, location.node))
     }
 
-    fn stopped(&self) -> RemoteError {
+    fn stopped_error(&self) -> RemoteError {
         RemoteError::Stopped { actor: self.name.clone().unwrap_or_else(|| "of this address".to_owned()) }
     }
 
-    fn full(&self) -> RemoteError {
+    fn full_error(&self) -> RemoteError {
         RemoteError::Full { actor: self.label(), window: WINDOW }
     }
 
-    fn lost(&self, target: &RemoteTarget) -> RemoteError {
-        if let Some((messages, why)) = target.take_lost_tells() {
-            return self.undelivered(messages, &why);
+    fn link_error(&self, target: &RemoteTarget) -> RemoteError {
+        if let Some((messages, cause)) = target.take_lost_tells() {
+            return self.undelivered_error(messages, &cause);
         }
-        self.node_lost(target.peer().lost().unwrap_or_else(|| LinkLost("the link to it is closed".into())))
+        self.node_lost_error(target.peer().lost().unwrap_or_else(|| LinkLost("the link to it is closed".into())))
     }
 
-    fn node_lost(&self, LinkLost(reason): LinkLost) -> RemoteError {
+    fn node_lost_error(&self, LinkLost(reason): LinkLost) -> RemoteError {
         let location = self.location();
-        RemoteError::NodeLost { actor: self.label_in(&location), node: location.node, reason: reason.to_string() }
+        RemoteError::NodeLost { actor: self.label_at(&location), node: location.node, reason: reason.to_string() }
     }
 
-    fn undelivered(&self, messages: u64, why: &NoReply) -> RemoteError {
-        let reason = match why {
+    fn undelivered_error(&self, messages: u64, cause: &NoReply) -> RemoteError {
+        let reason = match cause {
             NoReply::Stopped | NoReply::NoActor => "the actor has ended, or its node is lost".to_owned(),
             NoReply::UnknownMessage { known } => {
                 format!("the actor's program does not accept this message; it knows versions {known:?} of it")
@@ -665,6 +675,10 @@ impl<A: Actor> Serialize for RemoteAddr<A> {
 impl<'de, A: Actor> Deserialize<'de> for RemoteAddr<A> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RemoteAddr<A>, D::Error> {
         let SerializedAddr { name, node, actor } = SerializedAddr::deserialize(deserializer)?;
-        Ok(RemoteAddr::of(Actors::current().as_ref(), name, ActorLocation { node, actor, route: ActorRoute::Unknown }))
+        Ok(RemoteAddr::from_parts(
+            Actors::current().as_ref(),
+            name,
+            ActorLocation { node, actor, route: ActorRoute::Unknown },
+        ))
     }
 }

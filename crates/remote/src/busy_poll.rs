@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// The time for which a caller polls.
 const POLL_TIME: Duration = Duration::from_micros(60);
 /// The recent response time, in microseconds, above which polling is not worth it.
-const FAST_US: u32 = 100;
+const FAST_REPLY_US: u32 = 100;
 
 /// The recent response time of one link.
 #[derive(Debug, Default)]
@@ -28,23 +28,23 @@ pub(crate) struct ReplyPoller {
 
 impl ReplyPoller {
     /// Waits for the answer to a request that was sent just now.
-    pub(crate) async fn wait<T>(&self, answer: oneshot::Receiver<T>) -> Result<T, oneshot::error::RecvError> {
-        let asked = Instant::now();
+    pub(crate) async fn wait<T>(&self, reply: oneshot::Receiver<T>) -> Result<T, oneshot::error::RecvError> {
+        let sent_at = Instant::now();
         if let Some(_polling) = self.begin_polling() {
-            while asked.elapsed() < POLL_TIME && answer.is_empty() && !answer.is_terminated() {
+            while sent_at.elapsed() < POLL_TIME && reply.is_empty() && !reply.is_terminated() {
                 yield_now().await;
             }
         }
-        let answered = answer.await;
-        self.record(asked.elapsed());
-        answered
+        let result = reply.await;
+        self.record(sent_at.elapsed());
+        result
     }
 
     /// Starts polling, if answers are fast and no other caller polls.
-    fn begin_polling(&self) -> Option<Polling<'_>> {
-        let is_fast = self.recent_us.load(Ordering::Relaxed) <= FAST_US;
-        let polls = is_fast && !self.is_polled.swap(true, Ordering::Acquire);
-        polls.then_some(Polling(&self.is_polled))
+    fn begin_polling(&self) -> Option<PollingGuard<'_>> {
+        let is_fast = self.recent_us.load(Ordering::Relaxed) <= FAST_REPLY_US;
+        let should_poll = is_fast && !self.is_polled.swap(true, Ordering::Acquire);
+        should_poll.then_some(PollingGuard(&self.is_polled))
     }
 
     fn record(&self, time: Duration) {
@@ -56,9 +56,9 @@ impl ReplyPoller {
 }
 
 /// Marks that a caller polls, until this value is dropped.
-struct Polling<'a>(&'a AtomicBool);
+struct PollingGuard<'a>(&'a AtomicBool);
 
-impl Drop for Polling<'_> {
+impl Drop for PollingGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }

@@ -21,12 +21,12 @@ pub(crate) struct HostedActor {
     pub(crate) type_name: &'static str,
     /// The actor's address, an `Addr<A>`.
     pub(crate) addr: Box<dyn Any + Send + Sync>,
-    pub(crate) handlings: &'static DispatchTable,
+    pub(crate) dispatch: &'static DispatchTable,
     pub(crate) local: Arc<LocalFlow>,
     is_connected: Box<dyn Fn() -> bool + Send + Sync>,
     /// True if the actor is no longer hosted.
     pub(crate) is_gone: watch::Sender<bool>,
-    is_gone_now: AtomicBool,
+    is_removed: AtomicBool,
     /// The name that the actor holds.
     name: Option<String>,
     /// The id of the spec and the incarnation, if the cluster has spawned the actor.
@@ -45,7 +45,7 @@ pub(crate) struct LocalFlow {
     sent: CachePadded<AtomicU64>,
     settled: CachePadded<AtomicU64>,
     /// The number of callers in `flush`.
-    waiting: AtomicU32,
+    flush_waiters: AtomicU32,
     all_settled: Notify,
     dropped: AtomicU64,
 }
@@ -65,7 +65,7 @@ impl LocalFlow {
             window: CachePadded(Semaphore::new(WINDOW as usize)),
             sent: CachePadded(AtomicU64::new(0)),
             settled: CachePadded(AtomicU64::new(0)),
-            waiting: AtomicU32::new(0),
+            flush_waiters: AtomicU32::new(0),
             all_settled: Notify::new(),
             dropped: AtomicU64::new(0),
         }
@@ -93,7 +93,7 @@ impl LocalFlow {
         if settled.is_multiple_of(PERMIT_BATCH) {
             self.window.0.add_permits(PERMIT_BATCH as usize);
         }
-        if self.waiting.load(Ordering::SeqCst) > 0 {
+        if self.flush_waiters.load(Ordering::SeqCst) > 0 {
             self.all_settled.notify_waiters();
         }
     }
@@ -101,8 +101,8 @@ impl LocalFlow {
     /// Waits until all messages that were sent before are settled.
     pub(crate) async fn flush(&self) {
         let sent = self.sent.0.load(Ordering::Relaxed);
-        self.waiting.fetch_add(1, Ordering::SeqCst);
-        let _waiting = FlushWaiter(&self.waiting);
+        self.flush_waiters.fetch_add(1, Ordering::SeqCst);
+        let _waiting = FlushWaiter(&self.flush_waiters);
         loop {
             let changed = self.all_settled.notified();
             if self.settled.0.load(Ordering::SeqCst) >= sent {
@@ -145,8 +145,8 @@ impl HostedActor {
         name: Option<&str>,
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<HostedActor, RegisterError> {
-        let handlings = DispatchTable::of(TypeId::of::<A>());
-        if handlings.any().is_none() {
+        let dispatch = DispatchTable::of(TypeId::of::<A>());
+        if dispatch.any().is_none() {
             return Err(RegisterError::TakesNothing(type_name::<A>()));
         }
         if !addr.connected() {
@@ -157,11 +157,11 @@ impl HostedActor {
             id: rand::random(),
             type_name: type_name::<A>(),
             addr: Box::new(addr),
-            handlings,
+            dispatch,
             local: Arc::new(LocalFlow::new()),
             is_connected: Box::new(move || weak.upgrade().is_some_and(|addr| addr.connected())),
             is_gone: watch::Sender::new(false),
-            is_gone_now: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
             name: name.map(str::to_owned),
             spawned,
             is_suspended: AtomicBool::new(false),
@@ -170,7 +170,7 @@ impl HostedActor {
 
     /// Returns whether the actor gets messages.
     pub(crate) fn is_reachable(&self) -> bool {
-        !self.is_gone_now.load(Ordering::Acquire) && !self.is_suspended.load(Ordering::Acquire)
+        !self.is_removed.load(Ordering::Acquire) && !self.is_suspended.load(Ordering::Acquire)
     }
 
     pub(crate) fn info(&self) -> ActorInfo {
@@ -282,7 +282,7 @@ impl ActorTable {
         });
         drop(inner);
         if let Some(hosted) = removed {
-            hosted.is_gone_now.store(true, Ordering::Release);
+            hosted.is_removed.store(true, Ordering::Release);
             hosted.is_gone.send_replace(true);
         }
     }
@@ -291,11 +291,11 @@ impl ActorTable {
     pub(crate) fn sweep(&self) -> Vec<(String, ActorId)> {
         let hosted: Vec<Arc<HostedActor>> = self.lock().by_id.values().cloned().collect();
         let mut released = Vec::new();
-        for ended in hosted.iter().filter(|hosted| !(hosted.is_connected)()) {
-            tracing::debug!(actor = ended.type_name, "a hosted actor has ended");
-            self.remove(ended.id);
-            if let (Some(name), None) = (&ended.name, ended.spawned) {
-                released.push((name.clone(), ended.id));
+        for stopped in hosted.iter().filter(|hosted| !(hosted.is_connected)()) {
+            tracing::debug!(actor = stopped.type_name, "a hosted actor has ended");
+            self.remove(stopped.id);
+            if let (Some(name), None) = (&stopped.name, stopped.spawned) {
+                released.push((name.clone(), stopped.id));
             }
         }
         released

@@ -56,9 +56,9 @@ enum Delivery<M: RemoteMessage> {
     /// A message whose sender waits on another node.
     Ask(M, Reply),
     /// A message whose sender waits on this node.
-    Here(M, oneshot::Sender<M::Result>, Receipt),
+    LocalAsk(M, oneshot::Sender<M::Result>, Receipt),
     /// A flush marker, which is acknowledged once all earlier messages have been handled.
-    Mark(Reply),
+    FlushMarker(Reply),
 }
 
 impl<M: RemoteMessage> Message for Delivered<M> {
@@ -70,8 +70,8 @@ impl<M: RemoteMessage> Delivered<M> {
         Delivered(Delivery::Tell(message, receipt))
     }
 
-    pub(crate) fn here(message: M, result: oneshot::Sender<M::Result>, receipt: Receipt) -> Delivered<M> {
-        Delivered(Delivery::Here(message, result, receipt))
+    pub(crate) fn local_ask(message: M, result: oneshot::Sender<M::Result>, receipt: Receipt) -> Delivered<M> {
+        Delivered(Delivery::LocalAsk(message, result, receipt))
     }
 
     /// Makes the actor handle the message. Only the generated [`Handler`] calls this.
@@ -82,7 +82,7 @@ impl<M: RemoteMessage> Delivered<M> {
                 <A as Handler<M>>::handle(actor, message, context).handle(context, None);
                 receipt.handled();
             }
-            Delivery::Here(message, result, receipt) => {
+            Delivery::LocalAsk(message, result, receipt) => {
                 <A as Handler<M>>::handle(actor, message, context).handle(context, Some(result));
                 receipt.handled();
             }
@@ -101,7 +101,7 @@ impl<M: RemoteMessage> Delivered<M> {
                     Err(TryRecvError::Closed) => {}
                 }
             }
-            Delivery::Mark(reply) => reply.send(&()),
+            Delivery::FlushMarker(reply) => reply.send(&()),
         }
     }
 }
@@ -112,16 +112,16 @@ pub(crate) enum ReplyChannel {
     Ask(Reply),
 }
 
-type Deliver = fn(&(dyn Any + Send + Sync), &[u8], ReplyChannel) -> Result<(), (postcard::Error, ReplyChannel)>;
-type Mark = fn(&(dyn Any + Send + Sync), Reply);
+type DeliverFn = fn(&(dyn Any + Send + Sync), &[u8], ReplyChannel) -> Result<(), (postcard::Error, ReplyChannel)>;
+type FlushMarkerFn = fn(&(dyn Any + Send + Sync), Reply);
 
 /// A registration: the actor accepts the message from other nodes.
 #[derive(Clone, Copy)]
 pub struct Handling {
     actor: fn() -> TypeId,
     message: MessageDef,
-    deliver: Deliver,
-    mark: Mark,
+    deliver: DeliverFn,
+    flush_marker: FlushMarkerFn,
 }
 
 inventory::collect!(Handling);
@@ -129,49 +129,54 @@ inventory::collect!(Handling);
 impl Handling {
     /// The registration for actors of type `A` and messages of type `M`.
     pub const fn of<A: Accepts<M>, M: RemoteMessage>() -> Handling {
-        Handling { actor: TypeId::of::<A>, message: M::DEF, deliver: deliver::<A, M>, mark: mark::<A, M> }
+        Handling {
+            actor: TypeId::of::<A>,
+            message: M::DEF,
+            deliver: deliver::<A, M>,
+            flush_marker: flush_marker::<A, M>,
+        }
     }
 
     /// Decodes a message and delivers it to the actor at `addr`, which must be an `Addr<A>`. If decoding fails,
-    /// `arrival` comes back with the error.
+    /// `reply_channel` comes back with the error.
     pub(crate) fn deliver(
         &self,
         addr: &(dyn Any + Send + Sync),
         payload: &[u8],
-        arrival: ReplyChannel,
+        reply_channel: ReplyChannel,
     ) -> Result<(), (postcard::Error, ReplyChannel)> {
-        (self.deliver)(addr, payload, arrival)
+        (self.deliver)(addr, payload, reply_channel)
     }
 
     /// Makes the actor answer once it has handled all earlier messages.
-    pub(crate) fn mark(&self, addr: &(dyn Any + Send + Sync), reply: Reply) {
-        (self.mark)(addr, reply);
+    pub(crate) fn flush_marker(&self, addr: &(dyn Any + Send + Sync), reply: Reply) {
+        (self.flush_marker)(addr, reply);
     }
 }
 
 fn deliver<A: Accepts<M>, M: RemoteMessage>(
     addr: &(dyn Any + Send + Sync),
     payload: &[u8],
-    arrival: ReplyChannel,
+    reply_channel: ReplyChannel,
 ) -> Result<(), (postcard::Error, ReplyChannel)> {
     // Actors of type `A` are registered with an `Addr<A>`. If the type differs, the dropped receipt reports the message
     // as not handled.
     let Some(addr) = addr.downcast_ref::<Addr<A>>() else { return Ok(()) };
     let message: M = match postcard::from_bytes(payload) {
         Ok(message) => message,
-        Err(error) => return Err((error, arrival)),
+        Err(error) => return Err((error, reply_channel)),
     };
     // `do_send` ignores the mailbox's bound. The sender's window is the bound instead.
-    addr.do_send(Delivered(match arrival {
+    addr.do_send(Delivered(match reply_channel {
         ReplyChannel::Tell(receipt) => Delivery::Tell(message, receipt),
         ReplyChannel::Ask(reply) => Delivery::Ask(message, reply),
     }));
     Ok(())
 }
 
-fn mark<A: Accepts<M>, M: RemoteMessage>(addr: &(dyn Any + Send + Sync), reply: Reply) {
+fn flush_marker<A: Accepts<M>, M: RemoteMessage>(addr: &(dyn Any + Send + Sync), reply: Reply) {
     if let Some(addr) = addr.downcast_ref::<Addr<A>>() {
-        addr.do_send(Delivered::<M>(Delivery::Mark(reply)));
+        addr.do_send(Delivered::<M>(Delivery::FlushMarker(reply)));
     }
 }
 
@@ -185,25 +190,25 @@ impl DispatchTable {
     /// The messages that this program has registered for the actor type.
     pub(crate) fn of(actor: TypeId) -> &'static DispatchTable {
         static LINKED: OnceLock<HashMap<TypeId, DispatchTable>> = OnceLock::new();
-        static NONE: OnceLock<DispatchTable> = OnceLock::new();
+        static EMPTY: OnceLock<DispatchTable> = OnceLock::new();
         let linked = LINKED.get_or_init(|| {
             let mut linked: HashMap<TypeId, DispatchTable> = HashMap::new();
             for handling in inventory::iter::<Handling> {
-                let of_actor = linked.entry((handling.actor)()).or_default();
-                of_actor.by_name.entry(handling.message.name).or_default().push(*handling);
+                let table = linked.entry((handling.actor)()).or_default();
+                table.by_name.entry(handling.message.name).or_default().push(*handling);
             }
             linked
         });
-        linked.get(&actor).unwrap_or_else(|| NONE.get_or_init(DispatchTable::default))
+        linked.get(&actor).unwrap_or_else(|| EMPTY.get_or_init(DispatchTable::default))
     }
 
     /// The handler registration for a message. `Err` has the known versions of the message with this name.
     pub(crate) fn find(&self, name: &str, version: u32, schema: u64) -> Result<&Handling, Vec<u32>> {
-        let named = self.by_name.get(name).map_or(&[][..], Vec::as_slice);
-        named
+        let candidates = self.by_name.get(name).map_or(&[][..], Vec::as_slice);
+        candidates
             .iter()
             .find(|handling| handling.message.version == version && handling.message.schema == schema)
-            .ok_or_else(|| named.iter().map(|handling| handling.message.version).collect())
+            .ok_or_else(|| candidates.iter().map(|handling| handling.message.version).collect())
     }
 
     /// Any one registration, if the actor accepts a message at all.

@@ -8,21 +8,21 @@ use starling_runtime::mesh::LinkSender;
 use tokio::sync::Notify;
 
 /// The number of queued bytes above which asynchronous senders wait (backpressure).
-const BUFFER_FULL: usize = 8 * 1024 * 1024;
+const BACKPRESSURE_BYTES: usize = 8 * 1024 * 1024;
 /// The number of queued bytes above which the link is closed, since the receiver does not read. The sender's requests
 /// limit the size of answers.
-const BUFFER_MAX: usize = 256 * 1024 * 1024;
+const BUFFER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The writing side of a link.
 pub(crate) struct SendQueue {
-    state: Mutex<OutgoingState>,
+    state: Mutex<SendQueueState>,
     /// Wakes the writing task: there are items in the buffer, or the queue is closed.
-    written_to: Notify,
+    has_items: Notify,
     /// Wakes senders that wait for capacity.
     drained: Notify,
 }
 
-struct OutgoingState {
+struct SendQueueState {
     buffer: Vec<u8>,
     /// The link, once it is open.
     link: Option<LinkSender>,
@@ -37,11 +37,11 @@ pub(crate) struct Closed;
 
 impl SendQueue {
     pub(crate) fn new() -> SendQueue {
-        let state = OutgoingState { buffer: Vec::new(), link: None, is_writing: false, is_closed: false };
-        SendQueue { state: Mutex::new(state), written_to: Notify::new(), drained: Notify::new() }
+        let state = SendQueueState { buffer: Vec::new(), link: None, is_writing: false, is_closed: false };
+        SendQueue { state: Mutex::new(state), has_items: Notify::new(), drained: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, OutgoingState> {
+    fn lock(&self) -> MutexGuard<'_, SendQueueState> {
         self.state.lock()
     }
 
@@ -63,13 +63,13 @@ impl SendQueue {
         }
         let was_empty = state.buffer.is_empty();
         encode(&mut state.buffer);
-        if state.buffer.len() > BUFFER_MAX {
+        if state.buffer.len() > BUFFER_BYTES_MAX {
             drop(state);
             self.close();
             return Err(Closed);
         }
         if is_urgent && !state.is_writing {
-            let OutgoingState { buffer, link: Some(link), .. } = &mut *state else { return Ok(()) };
+            let SendQueueState { buffer, link: Some(link), .. } = &mut *state else { return Ok(()) };
             let frame = Bytes::from(std::mem::take(buffer));
             match link.try_send(frame.clone()) {
                 Ok(()) => return Ok(()),
@@ -79,14 +79,14 @@ impl SendQueue {
         }
         drop(state);
         if was_empty || is_urgent {
-            self.written_to.notify_one();
+            self.has_items.notify_one();
         }
         Ok(())
     }
 
     /// Returns whether asynchronous senders should wait.
     pub(crate) fn is_full(&self) -> bool {
-        self.lock().buffer.len() > BUFFER_FULL
+        self.lock().buffer.len() > BACKPRESSURE_BYTES
     }
 
     /// Waits until the queue has capacity or is closed.
@@ -95,7 +95,7 @@ impl SendQueue {
             let drained = self.drained.notified();
             {
                 let state = self.lock();
-                if state.is_closed || state.buffer.len() <= BUFFER_FULL {
+                if state.is_closed || state.buffer.len() <= BACKPRESSURE_BYTES {
                     return;
                 }
             }
@@ -117,7 +117,7 @@ impl SendQueue {
             };
             if frame.is_empty() {
                 tokio::select! {
-                    () = self.written_to.notified() => {}
+                    () = self.has_items.notified() => {}
                     () = link.closed() => return self.close(),
                 }
                 continue;
@@ -138,7 +138,7 @@ impl SendQueue {
         state.link = None;
         state.buffer = Vec::new();
         drop(state);
-        self.written_to.notify_one();
+        self.has_items.notify_one();
         self.drained.notify_waiters();
     }
 }

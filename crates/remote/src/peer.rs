@@ -29,22 +29,22 @@ pub(crate) struct RemotePeer {
     pub(crate) poller: ReplyPoller,
     /// True if the link was ever open. If not, no message has left this node.
     was_open: AtomicBool,
-    out: Arc<SendQueue>,
+    send_queue: Arc<SendQueue>,
     state: Mutex<RemotePeerState>,
 }
 
 struct RemotePeerState {
     /// The message types that the other side knows, by their numbers.
-    defined: Vec<MessageDef>,
+    message_types: Vec<MessageDef>,
     targets: Vec<Weak<RemoteTarget>>,
     by_actor: HashMap<ActorId, Weak<RemoteTarget>>,
-    asks: Slab<PendingAsk>,
+    requests: Slab<PendingRequest>,
     /// The reason why the link is closed. `None` while it is open.
     lost: Option<Arc<str>>,
 }
 
 /// An in-flight request.
-struct PendingAsk {
+struct PendingRequest {
     answer: oneshot::Sender<ReplyResult>,
     /// The actor whose window the request counts in. `None` if the request is for the node itself.
     target: Option<Weak<RemoteTarget>>,
@@ -53,7 +53,7 @@ struct PendingAsk {
 /// An actor on the other side of the link. All its addresses share this value.
 pub(crate) struct RemoteTarget {
     peer: Arc<RemotePeer>,
-    number: u32,
+    index: u32,
     /// The flow control window: one permit for each further message that may be in flight.
     pub(crate) window: Semaphore,
     /// The number of tells that the other side has not reported as handled.
@@ -73,20 +73,20 @@ impl RemotePeer {
     /// Creates a peer. A new task on the current runtime opens its link.
     pub(crate) fn open(mesh: Mesh, node: NodeId, hello: Bytes) -> Arc<RemotePeer> {
         let state = RemotePeerState {
-            defined: Vec::new(),
+            message_types: Vec::new(),
             targets: Vec::new(),
             by_actor: HashMap::new(),
-            asks: Slab::new(),
+            requests: Slab::new(),
             lost: None,
         };
         let peer = Arc::new(RemotePeer {
             node,
             poller: ReplyPoller::default(),
             was_open: AtomicBool::new(false),
-            out: Arc::new(SendQueue::new()),
+            send_queue: Arc::new(SendQueue::new()),
             state: Mutex::new(state),
         });
-        let (weak, out) = (Arc::downgrade(&peer), peer.out.clone());
+        let (weak, send_queue) = (Arc::downgrade(&peer), peer.send_queue.clone());
         tokio::spawn(async move {
             let opened = mesh.open_link_on(node, hello, crate::Actors::TERMS).await;
             // The link ends when the mesh does, so this task must not keep the mesh alive.
@@ -98,15 +98,15 @@ impl RemotePeer {
                     }
                     tokio::select! {
                         () = read(link.rx, &weak) => {}
-                        () = out.write(link.tx) => {}
+                        () = send_queue.write(link.tx) => {}
                     }
                     "the link to it is closed".into()
                 }
                 Err(error) => error.to_string().into(),
             };
-            out.close();
+            send_queue.close();
             if let Some(peer) = weak.upgrade() {
-                peer.lose(reason);
+                peer.fail_pending(reason);
             }
         });
         peer
@@ -131,10 +131,10 @@ impl RemotePeer {
         self.lock().lost.clone().map(LinkLost)
     }
 
-    fn lose(&self, reason: Arc<str>) {
+    fn fail_pending(&self, reason: Arc<str>) {
         let mut state = self.lock();
         state.lost = Some(reason);
-        let asks = std::mem::take(&mut state.asks);
+        let requests = std::mem::take(&mut state.requests);
         let targets = std::mem::take(&mut state.targets);
         state.by_actor.clear();
         drop(state);
@@ -147,7 +147,7 @@ impl RemotePeer {
             // This wakes the watchers, which also check the link.
             target.is_gone.send_modify(|_| {});
         }
-        drop(asks);
+        drop(requests);
     }
 
     /// The actor with this id on the other side.
@@ -156,14 +156,14 @@ impl RemotePeer {
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
-        let known = state.by_actor.get(&actor).and_then(Weak::upgrade);
+        let existing = state.by_actor.get(&actor).and_then(Weak::upgrade);
         // An actor that was reported as gone may have been only suspended, while its name was in doubt.
-        if let Some(target) = known.filter(|target| !*target.is_gone.borrow()) {
+        if let Some(target) = existing.filter(|target| !*target.is_gone.borrow()) {
             return Ok(target);
         }
         let target = Arc::new(RemoteTarget {
             peer: self.clone(),
-            number: state.targets.len() as u32,
+            index: state.targets.len() as u32,
             window: Semaphore::new(WINDOW as usize),
             unconfirmed: AtomicU64::new(0),
             lost_tells: Mutex::new(None),
@@ -173,13 +173,13 @@ impl RemotePeer {
         state.targets.push(Arc::downgrade(&target));
         state.by_actor.insert(actor, Arc::downgrade(&target));
         // Whoever closes a link reports it.
-        let _ = self.out.queue(&ToHost::Bind { actor });
+        let _ = self.send_queue.queue(&ToHost::Bind { actor });
         Ok(target)
     }
 
     /// Waits until the link has capacity for more messages.
     pub(crate) async fn wait_for_capacity(&self) {
-        self.out.wait_for_capacity().await;
+        self.send_queue.wait_for_capacity().await;
     }
 
     /// Sends a request to the node itself.
@@ -188,11 +188,11 @@ impl RemotePeer {
         item: impl FnOnce(u32) -> ToHost<'a>,
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let mut state = self.lock();
-        let answer = self.ask_with(&mut state, None, item)?;
+        let answer = self.send_request(&mut state, None, item)?;
         Ok(answer)
     }
 
-    fn ask_with<'a>(
+    fn send_request<'a>(
         &self,
         state: &mut RemotePeerState,
         target: Option<Weak<RemoteTarget>>,
@@ -201,49 +201,49 @@ impl RemotePeer {
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
-        let (answer, waiting) = oneshot::channel();
-        let ask = state.asks.insert(PendingAsk { answer, target });
-        if let Err(Closed) = self.out.queue_now(&item(ask as u32)) {
-            state.asks.remove(ask);
+        let (answer, reply_rx) = oneshot::channel();
+        let ask = state.requests.insert(PendingRequest { answer, target });
+        if let Err(Closed) = self.send_queue.queue_now(&item(ask as u32)) {
+            state.requests.remove(ask);
             return Err(LinkLost("the link to it is closed".into()));
         }
-        Ok(waiting)
+        Ok(reply_rx)
     }
 
     /// The number of a message type on this link. A new type is announced first.
-    fn number_of(&self, state: &mut RemotePeerState, def: &MessageDef) -> u32 {
-        let known = state.defined.iter().position(|known| known == def);
-        let number = known.unwrap_or_else(|| {
+    fn message_number(&self, state: &mut RemotePeerState, def: &MessageDef) -> u32 {
+        let existing = state.message_types.iter().position(|existing| existing == def);
+        let index = existing.unwrap_or_else(|| {
             let MessageDef { name, version, schema } = *def;
             // Whoever closes a link reports it.
-            let _ = self.out.queue(&ToHost::Define { name, version, schema });
-            state.defined.push(*def);
-            state.defined.len() - 1
+            let _ = self.send_queue.queue(&ToHost::Define { name, version, schema });
+            state.message_types.push(*def);
+            state.message_types.len() - 1
         });
-        number as u32
+        index as u32
     }
 
     fn handle_frame(&self, frame: &Bytes) -> Result<(), postcard::Error> {
         let mut rest: &[u8] = frame;
         while !rest.is_empty() {
-            let (item, after) = postcard::take_from_bytes::<ToSender<'_>>(rest)?;
-            rest = after;
+            let (item, remaining) = postcard::take_from_bytes::<ToSender<'_>>(rest)?;
+            rest = remaining;
             match item {
                 ToSender::Reply { ask, payload } => self.complete_request(ask, Ok(frame.slice_ref(payload))),
                 ToSender::NoReply { ask, why } => self.complete_request(ask, Err(why)),
                 ToSender::Credit { target, messages } => {
-                    if let Some(target) = self.target_of(target) {
+                    if let Some(target) = self.target_by_number(target) {
                         target.settle(messages);
                     }
                 }
                 ToSender::Undelivered { target, messages, why } => {
-                    if let Some(target) = self.target_of(target) {
+                    if let Some(target) = self.target_by_number(target) {
                         let lost = target.settle(messages);
                         target.add_lost_tells(lost, why);
                     }
                 }
                 ToSender::Gone { target } => {
-                    if let Some(target) = self.target_of(target) {
+                    if let Some(target) = self.target_by_number(target) {
                         target.is_gone.send_replace(true);
                     }
                 }
@@ -252,13 +252,13 @@ impl RemotePeer {
         Ok(())
     }
 
-    fn target_of(&self, number: u32) -> Option<Arc<RemoteTarget>> {
-        self.lock().targets.get(number as usize)?.upgrade()
+    fn target_by_number(&self, index: u32) -> Option<Arc<RemoteTarget>> {
+        self.lock().targets.get(index as usize)?.upgrade()
     }
 
     fn complete_request(&self, ask: u32, answer: ReplyResult) {
         // An answer without a request is ignored.
-        let Some(ask) = self.lock().asks.try_remove(ask as usize) else { return };
+        let Some(ask) = self.lock().requests.try_remove(ask as usize) else { return };
         if let Some(target) = ask.target.as_ref().and_then(Weak::upgrade) {
             target.window.add_permits(1);
             if answer == Err(NoReply::NoActor) {
@@ -272,7 +272,7 @@ impl RemotePeer {
 
 impl Drop for RemotePeer {
     fn drop(&mut self) {
-        self.out.close();
+        self.send_queue.close();
     }
 }
 
@@ -302,9 +302,9 @@ impl RemoteTarget {
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
-        let message = self.peer.number_of(&mut state, def);
+        let message = self.peer.message_number(&mut state, def);
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
-        let queued = self.peer.out.queue(&ToHost::Tell { target: self.number, message, payload });
+        let queued = self.peer.send_queue.queue(&ToHost::Tell { target: self.index, message, payload });
         if queued.is_err() {
             self.unconfirmed.fetch_sub(1, Ordering::AcqRel);
             return Err(LinkLost("the link to it is closed".into()));
@@ -319,45 +319,45 @@ impl RemoteTarget {
         payload: &[u8],
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let mut state = self.peer.lock();
-        let message = self.peer.number_of(&mut state, def);
-        let target = self.number;
+        let message = self.peer.message_number(&mut state, def);
+        let target = self.index;
         let weak = Some(Arc::downgrade(self));
-        self.peer.ask_with(&mut state, weak, |ask| ToHost::Ask { target, message, ask, payload })
+        self.peer.send_request(&mut state, weak, |ask| ToHost::Ask { target, message, ask, payload })
     }
 
     /// Sends a flush marker, which is acknowledged once all earlier messages are handled. It consumes a permit.
-    pub(crate) fn mark(self: &Arc<RemoteTarget>) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
+    pub(crate) fn flush_marker(self: &Arc<RemoteTarget>) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
         let mut state = self.peer.lock();
-        let target = self.number;
-        self.peer.ask_with(&mut state, Some(Arc::downgrade(self)), |ask| ToHost::Mark { target, ask })
+        let target = self.index;
+        self.peer.send_request(&mut state, Some(Arc::downgrade(self)), |ask| ToHost::Mark { target, ask })
     }
 
     /// Asks the other side to report the actor's end.
     pub(crate) fn watch(&self) -> watch::Receiver<bool> {
         if !self.is_watched.swap(true, Ordering::AcqRel) {
             // Whoever waits for the actor's end also watches the link.
-            let _ = self.peer.out.queue(&ToHost::Watch { target: self.number });
+            let _ = self.peer.send_queue.queue(&ToHost::Watch { target: self.index });
         }
         self.is_gone.subscribe()
     }
 
     /// Returns whether the link has so many messages queued that senders should wait.
     pub(crate) fn is_congested(&self) -> bool {
-        self.peer.out.is_full()
+        self.peer.send_queue.is_full()
     }
 
     pub(crate) async fn wait_until_uncongested(&self) {
-        self.peer.out.wait_for_capacity().await;
+        self.peer.send_queue.wait_for_capacity().await;
     }
 
     /// Releases the permits of up to `messages` one-way messages. Returns how many were actually unconfirmed.
     fn settle(&self, messages: u32) -> u64 {
         let messages = u64::from(messages);
-        let before = self
+        let previous = self
             .unconfirmed
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |unconfirmed| Some(unconfirmed.saturating_sub(messages)))
             .unwrap_or_default();
-        let settled = messages.min(before);
+        let settled = messages.min(previous);
         self.window.add_permits(settled as usize);
         settled
     }
@@ -367,8 +367,8 @@ impl RemoteTarget {
             self.is_gone.send_replace(true);
         }
         let mut lost = self.lost_tells.lock();
-        let before = lost.as_ref().map_or(0, |(messages, _)| *messages);
-        *lost = Some((before + messages, why));
+        let previous = lost.as_ref().map_or(0, |(messages, _)| *messages);
+        *lost = Some((previous + messages, why));
     }
 
     /// An upper bound on the one-way messages lost since the last call, and the reason.

@@ -46,46 +46,48 @@ impl Drop for Receipt {
 /// The reply handle of a remote request. Dropping it reports that there will be no reply.
 pub(crate) struct Reply {
     ask: u32,
-    out: Option<Arc<SendQueue>>,
+    send_queue: Option<Arc<SendQueue>>,
     receipt: Option<Receipt>,
 }
 
 impl Reply {
-    pub(crate) fn new(ask: u32, out: Arc<SendQueue>, receipt: Option<Receipt>) -> Reply {
-        Reply { ask, out: Some(out), receipt }
+    pub(crate) fn new(ask: u32, send_queue: Arc<SendQueue>, receipt: Option<Receipt>) -> Reply {
+        Reply { ask, send_queue: Some(send_queue), receipt }
     }
 
     pub(crate) fn send<R: Serialize>(mut self, result: &R) {
         let encoded = postcard::to_stdvec(result);
-        let Some(out) = self.out.take() else { return };
+        let Some(send_queue) = self.send_queue.take() else { return };
         if let Some(receipt) = self.receipt.take() {
             receipt.handled();
         }
         let ask = self.ask;
         // After the link is closed nobody waits for the answer.
         let _ = match &encoded {
-            Ok(payload) if payload.len() <= MESSAGE_BYTES_MAX => out.queue_now(&ToSender::Reply { ask, payload }),
+            Ok(payload) if payload.len() <= MESSAGE_BYTES_MAX => {
+                send_queue.queue_now(&ToSender::Reply { ask, payload })
+            }
             Ok(payload) => {
                 let why = NoReply::TooLarge { size: payload.len() as u64 };
-                out.queue(&ToSender::NoReply { ask, why })
+                send_queue.queue(&ToSender::NoReply { ask, why })
             }
-            Err(error) => out.queue(&ToSender::NoReply { ask, why: NoReply::Encode(error.to_string()) }),
+            Err(error) => send_queue.queue(&ToSender::NoReply { ask, why: NoReply::Encode(error.to_string()) }),
         };
     }
 
     pub(crate) fn refuse(mut self, why: NoReply) {
-        if let Some(out) = self.out.take() {
+        if let Some(send_queue) = self.send_queue.take() {
             // After the link is closed nobody waits for the answer.
-            let _ = out.queue(&ToSender::NoReply { ask: self.ask, why });
+            let _ = send_queue.queue(&ToSender::NoReply { ask: self.ask, why });
         }
     }
 }
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if let Some(out) = self.out.take() {
+        if let Some(send_queue) = self.send_queue.take() {
             // After the link is closed nobody waits for the answer.
-            let _ = out.queue(&ToSender::NoReply { ask: self.ask, why: NoReply::Stopped });
+            let _ = send_queue.queue(&ToSender::NoReply { ask: self.ask, why: NoReply::Stopped });
         }
     }
 }

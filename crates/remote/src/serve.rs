@@ -26,13 +26,13 @@ enum ProtocolError {
     #[error("malformed frame: {0}")]
     Malformed(#[from] postcard::Error),
     #[error("unknown number of an actor or message type")]
-    UnknownNumber,
+    UnknownId,
     #[error("too many actors or message types for one link")]
-    TooMany,
+    TooManyIds,
     #[error("more unhandled messages to one actor than the window allows")]
     WindowExceeded,
     #[error("name too long")]
-    LongName,
+    NameTooLong,
 }
 
 /// A message type as the other side has defined it.
@@ -49,55 +49,55 @@ struct ServedTarget {
     flow: Arc<LinkFlow>,
     /// For each message type, its handling by this actor, or the versions that the actor knows instead. `None` until it
     /// is looked up.
-    handlings: Vec<Option<Result<&'static Handling, Vec<u32>>>>,
+    dispatch: Vec<Option<Result<&'static Handling, Vec<u32>>>>,
     is_watched: bool,
 }
 
 /// The messages of this link that the actor has not handled yet.
 struct LinkFlow {
     target: u32,
-    out: Arc<SendQueue>,
-    waiting: AtomicU32,
+    send_queue: Arc<SendQueue>,
+    unhandled: AtomicU32,
     /// The number of handled messages not yet credited to the sender.
-    unreported: AtomicU32,
+    uncredited: AtomicU32,
 }
 
 impl FlowControl for LinkFlow {
     fn handled(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
-        if self.unreported.fetch_add(1, Ordering::Relaxed) + 1 >= CREDIT_BATCH {
-            let messages = self.unreported.swap(0, Ordering::Relaxed);
+        self.unhandled.fetch_sub(1, Ordering::Relaxed);
+        if self.uncredited.fetch_add(1, Ordering::Relaxed) + 1 >= CREDIT_BATCH {
+            let messages = self.uncredited.swap(0, Ordering::Relaxed);
             // After the link is closed no sender waits for credit.
-            let _ = self.out.queue(&ToSender::Credit { target: self.target, messages });
+            let _ = self.send_queue.queue(&ToSender::Credit { target: self.target, messages });
         }
     }
 
     fn dropped(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
-        self.undelivered(NoReply::Stopped);
+        self.unhandled.fetch_sub(1, Ordering::Relaxed);
+        self.report_undelivered(NoReply::Stopped);
     }
 }
 
 impl LinkFlow {
     /// Reports a message that was refused before it reached the actor.
-    fn refused(&self, receipt: Receipt, why: NoReply) {
+    fn report_refused(&self, receipt: Receipt, why: NoReply) {
         receipt.forget();
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
-        self.undelivered(why);
+        self.unhandled.fetch_sub(1, Ordering::Relaxed);
+        self.report_undelivered(why);
     }
 
-    fn undelivered(&self, why: NoReply) {
+    fn report_undelivered(&self, why: NoReply) {
         // The sender of a closed link counts all its messages as lost.
-        let _ = self.out.queue(&ToSender::Undelivered { target: self.target, messages: 1, why });
+        let _ = self.send_queue.queue(&ToSender::Undelivered { target: self.target, messages: 1, why });
     }
 }
 
 /// Flow control for a request. It counts in the window, and its reply reports the outcome.
-struct AskFlow(Arc<LinkFlow>);
+struct RequestFlow(Arc<LinkFlow>);
 
-impl FlowControl for AskFlow {
+impl FlowControl for RequestFlow {
     fn handled(&self) {
-        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+        self.0.unhandled.fetch_sub(1, Ordering::Relaxed);
     }
 
     fn dropped(&self) {
@@ -108,20 +108,25 @@ impl FlowControl for AskFlow {
 /// Serves a link until it ends.
 pub(crate) async fn serve(link: Link, actors: Actors) {
     let Link { peer, tx, mut rx } = link;
-    let out = Arc::new(SendQueue::new());
-    let mut served =
-        ServedLink { actors, out: out.clone(), message_types: Vec::new(), targets: Vec::new(), watched: Vec::new() };
+    let send_queue = Arc::new(SendQueue::new());
+    let mut served = ServedLink {
+        actors,
+        send_queue: send_queue.clone(),
+        message_types: Vec::new(),
+        targets: Vec::new(),
+        new_watches: Vec::new(),
+    };
     let mut watches = FuturesUnordered::new();
-    let writing = out.write(tx);
+    let writing = send_queue.write(tx);
     tokio::pin!(writing);
     let outcome = loop {
         tokio::select! {
             frame = rx.recv() => {
                 let Some(frame) = frame else { break Ok(()) };
-                if let Err(problem) = served.frame(peer, &frame) {
-                    break Err(problem);
+                if let Err(error) = served.handle_frame(peer, &frame) {
+                    break Err(error);
                 }
-                for (target, is_gone) in served.watched.drain(..) {
+                for (target, is_gone) in served.new_watches.drain(..) {
                     watches.push(async move {
                         if let Some(mut is_gone) = is_gone {
                             // An error means that the actor is gone, too.
@@ -132,89 +137,89 @@ pub(crate) async fn serve(link: Link, actors: Actors) {
                 }
             }
             Some(target) = watches.next(), if !watches.is_empty() => {
-                if out.queue(&ToSender::Gone { target }).is_err() {
+                if send_queue.queue(&ToSender::Gone { target }).is_err() {
                     break Ok(());
                 }
             }
             () = &mut writing => break Ok(()),
         }
     };
-    if let Err(problem) = outcome {
-        rx.account().report(Offence::Refused, &format_args!("its link to the actors here is closed: {problem}"));
+    if let Err(error) = outcome {
+        rx.account().report(Offence::Refused, &format_args!("closing its actor link: {error}"));
     }
-    out.close();
+    send_queue.close();
 }
 
 struct ServedLink {
     actors: Actors,
-    out: Arc<SendQueue>,
+    send_queue: Arc<SendQueue>,
     message_types: Vec<MessageType>,
     targets: Vec<ServedTarget>,
     /// Targets whose end [`serve`] is to watch from now on. The receiver is `None` if the actor is gone already.
-    watched: Vec<(u32, Option<watch::Receiver<bool>>)>,
+    new_watches: Vec<(u32, Option<watch::Receiver<bool>>)>,
 }
 
 impl ServedLink {
-    fn frame(&mut self, peer: NodeId, frame: &[u8]) -> Result<(), ProtocolError> {
+    fn handle_frame(&mut self, peer: NodeId, frame: &[u8]) -> Result<(), ProtocolError> {
         let actors = self.actors.clone();
         // Addresses inside messages belong to this node.
         scope(&actors, || {
             let mut rest = frame;
             while !rest.is_empty() {
-                let (item, after) = postcard::take_from_bytes::<ToHost<'_>>(rest)?;
-                rest = after;
-                self.item(peer, item)?;
+                let (item, remaining) = postcard::take_from_bytes::<ToHost<'_>>(rest)?;
+                rest = remaining;
+                self.handle_item(peer, item)?;
             }
             Ok(())
         })
     }
 
-    fn item(&mut self, peer: NodeId, item: ToHost<'_>) -> Result<(), ProtocolError> {
+    fn handle_item(&mut self, peer: NodeId, item: ToHost<'_>) -> Result<(), ProtocolError> {
         match item {
             ToHost::Define { name, version, schema } => {
                 if self.message_types.len() >= MESSAGES_MAX {
-                    return Err(ProtocolError::TooMany);
+                    return Err(ProtocolError::TooManyIds);
                 }
                 self.message_types.push(MessageType { name: name.to_owned(), version, schema });
             }
             ToHost::Bind { actor } => {
                 if self.targets.len() >= TARGETS_MAX {
-                    return Err(ProtocolError::TooMany);
+                    return Err(ProtocolError::TooManyIds);
                 }
                 let flow = LinkFlow {
                     target: self.targets.len() as u32,
-                    out: self.out.clone(),
-                    waiting: AtomicU32::new(0),
-                    unreported: AtomicU32::new(0),
+                    send_queue: self.send_queue.clone(),
+                    unhandled: AtomicU32::new(0),
+                    uncredited: AtomicU32::new(0),
                 };
                 let hosted = self.actors.hosted(actor).map_or_else(Weak::new, |hosted| Arc::downgrade(&hosted));
                 self.targets.push(ServedTarget {
                     hosted,
                     flow: Arc::new(flow),
-                    handlings: Vec::new(),
+                    dispatch: Vec::new(),
                     is_watched: false,
                 });
             }
             ToHost::Tell { target, message, payload } => {
-                let (target, found) = self.find(target, message)?;
+                let (target, handler) = self.find(target, message)?;
                 target.count_arrival()?;
                 let receipt = Receipt::new(target.flow.clone());
-                match found {
+                match handler {
                     Ok((hosted, handling)) => {
                         if let Err((error, _)) = handling.deliver(&*hosted.addr, payload, ReplyChannel::Tell(receipt)) {
                             tracing::warn!(%peer, actor = hosted.type_name, %error, "a message cannot be decoded");
                         }
                     }
-                    Err(why) => target.flow.refused(receipt, why),
+                    Err(why) => target.flow.report_refused(receipt, why),
                 }
             }
             ToHost::Ask { target, message, ask, payload } => {
-                let out = self.out.clone();
-                let (target, found) = self.find(target, message)?;
+                let send_queue = self.send_queue.clone();
+                let (target, handler) = self.find(target, message)?;
                 target.count_arrival()?;
-                let receipt = Receipt::new(Arc::new(AskFlow(target.flow.clone())));
-                let reply = Reply::new(ask, out, Some(receipt));
-                match found {
+                let receipt = Receipt::new(Arc::new(RequestFlow(target.flow.clone())));
+                let reply = Reply::new(ask, send_queue, Some(receipt));
+                match handler {
                     Ok((hosted, handling)) => {
                         if let Err((error, ReplyChannel::Ask(reply))) =
                             handling.deliver(&*hosted.addr, payload, ReplyChannel::Ask(reply))
@@ -226,48 +231,48 @@ impl ServedLink {
                 }
             }
             ToHost::Mark { target, ask } => {
-                let out = self.out.clone();
-                let target = self.targets.get(target as usize).ok_or(ProtocolError::UnknownNumber)?;
+                let send_queue = self.send_queue.clone();
+                let target = self.targets.get(target as usize).ok_or(ProtocolError::UnknownId)?;
                 target.count_arrival()?;
-                let receipt = Receipt::new(Arc::new(AskFlow(target.flow.clone())));
-                let reply = Reply::new(ask, out, Some(receipt));
+                let receipt = Receipt::new(Arc::new(RequestFlow(target.flow.clone())));
+                let reply = Reply::new(ask, send_queue, Some(receipt));
                 let hosted = target.hosted();
-                match hosted.as_ref().and_then(|hosted| Some((hosted, hosted.handlings.any()?))) {
-                    Some((hosted, handling)) => handling.mark(&*hosted.addr, reply),
+                match hosted.as_ref().and_then(|hosted| Some((hosted, hosted.dispatch.any()?))) {
+                    Some((hosted, handling)) => handling.flush_marker(&*hosted.addr, reply),
                     None => reply.refuse(NoReply::NoActor),
                 }
             }
             ToHost::Watch { target } => {
-                let number = target;
-                let target = self.targets.get_mut(number as usize).ok_or(ProtocolError::UnknownNumber)?;
+                let index = target;
+                let target = self.targets.get_mut(index as usize).ok_or(ProtocolError::UnknownId)?;
                 if !std::mem::replace(&mut target.is_watched, true) {
                     let hosted = target.hosted.upgrade();
-                    self.watched.push((number, hosted.map(|hosted| hosted.is_gone.subscribe())));
+                    self.new_watches.push((index, hosted.map(|hosted| hosted.is_gone.subscribe())));
                 }
             }
             ToHost::WhoIs { ask, name } => {
                 check_name(name)?;
                 let info = self.actors.named(name).map(|hosted| hosted.info());
-                Reply::new(ask, self.out.clone(), None).send(&info);
+                Reply::new(ask, self.send_queue.clone(), None).send(&info);
             }
             ToHost::Group { ask, name } => {
                 check_name(name)?;
                 let members: Vec<_> = self.actors.local_members(name).iter().map(|hosted| hosted.info()).collect();
-                Reply::new(ask, self.out.clone(), None).send(&members);
+                Reply::new(ask, self.send_queue.clone(), None).send(&members);
             }
             ToHost::StoreSnapshot { ask, name, version, state } => {
                 check_name(name)?;
                 let is_stored = self.actors.snapshots().put(name, version, Bytes::copy_from_slice(state));
-                Reply::new(ask, self.out.clone(), None).send(&is_stored);
+                Reply::new(ask, self.send_queue.clone(), None).send(&is_stored);
             }
             ToHost::LatestSnapshot { ask, name, spec } => {
                 check_name(name)?;
-                Reply::new(ask, self.out.clone(), None).send(&self.actors.snapshots().get(name, spec));
+                Reply::new(ask, self.send_queue.clone(), None).send(&self.actors.snapshots().get(name, spec));
             }
             ToHost::DropSnapshot { ask, name, spec } => {
                 check_name(name)?;
                 self.actors.snapshots().remove(name, spec);
-                Reply::new(ask, self.out.clone(), None).send(&());
+                Reply::new(ask, self.send_queue.clone(), None).send(&());
             }
         }
         Ok(())
@@ -280,21 +285,20 @@ impl ServedLink {
         target: u32,
         message: u32,
     ) -> Result<(&ServedTarget, Result<(Arc<HostedActor>, &'static Handling), NoReply>), ProtocolError> {
-        let number = message as usize;
-        let message_type = self.message_types.get(number).ok_or(ProtocolError::UnknownNumber)?;
-        let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownNumber)?;
+        let index = message as usize;
+        let message_type = self.message_types.get(index).ok_or(ProtocolError::UnknownId)?;
+        let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
         let Some(hosted) = target.hosted() else { return Ok((target, Err(NoReply::NoActor))) };
-        if target.handlings.len() <= number {
-            target.handlings.resize_with(number + 1, || None);
+        if target.dispatch.len() <= index {
+            target.dispatch.resize_with(index + 1, || None);
         }
-        let found = target.handlings[number].get_or_insert_with(|| {
-            hosted.handlings.find(&message_type.name, message_type.version, message_type.schema)
-        });
-        let found = match found {
+        let handler = target.dispatch[index]
+            .get_or_insert_with(|| hosted.dispatch.find(&message_type.name, message_type.version, message_type.schema));
+        let handler = match handler {
             Ok(handling) => Ok((hosted, *handling)),
             Err(known) => Err(NoReply::UnknownMessage { known: known.clone() }),
         };
-        Ok((target, found))
+        Ok((target, handler))
     }
 }
 
@@ -304,13 +308,13 @@ impl ServedTarget {
     }
 
     fn count_arrival(&self) -> Result<(), ProtocolError> {
-        let waiting = self.flow.waiting.fetch_add(1, Ordering::Relaxed);
+        let unhandled = self.flow.unhandled.fetch_add(1, Ordering::Relaxed);
         // The sender also counts handled messages that were not reported to it, so a correct one stays within the
         // limit.
-        if waiting > WINDOW { Err(ProtocolError::WindowExceeded) } else { Ok(()) }
+        if unhandled > WINDOW { Err(ProtocolError::WindowExceeded) } else { Ok(()) }
     }
 }
 
 fn check_name(name: &str) -> Result<(), ProtocolError> {
-    if name.len() > NAME_BYTES_MAX { Err(ProtocolError::LongName) } else { Ok(()) }
+    if name.len() > NAME_BYTES_MAX { Err(ProtocolError::NameTooLong) } else { Ok(()) }
 }

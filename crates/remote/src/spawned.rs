@@ -70,7 +70,7 @@ impl Snapshots {
         }
         let mut stored = self.inner.lock();
         let sort_key = |version: &Version| (version.incarnation, version.number);
-        if stored.by_name.get(name).is_some_and(|(_, there)| sort_key(&there.version) >= sort_key(&version)) {
+        if stored.by_name.get(name).is_some_and(|(_, existing)| sort_key(&existing.version) >= sort_key(&version)) {
             return true;
         }
         stored.remove(name);
@@ -146,7 +146,7 @@ impl Actors {
             (name, node).hash(&mut hasher);
             hasher.finish()
         };
-        let mut nodes = self.other_hosts();
+        let mut nodes = self.remote_hosts();
         nodes.sort_by_key(|node| std::cmp::Reverse(weight(node)));
         nodes.truncate(SNAPSHOT_REPLICAS);
         nodes
@@ -164,7 +164,7 @@ impl Actors {
 
     async fn store_snapshot(&self, name: &str, version: Version, state: Bytes) -> Vec<NodeId> {
         self.snapshots().put(name, version, state.clone());
-        let mut keepers = Vec::new();
+        let mut stored_on = Vec::new();
         for node in self.keepers(name) {
             // The link lives only as long as this value.
             let peer = self.peer(node);
@@ -175,14 +175,14 @@ impl Actors {
             let (_, answer) =
                 self.ask_node(node, |ask| ToHost::StoreSnapshot { ask, name, version, state: &state }).await;
             match answer {
-                Ok(true) => keepers.push(node),
+                Ok(true) => stored_on.push(node),
                 Ok(false) => {
                     tracing::error!(actor = name, %node, bytes = state.len(), "a snapshot is too large to be stored")
                 }
                 Err(error) => tracing::warn!(actor = name, %node, error, "a node did not store a snapshot"),
             }
         }
-        keepers
+        stored_on
     }
 
     /// The latest snapshot of an actor that any node stores.
@@ -198,7 +198,7 @@ impl Actors {
     async fn find_latest(&self, name: &str, spec: Option<u64>) -> Option<Snapshot> {
         let mut latest = self.snapshots().get(name, spec);
         let ask = |node| self.ask_node::<Option<Snapshot>>(node, move |ask| ToHost::LatestSnapshot { ask, name, spec });
-        let mut answers = futures::stream::iter(self.other_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
+        let mut answers = futures::stream::iter(self.remote_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
             match answer {
                 Ok(Some(found)) if spec.is_none_or(|spec| found.version.spec == spec) => {
@@ -232,8 +232,8 @@ impl Actors {
 mod tests {
     use super::*;
 
-    fn version(spec: u64, made: u64, number: u64) -> Version {
-        Version { spec, incarnation: Incarnation { number: made, ..Incarnation::default() }, number }
+    fn version(spec: u64, incarnation_number: u64, number: u64) -> Version {
+        Version { spec, incarnation: Incarnation { number: incarnation_number, ..Incarnation::default() }, number }
     }
 
     fn bytes(len: usize) -> Bytes {
@@ -246,9 +246,9 @@ mod tests {
         assert!(snapshots.put("a", version(1, 1, 2), bytes(3)));
         assert!(snapshots.put("a", version(1, 1, 1), bytes(4)), "older");
         assert_eq!(snapshots.get("a", Some(1)).map(|snapshot| snapshot.state.len()), Some(3));
-        assert!(snapshots.put("a", version(1, 2, 0), bytes(5)), "made anew");
+        assert!(snapshots.put("a", version(1, 2, 0), bytes(5)), "a new incarnation");
         assert_eq!(snapshots.get("a", Some(1)).map(|snapshot| snapshot.state.len()), Some(5));
-        assert_eq!(snapshots.get("a", Some(2)), None, "of another actor of the name");
+        assert_eq!(snapshots.get("a", Some(2)), None, "another actor with the same name");
         snapshots.remove("a", 2);
         assert!(snapshots.get("a", Some(1)).is_some());
         snapshots.remove("a", 1);

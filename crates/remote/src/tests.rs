@@ -25,7 +25,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "u64")]
 #[remote(Echo, version = 2, crate = starling_remote)]
-struct Say(u64);
+struct Ping(u64);
 
 struct Echo;
 
@@ -33,10 +33,10 @@ impl Actor for Echo {
     type Context = Context<Echo>;
 }
 
-impl Handler<Say> for Echo {
+impl Handler<Ping> for Echo {
     type Result = u64;
 
-    fn handle(&mut self, Say(number): Say, _: &mut Context<Echo>) -> u64 {
+    fn handle(&mut self, Ping(number): Ping, _: &mut Context<Echo>) -> u64 {
         number
     }
 }
@@ -95,37 +95,37 @@ async fn node(join: Option<&Mesh>) -> (Mesh, Actors) {
 
 #[actix::test]
 async fn a_message_of_another_version_or_shape_is_refused_by_name() {
-    let (mesh, here) = node(None).await;
-    let (_other, there) = node(Some(&mesh)).await;
-    let addr = here.register("echo", Echo.start()).await.unwrap();
-    let hosted = here.named("echo").unwrap();
-    let target = there.target(addr.node(), hosted.id).unwrap();
+    let (mesh, host_actors) = node(None).await;
+    let (_other, sender_actors) = node(Some(&mesh)).await;
+    let addr = host_actors.register("echo", Echo.start()).await.unwrap();
+    let hosted = host_actors.named("echo").unwrap();
+    let target = sender_actors.target(addr.node(), hosted.id).unwrap();
     let ask = async |def: MessageDef| target.ask(&def, &[5]).unwrap().await.unwrap();
-    assert_eq!(ask(Say::DEF).await, Ok(Bytes::from_static(&[5])));
+    assert_eq!(ask(Ping::DEF).await, Ok(Bytes::from_static(&[5])));
     let known = NoReply::UnknownMessage { known: vec![2] };
-    assert_eq!(ask(MessageDef { version: 1, ..Say::DEF }).await, Err(known.clone()));
-    assert_eq!(ask(MessageDef { schema: 1, ..Say::DEF }).await, Err(known));
+    assert_eq!(ask(MessageDef { version: 1, ..Ping::DEF }).await, Err(known.clone()));
+    assert_eq!(ask(MessageDef { schema: 1, ..Ping::DEF }).await, Err(known));
     let unknown = NoReply::UnknownMessage { known: Vec::new() };
-    assert_eq!(ask(MessageDef { name: "no::Such", ..Say::DEF }).await, Err(unknown.clone()));
+    assert_eq!(ask(MessageDef { name: "no::Such", ..Ping::DEF }).await, Err(unknown.clone()));
     // A tell of an unknown type is reported as lost.
     target.window.try_acquire().unwrap().forget();
-    target.tell(&MessageDef { name: "no::Such", ..Say::DEF }, &[5]).unwrap();
-    target.mark().unwrap().await.unwrap().unwrap();
+    target.tell(&MessageDef { name: "no::Such", ..Ping::DEF }, &[5]).unwrap();
+    target.flush_marker().unwrap().await.unwrap().unwrap();
     assert_eq!(target.take_lost_tells(), Some((1, unknown)));
     // A message with malformed bytes is refused.
-    let damaged = target.ask(&Say::DEF, &[0xff; 12]).unwrap().await.unwrap();
-    assert!(matches!(damaged, Err(NoReply::Decode(_))), "{damaged:?}");
+    let malformed = target.ask(&Ping::DEF, &[0xff; 12]).unwrap().await.unwrap();
+    assert!(matches!(malformed, Err(NoReply::Decode(_))), "{malformed:?}");
 }
 
 #[actix::test]
 async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnected() {
-    let (mesh, here) = node(None).await;
-    let (other, _there) = node(Some(&mesh)).await;
-    let addr = here.register("echo", Echo.start()).await.unwrap();
-    let hosted = here.named("echo").unwrap();
+    let (mesh, host_actors) = node(None).await;
+    let (other, _sender_actors) = node(Some(&mesh)).await;
+    let addr = host_actors.register("echo", Echo.start()).await.unwrap();
+    let hosted = host_actors.named("echo").unwrap();
     let item = |item: &ToHost<'_>| postcard::to_stdvec(item).unwrap();
-    let begin = [
-        item(&ToHost::Define { name: Say::DEF.name, version: 2, schema: Say::DEF.schema }),
+    let preamble = [
+        item(&ToHost::Define { name: Ping::DEF.name, version: 2, schema: Ping::DEF.schema }),
         item(&ToHost::Bind { actor: hosted.id }),
     ]
     .concat();
@@ -141,11 +141,11 @@ async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnecte
     ];
     for bad in bad {
         let mut link = other.open_link(addr.node(), Bytes::from_static(b"actors")).await.unwrap();
-        link.tx.send([begin.clone(), bad].concat().into()).await.unwrap();
+        link.tx.send([preamble.clone(), bad].concat().into()).await.unwrap();
         let closed = async { while link.rx.recv().await.is_some() {} };
         timeout(TEST_TIMEOUT, closed).await.expect("the link is closed");
     }
-    assert_eq!(addr.send(Say(7)).await, Ok(7));
+    assert_eq!(addr.send(Ping(7)).await, Ok(7));
 }
 
 #[actix::test]
@@ -153,7 +153,7 @@ async fn a_message_that_is_lost_with_its_link_is_reported_although_the_actor_is_
     let (host, mut events) = start_mesh().await;
     let (_mesh, actors) = node(Some(&host)).await;
     let addr = RemoteAddr::<Echo>::new(&actors, None, host.node(), 1);
-    addr.tell(Say(1)).await.unwrap();
+    addr.tell(Ping(1)).await.unwrap();
     let reconnecting = async {
         drop(next_link(&mut events).await);
         next_link(&mut events).await
@@ -162,6 +162,6 @@ async fn a_message_that_is_lost_with_its_link_is_reported_although_the_actor_is_
         link = reconnecting => link,
         ended = addr.ended() => panic!("only the link has broken: {ended:?}"),
     };
-    let outcome = addr.tell(Say(2)).await;
+    let outcome = addr.tell(Ping(2)).await;
     assert!(matches!(outcome, Err(RemoteError::Undelivered { messages: 1, .. })), "{outcome:?}");
 }

@@ -25,7 +25,7 @@ pub(crate) struct SchedulerSpans {
     spans: Spans,
     clock: UnixClock,
     /// The name of the job that the machine is asked to open.
-    opening: Option<String>,
+    pending_job_name: Option<String>,
     jobs: BTreeMap<JobId, TracedJob>,
     /// The tasks that are assigned to a worker.
     tasks: HashMap<TaskId, TracedAttempt>,
@@ -35,7 +35,7 @@ pub(crate) struct SchedulerSpans {
 
 struct TracedJob {
     name: String,
-    opened: Time,
+    opened_at: Time,
     /// True if the job's own span was added.
     has_span: bool,
     /// The first task index and the time of each submission, in the order of both.
@@ -46,8 +46,8 @@ struct TracedAttempt {
     attempt: Attempt,
     worker: WorkerId,
     function: &'static str,
-    begun: Time,
-    assigned: Time,
+    started_at: Time,
+    assigned_at: Time,
 }
 
 /// The outcome of an attempt.
@@ -65,7 +65,7 @@ impl SchedulerSpans {
         SchedulerSpans {
             spans,
             clock: UnixClock::since(started),
-            opening: None,
+            pending_job_name: None,
             jobs: BTreeMap::new(),
             tasks: HashMap::new(),
             workers: HashMap::new(),
@@ -76,12 +76,12 @@ impl SchedulerSpans {
     pub(crate) fn event(&mut self, now: Time, event: &Input) {
         match event {
             Input::WorkerJoined { worker, info, .. } => drop(self.workers.insert(*worker, info.name.clone())),
-            Input::WorkerLost { worker, .. } => self.lose(now, *worker),
+            Input::WorkerLost { worker, .. } => self.fail_attempts_of(now, *worker),
             Input::FromWorker { message: WorkerMessage::ProcessEnded { task, attempt, message, .. }, .. } => {
                 self.end(now, *task, *attempt, AttemptOutcome::Failed(format!("was given up: {message}")));
             }
             Input::FromClient { message: ClientMessage::Base(message), .. } => match message {
-                FromClient::OpenJob { name, .. } => self.opening = Some(name.clone()),
+                FromClient::OpenJob { name, .. } => self.pending_job_name = Some(name.clone()),
                 // The earlier scheduler has added the job's span.
                 FromClient::Resume { job, name, .. } => self.open(now, *job, name.clone(), true),
                 FromClient::Submit { job, tasks, .. } => self.submit(now, *job, tasks),
@@ -115,7 +115,7 @@ impl SchedulerSpans {
     ) {
         for (_, message) in to_clients {
             if let ClientReply::Base(ToClient::JobOpened { job, .. }) = message
-                && let Some(name) = self.opening.take()
+                && let Some(name) = self.pending_job_name.take()
             {
                 self.open(now, *job, name, false);
             }
@@ -125,13 +125,13 @@ impl SchedulerSpans {
                 ToWorker::Compute(assignment) => {
                     let (task, attempt) = (assignment.task, assignment.attempt);
                     // The span of a retry begins with its assignment.
-                    let submitted = self.submitted(task).filter(|_| attempt.number() <= 1);
+                    let submitted_at = self.submitted_at(task).filter(|_| attempt.number() <= 1);
                     let traced = TracedAttempt {
                         attempt,
                         worker: *worker,
                         function: name_of(assignment.kind),
-                        begun: submitted.unwrap_or(now),
-                        assigned: now,
+                        started_at: submitted_at.unwrap_or(now),
+                        assigned_at: now,
                     };
                     self.tasks.insert(task, traced);
                 }
@@ -147,7 +147,7 @@ impl SchedulerSpans {
         if self.jobs.len() >= JOBS_MAX {
             self.jobs.pop_first();
         }
-        self.jobs.insert(job, TracedJob { name, opened: now, has_span, submissions: VecDeque::new() });
+        self.jobs.insert(job, TracedJob { name, opened_at: now, has_span, submissions: VecDeque::new() });
     }
 
     fn submit(&mut self, now: Time, job: JobId, tasks: &[TaskSpec]) {
@@ -163,7 +163,7 @@ impl SchedulerSpans {
         self.spans.add(Span {
             subject: Subject::Job(job),
             name: name.into(),
-            begin_us: self.clock.us(traced.opened),
+            begin_us: self.clock.us(traced.opened_at),
             end_us: self.clock.us(now),
             facts: vec![("starling.job", Fact::Text(job.0.to_string()))],
             moments: Vec::new(),
@@ -172,13 +172,13 @@ impl SchedulerSpans {
     }
 
     /// The time at which a task was submitted, if it is remembered.
-    fn submitted(&self, task: TaskId) -> Option<Time> {
+    fn submitted_at(&self, task: TaskId) -> Option<Time> {
         let submissions = &self.jobs.get(&task.job)?.submissions;
         let after = submissions.partition_point(|(first, _)| *first <= task.index);
         Some(submissions.get(after.checked_sub(1)?)?.1)
     }
 
-    fn end(&mut self, now: Time, task: TaskId, attempt: Attempt, end: AttemptOutcome) {
+    fn end(&mut self, now: Time, task: TaskId, attempt: Attempt, outcome: AttemptOutcome) {
         // Ignore the result of a stale attempt, as the scheduler does.
         if self.tasks.get(&task).is_none_or(|traced| traced.attempt != attempt) {
             return;
@@ -190,7 +190,7 @@ impl SchedulerSpans {
             ("starling.attempt", Fact::Number(u64::from(attempt.number()))),
             ("starling.worker", Fact::Text(worker)),
         ];
-        let failure = match end {
+        let failure = match outcome {
             AttemptOutcome::Finished(nbytes) => {
                 facts.push(("starling.output.bytes", Fact::Number(nbytes)));
                 None
@@ -204,15 +204,15 @@ impl SchedulerSpans {
         self.spans.add(Span {
             subject: Subject::Try(task, attempt),
             name: traced.function.into(),
-            begin_us: self.clock.us(traced.begun),
+            begin_us: self.clock.us(traced.started_at),
             end_us: self.clock.us(now),
             facts,
-            moments: vec![("assigned", self.clock.us(traced.assigned))],
+            moments: vec![("assigned", self.clock.us(traced.assigned_at))],
             failure,
         });
     }
 
-    fn lose(&mut self, now: Time, worker: WorkerId) {
+    fn fail_attempts_of(&mut self, now: Time, worker: WorkerId) {
         let on_worker = self.tasks.iter().filter(|(_, traced)| traced.worker == worker);
         let lost: Vec<(TaskId, Attempt)> = on_worker.map(|(task, traced)| (*task, traced.attempt)).collect();
         for (task, attempt) in lost {
@@ -239,8 +239,8 @@ mod tests {
     const FIRST: Attempt = Attempt(1);
 
     /// The spans of a scheduler that has given the only task of the job `nightly` to the worker alpha.
-    fn assigned() -> (SchedulerSpans, WaitingSpans) {
-        let (spans, waiting) = Spans::queue();
+    fn with_assigned_task() -> (SchedulerSpans, WaitingSpans) {
+        let (spans, span_queue) = Spans::queue();
         let mut spans = SchedulerSpans::new(spans, Instant::now());
         let from_client = |message| Input::FromClient { client: ClientId(1), message: ClientMessage::Base(message) };
         let info = WorkerInfo { name: "alpha".to_owned(), ..WorkerInfo::default() };
@@ -262,7 +262,7 @@ mod tests {
         let submit = FromClient::Submit { job: JOB, token: 2, kinds: Vec::new(), tasks: vec![task] };
         spans.event(Time(20), &from_client(submit));
         spans.effects(Time(30), &[(WORKER, compute(FIRST))], &[]);
-        (spans, waiting)
+        (spans, span_queue)
     }
 
     fn compute(attempt: Attempt) -> WorkerOrder {
@@ -288,61 +288,63 @@ mod tests {
     }
 
     /// The spans after that of the job.
-    async fn attempt_spans(spans: SchedulerSpans, mut waiting: WaitingSpans) -> Vec<Span> {
+    async fn attempt_spans(spans: SchedulerSpans, mut span_queue: WaitingSpans) -> Vec<Span> {
         drop(spans);
         let mut all = Vec::new();
-        while waiting.take(&mut all, 100).await > 0 {}
+        while span_queue.take(&mut all, 100).await > 0 {}
         all.split_off(1)
     }
 
     #[tokio::test]
     async fn the_first_submission_adds_the_span_of_the_job() {
-        let (spans, mut waiting) = assigned();
+        let (spans, mut span_queue) = with_assigned_task();
         drop(spans);
         let mut all = Vec::new();
-        waiting.take(&mut all, 100).await;
+        span_queue.take(&mut all, 100).await;
         assert_eq!((all.len(), all[0].subject, &*all[0].name), (1, Subject::Job(JOB), "nightly"));
     }
 
     #[tokio::test]
     async fn an_attempt_spans_from_submission_to_completion() {
-        let (mut spans, waiting) = assigned();
+        let (mut spans, span_queue) = with_assigned_task();
         spans.event(Time(90), &finished(FIRST));
-        let tries = attempt_spans(spans, waiting).await;
-        assert_eq!(tries[0].end_us - tries[0].begin_us, 70);
+        let attempts = attempt_spans(spans, span_queue).await;
+        assert_eq!(attempts[0].end_us - attempts[0].begin_us, 70);
     }
 
     #[tokio::test]
     async fn an_attempt_names_its_worker() {
-        let (mut spans, waiting) = assigned();
+        let (mut spans, span_queue) = with_assigned_task();
         spans.event(Time(90), &finished(FIRST));
         assert!(
-            attempt_spans(spans, waiting).await[0].facts.contains(&("starling.worker", Fact::Text("alpha".to_owned())))
+            attempt_spans(spans, span_queue).await[0]
+                .facts
+                .contains(&("starling.worker", Fact::Text("alpha".to_owned())))
         );
     }
 
     #[tokio::test]
     async fn a_lost_worker_fails_the_attempt() {
-        let (mut spans, waiting) = assigned();
+        let (mut spans, span_queue) = with_assigned_task();
         spans.event(Time(90), &Input::WorkerLost { worker: WORKER, blames_tasks: true });
-        assert_eq!(attempt_spans(spans, waiting).await[0].failure.as_deref(), Some("its worker was lost"));
+        assert_eq!(attempt_spans(spans, span_queue).await[0].failure.as_deref(), Some("its worker was lost"));
     }
 
     #[tokio::test]
     async fn a_retry_begins_with_its_assignment() {
-        let (mut spans, waiting) = assigned();
+        let (mut spans, span_queue) = with_assigned_task();
         spans.event(Time(50), &Input::WorkerLost { worker: WORKER, blames_tasks: true });
         spans.effects(Time(60), &[(WORKER, compute(Attempt(2)))], &[]);
         spans.event(Time(90), &finished(Attempt(2)));
-        let tries = attempt_spans(spans, waiting).await;
-        assert_eq!(tries[1].end_us - tries[1].begin_us, 30);
+        let attempts = attempt_spans(spans, span_queue).await;
+        assert_eq!(attempts[1].end_us - attempts[1].begin_us, 30);
     }
 
     #[tokio::test]
     async fn the_result_of_a_stale_attempt_is_ignored() {
-        let (mut spans, waiting) = assigned();
+        let (mut spans, span_queue) = with_assigned_task();
         spans.effects(Time(60), &[(WORKER, compute(Attempt(2)))], &[]);
         spans.event(Time(90), &finished(FIRST));
-        assert!(attempt_spans(spans, waiting).await.is_empty());
+        assert!(attempt_spans(spans, span_queue).await.is_empty());
     }
 }

@@ -25,11 +25,11 @@ pub(crate) struct WorkerSpans {
 }
 
 struct TracedFetch {
-    begun: Time,
+    started_at: Time,
     /// The node that was asked; `None` if several were.
     from: Option<NodeId>,
     /// The time of the end, and the input's size in bytes.
-    ended: Option<(Time, u64)>,
+    completion: Option<(Time, u64)>,
 }
 
 impl WorkerSpans {
@@ -87,14 +87,14 @@ impl WorkerSpans {
 
     fn begin_fetch(&mut self, now: Time, input: TaskId, from: Option<NodeId>) {
         if self.fetches.len() < FETCHES_MAX {
-            self.fetches.insert(input, TracedFetch { begun: now, from, ended: None });
+            self.fetches.insert(input, TracedFetch { started_at: now, from, completion: None });
         }
     }
 
     fn end_fetch(&mut self, now: Time, input: TaskId, nbytes: Option<u64>) {
         match (self.fetches.get_mut(&input), nbytes) {
-            (Some(fetch), Some(nbytes)) => fetch.ended = Some((now, nbytes)),
-            // It was not there. Another fetch may follow.
+            (Some(fetch), Some(nbytes)) => fetch.completion = Some((now, nbytes)),
+            // The peer did not have the input. Another fetch may follow.
             (Some(_), None) => drop(self.fetches.remove(&input)),
             (None, _) => {}
         }
@@ -104,7 +104,9 @@ impl WorkerSpans {
     fn execute(&mut self, execution: &Execution) {
         let task = execution.task;
         for input in &execution.inputs {
-            let Some(TracedFetch { begun, from, ended: Some((ended, nbytes)) }) = self.fetches.remove(input) else {
+            let Some(TracedFetch { started_at, from, completion: Some((completion, nbytes)) }) =
+                self.fetches.remove(input)
+            else {
                 continue;
             };
             let mut facts = self.facts(task);
@@ -114,8 +116,8 @@ impl WorkerSpans {
             self.spans.add(Span {
                 subject: Subject::Fetch(task, execution.attempt, *input),
                 name: "fetch an input".into(),
-                begin_us: self.clock.us(begun),
-                end_us: self.clock.us(ended),
+                begin_us: self.clock.us(started_at),
+                end_us: self.clock.us(completion),
                 facts,
                 moments: Vec::new(),
                 failure: None,
@@ -140,9 +142,9 @@ mod tests {
     const INPUT: TaskId = TaskId::new(JobId(7), 0);
     const TASK: TaskId = TaskId::new(JobId(7), 1);
 
-    fn begin() -> (WorkerSpans, WaitingSpans) {
-        let (spans, waiting) = Spans::queue();
-        (WorkerSpans::new(spans, Instant::now(), "alpha".to_owned()), waiting)
+    fn observer() -> (WorkerSpans, WaitingSpans) {
+        let (spans, span_queue) = Spans::queue();
+        (WorkerSpans::new(spans, Instant::now(), "alpha".to_owned()), span_queue)
     }
 
     fn execute(task: TaskId, inputs: &[TaskId]) -> Effect {
@@ -165,45 +167,45 @@ mod tests {
         spans.event(Time(40), &Event::Fetched { from, outcome: vec![(INPUT, Some(64))] });
     }
 
-    async fn all(spans: WorkerSpans, mut waiting: WaitingSpans) -> Vec<Span> {
+    async fn all(spans: WorkerSpans, mut span_queue: WaitingSpans) -> Vec<Span> {
         drop(spans);
         let mut all = Vec::new();
-        while waiting.take(&mut all, 100).await > 0 {}
+        while span_queue.take(&mut all, 100).await > 0 {}
         all
     }
 
     #[tokio::test]
     async fn a_fetch_belongs_to_the_task_that_takes_the_input() {
-        let (mut spans, waiting) = begin();
+        let (mut spans, span_queue) = observer();
         fetch(&mut spans);
         spans.effect(Time(50), &execute(TASK, &[INPUT]));
-        let subjects: Vec<Subject> = all(spans, waiting).await.iter().map(|span| span.subject).collect();
+        let subjects: Vec<Subject> = all(spans, span_queue).await.iter().map(|span| span.subject).collect();
         assert_eq!(subjects, [Subject::Fetch(TASK, Attempt(1), INPUT)]);
     }
 
     #[tokio::test]
     async fn a_fetch_has_the_time_that_it_took() {
-        let (mut spans, waiting) = begin();
+        let (mut spans, span_queue) = observer();
         fetch(&mut spans);
         spans.effect(Time(50), &execute(TASK, &[INPUT]));
-        let spans = all(spans, waiting).await;
+        let spans = all(spans, span_queue).await;
         assert_eq!(spans[0].end_us - spans[0].begin_us, 30);
     }
 
     #[tokio::test]
     async fn an_input_that_is_there_is_not_fetched() {
-        let (mut spans, waiting) = begin();
+        let (mut spans, span_queue) = observer();
         spans.effect(Time(50), &execute(TASK, &[INPUT]));
-        assert!(all(spans, waiting).await.is_empty());
+        assert!(all(spans, span_queue).await.is_empty());
     }
 
     #[tokio::test]
     async fn a_run_has_the_time_that_the_thread_measured() {
-        let (mut spans, waiting) = begin();
+        let (mut spans, span_queue) = observer();
         spans.effect(Time(50), &execute(TASK, &[]));
         let outcome = Outcome::Stored { nbytes: 8, inline: None };
         spans.event(Time(90), &Event::Executed { task: TASK, attempt: Attempt(1), run_us: 25, outcome });
-        let spans = all(spans, waiting).await;
+        let spans = all(spans, span_queue).await;
         assert_eq!(spans[0].end_us - spans[0].begin_us, 25);
     }
 }

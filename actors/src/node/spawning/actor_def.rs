@@ -25,7 +25,7 @@ const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 pub struct ActorDef {
     type_name: fn() -> &'static str,
     pub(super) has_snapshots: bool,
-    begin: fn(ActorInit) -> Result<StartedActor, BoxError>,
+    start: fn(ActorInit) -> Result<StartedActor, BoxError>,
 }
 
 inventory::collect!(ActorDef);
@@ -40,7 +40,7 @@ pub(super) struct ActorInit {
     /// Becomes `true` when the actor must stop.
     pub(super) stop: watch::Receiver<bool>,
     /// The last snapshot, with its number.
-    pub(super) states: watch::Sender<Option<(u64, Bytes)>>,
+    pub(super) snapshots: watch::Sender<Option<(u64, Bytes)>>,
 }
 
 /// An actor that is hosted, and that runs while its future is polled.
@@ -52,12 +52,12 @@ pub(super) struct StartedActor {
 impl ActorDef {
     /// Describes a type whose actors are created from their arguments alone.
     pub const fn of<A: RemoteActor>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: false, begin: create_from_args::<A> }
+        ActorDef { type_name: type_name::<A>, has_snapshots: false, start: create_from_args::<A> }
     }
 
     /// Describes a type whose actors are also restored from snapshots.
     pub const fn with_snapshots<A: Snapshot>() -> ActorDef {
-        ActorDef { type_name: type_name::<A>, has_snapshots: true, begin: restore_from_snapshot::<A> }
+        ActorDef { type_name: type_name::<A>, has_snapshots: true, start: restore_from_snapshot::<A> }
     }
 
     fn linked() -> &'static BTreeMap<&'static str, &'static ActorDef> {
@@ -76,57 +76,58 @@ impl ActorDef {
     }
 
     /// Creates an actor. Must run on the actor's own thread.
-    pub(super) fn begin(&self, init: ActorInit) -> Result<StartedActor, BoxError> {
-        (self.begin)(init)
+    pub(super) fn start(&self, init: ActorInit) -> Result<StartedActor, BoxError> {
+        (self.start)(init)
     }
 }
 
 fn create_from_args<A: RemoteActor>(init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = init.actors.decode(&init.spec.args)?;
-    begin(init, |env| <A as RemoteActor>::create(args, env), |_| {}, |_| {})
+    start(init, |env| <A as RemoteActor>::create(args, env), |_| {}, |_| {})
 }
 
 fn restore_from_snapshot<A: Snapshot>(mut init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = init.actors.decode(&init.spec.args)?;
     let state = init.state.take();
     let state = state.map(|state| init.actors.decode::<A::State>(&state)).transpose()?;
-    let states = SnapshotTaker { name: init.spec.name.clone(), last: None, latest: init.states.clone() };
-    let states = Rc::new(RefCell::new(states));
-    let at_last = states.clone();
-    begin(
+    let snapshots = SnapshotWriter { name: init.spec.name.clone(), last: None, latest: init.snapshots.clone() };
+    let snapshots = Rc::new(RefCell::new(snapshots));
+    let on_stop = snapshots.clone();
+    start(
         init,
         |env| match state {
             Some(state) => A::restore(args, state, env),
             None => <A as RemoteActor>::create(args, env),
         },
         |context: &mut Context<A>| {
-            context.run_interval(A::EVERY.max(SNAPSHOT_INTERVAL_MIN), move |actor, _| states.borrow_mut().take(actor));
+            context
+                .run_interval(A::EVERY.max(SNAPSHOT_INTERVAL_MIN), move |actor, _| snapshots.borrow_mut().take(actor));
         },
-        move |actor| at_last.borrow_mut().take(actor),
+        move |actor| on_stop.borrow_mut().take(actor),
     )
 }
 
 /// Hosts and creates an actor, and stops it on request.
-fn begin<A: RemoteActor>(
+fn start<A: RemoteActor>(
     init: ActorInit,
     create: impl FnOnce(&ActorEnv) -> Result<A, BoxError>,
     install: impl FnOnce(&mut Context<A>),
-    at_last: impl FnOnce(&A) + 'static,
+    on_stop: impl FnOnce(&A) + 'static,
 ) -> Result<StartedActor, BoxError> {
     let ActorInit { actors, node_client, spec, incarnation, mut stop, .. } = init;
     let mut context = Context::<A>::new();
     let actor = actors.host(&spec.name, context.address(), spec.id, incarnation)?;
-    let hosting = HostingGuard { actors: &actors, actor, is_created: false };
+    let guard = HostingGuard { actors: &actors, actor, is_created: false };
     let env = ActorEnv::new(actors.clone(), node_client, &spec.name, actor);
     let created = create(&env)?;
-    hosting.keep();
+    guard.disarm();
     install(&mut context);
     let stopped = async move {
         // An error means that the node has shut down.
         let _ = stop.wait_for(|stop| *stop).await;
     };
     context.spawn(wrap_future::<_, A>(stopped).map(|(), actor, context: &mut Context<A>| {
-        at_last(actor);
+        on_stop(actor);
         context.stop();
     }));
     Ok(StartedActor { actor, running: Box::pin(context.into_future(created)) })
@@ -140,7 +141,7 @@ struct HostingGuard<'a> {
 }
 
 impl HostingGuard<'_> {
-    fn keep(mut self) {
+    fn disarm(mut self) {
         self.is_created = true;
     }
 }
@@ -155,13 +156,13 @@ impl Drop for HostingGuard<'_> {
 }
 
 /// Takes the snapshots of one actor.
-struct SnapshotTaker {
+struct SnapshotWriter {
     name: String,
     last: Option<(u64, Bytes)>,
     latest: watch::Sender<Option<(u64, Bytes)>>,
 }
 
-impl SnapshotTaker {
+impl SnapshotWriter {
     fn take<A: Snapshot>(&mut self, actor: &A) {
         let state = match postcard::to_stdvec(&actor.snapshot()) {
             Ok(state) if state.len() <= SNAPSHOT_BYTES_MAX => Bytes::from(state),

@@ -1,7 +1,7 @@
 //! Runs the actors that the cluster spawns on a node. `actor_def` creates an actor from serialized arguments, and
 //! `spawner` starts and stops actors.
 //!
-//! The traits of such actors are in `client/spawning`, which this folder imports.
+//! The traits of such actors are in `client/spawning`, which this module imports.
 
 mod actor_def;
 mod spawner;

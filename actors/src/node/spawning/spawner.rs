@@ -36,7 +36,7 @@ pub(crate) struct Spawner {
 
 #[derive(Default)]
 struct SpawnerState {
-    slots: BTreeMap<String, LocalActor>,
+    local_actors: BTreeMap<String, LocalActor>,
     is_leaving: bool,
 }
 
@@ -47,11 +47,11 @@ struct LocalActor {
     actor: Option<u64>,
     stop: watch::Sender<bool>,
     /// True if the actor will not be restarted on any node.
-    is_over: bool,
+    is_final: bool,
 }
 
 /// A request from the directory to spawn an actor here.
-struct SpawnOrder {
+struct SpawnRequest {
     actors: Actors,
     directory: DirectoryLink,
     spec: Arc<ActorSpec>,
@@ -76,8 +76,8 @@ impl Spawner {
         {
             let mut state = self.lock();
             state.is_leaving = true;
-            for slot in state.slots.values() {
-                slot.stop.send_replace(true);
+            for local_actor in state.local_actors.values() {
+                local_actor.stop.send_replace(true);
             }
         }
         let mut count = self.count.subscribe();
@@ -87,49 +87,49 @@ impl Spawner {
     }
 
     /// Runs an actor from its creation to its end, and reports both to the directory.
-    async fn supervise(self: Arc<Spawner>, order: SpawnOrder) {
-        let (name, spec, incarnation) = (order.spec.name.clone(), order.spec.clone(), order.incarnation);
-        let result = self.create_and_run(&order).await;
-        let (slot, is_leaving) = {
+    async fn supervise(self: Arc<Spawner>, request: SpawnRequest) {
+        let (name, spec, incarnation) = (request.spec.name.clone(), request.spec.clone(), request.incarnation);
+        let result = self.create_and_run(&request).await;
+        let (local_actor, is_leaving) = {
             let mut state = self.lock();
-            (state.slots.remove(&name), state.is_leaving)
+            (state.local_actors.remove(&name), state.is_leaving)
         };
-        let is_over = match &result {
+        let is_final = match &result {
             Ok(end) => {
                 tracing::info!(actor = name, ?end, "a spawned actor has ended");
                 let is_last = *end == End::Stopped && spec.restart != Restart::Always;
                 // The directory does not wait for the end of an actor that it has stopped.
-                let was_stopped = *order.stop.borrow();
+                let was_stopped = *request.stop.borrow();
                 if !was_stopped {
-                    order.directory.report(FromNode::Ended { name: name.clone(), incarnation, end: end.clone() });
+                    request.directory.report(FromNode::Ended { name: name.clone(), incarnation, end: end.clone() });
                 }
-                slot.is_some_and(|slot| slot.is_over) || is_last && !was_stopped
+                local_actor.is_some_and(|local_actor| local_actor.is_final) || is_last && !was_stopped
             }
             Err(problem) => {
                 tracing::warn!(actor = name, problem, "an actor could not be created");
                 if !is_leaving {
                     let outcome = Err(problem.clone());
-                    order.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
+                    request.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
                 }
                 false
             }
         };
-        if is_over && !is_leaving && ActorDef::find(&spec.type_name).is_some_and(|def| def.has_snapshots) {
-            order.actors.drop_snapshots(&name, spec.id).await;
+        if is_final && !is_leaving && ActorDef::find(&spec.type_name).is_some_and(|def| def.has_snapshots) {
+            request.actors.drop_snapshots(&name, spec.id).await;
         }
-        let count = self.lock().slots.len();
+        let count = self.lock().local_actors.len();
         self.count.send_replace(count);
     }
 
     /// Creates the actor and waits until it stops. Fails if it cannot be created.
-    async fn create_and_run(&self, order: &SpawnOrder) -> Result<End, String> {
-        let SpawnOrder { actors, directory, spec, incarnation, stop } = order;
+    async fn create_and_run(&self, request: &SpawnRequest) -> Result<End, String> {
+        let SpawnRequest { actors, directory, spec, incarnation, stop } = request;
         let (name, incarnation) = (&spec.name, *incarnation);
         let def = ActorDef::find(&spec.type_name)
             .ok_or_else(|| format!("the program of this node cannot create actors of type {}", spec.type_name))?;
         let state = if def.has_snapshots { actors.latest_snapshot(name, spec.id).await } else { None };
-        let arbiter = self.arbiters.make().await?;
-        let states = watch::Sender::new(None);
+        let arbiter = self.arbiters.create().await?;
+        let snapshots = watch::Sender::new(None);
         let init = ActorInit {
             actors: actors.clone(),
             node_client: self.node_client.clone(),
@@ -137,12 +137,12 @@ impl Spawner {
             incarnation,
             state: state.map(|snapshot| snapshot.state),
             stop: stop.clone(),
-            states: states.clone(),
+            snapshots: snapshots.clone(),
         };
-        let (created, is_created) = oneshot::channel();
-        let (ended, has_ended) = oneshot::channel();
-        arbiter.spawn_fn(move || drop(actix::spawn(run(def, init, created, ended))));
-        let outcome = is_created.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()));
+        let (created_tx, created_rx) = oneshot::channel();
+        let (end_tx, end_rx) = oneshot::channel();
+        arbiter.spawn_fn(move || drop(actix::spawn(run(def, init, created_tx, end_tx))));
+        let outcome = created_rx.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()));
         let actor = match outcome {
             Ok(actor) => actor,
             Err(problem) => {
@@ -150,14 +150,14 @@ impl Spawner {
                 return Err(problem);
             }
         };
-        if let Some(slot) = self.lock().slots.get_mut(name) {
-            slot.actor = Some(actor);
+        if let Some(local_actor) = self.lock().local_actors.get_mut(name) {
+            local_actor.actor = Some(actor);
         }
         tracing::info!(actor = name, type_name = spec.type_name, "a spawned actor runs");
         directory.report(FromNode::Started { name: name.clone(), incarnation, outcome: Ok(actor) });
-        let replicator = SnapshotReplicator { actors, name, spec: spec.id, incarnation, kept: None };
+        let replicator = SnapshotReplicator { actors, name, spec: spec.id, incarnation, replicated: None };
         // If the arbiter stops, the sender is dropped.
-        let end = replicator.replicate_until(states.subscribe(), has_ended).await.unwrap_or(End::Panicked);
+        let end = replicator.replicate_until(snapshots.subscribe(), end_rx).await.unwrap_or(End::Panicked);
         actors.let_go(actor);
         arbiter.stop();
         Ok(end)
@@ -178,37 +178,40 @@ impl ActorSpawner for Spawner {
         if state.is_leaving {
             return;
         }
-        if let Some(slot) = state.slots.get(&name) {
-            if slot.incarnation == incarnation {
-                slot.actor.into_iter().for_each(|actor| started(Ok(actor)));
+        if let Some(local_actor) = state.local_actors.get(&name) {
+            if local_actor.incarnation == incarnation {
+                local_actor.actor.into_iter().for_each(|actor| started(Ok(actor)));
                 return;
             }
-            if slot.incarnation < incarnation {
-                slot.stop.send_replace(true);
+            if local_actor.incarnation < incarnation {
+                local_actor.stop.send_replace(true);
                 drop(state);
                 started(Err("an earlier actor of this name has not ended yet on this node".to_owned()));
             }
             return;
         }
-        if state.slots.len() >= SPAWNED_ON_NODE_MAX {
+        if state.local_actors.len() >= SPAWNED_ON_NODE_MAX {
             drop(state);
             let problem = format!("{SPAWNED_ON_NODE_MAX} actors are spawned on this node, which is the limit");
             return started(Err(problem));
         }
         let (stop, stopped) = watch::channel(false);
-        state.slots.insert(name, LocalActor { incarnation, actor: None, stop, is_over: false });
-        self.count.send_replace(state.slots.len());
+        state.local_actors.insert(name, LocalActor { incarnation, actor: None, stop, is_final: false });
+        self.count.send_replace(state.local_actors.len());
         drop(state);
         let (actors, directory) = (actors.clone(), directory.clone());
-        let order = SpawnOrder { actors, directory, spec, incarnation, stop: stopped };
-        spawn_on(&self.runtime, Arc::clone(&self).supervise(order));
+        let request = SpawnRequest { actors, directory, spec, incarnation, stop: stopped };
+        spawn_on(&self.runtime, Arc::clone(&self).supervise(request));
     }
 
-    fn stop(&self, name: &str, actor: u64, is_over: bool) -> bool {
+    fn stop(&self, name: &str, actor: u64, is_final: bool) -> bool {
         let mut state = self.lock();
-        let Some(slot) = state.slots.get_mut(name).filter(|slot| slot.actor == Some(actor)) else { return false };
-        slot.is_over = is_over;
-        slot.stop.send_replace(true);
+        let Some(local_actor) = state.local_actors.get_mut(name).filter(|local_actor| local_actor.actor == Some(actor))
+        else {
+            return false;
+        };
+        local_actor.is_final = is_final;
+        local_actor.stop.send_replace(true);
         true
     }
 }
@@ -217,19 +220,19 @@ impl ActorSpawner for Spawner {
 async fn run(
     def: &'static ActorDef,
     init: ActorInit,
-    created: oneshot::Sender<Result<u64, String>>,
-    ended: oneshot::Sender<End>,
+    created_tx: oneshot::Sender<Result<u64, String>>,
+    end_tx: oneshot::Sender<End>,
 ) {
-    let begun = catch_unwind(AssertUnwindSafe(|| def.begin(init)));
+    let start_result = catch_unwind(AssertUnwindSafe(|| def.start(init)));
     // The receivers are gone if the node has stopped.
-    match begun {
+    match start_result {
         Ok(Ok(StartedActor { actor, running })) => {
-            let _ = created.send(Ok(actor));
+            let _ = created_tx.send(Ok(actor));
             let outcome = AssertUnwindSafe(running).catch_unwind().await;
-            let _ = ended.send(if outcome.is_err() { End::Panicked } else { End::Stopped });
+            let _ = end_tx.send(if outcome.is_err() { End::Panicked } else { End::Stopped });
         }
-        Ok(Err(error)) => drop(created.send(Err(describe(&*error)))),
-        Err(_) => drop(created.send(Err("it panicked".to_owned()))),
+        Ok(Err(error)) => drop(created_tx.send(Err(describe(&*error)))),
+        Err(_) => drop(created_tx.send(Err("it panicked".to_owned()))),
     }
 }
 
@@ -251,39 +254,40 @@ struct SnapshotReplicator<'a> {
     spec: u64,
     incarnation: Incarnation,
     /// The number of the last replicated snapshot, and the nodes that store it.
-    kept: Option<(u64, Vec<NodeId>)>,
+    replicated: Option<(u64, Vec<NodeId>)>,
 }
 
 impl SnapshotReplicator<'_> {
     /// Replicates snapshots until the actor has stopped, including its final snapshot.
     async fn replicate_until(
         mut self,
-        mut states: watch::Receiver<Option<(u64, Bytes)>>,
-        mut has_ended: oneshot::Receiver<End>,
+        mut snapshots: watch::Receiver<Option<(u64, Bytes)>>,
+        mut end_rx: oneshot::Receiver<End>,
     ) -> Option<End> {
         let end = loop {
             tokio::select! {
-                end = &mut has_ended => break end.ok(),
-                changed = states.changed() => match changed {
-                    Ok(()) => self.keep(&mut states).await,
-                    Err(_) => break has_ended.await.ok(),
+                end = &mut end_rx => break end.ok(),
+                changed = snapshots.changed() => match changed {
+                    Ok(()) => self.replicate_latest(&mut snapshots).await,
+                    Err(_) => break end_rx.await.ok(),
                 },
             }
         };
-        self.keep(&mut states).await;
+        self.replicate_latest(&mut snapshots).await;
         end
     }
 
-    async fn keep(&mut self, states: &mut watch::Receiver<Option<(u64, Bytes)>>) {
-        let Some((number, state)) = states.borrow_and_update().clone() else { return };
-        let keepers = self.actors.keepers(self.name);
+    async fn replicate_latest(&mut self, snapshots: &mut watch::Receiver<Option<(u64, Bytes)>>) {
+        let Some((number, state)) = snapshots.borrow_and_update().clone() else { return };
+        let replica_nodes = self.actors.keepers(self.name);
         // The same snapshot is sent again if the set of replica nodes changes.
-        if self.kept.as_ref().is_some_and(|(kept, at)| *kept == number && keepers.iter().all(|node| at.contains(node)))
-        {
+        if self.replicated.as_ref().is_some_and(|(replicated, stored_on)| {
+            *replicated == number && replica_nodes.iter().all(|node| stored_on.contains(node))
+        }) {
             return;
         }
         let version = Version { spec: self.spec, incarnation: self.incarnation, number };
-        let at = self.actors.keep_snapshot(self.name, version, state).await;
-        self.kept = Some((number, at));
+        let stored_on = self.actors.keep_snapshot(self.name, version, state).await;
+        self.replicated = Some((number, stored_on));
     }
 }

@@ -31,15 +31,15 @@ struct Array {
     is_freed: bool,
 }
 
-struct Locked {
+struct SpinLock {
     is_locked: AtomicBool,
     arrays: UnsafeCell<Arrays>,
 }
 
 // SAFETY: the arrays are accessed only under the lock.
-unsafe impl Sync for Locked {}
+unsafe impl Sync for SpinLock {}
 
-static STATE: Locked = Locked {
+static STATE: SpinLock = SpinLock {
     is_locked: AtomicBool::new(false),
     arrays: UnsafeCell::new(Arrays { socket: None, sizes: [0; _], entries: [const { None }; _], forks: 0 }),
 };
@@ -51,9 +51,9 @@ pub(crate) fn with_arrays<T>(work: impl FnOnce(&mut Arrays) -> T) -> T {
     }
     // SAFETY: this thread has the lock.
     unsafe {
-        let done = work(&mut *STATE.arrays.get());
+        let result = work(&mut *STATE.arrays.get());
         unlock();
-        done
+        result
     }
 }
 
@@ -84,10 +84,10 @@ fn is_aligned(start: *mut u8) -> bool {
 
 impl Arrays {
     pub(crate) fn expect(&mut self, nbytes: usize) {
-        let mut moved = nbytes;
+        let mut displaced = nbytes;
         for size in &mut self.sizes {
-            moved = core::mem::replace(size, moved);
-            if moved == nbytes {
+            displaced = core::mem::replace(size, displaced);
+            if displaced == nbytes {
                 break;
             }
         }

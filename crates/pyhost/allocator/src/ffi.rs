@@ -45,15 +45,15 @@ pub unsafe extern "C" fn starling_calloc(default: &Allocator, count: usize, item
 /// As for [`starling_free`].
 #[cfg_attr(is_shared_library, unsafe(no_mangle))]
 pub unsafe extern "C" fn starling_realloc(default: &Allocator, array: *mut u8, nbytes: usize) -> *mut u8 {
-    let Some(present) = arrays::size_of(array) else {
+    let Some(old_nbytes) = arrays::size_of(array) else {
         // SAFETY: an array that is not in a segment is null or comes from `default`.
         return unsafe { (default.realloc)(default.context, array, nbytes) };
     };
     // SAFETY: `realloc` accepts null. NumPy's `malloc` would need the GIL, which the caller may not hold.
     let moved = unsafe { (default.realloc)(default.context, null_mut(), nbytes) };
     if !moved.is_null() {
-        // SAFETY: these are separate allocations of `present` and `nbytes` bytes.
-        unsafe { moved.copy_from_nonoverlapping(array, present.min(nbytes)) };
+        // SAFETY: these are separate allocations of `old_nbytes` and `nbytes` bytes.
+        unsafe { moved.copy_from_nonoverlapping(array, old_nbytes.min(nbytes)) };
         arrays::free(array);
     }
     moved

@@ -15,12 +15,12 @@ use crate::process::Process;
 use crate::worker::PythonWorker;
 
 /// The shortest and the longest time between two polls.
-const PERIOD_MIN: Duration = Duration::from_millis(5);
-const PERIOD_MAX: Duration = Duration::from_millis(150);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 /// The assumed maximum growth rate of a process, in bytes per microsecond.
 const GROWTH_BYTES_PER_US: u64 = 8_000;
 /// The maximum time that processes stay paused while spilling makes no progress.
-const STOPPED_MAX: Duration = Duration::from_secs(3);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The percentage of the limit below which the processes are not blamed for a worker's memory use.
 const BLAMED_ABOVE_PERCENT: u64 = 25;
 
@@ -28,15 +28,15 @@ const BLAMED_ABOVE_PERCENT: u64 = 25;
 pub(crate) fn guard(host: &PythonHost) {
     let mut guards: BTreeMap<NodeId, WorkerGuard> = BTreeMap::new();
     while !host.is_closed() {
-        for process in host.all() {
+        for process in host.live_processes() {
             let worker = &process.worker;
             guards
                 .entry(worker.node)
                 .or_insert_with(|| WorkerGuard { worker: Arc::clone(worker), pause_state: PauseState::Running });
         }
-        let period = guards.values_mut().filter_map(|guard| guard.check_memory(host)).min();
+        let interval = guards.values_mut().filter_map(|guard| guard.check_memory(host)).min();
         host.drop_retired();
-        std::thread::sleep(period.unwrap_or(PERIOD_MAX));
+        std::thread::sleep(interval.unwrap_or(POLL_INTERVAL_MAX));
     }
 }
 
@@ -60,25 +60,25 @@ enum PauseState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum GuardAction {
     None,
-    Stop,
-    Continue,
+    Pause,
+    Resume,
     KillLargest,
 }
 
 impl PauseState {
     /// The action for a worker that is `excess` bytes over its threshold. Processes are always paused before one is
     /// killed, because a result in transit to the store may have been counted twice.
-    fn decide(&mut self, now: Instant, excess: u64, used: WorkerUse) -> GuardAction {
-        let stop = PauseState::Paused { since: now, spilled: used.spilled };
+    fn decide(&mut self, now: Instant, excess: u64, usage: WorkerUse) -> GuardAction {
+        let paused = PauseState::Paused { since: now, spilled: usage.spilled };
         let (pause_state, action) = match *self {
             PauseState::Running if excess == 0 => (PauseState::Running, GuardAction::None),
-            PauseState::Running => (stop, GuardAction::Stop),
-            PauseState::Paused { .. } if excess == 0 => (PauseState::Running, GuardAction::Continue),
-            PauseState::Paused { spilled, .. } if used.spilled > spilled => (stop, GuardAction::Stop),
-            PauseState::Paused { since, .. } if used.outputs >= excess && now < since + STOPPED_MAX => {
-                (*self, GuardAction::Stop)
+            PauseState::Running => (paused, GuardAction::Pause),
+            PauseState::Paused { .. } if excess == 0 => (PauseState::Running, GuardAction::Resume),
+            PauseState::Paused { spilled, .. } if usage.spilled > spilled => (paused, GuardAction::Pause),
+            PauseState::Paused { since, .. } if usage.outputs >= excess && now < since + PAUSE_MAX => {
+                (*self, GuardAction::Pause)
             }
-            PauseState::Paused { .. } => (stop, GuardAction::KillLargest),
+            PauseState::Paused { .. } => (paused, GuardAction::KillLargest),
         };
         *self = pause_state;
         action
@@ -89,40 +89,40 @@ impl WorkerGuard {
     /// Measures the worker's processes and acts. Returns the time until the next poll.
     fn check_memory(&mut self, host: &PythonHost) -> Option<Duration> {
         let memory = self.worker.memory.as_ref()?;
-        let processes = host.of_node(self.worker.node);
+        let processes = host.processes_on(self.worker.node);
         for process in &processes {
             process.memory.nbytes.store(process.measure_bytes(), Ordering::Relaxed);
         }
-        let nbytes = processes.iter().map(|process| size(process)).sum();
+        let nbytes = processes.iter().map(|process| process_bytes(process)).sum();
         memory.nbytes.store(nbytes, Ordering::Relaxed);
-        let used = memory.worker.report(nbytes);
+        let usage = memory.worker.report(nbytes);
         let is_blamed = nbytes > memory.percent_of_limit(BLAMED_ABOVE_PERCENT);
-        let excess = if is_blamed { used.total.saturating_sub(memory.worker.bytes_max()) } else { 0 };
+        let excess = if is_blamed { usage.total.saturating_sub(memory.worker.bytes_max()) } else { 0 };
         if memory.is_under_pressure() {
-            replace_grown(memory, &processes, host);
+            replace_grown_processes(memory, &processes, host);
         }
-        match self.pause_state.decide(Instant::now(), excess, used) {
+        match self.pause_state.decide(Instant::now(), excess, usage) {
             GuardAction::None => {}
-            GuardAction::Stop => processes.iter().for_each(|process| process.signal(Signal::STOP)),
-            GuardAction::Continue => processes.iter().for_each(|process| process.signal(Signal::CONT)),
-            GuardAction::KillLargest => kill_one(memory, &processes, used, host),
+            GuardAction::Pause => processes.iter().for_each(|process| process.signal(Signal::STOP)),
+            GuardAction::Resume => processes.iter().for_each(|process| process.signal(Signal::CONT)),
+            GuardAction::KillLargest => kill_victim(memory, &processes, usage, host),
         }
-        let headroom = memory.worker.bytes_max().saturating_sub(used.total);
+        let headroom = memory.worker.bytes_max().saturating_sub(usage.total);
         let growth = GROWTH_BYTES_PER_US * processes.len().max(1) as u64;
         // An idle process may get a task at any moment, but one near the limit must not keep this thread awake.
         let is_busy = excess > 0 || processes.iter().any(|process| process.is_running());
-        let least = if is_busy { PERIOD_MIN } else { 10 * PERIOD_MIN };
-        Some(Duration::from_micros(headroom / growth).clamp(least, PERIOD_MAX))
+        let interval_min = if is_busy { POLL_INTERVAL_MIN } else { 10 * POLL_INTERVAL_MIN };
+        Some(Duration::from_micros(headroom / growth).clamp(interval_min, POLL_INTERVAL_MAX))
     }
 }
 
-fn size(process: &Process) -> u64 {
+fn process_bytes(process: &Process) -> u64 {
     process.memory.nbytes.load(Ordering::Relaxed)
 }
 
 /// Retires the idle processes that have grown, and marks busy ones to be measured after their task.
-fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &PythonHost) {
-    for process in processes.iter().filter(|process| memory.has_grown(process, size(process))) {
+fn replace_grown_processes(memory: &WorkerMemory, processes: &[Arc<Process>], host: &PythonHost) {
+    for process in processes.iter().filter(|process| memory.has_grown(process, process_bytes(process))) {
         if !host.is_idle(process) {
             process.memory.needs_measuring.store(true, Ordering::Relaxed);
         } else if memory.has_grown(process, process.measure_bytes()) {
@@ -133,27 +133,27 @@ fn replace_grown(memory: &WorkerMemory, processes: &[Arc<Process>], host: &Pytho
 
 /// Kills the largest idle process, which loses no work, or else the largest process. A process whose task was already
 /// killed because of other processes is chosen last, so that the task cannot starve.
-fn kill_one(memory: &WorkerMemory, processes: &[Arc<Process>], used: WorkerUse, host: &PythonHost) {
+fn kill_victim(memory: &WorkerMemory, processes: &[Arc<Process>], usage: WorkerUse, host: &PythonHost) {
     let rank = |process: &&Arc<Process>| {
         let is_spare = host.is_idle(process) && process.results.is_empty();
-        (is_spare, !process.memory.is_protected.load(Ordering::Relaxed), size(process))
+        (is_spare, !process.memory.is_protected.load(Ordering::Relaxed), process_bytes(process))
     };
     let Some(victim) = processes.iter().max_by_key(rank) else { return };
-    let (nbytes, limit) = (size(victim), memory.worker.limit());
-    let others = processes.iter().map(|process| size(process)).sum::<u64>() - nbytes;
-    let is_crowded_out = others > 0 && used.total.saturating_sub(others) <= memory.worker.bytes_max();
+    let (nbytes, limit) = (process_bytes(victim), memory.worker.limit());
+    let other_bytes = processes.iter().map(|process| process_bytes(process)).sum::<u64>() - nbytes;
+    let is_crowded_out = other_bytes > 0 && usage.total.saturating_sub(other_bytes) <= memory.worker.bytes_max();
     tracing::warn!(
         process = victim.id,
         nbytes,
-        worker = used.total,
+        worker = usage.total,
         limit,
         "a Python process is killed for using too much memory"
     );
-    victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: used.total, limit, is_crowded_out });
+    victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: usage.total, limit, is_crowded_out });
     victim.results.set_over_limit();
     victim.retire();
     // If this fails, the process has exited.
-    let _ = victim.end();
+    let _ = victim.kill();
 }
 
 #[cfg(test)]
@@ -173,18 +173,18 @@ mod tests {
         let samples = [(0, 0, 90, 0), (1, 50, 90, 0), (3, 50, 90, 0), (6, 20, 60, 30), (7, 0, 30, 60)];
         assert_eq!(
             actions(samples),
-            [GuardAction::None, GuardAction::Stop, GuardAction::Stop, GuardAction::Stop, GuardAction::Continue]
+            [GuardAction::None, GuardAction::Pause, GuardAction::Pause, GuardAction::Pause, GuardAction::Resume]
         );
     }
 
     #[test]
     fn a_process_is_killed_on_the_second_poll_if_nothing_can_be_spilled() {
         let samples = [(0, 50, 10, 0), (0, 50, 10, 0), (0, 0, 10, 0)];
-        assert_eq!(actions(samples), [GuardAction::Stop, GuardAction::KillLargest, GuardAction::Continue]);
+        assert_eq!(actions(samples), [GuardAction::Pause, GuardAction::KillLargest, GuardAction::Resume]);
     }
 
     #[test]
     fn a_process_is_killed_if_spilling_stalls() {
-        assert_eq!(actions([(0, 50, 90, 0), (4, 50, 90, 0)]), [GuardAction::Stop, GuardAction::KillLargest]);
+        assert_eq!(actions([(0, 50, 90, 0), (4, 50, 90, 0)]), [GuardAction::Pause, GuardAction::KillLargest]);
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct AdmissionQueue {
     tickets: Mutex<VecDeque<u64>>,
     next_ticket: AtomicU64,
     /// True if there are tickets.
-    is_used: AtomicBool,
+    has_waiters: AtomicBool,
     changed: Condvar,
 }
 
@@ -34,7 +34,7 @@ impl AdmissionQueue {
         let mut tickets = self.tickets.lock();
         let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         tickets.push_back(number);
-        self.is_used.store(true, Ordering::Relaxed);
+        self.has_waiters.store(true, Ordering::Relaxed);
         Ticket(self, number)
     }
 }
@@ -43,7 +43,7 @@ impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut tickets = self.0.tickets.lock();
         tickets.retain(|number| *number != self.1);
-        self.0.is_used.store(!tickets.is_empty(), Ordering::Relaxed);
+        self.0.has_waiters.store(!tickets.is_empty(), Ordering::Relaxed);
         self.0.changed.notify_all();
     }
 }
@@ -51,7 +51,7 @@ impl Drop for Ticket<'_> {
 impl WorkerMemory {
     /// True if tasks are waiting for memory. New tasks must then queue too.
     pub(crate) fn has_queue(&self) -> bool {
-        self.queue.is_used.load(Ordering::Relaxed)
+        self.queue.has_waiters.load(Ordering::Relaxed)
     }
 
     /// Wakes the head of the queue, because a process has become free.
@@ -76,25 +76,25 @@ impl WorkerMemory {
             let has_task = process.is_running() || process.memory.expected_bytes.load(Ordering::Relaxed) > 0;
             has_task && !process.is_running_call()
         };
-        let taken: u64 = processes.iter().map(size).sum();
-        taken + nbytes <= self.percent_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
+        let used_bytes: u64 = processes.iter().map(size).sum();
+        used_bytes + nbytes <= self.percent_of_limit(STARTED_BELOW_PERCENT) || !processes.iter().any(is_busy)
     }
 
     /// How many more processes fit, assuming that each is as large as the largest of `processes`.
     pub(crate) fn spare_process_capacity(&self, processes: &[Arc<Process>]) -> usize {
         let sizes: Vec<u64> = processes.iter().map(|process| process.measure_bytes()).collect();
-        let each = sizes.iter().copied().fold(PROCESS_BYTES_MIN, u64::max);
+        let process_bytes = sizes.iter().copied().fold(PROCESS_BYTES_MIN, u64::max);
         let headroom = self.percent_of_limit(STARTED_BELOW_PERCENT).saturating_sub(sizes.iter().sum());
-        usize::try_from(headroom / each).unwrap_or(usize::MAX)
+        usize::try_from(headroom / process_bytes).unwrap_or(usize::MAX)
     }
 
     /// Waits until this task is at the head of the queue, and then calls `take` until it returns a value.
-    pub(crate) fn wait_in_queue<T>(&self, mut take: impl FnMut() -> Option<T>) -> Result<T, HostError> {
+    pub(crate) fn wait_in_queue<T>(&self, mut try_acquire: impl FnMut() -> Option<T>) -> Result<T, HostError> {
         let Ticket(queue, number) = &self.queue.join();
         loop {
             let is_first = queue.tickets.lock().front() == Some(number);
-            if let Some(taken) = is_first.then(&mut take).flatten() {
-                return Ok(taken);
+            if let Some(acquired) = is_first.then(&mut try_acquire).flatten() {
+                return Ok(acquired);
             }
             if is_cancelled() {
                 return Err(HostError::Cancelled);

@@ -17,7 +17,7 @@ use crate::requests::{Answer, Request};
 use crate::value::PyValue;
 
 /// The name of the variable and of its lock, and the prefix of the chunks' names.
-const NAME: &str = "starling.python.plugins";
+const REGISTRY_NAME: &str = "starling.python.plugins";
 /// The topic whose last event says whether some plugin needs the keys of tasks.
 const KEYS_TOPIC: &str = "starling.python.keys";
 const PLUGINS_MAX: usize = 1_000;
@@ -28,7 +28,7 @@ const LEDGER_BYTES_MAX: usize = 16 * 1024 * 1024;
 const CHUNK_BYTES: usize = 1_000_000;
 /// An upper bound on a valid call's chunks. It is checked, because any client can write an entry that claims more.
 pub(super) const CHUNKS_MAX: usize = 2 * BYTES_MAX / CHUNK_BYTES;
-const MAY_LEAD: [Role; 2] = [Role::Scheduler, Role::Auto];
+const LEADER_ROLES: [Role; 2] = [Role::Scheduler, Role::Auto];
 
 /// The reasons why a plugin is not registered.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub(crate) enum RegistryError {
     )]
     Full,
     #[error("no scheduler stored the plugin: register it again")]
-    NotHeld,
+    NotStored,
     #[error("the plugin cannot be encoded: {0}")]
     Codec(#[from] postcard::Error),
     #[error("the plugin cannot be stored: {0}")]
@@ -72,14 +72,14 @@ pub(crate) async fn entries(cluster: &Cluster) -> Result<Vec<Entry>, Coordinatio
 
 /// The names of the plugins and uploads in the state of a ledger.
 pub fn stored_plugin_names(state: &Coordination) -> Vec<String> {
-    let encoded = state.variables().get(NAME).and_then(|bytes| postcard::from_bytes::<Encoded>(bytes).ok());
+    let encoded = state.variables().get(REGISTRY_NAME).and_then(|bytes| postcard::from_bytes::<Encoded>(bytes).ok());
     let registry: Registry = encoded.and_then(|encoded| encoded.decode().ok()).unwrap_or_default();
     registry.entries.into_iter().map(|entry| entry.plugin.name).collect()
 }
 
 /// True if a client may be about to change the registry.
 pub(crate) async fn is_changing(cluster: &Cluster) -> Result<bool, CoordinationError> {
-    cluster.lock(NAME).is_locked().await
+    cluster.lock(REGISTRY_NAME).is_locked().await
 }
 
 /// Adds a plugin. An existing plugin of the same name is replaced, unless `is_idempotent` is set. Returns the id now
@@ -91,19 +91,19 @@ pub(crate) async fn register(
     is_idempotent: bool,
     announce: impl Future<Output = ()>,
 ) -> Result<String, RegistryError> {
-    let _guard = cluster.lock(NAME).acquire().await?;
+    let _guard = cluster.lock(REGISTRY_NAME).acquire().await?;
     let mut registry = Registry::read(cluster).await?;
     let replaced = registry.entries.iter().position(|entry| entry.plugin.name == plugin.name);
-    if let Some(at) = replaced.filter(|_| is_idempotent) {
-        return Ok(registry.entries[at].plugin.id.clone());
+    if let Some(index) = replaced.filter(|_| is_idempotent) {
+        return Ok(registry.entries[index].plugin.id.clone());
     }
     let (id, nbytes) = (plugin.id.clone(), call.nbytes());
-    let others = || registry.entries.iter().filter(|entry| entry.plugin.name != plugin.name);
-    if others().count() >= PLUGINS_MAX || total_bytes(others(), nbytes) > BYTES_MAX {
+    let other_entries = || registry.entries.iter().filter(|entry| entry.plugin.name != plugin.name);
+    if other_entries().count() >= PLUGINS_MAX || total_bytes(other_entries(), nbytes) > BYTES_MAX {
         return Err(RegistryError::Full);
     }
-    let in_ledger = total_bytes(others().filter(|entry| entry.chunks > 0), nbytes);
-    let encoded = if in_ledger <= LEDGER_BYTES_MAX { postcard::to_stdvec(&call)? } else { Vec::new() };
+    let ledger_bytes = total_bytes(other_entries().filter(|entry| entry.chunks > 0), nbytes);
+    let encoded = if ledger_bytes <= LEDGER_BYTES_MAX { postcard::to_stdvec(&call)? } else { Vec::new() };
     let entry = Entry { plugin, nbytes, chunks: encoded.len().div_ceil(CHUNK_BYTES) };
 
     registry.unlisted.push(entry.clone());
@@ -114,7 +114,7 @@ pub(crate) async fn register(
     }
     registry.unlisted.pop();
     match replaced {
-        Some(at) => registry.unlisted.push(std::mem::replace(&mut registry.entries[at], entry)),
+        Some(index) => registry.unlisted.push(std::mem::replace(&mut registry.entries[index], entry)),
         None => registry.entries.push(entry),
     }
     announce.await;
@@ -134,11 +134,11 @@ pub(crate) async fn unregister(
     name: &str,
     announce: impl Future<Output = ()>,
 ) -> Result<Option<String>, CoordinationError> {
-    let _guard = cluster.lock(NAME).acquire().await?;
+    let _guard = cluster.lock(REGISTRY_NAME).acquire().await?;
     let mut registry = Registry::read(cluster).await?;
     let is_named = |entry: &Entry| entry.plugin.name == name || entry.plugin.id == name;
-    let Some(at) = registry.entries.iter().position(is_named) else { return Ok(None) };
-    let entry = registry.entries.remove(at);
+    let Some(index) = registry.entries.iter().position(is_named) else { return Ok(None) };
+    let entry = registry.entries.remove(index);
     let id = entry.plugin.id.clone();
     registry.unlisted.push(entry);
     announce.await;
@@ -148,11 +148,11 @@ pub(crate) async fn unregister(
 
 impl Registry {
     async fn read(cluster: &Cluster) -> Result<Registry, CoordinationError> {
-        Ok(cluster.variable(NAME).try_get().await?.unwrap_or_default())
+        Ok(cluster.variable(REGISTRY_NAME).try_get().await?.unwrap_or_default())
     }
 
     async fn write(&self, cluster: &Cluster) -> Result<(), CoordinationError> {
-        cluster.variable(NAME).set(self).await
+        cluster.variable(REGISTRY_NAME).set(self).await
     }
 
     async fn commit(self, cluster: &Cluster) -> Result<(), CoordinationError> {
@@ -178,7 +178,7 @@ impl Registry {
 impl Entry {
     /// The names of the variables that hold the chunks.
     pub(super) fn chunk_names(&self) -> Vec<String> {
-        (0..self.chunks.min(CHUNKS_MAX)).map(|index| format!("{NAME}.{}.{index}", self.plugin.id)).collect()
+        (0..self.chunks.min(CHUNKS_MAX)).map(|index| format!("{REGISTRY_NAME}.{}.{index}", self.plugin.id)).collect()
     }
 
     fn variables(&self, cluster: &Cluster) -> Vec<Variable<Buffer>> {
@@ -186,8 +186,8 @@ impl Entry {
     }
 
     async fn store(&self, cluster: &Cluster, call: PyValue, encoded: &[u8]) -> Result<(), RegistryError> {
-        if self.chunks == 0 && !self.hold(cluster, Some(call)).await {
-            return Err(RegistryError::NotHeld);
+        if self.chunks == 0 && !self.replicate(cluster, Some(call)).await {
+            return Err(RegistryError::NotStored);
         }
         for (variable, chunk) in self.variables(cluster).iter().zip(encoded.chunks(CHUNK_BYTES)) {
             variable.set(&Buffer(chunk.to_vec().into())).await?;
@@ -197,24 +197,25 @@ impl Entry {
 
     async fn delete(&self, cluster: &Cluster) -> Result<(), CoordinationError> {
         if self.chunks == 0 {
-            self.hold(cluster, None).await;
+            self.replicate(cluster, None).await;
         }
         try_join_all(self.variables(cluster).iter().map(Variable::delete)).await.map(drop)
     }
 
     /// Stores the call on the nodes that can lead, or deletes it there. Returns true if at least one node confirmed.
-    async fn hold(&self, cluster: &Cluster, call: Option<PyValue>) -> bool {
+    async fn replicate(&self, cluster: &Cluster, call: Option<PyValue>) -> bool {
         let request = Request::HoldPlugin { id: self.plugin.id.clone(), call }.encode();
-        let asked = members(cluster, &MAY_LEAD).into_iter().map(|node| ask(cluster, node, request.clone()));
-        join_all(asked).await.iter().any(|answer| matches!(answer, Some(Answer::Done)))
+        let calls =
+            members(cluster, &LEADER_ROLES).into_iter().map(|node| send_request(cluster, node, request.clone()));
+        join_all(calls).await.iter().any(|answer| matches!(answer, Some(Answer::Done)))
     }
 
     /// The setup call. `None` if it was deleted meanwhile, or if no node that holds it can be reached.
     pub(crate) async fn fetch(&self, cluster: &Cluster) -> Result<Option<PyValue>, CoordinationError> {
         if self.chunks == 0 {
             let request = Request::FetchPlugin { id: self.plugin.id.clone() }.encode();
-            for node in [members(cluster, &MAY_LEAD), members(cluster, &[Role::Worker])].concat() {
-                if let Some(Answer::Returned { value, .. }) = ask(cluster, node, request.clone()).await {
+            for node in [members(cluster, &LEADER_ROLES), members(cluster, &[Role::Worker])].concat() {
+                if let Some(Answer::Returned { value, .. }) = send_request(cluster, node, request.clone()).await {
                     return Ok(Some(value));
                 }
             }
@@ -234,6 +235,6 @@ fn members(cluster: &Cluster, roles: &[Role]) -> Vec<NodeId> {
     members.filter(|member| roles.contains(&member.info.role)).map(|member| member.node).collect()
 }
 
-async fn ask(cluster: &Cluster, node: NodeId, request: bytes::Bytes) -> Option<Answer> {
+async fn send_request(cluster: &Cluster, node: NodeId, request: bytes::Bytes) -> Option<Answer> {
     postcard::from_bytes(&PythonAnswerer::ask(cluster.mesh(), node, request).await.ok()??).ok()
 }

@@ -74,27 +74,27 @@ struct ActorCaller {
 
 /// The outcome of one delivery attempt.
 enum Delivery {
-    Answered(Result<PyValue, Failure>),
+    Completed(Result<PyValue, Failure>),
     /// The call did not reach the actor, and can be retried.
-    Returned(PyValue),
+    Undelivered(PyValue),
     /// The actor may have run the call.
     Lost,
 }
 
 impl ActorCaller {
     async fn run(mut self) {
-        let (mut unsent, mut running) = (BTreeMap::<u64, PyValue>::new(), FuturesUnordered::new());
+        let (mut unsent, mut in_flight) = (BTreeMap::<u64, PyValue>::new(), FuturesUnordered::new());
         let mut address: Option<RemoteAddr<PythonActor>> = None;
-        let mut finding = None;
+        let mut pending_lookup = None;
         loop {
-            if address.is_none() && finding.is_none() && !unsent.is_empty() {
-                finding = Some(find(self.cluster.clone(), self.name.clone(), self.kept_as.clone()).boxed());
+            if address.is_none() && pending_lookup.is_none() && !unsent.is_empty() {
+                pending_lookup = Some(find(self.cluster.clone(), self.name.clone(), self.kept_as.clone()).boxed());
             }
             tokio::select! {
                 biased;
-                Some((number, delivery)) = running.next() => match delivery {
-                    Delivery::Answered(outcome) => self.reply(number, outcome).await,
-                    Delivery::Returned(call) => {
+                Some((number, delivery)) = in_flight.next() => match delivery {
+                    Delivery::Completed(outcome) => self.reply(number, outcome).await,
+                    Delivery::Undelivered(call) => {
                         address = None;
                         unsent.insert(number, call);
                     }
@@ -103,23 +103,23 @@ impl ActorCaller {
                         self.fail(number, "has ended or lost its worker, perhaps after it had run this call").await;
                     }
                 },
-                Some(found) = OptionFuture::from(finding.as_mut()) => {
-                    (address, finding) = (found.clone().ok(), None);
-                    while let Err(problem) = found && let Some((number, _)) = unsent.pop_first() {
-                        self.fail(number, problem).await;
+                Some(found) = OptionFuture::from(pending_lookup.as_mut()) => {
+                    (address, pending_lookup) = (found.clone().ok(), None);
+                    while let Err(reason) = found && let Some((number, _)) = unsent.pop_first() {
+                        self.fail(number, reason).await;
                     }
                 }
-                Some(to) = std::future::ready(address.clone()), if !unsent.is_empty() => {
+                Some(target) = std::future::ready(address.clone()), if !unsent.is_empty() => {
                     let Some((number, call)) = unsent.pop_first() else { continue };
-                    let payload = upload(&to, call.clone()).await;
-                    let delivery = invoke(to, payload, call).map(move |delivery| (number, delivery));
+                    let payload = upload(&target, call.clone()).await;
+                    let delivery = invoke(target, payload, call).map(move |delivery| (number, delivery));
                     // A call is sent on its first poll, which tokio's cooperative budget must not delay past a later
                     // call's.
-                    running.push(tokio::task::unconstrained(delivery));
+                    in_flight.push(tokio::task::unconstrained(delivery));
                 }
                 Some((number, call)) = self.calls.recv(), if unsent.len() < CALLS_MAX => drop(unsent.insert(number, call)),
                 () = tokio::time::sleep(IDLE_TIMEOUT) => {
-                    if unsent.is_empty() && running.is_empty() && self.remove_empty_queue() {
+                    if unsent.is_empty() && in_flight.is_empty() && self.remove_empty_queue() {
                         return;
                     }
                 }
@@ -133,8 +133,8 @@ impl ActorCaller {
         self.calls.is_empty() && queues.remove(&self.name).is_some()
     }
 
-    async fn fail(&self, number: u64, problem: &str) {
-        self.reply(number, Err(Failure::worker_lost(format!("the actor {} {problem}", self.name)))).await;
+    async fn fail(&self, number: u64, reason: &str) {
+        self.reply(number, Err(Failure::worker_lost(format!("the actor {} {reason}", self.name)))).await;
     }
 
     async fn reply(&self, number: u64, outcome: Result<PyValue, Failure>) {
@@ -150,7 +150,7 @@ async fn find(
     kept_as: Option<String>,
 ) -> Result<RemoteAddr<PythonActor>, &'static str> {
     tokio::select! {
-        address = wait_for_answer(cluster.actors(), &name) => address.ok_or(NOT_FOUND),
+        address = wait_until_responsive(cluster.actors(), &name) => address.ok_or(NOT_FOUND),
         Some(()) = OptionFuture::from(kept_as.map(|data_set| wait_for_stop(&cluster, data_set))) => Err(STOPPED),
     }
 }
@@ -165,7 +165,7 @@ async fn wait_for_stop(cluster: &Cluster, data_set: String) {
 }
 
 /// Waits until an actor of this name responds. The directory may still list one that has stopped.
-async fn wait_for_answer(actors: &Actors, name: &str) -> Option<RemoteAddr<PythonActor>> {
+async fn wait_until_responsive(actors: &Actors, name: &str) -> Option<RemoteAddr<PythonActor>> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while Instant::now() < deadline {
         if let Ok(address) = actors.lookup::<PythonActor>(name).await
@@ -193,12 +193,12 @@ async fn upload(address: &RemoteAddr<PythonActor>, call: PyValue) -> Option<Payl
 
 /// Sends a call, with the payload that its upload returned.
 async fn invoke(address: RemoteAddr<PythonActor>, payload: Option<Payload>, call: PyValue) -> Delivery {
-    let Some(payload) = payload else { return Delivery::Returned(call) };
+    let Some(payload) = payload else { return Delivery::Undelivered(call) };
     match address.send_once(Invoke(payload)).await {
-        Err(Some(_)) => Delivery::Returned(call),
+        Err(Some(_)) => Delivery::Undelivered(call),
         Err(None) | Ok(None) => Delivery::Lost,
-        Ok(Some(Err(cause))) => Delivery::Answered(Err(Failure::of_cause(&cause, format!("the call {cause}")))),
-        Ok(Some(Ok(result))) => download(&address, result).await.map(Ok).map_or(Delivery::Lost, Delivery::Answered),
+        Ok(Some(Err(cause))) => Delivery::Completed(Err(Failure::from_cause(&cause, format!("the call {cause}")))),
+        Ok(Some(Ok(result))) => download(&address, result).await.map(Ok).map_or(Delivery::Lost, Delivery::Completed),
     }
 }
 

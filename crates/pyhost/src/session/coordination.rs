@@ -33,7 +33,7 @@ impl SharedRequest {
                 true.into()
             }
             SharedRequest::AwaitEvent { name, wait_ms: Some(wait_ms) } => {
-                done(cluster.event(name).wait_timeout(Duration::from_millis(wait_ms)).await?)
+                true_or_null(cluster.event(name).wait_timeout(Duration::from_millis(wait_ms)).await?)
             }
             SharedRequest::GetVariable { name, wait_ms: None } => cluster.variable::<String>(name).get().await?.into(),
             SharedRequest::GetVariable { name, wait_ms: Some(wait_ms) } => {
@@ -44,7 +44,7 @@ impl SharedRequest {
                 true.into()
             }
             SharedRequest::Put { name, value, maxsize, wait_ms: Some(wait_ms) } => {
-                done(cluster.queue(name, maxsize).put_timeout(&value, Duration::from_millis(wait_ms)).await?)
+                true_or_null(cluster.queue(name, maxsize).put_timeout(&value, Duration::from_millis(wait_ms)).await?)
             }
             SharedRequest::Get { name, wait_ms: None } => queue(name).get().await?.into(),
             SharedRequest::Get { name, wait_ms: Some(wait_ms) } => {
@@ -56,7 +56,7 @@ impl SharedRequest {
 }
 
 /// The response to a request that either succeeded or timed out.
-fn done(is_done: bool) -> Value {
+fn true_or_null(is_done: bool) -> Value {
     if is_done { true.into() } else { Value::Null }
 }
 

@@ -11,29 +11,29 @@ impl Session {
     /// Skips numbers that are not tasks of this client's job: those have finished, or belong to a data set.
     pub(super) fn fire_and_forget(self: &Arc<Session>, numbers: &[u64]) {
         let cluster = self.cluster();
-        let mut with_values = Vec::new();
+        let mut with_scattered_inputs = Vec::new();
         for (futures, lineage) in numbers.iter().filter_map(|number| self.inputs(&[*number]).ok()) {
             for future in futures {
                 if self.location == ClientLocation::WithWorkers {
-                    self.hold_until_end(future);
+                    self.hold_until_finished(future);
                 } else if cluster.fire_and_forget(future.clone()).is_ok() && lineage.is_some() {
-                    with_values.push((future, lineage.clone()));
+                    with_scattered_inputs.push((future, lineage.clone()));
                 }
             }
         }
-        if with_values.is_empty() {
+        if with_scattered_inputs.is_empty() {
             return;
         }
         // The scheduler may still ask for the scattered values, also after this session has ended.
         self.runtime.spawn(async move {
-            for (future, _lineage) in with_values {
+            for (future, _lineage) in with_scattered_inputs {
                 let _ = future.wait().await;
             }
         });
     }
 
     /// Holds a task on a cluster that shuts down with this session. Logs its failure, unless the shutdown caused it.
-    fn hold_until_end(self: &Arc<Session>, future: Future<PyValue>) {
+    fn hold_until_finished(self: &Arc<Session>, future: Future<PyValue>) {
         let session = Arc::downgrade(self);
         self.runtime.spawn(async move {
             if let Err(error) = future.wait().await

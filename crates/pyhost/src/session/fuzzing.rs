@@ -9,7 +9,7 @@ use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip, soc
 use super::actors::join_chunks;
 use super::options::Request;
 use super::order::order_of;
-use super::questions::Question;
+use super::questions::JsonRequest;
 use crate::frame::{HEADER_BYTES, Header, Kind};
 use crate::interpreter::parse_handshake_version;
 use crate::outcome::Outcome;
@@ -25,7 +25,7 @@ fn body_of(pieces: &[&[u8]]) -> Vec<u8> {
     body
 }
 
-fn words(numbers: &[u32]) -> Vec<u8> {
+fn encode_u32s(numbers: &[u32]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
@@ -49,10 +49,10 @@ decoder!(
     [
         body_of(&[b"pickle", b"", b"buffer"]),
         // A value in two parts, a graph of three tasks, a piece in shared memory, and an exception.
-        body_of(&[&words(&[1, 2]), b"a", b"b", b"c"]),
-        body_of(&[&words(&[0, 1, 3]), &words(&[0, 0, 1])]),
-        words(&[1, 8, 0, 16, 0]),
-        [&words(&[5]), &b"errorpickle"[..]].concat(),
+        body_of(&[&encode_u32s(&[1, 2]), b"a", b"b", b"c"]),
+        body_of(&[&encode_u32s(&[0, 1, 3]), &encode_u32s(&[0, 0, 1])]),
+        encode_u32s(&[1, 8, 0, 16, 0]),
+        [&encode_u32s(&[5]), &b"errorpickle"[..]].concat(),
     ]
 );
 
@@ -60,9 +60,9 @@ fn values(bytes: &[u8]) {
     let body = Bytes::copy_from_slice(bytes);
     drop((Outcome::raised(body.clone()), PyValue::read_from(body.clone(), Some(Bytes::from_static(&[0; 64])))));
     let Ok(value) = PyValue::read_from(body, None) else { return };
-    let mut again = Vec::new();
-    write_pieces(value.pieces(), &mut again);
-    assert!(bytes.starts_with(&again));
+    let mut reencoded = Vec::new();
+    write_pieces(value.pieces(), &mut reencoded);
+    assert!(bytes.starts_with(&reencoded));
     drop((order_of(&value), value.into_parts()));
 }
 
@@ -72,8 +72,9 @@ decoder!(submissions, "python", [
     "",
 ]
 .map(|options| {
-    let (lengths, calls) = (words(&[options.len() as u32, 1]), body_of(&[&words(&[3, 0]), b"head", b"tail"]));
-    [&lengths, options.as_bytes(), &words(&[1, 0]), &calls].concat()
+    let lengths = encode_u32s(&[options.len() as u32, 1]);
+    let calls = body_of(&[&encode_u32s(&[3, 0]), b"head", b"tail"]);
+    [&lengths, options.as_bytes(), &encode_u32s(&[1, 0]), &calls].concat()
 }));
 
 fn submissions(bytes: &[u8]) {
@@ -99,7 +100,7 @@ decoder!(
 
 fn json_bodies(bytes: &[u8]) {
     drop(parse_handshake_version(bytes));
-    drop((serde_json::from_slice::<Question>(bytes), serde_json::from_slice::<events::Message>(bytes)));
+    drop((serde_json::from_slice::<JsonRequest>(bytes), serde_json::from_slice::<events::Message>(bytes)));
     drop(serde_json::from_slice(bytes).map(ProfileTable::into_stacks));
 }
 
@@ -114,7 +115,11 @@ fn node_requests(bytes: &[u8]) {
     round_trip::<requests::Answer>(bytes);
 }
 
-decoder!(prefetched_answer, "python", [[&words(&[!4, crc32fast::hash(b"done")]), &b"done and more"[..]].concat()]);
+decoder!(
+    prefetched_answer,
+    "python",
+    [[&encode_u32s(&[!4, crc32fast::hash(b"done")]), &b"done and more"[..]].concat()]
+);
 
 fn prefetched_answer(bytes: &[u8]) {
     if let Some(answer) = prefetch::decode_answer(bytes) {
@@ -132,7 +137,7 @@ fn actor_result(bytes: &[u8]) {
     let Some((nbytes, chunks)) = round_trip::<(usize, Vec<Bytes>)>(bytes) else { return };
     let (mut chunks, mut last_offset) = (chunks.into_iter(), None);
     let fetch = |offset: usize| {
-        assert!(last_offset < Some(offset) && offset < nbytes, "each chunk brings the end nearer");
+        assert!(last_offset < Some(offset) && offset < nbytes, "the offsets increase");
         last_offset = Some(offset);
         std::future::ready(chunks.next())
     };

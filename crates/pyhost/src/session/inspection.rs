@@ -14,7 +14,7 @@ impl Session {
     /// The leader's address and id, and the `HOST:PORT` of all nodes.
     pub(super) async fn describe_scheduler(&self) -> Value {
         let cluster = self.cluster();
-        let address = address::of_scheduler(&cluster).await;
+        let address = address::scheduler_address(&cluster).await;
         let members = cluster.mesh().members();
         let endpoints: Vec<_> = members.iter().flat_map(|member| &member.addrs).filter_map(address::endpoint).collect();
         json!({"address": address, "id": cluster.leader().map(|node| node.hex()), "endpoints": endpoints})
@@ -23,7 +23,7 @@ impl Session {
     pub(super) async fn describe_workers(&self) -> Result<Value, ClientError> {
         let cluster = self.cluster();
         let workers = cluster.settled_workers().await?;
-        let addresses = address::of_workers(&cluster, workers.iter().map(|worker| worker.node).collect()).await;
+        let addresses = address::worker_addresses(&cluster, workers.iter().map(|worker| worker.node).collect()).await;
         Ok(workers.iter().map(|worker| describe(worker, &addresses[&worker.node])).collect())
     }
 
@@ -32,12 +32,12 @@ impl Session {
         let cluster = self.cluster();
         let outputs = cluster.who_has(futures).await?;
         let holders = outputs.iter().flat_map(|(_, nodes, _)| nodes.iter().copied()).collect();
-        let addresses = address::of_workers(&cluster, holders).await;
+        let addresses = address::worker_addresses(&cluster, holders).await;
         let numbers: FixedMap<_, u64> = futures.iter().map(Future::task).zip(tasks).collect();
-        let held = outputs.iter().filter_map(|(task, nodes, _)| {
+        let pairs = outputs.iter().filter_map(|(task, nodes, _)| {
             Some(json!([numbers.get(task)?, nodes.iter().map(|node| &addresses[node]).collect::<Vec<_>>()]))
         });
-        Ok(held.collect())
+        Ok(pairs.collect())
     }
 
     /// Pairs of a task's number, and the size of its output.
@@ -51,7 +51,7 @@ impl Session {
     pub(super) async fn processing(&self, futures: &[Future<PyValue>], tasks: Vec<u64>) -> Result<Value, ClientError> {
         let cluster = self.cluster();
         let assigned = cluster.processing(Scope::All).await?;
-        let addresses = address::of_workers(&cluster, assigned.keys().copied().collect()).await;
+        let addresses = address::worker_addresses(&cluster, assigned.keys().copied().collect()).await;
         let numbers: FixedMap<_, u64> = futures.iter().map(Future::task).zip(tasks).collect();
         let by_address = assigned.into_iter().map(|(node, tasks)| {
             let named = tasks.into_iter().map(|(task, label)| match numbers.get(&task) {

@@ -60,9 +60,10 @@ pub(super) struct RetainedValue {
 
 impl RetainedValue {
     pub(super) fn new(value: Arc<ResendableValue>, budget: &Arc<RetentionBudget>) -> Arc<RetainedValue> {
-        let taken =
-            budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(value.nbytes()));
-        Arc::new(RetainedValue { value, budget: taken.is_ok().then(|| Arc::clone(budget)) })
+        let reserved = budget
+            .0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(value.nbytes()));
+        Arc::new(RetainedValue { value, budget: reserved.is_ok().then(|| Arc::clone(budget)) })
     }
 
     /// True if the client keeps the value after workers have it.
@@ -93,10 +94,11 @@ mod tests {
     #[test]
     fn a_long_chain_retains_its_root_and_drops_without_recursion() {
         let first = Arc::new(Lineage::default());
-        let kept = Arc::downgrade(&first);
-        let last = (0..1_000_000).fold(first, |before, _| Lineage::of_inputs(vec![before, Arc::default()]).unwrap());
-        assert_eq!(kept.strong_count(), 1);
+        let root = Arc::downgrade(&first);
+        let last =
+            (0..1_000_000).fold(first, |previous, _| Lineage::of_inputs(vec![previous, Arc::default()]).unwrap());
+        assert_eq!(root.strong_count(), 1);
         drop(last);
-        assert_eq!(kept.strong_count(), 0);
+        assert_eq!(root.strong_count(), 0);
     }
 }

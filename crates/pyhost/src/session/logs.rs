@@ -42,19 +42,19 @@ fn describe_event(event: LoggedEvent) -> Value {
 }
 
 /// The logs of the workers with these ids. The log of a worker that has left is `null`.
-pub(super) async fn of_workers(cluster: &Cluster, ids: Vec<String>) -> Value {
+pub(super) async fn worker_logs(cluster: &Cluster, ids: Vec<String>) -> Value {
     let members = cluster.mesh().members();
     let nodes = ids.iter().map(|id| members.iter().map(|member| member.node).find(|node| node.hex() == *id));
-    let asked: Vec<_> = nodes.map(|node| of_node(cluster, node)).collect();
-    json!(futures::future::join_all(asked).await)
+    let fetches: Vec<_> = nodes.map(|node| node_log(cluster, node)).collect();
+    json!(futures::future::join_all(fetches).await)
 }
 
 /// The log of the node that holds the scheduler.
-pub(super) async fn of_scheduler(cluster: &Cluster) -> Value {
-    json!(of_node(cluster, cluster.leader()).await)
+pub(super) async fn scheduler_log(cluster: &Cluster) -> Value {
+    json!(node_log(cluster, cluster.leader()).await)
 }
 
-async fn of_node(cluster: &Cluster, node: Option<NodeId>) -> Option<Vec<LogLine>> {
+async fn node_log(cluster: &Cluster, node: Option<NodeId>) -> Option<Vec<LogLine>> {
     match ask(cluster, node?, &Request::Log).await {
         Ok(Some(Answer::Log(lines))) => Some(lines),
         _ => None,

@@ -49,7 +49,7 @@ use self::panics::catch_panic;
 use self::publishing::PendingReport;
 use self::query::QueryResult;
 pub(crate) use self::query::no_sql_reason;
-use self::questions::Question;
+use self::questions::JsonRequest;
 use self::replies::{Completions, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
 use self::task_stream::StreamState;
@@ -75,7 +75,7 @@ pub(crate) struct Session {
     actors: ActorQueues,
     runtime: Handle,
     replies: mpsc::Sender<Reply>,
-    ends: Arc<Completions>,
+    completions: Arc<Completions>,
     outputs: Mutex<FixedMap<u64, Output>>,
     /// The locks that the client holds, by the id of the request that acquired them.
     locks: Mutex<HashMap<u64, LockGuard>>,
@@ -83,7 +83,7 @@ pub(crate) struct Session {
     reports: Mutex<HashMap<u64, PendingReport>>,
     stream: Mutex<StreamState>,
     /// The pending requests. Dropping a sender cancels its request.
-    questions: Mutex<HashMap<u64, oneshot::Sender<()>>>,
+    pending_requests: Mutex<HashMap<u64, oneshot::Sender<()>>>,
 }
 
 /// Where a client runs, which determines how its scattered values are protected against loss.
@@ -102,7 +102,7 @@ struct Output {
     state: OutputState,
     lineage: Option<Arc<Lineage>>,
     /// The background task that computes a response, or awaits a completion that [`Completions`] is not notified of.
-    watch: Option<AbortHandle>,
+    watcher: Option<AbortHandle>,
 }
 
 enum OutputState {
@@ -116,18 +116,18 @@ enum OutputState {
 }
 
 /// The futures that a request names, and their lineage.
-type Inputs = (Vec<Future<PyValue>>, Option<Arc<Lineage>>);
+type ResolvedInputs = (Vec<Future<PyValue>>, Option<Arc<Lineage>>);
 
 impl Output {
     fn of(state: OutputState) -> Output {
-        Output { state, lineage: None, watch: None }
+        Output { state, lineage: None, watcher: None }
     }
 }
 
 impl Drop for Output {
     fn drop(&mut self) {
-        if let Some(watch) = &self.watch {
-            watch.abort();
+        if let Some(watcher) = &self.watcher {
+            watcher.abort();
         }
     }
 }
@@ -140,11 +140,11 @@ impl Session {
         runtime: Handle,
         location: ClientLocation,
     ) -> io::Result<Arc<Session>> {
-        let (replies, written) = mpsc::channel(REPLIES_MAX);
-        let ends = Arc::new(Completions::new(&replies, &frame_writer));
-        let pending = Arc::clone(&ends);
+        let (replies, reply_rx) = mpsc::channel(REPLIES_MAX);
+        let completions = Arc::new(Completions::new(&replies, &frame_writer));
+        let pending = Arc::clone(&completions);
         let write = move || {
-            if catch_unwind(AssertUnwindSafe(|| write_replies(written, &pending, &frame_writer))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| write_replies(reply_rx, &pending, &frame_writer))).is_err() {
                 // The client then fails all its pending futures.
                 frame_writer.lock().close();
             }
@@ -167,18 +167,18 @@ impl Session {
             actors: ActorQueues::default(),
             runtime,
             replies,
-            ends,
+            completions,
             outputs: Mutex::default(),
             locks: Mutex::default(),
             reports: Mutex::default(),
             stream: Mutex::default(),
-            questions: Mutex::default(),
+            pending_requests: Mutex::default(),
         }))
     }
 
     /// Cancels all pending requests of a client that has disconnected.
     pub(crate) fn end(&self) {
-        self.questions.lock().clear();
+        self.pending_requests.lock().clear();
     }
 
     /// Sets the handle for later submissions, which carries the current task's priority.
@@ -209,8 +209,8 @@ impl Session {
             Kind::Fetch => self.fetch(number),
             Kind::Release => self.release(&frame)?,
             Kind::Cancel => {
-                let question = self.questions.lock().remove(&number);
-                if question.is_none() {
+                let request = self.pending_requests.lock().remove(&number);
+                if request.is_none() {
                     self.cancel(number);
                 }
             }
@@ -258,19 +258,19 @@ impl Session {
             call = call.requiring(Arc::clone(requirements));
         }
         let (call, cluster) = (options.apply(call), self.cluster());
-        self.ends.set_latest(number);
+        self.completions.set_latest(number);
         let future = match is_silent {
             true => cluster.submit(call),
-            false => cluster.submit_heard(call, Arc::<Completions>::clone(&self.ends), number),
+            false => cluster.submit_heard(call, Arc::<Completions>::clone(&self.completions), number),
         };
         self.stream.lock().add(future.task(), number);
-        self.keep(number, Output { state: OutputState::Submitted(future), lineage, watch: None });
+        self.register_output(number, Output { state: OutputState::Submitted(future), lineage, watcher: None });
     }
 
     /// Reports to the client that its call or value was rejected.
     fn refuse(&self, number: u64, failure: Failure) {
         self.reply(Reply::Failed { number, failure: failure.clone() });
-        self.keep(number, Output::of(OutputState::Refused(failure)));
+        self.register_output(number, Output::of(OutputState::Refused(failure)));
     }
 
     /// Releases the output of the frame's number, and those of the numbers in its body.
@@ -284,13 +284,13 @@ impl Session {
         Ok(())
     }
 
-    fn keep(&self, number: u64, output: Output) {
-        let before = self.outputs.lock().insert(number, output);
-        drop(before);
+    fn register_output(&self, number: u64, output: Output) {
+        let replaced = self.outputs.lock().insert(number, output);
+        drop(replaced);
     }
 
     /// The outputs with these numbers.
-    fn inputs(&self, numbers: &[u64]) -> Result<Inputs, Failure> {
+    fn inputs(&self, numbers: &[u64]) -> Result<ResolvedInputs, Failure> {
         let (mut futures, mut lineages) = (Vec::with_capacity(numbers.len()), Vec::new());
         for number in numbers {
             let outputs = self.outputs.lock();
@@ -315,9 +315,10 @@ impl Session {
     /// Notifies the client when the task of a registered output finishes, and includes the output if it is small.
     fn watch_completion(&self, number: u64, future: Future<PyValue>) {
         let replies = self.replies.clone();
-        let watching = self.runtime.spawn(async move {
-            let ended = async { future.wait().await.map(|()| future.at_hand()).map_err(|error| Failure::from(&error)) };
-            let reply = match catch_panic(ended).await.flatten() {
+        let watcher_task = self.runtime.spawn(async move {
+            let completion =
+                async { future.wait().await.map(|()| future.at_hand()).map_err(|error| Failure::from(&error)) };
+            let reply = match catch_panic(completion).await.flatten() {
                 Err(failure) => Reply::Failed { number, failure },
                 Ok(Some(value)) => Reply::Value { number, value },
                 Ok(None) => Reply::Ended { number },
@@ -325,7 +326,7 @@ impl Session {
             let _ = replies.send(reply).await;
         });
         if let Some(output) = self.outputs.lock().get_mut(&number) {
-            output.watch = Some(watching.abort_handle());
+            output.watcher = Some(watcher_task.abort_handle());
         }
     }
 
@@ -344,55 +345,55 @@ impl Session {
     fn order(&self, frame: Frame) -> Result<(), HostError> {
         let graph = PyValue::read(frame.body, frame.descriptor)?;
         let ordering = self.runtime.spawn_blocking(move || order::order_of(&graph));
-        self.answer_with(frame.number, async { ordering.await.map_err(|error| Failure::other(error.to_string()))? });
+        self.respond_with(frame.number, async { ordering.await.map_err(|error| Failure::other(error.to_string()))? });
         Ok(())
     }
 
     /// Handles a JSON request. The response is empty if the client cancels the request first.
-    fn ask(self: &Arc<Session>, number: u64, question: &[u8]) {
-        let question = serde_json::from_slice(question);
+    fn ask(self: &Arc<Session>, number: u64, request: &[u8]) {
+        let request = serde_json::from_slice(request);
         // The client may disconnect before the request is first polled.
-        if let Ok(Question::FireAndForget { tasks }) = &question {
+        if let Ok(JsonRequest::FireAndForget { tasks }) = &request {
             self.fire_and_forget(tasks);
         }
-        let (open, withdrawn) = oneshot::channel();
-        self.questions.lock().insert(number, open);
+        let (cancel_tx, cancel_rx) = oneshot::channel();
+        self.pending_requests.lock().insert(number, cancel_tx);
         let (session, replies) = (Arc::clone(self), self.replies.clone());
         self.runtime.spawn(async move {
             let answer = tokio::select! {
-                answer = catch_panic(Box::pin(Arc::clone(&session).answer(number, question))) => {
+                answer = catch_panic(Box::pin(Arc::clone(&session).answer(number, request))) => {
                     answer.unwrap_or_else(|failure| json!({"error": failure.text}))
                 }
-                _ = withdrawn => json!({"ok": null}),
+                _ = cancel_rx => json!({"ok": null}),
             };
-            session.questions.lock().remove(&number);
+            session.pending_requests.lock().remove(&number);
             // The client may have gone meanwhile.
             let _ = replies.send(Reply::Answer { number, answer }).await;
         });
     }
 
     /// Responds to a request with a value. The work is cancelled when the client releases the request's number.
-    fn answer_with(
+    fn respond_with(
         &self,
         number: u64,
-        answering: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
+        response: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
     ) {
-        self.answer_as(number, OutputState::Answer, answering);
+        self.respond_with_state(number, OutputState::Answer, response);
     }
 
-    /// As [`answer_with`](Session::answer_with), for a request that leaves this state under its number.
-    fn answer_as(
+    /// As [`respond_with`](Session::respond_with), for a request that leaves this state under its number.
+    fn respond_with_state(
         &self,
         number: u64,
         state: OutputState,
-        answering: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
+        response: impl std::future::Future<Output = Result<PyValue, Failure>> + Send + 'static,
     ) {
         let replies = self.replies.clone();
         let running = self.runtime.spawn(async move {
             // The client may have gone meanwhile.
-            let _ = replies.send(Reply::of(number, catch_panic(answering).await.flatten().map(Arc::new))).await;
+            let _ = replies.send(Reply::of(number, catch_panic(response).await.flatten().map(Arc::new))).await;
         });
-        self.keep(number, Output { state, lineage: None, watch: Some(running.abort_handle()) });
+        self.register_output(number, Output { state, lineage: None, watcher: Some(running.abort_handle()) });
     }
 
     fn reply(&self, reply: Reply) {
@@ -414,8 +415,8 @@ mod tests {
 
     /// A session, and the client's end of its socket.
     fn session(cluster: &Cluster) -> (Arc<Session>, UnixStream) {
-        let (own, client_end) = UnixStream::pair().unwrap();
-        let frame_writer = Arc::new(Mutex::new(FrameWriter::new(own)));
+        let (host_end, client_end) = UnixStream::pair().unwrap();
+        let frame_writer = Arc::new(Mutex::new(FrameWriter::new(host_end)));
         (
             Session::new(cluster.clone(), frame_writer, Handle::current(), ClientLocation::OwnProcess).unwrap(),
             client_end,
@@ -427,7 +428,7 @@ mod tests {
         let cluster = Cluster::local(1).await.unwrap();
         let (session, client_end) = session(&cluster);
         client_end.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
-        session.answer_with(7, async { panic!("out of order") });
+        session.respond_with(7, async { panic!("out of order") });
         let received = tokio::task::spawn_blocking(move || FrameReader::new(client_end).next().unwrap()).await.unwrap();
         cluster.shutdown().await;
         let Received::Frame(frame) = received else { panic!("no reply") };
@@ -438,7 +439,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cancelled_wait_gets_no_lock() {
         let cluster = Cluster::local(1).await.unwrap();
-        let held = cluster.lock("a").acquire().await.unwrap();
+        let guard = cluster.lock("a").acquire().await.unwrap();
         let (session, client_end) = session(&cluster);
         let send = |kind, body: &'static [u8]| {
             let frame = Frame { kind, flags: 0, number: 1, body: Bytes::from_static(body), descriptor: None };
@@ -446,9 +447,9 @@ mod tests {
         };
         send(Kind::Ask, br#"{"ask": "acquire", "name": "a", "wait": null}"#);
         send(Kind::Cancel, b"");
-        let answered = tokio::task::spawn_blocking(move || FrameReader::new(client_end).next().unwrap());
-        assert!(matches!(answered.await.unwrap(), Received::Frame(frame) if frame.kind == Kind::Answer));
-        held.release().await.unwrap();
+        let received_reply = tokio::task::spawn_blocking(move || FrameReader::new(client_end).next().unwrap());
+        assert!(matches!(received_reply.await.unwrap(), Received::Frame(frame) if frame.kind == Kind::Answer));
+        guard.release().await.unwrap();
         let is_free = cluster.lock("a").try_acquire().await.unwrap().is_some();
         cluster.shutdown().await;
         assert!(is_free);

@@ -46,10 +46,10 @@ impl Request {
 
     /// The calls of a `SubmitAll`, with their numbers.
     pub(super) fn calls(&self) -> Result<impl Iterator<Item = (u64, PyValue)>, HostError> {
-        let wrong = || HostError::Protocol("calls without a number for each".to_owned());
-        let [tasks, head, tails @ ..] = self.value.pieces() else { return Err(wrong()) };
-        let tasks = Some(numbers(tasks)?).filter(|tasks| tasks.len() == tails.len()).ok_or_else(wrong)?;
-        Ok(tasks.into_iter().zip(tails.iter().map(|tail| PyValue::of([&head[..], &tail[..]].concat().into()))))
+        let malformed = || HostError::Protocol("calls without a number for each".to_owned());
+        let [tasks, prefix, suffixes @ ..] = self.value.pieces() else { return Err(malformed()) };
+        let tasks = Some(numbers(tasks)?).filter(|tasks| tasks.len() == suffixes.len()).ok_or_else(malformed)?;
+        Ok(tasks.into_iter().zip(suffixes.iter().map(|suffix| PyValue::of([&prefix[..], &suffix[..]].concat().into()))))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::value::PyValue;
 pub(super) struct PendingReport {
     /// Dropping this ends the recording.
     keep_recording: oneshot::Sender<()>,
-    writing: JoinHandle<Result<(), ReportError>>,
+    writer_task: JoinHandle<Result<(), ReportError>>,
 }
 
 impl Session {
@@ -31,7 +31,7 @@ impl Session {
         if count == numbers.len() {
             for (number, future) in numbers.into_iter().zip(futures) {
                 // The client may fetch the output as soon as it is notified of the completion.
-                self.keep(number, Output::of(OutputState::Submitted(future.clone())));
+                self.register_output(number, Output::of(OutputState::Submitted(future.clone())));
                 self.watch_completion(number, future);
             }
         }
@@ -51,28 +51,29 @@ impl Session {
         self.published.lock().remove(&name);
         match self.cluster().unpublish(name).await {
             Err(ClientError::NoSuchDataSet(_)) => Ok(Value::Null),
-            withdrawn => withdrawn.map(|()| true.into()),
+            result => result.map(|()| true.into()),
         }
     }
 
     /// Records tasks from now on, for a report with this token.
     pub(super) async fn begin_report(self: Arc<Session>, token: u64, path: PathBuf) {
-        let ((begins, has_begun), (keep_recording, ended)) = (oneshot::channel::<()>(), oneshot::channel());
+        let ((started_tx, started_rx), (keep_recording, stop_rx)) = (oneshot::channel::<()>(), oneshot::channel());
         let work = async move {
-            drop(begins);
-            let _ = ended.await;
+            drop(started_tx);
+            let _ = stop_rx.await;
         };
         let cluster = self.cluster();
-        let writing = self.runtime.spawn(async move { cluster.performance_report(path, work).await });
-        let _ = has_begun.await;
-        self.reports.lock().insert(token, PendingReport { keep_recording, writing });
+        let writer_task = self.runtime.spawn(async move { cluster.performance_report(path, work).await });
+        let _ = started_rx.await;
+        self.reports.lock().insert(token, PendingReport { keep_recording, writer_task });
     }
 
     /// Ends the recording, and waits until the report is written.
     pub(super) async fn end_report(&self, token: u64) -> Result<(), String> {
         let report = self.reports.lock().remove(&token);
-        let PendingReport { keep_recording, writing } = report.ok_or("this client has not started such a report")?;
+        let PendingReport { keep_recording, writer_task } =
+            report.ok_or("this client has not started such a report")?;
         drop(keep_recording);
-        writing.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+        writer_task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 }

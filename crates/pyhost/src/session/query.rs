@@ -41,13 +41,13 @@ impl Session {
     pub(super) fn query(&self, number: u64, query: Bytes) {
         // The engine reports malformed JSON.
         let references: QueryReferences = serde_json::from_slice(&query).unwrap_or_default();
-        if let Some(earlier) = references.rows_of {
-            let found = self.stored_rows(earlier);
+        if let Some(previous_query) = references.rows_of {
+            let stored = self.stored_rows(previous_query);
             let fetching = async move {
-                let (_result, rows) = found.map_err(Failure::other)?;
+                let (_result, rows) = stored.map_err(Failure::other)?;
                 rows.fetch().await.map(PyValue::of).map_err(Failure::other)
             };
-            return self.answer_with(number, fetching);
+            return self.respond_with(number, fetching);
         }
         let (inputs, lineage) = match self.inputs(&references.inputs) {
             Ok(inputs) => inputs,
@@ -56,7 +56,7 @@ impl Session {
         let (cluster, inputs) = (self.cluster(), inputs.iter().map(Future::untyped).collect());
         let result =
             Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage: OnceLock::new() });
-        self.answer_as(number, OutputState::Query(Arc::clone(&result)), async move {
+        self.respond_with_state(number, OutputState::Query(Arc::clone(&result)), async move {
             let QueryAnswerer(answer) = QueryAnswerer::linked().ok_or_else(|| Failure::other(no_sql_advice()))?;
             match answer(cluster, query, inputs).await.map_err(Failure::other)? {
                 QueryRows::Fetched(rows) => Ok(PyValue::of(rows)),
@@ -84,7 +84,10 @@ impl Session {
         if partitions.len() == numbers.len() {
             for (number, future) in numbers.into_iter().zip(partitions) {
                 let state = OutputState::Submitted(future.clone());
-                self.keep(number, Output { state, lineage: result.lineage.get().cloned().flatten(), watch: None });
+                self.register_output(
+                    number,
+                    Output { state, lineage: result.lineage.get().cloned().flatten(), watcher: None },
+                );
                 self.watch_completion(number, future.clone());
             }
         }

@@ -21,7 +21,7 @@ use crate::value::PyValue;
 /// A JSON request from Python's `client.py`. With `leases`, `Acquire` acquires a semaphore of that size, not a lock.
 #[derive(Debug, PartialEq, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
-pub(super) enum Question {
+pub(super) enum JsonRequest {
     Workers,
     WaitForWorkers { count: usize },
     WhoHas { tasks: Vec<u64> },
@@ -66,96 +66,104 @@ pub(super) enum Question {
 
 impl Session {
     /// The response to the request with this id.
-    pub(super) async fn answer(self: Arc<Session>, number: u64, question: serde_json::Result<Question>) -> Value {
-        let answered = match question {
-            Ok(question) => self.find_answer(number, question).await,
+    pub(super) async fn answer(
+        self: Arc<Session>,
+        number: u64,
+        json_request: serde_json::Result<JsonRequest>,
+    ) -> Value {
+        let result = match json_request {
+            Ok(json_request) => self.dispatch_request(number, json_request).await,
             Err(error) => Err(format!("this release does not support the request: {error}")),
         };
-        match answered {
+        match result {
             Ok(answer) => json!({"ok": answer}),
             Err(error) => json!({"error": error}),
         }
     }
 
-    async fn find_answer(self: Arc<Session>, number: u64, question: Question) -> Result<Value, String> {
+    async fn dispatch_request(self: Arc<Session>, number: u64, json_request: JsonRequest) -> Result<Value, String> {
         let cluster = self.cluster();
-        let text = |error: starling_runtime::task::ClientError| error.to_string();
-        match question {
-            Question::Workers => self.describe_workers().await.map_err(text),
-            Question::WaitForWorkers { count } => {
-                cluster.wait_for_workers(count).await.map_err(text)?;
+        let to_message = |error: starling_runtime::task::ClientError| error.to_string();
+        match json_request {
+            JsonRequest::Workers => self.describe_workers().await.map_err(to_message),
+            JsonRequest::WaitForWorkers { count } => {
+                cluster.wait_for_workers(count).await.map_err(to_message)?;
                 Ok(Value::Null)
             }
-            Question::WhoHas { tasks } => self.who_has(&self.futures(&tasks)?, tasks).await.map_err(text),
-            Question::Nbytes { tasks } => self.nbytes(&self.futures(&tasks)?, tasks).await.map_err(text),
-            Question::Processing { tasks } => self.processing(&self.futures(&tasks)?, tasks).await.map_err(text),
-            Question::Stalls { tasks } => {
-                let tasks = tasks.into_iter().filter_map(|number| Some((number, self.future(number).ok()?.task())));
-                Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(text)?))
+            JsonRequest::WhoHas { tasks } => self.who_has(&self.futures(&tasks)?, tasks).await.map_err(to_message),
+            JsonRequest::Nbytes { tasks } => self.nbytes(&self.futures(&tasks)?, tasks).await.map_err(to_message),
+            JsonRequest::Processing { tasks } => {
+                self.processing(&self.futures(&tasks)?, tasks).await.map_err(to_message)
             }
-            Question::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(text)?.into()),
-            Question::Scheduler => Ok(self.describe_scheduler().await),
-            Question::GetMetadata { path } => {
+            JsonRequest::Stalls { tasks } => {
+                let tasks = tasks.into_iter().filter_map(|number| Some((number, self.future(number).ok()?.task())));
+                Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(to_message)?))
+            }
+            JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
+            JsonRequest::Scheduler => Ok(self.describe_scheduler().await),
+            JsonRequest::GetMetadata { path } => {
                 let value = cluster.metadata().get::<Value>(path).await.map_err(|error| error.to_string())?;
                 Ok(value.into_iter().collect())
             }
-            Question::SetMetadata { path, value } => {
+            JsonRequest::SetMetadata { path, value } => {
                 Ok(cluster.metadata().set(path, &value).await.map_err(|error| error.to_string())?.into())
             }
-            Question::Retry { tasks } => {
+            JsonRequest::Retry { tasks } => {
                 let futures = self.futures(&tasks)?;
                 for future in &futures {
                     // The client knows of its own cancellation before the cluster confirms it.
                     let _ = future.wait().await;
                 }
-                cluster.retry(&futures).map_err(text)?;
+                cluster.retry(&futures).map_err(to_message)?;
                 for (number, future) in tasks.into_iter().zip(futures) {
                     self.watch_completion(number, future);
                 }
                 Ok(Value::Null)
             }
             // `Session::ask` has done this.
-            Question::FireAndForget { .. } => Ok(Value::Null),
-            Question::StartProcesses => Ok(self.start_processes().await?.into()),
-            Question::RetireProcesses => Ok(plugins::broadcast(&cluster, &Request::RetireProcesses).await?.into()),
-            Question::UnregisterPlugin { name } => Ok(plugins::unregister(&cluster, &name).await?.into()),
-            Question::Topic { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
-            Question::WorkerLogs { workers } => Ok(logs::of_workers(&cluster, workers).await),
-            Question::SchedulerLog => Ok(logs::of_scheduler(&cluster).await),
-            Question::TaskStream { since } => self.task_stream(since).await.map_err(text),
-            Question::Restart => Ok(self.restart().await?.into()),
-            Question::RetireWorkers { workers } => {
-                cluster.retire_workers(address::resolve_worker_names(&cluster, &workers)).await.map_err(text)?;
+            JsonRequest::FireAndForget { .. } => Ok(Value::Null),
+            JsonRequest::StartProcesses => Ok(self.start_processes().await?.into()),
+            JsonRequest::RetireProcesses => Ok(plugins::broadcast(&cluster, &Request::RetireProcesses).await?.into()),
+            JsonRequest::UnregisterPlugin { name } => Ok(plugins::unregister(&cluster, &name).await?.into()),
+            JsonRequest::Topic { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
+            JsonRequest::WorkerLogs { workers } => Ok(logs::worker_logs(&cluster, workers).await),
+            JsonRequest::SchedulerLog => Ok(logs::scheduler_log(&cluster).await),
+            JsonRequest::TaskStream { since } => self.task_stream(since).await.map_err(to_message),
+            JsonRequest::Restart => Ok(self.restart().await?.into()),
+            JsonRequest::RetireWorkers { workers } => {
+                cluster.retire_workers(address::resolve_worker_names(&cluster, &workers)).await.map_err(to_message)?;
                 Ok(Value::Null)
             }
-            Question::Replicate { tasks, copies } => {
+            JsonRequest::Replicate { tasks, copies } => {
                 let futures = self.futures(&tasks)?;
-                Ok(cluster.replicate(&futures, copies.unwrap_or(u32::MAX)).await.map_err(text)?.into())
+                Ok(cluster.replicate(&futures, copies.unwrap_or(u32::MAX)).await.map_err(to_message)?.into())
             }
-            Question::Rebalance => Ok(cluster.rebalance().await.map_err(text)?.into()),
-            Question::SetWeight { weight } => Ok(cluster.set_weight(weight).map_err(|error| error.to_string())?.into()),
-            Question::Scale { request } => request.answer(&cluster).await,
-            Question::StartWorker { name } => {
+            JsonRequest::Rebalance => Ok(cluster.rebalance().await.map_err(to_message)?.into()),
+            JsonRequest::SetWeight { weight } => {
+                Ok(cluster.set_weight(weight).map_err(|error| error.to_string())?.into())
+            }
+            JsonRequest::Scale { request } => request.answer(&cluster).await,
+            JsonRequest::StartWorker { name } => {
                 let starting = cluster.embedded().and_then(|nodes| nodes.start_worker(name));
                 Ok(starting.ok_or("only a local cluster starts workers itself")?.await?.into())
             }
-            Question::Dashboard => Ok(json!(address::of_dashboard(cluster.mesh()).await)),
-            Question::Publish { name, tasks } => self.publish(name, &tasks).await,
-            Question::DataSet { name, tasks } => self.data_set(name, tasks).await.map_err(text),
-            Question::DataSets => Ok(cluster.data_sets().await.map_err(text)?.into()),
-            Question::QueryPartitions { query, layout, tasks } => self.query_partitions(query, layout, tasks).await,
-            Question::Unpublish { name } => self.unpublish(name).await.map_err(text),
-            Question::Share { request } => self.share(request).await.map_err(|error| error.to_string()),
-            Question::ReplaceVariable { name, value } => {
+            JsonRequest::Dashboard => Ok(json!(address::dashboard_address(cluster.mesh()).await)),
+            JsonRequest::Publish { name, tasks } => self.publish(name, &tasks).await,
+            JsonRequest::DataSet { name, tasks } => self.data_set(name, tasks).await.map_err(to_message),
+            JsonRequest::DataSets => Ok(cluster.data_sets().await.map_err(to_message)?.into()),
+            JsonRequest::QueryPartitions { query, layout, tasks } => self.query_partitions(query, layout, tasks).await,
+            JsonRequest::Unpublish { name } => self.unpublish(name).await.map_err(to_message),
+            JsonRequest::Share { request } => self.share(request).await.map_err(|error| error.to_string()),
+            JsonRequest::ReplaceVariable { name, value } => {
                 self.replace_variable(name, value).await.map_err(|error| error.to_string())?;
                 Ok(true.into())
             }
-            Question::BeginReport { path } => {
+            JsonRequest::BeginReport { path } => {
                 self.begin_report(number, path).await;
                 Ok(number.into())
             }
-            Question::EndReport { token } => Ok(self.end_report(token).await?.into()),
-            Question::Acquire { name, wait, leases } => {
+            JsonRequest::EndReport { token } => Ok(self.end_report(token).await?.into()),
+            JsonRequest::Acquire { name, wait, leases } => {
                 let wait = wait.map(Duration::try_from_secs_f64).transpose().map_err(|error| error.to_string())?;
                 let guard = match (leases, wait) {
                     (None, None) => cluster.lock(name).acquire().await.map(Some),
@@ -167,15 +175,15 @@ impl Session {
                 self.locks.lock().insert(number, guard);
                 Ok(number.into())
             }
-            Question::Shared { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
-            Question::Holders { name, leases } => {
+            JsonRequest::Shared { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
+            JsonRequest::Holders { name, leases } => {
                 let holders = match leases {
                     None => cluster.lock(name).is_locked().await.map(u64::from),
                     Some(leases) => cluster.semaphore(name, leases).held().await,
                 };
                 Ok(holders.map_err(|error| error.to_string())?.into())
             }
-            Question::Release { token } => {
+            JsonRequest::Release { token } => {
                 let guard = self.locks.lock().remove(&token);
                 let guard = guard.ok_or("this client does not hold the lock")?;
                 if guard.release().await.map_err(|error| error.to_string())? {
@@ -198,13 +206,14 @@ mod tests {
 
     #[test]
     fn a_question_is_read_by_its_name() {
-        let question: Question = serde_json::from_str(r#"{"ask": "wait_for_workers", "count": 3}"#).unwrap();
-        assert_eq!(question, Question::WaitForWorkers { count: 3 });
+        let json_request: JsonRequest = serde_json::from_str(r#"{"ask": "wait_for_workers", "count": 3}"#).unwrap();
+        assert_eq!(json_request, JsonRequest::WaitForWorkers { count: 3 });
     }
 
     #[test]
-    fn a_lock_may_be_awaited_for_ever() {
-        let question: Question = serde_json::from_str(r#"{"ask": "acquire", "name": "a", "wait": null}"#).unwrap();
-        assert_eq!(question, Question::Acquire { name: "a".to_owned(), wait: None, leases: None });
+    fn a_lock_may_be_awaited_forever() {
+        let json_request: JsonRequest =
+            serde_json::from_str(r#"{"ask": "acquire", "name": "a", "wait": null}"#).unwrap();
+        assert_eq!(json_request, JsonRequest::Acquire { name: "a".to_owned(), wait: None, leases: None });
     }
 }

@@ -77,7 +77,7 @@ impl Failure {
     }
 
     /// The failure of a task. `text` is the message for causes that have none of their own.
-    pub(super) fn of_cause(cause: &FailureCause, text: String) -> Failure {
+    pub(super) fn from_cause(cause: &FailureCause, text: String) -> Failure {
         let reason = match cause {
             _ if cause.is_process_ended() => reason::PROCESS_ENDED,
             FailureCause::Raised { message, data } => {
@@ -107,7 +107,7 @@ impl From<&ClientError> for Failure {
         let text = error.to_string();
         match error {
             ClientError::SchedulerLost(_) => Failure { reason: reason::CLUSTER_LOST, ..Failure::other(text) },
-            ClientError::Failed(failure) => Failure::of_cause(&failure.cause, text),
+            ClientError::Failed(failure) => Failure::from_cause(&failure.cause, text),
             _ => Failure::other(text),
         }
     }
@@ -143,11 +143,11 @@ impl Completions {
         let Some(mut writer) = frame_writer.try_lock().filter(|writer| writer.is_flushed()) else { return false };
         let value = end.at_hand().ok().and_then(|value| value?.get::<PyValue>().ok());
         let Some(value) = value.filter(|value| value.as_small().is_some()) else { return false };
-        let is_taken = writer.frame(Kind::Value, number, &[], Some(&value)).is_ok();
+        let is_buffered = writer.frame(Kind::Value, number, &[], Some(&value)).is_ok();
         if !writer.try_flush() {
             self.wake_writer();
         }
-        is_taken
+        is_buffered
     }
 
     fn wake_writer(&self) {
@@ -174,17 +174,21 @@ impl EndListener for Completions {
 }
 
 /// Writes replies until the session has ended, or the client is gone.
-pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Completions, frame_writer: &SharedFrameWriter) {
-    let mut taken = Vec::new();
-    while replies.blocking_recv_many(&mut taken, REPLIES_MAX) > 0 {
+pub(super) fn write_replies(
+    mut replies: mpsc::Receiver<Reply>,
+    completions: &Completions,
+    frame_writer: &SharedFrameWriter,
+) {
+    let mut batch = Vec::new();
+    while replies.blocking_recv_many(&mut batch, REPLIES_MAX) > 0 {
         // Lock before taking the completions, or a later one could overtake them.
         let mut writer = frame_writer.lock();
         // Completions go first, since a reply may report a later completion of the same task.
-        let ends = std::mem::take(&mut *ends.pending.lock());
-        let written = ends
+        let completions = std::mem::take(&mut *completions.pending.lock());
+        let written = completions
             .chunks(BATCH_LEN_MAX)
-            .try_for_each(|ends| write_completions(&mut writer, ends))
-            .and_then(|()| taken.drain(..).try_for_each(|reply| write_reply(&mut writer, reply)))
+            .try_for_each(|completions| write_completions(&mut writer, completions))
+            .and_then(|()| batch.drain(..).try_for_each(|reply| write_reply(&mut writer, reply)))
             .and_then(|()| writer.flush());
         if let Err(error) = written {
             tracing::debug!(%error, "a Python client is gone");
@@ -196,9 +200,9 @@ pub(super) fn write_replies(mut replies: mpsc::Receiver<Reply>, ends: &Completio
 }
 
 /// Writes task completions, batching those with small outputs into one frame.
-fn write_completions(writer: &mut FrameWriter, ends: &[(u64, TaskEnd)]) -> std::io::Result<()> {
+fn write_completions(writer: &mut FrameWriter, completions: &[(u64, TaskEnd)]) -> std::io::Result<()> {
     let (mut numbers, mut pieces) = (Vec::new(), vec![Buffer::default()]);
-    for &(number, ref end) in ends {
+    for &(number, ref end) in completions {
         let reply = match end.at_hand().map(|value| value?.get::<PyValue>().ok()) {
             Ok(Some(ref value)) if let Some(piece) = value.as_small() => {
                 numbers.extend(number.to_le_bytes());

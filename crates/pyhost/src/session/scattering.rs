@@ -25,9 +25,13 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ClientLocation {
     pub(super) fn budget(self) -> Arc<RetentionBudget> {
-        let given = || std::env::var(BUDGET_ENV).ok()?.parse().ok();
-        let share = || SystemLimits::read().of_each(1).map_or(0, |(nbytes, _)| nbytes / BUDGET_DIVISOR);
-        RetentionBudget::new(if self == ClientLocation::OwnProcess { given().unwrap_or_else(share) } else { 0 })
+        let configured = || std::env::var(BUDGET_ENV).ok()?.parse().ok();
+        let default_budget = || SystemLimits::read().of_each(1).map_or(0, |(nbytes, _)| nbytes / BUDGET_DIVISOR);
+        RetentionBudget::new(if self == ClientLocation::OwnProcess {
+            configured().unwrap_or_else(default_budget)
+        } else {
+            0
+        })
     }
 }
 
@@ -37,8 +41,9 @@ impl Session {
         let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, replies) = (self.cluster(), self.replies.clone());
         if options.as_ref().is_ok_and(|options| options.durable) && value.nbytes() <= DURABLE_BYTES_MAX {
-            let future = cluster.submit_heard(task::returning(value), Arc::<Completions>::clone(&self.ends), number);
-            self.keep(number, Output::of(OutputState::Submitted(future)));
+            let future =
+                cluster.submit_heard(task::returning(value), Arc::<Completions>::clone(&self.completions), number);
+            self.register_output(number, Output::of(OutputState::Submitted(future)));
             return Ok(());
         }
         let scattered = options.and_then(|options| {
@@ -52,10 +57,10 @@ impl Session {
                 return Ok(());
             }
         };
-        let kept = RetainedValue::new(value, &self.budget);
-        let lineage = Some(Lineage::of_value(Arc::clone(&kept)));
-        self.keep(number, Output { state: OutputState::Submitted(future.clone()), lineage, watch: None });
-        let needs_copy = !kept.is_retained() && self.location != ClientLocation::WithWorkers;
+        let retained = RetainedValue::new(value, &self.budget);
+        let lineage = Some(Lineage::of_value(Arc::clone(&retained)));
+        self.register_output(number, Output { state: OutputState::Submitted(future.clone()), lineage, watcher: None });
+        let needs_copy = !retained.is_retained() && self.location != ClientLocation::WithWorkers;
         // This continues after a release, since tasks may need the value.
         self.runtime.spawn(async move {
             if let Err(error) = future.wait().await {
@@ -69,13 +74,14 @@ impl Session {
             if needs_copy && options.may_be_copied() {
                 let _ = cluster.replicate([&future], 2).await;
             }
-            if !kept.is_retained() {
+            if !retained.is_retained() {
                 // If the worker was retired meanwhile, the scheduler requests the value again.
-                while cluster.who_has([&future]).await.is_ok_and(|held| held.is_empty()) && future.wait().await.is_ok()
+                while cluster.who_has([&future]).await.is_ok_and(|holders| holders.is_empty())
+                    && future.wait().await.is_ok()
                 {
                     tokio::time::sleep(CONFIRM_INTERVAL).await;
                 }
-                kept.value.give_up();
+                retained.value.give_up();
             }
         });
         Ok(())

@@ -44,14 +44,14 @@ impl Session {
             ShareRequest::Create { name, tasks } => {
                 let (futures, lineage) = self.inputs(&tasks).map_err(|failure| failure.text)?;
                 // A data set has only outputs of its client's job.
-                let own = futures.into_iter().map(|future| match cluster.owns(&future) {
+                let owned = futures.into_iter().map(|future| match cluster.owns(&future) {
                     true => future,
                     false => cluster.submit(task::copying(future)),
                 });
-                let own: Vec<_> = own.collect();
+                let owned: Vec<_> = owned.collect();
                 referenced(&cluster).insert(&name).await?;
-                cluster.publish_outcomes(name.clone(), &own).await?;
-                self.follow_share(name, lineage);
+                cluster.publish_outcomes(name.clone(), &owned).await?;
+                self.track_share(name, lineage);
             }
             ShareRequest::Open { name, tasks } => {
                 let lease = cluster.semaphore(name.clone(), u32::MAX).acquire().await?;
@@ -61,24 +61,24 @@ impl Session {
                 let lineage = Some(Lineage::of_lease(lease));
                 for (number, future) in tasks.into_iter().zip(cluster.data_set::<PyValue>(name.clone()).await?) {
                     let state = OutputState::Submitted(future.clone());
-                    self.keep(number, Output { state, lineage: lineage.clone(), watch: None });
+                    self.register_output(number, Output { state, lineage: lineage.clone(), watcher: None });
                     self.watch_completion(number, future);
                 }
-                self.follow_share(name, None);
+                self.track_share(name, None);
             }
             ShareRequest::Unlink { name } => {
                 referenced(&cluster).remove(&name).await?;
-                self.follow_share(name, None);
+                self.track_share(name, None);
             }
         }
         Ok(true.into())
     }
 
     /// Retains a share's lineage, and runs garbage collection until the share is gone.
-    fn follow_share(self: &Arc<Session>, name: String, lineage: Option<Arc<Lineage>>) {
+    fn track_share(self: &Arc<Session>, name: String, lineage: Option<Arc<Lineage>>) {
         let mut shares = self.shares.lock();
         if shares.is_empty() {
-            self.runtime.spawn(collect_while_followed(Arc::downgrade(self)));
+            self.runtime.spawn(gc_loop(Arc::downgrade(self)));
         }
         shares.entry(name).or_insert(lineage);
     }
@@ -104,7 +104,7 @@ impl Session {
         }
         if let Some(share) = old.as_deref().and_then(share_in) {
             referenced(&cluster).remove(&share).await?;
-            self.follow_share(share, None);
+            self.track_share(share, None);
         }
         Ok(())
     }
@@ -118,22 +118,22 @@ fn referenced(cluster: &Cluster) -> SharedSet<String> {
     cluster.shared_set(REFERENCED)
 }
 
-async fn collect_while_followed(session: Weak<Session>) {
-    let mut pause = COLLECT_INTERVAL;
+async fn gc_loop(session: Weak<Session>) {
+    let mut interval = COLLECT_INTERVAL;
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
         let Some(session) = session.upgrade() else { return };
-        let followed: Vec<String> = session.shares.lock().keys().cloned().collect();
-        let began = Instant::now();
-        let left = collect(&session.cluster()).await;
-        pause = COLLECT_INTERVAL + 2 * began.elapsed();
-        let Ok(left) =
-            left.inspect_err(|error| tracing::debug!(%error, "unused shared futures will be released later"))
+        let tracked: Vec<String> = session.shares.lock().keys().cloned().collect();
+        let started = Instant::now();
+        let existing = collect(&session.cluster()).await;
+        interval = COLLECT_INTERVAL + 2 * started.elapsed();
+        let Ok(existing) =
+            existing.inspect_err(|error| tracing::debug!(%error, "unused shared futures will be released later"))
         else {
             continue;
         };
         let mut shares = session.shares.lock();
-        followed.iter().filter(|name| !left.contains(*name)).for_each(|name| drop(shares.remove(name)));
+        tracked.iter().filter(|name| !existing.contains(*name)).for_each(|name| drop(shares.remove(name)));
         if shares.is_empty() {
             return;
         }
@@ -143,7 +143,8 @@ async fn collect_while_followed(session: Weak<Session>) {
 /// Unpublishes unused shares, unless another client is doing so. Returns the shares that existed before.
 async fn collect(cluster: &Cluster) -> Result<HashSet<String>, BoxError> {
     // A share is referenced before it is published, and leased before it is unlinked. Read in the reverse order.
-    let shares: HashSet<String> = cluster.data_sets().await?.into_iter().filter(|it| it.starts_with(PREFIX)).collect();
+    let shares: HashSet<String> =
+        cluster.data_sets().await?.into_iter().filter(|name| name.starts_with(PREFIX)).collect();
     let Some(_guard) = cluster.lock(REFERENCED).try_acquire().await? else { return Ok(shares) };
     let linked: HashSet<String> = referenced(cluster).values().await?.into_iter().collect();
     for name in shares.difference(&linked) {

@@ -30,7 +30,7 @@ impl StreamState {
     }
 
     fn number_of(&self, task: TaskId) -> Option<u64> {
-        self.submitted.binary_search_by_key(&task, |(task, _)| *task).ok().map(|at| self.submitted[at].1)
+        self.submitted.binary_search_by_key(&task, |(task, _)| *task).ok().map(|index| self.submitted[index].1)
     }
 }
 
@@ -43,7 +43,7 @@ impl Session {
         let now = unix_time::now().as_secs_f64();
         let labels: HashMap<_, _> = page.kinds.into_iter().collect();
         // A worker that has left is known only by its name.
-        let mut workers: HashMap<_, _> = page.workers.into_iter().map(|it| (it.worker, it.name)).collect();
+        let mut workers: HashMap<_, _> = page.workers.into_iter().map(|info| (info.worker, info.name)).collect();
         workers.extend(cluster.worker_ids().map(|(worker, node)| (worker, node.hex())));
         let stream = self.stream.lock();
         let describe = |record: &TaskRecord| {

@@ -20,7 +20,7 @@ use crate::setup::{BYTES_MAX, CALLS_MAX, SetUpCall};
 use crate::value::PyValue;
 
 /// The pause before a worker that could not be reached is tried again.
-const RETRY_AFTER: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Session {
     /// Runs a call on the worker that its options name. With the option `plugin`, it registers that instead.
@@ -28,7 +28,7 @@ impl Session {
         let options::Request { options, inputs, value } =
             options::Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, inputs) = (self.cluster(), self.inputs(&inputs));
-        self.answer_with(frame.number, async move { run_on(&cluster, options?, value, inputs?.0).await });
+        self.respond_with(frame.number, async move { run_on(&cluster, options?, value, inputs?.0).await });
         Ok(())
     }
 
@@ -55,7 +55,7 @@ pub(super) async fn send_to_workers(cluster: &Cluster, workers: &[WorkerInfo], r
     let with_python = workers.iter().filter(|worker| python_of(&worker.resources).is_some());
     let send_to = async |node| {
         while matches!(ask(cluster, node, request).await, Ok(None)) {
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
     futures::future::join_all(with_python.map(|worker| send_to(worker.node))).await;
@@ -77,8 +77,10 @@ async fn run_on(
     let call = SetUpCall { call, inputs };
     let address = options.workers.first().ok_or_else(|| Failure::other("the call names no worker".to_owned()))?;
     let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
-    let worker =
-        workers.iter().find(|worker| worker.node.hex().starts_with(address)).ok_or_else(|| has_left(address))?;
+    let worker = workers
+        .iter()
+        .find(|worker| worker.node.hex().starts_with(address))
+        .ok_or_else(|| worker_left_error(address))?;
     match ask(cluster, worker.node, &Request::Run { call, sets_up: options.sets_up }).await? {
         Some(Answer::Returned { value, is_dropped }) => {
             if is_dropped {
@@ -94,9 +96,9 @@ async fn run_on(
             }
             Ok(value)
         }
-        Some(Answer::Failed(cause)) => Err(Failure::of_cause(&cause, format!("the call on {} {cause}", worker.name))),
+        Some(Answer::Failed(cause)) => Err(Failure::from_cause(&cause, format!("the call on {} {cause}", worker.name))),
         Some(Answer::Done | Answer::Log(_)) => Ok(PyValue::default()),
-        None => Err(has_left(&worker.name)),
+        None => Err(worker_left_error(&worker.name)),
     }
 }
 
@@ -110,21 +112,21 @@ async fn prepare(cluster: &Cluster, worker: &WorkerInfo) {
 /// # Errors
 /// The worker is no longer in the cluster, or the client is a viewer.
 pub(super) async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> Result<Option<Answer>, Failure> {
-    let unreadable = |error: postcard::Error| Failure::other(format!("cannot decode a worker's response: {error}"));
+    let decode_error = |error: postcard::Error| Failure::other(format!("cannot decode a worker's response: {error}"));
     let request = request.encode();
     loop {
         match PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
-            Ok(answer) => return answer.map(|answer| postcard::from_bytes(&answer).map_err(unreadable)).transpose(),
+            Ok(answer) => return answer.map(|answer| postcard::from_bytes(&answer).map_err(decode_error)).transpose(),
             Err(error @ MeshError::NotAllowed { .. }) => return Err(Failure::other(error.to_string())),
-            Err(_) => tokio::time::sleep(RETRY_AFTER).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
         let workers = cluster.settled_workers().await.map_err(|error| Failure::from(&error))?;
         if workers.iter().all(|worker| worker.node != node) {
-            return Err(has_left(&node.hex()));
+            return Err(worker_left_error(&node.hex()));
         }
     }
 }
 
-fn has_left(worker: &str) -> Failure {
+fn worker_left_error(worker: &str) -> Failure {
     Failure::worker_lost(format!("the worker {worker} has left: scheduler_info() lists the current workers"))
 }

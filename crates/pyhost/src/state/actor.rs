@@ -53,7 +53,7 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
 
 fn construct(call: &PyValue, inputs: &[Arc<PyValue>]) -> Result<(CurrentNode, Slot, Outcome), HostError> {
     let node = CurrentNode::get().ok_or(HostError::NoPython)?;
-    let mut slot = PythonHost::get()?.take(&node, ProcessRequirement::Own)?;
+    let mut slot = PythonHost::get()?.acquire(&node, ProcessRequirement::Isolated)?;
     // The process no longer belongs to the pool.
     slot.process().retire();
     slot.run_setup_calls()?;
@@ -88,7 +88,7 @@ impl HostedActor {
             }
             pinned.count_crash();
             drop((actor, unanswered));
-            while !pinned.poll_ended(true) {
+            while !pinned.should_release(true) {
                 std::thread::sleep(POLL_INTERVAL);
             }
         })?;
@@ -104,7 +104,7 @@ impl HostedActor {
         loop {
             if Instant::now() >= next_poll {
                 next_poll = Instant::now() + POLL_INTERVAL;
-                if pinned.poll_ended(false) {
+                if pinned.should_release(false) {
                     return Ok(());
                 } else if !self.slot.process().is_alive() {
                     return Err(None);
@@ -124,8 +124,8 @@ impl HostedActor {
     }
 
     fn invoke(&mut self, call: &PyValue, reply: Reply) -> Result<(), Reply> {
-        let begun = self.slot.outside(&self.node, Slot::run_setup_calls).and_then(|()| self.slot.invoke(call));
-        let Ok(outcome) = begun else { return Err(reply) };
+        let started = self.slot.out_of_band(&self.node, Slot::run_setup_calls).and_then(|()| self.slot.invoke(call));
+        let Ok(outcome) = started else { return Err(reply) };
         self.running.push(Box::pin(async move {
             let Some(outcome) = outcome.await else { return Some(reply) };
             // The caller may have gone.

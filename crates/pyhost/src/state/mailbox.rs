@@ -87,9 +87,9 @@ impl PythonActor {
     }
 
     fn transfer(&mut self, id: u64) -> &mut Vec<u8> {
-        self.transfers.retain(|_, (used, _)| used.elapsed() < TRANSFER_TIMEOUT);
-        let (used, bytes) = self.transfers.entry(id).or_insert_with(|| (Instant::now(), Vec::new()));
-        *used = Instant::now();
+        self.transfers.retain(|_, (last_used, _)| last_used.elapsed() < TRANSFER_TIMEOUT);
+        let (last_used, bytes) = self.transfers.entry(id).or_insert_with(|| (Instant::now(), Vec::new()));
+        *last_used = Instant::now();
         bytes
     }
 

@@ -35,20 +35,20 @@ struct PinnedOutput {
     store: Weak<Store>,
     /// True if an earlier poll has found the output in the store.
     was_stored: bool,
-    crashes: Arc<Crashes>,
+    crashes: Arc<CrashHistory>,
 }
 
 /// The recent crashes of a worker's state, each with the task that created the state.
 #[derive(Default)]
-struct Crashes(Mutex<VecDeque<(Instant, TaskId)>>);
+struct CrashHistory(Mutex<VecDeque<(Instant, TaskId)>>);
 
 impl PinnedOutput {
     /// Pins the output of the current task, and returns it with the value that the task has to return.
     fn new(node: &CurrentNode, kind: PinKind, value: PyValue) -> Result<(PinnedOutput, Value), HostError> {
         let pin = OutputPin::of_current_task(kind).ok_or(HostError::NoPython)?;
-        let crashes = node.extension(Crashes::default);
+        let crashes = node.extension(CrashHistory::default);
         let mut recent = crashes.0.lock();
-        recent.retain(|(at, _)| at.elapsed() < CRASH_WINDOW);
+        recent.retain(|(crashed_at, _)| crashed_at.elapsed() < CRASH_WINDOW);
         if recent.iter().filter(|(_, task)| *task == pin.task()).count() > CRASHES_MAX {
             return Err(HostError::State(format!(
                 "the process that holds this actor or result has ended more than {CRASHES_MAX} times in a minute: it \
@@ -63,7 +63,7 @@ impl PinnedOutput {
 
     /// True if the pin must be released: the output was released, or its state `is_lost`. A loss is deferred until the
     /// worker has reported the output, since the scheduler cannot lose an output that it does not know.
-    fn poll_ended(&mut self, is_lost: bool) -> bool {
+    fn should_release(&mut self, is_lost: bool) -> bool {
         let is_in_transit = !self.was_stored && Arc::strong_count(&self.value) > 1;
         let is_stored = self.store.upgrade().is_some_and(|store| store.nbytes_of(self.pin.task()) > 0);
         let was_stored = std::mem::replace(&mut self.was_stored, is_stored);

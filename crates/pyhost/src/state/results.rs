@@ -42,11 +42,11 @@ pub(crate) struct Reference {
 
 /// The results that one process holds.
 #[derive(Default)]
-pub(crate) struct HeldResults {
+pub(crate) struct PinnedResults {
     /// A thread polls these as long as there are any.
     outputs: Mutex<HashMap<ResultId, PinnedOutput>>,
     /// The number of tasks that wait for this specific process.
-    waiting: AtomicUsize,
+    waiters: AtomicUsize,
     is_over_limit: AtomicBool,
 }
 
@@ -66,16 +66,16 @@ impl Reference {
     pub(crate) fn pin(self, value: PyValue, slot: &Slot) -> Result<Value, HostError> {
         let node = CurrentNode::get().ok_or(HostError::NoPython)?;
         let (pinned, output) = PinnedOutput::new(&node, PinKind::Local, value).inspect_err(|_| self.release(slot))?;
-        let (held, process, frame_writer) = match PythonHost::threads() {
+        let (pinned_results, process, frame_writer) = match PythonHost::threads() {
             Some(threads) => (&threads.results, None, Arc::clone(&threads.frame_writer)),
             None => (&slot.process().results, Some(Arc::downgrade(slot.process())), slot.frame_writer()),
         };
-        let mut outputs = held.outputs.lock();
+        let mut outputs = pinned_results.outputs.lock();
         if outputs.is_empty() {
-            let held = Arc::clone(held);
+            let pinned_results = Arc::clone(pinned_results);
             std::thread::Builder::new()
                 .name("python-results".to_owned())
-                .spawn(move || held.poll(process.as_ref(), &frame_writer))?;
+                .spawn(move || pinned_results.poll(process.as_ref(), &frame_writer))?;
         }
         outputs.insert(self.id, pinned);
         Ok(output)
@@ -85,46 +85,50 @@ impl Reference {
     pub(crate) fn release(self, slot: &Slot) {
         release(
             &[self.id],
-            &PythonHost::threads().map_or_else(|| slot.frame_writer(), |it| Arc::clone(&it.frame_writer)),
+            &PythonHost::threads().map_or_else(|| slot.frame_writer(), |threads| Arc::clone(&threads.frame_writer)),
         );
     }
 
     /// Waits until the result's process is free. That does not count toward the time limit of the current task.
     pub(crate) fn take_process(self, host: &PythonHost) -> Result<Slot, HostError> {
-        let has_result = |held: &HeldResults| held.outputs.lock().contains_key(&self.id);
-        let held = host.of_node(self.node).iter().map(|it| Arc::clone(&it.results)).find(|it| has_result(it));
-        let held = held.unwrap_or_default();
+        let has_result = |pinned_results: &PinnedResults| pinned_results.outputs.lock().contains_key(&self.id);
+        let pinned_results = host
+            .processes_on(self.node)
+            .iter()
+            .map(|process| Arc::clone(&process.results))
+            .find(|pinned_results| has_result(pinned_results));
+        let pinned_results = pinned_results.unwrap_or_default();
         take_all_back();
-        held.waiting.fetch_add(1, Ordering::Relaxed);
-        let (began, mut last_seen) = (Instant::now(), Instant::now());
-        let taken = preparing(|| {
+        pinned_results.waiters.fetch_add(1, Ordering::Relaxed);
+        let (started, mut last_seen) = (Instant::now(), Instant::now());
+        let acquired = preparing(|| {
             loop {
                 if is_cancelled() {
                     return Err(HostError::Cancelled);
-                } else if has_result(&held) {
+                } else if has_result(&pinned_results) {
                     last_seen = Instant::now();
-                    if let Some(slot) = host.take_idle_if(|process| Arc::ptr_eq(&process.results, &held)) {
+                    if let Some(slot) = host.acquire_idle_if(|process| Arc::ptr_eq(&process.results, &pinned_results)) {
                         return Ok(slot);
                     }
                 } else if last_seen.elapsed() > RECALL_TIMEOUT {
                     return Err(HostError::InputLost);
                 }
-                std::thread::sleep((began.elapsed() / 4).min(RETRY_INTERVAL_MAX));
+                std::thread::sleep((started.elapsed() / 4).min(RETRY_INTERVAL_MAX));
             }
         });
-        held.waiting.fetch_sub(1, Ordering::Relaxed);
-        taken
+        pinned_results.waiters.fetch_sub(1, Ordering::Relaxed);
+        acquired
     }
 }
 
-impl HeldResults {
+impl PinnedResults {
     pub(crate) fn is_empty(&self) -> bool {
         self.outputs.lock().is_empty()
     }
 
     /// True if a task waits for this process. Tasks that can run anywhere then avoid it.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > 0
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.waiters.load(Ordering::Relaxed) > 0
     }
 
     /// Records that the process was killed for its memory use, which the same results may cause repeatedly.
@@ -138,24 +142,26 @@ impl HeldResults {
             std::thread::sleep(POLL_INTERVAL);
             // A task that crashed the process reports that first, so that its attempts are counted.
             let is_lost = process.is_some_and(|process| {
-                process
-                    .upgrade()
-                    .is_none_or(|it| !it.is_running() && (it.is_retired() || it.has_abandoned_task() || !it.is_alive()))
+                process.upgrade().is_none_or(|process| {
+                    !process.is_running()
+                        && (process.is_retired() || process.has_abandoned_task() || !process.is_alive())
+                })
             });
             let mut outputs = self.outputs.lock();
             // All results are lost together, or a task could get a mix of recomputed and stale inputs.
             let is_lost = is_lost && outputs.values().all(|output| output.was_stored);
-            let (ids, ended): (Vec<_>, Vec<_>) = outputs.extract_if(|_, output| output.poll_ended(is_lost)).unzip();
+            let (ids, released): (Vec<_>, Vec<_>) =
+                outputs.extract_if(|_, output| output.should_release(is_lost)).unzip();
             let is_done = outputs.is_empty();
             drop(outputs);
-            if is_lost && !ended.is_empty() && PythonHost::get().is_ok_and(|host| !host.is_closed()) {
-                let results = ended.len();
+            if is_lost && !released.is_empty() && PythonHost::get().is_ok_and(|host| !host.is_closed()) {
+                let results = released.len();
                 tracing::warn!(results, "unpicklable results were lost with their process, and will be recomputed");
             }
             if self.is_over_limit.load(Ordering::Relaxed) {
-                ended.iter().for_each(PinnedOutput::count_crash);
+                released.iter().for_each(PinnedOutput::count_crash);
             }
-            drop(ended);
+            drop(released);
             release(&ids, frame_writer);
             if is_done {
                 return;

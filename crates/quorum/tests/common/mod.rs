@@ -25,25 +25,25 @@ pub fn id(number: u8) -> NodeId {
 }
 
 /// A rank by memory size. Nodes with higher numbers are preferred.
-pub fn rank(room: u64) -> Rank {
-    Rank { room, ..Rank::default() }
+pub fn rank(memory_mib: u64) -> Rank {
+    Rank { room: memory_mib, ..Rank::default() }
 }
 
-pub fn jobs(below: u32) -> Entry {
+pub fn jobs_entry(below: u32) -> Entry {
     Entry::JobsBelow(JobId(below))
 }
 
 #[derive(Default)]
-struct State {
+struct NetworkState {
     nodes: BTreeMap<NodeId, Quorum>,
     /// The pairs of a sender and a receiver between which requests are lost.
-    cuts: BTreeSet<(NodeId, NodeId)>,
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The nodes that refuse requests as those of protocol 10 do.
     outdated: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Default)]
-pub struct Net(Arc<Mutex<State>>);
+pub struct Net(Arc<Mutex<NetworkState>>);
 
 struct SimTransport {
     net: Net,
@@ -54,12 +54,12 @@ impl Transport for SimTransport {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (net, from) = (self.net.clone(), self.node);
         async move {
-            net.pass(from, to).await?;
+            net.traverse_link(from, to).await?;
             let node = net.0.lock().unwrap().nodes.get(&to).cloned();
-            let node = node.ok_or_else(|| TransportError("nobody is there".to_owned()))?;
+            let node = node.ok_or_else(|| TransportError("the node is not running".to_owned()))?;
             let is_refused = net.0.lock().unwrap().outdated.contains(&to) && request[0] != VERSION_OF_V10;
             let answer = node.answer(from, if is_refused { Bytes::new() } else { request }).await;
-            net.pass(to, from).await?;
+            net.traverse_link(to, from).await?;
             Ok(answer)
         }
         .boxed()
@@ -67,16 +67,16 @@ impl Transport for SimTransport {
 }
 
 impl Net {
-    async fn pass(&self, from: NodeId, to: NodeId) -> Result<(), TransportError> {
+    async fn traverse_link(&self, from: NodeId, to: NodeId) -> Result<(), TransportError> {
         sleep(Duration::from_millis(1)).await;
-        if self.0.lock().unwrap().cuts.contains(&(from, to)) {
+        if self.0.lock().unwrap().cut_links.contains(&(from, to)) {
             // A lost request gets neither an answer nor an error.
             std::future::pending::<()>().await;
         }
         Ok(())
     }
 
-    pub fn port(&self, number: u8) -> Arc<dyn Transport> {
+    pub fn transport(&self, number: u8) -> Arc<dyn Transport> {
         Arc::new(SimTransport { net: self.clone(), node: id(number) })
     }
 
@@ -85,8 +85,8 @@ impl Net {
     }
 
     pub async fn start_with(&self, config: QuorumConfig, disk: Box<dyn Disk>) -> Result<Quorum, QuorumError> {
-        let (node, port) = (config.node, Arc::new(SimTransport { net: self.clone(), node: config.node }));
-        let quorum = Quorum::start_on(config, port, disk).await?;
+        let (node, transport) = (config.node, Arc::new(SimTransport { net: self.clone(), node: config.node }));
+        let quorum = Quorum::start_on(config, transport, disk).await?;
         self.0.lock().unwrap().nodes.insert(node, quorum.clone());
         Ok(quorum)
     }
@@ -111,7 +111,7 @@ impl Net {
     }
 
     pub fn cut(&self, from: u8, to: u8) {
-        self.0.lock().unwrap().cuts.insert((id(from), id(to)));
+        self.0.lock().unwrap().cut_links.insert((id(from), id(to)));
     }
 
     /// Drops all requests from and to this node.
@@ -133,7 +133,7 @@ impl Net {
     }
 
     pub fn heal(&self) {
-        self.0.lock().unwrap().cuts.clear();
+        self.0.lock().unwrap().cut_links.clear();
     }
 
     /// Reports all running nodes to each of them as candidates.
@@ -154,15 +154,16 @@ impl Net {
         self.node(1).found().await.unwrap();
         self.announce_candidates();
         for number in 1..=count {
-            self.until(number, |view| view.voters.len() == usize::from(count) && view.learners.is_empty()).await;
+            self.wait_for_view(number, |view| view.voters.len() == usize::from(count) && view.learners.is_empty())
+                .await;
         }
         // The change of voters has a second step, which no view shows.
         sleep(Duration::from_secs(1)).await;
     }
 
     /// Waits until the node's view meets the condition.
-    pub async fn until(&self, number: u8, condition: impl FnMut(&View) -> bool) -> View {
-        until(&self.node(number), condition).await
+    pub async fn wait_for_view(&self, number: u8, condition: impl FnMut(&View) -> bool) -> View {
+        wait_for_view(&self.node(number), condition).await
     }
 
     /// The nodes that lead.
@@ -171,10 +172,10 @@ impl Net {
     }
 
     /// Waits until one of these nodes leads, and returns its number.
-    pub async fn until_one_leads(&self, of: &[u8]) -> u8 {
+    pub async fn wait_for_leader(&self, numbers: &[u8]) -> u8 {
         let leads = async {
             loop {
-                let leading = of.iter().find(|number| self.node(**number).still_leads().is_some());
+                let leading = numbers.iter().find(|number| self.node(**number).still_leads().is_some());
                 match leading {
                     Some(number) => break *number,
                     None => sleep(Duration::from_millis(10)).await,
@@ -189,7 +190,7 @@ pub fn config(number: u8) -> QuorumConfig {
     QuorumConfig { rank: rank(u64::from(number)), timeouts: RaftTimeouts::default(), ..QuorumConfig::new(id(number)) }
 }
 
-pub async fn until(node: &Quorum, mut condition: impl FnMut(&View) -> bool) -> View {
+pub async fn wait_for_view(node: &Quorum, mut condition: impl FnMut(&View) -> bool) -> View {
     let mut view = node.view();
     let waited = timeout(Duration::from_secs(120), view.wait_for(|view| condition(view))).await;
     match waited {

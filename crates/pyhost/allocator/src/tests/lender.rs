@@ -24,11 +24,11 @@ pub(super) enum Answer {
 
 pub(super) struct Lender {
     socket: UnixStream,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LenderState>>,
 }
 
 #[derive(Default)]
-struct State {
+struct LenderState {
     answer: Answer,
     requests: usize,
     segments: Vec<File>,
@@ -70,7 +70,7 @@ impl Lender {
     }
 }
 
-impl State {
+impl LenderState {
     fn answer_request(&mut self, mut socket: &UnixStream, nbytes: usize) {
         self.requests += 1;
         if self.answer == Answer::Refusal {

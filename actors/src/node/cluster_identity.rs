@@ -18,14 +18,19 @@ const READ_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Checks that the leader of term `next` belongs to the cluster that the worker served in term `last`. A cluster that
 /// was bootstrapped again counts as the same if it has the same scheduler file.
-pub(super) async fn check(file: &JoinedByFile, mesh: &Mesh, last: Term, next: Term) -> Result<(), LinkRefusal> {
+pub(super) async fn check(
+    file: &JoinedByFile,
+    mesh: &Mesh,
+    last_term: Term,
+    next_term: Term,
+) -> Result<(), LinkRefusal> {
     let deadline = Instant::now() + WRITE_TIMEOUT;
-    while bootstrap_time(last) != bootstrap_time(next) && !(file.is_written_by_member)(&file.path, mesh) {
+    while bootstrap_time(last_term) != bootstrap_time(next_term) && !(file.is_written_by_member)(&file.path, mesh) {
         if Instant::now() >= deadline {
             let path = file.path.display();
-            let why =
+            let reason =
                 format!("it belongs to another cluster than that of {path}, which has ended; start the worker again");
-            return Err(LinkRefusal::NotAllowed(why));
+            return Err(LinkRefusal::NotAllowed(reason));
         }
         sleep(READ_INTERVAL).await;
     }

@@ -17,7 +17,7 @@ const JOIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Stops the node when a peer reports that its ticket is no longer valid. A disconnected node gets no such report, so
 /// it also stops when an address in `join` refuses it.
-pub(super) async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: Mesh, join: Vec<Multiaddr>) {
+pub(super) async fn watch_ticket_validity(stop: watch::Sender<Option<Stopped>>, mesh: Mesh, join: Vec<Multiaddr>) {
     let refusal = tokio::select! {
         refusal = mesh.dismissed() => refusal,
         refusal = join_until_refused(&mesh, &join), if !join.is_empty() && mesh.access() < Access::Full => refusal,
@@ -28,29 +28,31 @@ pub(super) async fn watch_dismissal(stop: watch::Sender<Option<Stopped>>, mesh: 
 
 /// Keeps rejoining while no member can lead, and returns the first permanent refusal.
 async fn join_until_refused(mesh: &Mesh, join: &[Multiaddr]) -> Refusal {
-    let mut since = Instant::now();
+    let mut disconnected_at = Instant::now();
     loop {
         sleep(JOIN_INTERVAL).await;
         if mesh.members().iter().any(|member| member_may_lead(mesh, member.node)) {
-            since = Instant::now();
+            disconnected_at = Instant::now();
             continue;
         }
         for addr in join {
             match mesh.join(addr).await {
                 Ok(_) => break,
-                Err(MeshError::Refused { refusal, .. }) if has_ticket_ended(mesh, refusal, since) => return refusal,
+                Err(MeshError::Refused { refusal, .. }) if is_refusal_permanent(mesh, refusal, disconnected_at) => {
+                    return refusal;
+                }
                 Err(error) => tracing::debug!(%addr, %error, "could not join again"),
             }
         }
     }
 }
 
-/// True if this refusal is permanent for a node with a ticket that lost its scheduler at `since`.
-pub(super) fn has_ticket_ended(mesh: &Mesh, refusal: Refusal, since: Instant) -> bool {
+/// True if this refusal is permanent for a node with a ticket that lost its scheduler at `disconnected_at`.
+pub(super) fn is_refusal_permanent(mesh: &Mesh, refusal: Refusal, disconnected_at: Instant) -> bool {
     mesh.access() < Access::Full
         && match refusal {
             Refusal::TicketExpired | Refusal::TicketRevoked => true,
-            Refusal::Rotated => since.elapsed() > RENEWAL_TIMEOUT,
+            Refusal::Rotated => disconnected_at.elapsed() > RENEWAL_TIMEOUT,
             _ => false,
         }
 }

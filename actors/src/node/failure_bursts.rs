@@ -11,13 +11,13 @@ const BURST_GAP: Duration = Duration::from_secs(2);
 const STALL_MIN: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
-pub(super) struct LossBursts {
+pub(super) struct FailureBursts {
     ticked_at: Option<Instant>,
     stall_ended_at: Option<Instant>,
     lost_at: Option<Instant>,
 }
 
-impl LossBursts {
+impl FailureBursts {
     pub(super) fn tick(&mut self, now: Instant) {
         if self.ticked_at.replace(now).is_some_and(|at| now - at >= STALL_MIN) {
             self.stall_ended_at = Some(now);
@@ -41,7 +41,7 @@ mod tests {
     fn only_losses_after_a_stall_and_of_silent_nodes_count_once() {
         let cases = [(Duration::ZERO, false, false), (Duration::ZERO, true, true), (STALL_MIN, false, true)];
         for (stall, is_silent, is_burst) in cases {
-            let (start, mut bursts) = (Instant::now(), LossBursts::default());
+            let (start, mut bursts) = (Instant::now(), FailureBursts::default());
             bursts.tick(start);
             let losses = [0, 5, 10, 2_500].map(|ms| start + stall + Duration::from_millis(ms));
             assert_eq!(losses.map(|at| bursts.continues_burst(at, is_silent)), [false, is_burst, is_burst, false]);
