@@ -47,69 +47,70 @@ async fn node(name: &str) -> (Mesh, mpsc::Receiver<MeshEvent>) {
 fn main() {
     // Each node has a runtime of its own, as if they were two processes.
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let (here, there) = (runtime(), runtime());
-    let far = there.block_on(node("far"));
-    here.block_on(async { here.spawn(run(far)).await.unwrap() });
+    let (client_runtime, server_runtime) = (runtime(), runtime());
+    let server = server_runtime.block_on(node("far"));
+    client_runtime.block_on(async { client_runtime.spawn(run(server)).await.unwrap() });
 }
 
-async fn run((far, mut events): (Mesh, mpsc::Receiver<MeshEvent>)) {
-    let (near, _events) = node("near").await;
-    near.join(&far.listen_addrs()[0]).await.unwrap();
+async fn run((server, mut events): (Mesh, mpsc::Receiver<MeshEvent>)) {
+    let (client, _events) = node("near").await;
+    client.join(&server.listen_addrs()[0]).await.unwrap();
     // `wire bulk` or `wire links` runs only that part, for a profiler.
     let only = std::env::args().nth(1);
     if only.as_deref() != Some("links") {
-        bulk(&near, &far).await;
+        bulk(&client, &server).await;
     }
     if only.as_deref() != Some("bulk") {
-        links(&near, &far, &mut events).await;
+        links(&client, &server, &mut events).await;
     }
 }
 
-async fn bulk(near: &Mesh, far: &Mesh) {
+async fn bulk(client: &Mesh, server: &Mesh) {
     let task = |index| TaskId::new(JobId(1), index);
     for round in 0..5 {
         let start = Instant::now();
-        near.fetch(far.node(), &[task(0)], &mut |_, block| assert!(block.is_some())).await.unwrap();
+        client.fetch(server.node(), &[task(0)], &mut |_, block| assert!(block.is_some())).await.unwrap();
         println!("one 256 MiB block, round {round}: {:.2} GB/s", BIG as f64 / 1e9 / start.elapsed().as_secs_f64());
     }
     let start = Instant::now();
-    near.put(far.node(), task(0), Encoded { head: Bytes::new(), buffers: vec![Bytes::from(vec![1; BIG])] })
+    client
+        .put(server.node(), task(0), Encoded { head: Bytes::new(), buffers: vec![Bytes::from(vec![1; BIG])] })
         .await
         .unwrap();
     println!("put of 256 MiB, with making it: {:.2} GB/s", BIG as f64 / 1e9 / start.elapsed().as_secs_f64());
     let tasks: Vec<_> = (1..=100_000).map(task).collect();
     let start = Instant::now();
-    near.fetch(far.node(), &tasks, &mut |_, block| assert!(block.is_some())).await.unwrap();
+    client.fetch(server.node(), &tasks, &mut |_, block| assert!(block.is_some())).await.unwrap();
     println!("blocks of 1 kB, in one list: {:.0} thousand/s", 100.0 / start.elapsed().as_secs_f64());
     let mut times = Vec::new();
     for index in 1..3000 {
         let start = Instant::now();
-        near.fetch(far.node(), &[task(index)], &mut |_, block| assert!(block.is_some())).await.unwrap();
+        client.fetch(server.node(), &[task(index)], &mut |_, block| assert!(block.is_some())).await.unwrap();
         times.push(start.elapsed());
     }
     times.sort_unstable();
     println!("fetch of one 1 kB block: p50 {:?}, p99 {:?}", times[times.len() / 2], times[times.len() * 99 / 100]);
 }
 
-async fn links(near: &Mesh, far: &Mesh, events: &mut mpsc::Receiver<MeshEvent>) {
-    let mut here = near.open_link(far.node(), Bytes::new()).await.unwrap();
-    let mut there = loop {
+async fn links(client: &Mesh, server: &Mesh, events: &mut mpsc::Receiver<MeshEvent>) {
+    let mut client_link = client.open_link(server.node(), Bytes::new()).await.unwrap();
+    let mut server_link = loop {
         if let MeshEvent::Link { link, .. } = events.recv().await.unwrap() {
             break link;
         }
     };
     tokio::spawn(async move {
-        while let Some(frame) = there.rx.recv().await {
+        while let Some(frame) = server_link.rx.recv().await {
             if frame.len() == 1 {
-                there.tx.send(frame).await.unwrap();
+                server_link.tx.send(frame).await.unwrap();
             }
         }
     });
     let mut times = Vec::new();
     for _ in 0..10_000 {
         let start = Instant::now();
-        here.tx.send(Bytes::from_static(b"x")).await.unwrap();
-        here.rx.recv().await.unwrap();
+        client_link.tx.send(Bytes::from_static(b"x")).await.unwrap();
+        client_link.rx.recv().await.unwrap();
         times.push(start.elapsed());
     }
     times.sort_unstable();
@@ -117,9 +118,9 @@ async fn links(near: &Mesh, far: &Mesh, events: &mut mpsc::Receiver<MeshEvent>) 
     let frame = Bytes::from(vec![1; 64]);
     let start = Instant::now();
     for _ in 0..2_000_000 {
-        here.tx.send(frame.clone()).await.unwrap();
+        client_link.tx.send(frame.clone()).await.unwrap();
     }
-    here.tx.send(Bytes::from_static(b"x")).await.unwrap();
-    here.rx.recv().await.unwrap();
+    client_link.tx.send(Bytes::from_static(b"x")).await.unwrap();
+    client_link.rx.recv().await.unwrap();
     println!("frames of 64 bytes: {:.2} million/s", 2.0 / start.elapsed().as_secs_f64());
 }

@@ -53,22 +53,22 @@ const SHALLOW_DROP_BYTES: u64 = 8192;
 /// each level than dropping.
 const SHALLOW_DECODE_BYTES: usize = 512;
 
-/// Starts a thread with as large a stack as a task may need, but no more than 1/`part` of the memory that `ulimit`
+/// Starts a thread with as large a stack as a task may need, but no more than 1/`divisor` of the memory that `ulimit`
 /// allows the process.
-pub(crate) fn spawn(name: &str, part: u64, run: impl Fn() + Clone + Send + 'static) -> io::Result<JoinHandle<()>> {
-    let mut refused = None;
-    for bytes in stack_bytes(memory::process_limit(), part).filter(|bytes| *bytes <= *DEEP_STACK_BYTES) {
+pub(crate) fn spawn(name: &str, divisor: u64, run: impl Fn() + Clone + Send + 'static) -> io::Result<JoinHandle<()>> {
+    let mut last_error = None;
+    for bytes in stack_bytes(memory::process_limit(), divisor).filter(|bytes| *bytes <= *DEEP_STACK_BYTES) {
         match Builder::new().name(name.to_owned()).stack_size(bytes).spawn(run.clone()) {
             Ok(thread) => return Ok(thread),
-            Err(error) => refused = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(refused.unwrap_or_else(|| io::ErrorKind::OutOfMemory.into()))
+    Err(last_error.unwrap_or_else(|| io::ErrorKind::OutOfMemory.into()))
 }
 
 /// The stack sizes to try, the largest first.
-fn stack_bytes(limit: Option<u64>, part: u64) -> impl Iterator<Item = usize> {
-    let max = limit.map_or(u64::MAX, |limit| limit / part);
+fn stack_bytes(limit: Option<u64>, divisor: u64) -> impl Iterator<Item = usize> {
+    let max = limit.map_or(u64::MAX, |limit| limit / divisor);
     TASK_STACK_BYTES.into_iter().filter(move |bytes| *bytes == STACK_BYTES_MIN || *bytes as u64 <= max)
 }
 
@@ -133,9 +133,9 @@ impl StackFloor {
         StackFloor::of(2)
     }
 
-    fn of(share: usize) -> StackFloor {
-        let left = stacker::remaining_stack().unwrap_or(usize::MAX);
-        StackFloor(stack_position().saturating_sub(left.saturating_sub(RESERVE_BYTES) / share))
+    fn of(divisor: usize) -> StackFloor {
+        let remaining = stacker::remaining_stack().unwrap_or(usize::MAX);
+        StackFloor(stack_position().saturating_sub(remaining.saturating_sub(RESERVE_BYTES) / divisor))
     }
 
     /// True if the stack has grown past the floor. The caller must then return an error.
@@ -224,12 +224,12 @@ impl<'de, F: de_flavors::Flavor<'de>> de_flavors::Flavor<'de> for StackGuardFlav
 
 /// Appends the encoding of `value` to `bytes`. An error leaves `bytes` unchanged.
 pub(crate) fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> postcard::Result<()> {
-    let before = bytes.len();
-    let appended = postcard::serialize_with_flavor(value, StackGuardFlavor::new(AppendFlavor(bytes)));
-    if appended.is_err() {
-        bytes.truncate(before);
+    let original_len = bytes.len();
+    let result = postcard::serialize_with_flavor(value, StackGuardFlavor::new(AppendFlavor(bytes)));
+    if result.is_err() {
+        bytes.truncate(original_len);
     }
-    appended
+    result
 }
 
 /// The encoding of `value`.
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn stacks_leave_most_of_a_limited_process_to_values() {
-        let largest = |limit, part| stack_bytes(limit, part).next().unwrap() >> 20;
+        let largest = |limit, divisor| stack_bytes(limit, divisor).next().unwrap() >> 20;
         assert_eq!((largest(None, POOL_STACK_DIVISOR), largest(None, SINGLE_STACK_DIVISOR)), (256, 256));
         assert_eq!(
             (largest(Some(2_000_000_000), POOL_STACK_DIVISOR), largest(Some(2_000_000_000), SINGLE_STACK_DIVISOR)),

@@ -32,8 +32,8 @@ pub(crate) fn ticket() -> Ticket {
 
 /// A value with a head and buffers, and one in parts.
 pub(crate) fn values() -> [Value; 2] {
-    let whole = || (vec![Cell::List(vec![Cell::Text("text".into()), Cell::Int(-1)])], Buffer::from(vec![7; 40]));
-    [Value::live(whole()), Value::live(Parts::live([whole(), whole()]))]
+    let sample = || (vec![Cell::List(vec![Cell::Text("text".into()), Cell::Int(-1)])], Buffer::from(vec![7; 40]));
+    [Value::live(sample()), Value::live(Parts::live([sample(), sample()]))]
 }
 
 fn encoded(value: &impl serde::Serialize) -> Encoded {
@@ -54,8 +54,8 @@ fn credentials(bytes: &[u8]) {
         assert_eq!(id.to_string().parse(), Ok(id));
     }
     if let Ok(secret) = ClusterSecret::from_text(&text, SecretSource::Environment) {
-        let again = ClusterSecret::from_text(secret.to_text(), SecretSource::Environment);
-        assert_eq!(again.ok().map(|again| again.authority()), Some(secret.authority()));
+        let reparsed = ClusterSecret::from_text(secret.to_text(), SecretSource::Environment);
+        assert_eq!(reparsed.ok().map(|reparsed| reparsed.authority()), Some(secret.authority()));
     }
     drop(parse_addr(&text));
 }
@@ -90,7 +90,7 @@ fn arguments(bytes: &[u8]) {
     let Ok(mut args) = TaskArgs::new(bytes, vec![Value::Encoded(Encoded::default())]) else {
         return;
     };
-    (0..=args.len()).for_each(|at| drop(args.value(at)));
+    (0..=args.len()).for_each(|index| drop(args.value(index)));
 }
 
 decoder!(record_fields, "values", [r#"{"a": [1, 2.5e3, null], "b": "é\n"}"#, "-12", "1e400", "True", " 0.5"]);

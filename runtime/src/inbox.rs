@@ -22,15 +22,19 @@ struct InboxShared<T> {
     /// Notified when the actor has taken the events.
     drained: Notify,
     /// The number of events at which [`Inbox::extend_when_free`] waits.
-    full: usize,
+    capacity: usize,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl<T> Inbox<T> {
-    /// An inbox that is full at `full` events and calls `wake` when an event comes into the empty inbox.
-    pub fn new(full: usize, wake: impl Fn() + Send + Sync + 'static) -> Inbox<T> {
-        let shared =
-            InboxShared { pending: Mutex::new(Some(Vec::new())), drained: Notify::new(), full, wake: Box::new(wake) };
+    /// An inbox that is full at `capacity` events and calls `wake` when an event comes into the empty inbox.
+    pub fn new(capacity: usize, wake: impl Fn() + Send + Sync + 'static) -> Inbox<T> {
+        let shared = InboxShared {
+            pending: Mutex::new(Some(Vec::new())),
+            drained: Notify::new(),
+            capacity,
+            wake: Box::new(wake),
+        };
         Inbox { shared: Arc::new(shared) }
     }
 
@@ -42,7 +46,7 @@ impl<T> Inbox<T> {
     /// Adds events, even to a full inbox. Only for events whose number the actor's own requests bound.
     pub fn extend(&self, events: impl IntoIterator<Item = T>) {
         let mut lock = self.lock();
-        // The actor has ended, so nobody would take the events.
+        // The actor has stopped, so the events are dropped.
         let Some(pending) = lock.as_mut() else { return };
         let was_empty = pending.is_empty();
         pending.extend(events);
@@ -57,7 +61,7 @@ impl<T> Inbox<T> {
     pub async fn extend_when_free(&self, events: impl IntoIterator<Item = T>) {
         loop {
             let drained = self.shared.drained.notified();
-            if self.lock().as_ref().is_none_or(|pending| pending.len() < self.shared.full) {
+            if self.lock().as_ref().is_none_or(|pending| pending.len() < self.shared.capacity) {
                 break;
             }
             drained.await;

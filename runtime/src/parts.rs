@@ -7,7 +7,7 @@
 //! and without copying, and only the requested part of a live (deserialized) value is ever encoded.
 //!
 //! ```text
-//! encoding:   mark, number of parts, then for each part that is present: its number, head and buffers
+//! encoding:   magic, number of parts, then for each part that is present: its number, head and buffers
 //! ```
 
 use std::fmt;
@@ -37,13 +37,13 @@ pub struct Parts {
     /// The number of parts, absent ones included.
     len: u32,
     /// The parts that are present, with their numbers, in order.
-    here: Vec<(u32, Value)>,
+    present: Vec<(u32, Value)>,
 }
 
 impl Parts {
     /// A value of these parts, numbered from 0.
     pub fn new(parts: Vec<Value>) -> Parts {
-        Parts { len: parts.len() as u32, here: (0..).zip(parts).collect() }
+        Parts { len: parts.len() as u32, present: (0..).zip(parts).collect() }
     }
 
     /// A value of these live parts, numbered from 0.
@@ -66,7 +66,7 @@ impl Parts {
         parts.retain(|part| part.0 < len);
         parts.sort_by_key(|part| part.0);
         parts.dedup_by_key(|part| part.0);
-        Parts { len, here: parts }
+        Parts { len, present: parts }
     }
 
     /// The number of parts, absent ones included.
@@ -81,14 +81,14 @@ impl Parts {
 
     /// The parts that are present, with their numbers, in order.
     pub fn here(&self) -> impl Iterator<Item = (usize, &Value)> {
-        self.here.iter().map(|(number, part)| (*number as usize, part))
+        self.present.iter().map(|(number, part)| (*number as usize, part))
     }
 
     /// The part with this number, live or encoded; `None` if it is absent or does not exist.
     pub fn value(&self, number: usize) -> Option<&Value> {
         let number = u32::try_from(number).ok()?;
-        let at = self.here.binary_search_by_key(&number, |part| part.0).ok()?;
-        self.here.get(at).map(|part| &part.1)
+        let index = self.present.binary_search_by_key(&number, |part| part.0).ok()?;
+        self.present.get(index).map(|part| &part.1)
     }
 
     /// The part with this number, shared if it is live, decoded if it is encoded; `None` if it is absent or does not
@@ -110,19 +110,19 @@ impl Parts {
 
     /// This value with all other parts absent. Copies nothing.
     pub fn only(&self, number: usize) -> Parts {
-        let here = self.value(number).map(|part| (number as u32, part.clone()));
-        Parts { len: self.len, here: here.into_iter().collect() }
+        let present = self.value(number).map(|part| (number as u32, part.clone()));
+        Parts { len: self.len, present: present.into_iter().collect() }
     }
 
     /// The approximate size in bytes of all parts that are present.
     fn nbytes(&self) -> Result<u64, CodecError> {
-        self.here.iter().try_fold(0_u64, |sum, (_, part)| Ok(sum.saturating_add(part.nbytes()?)))
+        self.present.iter().try_fold(0_u64, |sum, (_, part)| Ok(sum.saturating_add(part.nbytes()?)))
     }
 }
 
 impl fmt::Debug for Parts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Parts({} of {})", self.here.len(), self.len)
+        write!(f, "Parts({} of {})", self.present.len(), self.len)
     }
 }
 
@@ -138,12 +138,12 @@ impl Serialize for Parts {
             let nbytes = self.nbytes().map_err(ser::Error::custom)?;
             return serializer.collect_map([("parts", self.len.into()), ("bytes", nbytes)]);
         }
-        let pieces = self.here.iter().map(|(number, part)| {
+        let entries = self.present.iter().map(|(number, part)| {
             let Encoded { head, buffers } = part.encode()?;
             Ok((*number, Buffer(head), buffers.into_iter().map(Buffer).collect()))
         });
-        let pieces: Vec<EncodedPart> = pieces.collect::<Result<_, CodecError>>().map_err(ser::Error::custom)?;
-        (MAGIC, self.len, pieces).serialize(serializer)
+        let entries: Vec<EncodedPart> = entries.collect::<Result<_, CodecError>>().map_err(ser::Error::custom)?;
+        (MAGIC, self.len, entries).serialize(serializer)
     }
 }
 
@@ -152,18 +152,18 @@ impl<'de> Deserialize<'de> for Parts {
         if deserializer.is_human_readable() {
             return Err(de::Error::custom("a value in parts cannot be written as text: pass the output of a task"));
         }
-        let (mark, len, pieces): ([u8; 16], u32, Vec<EncodedPart>) = Deserialize::deserialize(deserializer)?;
-        if mark != MAGIC {
+        let (magic, len, entries): ([u8; 16], u32, Vec<EncodedPart>) = Deserialize::deserialize(deserializer)?;
+        if magic != MAGIC {
             return Err(de::Error::custom("the bytes do not encode a value in parts"));
         }
-        if !pieces.is_sorted_by(|a, b| a.0 < b.0) || pieces.last().is_some_and(|last| last.0 >= len) {
+        if !entries.is_sorted_by(|a, b| a.0 < b.0) || entries.last().is_some_and(|last| last.0 >= len) {
             return Err(de::Error::custom("the parts are not numbered in order"));
         }
-        let here = pieces.into_iter().map(|(number, head, buffers)| {
+        let present = entries.into_iter().map(|(number, head, buffers)| {
             let buffers = buffers.into_iter().map(|buffer| buffer.0).collect();
             (number, Value::Encoded(Encoded { head: head.0, buffers }))
         });
-        Ok(Parts { len, here: here.collect() })
+        Ok(Parts { len, present: present.collect() })
     }
 }
 
@@ -172,7 +172,7 @@ impl<'de> Deserialize<'de> for Parts {
 pub(crate) struct PartsLayout {
     len: u32,
     /// For each part that is present: its number, and the numbers of the buffers that hold its head and its buffers.
-    pieces: Vec<(u32, u32, Vec<u32>)>,
+    entries: Vec<(u32, u32, Vec<u32>)>,
 }
 
 impl PartsLayout {
@@ -181,21 +181,21 @@ impl PartsLayout {
         if !head.starts_with(&MAGIC) {
             return None;
         }
-        let (len, pieces) = postcard::from_bytes(head.get(MAGIC.len()..)?).ok()?;
-        Some(PartsLayout { len, pieces })
+        let (len, entries) = postcard::from_bytes(head.get(MAGIC.len()..)?).ok()?;
+        Some(PartsLayout { len, entries })
     }
 
     /// The numbers of the buffers that hold a part; empty if the part is absent.
     pub(crate) fn buffers_of(&self, number: u32) -> Vec<u32> {
-        let piece = self.pieces.iter().find(|piece| piece.0 == number);
-        piece.map_or_else(Vec::new, |(_, head, buffers)| [*head].into_iter().chain(buffers.iter().copied()).collect())
+        let entry = self.entries.iter().find(|entry| entry.0 == number);
+        entry.map_or_else(Vec::new, |(_, head, buffers)| [*head].into_iter().chain(buffers.iter().copied()).collect())
     }
 
     /// The encoding of the value with only this part, made from the buffers that hold the part.
     pub(crate) fn only(&self, number: u32, buffers: Vec<Bytes>) -> Result<Encoded, CodecError> {
         let mut buffers = buffers.into_iter();
         let part = buffers.next().map(|head| (number, Value::Encoded(Encoded { head, buffers: buffers.collect() })));
-        Encoded::of(&Parts { len: self.len, here: part.into_iter().collect() })
+        Encoded::of(&Parts { len: self.len, present: part.into_iter().collect() })
     }
 }
 
@@ -242,15 +242,15 @@ mod tests {
     fn parts_round_trip_without_copying() {
         let parts = chunks();
         let encoded = Encoded::of(&parts).unwrap();
-        let back: Parts = encoded.decode().unwrap();
-        assert_eq!((back.len(), back.here().map(|part| part.0).collect::<Vec<_>>()), (4, vec![0, 1, 2, 3]));
+        let decoded: Parts = encoded.decode().unwrap();
+        assert_eq!((decoded.len(), decoded.here().map(|part| part.0).collect::<Vec<_>>()), (4, vec![0, 1, 2, 3]));
         for number in 0..4 {
-            let (live, again) = (parts.get::<Chunk>(number).unwrap(), back.get::<Chunk>(number).unwrap());
-            assert_eq!(live, again);
-            assert_eq!(live.unwrap().data.as_ptr(), again.unwrap().data.as_ptr());
+            let (live, copy) = (parts.get::<Chunk>(number).unwrap(), decoded.get::<Chunk>(number).unwrap());
+            assert_eq!(live, copy);
+            assert_eq!(live.unwrap().data.as_ptr(), copy.unwrap().data.as_ptr());
         }
-        assert!(back.get::<Chunk>(4).unwrap().is_none());
-        assert_eq!(Encoded::of(&back).unwrap(), encoded);
+        assert!(decoded.get::<Chunk>(4).unwrap().is_none());
+        assert_eq!(Encoded::of(&decoded).unwrap(), encoded);
     }
 
     #[test]
@@ -261,47 +261,49 @@ mod tests {
         for number in 0..5 {
             let part = encode_part(&live, number).unwrap();
             assert_eq!(encode_part(&encoded, number).unwrap(), part);
-            let back: Parts = part.decode().unwrap();
-            assert_eq!(back.len(), 4);
+            let decoded: Parts = part.decode().unwrap();
+            assert_eq!(decoded.len(), 4);
             for other in 0..5 {
                 let expected = (other == number && other < 4).then(|| Arc::new(chunk(other as u8)));
-                assert_eq!(back.get::<Chunk>(other as usize).unwrap(), expected);
+                assert_eq!(decoded.get::<Chunk>(other as usize).unwrap(), expected);
             }
             // Extracting the same part again changes nothing, and extracting another one leaves no part.
             assert_eq!(encode_part(&Value::Encoded(part.clone()), number).unwrap(), part);
-            assert!(encode_part(&Value::Encoded(part.clone()), 7).unwrap().decode::<Parts>().unwrap().here.is_empty());
+            assert!(
+                encode_part(&Value::Encoded(part.clone()), 7).unwrap().decode::<Parts>().unwrap().present.is_empty()
+            );
             assert!(part.nbytes() < 100_200, "{}", part.nbytes());
         }
-        let cut = encode_part(&encoded, 2).unwrap().decode::<Parts>().unwrap().get::<Chunk>(2).unwrap().unwrap();
-        assert_eq!(cut.data.as_ptr(), parts.get::<Chunk>(2).unwrap().unwrap().data.as_ptr());
+        let extracted = encode_part(&encoded, 2).unwrap().decode::<Parts>().unwrap().get::<Chunk>(2).unwrap().unwrap();
+        assert_eq!(extracted.data.as_ptr(), parts.get::<Chunk>(2).unwrap().unwrap().data.as_ptr());
     }
 
     #[test]
     fn parts_may_be_of_different_types() {
         let parts = Parts::new(vec![Value::live(7_u8), Value::live("seven".to_owned())]);
-        let back: Parts = Encoded::of(&parts).unwrap().decode().unwrap();
-        assert_eq!(*back.get::<u8>(0).unwrap().unwrap(), 7);
-        assert_eq!(*back.get::<String>(1).unwrap().unwrap(), "seven");
+        let decoded: Parts = Encoded::of(&parts).unwrap().decode().unwrap();
+        assert_eq!(*decoded.get::<u8>(0).unwrap().unwrap(), 7);
+        assert_eq!(*decoded.get::<String>(1).unwrap().unwrap(), "seven");
         assert!(parts.get::<u64>(0).is_err());
     }
 
     #[test]
     fn sparse_parts_round_trip() {
-        let given = [(5, chunk(5)), (9, chunk(9)), (2, chunk(2)), (5, chunk(7))];
-        let parts = Parts::sparse(9, given.map(|(number, part)| (number, Value::live(part))).into());
-        let back: Parts = Encoded::of(&parts).unwrap().decode().unwrap();
-        assert_eq!((back.len(), back.here().map(|part| part.0).collect::<Vec<_>>()), (9, vec![2, 5]));
-        let cut = encode_part(&Value::live(parts), 5).unwrap().decode::<Parts>().unwrap();
-        assert_eq!((*cut.get::<Chunk>(5).unwrap().unwrap()).clone(), chunk(5));
-        assert!(cut.value(2).is_none());
+        let input = [(5, chunk(5)), (9, chunk(9)), (2, chunk(2)), (5, chunk(7))];
+        let parts = Parts::sparse(9, input.map(|(number, part)| (number, Value::live(part))).into());
+        let decoded: Parts = Encoded::of(&parts).unwrap().decode().unwrap();
+        assert_eq!((decoded.len(), decoded.here().map(|part| part.0).collect::<Vec<_>>()), (9, vec![2, 5]));
+        let extracted = encode_part(&Value::live(parts), 5).unwrap().decode::<Parts>().unwrap();
+        assert_eq!((*extracted.get::<Chunk>(5).unwrap().unwrap()).clone(), chunk(5));
+        assert!(extracted.value(2).is_none());
     }
 
     #[test]
     fn an_unpartitioned_value_is_returned_in_full() {
         let chunk = Value::live(chunk(1));
-        let whole = chunk.encode().unwrap();
-        assert_eq!(encode_part(&chunk, 3).unwrap(), whole);
-        assert_eq!(encode_part(&Value::Encoded(whole.clone()), 3).unwrap(), whole);
+        let full = chunk.encode().unwrap();
+        assert_eq!(encode_part(&chunk, 3).unwrap(), full);
+        assert_eq!(encode_part(&Value::Encoded(full.clone()), 3).unwrap(), full);
     }
 
     static ENCODED: AtomicUsize = AtomicUsize::new(0);
@@ -349,8 +351,8 @@ mod tests {
         assert_eq!(live.nbytes().unwrap(), sum);
         let encoded = live.encode().unwrap().nbytes();
         assert!(encoded.abs_diff(sum) < 200, "{encoded} for {sum}");
-        let half = Encoded::of(&chunks()).unwrap().decode::<Parts>().unwrap();
-        assert!(Value::live(half).nbytes().unwrap().abs_diff(sum) < 200);
+        let reloaded = Encoded::of(&chunks()).unwrap().decode::<Parts>().unwrap();
+        assert!(Value::live(reloaded).nbytes().unwrap().abs_diff(sum) < 200);
     }
 
     #[test]
@@ -362,17 +364,17 @@ mod tests {
         ] {
             assert!(bad.unwrap().decode::<Parts>().is_err());
         }
-        let mut cut = Encoded::of(&chunks()).unwrap();
-        cut.buffers.truncate(3);
-        assert!(cut.decode::<Parts>().is_err());
-        let given = encode_part(&Value::Encoded(cut.clone()), 3).unwrap();
-        assert_eq!(given, cut);
+        let mut extracted = Encoded::of(&chunks()).unwrap();
+        extracted.buffers.truncate(3);
+        assert!(extracted.decode::<Parts>().is_err());
+        let input = encode_part(&Value::Encoded(extracted.clone()), 3).unwrap();
+        assert_eq!(input, extracted);
     }
 
     #[test]
     fn outside_of_an_encoding_parts_are_plain_bytes() {
         let bytes = postcard::to_stdvec(&chunks()).unwrap();
-        let back: Parts = postcard::from_bytes(&bytes).unwrap();
-        assert_eq!(*back.get::<Chunk>(3).unwrap().unwrap(), chunk(3));
+        let decoded: Parts = postcard::from_bytes(&bytes).unwrap();
+        assert_eq!(*decoded.get::<Chunk>(3).unwrap().unwrap(), chunk(3));
     }
 }

@@ -106,7 +106,7 @@ impl UsageMeter {
         let total = if is_portable() {
             usage::of_tree(std::process::id()).map_or(Duration::ZERO, |tree| tree.cpu_time)
         } else {
-            proc::own_process_id().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
+            proc::self_process_id().and_then(ProcessStat::of).map_or(Duration::ZERO, |stat| stat.cpu_time)
         };
         UsageMeter {
             workers: BTreeMap::new(),
@@ -132,11 +132,11 @@ impl UsageMeter {
         };
         let outputs = |store: &Weak<Store>| store.upgrade().map_or(0, |store| store.nbytes());
         let (all_outputs, count) = (self.workers.values().map(outputs).sum(), self.workers.len());
-        let own = || owners.iter().filter(|(_, owner)| **owner == node).map(|(child, _)| child);
+        let attributed = || owners.iter().filter(|(_, owner)| **owner == node).map(|(child, _)| child);
         ProcessUse {
             memory_bytes: share_of(rest_bytes, outputs(store), all_outputs, count as u64)
-                + own().map(|child| tree_bytes(*child)).sum::<u64>(),
-            cpu_percent: rest_percent / count as f32 + own().map(percent).sum::<f32>(),
+                + attributed().map(|child| tree_bytes(*child)).sum::<u64>(),
+            cpu_percent: rest_percent / count as f32 + attributed().map(percent).sum::<f32>(),
         }
     }
 
@@ -149,11 +149,11 @@ impl UsageMeter {
     }
 
     fn add(&mut self, now: Instant, times: CpuTimes) {
-        let passed = now.saturating_duration_since(self.measured_at);
-        if passed < CPU_INTERVAL_MIN {
+        let elapsed = now.saturating_duration_since(self.measured_at);
+        if elapsed < CPU_INTERVAL_MIN {
             return;
         }
-        let percent = |now: Duration, before: Duration| 100.0 * now.saturating_sub(before).div_duration_f32(passed);
+        let percent = |now: Duration, before: Duration| 100.0 * now.saturating_sub(before).div_duration_f32(elapsed);
         let before = |child| self.times.children.get(child).copied().unwrap_or_default();
         self.total_percent = percent(times.total, self.times.total);
         self.child_percents =
@@ -194,8 +194,8 @@ impl ProcessList {
         // The CPU time of an exiting process moves to its parent, which was already read, so scan again.
         (0..SCANS_MAX).find_map(|_| {
             let processes = self.with_descendants()?;
-            let (own, descendants) = processes.split_first()?;
-            let mut times = CpuTimes { total: ProcessStat::of(*own)?.cpu_time, children: BTreeMap::new() };
+            let (this_process, descendants) = processes.split_first()?;
+            let mut times = CpuTimes { total: ProcessStat::of(*this_process)?.cpu_time, children: BTreeMap::new() };
             // For each descendant, the child of this process from which it descends.
             let mut roots = BTreeMap::new();
             for process in descendants {
@@ -212,15 +212,16 @@ impl ProcessList {
     /// This process and its descendants, parents first.
     fn with_descendants(&mut self) -> Option<Vec<u32>> {
         self.update()?;
-        let mut others: Vec<(u32, u32)> = self.parents.iter().map(|(process, parent)| (*process, *parent)).collect();
-        let mut found = vec![proc::own_process_id()?];
-        let mut at = 0;
-        while let Some(&parent) = found.get(at) {
+        let mut unvisited: Vec<(u32, u32)> = self.parents.iter().map(|(process, parent)| (*process, *parent)).collect();
+        let mut tree_pids = vec![proc::self_process_id()?];
+        let mut index = 0;
+        while let Some(&parent) = tree_pids.get(index) {
             // Removing each entry guarantees termination even if the parent links form a cycle.
-            found.extend(others.extract_if(.., |(_, its)| *its == parent).map(|(process, _)| process));
-            at += 1;
+            tree_pids
+                .extend(unvisited.extract_if(.., |(_, its_parent)| *its_parent == parent).map(|(process, _)| process));
+            index += 1;
         }
-        Some(found)
+        Some(tree_pids)
     }
 
     /// Adds new processes and removes those that have exited.
@@ -229,13 +230,13 @@ impl ProcessList {
             self.parents.clear();
         }
         self.read_at = Some(Instant::now());
-        let present = proc::process_ids()?;
-        self.parents.retain(|process, _| present.contains(process));
-        for process in present {
-            if let Entry::Vacant(place) = self.parents.entry(process)
+        let running = proc::process_ids()?;
+        self.parents.retain(|process, _| running.contains(process));
+        for process in running {
+            if let Entry::Vacant(entry) = self.parents.entry(process)
                 && let Some(stat) = ProcessStat::of(process)
             {
-                place.insert(stat.parent);
+                entry.insert(stat.parent);
             }
         }
         Some(())
@@ -249,10 +250,10 @@ pub fn tree_bytes(process: u32) -> u64 {
         return usage::of_tree(process).map_or(0, |tree| tree.memory_bytes);
     }
     let mut tree = vec![process];
-    let mut at = 0;
-    while let Some(&parent) = tree.get(at).filter(|_| at < TREE_MAX) {
+    let mut index = 0;
+    while let Some(&parent) = tree.get(index).filter(|_| index < TREE_MAX) {
         tree.extend(proc::children_of(parent));
-        at += 1;
+        index += 1;
     }
     let resident = |process| ProcessStatus::of(process)?.anonymous_bytes();
     match tree[..] {
@@ -283,10 +284,10 @@ mod tests {
     #[test]
     fn a_child_process_is_counted() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let found = ProcessList::default().with_descendants().unwrap();
+        let tree_pids = ProcessList::default().with_descendants().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
-        assert!(found.contains(&child.id()), "{found:?} without {}", child.id());
+        assert!(tree_pids.contains(&child.id()), "{tree_pids:?} without {}", child.id());
     }
 
     fn times(total: u64, children: &[(u32, u64)]) -> CpuTimes {

@@ -25,7 +25,7 @@ use starling_core::scheduler::Event;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The number of buffered bytes that triggers an early flush.
-const WRITE_BYTES: usize = 1 << 20;
+const FLUSH_BYTES: usize = 1 << 20;
 
 /// The largest number of unwritten bytes, which one event may exceed. Beyond it the disk is too slow, and the recording
 /// ends.
@@ -83,7 +83,7 @@ impl std::panic::RefUnwindSafe for RecorderShared {}
 pub struct Recording {
     recorder: Recorder,
     /// Disconnected when the writer thread exits. The mutex is never locked: it only makes this type `Sync`.
-    written: Mutex<Receiver<()>>,
+    writer_exited: Mutex<Receiver<()>>,
 }
 
 // Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
@@ -111,12 +111,12 @@ impl Recording {
             path: path.to_owned(),
             backlog_bytes_max,
         });
-        let (done, written) = sync_channel(1);
+        let (done, writer_exited) = sync_channel(1);
         std::thread::Builder::new().name("recorder".into()).spawn({
             let shared = Arc::clone(&shared);
             move || shared.write(out, &done)
         })?;
-        Ok(Recording { recorder: Recorder { shared }, written: Mutex::new(written) })
+        Ok(Recording { recorder: Recorder { shared }, writer_exited: Mutex::new(writer_exited) })
     }
 
     /// A recorder that adds events to this recording.
@@ -127,15 +127,15 @@ impl Recording {
 
 impl Drop for Recording {
     fn drop(&mut self) {
-        let written = self.written.get_mut();
+        let writer_exited = self.writer_exited.get_mut();
         let shared = &self.recorder.shared;
         let mut encoder = shared.lock();
         let last = encoder.last();
         encoder.end(last, Ending::Stopped);
         drop(encoder);
         shared.wake.notify_one();
-        // The thread drops the other end when it ends, for whatever reason.
-        if written.recv_timeout(FINISH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+        // The writer thread drops the sender when it exits, for whatever reason.
+        if writer_exited.recv_timeout(FINISH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!(file = %shared.path.display(), "the end of the recording could not be written in time");
         }
     }
@@ -156,16 +156,16 @@ impl Recorder {
     fn record_with(&self, now: Time, encode: impl FnOnce(&mut Encoder) -> Option<Ending>) {
         let shared = &*self.shared;
         let mut encoder = shared.lock();
-        let before = encoder.pending_bytes();
-        let ending = if before > shared.backlog_bytes_max && !encoder.has_ended() {
+        let pending_bytes = encoder.pending_bytes();
+        let ending = if pending_bytes > shared.backlog_bytes_max && !encoder.has_ended() {
             encoder.end(now, Ending::FellBehind);
             Some(Ending::FellBehind)
         } else {
             encode(&mut encoder)
         };
-        let is_much = before < WRITE_BYTES && encoder.pending_bytes() >= WRITE_BYTES;
+        let should_flush = pending_bytes < FLUSH_BYTES && encoder.pending_bytes() >= FLUSH_BYTES;
         drop(encoder);
-        if is_much || ending.is_some() {
+        if should_flush || ending.is_some() {
             shared.wake.notify_one();
         }
         if let Some(ending) = ending {
@@ -197,9 +197,9 @@ impl RecorderShared {
 
     /// Moves the buffered bytes to `bytes`, waiting first if there are few. Returns true if no more will follow.
     fn take(&self, bytes: &mut Vec<u8>) -> bool {
-        let is_little = |encoder: &mut Encoder| encoder.pending_bytes() < WRITE_BYTES && !encoder.has_ended();
+        let should_wait = |encoder: &mut Encoder| encoder.pending_bytes() < FLUSH_BYTES && !encoder.has_ended();
         let mut encoder = self.lock();
-        self.wake.wait_while_for(&mut encoder, is_little, FLUSH_INTERVAL);
+        self.wake.wait_while_for(&mut encoder, should_wait, FLUSH_INTERVAL);
         encoder.take(bytes);
         encoder.has_ended()
     }
@@ -219,8 +219,8 @@ impl RecorderShared {
 /// If [`Recording::start`] would fail.
 pub fn check(path: &Path) -> Result<(), RecordError> {
     let failed = |source| RecordError::Io { path: path.to_owned(), source };
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    if !folder.is_dir() {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if !dir.is_dir() {
         return Err(failed(std::io::Error::from(std::io::ErrorKind::NotFound)));
     }
     for file in [path, &previous_path(path)] {
@@ -348,8 +348,8 @@ mod tests {
 
     #[test]
     fn events_are_flushed_soon_and_drop_writes_the_last_record() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("events");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events");
         let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
         let recorder = recording.recorder();
         recorder.record(Time(1), &client(7));
@@ -373,47 +373,47 @@ mod tests {
 
     #[test]
     fn the_previous_recording_is_rotated_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("events.rec");
-        let before = folder.path().join("events.rec.1");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events.rec");
+        let rotated = dir.path().join("events.rec.1");
         for run in 0..3 {
             let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
             recording.recorder().record(Time(1), &client(run));
             drop(recording);
             assert_eq!(read_file(&path).0, [run]);
             if run > 0 {
-                assert_eq!(read_file(&before).0, [run - 1]);
+                assert_eq!(read_file(&rotated).0, [run - 1]);
             }
         }
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 
     #[test]
     fn nothing_but_a_recording_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("thesis");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("thesis");
         std::fs::write(&path, "chapter one").unwrap();
         let error = Recording::start(&path, &header(), 1 << 30).unwrap_err();
         assert!(error.to_string().contains("thesis exists and is not a recording"), "{error}");
 
-        let events = folder.path().join("events");
+        let events = dir.path().join("events");
         drop(Recording::start(&events, &header(), 1 << 30).unwrap());
-        std::fs::rename(&path, folder.path().join("events.1")).unwrap();
+        std::fs::rename(&path, dir.path().join("events.1")).unwrap();
         let error = Recording::start(&events, &header(), 1 << 30).unwrap_err();
         assert!(error.to_string().contains("events.1 exists and is not a recording"), "{error}");
         assert_eq!(read_file(&events), (vec![], Some(Ending::Stopped)));
-        assert_eq!(std::fs::read(folder.path().join("events.1")).unwrap(), b"chapter one");
+        assert_eq!(std::fs::read(dir.path().join("events.1")).unwrap(), b"chapter one");
 
-        let error = Recording::start(folder.path(), &header(), 1 << 30).unwrap_err();
+        let error = Recording::start(dir.path(), &header(), 1 << 30).unwrap_err();
         assert!(matches!(error, RecordError::NotARecording { .. }), "{error}");
-        let error = Recording::start(&folder.path().join("no/such/folder"), &header(), 1 << 30).unwrap_err();
+        let error = Recording::start(&dir.path().join("no/such/folder"), &header(), 1 << 30).unwrap_err();
         assert!(matches!(error, RecordError::Io { .. }), "{error}");
     }
 
     #[test]
     fn an_empty_file_is_used_and_one_in_use_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("events");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events");
         std::fs::write(&path, "").unwrap();
         let recording = Recording::start(&path, &header(), 1 << 30).unwrap();
         recording.recorder().record(Time(1), &client(1));
@@ -430,8 +430,8 @@ mod tests {
 
     #[test]
     fn the_size_limit_stops_the_recording_with_a_reason() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("events");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("events");
         let recording = Recording::start(&path, &header(), 10_000).unwrap();
         for number in 0..10_000 {
             recording.recorder().record(Time(1), &client(number));
@@ -451,7 +451,7 @@ mod tests {
 
     impl Write for BlockedWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            // Disconnected once the test lets go.
+            // Blocks until the test drops the sender.
             let _ = self.resume.recv();
             self.written.lock().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_slow_disk_stops_the_recording_without_blocking_the_scheduler() {
-        let (let_go, resume) = sync_channel(1);
+        let (release, resume) = sync_channel(1);
         let written: Arc<Mutex<Vec<u8>>> = Arc::default();
         let disk = BlockedWriter { resume, written: written.clone() };
         let backlog = 20_000;
@@ -475,7 +475,7 @@ mod tests {
             recorder.record(Time(1), &client(number));
         }
         assert!(recorder.shared.lock().pending_bytes() < backlog + 100);
-        drop(let_go);
+        drop(release);
         drop(recording);
         let (clients, ending) = read(&written.lock());
         assert_eq!(ending, Some(Ending::FellBehind));

@@ -1,7 +1,7 @@
 //! Estimates the size of a value in bytes without encoding it.
 //!
-//! The estimate comes from a serde serializer that only counts. It samples the first `SAMPLE` elements of a sequence or
-//! map and extrapolates: traversing a partition of ten million records after every task would be too slow.
+//! The estimate comes from a serde serializer that only counts. It samples the first `SAMPLE_LEN` elements of a
+//! sequence or map and extrapolates: traversing ten million records after every task would be too slow.
 //!
 //! A `Serialize` that would have to encode its data to be counted may report its size instead: see [`is_counting`].
 
@@ -12,7 +12,7 @@ use serde::ser::{self, Serialize};
 use crate::deep::{StackFloor, TooDeep};
 
 /// The number of elements of a sequence that are measured.
-const SAMPLE: u64 = 64;
+const SAMPLE_LEN: u64 = 64;
 
 /// Estimates the length of the postcard encoding of `value` in bytes. Fails if the sample contains a value that cannot
 /// be encoded.
@@ -25,9 +25,9 @@ pub fn estimate<T: Serialize + ?Sized>(value: &T) -> Result<u64, Refused> {
     }
     let _reset = Reset(IS_COUNTING.replace(true));
     let mut counter = SizeCounter { nbytes: 0, is_size: false, floor: StackFloor::half() };
-    let aside = ON_DISK_BYTES.get();
-    // The caller counts a value that is too deep for this stack again, on a larger one.
-    value.serialize(&mut counter).inspect_err(|_| ON_DISK_BYTES.set(aside))?;
+    let on_disk = ON_DISK_BYTES.get();
+    // The caller retries a value that is too deep on a larger stack, so undo the partial count.
+    value.serialize(&mut counter).inspect_err(|_| ON_DISK_BYTES.set(on_disk))?;
     Ok(counter.nbytes)
 }
 
@@ -40,9 +40,9 @@ thread_local! {
 
 /// Runs `count`, and returns its result with the number of counted bytes that are on disk already: see [`count_aside`].
 pub(crate) fn with_disk_bytes<R>(count: impl FnOnce() -> R) -> (R, u64) {
-    let before = ON_DISK_BYTES.replace(0);
+    let previous = ON_DISK_BYTES.replace(0);
     let counted = count();
-    (counted, ON_DISK_BYTES.replace(before))
+    (counted, ON_DISK_BYTES.replace(previous))
 }
 
 /// Reports that `nbytes` of the counted bytes are not in memory, since the value has put them on disk. Only for use
@@ -79,11 +79,11 @@ pub fn is_counting() -> bool {
 /// Counts `nbytes` bytes. Only for use while [`is_counting`] returns true: otherwise the number itself would be
 /// encoded.
 pub fn count<S: ser::Serializer>(serializer: S, nbytes: u64) -> Result<S::Ok, S::Error> {
-    serializer.serialize_newtype_struct(SIZE, &nbytes)
+    serializer.serialize_newtype_struct(SIZE_MARKER, &nbytes)
 }
 
 /// The name of the newtype struct that marks a number as a size.
-const SIZE: &str = "$starling::size";
+const SIZE_MARKER: &str = "$starling::size";
 
 struct SizeCounter {
     nbytes: u64,
@@ -94,7 +94,7 @@ struct SizeCounter {
 
 impl SizeCounter {
     /// Measures a nested value.
-    fn inner<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refused> {
+    fn count_nested<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refused> {
         if self.floor.is_reached() { Err(Refused(TooDeep.to_string())) } else { value.serialize(self) }
     }
 }
@@ -129,14 +129,14 @@ struct SampledElements<'a> {
 impl SampledElements<'_> {
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refused> {
         self.seen += 1;
-        if self.seen <= SAMPLE { self.counter.inner(value) } else { Ok(()) }
+        if self.seen <= SAMPLE_LEN { self.counter.count_nested(value) } else { Ok(()) }
     }
 
     fn finish(self) -> Result<(), Refused> {
-        if self.seen > SAMPLE {
+        if self.seen > SAMPLE_LEN {
             let sampled = u128::from(self.counter.nbytes - self.start);
-            let all = sampled * u128::from(self.seen) / u128::from(SAMPLE);
-            self.counter.nbytes = self.start + u64::try_from(all).unwrap_or(u64::MAX / 2);
+            let extrapolated = sampled * u128::from(self.seen) / u128::from(SAMPLE_LEN);
+            self.counter.nbytes = self.start + u64::try_from(extrapolated).unwrap_or(u64::MAX / 2);
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ impl<'a> ser::Serializer for &'a mut SizeCounter {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Refused> {
         self.nbytes += 1;
-        self.inner(value)
+        self.count_nested(value)
     }
 
     fn serialize_unit(self) -> Result<(), Refused> {
@@ -218,8 +218,8 @@ impl<'a> ser::Serializer for &'a mut SizeCounter {
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Result<(), Refused> {
-        self.is_size = name == SIZE;
-        self.inner(value)
+        self.is_size = name == SIZE_MARKER;
+        self.count_nested(value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -230,7 +230,7 @@ impl<'a> ser::Serializer for &'a mut SizeCounter {
         value: &T,
     ) -> Result<(), Refused> {
         self.nbytes += 1;
-        self.inner(value)
+        self.count_nested(value)
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<SampledElements<'a>, Refused> {
@@ -293,7 +293,7 @@ impl ser::SerializeMap for SampledElements<'_> {
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refused> {
         // A value is sampled if its key was.
-        if self.seen <= SAMPLE { self.counter.inner(value) } else { Ok(()) }
+        if self.seen <= SAMPLE_LEN { self.counter.count_nested(value) } else { Ok(()) }
     }
 
     fn end(self) -> Result<(), Refused> {
@@ -308,7 +308,7 @@ macro_rules! fields {
             type Error = Refused;
 
             fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refused> {
-                self.inner(value)
+                self.count_nested(value)
             }
 
             fn end(self) -> Result<(), Refused> {
@@ -331,7 +331,7 @@ macro_rules! named_fields {
             type Error = Refused;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, _: &'static str, value: &T) -> Result<(), Refused> {
-                self.inner(value)
+                self.count_nested(value)
             }
 
             fn end(self) -> Result<(), Refused> {

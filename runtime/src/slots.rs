@@ -22,13 +22,13 @@ impl std::panic::RefUnwindSafe for Slots {}
 impl std::panic::UnwindSafe for Slots {}
 
 impl Slots {
-    /// The value of type `T`, initialized by `make` on first use. `make` may request values of other types.
-    pub fn get_or_init<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {
+    /// The value of type `T`, initialized by `init` on first use. `init` may request values of other types.
+    pub fn get_or_init<T: Send + Sync + 'static>(&self, init: impl FnOnce() -> T) -> Arc<T> {
         let slot = {
             let mut values = self.values.lock();
             Arc::clone(values.entry(TypeId::of::<T>()).or_default())
         };
-        let value = Arc::clone(slot.get_or_init(|| Arc::new(make())));
+        let value = Arc::clone(slot.get_or_init(|| Arc::new(init())));
         value.downcast().unwrap_or_else(|_| unreachable!("a slot holds a value of its own type"))
     }
 }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 pub const SPANS_WAITING_MAX: usize = 64 * 1024;
 
 /// The queue for the nodes of this process.
-static OF_PROCESS: RwLock<Option<Spans>> = RwLock::new(None);
+static PROCESS_QUEUE: RwLock<Option<Spans>> = RwLock::new(None);
 
 /// What a span describes. Its trace id and span id are derived from this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ fn hash<const N: usize>(numbers: &[u32]) -> [u8; N] {
         hash.update(number.to_be_bytes());
     }
     let hash: [u8; 32] = hash.finalize().into();
-    std::array::from_fn(|at| hash[at])
+    std::array::from_fn(|index| hash[index])
 }
 
 /// The value of a span attribute.
@@ -141,20 +141,20 @@ impl Spans {
         Spans::queue_of(SPANS_WAITING_MAX)
     }
 
-    fn queue_of(waiting_max: usize) -> (Spans, WaitingSpans) {
-        let (queue, spans) = mpsc::channel(waiting_max);
+    fn queue_of(capacity: usize) -> (Spans, WaitingSpans) {
+        let (queue, spans) = mpsc::channel(capacity);
         let lost: Arc<AtomicU64> = Arc::default();
         (Spans { queue, lost: Arc::clone(&lost) }, WaitingSpans { spans, lost })
     }
 
     /// Sets the queue for nodes that start in this process from now on. `None` disables tracing for them.
     pub fn install(spans: Option<Spans>) {
-        *OF_PROCESS.write() = spans;
+        *PROCESS_QUEUE.write() = spans;
     }
 
     /// The queue for a node that starts now; `None` if nobody exports spans.
     pub fn installed() -> Option<Spans> {
-        OF_PROCESS.read().clone()
+        PROCESS_QUEUE.read().clone()
     }
 
     /// Adds a span, or counts it as lost if the queue is full.
@@ -228,18 +228,18 @@ mod tests {
 
     #[test]
     fn dropped_spans_are_counted() {
-        let (spans, waiting) = Spans::queue_of(1);
+        let (spans, receiver) = Spans::queue_of(1);
         (0..3).for_each(|_| spans.add(span()));
-        assert_eq!(waiting.lost(), 2);
+        assert_eq!(receiver.lost(), 2);
     }
 
     #[tokio::test]
     async fn the_queue_ends_with_the_last_sender() {
-        let (spans, mut waiting) = Spans::queue_of(2);
+        let (spans, mut receiver) = Spans::queue_of(2);
         spans.add(span());
         drop(spans);
-        let mut taken = Vec::new();
-        let counts = [waiting.take(&mut taken, 9).await, waiting.take(&mut taken, 9).await];
+        let mut received = Vec::new();
+        let counts = [receiver.take(&mut received, 9).await, receiver.take(&mut received, 9).await];
         assert_eq!(counts, [1, 0]);
     }
 }

@@ -9,18 +9,18 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
     is_near(distance, name, nearest).then_some(nearest)
 }
 
-/// The edit distance between `name` and `known`, if it is small enough for a likely typo.
-pub(crate) fn distance_if_near(name: &str, known: &str) -> Option<usize> {
-    Some(distance(name, known)).filter(|&distance| is_near(distance, name, known))
+/// The edit distance between `name` and `candidate`, if it is small enough for a likely typo.
+pub(crate) fn distance_if_near(name: &str, candidate: &str) -> Option<usize> {
+    Some(distance(name, candidate)).filter(|&distance| is_near(distance, name, candidate))
 }
 
-fn distance(name: &str, known: &str) -> usize {
-    levenshtein(&name.to_lowercase(), &known.to_lowercase())
+fn distance(name: &str, candidate: &str) -> usize {
+    levenshtein(&name.to_lowercase(), &candidate.to_lowercase())
 }
 
 /// Two names are close if at most half of their characters differ. A transposition counts as two edits.
-fn is_near(distance: usize, name: &str, known: &str) -> bool {
-    distance * 2 <= name.chars().count().max(known.chars().count())
+fn is_near(distance: usize, name: &str, candidate: &str) -> bool {
+    distance * 2 <= name.chars().count().max(candidate.chars().count())
 }
 
 #[cfg(test)]

@@ -38,9 +38,9 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 #[derive(Debug)]
 pub struct NewFile {
     path: PathBuf,
-    part: PathBuf,
+    temp_path: PathBuf,
     file: File,
-    is_in_place: bool,
+    is_committed: bool,
 }
 
 impl NewFile {
@@ -54,13 +54,13 @@ impl NewFile {
         };
         // The name is random, since processes on other machines may write to the same disk.
         let number = RandomState::new().build_hasher().finish();
-        let part = path.with_file_name(format!(".{}.{number:016x}.part", name.to_string_lossy()));
-        NewFile::open(path, part, OpenOptions::new().write(true).create_new(true))
+        let temp_path = path.with_file_name(format!(".{}.{number:016x}.part", name.to_string_lossy()));
+        NewFile::open(path, temp_path, OpenOptions::new().write(true).create_new(true))
     }
 
-    fn open(path: &Path, part: PathBuf, options: &OpenOptions) -> io::Result<NewFile> {
-        let file = options.open(&part)?;
-        Ok(NewFile { path: path.to_owned(), part, file, is_in_place: false })
+    fn open(path: &Path, temp_path: PathBuf, options: &OpenOptions) -> io::Result<NewFile> {
+        let file = options.open(&temp_path)?;
+        Ok(NewFile { path: path.to_owned(), temp_path, file, is_committed: false })
     }
 
     /// The file, to be written to.
@@ -73,28 +73,28 @@ impl NewFile {
     /// # Errors
     /// Those of [`put_in_place`].
     pub fn put_in_place(mut self) -> io::Result<()> {
-        put_in_place(&self.part, &self.path)?;
-        self.is_in_place = true;
+        put_in_place(&self.temp_path, &self.path)?;
+        self.is_committed = true;
         Ok(())
     }
 }
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        if !self.is_in_place {
+        if !self.is_committed {
             // The file may have been removed with its directory.
-            let _ = fs::remove_file(&self.part);
+            let _ = fs::remove_file(&self.temp_path);
         }
     }
 }
 
-/// Fsyncs the file `part` and renames it to `path` in the same directory, replacing any existing file.
+/// Fsyncs the file `temp_path` and renames it to `path` in the same directory, replacing any existing file.
 ///
 /// # Errors
 /// If the rename failed, or may not survive a crash.
-pub fn put_in_place(part: &Path, path: &Path) -> io::Result<()> {
-    File::open(part)?.sync_all()?;
-    fs::rename(part, path)?;
+pub fn put_in_place(temp_path: &Path, path: &Path) -> io::Result<()> {
+    File::open(temp_path)?.sync_all()?;
+    fs::rename(temp_path, path)?;
     sync_directory(path.parent().unwrap_or(Path::new("/")))
 }
 
@@ -125,26 +125,26 @@ mod tests {
 
     #[test]
     fn a_file_is_replaced_atomically() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("report.html");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("report.html");
         write(&path, b"one").unwrap();
         write(&path, b"two").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"two");
-        let taken = folder.path().join("folder");
-        fs::create_dir_all(taken.join("inside")).unwrap();
-        assert!(write(&taken, b"three").is_err());
-        assert!(write(&folder.path().join("absent/report.html"), b"four").is_err());
+        let occupied = dir.path().join("folder");
+        fs::create_dir_all(occupied.join("inside")).unwrap();
+        assert!(write(&occupied, b"three").is_err());
+        assert!(write(&dir.path().join("absent/report.html"), b"four").is_err());
         // A name in the working directory has no directory of its own.
         assert!(sync_directory(Path::new("")).is_ok());
-        let mut names: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let mut names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
         assert_eq!(names, ["folder", "report.html"]);
     }
 
     #[test]
     fn a_private_file_is_owner_only_and_overwrites_a_stale_temporary_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("identity");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("identity");
         write_private(&path, b"one").unwrap();
         #[cfg(unix)]
         {
@@ -154,6 +154,6 @@ mod tests {
         fs::write(path.with_extension("new"), "half of a longer one").unwrap();
         write_private(&path, b"two").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"two");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

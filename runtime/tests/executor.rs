@@ -82,15 +82,15 @@ fn holds(number: u64) -> u64 {
 fn computes_until_cancelled(number: u64, elsewhere: bool) -> u64 {
     open(number);
     let cancellation = Cancellation::current();
-    let look = move || {
+    let poll_until_cancelled = move || {
         while !cancellation.is_cancelled() {
             std::thread::sleep(Duration::from_millis(1));
         }
     };
     if elsewhere {
-        std::thread::spawn(look).join().unwrap();
+        std::thread::spawn(poll_until_cancelled).join().unwrap();
     } else {
-        look();
+        poll_until_cancelled();
         assert!(is_cancelled());
     }
     number
@@ -144,9 +144,9 @@ fn panics_after(number: u64) -> u64 {
 
 #[task(crate = starling_runtime)]
 fn says_what_it_is() -> String {
-    let own = current_task().unwrap();
-    let node = own.extension.unwrap().downcast::<String>().unwrap();
-    format!("{}#{} {} on {node}", own.task, own.attempt.0, own.user_priority)
+    let context = current_task().unwrap();
+    let node = context.extension.unwrap().downcast::<String>().unwrap();
+    format!("{}#{} {} on {node}", context.task, context.attempt.0, context.user_priority)
 }
 
 #[task(crate = starling_runtime)]
@@ -210,11 +210,11 @@ impl ExecutorFixture {
     fn start(nthreads: u32) -> ExecutorFixture {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let store = Store::unlimited();
-        let (say, events) = sync_channel(10_000);
+        let (sender, events) = sync_channel(10_000);
         let extension = Arc::new("here".to_owned());
         let executor =
             Executor::start(nthreads, store.clone(), runtime.handle().clone(), Some(extension), move |event| {
-                say.send(event).unwrap();
+                sender.send(event).unwrap();
             });
         ExecutorFixture { executor: executor.unwrap(), store, events, _runtime: runtime }
     }
@@ -225,7 +225,7 @@ impl ExecutorFixture {
 
     /// The next event, as a short text.
     fn next(&self) -> String {
-        match self.events.recv_timeout(DEADLINE).expect("something is said") {
+        match self.events.recv_timeout(DEADLINE).expect("an event is reported") {
             Event::Suspended { task, attempt } => format!("suspended {}#{}", task.index, attempt.0),
             Event::Resumed { task, attempt } => format!("resumed {}#{}", task.index, attempt.0),
             Event::Executed { task, attempt, outcome, .. } => {
@@ -238,7 +238,7 @@ impl ExecutorFixture {
                 };
                 format!("executed {}#{}: {outcome}", task.index, attempt.0)
             }
-            other => panic!("an executor does not say {other:?}"),
+            other => panic!("unexpected event: {other:?}"),
         }
     }
 
@@ -248,7 +248,7 @@ impl ExecutorFixture {
         }
     }
 
-    fn expect_silence(&self) {
+    fn expect_no_event(&self) {
         assert!(self.events.try_recv().is_err());
     }
 
@@ -260,257 +260,257 @@ impl ExecutorFixture {
 fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not come about");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
 fn current_task_is_set_only_on_task_threads() {
-    let threads = ExecutorFixture::start(1);
-    threads.run(7, says_what_it_is::task());
-    threads.expect(&["executed 7#1: stored"]);
-    assert_eq!(threads.output::<String>(7), "0.7#1 3 on here");
+    let fixture = ExecutorFixture::start(1);
+    fixture.run(7, says_what_it_is::task());
+    fixture.expect(&["executed 7#1: stored"]);
+    assert_eq!(fixture.output::<String>(7), "0.7#1 3 on here");
     assert!(current_task().is_none());
 }
 
 #[test]
 fn a_blocked_task_releases_its_slot_until_it_resumes() {
     for asynchronous in [false, true] {
-        let threads = ExecutorFixture::start(1);
+        let fixture = ExecutorFixture::start(1);
         let gate = new_gate();
         if asynchronous {
-            threads.run(0, waits_async::task(gate));
+            fixture.run(0, waits_async::task(gate));
         } else {
-            threads.run(0, waits::task(gate));
+            fixture.run(0, waits::task(gate));
         }
-        threads.expect(&["suspended 0#1"]);
-        threads.run(1, number::task(1_u64));
-        threads.expect(&["executed 1#1: stored"]);
+        fixture.expect(&["suspended 0#1"]);
+        fixture.run(1, number::task(1_u64));
+        fixture.expect(&["executed 1#1: stored"]);
         open(gate);
-        threads.expect(&["resumed 0#1", "executed 0#1: stored"]);
+        fixture.expect(&["resumed 0#1", "executed 0#1: stored"]);
     }
 }
 
 #[test]
 fn a_preparation_is_reported_while_it_runs_and_once_after_its_end() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let (prepared, held) = (new_gate(), new_gate());
-    threads.run(0, prepares_and_holds::task(prepared, held));
+    fixture.run(0, prepares_and_holds::task(prepared, held));
     eventually("it prepares", || gate(prepared).receiver_count() == 1);
-    let during = [(); 2].map(|()| threads.executor.take_preparing().len());
+    let during = [(); 2].map(|()| fixture.executor.take_preparing().len());
     open(prepared);
     eventually("it is prepared", || gate(held).receiver_count() == 1);
-    let after = [(); 2].map(|()| threads.executor.take_preparing().len());
+    let after = [(); 2].map(|()| fixture.executor.take_preparing().len());
     open(held);
     assert_eq!((during, after), ([1, 1], [1, 0]));
 }
 
 #[test]
 fn a_short_wait_keeps_the_slot() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
     open(gate);
-    threads.run(0, waits::task(gate));
-    threads.expect(&["executed 0#1: stored"]);
-    assert_eq!(threads.executor.threads_len(), 1);
+    fixture.run(0, waits::task(gate));
+    fixture.expect(&["executed 0#1: stored"]);
+    assert_eq!(fixture.executor.threads_len(), 1);
 }
 
 #[test]
 fn a_task_that_panics_after_a_wait_has_reacquired_its_slot() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
-    threads.run(0, panics_after::task(gate));
-    threads.expect(&["suspended 0#1"]);
+    fixture.run(0, panics_after::task(gate));
+    fixture.expect(&["suspended 0#1"]);
     open(gate);
-    threads.expect(&["resumed 0#1", "executed 0#1: panic: after all"]);
+    fixture.expect(&["resumed 0#1", "executed 0#1: panic: after all"]);
 }
 
 #[test]
 fn no_task_starts_while_resumed_tasks_hold_all_slots() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let (waited, first, second) = (new_gate(), new_gate(), new_gate());
-    threads.run(0, waits_and_holds::task(waited, first));
-    threads.run(1, holds::task(second));
-    threads.expect(&["suspended 0#1"]);
-    eventually("the second task begun", || gate(second).receiver_count() > 0);
+    fixture.run(0, waits_and_holds::task(waited, first));
+    fixture.run(1, holds::task(second));
+    fixture.expect(&["suspended 0#1"]);
+    eventually("the second task has started", || gate(second).receiver_count() > 0);
     open(waited);
-    threads.expect(&["resumed 0#1"]);
-    threads.run(2, number::task(2_u64));
+    fixture.expect(&["resumed 0#1"]);
+    fixture.run(2, number::task(2_u64));
     open(second);
-    threads.expect(&["executed 1#1: stored"]);
+    fixture.expect(&["executed 1#1: stored"]);
     // The first task still has the only slot.
-    let back = threads.executor.take_back(task(2), Attempt(1)).expect("it has not begun");
-    threads.executor.execute(back).unwrap();
+    let recalled = fixture.executor.take_back(task(2), Attempt(1)).expect("it has not started");
+    fixture.executor.execute(recalled).unwrap();
     open(first);
-    threads.expect(&["executed 0#1: stored", "executed 2#1: stored"]);
+    fixture.expect(&["executed 0#1: stored", "executed 2#1: stored"]);
 }
 
 #[test]
 fn an_abandoned_task_frees_its_slot_and_its_output_is_dropped() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
-    threads.run(0, holds::task(gate));
-    threads.run(1, number::task(1_u64));
-    eventually("the first task begun", || self::gate(gate).receiver_count() > 0);
-    assert!(threads.executor.abandon(task(0), Attempt(1)));
-    assert!(!threads.executor.abandon(task(0), Attempt(1)));
-    threads.expect(&["executed 1#1: stored"]);
-    assert_eq!(threads.executor.abandoned(), 1);
+    fixture.run(0, holds::task(gate));
+    fixture.run(1, number::task(1_u64));
+    eventually("the first task has started", || self::gate(gate).receiver_count() > 0);
+    assert!(fixture.executor.abandon(task(0), Attempt(1)));
+    assert!(!fixture.executor.abandon(task(0), Attempt(1)));
+    fixture.expect(&["executed 1#1: stored"]);
+    assert_eq!(fixture.executor.abandoned(), 1);
     // The same task may run again meanwhile, and the second output counts.
-    let again = Execution { attempt: Attempt(2), ..execution(0, number::task(42_u64)) };
-    threads.executor.execute(again).unwrap();
-    threads.expect(&["executed 0#2: stored"]);
+    let retry = Execution { attempt: Attempt(2), ..execution(0, number::task(42_u64)) };
+    fixture.executor.execute(retry).unwrap();
+    fixture.expect(&["executed 0#2: stored"]);
     open(gate);
-    eventually("the abandoned task ended", || threads.executor.abandoned() == 0);
-    eventually("the extra thread ended", || threads.executor.threads_len() == 1);
-    threads.run(2, number::task(2_u64));
-    threads.expect(&["executed 2#1: stored"]);
-    threads.expect_silence();
-    assert_eq!(threads.output::<u64>(0), 42);
+    eventually("the abandoned task ended", || fixture.executor.abandoned() == 0);
+    eventually("the extra thread ended", || fixture.executor.threads_len() == 1);
+    fixture.run(2, number::task(2_u64));
+    fixture.expect(&["executed 2#1: stored"]);
+    fixture.expect_no_event();
+    assert_eq!(fixture.output::<u64>(0), 42);
 }
 
 #[test]
 fn a_cancelled_task_keeps_its_slot_until_it_returns_and_its_output_is_dropped() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gates = [new_gate(), new_gate(), new_gate(), new_gate()];
-    threads.run(0, computes_until_cancelled::task(gates[0], false));
-    threads.run(1, computes_until_cancelled::task(gates[1], true));
-    threads.run(2, has_no_way_to_return::task(gates[2]));
-    threads.run(3, makes_items_without_end::task(gates[3]));
-    for (index, begun) in gates.into_iter().enumerate() {
-        eventually("the task begun", || *gate(begun).borrow());
-        threads.expect_silence();
-        assert!(threads.executor.cancel(task(index as u32), Attempt(1)).is_none());
-        threads.expect(&[&format!("executed {index}#1: {}", FailureCause::Cancelled)]);
-        assert!(threads.store.get(task(index as u32)).unwrap().is_none());
+    fixture.run(0, computes_until_cancelled::task(gates[0], false));
+    fixture.run(1, computes_until_cancelled::task(gates[1], true));
+    fixture.run(2, has_no_way_to_return::task(gates[2]));
+    fixture.run(3, makes_items_without_end::task(gates[3]));
+    for (index, started) in gates.into_iter().enumerate() {
+        eventually("the task has started", || *gate(started).borrow());
+        fixture.expect_no_event();
+        assert!(fixture.executor.cancel(task(index as u32), Attempt(1)).is_none());
+        fixture.expect(&[&format!("executed {index}#1: {}", FailureCause::Cancelled)]);
+        assert!(fixture.store.get(task(index as u32)).unwrap().is_none());
     }
-    assert_eq!(threads.executor.threads_len(), 1);
+    assert_eq!(fixture.executor.threads_len(), 1);
     // The next task on the same thread is not cancelled.
-    threads.run(4, says_what_it_is::task());
-    threads.expect(&["executed 4#1: stored"]);
+    fixture.run(4, says_what_it_is::task());
+    fixture.expect(&["executed 4#1: stored"]);
 }
 
 #[test]
 fn cancelling_a_task_kills_its_subprocess() {
-    let threads = ExecutorFixture::start(1);
-    let begun = new_gate();
-    threads.run(0, runs_a_command_without_end::task(begun));
-    eventually("the task begun", || *gate(begun).borrow());
-    threads.executor.cancel(task(0), Attempt(1));
-    threads.expect(&[&format!("executed 0#1: {}", FailureCause::Cancelled)]);
+    let fixture = ExecutorFixture::start(1);
+    let started = new_gate();
+    fixture.run(0, runs_a_command_without_end::task(started));
+    eventually("the task has started", || *gate(started).borrow());
+    fixture.executor.cancel(task(0), Attempt(1));
+    fixture.expect(&[&format!("executed 0#1: {}", FailureCause::Cancelled)]);
 }
 
 #[test]
 fn a_cancelled_batch_starts_no_further_call() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gates = [new_gate(), new_gate()];
     let (mut batch, _) = batches(gates.map(|gate| computes_until_cancelled::task(gate, false)), 2).unwrap();
-    threads.run(0, batch.remove(0));
-    eventually("the first call begun", || *gate(gates[0]).borrow());
-    assert!(threads.executor.cancel(task(0), Attempt(1)).is_none());
-    threads.expect(&[&format!("executed 0#1: {}", FailureCause::Cancelled)]);
+    fixture.run(0, batch.remove(0));
+    eventually("the first call has started", || *gate(gates[0]).borrow());
+    assert!(fixture.executor.cancel(task(0), Attempt(1)).is_none());
+    fixture.expect(&[&format!("executed 0#1: {}", FailureCause::Cancelled)]);
     assert!(!*gate(gates[1]).borrow());
 }
 
 #[test]
 fn cancellation_interrupts_a_blocked_task() {
     for asynchronous in [false, true] {
-        let threads = ExecutorFixture::start(1);
+        let fixture = ExecutorFixture::start(1);
         let never = new_gate();
         if asynchronous {
-            threads.run(0, waits_async::task(never));
+            fixture.run(0, waits_async::task(never));
         } else {
-            threads.run(0, waits::task(never));
+            fixture.run(0, waits::task(never));
         }
-        threads.expect(&["suspended 0#1"]);
-        threads.executor.cancel(task(0), Attempt(1));
-        threads.expect(&["resumed 0#1", &format!("executed 0#1: {}", FailureCause::Cancelled)]);
-        threads.run(1, number::task(1_u64));
-        threads.expect(&["executed 1#1: stored"]);
+        fixture.expect(&["suspended 0#1"]);
+        fixture.executor.cancel(task(0), Attempt(1));
+        fixture.expect(&["resumed 0#1", &format!("executed 0#1: {}", FailureCause::Cancelled)]);
+        fixture.run(1, number::task(1_u64));
+        fixture.expect(&["executed 1#1: stored"]);
         // A blocked task that is abandoned exits too, without an event.
-        threads.run(2, waits::task(never));
-        threads.expect(&["suspended 2#1"]);
-        assert!(threads.executor.abandon(task(2), Attempt(1)));
-        eventually("the thread let go of", || threads.executor.abandoned() == 0);
-        threads.expect_silence();
+        fixture.run(2, waits::task(never));
+        fixture.expect(&["suspended 2#1"]);
+        assert!(fixture.executor.abandon(task(2), Attempt(1)));
+        eventually("the abandoned thread has exited", || fixture.executor.abandoned() == 0);
+        fixture.expect_no_event();
     }
 }
 
 #[test]
 fn a_task_that_ignores_cancellation_can_be_abandoned() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
-    threads.run(0, holds::task(gate));
-    eventually("the task begun", || self::gate(gate).receiver_count() > 0);
-    assert!(threads.executor.cancel(task(0), Attempt(1)).is_none());
-    threads.run(1, number::task(1_u64));
-    assert!(threads.executor.cancel(task(1), Attempt(1)).is_some(), "it has not begun");
-    threads.run(2, number::task(2_u64));
-    assert!(threads.executor.abandon(task(0), Attempt(1)));
-    threads.expect(&["executed 2#1: stored"]);
+    fixture.run(0, holds::task(gate));
+    eventually("the task has started", || self::gate(gate).receiver_count() > 0);
+    assert!(fixture.executor.cancel(task(0), Attempt(1)).is_none());
+    fixture.run(1, number::task(1_u64));
+    assert!(fixture.executor.cancel(task(1), Attempt(1)).is_some(), "it has not started");
+    fixture.run(2, number::task(2_u64));
+    assert!(fixture.executor.abandon(task(0), Attempt(1)));
+    fixture.expect(&["executed 2#1: stored"]);
     open(gate);
-    eventually("the abandoned task ended", || threads.executor.abandoned() == 0);
-    threads.expect_silence();
+    eventually("the abandoned task ended", || fixture.executor.abandoned() == 0);
+    fixture.expect_no_event();
 }
 
 #[test]
 fn an_abandoned_blocked_task_reports_no_more_events() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
-    threads.run(0, waits::task(gate));
-    threads.expect(&["suspended 0#1"]);
-    assert!(threads.executor.abandon(task(0), Attempt(1)));
+    fixture.run(0, waits::task(gate));
+    fixture.expect(&["suspended 0#1"]);
+    assert!(fixture.executor.abandon(task(0), Attempt(1)));
     open(gate);
-    eventually("the abandoned task ended", || threads.executor.abandoned() == 0);
-    threads.run(1, number::task(1_u64));
-    threads.expect(&["executed 1#1: stored"]);
-    threads.expect_silence();
-    assert!(threads.store.get(task(0)).unwrap().is_none());
+    eventually("the abandoned task ended", || fixture.executor.abandoned() == 0);
+    fixture.run(1, number::task(1_u64));
+    fixture.expect(&["executed 1#1: stored"]);
+    fixture.expect_no_event();
+    assert!(fixture.store.get(task(0)).unwrap().is_none());
 }
 
 #[test]
 fn a_queued_task_that_is_recalled_or_abandoned_never_runs() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
-    threads.run(0, holds::task(gate));
-    threads.run(1, number::task(1_u64));
-    threads.run(2, number::task(2_u64));
-    threads.run(3, number::task(3_u64));
-    eventually("the first task begun", || self::gate(gate).receiver_count() > 0);
-    assert!(threads.executor.take_back(task(0), Attempt(1)).is_none());
-    assert!(threads.executor.take_back(task(1), Attempt(2)).is_none());
-    assert_eq!(threads.executor.take_back(task(1), Attempt(1)).unwrap(), execution(1, number::task(1_u64)));
-    assert!(threads.executor.abandon(task(2), Attempt(1)));
-    assert_eq!(threads.executor.abandoned(), 0);
+    fixture.run(0, holds::task(gate));
+    fixture.run(1, number::task(1_u64));
+    fixture.run(2, number::task(2_u64));
+    fixture.run(3, number::task(3_u64));
+    eventually("the first task has started", || self::gate(gate).receiver_count() > 0);
+    assert!(fixture.executor.take_back(task(0), Attempt(1)).is_none());
+    assert!(fixture.executor.take_back(task(1), Attempt(2)).is_none());
+    assert_eq!(fixture.executor.take_back(task(1), Attempt(1)).unwrap(), execution(1, number::task(1_u64)));
+    assert!(fixture.executor.abandon(task(2), Attempt(1)));
+    assert_eq!(fixture.executor.abandoned(), 0);
     open(gate);
-    threads.expect(&["executed 0#1: stored", "executed 3#1: stored"]);
-    assert!(!threads.executor.abandon(task(3), Attempt(1)));
-    threads.expect_silence();
+    fixture.expect(&["executed 0#1: stored", "executed 3#1: stored"]);
+    assert!(!fixture.executor.abandon(task(3), Attempt(1)));
+    fixture.expect_no_event();
 }
 
 /// A thread whose task has forwarded the next one, and keeps its slot until the returned gate is open.
 fn with_forwarded_task() -> (ExecutorFixture, u64) {
-    let (threads, gate) = (ExecutorFixture::start(1), new_gate());
-    threads.run(0, passes_on::task(gate));
-    threads.run(1, number::task(1_u64));
-    eventually("the second task passed on", || self::gate(gate).receiver_count() > 0);
-    (threads, gate)
+    let (fixture, gate) = (ExecutorFixture::start(1), new_gate());
+    fixture.run(0, passes_on::task(gate));
+    fixture.run(1, number::task(1_u64));
+    eventually("the second task is forwarded", || self::gate(gate).receiver_count() > 0);
+    (fixture, gate)
 }
 
 #[test]
 fn a_forwarded_task_can_be_recalled_before_it_starts() {
-    let (threads, gate) = with_forwarded_task();
-    let taken_back = threads.executor.take_back(task(1), Attempt(1));
+    let (fixture, gate) = with_forwarded_task();
+    let taken_back = fixture.executor.take_back(task(1), Attempt(1));
     open(gate);
     assert_eq!(taken_back, Some(execution(1, number::task(1_u64))));
 }
 
 #[test]
 fn a_thread_runs_the_task_that_it_forwarded() {
-    let (threads, gate) = with_forwarded_task();
+    let (fixture, gate) = with_forwarded_task();
     open(gate);
-    threads.expect(&["executed 0#1: stored", "executed 1#1: stored"]);
+    fixture.expect(&["executed 0#1: stored", "executed 1#1: stored"]);
 }
 
 #[test]
@@ -519,7 +519,7 @@ fn the_done_callback_can_submit_the_next_task() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let store = Store::unlimited();
     let slot: Arc<OnceLock<Executor>> = Arc::default();
-    let (say, events) = sync_channel(1);
+    let (sender, events) = sync_channel(1);
     let executor = Executor::start(2, store.clone(), runtime.handle().clone(), None, {
         let slot = slot.clone();
         move |event| {
@@ -527,7 +527,7 @@ fn the_done_callback_can_submit_the_next_task() {
             if task.index + 1 < LINKS {
                 slot.wait().execute(execution(task.index + 1, thread_name::task())).unwrap();
             } else {
-                say.send(()).unwrap();
+                sender.send(()).unwrap();
             }
         }
     });
@@ -539,42 +539,42 @@ fn the_done_callback_can_submit_the_next_task() {
 
 #[test]
 fn a_full_queue_rejects_tasks() {
-    let threads = ExecutorFixture::start(1);
+    let fixture = ExecutorFixture::start(1);
     let gate = new_gate();
-    threads.run(0, holds::task(gate));
-    eventually("the first task begun", || self::gate(gate).receiver_count() > 0);
+    fixture.run(0, holds::task(gate));
+    eventually("the first task has started", || self::gate(gate).receiver_count() > 0);
     for index in 1..=256 {
-        threads.run(index, number::task(1_u64));
+        fixture.run(index, number::task(1_u64));
     }
     let refused = execution(257, number::task(1_u64));
-    assert_eq!(threads.executor.execute(refused.clone()), Err(refused));
+    assert_eq!(fixture.executor.execute(refused.clone()), Err(refused));
     open(gate);
     for index in 0..=256 {
-        threads.expect(&[&format!("executed {index}#1: stored")]);
+        fixture.expect(&[&format!("executed {index}#1: stored")]);
     }
 }
 
 #[test]
 fn at_the_thread_limit_a_blocked_task_keeps_its_slot() {
     const SLOTS: u32 = 64;
-    let threads = ExecutorFixture::start(SLOTS);
+    let fixture = ExecutorFixture::start(SLOTS);
     let gate = new_gate();
     let waiting = EXTRA_THREADS_MAX as u32 + SLOTS;
     for index in 0..waiting {
-        threads.run(index, waits::task(gate));
+        fixture.run(index, waits::task(gate));
     }
     for _ in 0..EXTRA_THREADS_MAX {
-        assert!(threads.next().starts_with("suspended"));
+        assert!(fixture.next().starts_with("suspended"));
     }
-    eventually("all of them begun", || self::gate(gate).receiver_count() as u32 == waiting);
-    threads.run(waiting, number::task(1_u64));
-    assert!(threads.executor.take_back(task(waiting), Attempt(1)).is_some());
-    assert_eq!(threads.executor.threads_len() as u32, waiting);
-    threads.expect_silence();
+    eventually("all tasks have started", || self::gate(gate).receiver_count() as u32 == waiting);
+    fixture.run(waiting, number::task(1_u64));
+    assert!(fixture.executor.take_back(task(waiting), Attempt(1)).is_some());
+    assert_eq!(fixture.executor.threads_len() as u32, waiting);
+    fixture.expect_no_event();
     open(gate);
-    let mut ended = 0;
-    while ended < waiting {
-        ended += u32::from(threads.next().starts_with("executed"));
+    let mut finished = 0;
+    while finished < waiting {
+        finished += u32::from(fixture.next().starts_with("executed"));
     }
 }
 

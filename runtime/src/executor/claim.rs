@@ -17,7 +17,7 @@ use super::command::CommandGroup;
 pub(super) struct ExecutionClaim {
     state: AtomicU8,
     /// The waker of the thread, while it waits for a future.
-    waiting: AtomicWaker,
+    thread_waker: AtomicWaker,
     /// The subprocesses that the task has started, which are killed with it.
     commands: Mutex<Vec<Arc<CommandGroup>>>,
 }
@@ -27,8 +27,8 @@ impl std::panic::RefUnwindSafe for ExecutionClaim {}
 
 /// What happens to a computed output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ExecutionEnd {
-    Wanted,
+pub(super) enum ExecutionOutcome {
+    Completed,
     /// The output is dropped, and the cancellation is reported.
     Cancelled,
     /// The output is dropped, and nothing is reported.
@@ -42,7 +42,7 @@ impl ExecutionClaim {
     const CANCELLED: u8 = 2;
     const ABANDONED: u8 = 3;
 
-    fn change(&self, from: u8, to: u8) -> bool {
+    fn transition(&self, from: u8, to: u8) -> bool {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
@@ -52,29 +52,29 @@ impl ExecutionClaim {
     }
 
     /// Completes the execution, on its own thread. Until this returns, it can still be cancelled or abandoned.
-    pub(super) fn end(&self) -> ExecutionEnd {
-        if self.change(ExecutionClaim::RUNNING, ExecutionClaim::ENDED) {
-            ExecutionEnd::Wanted
-        } else if self.change(ExecutionClaim::CANCELLED, ExecutionClaim::ENDED) {
-            ExecutionEnd::Cancelled
+    pub(super) fn end(&self) -> ExecutionOutcome {
+        if self.transition(ExecutionClaim::RUNNING, ExecutionClaim::ENDED) {
+            ExecutionOutcome::Completed
+        } else if self.transition(ExecutionClaim::CANCELLED, ExecutionClaim::ENDED) {
+            ExecutionOutcome::Cancelled
         } else {
-            ExecutionEnd::Abandoned
+            ExecutionOutcome::Abandoned
         }
     }
 
     /// Signals the thread to stop. Returns true if this causes its output to be dropped.
     pub(super) fn cancel(&self) -> bool {
-        let is_first = self.change(ExecutionClaim::RUNNING, ExecutionClaim::CANCELLED);
-        self.waiting.wake();
+        let is_first = self.transition(ExecutionClaim::RUNNING, ExecutionClaim::CANCELLED);
+        self.thread_waker.wake();
         self.kill_commands();
         is_first
     }
 
     /// Signals the thread to stop without reporting a result. Returns false if the execution has already finished.
     pub(super) fn abandon(&self) -> bool {
-        let is_first = self.change(ExecutionClaim::RUNNING, ExecutionClaim::ABANDONED)
-            || self.change(ExecutionClaim::CANCELLED, ExecutionClaim::ABANDONED);
-        self.waiting.wake();
+        let is_first = self.transition(ExecutionClaim::RUNNING, ExecutionClaim::ABANDONED)
+            || self.transition(ExecutionClaim::CANCELLED, ExecutionClaim::ABANDONED);
+        self.thread_waker.wake();
         self.kill_commands();
         is_first
     }
@@ -93,7 +93,7 @@ impl ExecutionClaim {
         match Arc::get_mut(self) {
             Some(claim) => {
                 *claim.state.get_mut() = ExecutionClaim::RUNNING;
-                claim.waiting.take();
+                claim.thread_waker.take();
             }
             None => *self = Arc::default(),
         }
@@ -153,7 +153,7 @@ impl Cancellation {
     pub async fn cancelled(&self) {
         let Some(claim) = &self.0 else { return std::future::pending().await };
         poll_fn(|context| {
-            claim.waiting.register(context.waker());
+            claim.thread_waker.register(context.waker());
             if claim.is_stopped() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
@@ -173,11 +173,11 @@ impl std::fmt::Debug for Cancellation {
 /// # use starling_runtime::executor::is_cancelled;
 /// fn total(numbers: &[u64]) -> u64 {
 ///     let mut total = 0;
-///     for some in numbers.chunks(10_000) {
+///     for chunk in numbers.chunks(10_000) {
 ///         if is_cancelled() {
 ///             break; // The returned value is dropped.
 ///         }
-///         total += some.iter().sum::<u64>();
+///         total += chunk.iter().sum::<u64>();
 ///     }
 ///     total
 /// }

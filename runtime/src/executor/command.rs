@@ -30,10 +30,10 @@ impl CommandGroup {
 
     /// Kills all processes of the group.
     pub(super) fn kill(&self) {
-        let first = self.lock();
-        if let Some(first) = *first {
+        let leader = self.lock();
+        if let Some(leader) = *leader {
             // An error means that the whole group has just exited.
-            let _ = kill_process_group(first, Signal::KILL);
+            let _ = kill_process_group(leader, Signal::KILL);
         }
     }
 }
@@ -93,9 +93,9 @@ impl TaskChild {
         let (stdout, stderr) = (self.take_stdout(), self.take_stderr());
         // Read both pipes concurrently: a command that has filled one of them blocks.
         let (stdout, stderr) = thread::scope(|scope| {
-            let errors = thread::Builder::new().spawn_scoped(scope, || read_to_end(stderr))?;
+            let stderr_reader = thread::Builder::new().spawn_scoped(scope, || read_to_end(stderr))?;
             let stdout = read_to_end(stdout);
-            match errors.join() {
+            match stderr_reader.join() {
                 Ok(stderr) => io::Result::Ok((stdout, stderr)),
                 Err(panic) => resume_unwind(panic),
             }
@@ -106,14 +106,14 @@ impl TaskChild {
 
     fn wait_for_exit(&mut self) -> io::Result<ExitStatus> {
         drop(self.take_stdin());
-        let first = *self.group.lock();
-        if let Some(first) = first {
+        let leader = *self.group.lock();
+        if let Some(leader) = leader {
             // Do not reap the process yet, so that its pid stays valid for killing the group. Errors recur below.
-            let ended = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-            let _ = retry_on_intr(|| waitid(WaitId::Pid(first), ended));
+            let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let _ = retry_on_intr(|| waitid(WaitId::Pid(leader), options));
         }
-        let mut first = self.group.lock();
-        *first = None;
+        let mut leader = self.group.lock();
+        *leader = None;
         self.child.wait()
     }
 }

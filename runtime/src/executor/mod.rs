@@ -236,7 +236,7 @@ impl Executor {
         if self.shared.take_from_queue(&mut state, task, attempt).is_some() {
             return true;
         }
-        let Some(number) = state.thread_states.iter().position(|thread| match thread {
+        let Some(thread_index) = state.thread_states.iter().position(|thread| match thread {
             ThreadState::Busy(running) | ThreadState::Suspended(running) => {
                 running.is(task, attempt) && running.claim.abandon()
             }
@@ -245,12 +245,12 @@ impl Executor {
             state.cancel_forwarded(task, attempt);
             return false;
         };
-        match std::mem::replace(&mut state.thread_states[number], ThreadState::Abandoned) {
+        match std::mem::replace(&mut state.thread_states[thread_index], ThreadState::Abandoned) {
             ThreadState::Suspended(_) => state.suspended -= 1,
             _ => state.busy -= 1,
         }
         state.abandoned += 1;
-        state.recall_from(number);
+        state.recall_from(thread_index);
         self.shared.wake_threads(&mut state);
         true
     }
@@ -318,51 +318,57 @@ impl ExecutorShared {
 
     fn spawn(self: &Arc<Self>, state: &mut ExecutorState) -> std::io::Result<()> {
         let vacant = state.thread_states.iter().position(|thread| matches!(thread, ThreadState::Vacant));
-        let number = vacant.unwrap_or(state.thread_states.len());
+        let thread_index = vacant.unwrap_or(state.thread_states.len());
         let shared = Arc::clone(self);
-        deep::spawn(&format!("task-{number}"), deep::POOL_STACK_DIVISOR, move || Arc::clone(&shared).serve(number))?;
+        deep::spawn(&format!("task-{thread_index}"), deep::POOL_STACK_DIVISOR, move || {
+            Arc::clone(&shared).serve(thread_index)
+        })?;
         if vacant.is_none() {
             state.thread_states.push(ThreadState::Vacant);
         }
-        state.thread_states[number] = ThreadState::Idle;
+        state.thread_states[thread_index] = ThreadState::Idle;
         state.threads += 1;
         state.searching += 1;
         Ok(())
     }
 
-    /// The main loop of thread `number`.
-    fn serve(self: Arc<Self>, number: usize) {
+    /// The main loop of a pool thread.
+    fn serve(self: Arc<Self>, thread_index: usize) {
         let _context = self.runtime.enter();
         let _entered = self.task_threads.enter();
-        let own =
-            ThreadContext { shared: Arc::clone(&self), number, current: Cell::new(None), claim: RefCell::default() };
-        THREAD_CONTEXT.set(Some(own));
+        let context = ThreadContext {
+            shared: Arc::clone(&self),
+            thread_index,
+            current: Cell::new(None),
+            claim: RefCell::default(),
+        };
+        THREAD_CONTEXT.set(Some(context));
         let mut claim = Arc::new(ExecutionClaim::default());
-        let mut spins = false;
-        while let Some(execution) = self.next(number, &mut claim, &mut spins) {
+        let mut should_spin = false;
+        while let Some(execution) = self.next(thread_index, &mut claim, &mut should_spin) {
             set_current(Some((execution.task, execution.attempt, execution.user_priority)), Some(Arc::clone(&claim)));
-            let ended = run(&execution, &self.store, &claim);
+            let event = run(&execution, &self.store, &claim);
             set_current(None, None);
-            self.leave_slot(number);
-            if let Some(ended) = ended {
-                (self.done)(ended);
+            self.release_slot(thread_index);
+            if let Some(event) = event {
+                (self.done)(event);
             }
         }
         // The context holds the shared state, which would otherwise live as long as the thread.
         THREAD_CONTEXT.set(None);
     }
 
-    /// The next task for this thread; `None` if the thread should exit. The caller is counted as searching. `spins`
-    /// remembers between calls whether the last task arrived without parking.
-    fn next(&self, number: usize, claim: &mut Arc<ExecutionClaim>, spins: &mut bool) -> Option<Execution> {
-        let mut may_spin = std::mem::replace(spins, true);
+    /// The next task for this thread; `None` if the thread should exit. The caller is counted as searching.
+    /// `should_spin` remembers between calls whether the last task arrived without parking.
+    fn next(&self, thread_index: usize, claim: &mut Arc<ExecutionClaim>, should_spin: &mut bool) -> Option<Execution> {
+        let mut may_spin = std::mem::replace(should_spin, true);
         let mut state = self.state.lock();
         state.searching -= 1;
         loop {
             if state.is_closed {
                 break;
             }
-            if let Some((execution, is_cancelled)) = self.take_next(&mut state, number) {
+            if let Some((execution, is_cancelled)) = self.take_next(&mut state, thread_index) {
                 self.queued.store(state.queue.len(), Ordering::Release);
                 claim.renew();
                 if is_cancelled {
@@ -370,7 +376,7 @@ impl ExecutorShared {
                 }
                 let (task, attempt) = (execution.task, execution.attempt);
                 let running = RunningTask { task, attempt, claim: Arc::clone(claim), preparation: Preparation::None };
-                state.thread_states[number] = ThreadState::Busy(running);
+                state.thread_states[thread_index] = ThreadState::Busy(running);
                 state.busy += 1;
                 return Some(execution);
             }
@@ -382,27 +388,27 @@ impl ExecutorShared {
                 state.searching -= 1;
                 continue;
             }
-            *spins = false;
+            *should_spin = false;
             let is_extra = state.active_threads() > self.nthreads;
-            let has_waited;
-            (state, has_waited) = self.park(state, is_extra);
-            if has_waited && state.queue.is_empty() && state.active_threads() > self.nthreads {
+            let timed_out;
+            (state, timed_out) = self.park(state, is_extra);
+            if timed_out && state.queue.is_empty() && state.active_threads() > self.nthreads {
                 break;
             }
         }
-        state.thread_states[number] = ThreadState::Vacant;
+        state.thread_states[thread_index] = ThreadState::Vacant;
         state.threads -= 1;
         None
     }
 
     /// The next task for this thread, and whether it was cancelled before the thread reached it.
-    fn take_next(&self, state: &mut ExecutorState, number: usize) -> Option<(Execution, bool)> {
+    fn take_next(&self, state: &mut ExecutorState, thread_index: usize) -> Option<(Execution, bool)> {
         let has_slot = state.busy < self.nthreads;
         if !has_slot {
             // Tasks that the helper process has started must be completed. The rest wait for a slot.
-            state.recall_from(number);
+            state.recall_from(thread_index);
         }
-        let next = state.next_forwarded(number);
+        let next = state.next_forwarded(thread_index);
         if next.is_some() || !has_slot {
             return next;
         }
@@ -414,8 +420,8 @@ impl ExecutorShared {
 
     /// Polls the queue briefly, without the lock.
     fn spin(&self) {
-        let began = Instant::now();
-        while self.queued.load(Ordering::Acquire) == 0 && began.elapsed() < SPIN_DURATION {
+        let started = Instant::now();
+        while self.queued.load(Ordering::Acquire) == 0 && started.elapsed() < SPIN_DURATION {
             for _ in 0..16 {
                 std::hint::spin_loop();
             }
@@ -429,22 +435,22 @@ impl ExecutorShared {
         is_extra: bool,
     ) -> (MutexGuard<'a, ExecutorState>, bool) {
         state.parked += 1;
-        let mut has_waited = false;
+        let mut timed_out = false;
         if is_extra {
-            has_waited = self.wake.wait_for(&mut state, EXTRA_IDLE_TIMEOUT).timed_out();
+            timed_out = self.wake.wait_for(&mut state, EXTRA_IDLE_TIMEOUT).timed_out();
         } else {
             self.wake.wait(&mut state);
         }
         state.parked -= 1;
         // A spurious wake-up may consume another thread's notification. At worst, a thread is woken unnecessarily.
         state.woken = state.woken.saturating_sub(1);
-        (state, has_waited)
+        (state, timed_out)
     }
 
     /// Records that this thread has finished its task and is searching for the next one.
-    fn leave_slot(&self, number: usize) {
+    fn release_slot(&self, thread_index: usize) {
         let mut state = self.state.lock();
-        match std::mem::replace(&mut state.thread_states[number], ThreadState::Idle) {
+        match std::mem::replace(&mut state.thread_states[thread_index], ThreadState::Idle) {
             ThreadState::Busy(_) => state.busy -= 1,
             ThreadState::Suspended(_) => state.suspended -= 1,
             ThreadState::Abandoned => state.abandoned -= 1,
@@ -454,45 +460,45 @@ impl ExecutorShared {
     }
 
     /// Releases the slot of this thread's task. Returns the task, or `None` if it keeps its slot or has none.
-    fn suspend(self: &Arc<Self>, number: usize) -> Option<(TaskId, Attempt)> {
+    fn suspend(self: &Arc<Self>, thread_index: usize) -> Option<(TaskId, Attempt)> {
         let mut state = self.state.lock();
         if state.suspended + state.abandoned >= EXTRA_THREADS_MAX {
             return None;
         }
-        let ThreadState::Busy(running) = state.thread_states[number].clone() else { return None };
+        let ThreadState::Busy(running) = state.thread_states[thread_index].clone() else { return None };
         let suspended = (running.task, running.attempt);
-        state.thread_states[number] = ThreadState::Suspended(running);
+        state.thread_states[thread_index] = ThreadState::Suspended(running);
         state.busy -= 1;
         state.suspended += 1;
-        state.recall_from(number);
+        state.recall_from(thread_index);
         self.wake_threads(&mut state);
         Some(suspended)
     }
 
     /// Resumes the task on this thread, even if no slot is free. Returns the task, or `None` if it had kept its slot or
     /// was abandoned.
-    fn resume(&self, number: usize) -> Option<(TaskId, Attempt)> {
+    fn resume(&self, thread_index: usize) -> Option<(TaskId, Attempt)> {
         let mut state = self.state.lock();
-        let ThreadState::Suspended(running) = state.thread_states[number].clone() else { return None };
+        let ThreadState::Suspended(running) = state.thread_states[thread_index].clone() else { return None };
         let resumed = (running.task, running.attempt);
-        state.thread_states[number] = ThreadState::Busy(running);
+        state.thread_states[thread_index] = ThreadState::Busy(running);
         state.suspended -= 1;
         state.busy += 1;
         Some(resumed)
     }
 
     fn take_from_queue(&self, state: &mut ExecutorState, task: TaskId, attempt: Attempt) -> Option<Execution> {
-        // The latest tasks are the most likely not to have begun.
+        // Search from the back: the most recent tasks are the least likely to have started.
         let find = |state: &ExecutorState| {
             state.queue.iter().rposition(|queued| queued.task == task && queued.attempt == attempt)
         };
-        let mut at = find(state);
-        if at.is_none() {
-            state.recall_with(task, attempt);
-            at = find(state);
+        let mut index = find(state);
+        if index.is_none() {
+            state.recall_if_forwarded(task, attempt);
+            index = find(state);
         }
-        let at = at?;
-        let execution = state.queue.remove(at);
+        let index = index?;
+        let execution = state.queue.remove(index);
         self.queued.store(state.queue.len(), Ordering::Release);
         execution
     }
@@ -501,7 +507,7 @@ impl ExecutorShared {
 /// The thread-local state of an executor thread.
 struct ThreadContext {
     shared: Arc<ExecutorShared>,
-    number: usize,
+    thread_index: usize,
     current: Cell<Option<(TaskId, Attempt, i32)>>,
     /// The claim on the task that runs.
     claim: RefCell<Option<Arc<ExecutionClaim>>>,
@@ -514,7 +520,7 @@ thread_local! {
 
 /// The executor of this thread, and the thread's index in it.
 fn current_executor() -> Option<(Arc<ExecutorShared>, usize)> {
-    THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.number)))
+    THREAD_CONTEXT.with_borrow(|thread| thread.as_ref().map(|thread| (Arc::clone(&thread.shared), thread.thread_index)))
 }
 
 fn set_current(task: Option<(TaskId, Attempt, i32)>, claim: Option<Arc<ExecutionClaim>>) {

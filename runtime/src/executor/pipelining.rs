@@ -29,7 +29,7 @@ pub trait TakesAhead: Send + Sync {
 #[derive(Default)]
 pub(super) struct ForwardedTasks {
     tasks: VecDeque<ForwardedTask>,
-    taker: Option<Arc<dyn TakesAhead>>,
+    helper: Option<Arc<dyn TakesAhead>>,
 }
 
 struct ForwardedTask {
@@ -38,116 +38,121 @@ struct ForwardedTask {
     is_cancelled: bool,
 }
 
-/// Forwards the next queued task to `taker`, if it calls the function `def` and no other thread is free to run it.
+/// Forwards the next queued task to `helper`, if it calls the function `def` and no other thread is free to run it.
 /// Must be called on a task's thread. Returns false if no task was forwarded.
-pub fn pass_on(def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> bool {
-    let Some((shared, number)) = current_executor() else { return false };
-    let Some(next) = shared.reserve(number, def, taker) else { return false };
+pub fn pass_on(def: &'static TaskDef, helper: &Arc<dyn TakesAhead>) -> bool {
+    let Some((shared, thread_index)) = current_executor() else { return false };
+    let Some(next) = shared.reserve(thread_index, def, helper) else { return false };
     // Reading the arguments is slow, so it happens outside the executor's lock.
-    let is_taken = load_args(&next, &shared.store).is_ok_and(|mut args| taker.take(next.task, next.attempt, &mut args));
-    if !is_taken {
-        shared.requeue_rejected(number, next.task, next.attempt);
+    let is_accepted =
+        load_args(&next, &shared.store).is_ok_and(|mut args| helper.take(next.task, next.attempt, &mut args));
+    if !is_accepted {
+        shared.requeue_rejected(thread_index, next.task, next.attempt);
     }
-    is_taken
+    is_accepted
 }
 
 /// Requeues the tasks that this thread has forwarded and that have not started.
 pub fn take_all_back() {
-    if let Some((shared, number)) = current_executor() {
+    if let Some((shared, thread_index)) = current_executor() {
         let mut state = shared.state.lock();
-        state.recall_from(number);
+        state.recall_from(thread_index);
         shared.wake_threads(&mut state);
     }
 }
 
 impl ExecutorShared {
     /// Dequeues the next task so that this thread can forward it.
-    fn reserve(&self, number: usize, def: &'static TaskDef, taker: &Arc<dyn TakesAhead>) -> Option<Execution> {
+    fn reserve(&self, thread_index: usize, def: &'static TaskDef, helper: &Arc<dyn TakesAhead>) -> Option<Execution> {
         let mut state = self.state.lock();
-        let is_own = |next: &Execution| Tasks::linked().get(next.kind).is_some_and(|task| std::ptr::eq(task.def, def));
-        if !matches!(state.thread_states.get(number), Some(ThreadState::Busy(_)))
+        let calls_def =
+            |next: &Execution| Tasks::linked().get(next.kind).is_some_and(|task| std::ptr::eq(task.def, def));
+        if !matches!(state.thread_states.get(thread_index), Some(ThreadState::Busy(_)))
             || state.queue.len() <= state.searching + state.woken
-            || !state.queue.front().is_some_and(is_own)
+            || !state.queue.front().is_some_and(calls_def)
         {
             return None;
         }
-        let is_same = |before: &Arc<dyn TakesAhead>| Arc::ptr_eq(before, taker);
-        if !state.forwarded(number).taker.as_ref().is_some_and(is_same) {
-            state.recall_from(number);
-            state.forwarded(number).taker = Some(Arc::clone(taker));
+        let is_same = |previous: &Arc<dyn TakesAhead>| Arc::ptr_eq(previous, helper);
+        if !state.forwarded(thread_index).helper.as_ref().is_some_and(is_same) {
+            state.recall_from(thread_index);
+            state.forwarded(thread_index).helper = Some(Arc::clone(helper));
         }
         let execution = state.queue.pop_front()?;
-        state.forwarded(number).tasks.push_back(ForwardedTask { execution: execution.clone(), is_cancelled: false });
+        state
+            .forwarded(thread_index)
+            .tasks
+            .push_back(ForwardedTask { execution: execution.clone(), is_cancelled: false });
         self.queued.store(state.queue.len(), Ordering::Release);
         Some(execution)
     }
 
     /// Requeues a task that the process did not accept.
-    fn requeue_rejected(self: &Arc<Self>, number: usize, task: TaskId, attempt: Attempt) {
+    fn requeue_rejected(self: &Arc<Self>, thread_index: usize, task: TaskId, attempt: Attempt) {
         let mut state = self.state.lock();
-        state.return_to_queue(number, &[(task, attempt)]);
+        state.return_to_queue(thread_index, &[(task, attempt)]);
         self.wake_threads(&mut state);
     }
 }
 
 impl ExecutorState {
-    fn forwarded(&mut self, number: usize) -> &mut ForwardedTasks {
-        if self.forwarded.len() <= number {
-            self.forwarded.resize_with(number + 1, ForwardedTasks::default);
+    fn forwarded(&mut self, thread_index: usize) -> &mut ForwardedTasks {
+        if self.forwarded.len() <= thread_index {
+            self.forwarded.resize_with(thread_index + 1, ForwardedTasks::default);
         }
-        &mut self.forwarded[number]
+        &mut self.forwarded[thread_index]
     }
 
     /// The next task that this thread has forwarded, and whether it has been cancelled since.
-    pub(super) fn next_forwarded(&mut self, number: usize) -> Option<(Execution, bool)> {
-        let next = self.forwarded.get_mut(number)?.tasks.pop_front()?;
+    pub(super) fn next_forwarded(&mut self, thread_index: usize) -> Option<(Execution, bool)> {
+        let next = self.forwarded.get_mut(thread_index)?.tasks.pop_front()?;
         Some((next.execution, next.is_cancelled))
     }
 
     /// Moves a thread's forwarded tasks that have not started to the front of the queue.
-    pub(super) fn recall_from(&mut self, number: usize) {
-        let Some(forwarded) = self.forwarded.get(number).filter(|forwarded| !forwarded.tasks.is_empty()) else {
+    pub(super) fn recall_from(&mut self, thread_index: usize) {
+        let Some(forwarded) = self.forwarded.get(thread_index).filter(|forwarded| !forwarded.tasks.is_empty()) else {
             return;
         };
-        let not_begun = forwarded.taker.as_ref().map(|taker| taker.give_back()).unwrap_or_default();
-        self.return_to_queue(number, &not_begun);
+        let not_started = forwarded.helper.as_ref().map(|helper| helper.give_back()).unwrap_or_default();
+        self.return_to_queue(thread_index, &not_started);
     }
 
     /// As [`recall_from`](ExecutorState::recall_from), for all threads.
     pub(super) fn recall_all(&mut self) {
-        for number in 0..self.forwarded.len() {
-            self.recall_from(number);
+        for thread_index in 0..self.forwarded.len() {
+            self.recall_from(thread_index);
         }
     }
 
     /// If this task was forwarded and has not started, requeues it along with the thread's other forwarded tasks.
-    pub(super) fn recall_with(&mut self, task: TaskId, attempt: Attempt) {
-        if let Some((number, _)) = self.find_forwarded(task, attempt) {
-            self.recall_from(number);
+    pub(super) fn recall_if_forwarded(&mut self, task: TaskId, attempt: Attempt) {
+        if let Some((thread_index, _)) = self.find_forwarded(task, attempt) {
+            self.recall_from(thread_index);
         }
     }
 
     /// Marks a forwarded task as cancelled. The process has started it, but its thread has not reached it yet.
     pub(super) fn cancel_forwarded(&mut self, task: TaskId, attempt: Attempt) {
-        if let Some((number, at)) = self.find_forwarded(task, attempt) {
-            self.forwarded[number].tasks[at].is_cancelled = true;
+        if let Some((thread_index, index)) = self.find_forwarded(task, attempt) {
+            self.forwarded[thread_index].tasks[index].is_cancelled = true;
         }
     }
 
     fn find_forwarded(&self, task: TaskId, attempt: Attempt) -> Option<(usize, usize)> {
-        self.forwarded.iter().enumerate().find_map(|(number, forwarded)| {
-            let at = forwarded.tasks.iter().position(|passed| passed.is(task, attempt))?;
-            Some((number, at))
+        self.forwarded.iter().enumerate().find_map(|(thread_index, forwarded)| {
+            let index = forwarded.tasks.iter().position(|entry| entry.is(task, attempt))?;
+            Some((thread_index, index))
         })
     }
 
-    fn return_to_queue(&mut self, number: usize, tasks: &[(TaskId, Attempt)]) {
-        let Some(forwarded) = self.forwarded.get_mut(number) else { return };
+    fn return_to_queue(&mut self, thread_index: usize, tasks: &[(TaskId, Attempt)]) {
+        let Some(forwarded) = self.forwarded.get_mut(thread_index) else { return };
         for &(task, attempt) in tasks.iter().rev() {
             // The thread may have just reached the task, in which case it discovers that the task has not started.
-            let at = forwarded.tasks.iter().rposition(|passed| passed.is(task, attempt));
-            if let Some(passed) = at.and_then(|at| forwarded.tasks.remove(at)) {
-                self.queue.push_front(passed.execution);
+            let index = forwarded.tasks.iter().rposition(|entry| entry.is(task, attempt));
+            if let Some(entry) = index.and_then(|index| forwarded.tasks.remove(index)) {
+                self.queue.push_front(entry.execution);
             }
         }
     }

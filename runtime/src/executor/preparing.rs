@@ -22,8 +22,8 @@ pub fn preparing<R>(prepare: impl FnOnce() -> R) -> R {
 }
 
 fn set_preparation(preparation: Preparation) {
-    let Some((shared, number)) = current_executor() else { return };
-    if let ThreadState::Busy(running) = &mut shared.state.lock().thread_states[number] {
+    let Some((shared, thread_index)) = current_executor() else { return };
+    if let ThreadState::Busy(running) = &mut shared.state.lock().thread_states[thread_index] {
         running.preparation = preparation;
     }
 }

@@ -11,7 +11,7 @@ use starling_core::failure::FailureCause;
 use starling_core::wire::INLINE_RESULT_BYTES_MAX;
 use starling_core::worker::{Event, Execution, Outcome};
 
-use super::claim::{ExecutionClaim, ExecutionEnd, StopPayload};
+use super::claim::{ExecutionClaim, ExecutionOutcome, StopPayload};
 use crate::message;
 use crate::profile::in_task;
 use crate::store::Store;
@@ -25,8 +25,8 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     let mut name = "";
     // All of this may run the user's code: the task itself, and the code that encodes or drops its values.
     let computed = catch_panic(|| compute(execution, store, &mut name));
-    let ended = claim.end();
-    let computed = if ended == ExecutionEnd::Wanted {
+    let claim_outcome = claim.end();
+    let computed = if claim_outcome == ExecutionOutcome::Completed {
         computed
     } else {
         // The task was abandoned, so neither its output nor a panic in its `Drop` is reported.
@@ -36,7 +36,7 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
         });
         Err(FailureCause::Cancelled)
     };
-    if ended == ExecutionEnd::Abandoned {
+    if claim_outcome == ExecutionOutcome::Abandoned {
         return None;
     }
     let stored = computed.and_then(|TaskOutput { value, sizes, inline }| {
@@ -85,9 +85,9 @@ fn compute(execution: &Execution, store: &Store, name: &mut &'static str) -> Res
 
 /// The arguments of a task: its payload, and its inputs in the store.
 pub(super) fn load_args(execution: &Execution, store: &Store) -> Result<TaskArgs, FailureCause> {
-    let mut inputs = execution.inputs.iter().enumerate().map(|(at, &input)| {
+    let mut inputs = execution.inputs.iter().enumerate().map(|(index, &input)| {
         let missing = || FailureCause::Codec { message: format!("input {input} is not in the store") };
-        let value = match execution.part.filter(|part| part.covers(at)) {
+        let value = match execution.part.filter(|part| part.covers(index)) {
             Some(part) => store.get_part(input, part.index)?,
             None => store.get(input)?,
         };
@@ -101,7 +101,7 @@ pub(super) fn load_args(execution: &Execution, store: &Store) -> Result<TaskArgs
 
 /// The encoded value, if it is small enough to inline in the task's completion report.
 fn encode_small(value: &Value, nbytes: u64) -> Result<Option<Bytes>, FailureCause> {
-    // Encoding is not worth a try if the estimate is several times the limit.
+    // Skip encoding if the size estimate is several times the limit.
     if nbytes > 4 * INLINE_RESULT_BYTES_MAX as u64 {
         return Ok(None);
     }
@@ -117,7 +117,7 @@ fn codec_failure(error: impl std::fmt::Display) -> FailureCause {
 thread_local! {
     /// The source location of this thread's last panic, recorded by the hook while user code runs under
     /// [`catch_panic`].
-    static PANIC_AT: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PANIC_LOCATION: RefCell<Option<String>> = const { RefCell::new(None) };
     static IN_TASK: Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
@@ -126,34 +126,34 @@ thread_local! {
 pub(super) fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if IN_TASK.get() {
-                PANIC_AT.set(info.location().map(ToString::to_string));
+                PANIC_LOCATION.set(info.location().map(ToString::to_string));
             } else {
-                before(info);
+                previous_hook(info);
             }
         }));
     });
 }
 
 /// Runs code of this crate in the middle of a task. A panic there is a bug of this crate, and is printed.
-pub(super) fn outside_task(ours: impl FnOnce()) {
+pub(super) fn outside_task(f: impl FnOnce()) {
     let was_in_task = IN_TASK.replace(false);
-    ours();
+    f();
     IN_TASK.set(was_in_task);
 }
 
 /// Runs user code, and turns a panic into the task's failure.
-fn catch_panic<T>(user: impl FnOnce() -> Result<T, FailureCause>) -> Result<T, FailureCause> {
+fn catch_panic<T>(user_code: impl FnOnce() -> Result<T, FailureCause>) -> Result<T, FailureCause> {
     IN_TASK.set(true);
-    let outcome = catch_unwind(AssertUnwindSafe(user));
+    let outcome = catch_unwind(AssertUnwindSafe(user_code));
     IN_TASK.set(false);
     outcome.unwrap_or_else(|payload| {
         if payload.is::<StopPayload>() {
             return Err(FailureCause::Cancelled);
         }
-        Err(FailureCause::Panicked { message: panic_message(&*payload), location: PANIC_AT.take() })
+        Err(FailureCause::Panicked { message: panic_message(&*payload), location: PANIC_LOCATION.take() })
     })
 }
 

@@ -16,7 +16,7 @@ use super::run::outside_task;
 use super::{ExecutorShared, current_executor};
 
 /// How long a task blocks before it releases its slot.
-const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
+const SLOT_RELEASE_DELAY: Duration = Duration::from_millis(1);
 
 /// Runs a future to completion on this thread. For `async` tasks, and for tasks that wait for other tasks.
 ///
@@ -31,10 +31,11 @@ const SLOT_RELEASED_AFTER: Duration = Duration::from_millis(1);
 /// Outside of a tokio runtime's context; executor threads are always in one.
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let runtime = tokio::runtime::Handle::current();
-    let Some((shared, number)) = current_executor() else { return runtime.block_on(future) };
+    let Some((shared, thread_index)) = current_executor() else { return runtime.block_on(future) };
     let cancellation = if can_unwind() { Cancellation::current() } else { Cancellation::default() };
     let output = runtime.block_on(async {
-        let (future, cancelled) = (pin!(poll_releasing_slot(future, &shared, number)), pin!(cancellation.cancelled()));
+        let (future, cancelled) =
+            (pin!(poll_releasing_slot(future, &shared, thread_index)), pin!(cancellation.cancelled()));
         match select(future, cancelled).await {
             Either::Left((output, _)) => Some(output),
             Either::Right(_) => None,
@@ -44,21 +45,21 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 }
 
 /// Polls the future to completion, and releases the slot whenever it stays pending.
-async fn poll_releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, number: usize) -> F::Output {
+async fn poll_releasing_slot<F: Future>(future: F, shared: &Arc<ExecutorShared>, thread_index: usize) -> F::Output {
     let mut future = pin!(future);
-    let mut slot = TaskSlot { shared, number, is_released: false };
-    let mut release_timer = pin!(tokio::time::sleep(SLOT_RELEASED_AFTER));
+    let mut slot = TaskSlot { shared, thread_index, is_released: false };
+    let mut release_timer = pin!(tokio::time::sleep(SLOT_RELEASE_DELAY));
     // Distinguishes a wake-up by the future from one by the timer.
     let inner_waker = Arc::new(InnerWaker { is_woken: AtomicBool::new(true), outer: AtomicWaker::new() });
     let waker = Waker::from(Arc::clone(&inner_waker));
     std::future::poll_fn(move |context| {
         inner_waker.outer.register(context.waker());
         if inner_waker.is_woken.swap(false, Ordering::AcqRel) {
-            slot.take_back();
+            slot.reacquire();
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Poll::Ready(output);
             }
-            release_timer.as_mut().reset(tokio::time::Instant::now() + SLOT_RELEASED_AFTER);
+            release_timer.as_mut().reset(tokio::time::Instant::now() + SLOT_RELEASE_DELAY);
         }
         if !slot.is_released && release_timer.as_mut().poll(context).is_ready() {
             slot.release();
@@ -88,7 +89,7 @@ impl Wake for InnerWaker {
 /// A guard that reacquires the task's slot when dropped.
 struct TaskSlot<'a> {
     shared: &'a Arc<ExecutorShared>,
-    number: usize,
+    thread_index: usize,
     is_released: bool,
 }
 
@@ -96,14 +97,14 @@ impl TaskSlot<'_> {
     fn release(&mut self) {
         // The slot is offered once for each wait, whether the executor takes it or not.
         self.is_released = true;
-        if let Some((task, attempt)) = self.shared.suspend(self.number) {
+        if let Some((task, attempt)) = self.shared.suspend(self.thread_index) {
             outside_task(|| (self.shared.done)(Event::Suspended { task, attempt }));
         }
     }
 
-    fn take_back(&mut self) {
+    fn reacquire(&mut self) {
         if std::mem::take(&mut self.is_released)
-            && let Some((task, attempt)) = self.shared.resume(self.number)
+            && let Some((task, attempt)) = self.shared.resume(self.thread_index)
         {
             outside_task(|| (self.shared.done)(Event::Resumed { task, attempt }));
         }
@@ -112,6 +113,6 @@ impl TaskSlot<'_> {
 
 impl Drop for TaskSlot<'_> {
     fn drop(&mut self) {
-        self.take_back();
+        self.reacquire();
     }
 }

@@ -58,48 +58,48 @@ impl SystemLimits {
     fn read_from_root(root: &Path) -> SystemLimits {
         let machine = machine_bytes(root).map(|bytes| (bytes, LimitedBy::Machine));
         let groups = cgroup_limit_bytes(root).map(|bytes| (bytes, LimitedBy::ControlGroup));
-        SystemLimits { shared: min_limit(machine, groups), own: own_bytes(root) }
+        SystemLimits { shared: min_limit(machine, groups), own: rlimit_bytes(root) }
     }
 
     /// The limit for the only worker in this process, which uses `nthreads` of `cores` CPUs and gets that fraction of
     /// the shared limit. `None` if no limit is known.
     pub fn of_worker(&self, nthreads: u32, cores: usize) -> Option<Limit> {
-        let part = (f64::from(nthreads) / cores.max(1) as f64).min(1.0);
-        let shared = self.shared.map(|(bytes, by)| ((bytes as f64 * part) as u64, by));
+        let fraction = (f64::from(nthreads) / cores.max(1) as f64).min(1.0);
+        let shared = self.shared.map(|(bytes, cause)| ((bytes as f64 * fraction) as u64, cause));
         min_limit(shared, self.own.map(|bytes| (bytes, LimitedBy::Process)))
     }
 
     /// The limit of each of `workers` workers in this process. `None` if nothing is known.
     pub fn of_each(&self, workers: usize) -> Option<Limit> {
         let all = min_limit(self.shared, self.own.map(|bytes| (bytes, LimitedBy::Process)));
-        all.map(|(bytes, by)| (bytes / workers.max(1) as u64, by))
+        all.map(|(bytes, cause)| (bytes / workers.max(1) as u64, cause))
     }
 }
 
 /// The lesser of two limits, the first if they are equal.
-fn min_limit(one: Option<Limit>, other: Option<Limit>) -> Option<Limit> {
-    one.into_iter().chain(other).min_by_key(|(bytes, _)| *bytes)
+fn min_limit(a: Option<Limit>, b: Option<Limit>) -> Option<Limit> {
+    a.into_iter().chain(b).min_by_key(|(bytes, _)| *bytes)
 }
 
 pub(super) fn machine_bytes(root: &Path) -> Option<u64> {
     if os::is_portable() {
         return os::usage::machine_bytes();
     }
-    ProcFs::below(root).machine_bytes()
+    ProcFs::with_root(root).machine_bytes()
 }
 
 /// The bytes that `ulimit` leaves to this process. Limits of address space and data also count memory that threads and
 /// the allocator have reserved and never used; it is subtracted.
-pub(super) fn own_bytes(root: &Path) -> Option<u64> {
-    let proc = ProcFs::below(root);
+pub(super) fn rlimit_bytes(root: &Path) -> Option<u64> {
+    let proc = ProcFs::with_root(root);
     rlimit_bytes_from(proc.soft_limits(), &proc.status().unwrap_or_default())
 }
 
 fn rlimit_bytes_from(limits: SoftLimits, status: &ProcessStatus) -> Option<u64> {
     let unused = |mapped: Option<u64>| mapped.unwrap_or(0).saturating_sub(status.resident_bytes().unwrap_or(0));
-    let space = limits.address_space_bytes.map(|bytes| bytes.saturating_sub(unused(status.virtual_bytes())));
+    let address_space = limits.address_space_bytes.map(|bytes| bytes.saturating_sub(unused(status.virtual_bytes())));
     let data = limits.data_bytes.map(|bytes| bytes.saturating_sub(unused(status.data_bytes())));
-    [space, data, limits.resident_bytes].into_iter().flatten().min()
+    [address_space, data, limits.resident_bytes].into_iter().flatten().min()
 }
 
 /// The lowest limit among the process's cgroups and their ancestors, in bytes.
@@ -111,28 +111,28 @@ fn cgroup_limit_bytes(root: &Path) -> Option<u64> {
 #[cfg(target_os = "linux")]
 pub(crate) fn limiting_cgroup() -> Option<(u64, u64)> {
     use std::os::linux::fs::MetadataExt;
-    let folder = fs::metadata(limiting_cgroup_dir(Path::new("/"))?).ok()?;
-    Some((folder.st_dev(), folder.st_ino()))
+    let dir = fs::metadata(limiting_cgroup_dir(Path::new("/"))?).ok()?;
+    Some((dir.st_dev(), dir.st_ino()))
 }
 
 #[cfg(target_os = "linux")]
 fn limiting_cgroup_dir(root: &Path) -> Option<PathBuf> {
     // cgroup v1 represents "unlimited" as a huge number.
     let machine = machine_bytes(root).unwrap_or(u64::MAX);
-    cgroup_limits(root).into_iter().find(|(bytes, _)| *bytes < machine).map(|(_, folder)| folder)
+    cgroup_limits(root).into_iter().find(|(bytes, _)| *bytes < machine).map(|(_, dir)| dir)
 }
 
 /// The limits in bytes and the directories of the process's cgroups and their ancestors, innermost first within each
 /// hierarchy.
 fn cgroup_limits(root: &Path) -> Vec<(u64, PathBuf)> {
-    let proc = ProcFs::below(root);
+    let proc = ProcFs::with_root(root);
     let Some(groups) = proc.cgroups() else { return Vec::new() };
     let limits = proc.mounts().into_iter().filter_map(CgroupHierarchy::of_mount).flat_map(|hierarchy| {
-        let group = groups.iter().find(|group| hierarchy.has(group)).map_or("/", |group| &group.pathname);
-        hierarchy.folders(group).into_iter().filter_map(move |folder| {
-            // The mounted folder is looked up below `root`, too.
-            let folder = root.join(folder.strip_prefix("/").unwrap_or(&folder));
-            Some((hierarchy.limit_in(&folder)?, folder))
+        let group = groups.iter().find(|group| hierarchy.contains(group)).map_or("/", |group| &group.pathname);
+        hierarchy.dirs(group).into_iter().filter_map(move |dir| {
+            // The mount point is also resolved against `root`.
+            let dir = root.join(dir.strip_prefix("/").unwrap_or(&dir));
+            Some((hierarchy.limit_in(&dir)?, dir))
         })
     });
     limits.collect()
@@ -142,8 +142,8 @@ fn cgroup_limits(root: &Path) -> Vec<(u64, PathBuf)> {
 struct CgroupHierarchy {
     is_version_2: bool,
     /// The cgroup at the mount point. In a container, this is the container's cgroup, under its path on the host.
-    top: String,
-    mounted: PathBuf,
+    root_cgroup: String,
+    mount_point: PathBuf,
 }
 
 impl CgroupHierarchy {
@@ -153,10 +153,10 @@ impl CgroupHierarchy {
             "cgroup" if mount.super_options.contains_key("memory") => false,
             _ => return None,
         };
-        Some(CgroupHierarchy { is_version_2, top: mount.root, mounted: mount.mount_point })
+        Some(CgroupHierarchy { is_version_2, root_cgroup: mount.root, mount_point: mount.mount_point })
     }
 
-    fn has(&self, group: &ProcessCGroup) -> bool {
+    fn contains(&self, group: &ProcessCGroup) -> bool {
         match self.is_version_2 {
             true => group.controllers.is_empty(),
             false => group.controllers.iter().any(|controller| controller == "memory"),
@@ -164,27 +164,27 @@ impl CgroupHierarchy {
     }
 
     /// The directories of `group` and of its visible ancestors.
-    fn folders(&self, group: &str) -> Vec<PathBuf> {
-        let below = Path::new(group).strip_prefix(&self.top).unwrap_or(Path::new(""));
+    fn dirs(&self, group: &str) -> Vec<PathBuf> {
+        let relative = Path::new(group).strip_prefix(&self.root_cgroup).unwrap_or(Path::new(""));
         // The path of a group outside of the mounted tree begins with `..`. Then only the mounted group is known.
-        let is_inside = below.components().all(|part| matches!(part, std::path::Component::Normal(_)));
-        let below = if is_inside { below } else { Path::new("") };
-        below.ancestors().map(|group| self.mounted.join(group)).collect()
+        let is_inside = relative.components().all(|fraction| matches!(fraction, std::path::Component::Normal(_)));
+        let relative = if is_inside { relative } else { Path::new("") };
+        relative.ancestors().map(|group| self.mount_point.join(group)).collect()
     }
 
-    fn limit_in(&self, folder: &Path) -> Option<u64> {
-        let read = |name: &str| fs::read_to_string(folder.join(name)).ok();
-        // A group without a limit has the text `max`, which is no number.
+    fn limit_in(&self, dir: &Path) -> Option<u64> {
+        let read = |name: &str| fs::read_to_string(dir.join(name)).ok();
+        // An unlimited cgroup has the string `max`, which does not parse.
         let number = |name| read(name)?.trim().parse::<u64>().ok();
         if self.is_version_2 {
             return number("memory.max").into_iter().chain(number("memory.high")).min();
         }
-        // This one figure includes the parents that are not mounted.
-        let above = read("memory.stat").and_then(|text| {
+        // This value includes the limits of ancestors that are not mounted.
+        let inherited = read("memory.stat").and_then(|text| {
             text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.trim().parse().ok())
         });
-        let here = [number("memory.limit_in_bytes"), number("memory.soft_limit_in_bytes"), above];
-        here.into_iter().flatten().min()
+        let limits = [number("memory.limit_in_bytes"), number("memory.soft_limit_in_bytes"), inherited];
+        limits.into_iter().flatten().min()
     }
 }
 
@@ -221,8 +221,8 @@ mod tests {
     fn physical_memory_is_the_default_limit() {
         let machine = SystemLimits { shared: Some((16 * GIB, LimitedBy::Machine)), own: None };
         assert_eq!(limits(&[]), machine);
-        let at_most = ("sys/fs/cgroup/memory.max", "max\n");
-        assert_eq!(limits(&[MOUNTED_2, ("proc/self/cgroup", "0::/\n"), at_most]), machine);
+        let unlimited = ("sys/fs/cgroup/memory.max", "max\n");
+        assert_eq!(limits(&[MOUNTED_2, ("proc/self/cgroup", "0::/\n"), unlimited]), machine);
     }
 
     #[test]

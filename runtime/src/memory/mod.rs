@@ -61,7 +61,7 @@ struct MemoryDecision {
     /// Bytes to spill because the process uses too much memory.
     excess: u64,
     /// True if all new outputs have to go straight to disk.
-    is_short: bool,
+    is_memory_low: bool,
 }
 
 /// The state machine that turns memory samples into decisions.
@@ -82,9 +82,9 @@ enum PauseState {
         /// The freed bytes at the last improvement.
         freed: u64,
     },
-    /// The pause timed out with `at` bytes in use. The state resets when memory falls, and the worker pauses again
+    /// The pause timed out with `used_bytes` in use. The state resets when memory falls, and the worker pauses again
     /// if memory grows further.
-    TimedOut { at: u64 },
+    TimedOut { used_bytes: u64 },
 }
 
 impl MemoryPressure {
@@ -97,12 +97,12 @@ impl MemoryPressure {
         let process = sample.process.unwrap_or(0);
         let used = process.max(sample.managed);
         let hysteresis = limit / HYSTERESIS_DIVISOR;
-        let begin_above = match self.pause {
-            PauseState::TimedOut { at } => at.saturating_add(hysteresis),
+        let pause_threshold = match self.pause {
+            PauseState::TimedOut { used_bytes } => used_bytes.saturating_add(hysteresis),
             _ => pause,
         };
         self.pause = match self.pause {
-            PauseState::Off | PauseState::TimedOut { .. } if used > begin_above => {
+            PauseState::Off | PauseState::TimedOut { .. } if used > pause_threshold => {
                 tracing::info!(used, limit, "memory is low: the worker pauses");
                 PauseState::On { improved_at: sample.at, lowest: used, freed: sample.freed }
             }
@@ -111,7 +111,7 @@ impl MemoryPressure {
                 tracing::info!(used, limit, "memory is no longer low");
                 PauseState::Off
             }
-            given_up @ PauseState::TimedOut { .. } => given_up,
+            timed_out @ PauseState::TimedOut { .. } => timed_out,
             // A difference of less than one percent may be noise.
             PauseState::On { lowest, freed, .. } if used < lowest - lowest / 100 || sample.freed > freed => {
                 PauseState::On { improved_at: sample.at, lowest: lowest.min(used), freed: sample.freed }
@@ -123,12 +123,12 @@ impl MemoryPressure {
                     "memory stays low although the worker pauses: it resumes; give it a larger --memory-limit, fewer \
                      --threads, or smaller partitions"
                 );
-                PauseState::TimedOut { at: used }
+                PauseState::TimedOut { used_bytes: used }
             }
             on @ PauseState::On { .. } => on,
         };
         let excess = excess_bytes(self.thresholds, process, sample.managed);
-        MemoryDecision { paused: matches!(self.pause, PauseState::On { .. }), excess, is_short: process > refuse }
+        MemoryDecision { paused: matches!(self.pause, PauseState::On { .. }), excess, is_memory_low: process > refuse }
     }
 }
 
@@ -159,22 +159,26 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
             threads_abandoned: 0,
         };
         if let Some(pressure) = &mut pressure {
-            let own = if counts_process { resident_bytes() } else { None };
-            let of_tasks = store.task_process_bytes.load(Ordering::Relaxed);
-            let process = if of_tasks > 0 { Some(own.unwrap_or(managed) + of_tasks) } else { own };
+            let process_bytes = if counts_process { resident_bytes() } else { None };
+            let subprocess_bytes = store.task_process_bytes.load(Ordering::Relaxed);
+            let process = if subprocess_bytes > 0 {
+                Some(process_bytes.unwrap_or(managed) + subprocess_bytes)
+            } else {
+                process_bytes
+            };
             let freed = store.spilled_bytes_total();
             let decision = pressure.sample(MemorySample { at, managed, process, freed });
             store.set_unmanaged_bytes(process.map_or(0, |process| process.saturating_sub(managed)));
             let shortage = address_space.as_ref().and_then(|space| Some(space.shortage(address_space_left()?)));
-            store.set_lacks_address_space(shortage.as_ref().is_some_and(|shortage| shortage.is_short));
+            store.set_lacks_address_space(shortage.as_ref().is_some_and(|shortage| shortage.is_memory_low));
             let excess = shortage.map_or(0, |shortage| shortage.excess.min(managed));
-            store.request_spill(decision.excess.max(excess), decision.is_short);
+            store.request_spill(decision.excess.max(excess), decision.is_memory_low);
             status.paused = decision.paused;
             if status == reported && address_space.is_none() {
                 let Thresholds { limit, target, spill, pause, refuse } = pressure.thresholds;
                 let lowest = [target, spill, pause, refuse].into_iter().fold(limit, u64::min);
-                let room = lowest.saturating_sub(process.unwrap_or(managed));
-                period = Duration::from_micros(room / GROWTH_BYTES_PER_US).clamp(SAMPLE_INTERVAL, REPORT_INTERVAL);
+                let headroom = lowest.saturating_sub(process.unwrap_or(managed));
+                period = Duration::from_micros(headroom / GROWTH_BYTES_PER_US).clamp(SAMPLE_INTERVAL, REPORT_INTERVAL);
             }
         }
         let is_due = at.saturating_duration_since(reported_at) >= REPORT_INTERVAL && status != reported;
@@ -209,8 +213,8 @@ pub(crate) fn distinct_resident_bytes() -> Option<u64> {
 /// The resident bytes according to `status`. `mapped` bytes of shared memory count even before this process has
 /// touched them and made them resident.
 fn resident_bytes_from(status: &ProcessStatus, mapped: u64) -> Option<u64> {
-    let own = status.anonymous_bytes().zip(status.shared_bytes());
-    own.map(|(anonymous, shared)| anonymous + shared.max(mapped)).or_else(|| status.resident_bytes())
+    let process_bytes = status.anonymous_bytes().zip(status.shared_bytes());
+    process_bytes.map(|(anonymous, shared)| anonymous + shared.max(mapped)).or_else(|| status.resident_bytes())
 }
 
 /// The memory of this machine in bytes; 0 if it is not known.
@@ -220,7 +224,7 @@ pub fn of_machine() -> u64 {
 
 /// The memory in bytes that `ulimit` allows this process; `None` without a limit.
 pub(crate) fn process_limit() -> Option<u64> {
-    limits::own_bytes(std::path::Path::new("/"))
+    limits::rlimit_bytes(std::path::Path::new("/"))
 }
 
 #[cfg(test)]
@@ -245,7 +249,7 @@ mod tests {
         }
     }
 
-    const NO_ACTION: MemoryDecision = MemoryDecision { paused: false, excess: 0, is_short: false };
+    const NO_ACTION: MemoryDecision = MemoryDecision { paused: false, excess: 0, is_memory_low: false };
 
     #[test]
     fn a_pause_begins_above_its_threshold_and_ends_well_below_it() {
@@ -263,7 +267,7 @@ mod tests {
         assert_eq!(memory.after(0, 300, Some(700), 0), NO_ACTION);
         assert_eq!(memory.after(1, 300, Some(710), 0), MemoryDecision { excess: 110, ..NO_ACTION });
         assert_eq!(memory.after(1, 100, Some(790), 0), MemoryDecision { excess: 100, ..NO_ACTION });
-        assert_eq!(memory.after(1, 0, Some(960), 0), MemoryDecision { paused: true, excess: 0, is_short: true });
+        assert_eq!(memory.after(1, 0, Some(960), 0), MemoryDecision { paused: true, excess: 0, is_memory_low: true });
         assert_eq!(memory.after(1, 0, Some(700), 0), NO_ACTION);
     }
 
@@ -295,12 +299,12 @@ mod tests {
         let task = TaskId::new(JobId(0), 0);
         store.insert(task, Value::live("x".repeat(899))).unwrap();
         let (reported, mut statuses) = tokio::sync::mpsc::channel(8);
-        let watching = tokio::spawn(watch(store.clone(), false, move |status| reported.try_send(status).unwrap()));
+        let monitor = tokio::spawn(watch(store.clone(), false, move |status| reported.try_send(status).unwrap()));
         let full = statuses.recv().await.unwrap();
         assert_eq!(full, WorkerStatus { paused: true, memory_bytes: 900, ..WorkerStatus::default() });
         store.remove(task);
         assert_eq!(statuses.recv().await.unwrap(), WorkerStatus::default());
-        watching.abort();
+        monitor.abort();
     }
 
     #[test]

@@ -109,14 +109,14 @@ pub(crate) fn socket(addr: &Multiaddr) -> Option<(IpAddr, u16)> {
     }
 }
 
-/// An address as `HOST:PORT`, which [`parse_addr`] reads. `None` unless it is one of TCP.
+/// Formats an address as `HOST:PORT`, which [`parse_addr`] accepts. `None` if it is not a TCP address.
 pub(crate) fn host_and_port(addr: &Multiaddr) -> Option<String> {
     let mut parts = addr.iter();
     match (parts.next()?, parts.next()?) {
         (Protocol::Dns(host) | Protocol::Dns4(host) | Protocol::Dns6(host), Protocol::Tcp(port)) => {
             Some(format!("{host}:{port}"))
         }
-        _ => socket(addr).map(|at| SocketAddr::from(at).to_string()),
+        _ => socket(addr).map(|socket_addr| SocketAddr::from(socket_addr).to_string()),
     }
 }
 
@@ -143,21 +143,23 @@ pub(crate) async fn resolve(addr: &Multiaddr) -> Result<Vec<Multiaddr>, MeshErro
         }
     };
     let unknown = |why: String| MeshError::UnknownHost { host: host.to_string(), why };
-    let found = tokio::net::lookup_host((host.as_ref(), port)).await.map_err(|error| unknown(error.to_string()))?;
-    let mut found: Vec<_> = found.collect();
-    // Addresses of the requested kind come first; a name that has only the other kind is used all the same.
+    let resolved = tokio::net::lookup_host((host.as_ref(), port)).await.map_err(|error| unknown(error.to_string()))?;
+    let mut resolved: Vec<_> = resolved.collect();
+    // Prefer the requested address family, and fall back to the other.
     let v6_first = matches!(addr.iter().next(), Some(Protocol::Dns6(_)));
-    found.sort_by_key(|at| at.is_ipv4() == v6_first);
-    let addrs: Vec<_> = found.into_iter().take(ADDRS_MAX).map(|at| tcp(at.ip(), at.port())).collect();
+    resolved.sort_by_key(|socket_addr| socket_addr.is_ipv4() == v6_first);
+    let addrs: Vec<_> =
+        resolved.into_iter().take(ADDRS_MAX).map(|socket_addr| tcp(socket_addr.ip(), socket_addr.port())).collect();
     if addrs.is_empty() { Err(unknown("it has no address".to_owned())) } else { Ok(addrs) }
 }
 
 /// Selects the listen addresses to advertise. Loopback addresses are included only if there are no others.
-pub(crate) fn advertised_addrs(listening: &[Multiaddr]) -> Vec<Multiaddr> {
-    let known = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !is_link_local(&ip));
+pub(crate) fn advertised_addrs(listen_addrs: &[Multiaddr]) -> Vec<Multiaddr> {
+    let is_usable = |addr: &&Multiaddr| socket(addr).is_some_and(|(ip, _)| !ip.is_unspecified() && !is_link_local(&ip));
     let loopback = |addr: &Multiaddr| socket(addr).is_some_and(|(ip, _)| ip.is_loopback());
-    let (near, far): (Vec<_>, Vec<_>) = listening.iter().filter(known).cloned().partition(loopback);
-    let mut addrs = if far.is_empty() { near } else { far };
+    let (loopback_addrs, external_addrs): (Vec<_>, Vec<_>) =
+        listen_addrs.iter().filter(is_usable).cloned().partition(loopback);
+    let mut addrs = if external_addrs.is_empty() { loopback_addrs } else { external_addrs };
     addrs.sort();
     addrs.dedup();
     addrs.truncate(ADDRS_MAX);
@@ -215,8 +217,8 @@ mod tests {
     #[test]
     fn loopback_is_advertised_only_where_there_is_nothing_else() {
         let addrs = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Multiaddr>>();
-        let near = addrs(&["/ip4/127.0.0.1/tcp/1"]);
-        assert_eq!(advertised_addrs(&near), near);
+        let loopback_addrs = addrs(&["/ip4/127.0.0.1/tcp/1"]);
+        assert_eq!(advertised_addrs(&loopback_addrs), loopback_addrs);
         let both = addrs(&["/ip4/127.0.0.1/tcp/1", "/ip4/10.0.0.1/tcp/1", "/ip6/fe80::1/tcp/1"]);
         assert_eq!(advertised_addrs(&both), addrs(&["/ip4/10.0.0.1/tcp/1"]));
     }

@@ -134,7 +134,7 @@ const NEXT_VERSION_MARK: [u8; 8] = *b"and next";
 struct AdmissionHello {
     version: u32,
     plane: Plane,
-    secret: bool,
+    has_secret: bool,
     nonce: [u8; 32],
 }
 
@@ -142,12 +142,12 @@ impl AdmissionHello {
     fn of_dialer(plane: Plane, keyring: &Keyring) -> AdmissionHello {
         let mut nonce: [u8; 32] = rand::random();
         nonce[..NEXT_VERSION_MARK.len()].copy_from_slice(&NEXT_VERSION_MARK);
-        AdmissionHello { version: PROTOCOL_PREVIOUS, plane, secret: keyring.secret().is_some(), nonce }
+        AdmissionHello { version: PROTOCOL_PREVIOUS, plane, has_secret: keyring.secret().is_some(), nonce }
     }
 
     fn of_listener(dialer: &AdmissionHello, keyring: &Keyring) -> AdmissionHello {
         let version = if dialer.latest_version() == PROTOCOL_PREVIOUS { PROTOCOL_PREVIOUS } else { PROTOCOL_VERSION };
-        AdmissionHello { version, plane: dialer.plane, secret: keyring.secret().is_some(), nonce: rand::random() }
+        AdmissionHello { version, plane: dialer.plane, has_secret: keyring.secret().is_some(), nonce: rand::random() }
     }
 
     /// The newest protocol version that the sending dialer supports.
@@ -160,7 +160,7 @@ impl AdmissionHello {
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&self.version.to_le_bytes());
         bytes[12] = u8::from(self.plane == Plane::Bulk);
-        bytes[13] = u8::from(self.secret);
+        bytes[13] = u8::from(self.has_secret);
         bytes[14..].copy_from_slice(&self.nonce);
         bytes
     }
@@ -177,12 +177,12 @@ impl AdmissionHello {
             _ => return Err(Refusal::Malformed),
         };
         let nonce = nonce.try_into().map_err(|_| Refusal::Malformed)?;
-        Ok(AdmissionHello { version: u32::from_le_bytes([v0, v1, v2, v3]), plane, secret: secret == 1, nonce })
+        Ok(AdmissionHello { version: u32::from_le_bytes([v0, v1, v2, v3]), plane, has_secret: secret == 1, nonce })
     }
 
     /// Fails if only one side has a secret. Both sides detect this, so no refusal is sent.
     fn check_secret(&self, theirs: &AdmissionHello) -> Result<(), Refusal> {
-        match (self.secret, theirs.secret) {
+        match (self.has_secret, theirs.has_secret) {
             (true, false) => Err(Refusal::TheyAreInsecure),
             (false, true) => Err(Refusal::SecretNeeded),
             _ => Ok(()),
@@ -226,7 +226,8 @@ impl Transcript<'_> {
     }
 
     async fn prove(&self, io: &mut (impl AsyncWrite + Unpin), prover: Prover) -> io::Result<()> {
-        let proof = Proof { grant: self.keyring.own().grant, signature: self.keyring.sign(&self.statement(prover)) };
+        let proof =
+            Proof { grant: self.keyring.credentials().grant, signature: self.keyring.sign(&self.statement(prover)) };
         let body = postcard::to_stdvec(&proof).map_err(io::Error::other)?;
         let length = u8::try_from(body.len()).map_err(io::Error::other)?;
         write_message(io, PROOF, &[&[length], body.as_slice()].concat()).await
@@ -278,7 +279,7 @@ async fn expect(io: &mut (impl AsyncRead + Unpin), kind: u8, keyring: &Keyring) 
     let refusal = match read_bytes(io).await? {
         [got] if got == kind => return Ok(()),
         [REFUSED] => match REASONS.get(usize::from(read_bytes::<32>(io).await?[0])) {
-            None | Some(Refusal::Unproven) if keyring.own().grant.is_some() => Refusal::WrongTicket,
+            None | Some(Refusal::Unproven) if keyring.credentials().grant.is_some() => Refusal::WrongTicket,
             None | Some(Refusal::Unproven) => Refusal::WrongSecret,
             Some(reason) => *reason,
         },
@@ -305,20 +306,21 @@ async fn read_hello(io: &mut (impl AsyncRead + Unpin)) -> Result<AdmissionHello,
 /// Runs the dialer's part. Calls `admit` when the listener may open streams.
 pub(crate) async fn dial(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    parties: &HandshakePeers<'_>,
+    peers: &HandshakePeers<'_>,
     plane: Plane,
     admit: impl FnOnce(Admitted),
 ) -> Result<(), AdmitError> {
-    let HandshakePeers { keyring, me, peer } = *parties;
-    let mine = AdmissionHello::of_dialer(plane, keyring);
-    write_hello(io, &mine).await?;
+    let HandshakePeers { keyring, me, peer } = *peers;
+    let local_hello = AdmissionHello::of_dialer(plane, keyring);
+    write_hello(io, &local_hello).await?;
     let theirs = read_hello(io).await?;
     let version = theirs.version;
     if !(PROTOCOL_PREVIOUS..=PROTOCOL_VERSION).contains(&version) {
         return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: version }.into());
     }
-    mine.check_secret(&theirs)?;
-    let transcript = Transcript { keyring, plane, version, dialer: (me, mine.nonce), listener: (peer, theirs.nonce) };
+    local_hello.check_secret(&theirs)?;
+    let transcript =
+        Transcript { keyring, plane, version, dialer: (me, local_hello.nonce), listener: (peer, theirs.nonce) };
     transcript.prove(io, Prover::Dialer).await?;
     admit(transcript.verify(io, Prover::Listener).await?);
     write_message(io, WELCOME, &[0; 32]).await?;
@@ -328,20 +330,21 @@ pub(crate) async fn dial(
 /// Runs the listener's part. Calls `admit` when the dialer may open streams.
 pub(crate) async fn listen(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    parties: &HandshakePeers<'_>,
+    peers: &HandshakePeers<'_>,
     admit: impl FnOnce(Admitted),
 ) -> Result<Plane, AdmitError> {
-    let HandshakePeers { keyring, me, peer } = *parties;
+    let HandshakePeers { keyring, me, peer } = *peers;
     let theirs = read_hello(io).await?;
-    let mine = AdmissionHello::of_listener(&theirs, keyring);
-    write_hello(io, &mine).await?;
-    let AdmissionHello { version, plane, .. } = mine;
+    let local_hello = AdmissionHello::of_listener(&theirs, keyring);
+    write_hello(io, &local_hello).await?;
+    let AdmissionHello { version, plane, .. } = local_hello;
     let latest = theirs.latest_version();
     if !(theirs.version..=latest).contains(&version) {
         return Err(Refusal::Version { ours: PROTOCOL_VERSION, theirs: latest }.into());
     }
-    mine.check_secret(&theirs)?;
-    let transcript = Transcript { keyring, plane, version, dialer: (peer, theirs.nonce), listener: (me, mine.nonce) };
+    local_hello.check_secret(&theirs)?;
+    let transcript =
+        Transcript { keyring, plane, version, dialer: (peer, theirs.nonce), listener: (me, local_hello.nonce) };
     let admitted = transcript.verify(io, Prover::Dialer).await?;
     transcript.prove(io, Prover::Listener).await?;
     read_welcome(io, keyring).await?;

@@ -17,25 +17,25 @@ struct Outcome {
     listener_admits: bool,
 }
 
-async fn run(dialer: Option<&ClusterSecret>, listener: Option<&ClusterSecret>, known_as: NodeId) -> Outcome {
-    let (near, far) = tokio::io::duplex(64);
-    let (mut near, mut far) = (near.compat(), far.compat());
-    let (admits, accepts) = (Cell::new(false), Cell::new(false));
+async fn run(dialer: Option<&ClusterSecret>, listener: Option<&ClusterSecret>, seen_dialer_id: NodeId) -> Outcome {
+    let (dialer_io, listener_io) = tokio::io::duplex(64);
+    let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
+    let (dialer_admits, listener_admits) = (Cell::new(false), Cell::new(false));
     let (dialer, listener) = (Keyring::new(dialer.cloned()), Keyring::new(listener.cloned()));
-    let here = HandshakePeers { keyring: &dialer, me: DIALER, peer: LISTENER };
-    let there = HandshakePeers { keyring: &listener, me: LISTENER, peer: known_as };
+    let dialer_peers = HandshakePeers { keyring: &dialer, me: DIALER, peer: LISTENER };
+    let listener_peers = HandshakePeers { keyring: &listener, me: LISTENER, peer: seen_dialer_id };
     let dialing = async {
-        let outcome = dial(&mut near, &here, Plane::Bulk, |_| admits.set(true)).await;
-        drop(near);
+        let outcome = dial(&mut dialer_io, &dialer_peers, Plane::Bulk, |_| dialer_admits.set(true)).await;
+        drop(dialer_io);
         outcome
     };
     let listening = async {
-        let outcome = listen(&mut far, &there, |_| accepts.set(true)).await;
-        drop(far);
+        let outcome = listen(&mut listener_io, &listener_peers, |_| listener_admits.set(true)).await;
+        drop(listener_io);
         outcome
     };
     let (dialer, listener) = tokio::join!(dialing, listening);
-    Outcome { dialer, listener, dialer_admits: admits.get(), listener_admits: accepts.get() }
+    Outcome { dialer, listener, dialer_admits: dialer_admits.get(), listener_admits: listener_admits.get() }
 }
 
 fn refusal<T: fmt::Debug>(outcome: Result<T, AdmitError>) -> Refusal {
@@ -92,65 +92,66 @@ async fn a_proof_for_another_identity_is_rejected() {
 #[tokio::test]
 async fn a_reflected_proof_is_rejected() {
     let secret = ClusterSecret::generate();
-    let (near, far) = tokio::io::duplex(1024);
-    let mut near = near.compat();
+    let (dialer_io, listener_io) = tokio::io::duplex(1024);
+    let mut dialer_io = dialer_io.compat();
     let echo = tokio::spawn(async move {
-        let (mut read, mut write) = tokio::io::split(far);
+        let (mut read, mut write) = tokio::io::split(listener_io);
         drop(tokio::io::copy(&mut read, &mut write).await);
     });
-    let parties = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: DIALER, peer: LISTENER };
-    let outcome = dial(&mut near, &parties, Plane::Control, |_| panic!("admitted an echo")).await;
+    let peers = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: DIALER, peer: LISTENER };
+    let outcome = dial(&mut dialer_io, &peers, Plane::Control, |_| panic!("admitted an echo")).await;
     assert_eq!(refusal(outcome), Refusal::Unproven);
-    drop(near);
+    drop(dialer_io);
     echo.await.unwrap();
 }
 
 #[tokio::test]
 async fn a_listener_sends_no_proof_to_an_unauthenticated_dialer() {
     let secret = ClusterSecret::generate();
-    let (near, far) = tokio::io::duplex(1024);
-    let (mut near, mut far) = (near.compat(), far.compat());
+    let (dialer_io, listener_io) = tokio::io::duplex(1024);
+    let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
     let listening = tokio::spawn(async move {
-        let parties = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: LISTENER, peer: DIALER };
-        let outcome = listen(&mut far, &parties, |_| panic!("admitted a stranger")).await;
-        drop(far);
+        let peers = HandshakePeers { keyring: &Keyring::new(Some(secret)), me: LISTENER, peer: DIALER };
+        let outcome = listen(&mut listener_io, &peers, |_| panic!("admitted a stranger")).await;
+        drop(listener_io);
         refusal(outcome)
     });
-    let hello = AdmissionHello { version: PROTOCOL_PREVIOUS, plane: Plane::Control, secret: true, nonce: [7; 32] };
-    write_hello(&mut near, &hello).await.unwrap();
+    let hello = AdmissionHello { version: PROTOCOL_PREVIOUS, plane: Plane::Control, has_secret: true, nonce: [7; 32] };
+    write_hello(&mut dialer_io, &hello).await.unwrap();
     let signature = Keyring::new(Some(ClusterSecret::generate())).sign(b"another statement");
     let proof = postcard::to_stdvec(&Proof { grant: None, signature }).unwrap();
-    write_message(&mut near, PROOF, &[&[proof.len() as u8], proof.as_slice()].concat()).await.unwrap();
-    let mut heard = Vec::new();
-    near.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard.len(), HELLO_BYTES + 33);
-    assert_eq!(heard[HELLO_BYTES], REFUSED);
+    write_message(&mut dialer_io, PROOF, &[&[proof.len() as u8], proof.as_slice()].concat()).await.unwrap();
+    let mut received = Vec::new();
+    dialer_io.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received.len(), HELLO_BYTES + 33);
+    assert_eq!(received[HELLO_BYTES], REFUSED);
     assert_eq!(listening.await.unwrap(), Refusal::Unproven);
 }
 
 #[tokio::test]
 async fn a_version_mismatch_is_distinguished_from_another_program() {
-    let hello = AdmissionHello { version: PROTOCOL_VERSION + 1, plane: Plane::Control, secret: false, nonce: [7; 32] };
-    for (said, expected) in [
+    let hello =
+        AdmissionHello { version: PROTOCOL_VERSION + 1, plane: Plane::Control, has_secret: false, nonce: [7; 32] };
+    for (input, expected) in [
         (hello.encode().to_vec(), Refusal::Version { ours: PROTOCOL_VERSION, theirs: PROTOCOL_VERSION + 1 }),
         (vec![b'x'; HELLO_BYTES], Refusal::Malformed),
     ] {
-        let (near, far) = tokio::io::duplex(1024);
-        let (mut near, mut far) = (near.compat(), far.compat());
-        near.write_all(&said).await.unwrap();
-        let parties = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
-        assert_eq!(refusal(listen(&mut far, &parties, |_| ()).await), expected);
+        let (dialer_io, listener_io) = tokio::io::duplex(1024);
+        let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
+        dialer_io.write_all(&input).await.unwrap();
+        let peers = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+        assert_eq!(refusal(listen(&mut listener_io, &peers, |_| ()).await), expected);
     }
 }
 
 #[tokio::test]
 async fn a_truncated_hello_is_an_io_error() {
-    let (near, far) = tokio::io::duplex(1024);
-    let (mut near, mut far) = (near.compat(), far.compat());
-    near.write_all(&MAGIC).await.unwrap();
-    drop(near);
-    let parties = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
-    assert!(matches!(listen(&mut far, &parties, |_| ()).await, Err(AdmitError::Io(_))));
+    let (dialer_io, listener_io) = tokio::io::duplex(1024);
+    let (mut dialer_io, mut listener_io) = (dialer_io.compat(), listener_io.compat());
+    dialer_io.write_all(&MAGIC).await.unwrap();
+    drop(dialer_io);
+    let peers = HandshakePeers { keyring: &Keyring::new(None), me: LISTENER, peer: DIALER };
+    assert!(matches!(listen(&mut listener_io, &peers, |_| ()).await, Err(AdmitError::Io(_))));
 }
 
 fn ticket(secret: &ClusterSecret) -> ClusterSecret {
@@ -175,10 +176,10 @@ async fn a_ticket_stands_in_for_the_secret_of_its_own_cluster_on_either_side() {
 #[test]
 fn the_listener_chooses_the_latest_protocol_of_both() {
     let keyring = Keyring::new(Some(ClusterSecret::generate()));
-    let own = AdmissionHello::of_dialer(Plane::Control, &keyring);
+    let local_hello = AdmissionHello::of_dialer(Plane::Control, &keyring);
     let answer = |dialer: AdmissionHello| AdmissionHello::of_listener(&dialer, &keyring).version;
-    assert_eq!(answer(own), PROTOCOL_VERSION);
-    assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..own }), PROTOCOL_VERSION);
+    assert_eq!(answer(local_hello), PROTOCOL_VERSION);
+    assert_eq!(answer(AdmissionHello { version: PROTOCOL_VERSION, ..local_hello }), PROTOCOL_VERSION);
     // The previous release names the protocol before its own, and marks its nonce.
-    assert_eq!(answer(AdmissionHello { version: PROTOCOL_PREVIOUS - 1, ..own }), PROTOCOL_PREVIOUS);
+    assert_eq!(answer(AdmissionHello { version: PROTOCOL_PREVIOUS - 1, ..local_hello }), PROTOCOL_PREVIOUS);
 }

@@ -53,7 +53,7 @@ impl BlockShape {
     }
 
     fn nbytes(&self) -> Option<u64> {
-        self.buffers.iter().try_fold(self.head, |sum, &length| sum.checked_add(length))
+        self.buffers.iter().try_fold(self.head, |checksum, &length| checksum.checked_add(length))
     }
 }
 
@@ -69,27 +69,34 @@ pub(crate) struct BlockHeader {
 pub(crate) enum ReceivedBlock {
     Valid(Encoded),
     /// The checksum does not match the bytes. The next block can still be read.
-    Damaged,
+    Corrupt,
 }
 
 /// A stream of headers and blocks, with a stall timeout on each operation.
 pub(crate) struct BlockStream<S> {
     io: BufReader<S>,
     /// The write buffer, which coalesces small parts.
-    out: Vec<u8>,
+    write_buffer: Vec<u8>,
     /// A reusable buffer for headers.
     header: Vec<u8>,
     /// The number of bytes since the last yield.
     bytes_since_yield: usize,
     /// False if checksums are disabled, and sent as 0.
     has_checksums: bool,
-    stall: Duration,
+    stall_timeout: Duration,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
-    pub(crate) fn new(io: S, stall: Duration) -> BlockStream<S> {
+    pub(crate) fn new(io: S, stall_timeout: Duration) -> BlockStream<S> {
         let io = BufReader::with_capacity(READ_AHEAD, io);
-        BlockStream { io, out: Vec::new(), header: Vec::new(), bytes_since_yield: 0, has_checksums: true, stall }
+        BlockStream {
+            io,
+            write_buffer: Vec::new(),
+            header: Vec::new(),
+            bytes_since_yield: 0,
+            has_checksums: true,
+            stall_timeout,
+        }
     }
 
     /// Disables checksums. The underlying stream must detect corruption itself, and the peer must disable them too.
@@ -109,8 +116,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         if self.header.len() > HEADER_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the header is too large"));
         }
-        self.out.extend_from_slice(&(self.header.len() as u32).to_le_bytes());
-        self.out.extend_from_slice(&self.header);
+        self.write_buffer.extend_from_slice(&(self.header.len() as u32).to_le_bytes());
+        self.write_buffer.extend_from_slice(&self.header);
         self.write_if_full().await
     }
 
@@ -119,25 +126,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         let mut crc = Hasher::new();
         for part in std::iter::once(&value.head).chain(&value.buffers) {
             if part.len() <= SMALL_BYTES {
-                self.add_to(&mut crc, part);
-                self.out.extend_from_slice(part);
+                self.update_checksum(&mut crc, part);
+                self.write_buffer.extend_from_slice(part);
                 self.write_if_full().await?;
                 continue;
             }
             self.write_out().await?;
             for chunk in part.chunks(CHUNK_BYTES) {
                 // Checksum each chunk just before writing it, while it is in the CPU cache.
-                self.add_to(&mut crc, chunk);
-                with_stall_timeout(self.stall, self.io.write_all(chunk)).await?;
+                self.update_checksum(&mut crc, chunk);
+                with_stall_timeout(self.stall_timeout, self.io.write_all(chunk)).await?;
                 self.yield_periodically(chunk.len()).await;
             }
         }
-        self.out.extend_from_slice(&crc.finalize().to_le_bytes());
+        self.write_buffer.extend_from_slice(&crc.finalize().to_le_bytes());
         self.write_if_full().await
     }
 
     /// Adds bytes to the checksum of their block.
-    fn add_to(&self, crc: &mut Hasher, bytes: &[u8]) {
+    fn update_checksum(&self, crc: &mut Hasher, bytes: &[u8]) {
         if self.has_checksums {
             crc.update(bytes);
         }
@@ -146,19 +153,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     /// Writes the buffered bytes, and flushes the underlying stream.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.write_out().await?;
-        with_stall_timeout(self.stall, self.io.flush()).await
+        with_stall_timeout(self.stall_timeout, self.io.flush()).await
     }
 
     async fn write_if_full(&mut self) -> io::Result<()> {
-        if self.out.len() >= CHUNK_BYTES { self.write_out().await } else { Ok(()) }
+        if self.write_buffer.len() >= CHUNK_BYTES { self.write_out().await } else { Ok(()) }
     }
 
     /// Writes the buffered bytes without flushing the underlying stream.
     pub(crate) async fn write_out(&mut self) -> io::Result<()> {
-        if !self.out.is_empty() {
-            with_stall_timeout(self.stall, self.io.write_all(&self.out)).await?;
-            self.yield_periodically(self.out.len()).await;
-            self.out.clear();
+        if !self.write_buffer.is_empty() {
+            with_stall_timeout(self.stall_timeout, self.io.write_all(&self.write_buffer)).await?;
+            self.yield_periodically(self.write_buffer.len()).await;
+            self.write_buffer.clear();
         }
         Ok(())
     }
@@ -176,34 +183,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
     /// Writes a single-byte message. The write buffer must be empty.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn write_byte(&mut self, byte: u8) -> io::Result<()> {
-        with_stall_timeout(self.stall, self.io.write_all(&[byte])).await
+        with_stall_timeout(self.stall_timeout, self.io.write_all(&[byte])).await
     }
 
     /// Reads what [`write_byte`](BlockStream::write_byte) wrote.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     pub(crate) async fn read_byte(&mut self) -> io::Result<u8> {
         let mut byte = [0];
-        with_stall_timeout(self.stall, self.io.read_exact(&mut byte)).await?;
+        with_stall_timeout(self.stall_timeout, self.io.read_exact(&mut byte)).await?;
         Ok(byte[0])
     }
 
     /// Waits without a timeout until the stream is readable. Returns false if the peer has closed it.
     pub(crate) async fn wait(&mut self) -> io::Result<bool> {
-        let ahead = std::future::poll_fn(|cx| {
+        let readable = std::future::poll_fn(|cx| {
             std::pin::Pin::new(&mut self.io).poll_fill_buf(cx).map(|filled| filled.map(|bytes| !bytes.is_empty()))
         });
-        ahead.await
+        readable.await
     }
 
     pub(crate) async fn read_header<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let mut length = [0; 4];
-        with_stall_timeout(self.stall, self.io.read_exact(&mut length)).await?;
+        with_stall_timeout(self.stall_timeout, self.io.read_exact(&mut length)).await?;
         let length = u32::from_le_bytes(length) as usize;
         if length > HEADER_BYTES_MAX {
             return Err(invalid_data("a header is too large"));
         }
         self.header.resize(length, 0);
-        with_stall_timeout(self.stall, self.io.read_exact(&mut self.header)).await?;
+        with_stall_timeout(self.stall_timeout, self.io.read_exact(&mut self.header)).await?;
         let header = postcard::from_bytes(&self.header);
         if length > READ_AHEAD {
             // An idle stream does not keep the memory of a large header.
@@ -221,10 +228,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
         for &length in &shape.buffers {
             buffers.push(self.read_part(length, &mut crc).await?);
         }
-        let mut sum = [0; 4];
-        with_stall_timeout(self.stall, self.io.read_exact(&mut sum)).await?;
-        let sound = crc.finalize() == u32::from_le_bytes(sum);
-        Ok(if sound { ReceivedBlock::Valid(Encoded { head, buffers }) } else { ReceivedBlock::Damaged })
+        let mut checksum = [0; 4];
+        with_stall_timeout(self.stall_timeout, self.io.read_exact(&mut checksum)).await?;
+        let is_valid = crc.finalize() == u32::from_le_bytes(checksum);
+        Ok(if is_valid { ReceivedBlock::Valid(Encoded { head, buffers }) } else { ReceivedBlock::Corrupt })
     }
 
     async fn read_part(&mut self, length: u64, crc: &mut Hasher) -> io::Result<Bytes> {
@@ -239,8 +246,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> BlockStream<S> {
             let filled = part.len();
             part.resize(length.min(filled + CHUNK_BYTES), 0);
             let chunk = &mut part[filled..];
-            with_stall_timeout(self.stall, self.io.read_exact(chunk)).await?;
-            self.add_to(crc, chunk);
+            with_stall_timeout(self.stall_timeout, self.io.read_exact(chunk)).await?;
+            self.update_checksum(crc, chunk);
             self.yield_periodically(chunk.len()).await;
         }
         Ok(Bytes::from(part))
@@ -251,9 +258,9 @@ pub(crate) fn invalid_data(why: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Awaits an I/O operation, and fails if it does not complete within `stall`.
+/// Awaits an I/O operation, and fails if it does not complete within `stall_timeout`.
 pub(crate) async fn with_stall_timeout<T>(
-    stall: Duration,
+    stall_timeout: Duration,
     operation: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     let mut operation = std::pin::pin!(operation);
@@ -261,8 +268,8 @@ pub(crate) async fn with_stall_timeout<T>(
     if let Poll::Ready(outcome) = futures::poll!(&mut operation) {
         return outcome;
     }
-    tokio::time::timeout(stall, operation).await.unwrap_or_else(|_| {
-        Err(io::Error::new(io::ErrorKind::TimedOut, format!("the transfer stalled for {} s", stall.as_secs())))
+    tokio::time::timeout(stall_timeout, operation).await.unwrap_or_else(|_| {
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("the transfer stalled for {} s", stall_timeout.as_secs())))
     })
 }
 

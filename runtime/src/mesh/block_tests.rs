@@ -14,15 +14,16 @@ fn task(index: u32) -> TaskId {
 }
 
 fn value(head: usize, buffers: &[usize]) -> Encoded {
-    let fill = |length: usize| Bytes::from((0..length).map(|at| (at * 31 + length) as u8).collect::<Vec<_>>());
+    let fill =
+        |length: usize| Bytes::from((0..length).map(|position| (position * 31 + length) as u8).collect::<Vec<_>>());
     Encoded { head: fill(head), buffers: buffers.iter().map(|&length| fill(length)).collect() }
 }
 
 #[tokio::test]
 async fn blocks_of_every_shape_arrive_as_they_were() {
-    let (near, far) = tokio::io::duplex(10_000);
-    let mut near = BlockStream::new(near.compat(), STALL);
-    let mut far = BlockStream::new(far.compat(), STALL);
+    let (sender, receiver) = tokio::io::duplex(10_000);
+    let mut sender = BlockStream::new(sender.compat(), STALL);
+    let mut receiver = BlockStream::new(receiver.compat(), STALL);
     let values = vec![
         value(0, &[]),
         value(1, &[0]),
@@ -34,28 +35,28 @@ async fn blocks_of_every_shape_arrive_as_they_were() {
     let sending = tokio::spawn(async move {
         for (index, value) in sent.iter().enumerate() {
             let header = BlockHeader { task: task(index as u32), shape: Some(BlockShape::of(value)) };
-            near.write_header(&header).await.unwrap();
-            near.write_block(value).await.unwrap();
+            sender.write_header(&header).await.unwrap();
+            sender.write_block(value).await.unwrap();
         }
-        near.flush().await.unwrap();
+        sender.flush().await.unwrap();
     });
     for (index, expected) in values.iter().enumerate() {
-        assert!(far.wait().await.unwrap());
-        let header: BlockHeader = far.read_header().await.unwrap();
+        assert!(receiver.wait().await.unwrap());
+        let header: BlockHeader = receiver.read_header().await.unwrap();
         assert_eq!(header.task, task(index as u32));
-        let ReceivedBlock::Valid(value) = far.read_block(&header.shape.unwrap(), u64::MAX).await.unwrap() else {
+        let ReceivedBlock::Valid(value) = receiver.read_block(&header.shape.unwrap(), u64::MAX).await.unwrap() else {
             panic!("block {index} is damaged");
         };
         assert_eq!(value, *expected);
     }
     sending.await.unwrap();
-    assert!(!far.wait().await.unwrap());
+    assert!(!receiver.wait().await.unwrap());
 }
 
 #[tokio::test]
 async fn a_corrupt_block_is_detected_and_the_next_is_readable() {
-    let (near, far) = tokio::io::duplex(1 << 20);
-    let mut far = BlockStream::new(far.compat(), STALL);
+    let (sender, receiver) = tokio::io::duplex(1 << 20);
+    let mut receiver = BlockStream::new(receiver.compat(), STALL);
     let (bad, good) = (value(10, &[20]), value(5, &[]));
     let shapes = [BlockShape::of(&bad), BlockShape::of(&good)];
     let mut wire = BlockStream::new(Cursor::new(Vec::new()), STALL);
@@ -64,22 +65,24 @@ async fn a_corrupt_block_is_detected_and_the_next_is_readable() {
     wire.flush().await.unwrap();
     let mut bytes = wire.io.into_inner().into_inner();
     bytes[15] ^= 1;
-    let mut near = near.compat();
-    near.write_all(&bytes).await.unwrap();
-    assert!(matches!(far.read_block(&shapes[0], 1000).await.unwrap(), ReceivedBlock::Damaged));
-    assert!(matches!(far.read_block(&shapes[1], 1000).await.unwrap(), ReceivedBlock::Valid(value) if value == good));
+    let mut sender = sender.compat();
+    sender.write_all(&bytes).await.unwrap();
+    assert!(matches!(receiver.read_block(&shapes[0], 1000).await.unwrap(), ReceivedBlock::Corrupt));
+    assert!(
+        matches!(receiver.read_block(&shapes[1], 1000).await.unwrap(), ReceivedBlock::Valid(value) if value == good)
+    );
 }
 
 #[tokio::test]
 async fn lengths_beyond_the_limits_are_refused_before_anything_is_read() {
-    let (near, far) = tokio::io::duplex(64);
-    let mut far = BlockStream::new(far.compat(), STALL);
-    let mut near = near.compat();
-    near.write_all(&u32::MAX.to_le_bytes()).await.unwrap();
-    assert!(far.read_header::<BlockHeader>().await.is_err());
+    let (sender, receiver) = tokio::io::duplex(64);
+    let mut receiver = BlockStream::new(receiver.compat(), STALL);
+    let mut sender = sender.compat();
+    sender.write_all(&u32::MAX.to_le_bytes()).await.unwrap();
+    assert!(receiver.read_header::<BlockHeader>().await.is_err());
     let shape = BlockShape { head: u64::MAX, buffers: vec![2] };
-    assert!(far.read_block(&shape, u64::MAX).await.is_err());
-    assert!(far.read_block(&BlockShape { head: 11, buffers: Vec::new() }, 10).await.is_err());
+    assert!(receiver.read_block(&shape, u64::MAX).await.is_err());
+    assert!(receiver.read_block(&BlockShape { head: 11, buffers: Vec::new() }, 10).await.is_err());
 }
 
 #[tokio::test]

@@ -60,26 +60,30 @@ pub(crate) async fn fetch(
     if node == shared.node {
         return fetch_local(shared, tasks, on_block).await;
     }
-    let mut left = tasks;
+    let mut remaining = tasks;
     let mut retries = ExchangeRetries::default();
-    while !left.is_empty() {
+    while !remaining.is_empty() {
         let mut lease = shared.pool.lease(shared, node).await?;
-        let (now, later) = left.split_at(left.len().min(REQUEST_TASKS_MAX));
+        let (batch, rest) = remaining.split_at(remaining.len().min(REQUEST_TASKS_MAX));
         let mut reported = 0;
-        let mut count = |task, block| {
+        let mut count_and_forward = |task, block| {
             reported += 1;
             on_block(task, block);
         };
-        match exchange(shared, node, lease.blocks(), &BlockRequest::Get(now.to_vec()), now, &mut count).await {
+        match exchange(shared, node, lease.blocks(), &BlockRequest::Get(batch.to_vec()), batch, &mut count_and_forward)
+            .await
+        {
             Ok(()) => {
                 shared.pool.release(node, lease);
-                left = later;
+                remaining = rest;
             }
             Err(error)
-                if retries.allow(shared, node, lease.is_side_channel(), lease.used, lease.conn(), &error).await =>
+                if retries
+                    .allow(shared, node, lease.is_side_channel(), lease.is_reused, lease.conn(), &error)
+                    .await =>
             {
                 tracing::debug!(%node, %error, "a pooled stream or its connection had died");
-                left = &left[reported..];
+                remaining = &remaining[reported..];
             }
             Err(error) => return Err(broken_connection(node, error)),
         }
@@ -102,14 +106,16 @@ pub(crate) async fn fetch_try(
         let mut lease = shared.pool.lease(shared, node).await?;
         let mut found = None;
         let request = BlockRequest::GetTry { task, attempt };
-        let mut keep = |_, block| found = block;
-        match exchange(shared, node, lease.blocks(), &request, &[task], &mut keep).await {
+        let mut on_block = |_, block| found = block;
+        match exchange(shared, node, lease.blocks(), &request, &[task], &mut on_block).await {
             Ok(()) => {
                 shared.pool.release(node, lease);
                 return Ok(found);
             }
             Err(error)
-                if retries.allow(shared, node, lease.is_side_channel(), lease.used, lease.conn(), &error).await => {}
+                if retries
+                    .allow(shared, node, lease.is_side_channel(), lease.is_reused, lease.conn(), &error)
+                    .await => {}
             Err(error) => return Err(broken_connection(node, error)),
         }
     }
@@ -138,10 +144,10 @@ impl ExchangeRetries {
         error: &io::Error,
     ) -> bool {
         let is_invalid = error.kind() == io::ErrorKind::InvalidData;
-        let is_silent = error.kind() == io::ErrorKind::TimedOut;
-        let is_dead = is_silent && shared.close_if_dead(conn).await;
-        let failed_alone = is_side_channel && conn.is_open() && !is_silent && (is_invalid || !was_used);
-        if failed_alone && !std::mem::replace(&mut self.has_fallen_back, true) {
+        let is_timeout = error.kind() == io::ErrorKind::TimedOut;
+        let is_dead = is_timeout && shared.close_if_dead(conn).await;
+        let only_side_channel_failed = is_side_channel && conn.is_open() && !is_timeout && (is_invalid || !was_used);
+        if only_side_channel_failed && !std::mem::replace(&mut self.has_fallen_back, true) {
             tracing::debug!(%node, %error, "falling back to mesh streams for a while");
             shared.pool.suspend_side_channels(node);
             return true;
@@ -173,8 +179,8 @@ async fn exchange(
                     fetched.fetch_add(value.nbytes(), Ordering::Relaxed);
                     Some(value)
                 }
-                ReceivedBlock::Damaged => {
-                    tracing::warn!(%node, %task, "a block arrived damaged: its checksum does not match");
+                ReceivedBlock::Corrupt => {
+                    tracing::warn!(%node, %task, "received a corrupt block: its checksum does not match");
                     None
                 }
             },
@@ -197,14 +203,14 @@ async fn fetch_local(
     on_block: &mut (dyn FnMut(TaskId, Option<Encoded>) + Send),
 ) -> Result<(), MeshError> {
     let tasks: Arc<[TaskId]> = tasks.into();
-    let mut from = 0;
-    while from < tasks.len() {
-        let group = load_batch(shared.store.clone(), tasks.clone(), from, u64::MAX).await;
-        if group.is_empty() {
+    let mut start = 0;
+    while start < tasks.len() {
+        let batch = load_batch(shared.store.clone(), tasks.clone(), start, u64::MAX).await;
+        if batch.is_empty() {
             return Err(MeshError::Closed);
         }
-        from += group.len();
-        group.into_iter().for_each(|(task, block)| on_block(task, block));
+        start += batch.len();
+        batch.into_iter().for_each(|(task, block)| on_block(task, block));
     }
     Ok(())
 }
@@ -235,7 +241,9 @@ pub(crate) async fn put(shared: &Arc<MeshShared>, node: NodeId, task: TaskId, va
                 return answer.map_err(refused);
             }
             Err(error)
-                if retries.allow(shared, node, lease.is_side_channel(), lease.used, lease.conn(), &error).await => {}
+                if retries
+                    .allow(shared, node, lease.is_side_channel(), lease.is_reused, lease.conn(), &error)
+                    .await => {}
             Err(error) => return Err(broken_connection(node, error)),
         }
     }
@@ -254,14 +262,14 @@ pub(crate) async fn serve(
     if admitted.access() < TERMS.opener {
         return account.report(Offence::Refused, &format_args!("{} does not allow transfers", admitted.access()));
     }
-    let mut blocks = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
+    let mut blocks = Blocks::over(BulkIo::Mesh(stream), shared.limits.stall_timeout);
     loop {
-        let served = serve_request(&shared, &account, &mut blocks).await;
+        let result = serve_request(&shared, &account, &mut blocks).await;
         // Invalid data is certainly the peer's fault only on a mesh stream.
-        if let Some(error) = served.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData) {
+        if let Some(error) = result.as_ref().err().filter(|error| error.kind() == io::ErrorKind::InvalidData) {
             return account.report(Offence::Malformed, error);
         }
-        let outcome = match (served, &conn) {
+        let outcome = match (result, &conn) {
             (Ok(ServeOutcome::Closed), _) => return,
             (Ok(ServeOutcome::Answered), _) => Ok(()),
             #[cfg(target_os = "linux")]
@@ -285,11 +293,11 @@ pub(crate) async fn serve(
 pub(crate) async fn serve_side_channel(
     shared: &MeshShared,
     account: &PeerAccount,
-    mesh: &mut Blocks,
+    mesh_stream: &mut Blocks,
     opening: impl Future<Output = io::Result<BulkIo>>,
 ) -> io::Result<()> {
     let serving = async {
-        let mut blocks = Blocks::on(opening.await?, shared.limits.stall_timeout);
+        let mut blocks = Blocks::over(opening.await?, shared.limits.stall_timeout);
         loop {
             match serve_request(shared, account, &mut blocks).await? {
                 ServeOutcome::Closed => return Ok::<_, io::Error>(()),
@@ -299,10 +307,10 @@ pub(crate) async fn serve_side_channel(
         }
     };
     tokio::select! {
-        served = serving => if let Err(error) = served {
+        result = serving => if let Err(error) = result {
             tracing::debug!(%error, "a side channel failed");
         },
-        _ = mesh.wait() => {}
+        _ = mesh_stream.wait() => {}
     }
     Ok(())
 }
@@ -320,18 +328,18 @@ async fn serve_request(shared: &MeshShared, account: &PeerAccount, blocks: &mut 
     if !blocks.wait().await? {
         return Ok(ServeOutcome::Closed);
     }
-    let _turn = account.reserve_transfer().await;
-    let served = match blocks.read_header().await {
+    let _permit = account.reserve_transfer().await;
+    let result = match blocks.read_header().await {
         Ok(request @ (BlockRequest::SameHost { .. } | BlockRequest::Direct(_))) => {
             Ok(ServeOutcome::SideChannel(request))
         }
         Ok(request) => answer(shared, blocks, request).await.map(|()| ServeOutcome::Answered),
         Err(error) => Err(error),
     };
-    if let Some(error) = served.as_ref().err().filter(|error| error.kind() == io::ErrorKind::TimedOut) {
+    if let Some(error) = result.as_ref().err().filter(|error| error.kind() == io::ErrorKind::TimedOut) {
         account.report(Offence::Stalled, error);
     }
-    served
+    result
 }
 
 /// Answers a request.
@@ -349,7 +357,7 @@ async fn answer(shared: &MeshShared, blocks: &mut Blocks, request: BlockRequest)
         BlockRequest::Put { task, shape } => {
             let answer = match blocks.read_value(&shape, shared.limits.block_bytes_max).await? {
                 ReceivedBlock::Valid(value) => store(shared.store.clone(), task, value).await,
-                ReceivedBlock::Damaged => Err("it arrived damaged: its checksum does not match".to_owned()),
+                ReceivedBlock::Corrupt => Err("the block is corrupt: its checksum does not match".to_owned()),
             };
             blocks.write_header(&answer).await?;
         }
@@ -362,19 +370,20 @@ async fn answer(shared: &MeshShared, blocks: &mut Blocks, request: BlockRequest)
 async fn serve_blocks(shared: &MeshShared, blocks: &mut Blocks, tasks: Vec<TaskId>) -> io::Result<()> {
     let max = shared.limits.block_bytes_max;
     let tasks: Arc<[TaskId]> = tasks.into();
-    let load =
-        |from| (from < tasks.len()).then(|| tokio::spawn(load_batch(shared.store.clone(), tasks.clone(), from, max)));
-    let mut from = 0;
-    let mut next = load(from);
+    let load = |start| {
+        (start < tasks.len()).then(|| tokio::spawn(load_batch(shared.store.clone(), tasks.clone(), start, max)))
+    };
+    let mut start = 0;
+    let mut next = load(start);
     while let Some(loading) = next {
-        let group = loading.await.map_err(io::Error::other)?;
-        if group.is_empty() {
+        let batch = loading.await.map_err(io::Error::other)?;
+        if batch.is_empty() {
             return Err(io::Error::other("the node is being shut down"));
         }
-        from += group.len();
+        start += batch.len();
         // Load the next batch while this one is written.
-        next = load(from);
-        for (task, value) in group {
+        next = load(start);
+        for (task, value) in batch {
             write_answer(shared, blocks, task, value).await?;
         }
     }
@@ -398,38 +407,38 @@ async fn write_answer(
 
 type BlockBatch = Vec<(TaskId, Option<Encoded>)>;
 
-/// Loads blocks starting at index `from`: at least one, and up to [`BATCH_BYTES`] in total. A block larger than `max`
+/// Loads blocks starting at index `start`: at least one, and up to [`BATCH_BYTES`] in total. A block larger than `max`
 /// bytes is reported as absent.
-async fn load_batch(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, from: usize, max: u64) -> BlockBatch {
-    let taking = tokio::task::spawn_blocking(move || {
+async fn load_batch(store: Arc<dyn BlockStore>, tasks: Arc<[TaskId]>, start: usize, max: u64) -> BlockBatch {
+    let load_task = tokio::task::spawn_blocking(move || {
         let mut bytes = 0;
-        let mut group = Vec::new();
-        for &task in &tasks[from..] {
-            let block = take(task, || store.get(task)).filter(|block| block.nbytes() <= max);
+        let mut batch = Vec::new();
+        for &task in &tasks[start..] {
+            let block = load_block(task, || store.get(task)).filter(|block| block.nbytes() <= max);
             bytes += block.as_ref().map_or(0, Encoded::nbytes);
-            group.push((task, block));
+            batch.push((task, block));
             if bytes >= BATCH_BYTES {
                 break;
             }
         }
-        group
+        batch
     });
-    // This fails only when the runtime is being shut down, and then the answer reaches nobody.
-    taking.await.unwrap_or_default()
+    // This fails only during runtime shutdown, when no response can be sent anyway.
+    load_task.await.unwrap_or_default()
 }
 
 /// Loads a block from the store. Encoding runs user code; if that panics, the block is reported as absent.
-fn take(task: TaskId, get: impl FnOnce() -> Option<Encoded>) -> Option<Encoded> {
-    let taken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(get));
-    taken.unwrap_or_else(|_| {
+fn load_block(task: TaskId, get: impl FnOnce() -> Option<Encoded>) -> Option<Encoded> {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(get));
+    result.unwrap_or_else(|_| {
         tracing::error!(%task, "a block could not be encoded: its Serialize panicked");
         None
     })
 }
 
 async fn load_attempt(store: Arc<dyn BlockStore>, task: TaskId, attempt: Attempt) -> Option<Encoded> {
-    let taking = tokio::task::spawn_blocking(move || take(task, || store.get_try(task, attempt)));
-    taking.await.unwrap_or_default()
+    let load_task = tokio::task::spawn_blocking(move || load_block(task, || store.get_try(task, attempt)));
+    load_task.await.unwrap_or_default()
 }
 
 async fn store(store: Arc<dyn BlockStore>, task: TaskId, value: Encoded) -> Result<(), String> {

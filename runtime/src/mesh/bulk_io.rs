@@ -63,9 +63,9 @@ impl AsyncWrite for BulkIo {
 impl Blocks {
     /// A block stream over this transport. A dedicated connection is authenticated end to end and needs no checksums. A
     /// mesh stream may be relayed, and is then only authenticated hop by hop.
-    pub(crate) fn on(io: BulkIo, stall: Duration) -> Blocks {
+    pub(crate) fn over(io: BulkIo, stall_timeout: Duration) -> Blocks {
         let is_direct = matches!(io, BulkIo::Direct(_));
-        let blocks = BlockStream::new(io, stall);
+        let blocks = BlockStream::new(io, stall_timeout);
         if is_direct { blocks.without_checksums() } else { blocks }
     }
 

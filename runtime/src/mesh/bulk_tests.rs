@@ -40,45 +40,45 @@ async fn mesh(stall_timeout: Duration) -> (Mesh, tokio::sync::mpsc::Receiver<Mes
 async fn start_proxy(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multiaddr {
     let (ip, port) = crate::mesh::addr::socket(to).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap();
+    let socket_addr = listener.local_addr().unwrap();
     tokio::spawn(async move {
-        while let Ok((mut near, _)) = listener.accept().await {
-            let mut far = TcpStream::connect((ip, port)).await.unwrap();
+        while let Ok((mut local, _)) = listener.accept().await {
+            let mut remote = TcpStream::connect((ip, port)).await.unwrap();
             let mut is_frozen = is_frozen.clone();
             tokio::spawn(async move {
                 let frozen = async { drop(is_frozen.wait_for(|is_frozen| *is_frozen).await) };
                 tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+                    _ = tokio::io::copy_bidirectional(&mut local, &mut remote) => {}
                     () = frozen => std::future::pending::<()>().await,
                 }
             });
         }
     });
-    crate::mesh::addr::tcp(at.ip(), at.port())
+    crate::mesh::addr::tcp(socket_addr.ip(), socket_addr.port())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_reconnects_after_a_silent_connection_loss() {
     let stall_timeout = Duration::from_secs(3);
-    let ((near, _near_events), (far, _far_events)) = (mesh(stall_timeout).await, mesh(stall_timeout).await);
-    near.join(&far.listen_addrs()[0]).await.unwrap();
+    let ((local, _local_events), (remote, _remote_events)) = (mesh(stall_timeout).await, mesh(stall_timeout).await);
+    local.join(&remote.listen_addrs()[0]).await.unwrap();
     let (freeze, is_frozen) = watch::channel(false);
-    let via = start_proxy(&far.listen_addrs()[0], is_frozen).await;
-    let shared = near.shared().clone();
-    let first = shared.dial(far.node(), vec![via], Plane::Bulk).await.unwrap();
+    let via = start_proxy(&remote.listen_addrs()[0], is_frozen).await;
+    let shared = local.shared().clone();
+    let first = shared.dial(remote.node(), vec![via], Plane::Bulk).await.unwrap();
 
     let tasks = [1, 2, 3].map(|index| TaskId::new(JobId(1), index));
-    let fetched = async |near: &Mesh| {
+    let fetch_all = async |local: &Mesh| {
         let mut blocks = Vec::new();
         let mut on_block = |_, block: Option<Encoded>| blocks.push(block.unwrap().head[0]);
-        let fetching = near.fetch(far.node(), &tasks, &mut on_block);
-        tokio::time::timeout(stall_timeout * 15, fetching).await.expect("the fetch stands still").unwrap();
+        let fetching = local.fetch(remote.node(), &tasks, &mut on_block);
+        tokio::time::timeout(stall_timeout * 15, fetching).await.expect("the fetch timed out").unwrap();
         blocks
     };
-    assert_eq!(fetched(&near).await, [1, 2, 3]);
+    assert_eq!(fetch_all(&local).await, [1, 2, 3]);
     assert!(first.is_open());
     freeze.send_replace(true);
-    assert_eq!(fetched(&near).await, [1, 2, 3]);
+    assert_eq!(fetch_all(&local).await, [1, 2, 3]);
     assert!(!first.is_open(), "it is used again");
-    assert!(shared.table().conn(far.node(), Plane::Bulk).is_some());
+    assert!(shared.table().conn(remote.node(), Plane::Bulk).is_some());
 }

@@ -45,10 +45,10 @@ fn transport_error(addr: Multiaddr, error: &TransportError<io::Error>) -> MeshEr
 /// library ends an OS error with its errno, and libp2p uses a fixed phrase for a timeout.
 fn system_error(error: &(dyn Error + 'static)) -> Option<(io::ErrorKind, String)> {
     let text = root_cause(error);
-    if let Some((_, number)) = text.rsplit_once("(os error ")
-        && let Ok(number) = number.trim_end_matches(')').parse()
+    if let Some((_, errno)) = text.rsplit_once("(os error ")
+        && let Ok(errno) = errno.trim_end_matches(')').parse()
     {
-        return Some((io::Error::from_raw_os_error(number).kind(), text));
+        return Some((io::Error::from_raw_os_error(errno).kind(), text));
     }
     if text.contains("Timeout has been reached") || text.contains("timed out") {
         return Some((io::ErrorKind::TimedOut, "it did not answer in time".to_owned()));
@@ -90,21 +90,21 @@ mod tests {
     #[error("{0}")]
     struct Opaque(io::Error);
 
-    fn wrapped(number: i32) -> io::Error {
-        io::Error::other(Opaque(io::Error::from_raw_os_error(number)))
+    fn wrapped(errno: i32) -> io::Error {
+        io::Error::other(Opaque(io::Error::from_raw_os_error(errno)))
     }
 
     #[test]
     fn the_os_error_is_extracted_from_a_transport_error() {
         let addr: Multiaddr = "/ip4/127.0.0.1/tcp/1".parse().unwrap();
-        let meaning = |number| {
-            let errors = vec![(addr.clone(), TransportError::Other(wrapped(number)))];
+        let classify = |errno| {
+            let errors = vec![(addr.clone(), TransportError::Other(wrapped(errno)))];
             error(&addr, &DialError::Transport(errors))
         };
-        assert!(matches!(meaning(111), MeshError::NobodyListens { .. }));
-        assert!(matches!(meaning(113), MeshError::Unreachable { .. }));
-        assert!(matches!(meaning(110), MeshError::Unreachable { .. }));
-        assert!(matches!(meaning(104), MeshError::NotStarling { .. }));
+        assert!(matches!(classify(111), MeshError::NobodyListens { .. }));
+        assert!(matches!(classify(113), MeshError::Unreachable { .. }));
+        assert!(matches!(classify(110), MeshError::Unreachable { .. }));
+        assert!(matches!(classify(104), MeshError::NotStarling { .. }));
     }
 
     #[test]

@@ -15,28 +15,29 @@ use super::{DownReason, Member, MeshEvent};
 /// Sends events until the receiver is dropped. No events are sent about this node, `me`.
 pub(crate) async fn forward_events(
     mut view: watch::Receiver<Arc<MembersView>>,
-    mut arrivals: mpsc::Receiver<MeshEvent>,
+    mut inbound_events: mpsc::Receiver<MeshEvent>,
     events: mpsc::Sender<MeshEvent>,
     me: NodeId,
 ) {
     let mut reported = BTreeMap::new();
-    let mut compared = Arc::default();
+    let mut last_view = Arc::default();
     loop {
         let arrival = tokio::select! {
             changed = view.changed() => match changed {
                 Ok(()) => None,
                 Err(_) => return,
             },
-            arrival = arrivals.recv() => match arrival {
+            arrival = inbound_events.recv() => match arrival {
                 Some(arrival) => Some(arrival),
                 None => return,
             },
             () = events.closed() => return,
         };
-        let now = view.borrow_and_update().clone();
-        let news = if Arc::ptr_eq(&now, &compared) { Vec::new() } else { diff_members(&mut reported, &now, me) };
-        compared = now;
-        for event in news.into_iter().chain(arrival) {
+        let current = view.borrow_and_update().clone();
+        let changes =
+            if Arc::ptr_eq(&current, &last_view) { Vec::new() } else { diff_members(&mut reported, &current, me) };
+        last_view = current;
+        for event in changes.into_iter().chain(arrival) {
             if events.send(event).await.is_err() {
                 return;
             }
@@ -45,15 +46,15 @@ pub(crate) async fn forward_events(
 }
 
 /// The events that lead from the reported members to the current ones.
-fn diff_members(reported: &mut BTreeMap<NodeId, Arc<Member>>, now: &MembersView, me: NodeId) -> Vec<MeshEvent> {
-    let gone: Vec<_> = reported.keys().filter(|node| !now.members.contains_key(node)).copied().collect();
+fn diff_members(reported: &mut BTreeMap<NodeId, Arc<Member>>, current: &MembersView, me: NodeId) -> Vec<MeshEvent> {
+    let removed: Vec<_> = reported.keys().filter(|node| !current.members.contains_key(node)).copied().collect();
     let mut events = Vec::new();
-    for node in gone {
+    for node in removed {
         reported.remove(&node);
-        let reason = now.down.get(&node).map_or(DownReason::Silent, |down| down.reason);
+        let reason = current.down.get(&node).map_or(DownReason::Silent, |down| down.reason);
         events.push(MeshEvent::MemberDown { node, reason });
     }
-    for (node, member) in &now.members {
+    for (node, member) in &current.members {
         if *node != me && reported.get(node) != Some(member) {
             reported.insert(*node, member.clone());
             events.push(MeshEvent::MemberUp(Member::clone(member)));
@@ -65,7 +66,7 @@ fn diff_members(reported: &mut BTreeMap<NodeId, Arc<Member>>, now: &MembersView,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::shared::Down;
+    use crate::mesh::shared::DownRecord;
     use crate::mesh::{MemberInfo, Role};
 
     fn member(id: u8, incarnation: u64) -> (NodeId, Member) {
@@ -80,24 +81,25 @@ mod tests {
         down: &[(u8, DownReason)],
     ) -> String {
         let members = members.iter().map(|(node, member)| (*node, Arc::new(member.clone()))).collect();
-        let down = down.iter().map(|(id, reason)| (NodeId([*id; 32]), Down { reason: *reason, has_ended: false }));
+        let down =
+            down.iter().map(|(id, reason)| (NodeId([*id; 32]), DownRecord { reason: *reason, has_ended: false }));
         let down = down.collect();
         let events = diff_members(reported, &MembersView { members, down }, NodeId([1; 32]));
-        let words = events.iter().map(|event| match event {
+        let descriptions = events.iter().map(|event| match event {
             MeshEvent::MemberUp(member) => format!("+{}@{}", member.node.0[0], member.incarnation),
             MeshEvent::MemberDown { node, reason } => format!("-{} {reason:?}", node.0[0]),
             other => panic!("unexpected {other:?}"),
         });
-        words.collect::<Vec<_>>().join(", ")
+        descriptions.collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn each_change_is_reported_once_except_for_this_node() {
-        let mut known = BTreeMap::new();
-        assert_eq!(reported(&mut known, &[member(1, 1), member(2, 1)], &[]), "+2@1");
-        assert_eq!(reported(&mut known, &[member(1, 2), member(2, 1)], &[]), "");
-        assert_eq!(reported(&mut known, &[member(1, 1), member(2, 5), member(3, 1)], &[]), "+2@5, +3@1");
-        assert_eq!(reported(&mut known, &[member(3, 1)], &[(2, DownReason::Left)]), "-2 Left");
-        assert_eq!(reported(&mut known, &[], &[]), "-3 Silent");
+        let mut state = BTreeMap::new();
+        assert_eq!(reported(&mut state, &[member(1, 1), member(2, 1)], &[]), "+2@1");
+        assert_eq!(reported(&mut state, &[member(1, 2), member(2, 1)], &[]), "");
+        assert_eq!(reported(&mut state, &[member(1, 1), member(2, 5), member(3, 1)], &[]), "+2@5, +3@1");
+        assert_eq!(reported(&mut state, &[member(3, 1)], &[(2, DownReason::Left)]), "-2 Left");
+        assert_eq!(reported(&mut state, &[], &[]), "-3 Silent");
     }
 }

@@ -42,13 +42,13 @@ fn node(number: u8) -> NodeId {
 }
 
 decoder!(handshake, "handshake", {
-    let mut said = vec![Vec::new()];
+    let mut samples = vec![Vec::new()];
     for _ in 0..3 {
-        said = said.iter().flat_map(|heard| answers_to(heard)).collect();
-        said.sort_by_key(Vec::len);
-        said.dedup_by_key(|bytes| (bytes.len(), bytes.get(8).copied()));
+        samples = samples.iter().flat_map(|input| answers_to(input)).collect();
+        samples.sort_by_key(Vec::len);
+        samples.dedup_by_key(|bytes| (bytes.len(), bytes.get(8).copied()));
     }
-    said
+    samples
 });
 
 fn handshake(bytes: &[u8]) {
@@ -56,14 +56,14 @@ fn handshake(bytes: &[u8]) {
 }
 
 /// The output of dialers and listeners that receive these bytes. Nonces are random, so no input is ever admitted.
-fn answers_to(heard: &[u8]) -> Vec<Vec<u8>> {
+fn answers_to(input: &[u8]) -> Vec<Vec<u8>> {
     let answers = KEYRINGS.iter().flat_map(|keyring| {
-        let parties = HandshakePeers { keyring, me: node(0), peer: node(1) };
+        let peers = HandshakePeers { keyring, me: node(0), peer: node(1) };
         let admit = |_| panic!("a recorded handshake was admitted");
         let (mut dialer, mut listener) = (Vec::new(), Vec::new());
         futures::executor::block_on(async {
-            assert!(admission::dial(&mut stream(heard, &mut dialer), &parties, Plane::Control, admit).await.is_err());
-            assert!(admission::listen(&mut stream(heard, &mut listener), &parties, admit).await.is_err());
+            assert!(admission::dial(&mut stream(input, &mut dialer), &peers, Plane::Control, admit).await.is_err());
+            assert!(admission::listen(&mut stream(input, &mut listener), &peers, admit).await.is_err());
         });
         [dialer, listener]
     });
@@ -89,7 +89,7 @@ fn link_frames(bytes: &[u8]) {
         let mut link = link::spawn(
             io,
             node(1),
-            KEYRINGS[0].own(),
+            KEYRINGS[0].credentials(),
             PeerAccount::default(),
             LIMITS,
             CancellationToken::new(),
@@ -152,12 +152,12 @@ fn peer_sessions() -> Vec<Vec<u8>> {
         _ => None,
     });
     let suspect = State::Suspect { accuser: 1, hung_up: false, slowness: 1 };
-    let news = [State::Alive, suspect, State::Down(Departure::Silent)].map(|state| {
+    let updates = [State::Alive, suspect, State::Down(Departure::Silent)].map(|state| {
         Message::News(members.iter().map(|ident| Report { ident: ident.clone(), version: 0, state }).collect())
     });
-    let sound: Vec<_> = sent.chain(news).map(|message| (0_u8, 5_u8, PeerMsg::Gossip(message))).collect();
-    let others = invent().into_iter().map(PeerMsg::Gossip).chain(invent()).map(|message| (1, 20, message));
-    let mut samples = sessions(&sound, &others.collect::<Vec<_>>());
+    let valid: Vec<_> = sent.chain(updates).map(|message| (0_u8, 5_u8, PeerMsg::Gossip(message))).collect();
+    let arbitrary = invent().into_iter().map(PeerMsg::Gossip).chain(invent()).map(|message| (1, 20, message));
+    let mut samples = sessions(&valid, &arbitrary.collect::<Vec<_>>());
     // A rotation has its replaced authorities, and the variant with a new secret.
     let rotation = (vec![secret().authority()], 0_u8, "x".repeat(64));
     let rotated =
@@ -179,7 +179,11 @@ decoder!(
 fn relay_headers(bytes: &[u8]) {
     futures::executor::block_on(async {
         drop(relay::read_header::<RelayHeader>(&mut &*bytes).await);
-        drop(relay::read_header::<Admitted>(&mut &*bytes).await.map(|peer| peer.via_relay(KEYRINGS[1].own()).access()));
+        drop(
+            relay::read_header::<Admitted>(&mut &*bytes)
+                .await
+                .map(|peer| peer.via_relay(KEYRINGS[1].credentials()).access()),
+        );
     });
 }
 
@@ -216,18 +220,18 @@ async fn block_samples() -> io::Result<Vec<Vec<u8>>> {
     for (request, value) in
         invent::<BlockRequest>().iter().zip(values().iter().flat_map(|value| value.encode()).cycle())
     {
-        let (mut asked, mut answered) = (Vec::new(), Vec::new());
-        let mut requests = BlockStream::new(stream(&[], &mut asked), STALL);
+        let (mut request_bytes, mut response_bytes) = (Vec::new(), Vec::new());
+        let mut requests = BlockStream::new(stream(&[], &mut request_bytes), STALL);
         requests.write_header(&BlockRequest::Put { task, shape: BlockShape::of(&value) }).await?;
         requests.write_block(&value).await?;
         requests.write_header(request).await?;
         requests.flush().await?;
-        let mut answers = BlockStream::new(stream(&[], &mut answered), STALL);
+        let mut answers = BlockStream::new(stream(&[], &mut response_bytes), STALL);
         answers.write_header(&BlockHeader { task, shape: Some(BlockShape::of(&value)) }).await?;
         answers.write_block(&value).await?;
         answers.flush().await?;
         drop((requests, answers));
-        samples.extend([asked, answered]);
+        samples.extend([request_bytes, response_bytes]);
     }
     Ok(samples)
 }

@@ -27,12 +27,12 @@ mod tests {
     /// True if huge pages were requested for this address.
     fn is_advised(address: usize) -> bool {
         let number = |text: &str| usize::from_str_radix(text, 16).ok();
-        let mut is_member = false;
+        let mut is_in_mapping = false;
         for line in std::fs::read_to_string("/proc/self/smaps").unwrap().lines() {
             let range = line.split(' ').next().and_then(|range| range.split_once('-'));
             if let Some((Some(from), Some(to))) = range.map(|(from, to)| (number(from), number(to))) {
-                is_member = (from..to).contains(&address);
-            } else if is_member && let Some(flags) = line.strip_prefix("VmFlags:") {
+                is_in_mapping = (from..to).contains(&address);
+            } else if is_in_mapping && let Some(flags) = line.strip_prefix("VmFlags:") {
                 return flags.split_whitespace().any(|flag| flag == "hg");
             }
         }

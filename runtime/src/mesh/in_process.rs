@@ -43,30 +43,30 @@ pub(super) fn register(mesh: &Arc<MeshShared>) {
 }
 
 /// Opens a link to a node of this process. `None` if there is no such node that has admitted this one.
-pub(super) async fn open(own: &MeshShared, node: NodeId, hello: &Bytes, terms: LinkTerms) -> Option<Link> {
+pub(super) async fn open(local: &MeshShared, node: NodeId, hello: &Bytes, terms: LinkTerms) -> Option<Link> {
     let (peer, runtime) = meshes().iter().flatten().find_map(|(mesh, runtime)| {
         let mesh = mesh.upgrade().filter(|mesh| mesh.node == node && !mesh.drain.is_cancelled())?;
         Some((mesh, runtime.clone()))
     })?;
-    if !own.table().has_control(node) || own.drain.is_cancelled() || hello.len() > own.limits.frame_bytes_max {
+    if !local.table().has_control(node) || local.drain.is_cancelled() || hello.len() > local.limits.frame_bytes_max {
         return None;
     }
-    terms.check(node, peer.keyring().own()).ok()?;
+    terms.check(node, peer.keyring().credentials()).ok()?;
     let mut view = peer.view.subscribe();
-    let introduced = view.wait_for(|view| view.members.contains_key(&own.node));
+    let introduced = view.wait_for(|view| view.members.contains_key(&local.node));
     drop(tokio::time::timeout(INTRODUCTION_TIMEOUT, introduced).await.ok()?.ok()?);
-    connect(own, &peer, &runtime, hello.clone()).await
+    connect(local, &peer, &runtime, hello.clone()).await
 }
 
 /// Opens a link to `peer`, which runs on `runtime` and may be this node itself. `None` if it has ended.
-pub(super) async fn connect(own: &MeshShared, peer: &MeshShared, runtime: &Handle, hello: Bytes) -> Option<Link> {
-    let (near, far) = tokio::io::duplex(PIPE_BYTES);
+pub(super) async fn connect(local: &MeshShared, peer: &MeshShared, runtime: &Handle, hello: Bytes) -> Option<Link> {
+    let (local_end, peer_end) = tokio::io::duplex(PIPE_BYTES);
     let link = {
         let _entered = runtime.enter();
-        peer.link(far.compat(), own.node, own.keyring().own(), PeerAccount::default())
+        peer.link(peer_end.compat(), local.node, local.keyring().credentials(), PeerAccount::default())
     };
-    peer.arrivals.send(MeshEvent::Link { link, hello }).await.ok()?;
+    peer.inbound_events.send(MeshEvent::Link { link, hello }).await.ok()?;
     // The link needs the connection, by which the two nodes know each other.
-    let usage = own.table().conn(peer.node, Plane::Control).map_or_else(ConnUsage::new, |conn| conn.usage);
-    Some(own.link(usage.count(near.compat()), peer.node, peer.keyring().own(), PeerAccount::default()))
+    let usage = local.table().conn(peer.node, Plane::Control).map_or_else(ConnUsage::new, |conn| conn.usage);
+    Some(local.link(usage.count(local_end.compat()), peer.node, peer.keyring().credentials(), PeerAccount::default()))
 }

@@ -49,7 +49,7 @@ const LARGE_BYTES: usize = 128 * 1024;
 const STALL_STEPS: u32 = 8;
 
 /// The largest number of batches that wait for the receiver. A batch has the frames of one read, or one large frame.
-const BATCHES_WAITING: usize = 16;
+const QUEUED_BATCHES_MAX: usize = 16;
 
 /// The time that a link has to write its queued frames while it is being closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,12 +72,12 @@ impl Link {
         self.rx.peer.access()
     }
 
-    /// The ticket on which that access rests. `None` if it rests on the secret.
+    /// The ticket with which the peer authenticated. `None` if it used the secret.
     pub fn ticket(&self) -> Option<TicketId> {
         self.rx.peer.grant.map(|grant| grant.id)
     }
 
-    /// True if a relay that has only a ticket carries the link. It may have invented the [ticket](Link::ticket).
+    /// True if the link's relay has only a ticket. The [ticket](Link::ticket) that it reports may be forged.
     pub fn is_relayed_by_ticket(&self) -> bool {
         self.rx.peer.is_unverified
     }
@@ -116,7 +116,7 @@ pub(crate) struct LinkLimits {
     pub(crate) queue_bytes: usize,
     /// The timeout for each chunk of a large frame.
     pub(crate) stall_timeout: Duration,
-    /// True if large frames count for the peer's account.
+    /// True if large frames are charged to the peer's account.
     pub(crate) shares_memory: bool,
 }
 
@@ -133,8 +133,8 @@ pub struct LinkSender {
 }
 
 impl LinkSender {
-    /// Queues a frame, and waits while the queue is full. `Ok` does not mean that the frame has arrived. The frames of
-    /// one sender leave in their order; those that several clones send at the same time leave in any order.
+    /// Queues a frame, and waits while the queue is full. `Ok` does not mean that the frame has arrived. Frames of one
+    /// sender are sent in order; concurrent sends from several clones are unordered.
     pub async fn send(&self, frame: Bytes) -> Result<(), LinkError> {
         let permits = self.permits(&frame)?;
         let permit = self.capacity.clone().acquire_many_owned(permits).await.map_err(|_| LinkError::Closed)?;
@@ -178,11 +178,11 @@ impl LinkSender {
 #[derive(Debug, Default)]
 struct FrameBatch {
     frames: Vec<Bytes>,
-    _of_link: Option<OwnedSemaphorePermit>,
-    of_peer: Option<OwnedSemaphorePermit>,
+    _link_permit: Option<OwnedSemaphorePermit>,
+    peer_permit: Option<OwnedSemaphorePermit>,
 }
 
-/// A large frame that counts for its peer's account until it is dropped.
+/// A large frame that is charged to its peer's account until it is dropped.
 struct CountedFrame {
     frame: Bytes,
     _permit: OwnedSemaphorePermit,
@@ -232,7 +232,7 @@ impl LinkReceiver {
         let batch = self.batches.recv().await?;
         self.batch = batch.frames.into();
         let frame = self.batch.pop_front()?;
-        Some(match batch.of_peer {
+        Some(match batch.peer_permit {
             Some(permit) => Bytes::from_owner(CountedFrame { frame, _permit: permit }),
             None => frame,
         })
@@ -248,16 +248,16 @@ pub(crate) fn spawn(
     account: PeerAccount,
     limits: LinkLimits,
     cancel: CancellationToken,
-    on: &TaskTracker,
+    tasks: &TaskTracker,
 ) -> Link {
     let (read, write) = io.split();
     let (queue, queued) = mpsc::channel(limits.queue_frames);
-    let (batches_tx, batches) = mpsc::channel(BATCHES_WAITING);
+    let (batches_tx, batches) = mpsc::channel(QUEUED_BATCHES_MAX);
     let capacity_max = u32::try_from(limits.queue_bytes / 1024).unwrap_or(u32::MAX).max(1);
     let capacity = Arc::new(Semaphore::new(capacity_max as usize));
     // However the reader exits, stop the writer too: one of the two ends no longer receives.
-    let ended = cancel.child_token();
-    on.spawn(write_task(write, queued, capacity.clone(), ended.clone()));
+    let stop_writer = cancel.child_token();
+    tasks.spawn(write_task(write, queued, capacity.clone(), stop_writer.clone()));
     let rx = LinkReceiver {
         batches,
         batch: VecDeque::new(),
@@ -265,7 +265,7 @@ pub(crate) fn spawn(
         account: account.clone(),
         _counted: account.count_link(),
     };
-    on.spawn(async move {
+    tasks.spawn(async move {
         let reading = read_frames(read, &batches_tx, &account, limits);
         let outcome = tokio::select! {
             outcome = reading => outcome,
@@ -275,7 +275,7 @@ pub(crate) fn spawn(
         if let Err(error) = outcome {
             tracing::debug!(%peer, %error, "a link broke");
         }
-        ended.cancel();
+        stop_writer.cancel();
     });
     let tx = LinkSender { queue, capacity, capacity_max, frame_bytes_max: limits.frame_bytes_max };
     Link { peer, tx, rx }
@@ -312,13 +312,13 @@ async fn read_frames(
             return Err(io::ErrorKind::InvalidData.into());
         }
         if next_length > LARGE_BYTES {
-            let of_link = memory.clone().acquire_many_owned(frame_permits(next_length)).await.ok();
-            let of_peer = if limits.shares_memory { account.reserve_frame(next_length).await } else { None };
+            let link_permit = memory.clone().acquire_many_owned(frame_permits(next_length)).await.ok();
+            let peer_permit = if limits.shares_memory { account.reserve_frame(next_length).await } else { None };
             // The buffer holds only part of this frame, and nothing of the next.
             let read = read_large(&mut io, &buffer[4..], next_length, account, limits.stall_timeout);
             let frames = vec![read.await?];
             buffer.clear();
-            if batches.send(FrameBatch { frames, _of_link: of_link, of_peer }).await.is_err() {
+            if batches.send(FrameBatch { frames, _link_permit: link_permit, peer_permit }).await.is_err() {
                 return Ok(());
             }
             continue;
@@ -334,14 +334,14 @@ async fn read_frames(
 /// Reads the rest of a large frame. It gets a buffer of its own, so that the link does not keep that memory.
 async fn read_large(
     io: &mut ReadHalf<impl Io>,
-    beginning: &[u8],
+    prefix: &[u8],
     length: usize,
     account: &PeerAccount,
     stall_timeout: Duration,
 ) -> io::Result<Bytes> {
     let mut frame = Vec::new();
     frame.try_reserve_exact(length)?;
-    frame.extend_from_slice(beginning);
+    frame.extend_from_slice(prefix);
     while frame.len() < length {
         let filled = frame.len();
         frame.resize(length.min(filled + LARGE_BYTES), 0);
@@ -376,7 +376,7 @@ async fn write_task(
     cancel: CancellationToken,
 ) {
     // Queued frames are still written after the cancellation, but a peer that does not read cannot delay the end.
-    let overdue = async {
+    let drain_deadline = async {
         cancel.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
@@ -386,7 +386,7 @@ async fn write_task(
                 tracing::debug!(%error, "a link could not be written");
             }
         }
-        () = overdue => {}
+        () = drain_deadline => {}
     }
     capacity.close();
     queued.close();
@@ -402,14 +402,14 @@ async fn write_frames(
     let mut frames = Vec::with_capacity(FRAMES_PER_WRITE);
     let mut buffer = BytesMut::with_capacity(COALESCE_BYTES_MAX);
     loop {
-        let taken = tokio::select! {
-            taken = queued.recv_many(&mut frames, FRAMES_PER_WRITE) => taken,
+        let count = tokio::select! {
+            count = queued.recv_many(&mut frames, FRAMES_PER_WRITE) => count,
             () = cancel.cancelled(), if !queued.is_closed() => {
                 queued.close();
                 continue;
             }
         };
-        if taken == 0 {
+        if count == 0 {
             return Ok(());
         }
         for (frame, _) in &frames {

@@ -272,18 +272,18 @@ pub enum MeshEvent {
     },
 }
 
-/// A handle to a running mesh. Clones stand for the same mesh, which ends when the last one is dropped.
+/// A handle to a running mesh. Clones share the mesh, which stops when the last one is dropped.
 #[derive(Clone)]
 pub struct Mesh {
-    handle: Arc<Handle>,
+    handle: Arc<MeshHandle>,
 }
 
-struct Handle {
+struct MeshHandle {
     shared: Arc<MeshShared>,
     http: http::HttpHint,
 }
 
-impl Drop for Handle {
+impl Drop for MeshHandle {
     fn drop(&mut self) {
         self.shared.cancel.cancel();
     }
@@ -296,10 +296,10 @@ impl fmt::Debug for Mesh {
 }
 
 /// The largest number of commands that wait for the driver.
-const COMMANDS_WAITING: usize = 256;
+const COMMAND_QUEUE_LEN: usize = 256;
 
 /// The time that each step of [`Mesh::shutdown`] may take.
-const SHUTDOWN_STEP: Duration = Duration::from_millis(1500);
+const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl Mesh {
     /// Starts a node on the current tokio runtime, and returns once it is listening. The owner must drain the events,
@@ -321,30 +321,31 @@ impl Mesh {
             return Err(MeshError::TooLarge { what: "the node's name".to_owned(), size, max: NAME_BYTES_MAX as u64 });
         }
         let keyring = access::Keyring::new(secret);
-        require_role(keyring.own().access(), member.role)?;
+        require_role(keyring.credentials().access(), member.role)?;
         let keypair = keypair.unwrap_or_else(Keypair::generate_ed25519);
         let node = node_of(&keypair.public().to_peer_id()).ok_or(MeshError::KeyType)?;
-        let awaited = direct::AwaitedConnections::default();
+        let expected_conns = direct::ExpectedConnections::default();
         let http = http::HttpHint::default();
-        let mut swarm = net::swarm(&keypair, &limits, awaited.clone(), http.clone())?;
-        let (listening, early) = listen::listen(&mut swarm, &listen).await?;
-        let advertised = addr::advertised_addrs(&listening);
+        let mut swarm = net::swarm(&keypair, &limits, expected_conns.clone(), http.clone())?;
+        let (listen_addrs, startup_events) = listen::listen(&mut swarm, &listen).await?;
+        let advertised = addr::advertised_addrs(&listen_addrs);
         let dialable = !advertised.is_empty();
         let profile = MemberProfile { info: member, addrs: advertised };
         let membership = Membership::new(Ident::new(node, listen::incarnation(), profile));
-        let (cmds, commands) = mpsc::channel(COMMANDS_WAITING);
-        let (arrivals, arrived) = mpsc::channel(16);
-        let (events, received) = mpsc::channel(limits.event_queue.max(1));
-        let addrs = (listening, dialable);
-        let shared = Arc::new(MeshShared::new(node, keyring, limits, blocks, awaited, addrs, cmds, arrivals));
+        let (cmds, commands) = mpsc::channel(COMMAND_QUEUE_LEN);
+        let (inbound_events, inbound_events_rx) = mpsc::channel(16);
+        let (events, events_rx) = mpsc::channel(limits.event_queue.max(1));
+        let addrs = (listen_addrs, dialable);
+        let shared =
+            Arc::new(MeshShared::new(node, keyring, limits, blocks, expected_conns, addrs, cmds, inbound_events));
         in_process::register(&shared);
         shared.spawn(access::persistence::persist_keyrings(shared.clone(), shared.keyring.subscribe()));
         let driver = driver::MeshDriver::new(shared.clone(), swarm, membership);
-        shared.tasks.spawn(driver.run(commands, early));
-        shared.spawn(events::forward_events(shared.view.subscribe(), arrived, events, node));
+        shared.tasks.spawn(driver.run(commands, startup_events));
+        shared.spawn(events::forward_events(shared.view.subscribe(), inbound_events_rx, events, node));
         let pooled = shared.clone();
         shared.spawn(async move { pooled.pool.reap_idle_streams().await });
-        Ok((Mesh { handle: Arc::new(Handle { shared, http }) }, received))
+        Ok((Mesh { handle: Arc::new(MeshHandle { shared, http }) }, events_rx))
     }
 
     /// The id of this node.
@@ -354,7 +355,7 @@ impl Mesh {
 
     /// The addresses on which this node listens, with the ports that the system gave it.
     pub fn listen_addrs(&self) -> Vec<Multiaddr> {
-        self.shared().listening.clone()
+        self.shared().listen_addrs.clone()
     }
 
     /// Sets the dashboard port that is shown to HTTP clients on the mesh's port. Only the first call has an effect.
@@ -378,17 +379,17 @@ impl Mesh {
     /// Replaces the list from the previous call.
     pub fn keep_dialing(&self, nodes: Vec<(NodeId, Vec<Multiaddr>)>) {
         self.shared().always_dialed.send_if_modified(|always_dialed| {
-            let is_news = *always_dialed != nodes;
+            let is_changed = *always_dialed != nodes;
             *always_dialed = nodes;
-            is_news
+            is_changed
         });
     }
 
-    /// Waits for a member for which `is_such` returns true, and returns it.
-    pub async fn met(&self, is_such: impl Fn(&Member) -> bool) -> Member {
+    /// Waits for a member for which `predicate` returns true, and returns it.
+    pub async fn met(&self, predicate: impl Fn(&Member) -> bool) -> Member {
         let mut view = self.shared().view.subscribe();
         loop {
-            if let Some(member) = view.borrow_and_update().members.values().find(|member| is_such(member)) {
+            if let Some(member) = view.borrow_and_update().members.values().find(|member| predicate(member)) {
                 return Member::clone(member);
             }
             // This cannot fail, since `self` holds the sender.
@@ -414,8 +415,8 @@ impl Mesh {
         self.shared().member(node)
     }
 
-    /// True for a member, and for a node that may be a client which this node has not met. Clients connect by
-    /// themselves only with the nodes of a small mesh that can be dialed.
+    /// True for a member, and for an unknown node that may be a client. Clients connect unprompted only to the dialable
+    /// nodes of a small mesh.
     pub fn may_be_up(&self, node: NodeId) -> bool {
         let view = self.shared().view.borrow();
         let knows_all_clients = self.shared().dialable && view.members.len() <= GOSSIP_PEERS;
@@ -423,7 +424,7 @@ impl Mesh {
             || !knows_all_clients && view.down.get(&node).is_none_or(|down| down.reason == DownReason::Disconnected)
     }
 
-    /// The nodes to which a link needs no new connection at the moment.
+    /// The nodes with which this node currently has a control connection.
     pub fn peers(&self) -> Vec<NodeId> {
         self.shared().table().neighbours().map(|(node, _)| node).collect()
     }
@@ -433,9 +434,9 @@ impl Mesh {
     pub fn gossip_peers(&self) -> Vec<NodeId> {
         let shared = self.shared();
         let mut peers = shared.overlay.borrow().gossip_peers.clone();
-        let chosen = peers.len();
+        let overlay_len = peers.len();
         peers.retain(|peer| shared.table().has_control(*peer));
-        if peers.len() < chosen {
+        if peers.len() < overlay_len {
             // Behind a firewall, only a relay may lead to the others.
             let relay = shared.relay_candidates(shared.node).first().copied();
             peers.extend(relay.filter(|relay| !peers.contains(relay)));
@@ -471,14 +472,14 @@ impl Mesh {
     async fn link_to(&self, node: NodeId, hello: Bytes, terms: LinkTerms) -> Result<Link, MeshError> {
         let shared = self.shared();
         self.access().require(terms.opener, terms.what)?;
-        let refused = |error: LinkError| match error {
+        let send_error = |error: LinkError| match error {
             LinkError::TooLarge { size, max } => {
                 MeshError::TooLarge { what: "the hello".to_owned(), size: size as u64, max: max as u64 }
             }
             error => MeshError::Broken { node, source: std::io::Error::other(error) },
         };
         if node == shared.node {
-            terms.check(node, shared.keyring().own())?;
+            terms.check(node, shared.keyring().credentials())?;
             let runtime = tokio::runtime::Handle::current();
             return in_process::connect(shared, shared, &runtime, hello).await.ok_or(MeshError::Closed);
         }
@@ -488,7 +489,7 @@ impl Mesh {
         let relay::OpenedStream { stream, conn, peer } = relay::open(shared, node, relay::StreamService::Link).await?;
         terms.check(node, peer)?;
         let link = shared.link(stream, node, peer, shared.account_on(&conn, node));
-        link.tx.send(hello).await.map_err(refused)?;
+        link.tx.send(hello).await.map_err(send_error)?;
         Ok(link)
     }
 
@@ -542,13 +543,13 @@ impl Mesh {
             shared.cmds.send(Cmd::Leave { done }).await.ok()?;
             answer.await.ok()
         };
-        drop(tokio::time::timeout(SHUTDOWN_STEP, leave).await);
+        drop(tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, leave).await);
         shared.drain.cancel();
         shared.links.close();
-        drop(tokio::time::timeout(SHUTDOWN_STEP, shared.links.wait()).await);
+        drop(tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, shared.links.wait()).await);
         shared.cancel.cancel();
         shared.tasks.close();
-        drop(tokio::time::timeout(SHUTDOWN_STEP, shared.tasks.wait()).await);
+        drop(tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, shared.tasks.wait()).await);
     }
 
     /// True while another node or a client fetches a block from this node.

@@ -52,14 +52,14 @@ impl YamuxUpgrade {
     }
 
     fn muxer<C: AsyncRead + AsyncWrite + Send + Unpin + 'static>(self, io: C, mode: yamux::Mode) -> Muxer<C> {
-        let io = PreAuthLimit { io, admitted: self.admitted, taken: 0 };
+        let io = PreAuthLimit { io, admitted: self.admitted, bytes_received: 0 };
         let connection = yamux::Connection::new(io, self.config, mode);
         Muxer {
             connection,
             closed: CancellationToken::new(),
             inbound: VecDeque::new(),
             inbound_waker: None,
-            accepted: RateLimit::new(STREAMS_PER_SECOND),
+            accept_rate: RateLimit::new(STREAMS_PER_SECOND),
             pause: None,
         }
     }
@@ -70,15 +70,15 @@ pub(crate) struct PreAuthLimit<C> {
     io: C,
     admitted: Arc<AtomicBool>,
     /// The number of bytes received before the admission.
-    taken: usize,
+    bytes_received: usize,
 }
 
 impl<C: AsyncRead + Unpin> AsyncRead for PreAuthLimit<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let count = ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         if !self.admitted.load(Ordering::Acquire) {
-            self.taken += count;
-            if self.taken > PRE_AUTH_BYTES_MAX {
+            self.bytes_received += count;
+            if self.bytes_received > PRE_AUTH_BYTES_MAX {
                 return Poll::Ready(Err(io::Error::other("the peer sent too much before its admission")));
             }
         }
@@ -146,15 +146,15 @@ pub(crate) struct Muxer<C> {
     inbound: VecDeque<yamux::Stream>,
     /// The waker of the task that waits for an inbound stream.
     inbound_waker: Option<Waker>,
-    accepted: RateLimit,
+    accept_rate: RateLimit,
     /// The time until the next inbound stream is accepted, if they come too fast.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> Muxer<C> {
     fn substream(&self, stream: yamux::Stream) -> Substream {
-        let end = || Box::pin(self.closed.clone().cancelled_owned());
-        Substream { stream, read_end: end(), write_end: end() }
+        let on_close = || Box::pin(self.closed.clone().cancelled_owned());
+        Substream { stream, read_closed: on_close(), write_closed: on_close() }
     }
 
     /// Drives the connection until there is a new inbound stream. yamux makes progress on all its streams only here.
@@ -182,7 +182,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> StreamMuxer for Muxer<C
         if next.is_pending() {
             self.inbound_waker = Some(cx.waker().clone());
         } else {
-            self.pause = self.accepted.take(Instant::now(), 1).map(|delay| Box::pin(sleep(delay)));
+            self.pause = self.accept_rate.take(Instant::now(), 1).map(|delay| Box::pin(sleep(delay)));
         }
         next.map_ok(|stream| self.substream(stream))
     }
@@ -223,44 +223,48 @@ impl<C> Drop for Muxer<C> {
 pub(crate) struct Substream {
     stream: yamux::Stream,
     /// The end of the connection, once for each half of the stream, since different tasks may poll them.
-    read_end: Pin<Box<WaitForCancellationFutureOwned>>,
-    write_end: Pin<Box<WaitForCancellationFutureOwned>>,
+    read_closed: Pin<Box<WaitForCancellationFutureOwned>>,
+    write_closed: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl Substream {
-    /// Returns the result of polling the stream, or `ended` if it is pending on a closed connection and so would never
-    /// complete.
-    fn or_ended<T>(
-        end: &mut Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Returns the result of polling the stream, or `closed_result` if it is pending on a closed connection and so
+    /// would never complete.
+    fn or_closed<T>(
+        on_close: &mut Pin<Box<WaitForCancellationFutureOwned>>,
         cx: &mut Context<'_>,
         outcome: Poll<io::Result<T>>,
-        ended: impl FnOnce() -> io::Result<T>,
+        closed_result: impl FnOnce() -> io::Result<T>,
     ) -> Poll<io::Result<T>> {
-        if outcome.is_pending() && end.as_mut().poll(cx).is_ready() { Poll::Ready(ended()) } else { outcome }
+        if outcome.is_pending() && on_close.as_mut().poll(cx).is_ready() {
+            Poll::Ready(closed_result())
+        } else {
+            outcome
+        }
     }
 }
 
 impl AsyncRead for Substream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.stream).poll_read(cx, buf);
-        Substream::or_ended(&mut self.read_end, cx, outcome, || Ok(0))
+        Substream::or_closed(&mut self.read_closed, cx, outcome, || Ok(0))
     }
 }
 
 impl AsyncWrite for Substream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.stream).poll_write(cx, buf);
-        Substream::or_ended(&mut self.write_end, cx, outcome, || Err(io::ErrorKind::BrokenPipe.into()))
+        Substream::or_closed(&mut self.write_closed, cx, outcome, || Err(io::ErrorKind::BrokenPipe.into()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.stream).poll_flush(cx);
-        Substream::or_ended(&mut self.write_end, cx, outcome, || Err(io::ErrorKind::BrokenPipe.into()))
+        Substream::or_closed(&mut self.write_closed, cx, outcome, || Err(io::ErrorKind::BrokenPipe.into()))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let outcome = Pin::new(&mut self.stream).poll_close(cx);
-        Substream::or_ended(&mut self.write_end, cx, outcome, || Ok(()))
+        Substream::or_closed(&mut self.write_closed, cx, outcome, || Ok(()))
     }
 }
 

@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::access::Admitted;
-use super::direct::AwaitedConnections;
+use super::direct::ExpectedConnections;
 use super::http::HttpHint;
 use super::usage::{ConnUsage, CountedStream};
 use super::{MeshError, MeshLimits, muxer, sockets};
@@ -45,7 +45,7 @@ pub(crate) const BULK: StreamProtocol = StreamProtocol::new("/starling/bulk/1");
 pub(crate) const RELAY: StreamProtocol = StreamProtocol::new("/starling/relay/1");
 
 /// The largest number of streams that are requested from one connection at a time. Further requests wait.
-const OPENS_WAITING: usize = 16;
+const OPEN_REQUESTS_MAX: usize = 16;
 
 /// The time in which a peer has to accept a stream. Gossip notices sooner that a control connection is dead.
 const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,25 +53,27 @@ const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for a stream that may be on a bulk connection, which has no other failure detection.
 const BULK_NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Builds a swarm that is not listening yet. Dedicated block connections are handed to `awaited`.
+/// Builds a swarm that is not listening yet. Dedicated block connections are handed to `expected_conns`.
 pub(crate) fn swarm(
     keypair: &Keypair,
     limits: &MeshLimits,
-    awaited: AwaitedConnections,
+    expected_conns: ExpectedConnections,
     http: HttpHint,
 ) -> Result<Swarm<Behaviour>, MeshError> {
     let noise = noise::Config::new(keypair).map_err(|error| MeshError::Transport(error.to_string()))?;
-    let arrivals = AdmissionFlags::default();
-    let gates = arrivals.clone();
+    let admission_flags = AdmissionFlags::default();
+    let transport_flags = admission_flags.clone();
     let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
-        .map(|stream, _| sockets::set_up(stream))
-        .and_then(move |stream, point| awaited.intercept(stream, point))
+        .map(|stream, _| sockets::configure(stream))
+        .and_then(move |stream, point| expected_conns.intercept(stream, point))
         .and_then(move |stream, point| http.intercept(stream, point));
     let transport = TransportTimeout::new(transport, limits.handshake_timeout)
         .upgrade(Version::V1)
         .authenticate(noise)
         .multiplex_ext(move |_, point| match point {
-            ConnectedPoint::Listener { send_back_addr, .. } => muxer::YamuxUpgrade::new(gates.open(send_back_addr)),
+            ConnectedPoint::Listener { send_back_addr, .. } => {
+                muxer::YamuxUpgrade::new(transport_flags.open(send_back_addr))
+            }
             // Outbound connections have no byte limit: this node chose the peer, and the handshake has a timeout.
             ConnectedPoint::Dialer { .. } => muxer::YamuxUpgrade::new(Arc::new(AtomicBool::new(true))),
         })
@@ -81,7 +83,7 @@ pub(crate) fn swarm(
         .with_idle_connection_timeout(Duration::from_secs(60))
         .with_dial_concurrency_factor(NonZeroU8::MAX)
         .with_max_negotiating_inbound_streams(64);
-    let behaviour = Behaviour::new(limits.strangers_max, arrivals);
+    let behaviour = Behaviour::new(limits.strangers_max, admission_flags);
     Ok(Swarm::new(transport, behaviour, keypair.public().to_peer_id(), config))
 }
 
@@ -112,7 +114,7 @@ pub(crate) struct OpenRequest {
     reply: oneshot::Sender<Result<Stream, OpenError>>,
 }
 
-/// One established connection. Clones stand for the same one.
+/// An established connection. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Conn {
     pub(crate) id: ConnectionId,
@@ -127,7 +129,7 @@ pub(crate) struct Conn {
     admitted: Arc<AtomicBool>,
     /// Set before `admitted`.
     admitted_as: Arc<OnceLock<Admitted>>,
-    opens: mpsc::Sender<OpenRequest>,
+    open_requests: mpsc::Sender<OpenRequest>,
 }
 
 impl Conn {
@@ -156,7 +158,7 @@ impl Conn {
     /// Opens a stream on this connection, and on no other one to the same peer.
     pub(crate) async fn open(&self, protocol: StreamProtocol) -> Result<CountedStream, OpenError> {
         let (reply, answer) = oneshot::channel();
-        self.opens.send(OpenRequest { protocol, reply }).await.map_err(|_| OpenError::Closed)?;
+        self.open_requests.send(OpenRequest { protocol, reply }).await.map_err(|_| OpenError::Closed)?;
         answer.await.map_err(|_| OpenError::Closed)?.map(|stream| self.usage.count(stream))
     }
 }
@@ -187,8 +189,9 @@ pub(crate) struct Behaviour {
     waker: Option<Waker>,
     conns: Vec<Conn>,
     /// Inbound connections that are being set up: all and only those that the swarm has not reported as up or failed.
-    arriving: HashSet<ConnectionId>,
-    arrivals: AdmissionFlags,
+    pending_inbound: HashSet<ConnectionId>,
+    admission_flags: AdmissionFlags,
+    /// The limit on inbound connections that are not admitted yet.
     strangers_max: usize,
 }
 
@@ -210,13 +213,13 @@ impl AdmissionFlags {
 }
 
 impl Behaviour {
-    fn new(strangers_max: usize, arrivals: AdmissionFlags) -> Behaviour {
+    fn new(strangers_max: usize, admission_flags: AdmissionFlags) -> Behaviour {
         Behaviour {
-            arrivals,
+            admission_flags,
             events: VecDeque::new(),
             waker: None,
             conns: Vec::new(),
-            arriving: HashSet::new(),
+            pending_inbound: HashSet::new(),
             strangers_max,
         }
     }
@@ -232,16 +235,17 @@ impl Behaviour {
     }
 
     /// The number of inbound connections that are not admitted, those being set up included.
-    fn strangers(&self) -> usize {
-        self.arriving.len() + self.conns.iter().filter(|conn| !conn.dialer && !conn.is_admitted()).count()
+    fn unadmitted_count(&self) -> usize {
+        self.pending_inbound.len() + self.conns.iter().filter(|conn| !conn.dialer && !conn.is_admitted()).count()
     }
 
     fn connected(&mut self, id: ConnectionId, peer: PeerId, remote: &Multiaddr, dialer: bool) -> Handler {
-        let (opens, requests) = mpsc::channel(OPENS_WAITING);
-        let admitted = if dialer { Arc::default() } else { self.arrivals.take(remote) };
+        let (open_requests, requests) = mpsc::channel(OPEN_REQUESTS_MAX);
+        let admitted = if dialer { Arc::default() } else { self.admission_flags.take(remote) };
         let (closed, usage) = (CancellationToken::new(), ConnUsage::new());
         let (remote, admitted_as) = (remote.clone(), Arc::default());
-        let conn = Conn { id, peer, dialer, remote, closed, usage, admitted: admitted.clone(), admitted_as, opens };
+        let conn =
+            Conn { id, peer, dialer, remote, closed, usage, admitted: admitted.clone(), admitted_as, open_requests };
         self.conns.push(conn);
         Handler { admitted, requests, waiting: VecDeque::new() }
     }
@@ -264,10 +268,10 @@ impl NetworkBehaviour for Behaviour {
         _: &Multiaddr,
         _: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
-        if self.strangers() >= self.strangers_max {
+        if self.unadmitted_count() >= self.strangers_max {
             return Err(ConnectionDenied::new(TooManyPending));
         }
-        self.arriving.insert(id);
+        self.pending_inbound.insert(id);
         Ok(())
     }
 
@@ -278,7 +282,7 @@ impl NetworkBehaviour for Behaviour {
         _: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
-        self.arriving.remove(&id);
+        self.pending_inbound.remove(&id);
         Ok(self.connected(id, peer, remote, false))
     }
 
@@ -305,8 +309,8 @@ impl NetworkBehaviour for Behaviour {
                 self.conns.extract_if(.., |conn| conn.id == id).for_each(|conn| conn.closed.cancel());
             }
             FromSwarm::ListenFailure(failure) => {
-                self.arriving.remove(&failure.connection_id);
-                self.arrivals.take(failure.send_back_addr);
+                self.pending_inbound.remove(&failure.connection_id);
+                self.admission_flags.take(failure.send_back_addr);
             }
             _ => {}
         }

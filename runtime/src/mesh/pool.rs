@@ -69,7 +69,7 @@ struct OpenStream {
 
 /// The mesh stream that negotiated a side channel. Closing it closes the side channel.
 struct NegotiatingStream {
-    _mesh: Blocks,
+    _mesh_stream: Blocks,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -77,7 +77,7 @@ struct NegotiatingStream {
 pub(crate) struct LeasedStream {
     stream: OpenStream,
     /// True if the stream was used before, and so may have died unnoticed.
-    pub(crate) used: bool,
+    pub(crate) is_reused: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -117,7 +117,7 @@ impl StreamPool {
         self.nodes.lock()
     }
 
-    fn with<T>(&self, node: NodeId, act: impl FnOnce(&mut NodePool) -> T) -> T {
+    fn with<T>(&self, node: NodeId, f: impl FnOnce(&mut NodePool) -> T) -> T {
         let mut nodes = self.lock();
         let pool = nodes.entry(node).or_insert_with(|| NodePool {
             idle: Vec::new(),
@@ -128,7 +128,7 @@ impl StreamPool {
             no_socket_until: None,
             no_direct_until: None,
         });
-        act(pool)
+        f(pool)
     }
 
     /// Leases an idle stream to a node, or opens one. Waits while the per-node limit is reached.
@@ -139,29 +139,31 @@ impl StreamPool {
             pool.idle.retain(|idle| idle.stream.conn.is_open());
             pool.idle.pop().map(|idle| idle.stream)
         });
-        let used = idle.is_some();
+        let is_reused = idle.is_some();
         let stream = match idle {
             Some(stream) => stream,
             None => self.open(shared, node).await?,
         };
-        Ok(LeasedStream { stream, used, _permit: permit })
+        Ok(LeasedStream { stream, is_reused, _permit: permit })
     }
 
     /// Opens a stream to a node, and upgrades it to a side channel if possible.
     async fn open(&self, shared: &MeshShared, node: NodeId) -> Result<OpenStream, MeshError> {
-        shared.keyring().own().access().require(bulk::TERMS.opener, bulk::TERMS.what)?;
+        shared.keyring().credentials().access().require(bulk::TERMS.opener, bulk::TERMS.what)?;
         let relay::OpenedStream { stream, conn, peer } = relay::open(shared, node, StreamService::Bulk).await?;
         bulk::TERMS.check(node, peer)?;
-        let mut mesh = Blocks::on(BulkIo::Mesh(stream), shared.limits.stall_timeout);
+        let mut mesh_stream = Blocks::over(BulkIo::Mesh(stream), shared.limits.stall_timeout);
         let Some(permit) = self.reserve_side_channel() else {
-            return Ok(OpenStream { blocks: mesh, conn, negotiated_by: None });
+            return Ok(OpenStream { blocks: mesh_stream, conn, negotiated_by: None });
         };
-        let side_channels = self.negotiate_side_channel(shared, node, &conn, &mut mesh).await;
+        let side_channels = self.negotiate_side_channel(shared, node, &conn, &mut mesh_stream).await;
         Ok(match side_channels.map_err(|source| MeshError::Broken { node, source })? {
-            Some(blocks) => {
-                OpenStream { blocks, conn, negotiated_by: Some(NegotiatingStream { _mesh: mesh, _permit: permit }) }
-            }
-            None => OpenStream { blocks: mesh, conn, negotiated_by: None },
+            Some(blocks) => OpenStream {
+                blocks,
+                conn,
+                negotiated_by: Some(NegotiatingStream { _mesh_stream: mesh_stream, _permit: permit }),
+            },
+            None => OpenStream { blocks: mesh_stream, conn, negotiated_by: None },
         })
     }
 
@@ -175,13 +177,13 @@ impl StreamPool {
         shared: &MeshShared,
         node: NodeId,
         conn: &Conn,
-        mesh: &mut Blocks,
+        mesh_stream: &mut Blocks,
     ) -> io::Result<Option<Blocks>> {
         let now = Instant::now();
-        let is_ahead = |until: Option<Instant>| until.is_some_and(|until| now < until);
+        let is_backing_off = |until: Option<Instant>| until.is_some_and(|until| now < until);
         #[cfg(target_os = "linux")]
-        if shared.limits.shared_bytes_min < u64::MAX && !self.with(node, |pool| is_ahead(pool.no_socket_until)) {
-            let blocks = same_host::open(mesh, shared.limits.stall_timeout).await?;
+        if shared.limits.shared_bytes_min < u64::MAX && !self.with(node, |pool| is_backing_off(pool.no_socket_until)) {
+            let blocks = same_host::open(mesh_stream, shared.limits.stall_timeout).await?;
             self.with(node, |pool| pool.no_socket_until = blocks.is_none().then(|| now + NEGOTIATION_RETRY_INTERVAL));
             if blocks.is_some() {
                 return Ok(blocks);
@@ -189,10 +191,10 @@ impl StreamPool {
         }
         // A relay could read the keys of a connection negotiated through it.
         let is_relayed = node_of(&conn.peer) != Some(node);
-        if is_relayed || self.with(node, |pool| is_ahead(pool.no_direct_until)) {
+        if is_relayed || self.with(node, |pool| is_backing_off(pool.no_direct_until)) {
             return Ok(None);
         }
-        let blocks = direct::open(shared, node, conn, mesh).await?;
+        let blocks = direct::open(shared, node, conn, mesh_stream).await?;
         self.with(node, |pool| pool.no_direct_until = blocks.is_none().then(|| now + NEGOTIATION_RETRY_INTERVAL));
         Ok(blocks)
     }
@@ -226,10 +228,10 @@ impl StreamPool {
         }
     }
 
-    /// Closes the streams that have been idle for `time`.
-    pub(super) fn close_idle(&self, time: Duration) {
+    /// Closes the streams that have been idle for `idle_timeout`.
+    pub(super) fn close_idle(&self, idle_timeout: Duration) {
         for pool in self.lock().values_mut() {
-            pool.idle.retain(|idle| idle.since.elapsed() < time);
+            pool.idle.retain(|idle| idle.since.elapsed() < idle_timeout);
         }
     }
 

@@ -30,7 +30,7 @@ const JITTER_MAX: Duration = Duration::from_secs(3);
 
 struct DialState {
     addrs: Vec<Multiaddr>,
-    at: Instant,
+    due_at: Instant,
     failures: u32,
     in_flight: bool,
 }
@@ -50,33 +50,33 @@ impl DialScheduler {
     }
 
     /// Sets the nodes that should be connected and are not. The first addresses count if a node is given several times.
-    pub(crate) fn want<'a>(&mut self, now: Instant, wanted: impl Iterator<Item = (NodeId, &'a [Multiaddr])>) {
+    pub(crate) fn set_targets<'a>(&mut self, now: Instant, targets: impl Iterator<Item = (NodeId, &'a [Multiaddr])>) {
         let mut nodes = BTreeMap::new();
         let mut seen = BTreeSet::new();
-        let wanted: Vec<_> = wanted.filter(|(node, addrs)| !addrs.is_empty() && seen.insert(*node)).collect();
+        let targets: Vec<_> = targets.filter(|(node, addrs)| !addrs.is_empty() && seen.insert(*node)).collect();
         // Many nodes that start together should not all dial at the same time.
-        let of_mesh = (JITTER_PER_MEMBER * self.members as u32).min(JITTER_MAX);
-        let spread = Duration::from_millis(50) + of_mesh.max(Duration::from_millis(20) * wanted.len() as u32);
-        for (node, addrs) in wanted {
-            let redial = match self.nodes.remove(&node) {
-                Some(redial) if redial.addrs == addrs => redial,
-                Some(redial) => DialState { addrs: addrs.to_vec(), ..redial },
+        let mesh_jitter = (JITTER_PER_MEMBER * self.members as u32).min(JITTER_MAX);
+        let max_jitter = Duration::from_millis(50) + mesh_jitter.max(Duration::from_millis(20) * targets.len() as u32);
+        for (node, addrs) in targets {
+            let state = match self.nodes.remove(&node) {
+                Some(state) if state.addrs == addrs => state,
+                Some(state) => DialState { addrs: addrs.to_vec(), ..state },
                 None => DialState {
                     addrs: addrs.to_vec(),
-                    at: now + self.tie_break_delay(node, spread),
+                    due_at: now + self.tie_break_delay(node, max_jitter),
                     failures: 0,
                     in_flight: false,
                 },
             };
-            nodes.insert(node, redial);
+            nodes.insert(node, state);
         }
         self.nodes = nodes;
     }
 
     /// The delay that lets the other side dial first.
-    fn tie_break_delay(&self, node: NodeId, spread: Duration) -> Duration {
-        let jitter = spread.mul_f64(rand::random_range(0.0..1.0));
-        if self.dialable && node < self.me { Duration::from_millis(400) + 2 * spread + jitter } else { jitter }
+    fn tie_break_delay(&self, node: NodeId, max_jitter: Duration) -> Duration {
+        let jitter = max_jitter.mul_f64(rand::random_range(0.0..1.0));
+        if self.dialable && node < self.me { Duration::from_millis(400) + 2 * max_jitter + jitter } else { jitter }
     }
 
     pub(crate) fn connected(&mut self, node: NodeId) {
@@ -85,56 +85,56 @@ impl DialScheduler {
 
     /// Dials a node at once, after its connection broke. The other side does the same, and neither waits for the other.
     pub(crate) fn dial_now(&mut self, now: Instant, node: NodeId) {
-        if let Some(redial) = self.nodes.get_mut(&node) {
-            redial.at = now;
+        if let Some(state) = self.nodes.get_mut(&node) {
+            state.due_at = now;
         }
     }
 
     /// Delays dialing a node that has left, since it cannot restart before it has exited.
     pub(crate) fn postpone(&mut self, node: NodeId, until: Instant) {
-        if let Some(redial) = self.nodes.get_mut(&node) {
-            redial.at = redial.at.max(until);
+        if let Some(state) = self.nodes.get_mut(&node) {
+            state.due_at = state.due_at.max(until);
         }
     }
 
     pub(crate) fn failed(&mut self, now: Instant, node: NodeId) {
-        if let Some(redial) = self.nodes.get_mut(&node) {
-            redial.in_flight = false;
-            redial.at = now + backoff(redial.failures);
-            redial.failures = redial.failures.saturating_add(1);
+        if let Some(state) = self.nodes.get_mut(&node) {
+            state.in_flight = false;
+            state.due_at = now + backoff(state.failures);
+            state.failures = state.failures.saturating_add(1);
         }
     }
 
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let capacity = self.in_flight() < IN_FLIGHT_MAX;
         // A dial in progress is checked again when it times out.
-        self.nodes.values().filter(|redial| redial.in_flight || capacity).map(|redial| redial.at).min()
+        self.nodes.values().filter(|state| state.in_flight || capacity).map(|state| state.due_at).min()
     }
 
     fn in_flight(&self) -> usize {
-        self.nodes.values().filter(|redial| redial.in_flight).count()
+        self.nodes.values().filter(|state| state.in_flight).count()
     }
 
     /// The nodes to dial at `now`. There may be at most `capacity` more connections.
     pub(crate) fn due(&mut self, now: Instant, capacity: usize) -> Vec<(NodeId, Vec<Multiaddr>)> {
-        for redial in self.nodes.values_mut().filter(|redial| redial.in_flight && redial.at <= now) {
-            redial.in_flight = false;
+        for state in self.nodes.values_mut().filter(|state| state.in_flight && state.due_at <= now) {
+            state.in_flight = false;
         }
         let free = IN_FLIGHT_MAX.saturating_sub(self.in_flight());
-        let is_ready = |redial: &DialState| !redial.in_flight && redial.at <= now;
-        let mut ready: Vec<_> = self.nodes.iter_mut().filter(|(_, redial)| is_ready(redial)).collect();
+        let is_ready = |state: &DialState| !state.in_flight && state.due_at <= now;
+        let mut ready: Vec<_> = self.nodes.iter_mut().filter(|(_, state)| is_ready(state)).collect();
         // Oldest first, so that many unresponsive nodes cannot starve the others.
-        ready.sort_by_key(|(_, redial)| redial.at);
+        ready.sort_by_key(|(_, state)| state.due_at);
         let mut due = Vec::new();
-        for (node, redial) in ready {
+        for (node, state) in ready {
             if due.len() < free.min(capacity) {
-                redial.in_flight = true;
-                redial.at = now + DIAL_TIMEOUT;
-                due.push((*node, redial.addrs.clone()));
+                state.in_flight = true;
+                state.due_at = now + DIAL_TIMEOUT;
+                due.push((*node, state.addrs.clone()));
             } else if capacity < free {
                 // Check again after a delay, to avoid a busy loop. In the other case, the next finished dial triggers
                 // the check.
-                redial.at = now + BACKOFF_MIN;
+                state.due_at = now + BACKOFF_MIN;
             }
         }
         due
@@ -159,13 +159,13 @@ mod tests {
         vec!["/ip4/127.0.0.1/tcp/1".parse().unwrap()]
     }
 
-    fn want(redials: &mut DialScheduler, now: Instant, nodes: &[NodeId]) {
+    fn set_targets(scheduler: &mut DialScheduler, now: Instant, nodes: &[NodeId]) {
         let addrs = addrs();
-        redials.want(now, nodes.iter().map(|node| (*node, addrs.as_slice())));
+        scheduler.set_targets(now, nodes.iter().map(|node| (*node, addrs.as_slice())));
     }
 
-    fn due(redials: &mut DialScheduler, now: Instant) -> Vec<NodeId> {
-        let mut due: Vec<_> = redials.due(now, 100).into_iter().map(|(node, _)| node).collect();
+    fn due(scheduler: &mut DialScheduler, now: Instant) -> Vec<NodeId> {
+        let mut due: Vec<_> = scheduler.due(now, 100).into_iter().map(|(node, _)| node).collect();
         due.sort();
         due
     }
@@ -173,33 +173,33 @@ mod tests {
     #[test]
     fn the_lower_id_dials_first_and_the_higher_one_later() {
         let start = Instant::now();
-        let mut redials = DialScheduler::new(ME, true);
-        want(&mut redials, start, &[LOW, HIGH]);
-        assert_eq!(due(&mut redials, start + Duration::from_millis(100)), [HIGH]);
-        assert_eq!(due(&mut redials, start + Duration::from_millis(900)), [LOW]);
+        let mut scheduler = DialScheduler::new(ME, true);
+        set_targets(&mut scheduler, start, &[LOW, HIGH]);
+        assert_eq!(due(&mut scheduler, start + Duration::from_millis(100)), [HIGH]);
+        assert_eq!(due(&mut scheduler, start + Duration::from_millis(900)), [LOW]);
     }
 
     #[test]
     fn an_undialable_node_dials_without_delay() {
         let start = Instant::now();
-        let mut redials = DialScheduler::new(ME, false);
-        want(&mut redials, start, &[LOW, HIGH]);
-        assert_eq!(due(&mut redials, start + Duration::from_millis(100)), [LOW, HIGH]);
+        let mut scheduler = DialScheduler::new(ME, false);
+        set_targets(&mut scheduler, start, &[LOW, HIGH]);
+        assert_eq!(due(&mut scheduler, start + Duration::from_millis(100)), [LOW, HIGH]);
     }
 
     #[test]
     fn a_failing_node_is_retried_forever_with_backoff() {
         let mut now = Instant::now();
-        let mut redials = DialScheduler::new(ME, false);
-        want(&mut redials, now, &[LOW]);
+        let mut scheduler = DialScheduler::new(ME, false);
+        set_targets(&mut scheduler, now, &[LOW]);
         let mut waits = Vec::new();
         for _ in 0..12 {
-            let at = redials.wake_at().unwrap();
-            waits.push(at.saturating_duration_since(now));
-            now = at;
-            assert_eq!(due(&mut redials, now), [LOW]);
-            assert!(due(&mut redials, now).is_empty(), "dialed twice at a time");
-            redials.failed(now, LOW);
+            let due_at = scheduler.wake_at().unwrap();
+            waits.push(due_at.saturating_duration_since(now));
+            now = due_at;
+            assert_eq!(due(&mut scheduler, now), [LOW]);
+            assert!(due(&mut scheduler, now).is_empty(), "dialed twice at a time");
+            scheduler.failed(now, LOW);
         }
         assert!(waits[1] < Duration::from_secs(1) && waits[11] > Duration::from_secs(20), "{waits:?}");
     }
@@ -207,17 +207,17 @@ mod tests {
     #[test]
     fn unresponsive_nodes_do_not_starve_others() {
         let mut now = Instant::now();
-        let mut redials = DialScheduler::new(ME, false);
-        let silent = (0..200).map(|number| NodeId(std::array::from_fn(|at| if at == 1 { number } else { 0 })));
+        let mut scheduler = DialScheduler::new(ME, false);
+        let silent = (0..200).map(|number| NodeId(std::array::from_fn(|index| if index == 1 { number } else { 0 })));
         let nodes: Vec<_> = silent.chain([HIGH]).collect();
-        want(&mut redials, now, &nodes);
+        set_targets(&mut scheduler, now, &nodes);
         for _ in 0..120 {
-            let dialed = due(&mut redials, now);
+            let dialed = due(&mut scheduler, now);
             if dialed.contains(&HIGH) {
                 return;
             }
             now += Duration::from_secs(5);
-            dialed.into_iter().for_each(|node| redials.failed(now, node));
+            dialed.into_iter().for_each(|node| scheduler.failed(now, node));
         }
         panic!("it is not dialed within ten minutes");
     }
@@ -225,20 +225,20 @@ mod tests {
     #[test]
     fn a_connected_or_unwanted_node_is_not_dialed() {
         let now = Instant::now();
-        let mut redials = DialScheduler::new(ME, false);
-        want(&mut redials, now, &[LOW, HIGH]);
-        redials.connected(LOW);
-        want(&mut redials, now, &[]);
-        assert_eq!(redials.wake_at(), None);
+        let mut scheduler = DialScheduler::new(ME, false);
+        set_targets(&mut scheduler, now, &[LOW, HIGH]);
+        scheduler.connected(LOW);
+        set_targets(&mut scheduler, now, &[]);
+        assert_eq!(scheduler.wake_at(), None);
     }
 
     #[test]
     fn a_node_that_has_left_is_dialed_once_it_can_be_back() {
         let now = Instant::now();
-        let mut redials = DialScheduler::new(ME, false);
-        want(&mut redials, now, &[LOW]);
-        redials.postpone(LOW, now + Duration::from_secs(3));
-        assert!(due(&mut redials, now + Duration::from_secs(2)).is_empty());
-        assert_eq!(due(&mut redials, now + Duration::from_secs(3)), [LOW]);
+        let mut scheduler = DialScheduler::new(ME, false);
+        set_targets(&mut scheduler, now, &[LOW]);
+        scheduler.postpone(LOW, now + Duration::from_secs(3));
+        assert!(due(&mut scheduler, now + Duration::from_secs(2)).is_empty());
+        assert_eq!(due(&mut scheduler, now + Duration::from_secs(3)), [LOW]);
     }
 }

@@ -70,10 +70,10 @@ const UNREACHABLE: u8 = 1;
 const COPY_BYTES: usize = 256 * 1024;
 
 /// The largest number of relays that are tried for one stream.
-const TRIES_MAX: usize = 3;
+const RELAY_ATTEMPTS_MAX: usize = 3;
 
 /// The timeout for receiving a new stream's header.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a stream to a node for a service.
 pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamService) -> Result<OpenedStream, MeshError> {
@@ -99,7 +99,7 @@ pub(crate) async fn open(shared: &MeshShared, node: NodeId, service: StreamServi
             Err(error) => return Err(broken(error)),
         }
     };
-    for relay in shared.relay_candidates(node).into_iter().take(TRIES_MAX) {
+    for relay in shared.relay_candidates(node).into_iter().take(RELAY_ATTEMPTS_MAX) {
         match open_via_relay(shared, relay, node, service).await {
             Ok(opened) => return Ok(opened),
             Err(error) => tracing::debug!(%node, %relay, %error, "relaying failed"),
@@ -130,7 +130,7 @@ async fn open_via_relay(
         }
     };
     // The relay may first have to ask the target to dial it.
-    let timeout = shared.limits.handshake_timeout + OPENING_TIMEOUT;
+    let timeout = shared.limits.handshake_timeout + HEADER_TIMEOUT;
     let answer = tokio::time::timeout(timeout, exchange).await;
     match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(broken)? {
         Some(peer) => Ok(OpenedStream { stream, conn, peer }),
@@ -146,12 +146,14 @@ pub(crate) async fn serve(
     account: PeerAccount,
     mut stream: CountedStream,
 ) {
-    let header = tokio::time::timeout(OPENING_TIMEOUT, read_header(&mut stream)).await;
+    let header = tokio::time::timeout(HEADER_TIMEOUT, read_header(&mut stream)).await;
     let (origin, service, admitted) = match header.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(RelayHeader::FromAdmitted { .. }) if admitted.access() < Access::Worker => {
             return account.report(Offence::Refused, &"a client may not relay for another node");
         }
-        Ok(RelayHeader::FromAdmitted { origin, service, admitted: far }) => (origin, service, far.via_relay(admitted)),
+        Ok(RelayHeader::FromAdmitted { origin, service, admitted: remote_credentials }) => {
+            (origin, service, remote_credentials.via_relay(admitted))
+        }
         Ok(RelayHeader::To { target, service }) => {
             return forward_stream(&shared, peer, admitted, target, service, stream).await;
         }
@@ -184,8 +186,8 @@ pub(crate) async fn accept_link(
     stream: CountedStream,
 ) {
     let mut link = shared.link(stream, peer, admitted, account.clone());
-    match link::unless_stalled(OPENING_TIMEOUT, link.rx.recv_hello()).await {
-        Some(Some(hello)) => drop(shared.arrivals.send(MeshEvent::Link { link, hello }).await),
+    match link::unless_stalled(HEADER_TIMEOUT, link.rx.recv_hello()).await {
+        Some(Some(hello)) => drop(shared.inbound_events.send(MeshEvent::Link { link, hello }).await),
         Some(None) => {}
         None => account.report(Offence::Stalled, &"timed out waiting for a link's first frame; closing the link"),
     }
@@ -194,37 +196,37 @@ pub(crate) async fn accept_link(
 async fn forward_stream(
     shared: &MeshShared,
     origin: NodeId,
-    near: Admitted,
+    origin_credentials: Admitted,
     target: NodeId,
     service: StreamService,
     mut stream: CountedStream,
 ) {
-    let onward = async {
+    let outbound = async {
         let permit = shared.relays.clone().try_acquire_owned().ok()?;
         // An unconnected target is refused at once. A connected one may have to be asked to dial this node.
         if target == shared.node || !shared.table().has_control(target) {
             return None;
         }
         let conn = shared.connection(target, service.plane()).await.ok()?;
-        let far = conn.admitted();
-        let header = RelayHeader::FromAdmitted { origin, service, admitted: near };
-        let mut onward = conn.open(RELAY).await.ok()?;
-        write_header(&mut onward, &header).await.ok()?;
-        Some((onward, far, permit))
+        let remote_credentials = conn.admitted();
+        let header = RelayHeader::FromAdmitted { origin, service, admitted: origin_credentials };
+        let mut outbound = conn.open(RELAY).await.ok()?;
+        write_header(&mut outbound, &header).await.ok()?;
+        Some((outbound, remote_credentials, permit))
     };
-    let Some((onward, far, _permit)) = onward.await else {
+    let Some((outbound, remote_credentials, _permit)) = outbound.await else {
         drop(answer(&mut stream, UNREACHABLE).await);
         return;
     };
-    if answer(&mut stream, FORWARDED).await.is_err() || write_header(&mut stream, &far).await.is_err() {
+    if answer(&mut stream, FORWARDED).await.is_err() || write_header(&mut stream, &remote_credentials).await.is_err() {
         return;
     }
     tracing::debug!(%origin, %target, ?service, "relaying");
-    let (near_read, near_write) = stream.split();
-    let (far_read, far_write) = onward.split();
+    let (origin_read, origin_write) = stream.split();
+    let (target_read, target_write) = outbound.split();
     // A failure of either direction ends both, since the streams are dropped. An orderly end closes only its own
     // direction.
-    drop(futures::future::try_join(copy(near_read, far_write), copy(far_read, near_write)).await);
+    drop(futures::future::try_join(copy(origin_read, target_write), copy(target_read, origin_write)).await);
 }
 
 async fn copy(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {

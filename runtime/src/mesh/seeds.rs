@@ -42,8 +42,8 @@ struct Seed {
 enum SeedState {
     /// The node is a member of the mesh.
     Connected,
-    /// The address is dialed at the time `at`, after this number of failures.
-    Waiting { at: Instant, failures: u32 },
+    /// The address is dialed at the time `due_at`, after this number of failures.
+    Waiting { due_at: Instant, failures: u32 },
     /// The address is being dialed.
     Dialed { failures: u32 },
 }
@@ -58,8 +58,8 @@ impl SeedAddresses {
         if outcome == JoinOutcome::Untried && self.0.iter().any(|seed| seed.addr == *addr) {
             return;
         }
-        let known = self.0.iter().position(|seed| seed.addr == *addr).map(|at| self.0.remove(at));
-        let (node, failures) = known.map_or((None, 0), |seed| match seed.state {
+        let existing = self.0.iter().position(|seed| seed.addr == *addr).map(|index| self.0.remove(index));
+        let (node, failures) = existing.map_or((None, 0), |seed| match seed.state {
             SeedState::Connected => (seed.node, 0),
             SeedState::Waiting { failures, .. } | SeedState::Dialed { failures } => (seed.node, failures),
         });
@@ -67,7 +67,7 @@ impl SeedAddresses {
             JoinOutcome::Unusable => return,
             JoinOutcome::Found(node) => (Some(node), SeedState::Connected),
             JoinOutcome::NoAnswer | JoinOutcome::Untried => {
-                (node, SeedState::Waiting { at: now + backoff(failures), failures: failures.saturating_add(1) })
+                (node, SeedState::Waiting { due_at: now + backoff(failures), failures: failures.saturating_add(1) })
             }
         };
         if self.0.len() >= SEEDS_MAX {
@@ -82,7 +82,7 @@ impl SeedAddresses {
             let is_member = seed.node.is_some_and(&is_member);
             match seed.state {
                 SeedState::Connected if !is_member => {
-                    seed.state = SeedState::Waiting { at: now + backoff(0), failures: 0 }
+                    seed.state = SeedState::Waiting { due_at: now + backoff(0), failures: 0 }
                 }
                 SeedState::Waiting { .. } if is_member => seed.state = SeedState::Connected,
                 _ => {}
@@ -94,8 +94,8 @@ impl SeedAddresses {
     pub(crate) fn due(&mut self, now: Instant) -> Vec<(Multiaddr, Option<NodeId>)> {
         let mut due = Vec::new();
         for seed in &mut self.0 {
-            if let SeedState::Waiting { at, failures } = seed.state
-                && at <= now
+            if let SeedState::Waiting { due_at, failures } = seed.state
+                && due_at <= now
             {
                 seed.state = SeedState::Dialed { failures };
                 due.push((seed.addr.clone(), seed.node));
@@ -107,7 +107,7 @@ impl SeedAddresses {
     /// The time at which [`SeedAddresses::due`] has to be called next.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let times = self.0.iter().filter_map(|seed| match seed.state {
-            SeedState::Waiting { at, .. } => Some(at),
+            SeedState::Waiting { due_at, .. } => Some(due_at),
             SeedState::Connected | SeedState::Dialed { .. } => None,
         });
         times.min()
@@ -121,15 +121,15 @@ impl SeedAddresses {
 
 /// An IP address, and the node that has to answer there, if any.
 type JoinTarget = (Multiaddr, Option<PeerId>);
-type JoinAnswer = oneshot::Receiver<Result<NodeId, MeshError>>;
+type JoinReceiver = oneshot::Receiver<Result<NodeId, MeshError>>;
 
 /// Joins that timed out while their handshake continues. The next join awaits the same handshake, since a new one would
 /// only add load to the remote node.
 #[derive(Default)]
-pub(crate) struct LateJoins(Mutex<Vec<(JoinTarget, JoinAnswer)>>);
+pub(crate) struct PendingJoins(Mutex<Vec<(JoinTarget, JoinReceiver)>>);
 
-impl LateJoins {
-    fn keep(&self, target: JoinTarget, answer: JoinAnswer) {
+impl PendingJoins {
+    fn register(&self, target: JoinTarget, answer: JoinReceiver) {
         let mut joins = self.0.lock();
         if joins.len() >= SEEDS_MAX {
             joins.remove(0);
@@ -138,9 +138,9 @@ impl LateJoins {
     }
 
     /// The answer of a join that is in progress, or that has led to a connection which is still open.
-    fn take(&self, shared: &MeshShared, target: &JoinTarget) -> Option<JoinAnswer> {
+    fn take(&self, shared: &MeshShared, target: &JoinTarget) -> Option<JoinReceiver> {
         let mut joins = self.0.lock();
-        let (_, mut answer) = joins.extract_if(.., |(late, _)| late == target).next()?;
+        let (_, mut answer) = joins.extract_if(.., |(pending, _)| pending == target).next()?;
         match answer.try_recv() {
             Err(oneshot::error::TryRecvError::Empty) => Some(answer),
             Ok(Ok(node)) if shared.table().has_control(node) => {
@@ -152,9 +152,9 @@ impl LateJoins {
     }
 }
 
-/// Joins at an address: see [`Mesh::join`](super::Mesh::join). With `only`, no other node is accepted.
-pub(crate) async fn join(shared: &MeshShared, addr: &Multiaddr, only: Option<NodeId>) -> Result<NodeId, MeshError> {
-    let joined = try_all(shared, addr, only.as_ref().and_then(peer_of)).await;
+/// Joins at an address: see [`Mesh::join`](super::Mesh::join). With `expected`, no other node is accepted.
+pub(crate) async fn join(shared: &MeshShared, addr: &Multiaddr, expected: Option<NodeId>) -> Result<NodeId, MeshError> {
+    let joined = try_all(shared, addr, expected.as_ref().and_then(peer_of)).await;
     let outcome = classify_join(addr, &joined);
     shared.cmds.send(Cmd::JoinEnded { addr: addr.clone(), outcome }).await.map_err(|_| MeshError::Closed)?;
     joined
@@ -177,11 +177,11 @@ fn classify_join(addr: &Multiaddr, joined: &Result<NodeId, MeshError>) -> JoinOu
 }
 
 /// Resolves `addr`, and joins at the first IP address where a node answers.
-async fn try_all(shared: &MeshShared, addr: &Multiaddr, only: Option<PeerId>) -> Result<NodeId, MeshError> {
+async fn try_all(shared: &MeshShared, addr: &Multiaddr, expected: Option<PeerId>) -> Result<NodeId, MeshError> {
     let mut failure = None;
     for ip in addr::resolve(addr).await? {
-        let target = (ip.clone(), addr::peer_in(addr).or(only));
-        let mut answer = match shared.late_joins.take(shared, &target) {
+        let target = (ip.clone(), addr::peer_in(addr).or(expected));
+        let mut answer = match shared.pending_joins.take(shared, &target) {
             Some(answer) => answer,
             None => {
                 let (reply, answer) = oneshot::channel();
@@ -190,14 +190,15 @@ async fn try_all(shared: &MeshShared, addr: &Multiaddr, only: Option<PeerId>) ->
             }
         };
         let timeout = shared.limits.join_timeout;
-        let late = || MeshError::Timeout { what: format!("joining at {addr}"), ms: timeout.as_millis() as u64 };
+        let timeout_error =
+            || MeshError::Timeout { what: format!("joining at {addr}"), ms: timeout.as_millis() as u64 };
         match tokio::time::timeout(timeout, &mut answer).await {
             Ok(Ok(Ok(node))) => return Ok(node),
             Ok(Ok(Err(error))) => failure.get_or_insert(error),
             Ok(Err(_)) => failure.insert(MeshError::Closed),
             Err(_) => {
-                shared.late_joins.keep(target, answer);
-                failure.get_or_insert_with(late)
+                shared.pending_joins.register(target, answer);
+                failure.get_or_insert_with(timeout_error)
             }
         };
     }
@@ -221,18 +222,18 @@ mod tests {
     #[test]
     fn a_seed_is_redialed_until_it_answers_and_again_after_its_node_is_gone() {
         let mut now = Instant::now();
-        let begun = now;
+        let start = now;
         let mut seeds = SeedAddresses::default();
         seeds.join_ended(now, &addr(), JoinOutcome::Found(FIRST));
         seeds.update(now, |node| node == FIRST);
-        assert_eq!(seeds.wake_at(), None, "it is there");
+        assert_eq!(seeds.wake_at(), None, "the node is connected");
 
         seeds.update(now, |_| false);
         let mut tries = 0;
-        while now < begun + Duration::from_secs(3 * 24 * 3600) {
-            let at = seeds.wake_at().unwrap();
-            assert!(at > now && at < now + Duration::from_secs(40), "{:?}", at - now);
-            now = at;
+        while now < start + Duration::from_secs(3 * 24 * 3600) {
+            let due_at = seeds.wake_at().unwrap();
+            assert!(due_at > now && due_at < now + Duration::from_secs(40), "{:?}", due_at - now);
+            now = due_at;
             assert_eq!(seeds.due(now), [(addr(), Some(FIRST))]);
             assert!(seeds.due(now).is_empty() && seeds.wake_at().is_none(), "dialed twice at a time");
             // Members that come and go meanwhile change nothing.
@@ -248,7 +249,7 @@ mod tests {
         seeds.update(now, |node| node == SECOND);
         assert_eq!(seeds.wake_at(), None);
         seeds.update(now, |_| false);
-        assert!(seeds.wake_at().unwrap() < now + Duration::from_secs(1), "it begins anew");
+        assert!(seeds.wake_at().unwrap() < now + Duration::from_secs(1), "the backoff restarts");
     }
 
     #[test]

@@ -19,11 +19,11 @@ use tokio_util::task::TaskTracker;
 use super::access::{Access, AccessReport, Admitted, Keyring};
 use super::accounts::{PeerAccount, PeerAccounts};
 use super::admission::Plane;
-use super::direct::AwaitedConnections;
+use super::direct::ExpectedConnections;
 use super::link::{self, Link, LinkLimits, LinkSender};
 use super::net::{self, Conn, OpenError};
 use super::pool::StreamPool;
-use super::seeds::{JoinOutcome, LateJoins};
+use super::seeds::{JoinOutcome, PendingJoins};
 use super::traffic::BlockTraffic;
 use super::wire::PeerMsg;
 use super::{BlockStore, DownReason, Member, MemberInfo, MeshError, MeshEvent, MeshLimits, Refusal, node_of};
@@ -42,7 +42,7 @@ const DIAL_BACK_RELAYS: usize = 2;
 const ROTATION_SPREAD_MAX: Duration = Duration::from_secs(5);
 
 /// The number of members that are remembered with the reason why they are down.
-const DOWN_REMEMBERED: usize = 8192;
+const DOWN_MEMBERS_MAX: usize = 8192;
 
 /// Carries the answer to a dial: the node at the other end, once it is admitted and, on the control plane, has
 /// introduced itself.
@@ -68,7 +68,7 @@ pub(crate) enum Cmd {
     Leave { done: oneshot::Sender<()> },
 }
 
-/// The connections to one node, in the order in which they were admitted. Any connection of a plane will do.
+/// The connections to one node, in admission order. Connections of the same plane are interchangeable.
 #[derive(Default)]
 pub(crate) struct PeerConns {
     control: Vec<(Conn, LinkSender)>,
@@ -165,13 +165,13 @@ pub(crate) struct MembersView {
     /// The live members, this node among them.
     pub(crate) members: BTreeMap<NodeId, Arc<Member>>,
     /// The members that went down lately.
-    pub(crate) down: BTreeMap<NodeId, Down>,
+    pub(crate) down: BTreeMap<NodeId, DownRecord>,
 }
 
 impl MembersView {
     /// Records that a node is down. Returns true if it was a member until now.
-    pub(crate) fn remove(&mut self, node: NodeId, down: Down) -> bool {
-        if self.down.len() >= DOWN_REMEMBERED {
+    pub(crate) fn remove(&mut self, node: NodeId, down: DownRecord) -> bool {
+        if self.down.len() >= DOWN_MEMBERS_MAX {
             self.down.clear();
         }
         self.down.insert(node, down);
@@ -181,7 +181,7 @@ impl MembersView {
 
 /// Why a member is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Down {
+pub(crate) struct DownRecord {
     pub(crate) reason: DownReason,
     /// True if the member is known to be gone, rather than merely unresponsive.
     pub(crate) has_ended: bool,
@@ -197,25 +197,25 @@ pub(crate) struct MeshShared {
     pub(crate) dismissal: watch::Sender<Option<Refusal>>,
     pub(crate) limits: MeshLimits,
     pub(crate) store: Arc<dyn BlockStore>,
-    pub(crate) listening: Vec<Multiaddr>,
+    pub(crate) listen_addrs: Vec<Multiaddr>,
     /// True if this node has an address that others may dial.
     pub(crate) dialable: bool,
     pub(crate) cmds: mpsc::Sender<Cmd>,
     /// Carries links that peers opened, and refusals, to the owner.
-    pub(crate) arrivals: mpsc::Sender<MeshEvent>,
+    pub(crate) inbound_events: mpsc::Sender<MeshEvent>,
     pub(crate) view: watch::Sender<Arc<MembersView>>,
     pub(crate) overlay: watch::Sender<Overlay>,
-    /// The nodes that are dialed whenever they are not connected, whatever gossip says of them, and their addresses.
+    /// The nodes that are redialed whenever they are disconnected, regardless of gossip, with their addresses.
     pub(crate) always_dialed: watch::Sender<Vec<(NodeId, Vec<Multiaddr>)>>,
     table: Mutex<ConnTable>,
     /// Notified whenever a connection is admitted or closed.
     pub(crate) table_changed: watch::Sender<()>,
-    pub(crate) late_joins: LateJoins,
+    pub(crate) pending_joins: PendingJoins,
     pub(crate) accounts: PeerAccounts,
     pub(crate) pool: StreamPool,
     pub(crate) traffic: BlockTraffic,
     /// The dedicated block connections that peers are about to dial.
-    pub(crate) awaited: AwaitedConnections,
+    pub(crate) expected_conns: ExpectedConnections,
     /// Permits for streams that are relayed for others.
     pub(crate) relays: Arc<Semaphore>,
     /// Per node, a token that flushes and closes its links. Has an entry for each node that has had links since it was
@@ -235,10 +235,10 @@ impl MeshShared {
         keyring: Keyring,
         limits: MeshLimits,
         store: Arc<dyn BlockStore>,
-        awaited: AwaitedConnections,
-        (listening, dialable): (Vec<Multiaddr>, bool),
+        expected_conns: ExpectedConnections,
+        (listen_addrs, dialable): (Vec<Multiaddr>, bool),
         cmds: mpsc::Sender<Cmd>,
-        arrivals: mpsc::Sender<MeshEvent>,
+        inbound_events: mpsc::Sender<MeshEvent>,
     ) -> MeshShared {
         let cancel = CancellationToken::new();
         let view = watch::Sender::new(Arc::default());
@@ -249,20 +249,20 @@ impl MeshShared {
             access_file: OnceLock::new(),
             dismissal: watch::Sender::default(),
             store,
-            listening,
+            listen_addrs,
             dialable,
             cmds,
-            arrivals,
+            inbound_events,
             accounts: PeerAccounts::new(limits.clone(), view.subscribe()),
             view,
             overlay: watch::Sender::default(),
             always_dialed: watch::Sender::default(),
             table: Mutex::default(),
             table_changed: watch::Sender::new(()),
-            late_joins: LateJoins::default(),
+            pending_joins: PendingJoins::default(),
             pool: StreamPool::new(limits.bulk_streams_per_node),
             traffic: BlockTraffic::default(),
-            awaited,
+            expected_conns,
             relays: Arc::new(Semaphore::new(limits.relays_max)),
             node_drains: Mutex::default(),
             drain: cancel.child_token(),
@@ -281,7 +281,7 @@ impl MeshShared {
         self.keyring.borrow().clone()
     }
 
-    /// Replaces the keyring if `change` gives another one, and then returns true.
+    /// Replaces the keyring if `change` returns a new one. Returns true in that case.
     pub(crate) fn change_keyring(&self, change: impl FnOnce(&Keyring) -> Option<Keyring>) -> bool {
         self.keyring.send_if_modified(|keyring| change(keyring).map(|changed| *keyring = Arc::new(changed)).is_some())
     }
@@ -291,7 +291,7 @@ impl MeshShared {
         self.spawn_boxed(Box::pin(task));
     }
 
-    /// Runs every task as the same type of future, since tokio's code for tasks is compiled anew for each type.
+    /// Spawns a type-erased future, since tokio's task code is monomorphized for each future type.
     fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let cancel = self.cancel.clone();
         self.tasks.spawn(async move {
@@ -360,7 +360,7 @@ impl MeshShared {
             return Err(no_route("it could not be dialed a moment ago"));
         }
         let why = if addrs.is_empty() { "it has no address to dial" } else { "it could not be dialed" };
-        let mut refused = None;
+        let mut refusal_error = None;
         let dialed = async {
             if addrs.is_empty() {
                 return None;
@@ -370,7 +370,7 @@ impl MeshShared {
                 Err(error) => {
                     tracing::debug!(%node, %plane, %error, "a node could not be dialed");
                     if matches!(error, MeshError::Refused { .. } | MeshError::Closed) {
-                        refused = Some(error);
+                        refusal_error = Some(error);
                     }
                     None
                 }
@@ -382,16 +382,16 @@ impl MeshShared {
             else => None,
         };
         *failed_at = if conn.is_some() { None } else { Some(Instant::now()) };
-        conn.ok_or_else(|| refused.unwrap_or_else(|| no_route(why)))
+        conn.ok_or_else(|| refusal_error.unwrap_or_else(|| no_route(why)))
     }
 
     /// Requests a dial-back, and waits for the connection.
-    async fn await_dial_back(&self, node: NodeId, plane: Plane, at_once: bool) -> Option<Conn> {
-        // A node that can be dialed answers before that.
-        if !at_once && let Some(conn) = self.wait_for_conn(node, plane, DIAL_BACK_AFTER).await {
+    async fn await_dial_back(&self, node: NodeId, plane: Plane, immediately: bool) -> Option<Conn> {
+        // Give a direct dial time to succeed first.
+        if !immediately && let Some(conn) = self.wait_for_conn(node, plane, DIAL_BACK_AFTER).await {
             return Some(conn);
         }
-        let (through, timeout) = if self.table().has_control(node) {
+        let (forwarders, timeout) = if self.table().has_control(node) {
             (vec![node], self.limits.handshake_timeout)
         } else if self.dialable {
             (self.relay_candidates(node), DIAL_BACK_TIMEOUT)
@@ -399,7 +399,7 @@ impl MeshShared {
             return None;
         };
         let request = PeerMsg::DialBack { from: self.node, to: node, plane }.encode();
-        for peer in through.into_iter().take(DIAL_BACK_RELAYS) {
+        for peer in forwarders.into_iter().take(DIAL_BACK_RELAYS) {
             self.table().sender_to(peer).and_then(|sender| sender.try_send(request.clone()).ok());
         }
         self.wait_for_conn(node, plane, timeout).await
@@ -407,18 +407,18 @@ impl MeshShared {
 
     async fn wait_for_conn(&self, node: NodeId, plane: Plane, timeout: Duration) -> Option<Conn> {
         let mut changes = self.table_changed.subscribe();
-        let arrived = changes.wait_for(|()| self.table().conn(node, plane).is_some());
-        drop(tokio::time::timeout(timeout, arrived).await);
+        let connected = changes.wait_for(|()| self.table().conn(node, plane).is_some());
+        drop(tokio::time::timeout(timeout, connected).await);
         self.table().conn(node, plane)
     }
 
     /// Dials again while a rotation of the secret may have reached only one of the two nodes.
     async fn dial_through_rotation(&self, node: NodeId, addrs: &[Multiaddr], plane: Plane) -> Result<Conn, MeshError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let outcome = self.dial(node, addrs.to_vec(), plane).await;
             let rotated_at = match &outcome {
-                Err(MeshError::Refused { refusal: Refusal::Rotated, .. }) => Some(begun),
+                Err(MeshError::Refused { refusal: Refusal::Rotated, .. }) => Some(started),
                 Err(MeshError::Refused { .. }) => self.keyring().rotated_at(),
                 _ => None,
             };
@@ -433,16 +433,16 @@ impl MeshShared {
         let (reply, answer) = oneshot::channel();
         self.cmds.send(Cmd::Dial { node, addrs, plane, reply }).await.map_err(|_| MeshError::Closed)?;
         // Keep waiting while the node is a member: failure detection soon removes an unresponsive one.
-        let given_up = async {
+        let unresponsive = async {
             tokio::time::sleep(self.limits.handshake_timeout).await;
             drop(self.view.subscribe().wait_for(|view| !view.members.contains_key(&node)).await);
         };
         tokio::select! {
             answer = answer => answer.map_err(|_| MeshError::Closed)??,
-            () = given_up => return Err(MeshError::NoRoute { node, why: "it does not answer".to_owned() }),
+            () = unresponsive => return Err(MeshError::NoRoute { node, why: "it does not answer".to_owned() }),
         };
-        let lost = || MeshError::NoRoute { node, why: "the connection closed at once".to_owned() };
-        self.table().conn(node, plane).ok_or_else(lost)
+        let closed_error = || MeshError::NoRoute { node, why: "the connection closed at once".to_owned() };
+        self.table().conn(node, plane).ok_or_else(closed_error)
     }
 
     /// After a stalled transfer, closes the connection unless the node still responds on it. Returns true if it was
@@ -472,16 +472,16 @@ impl MeshShared {
         let view = self.view.borrow().clone();
         let hubs = self.overlay.borrow().hubs.clone();
         let table = self.table();
-        let mut found: Vec<_> = table
+        let mut candidates: Vec<_> = table
             .neighbours()
             .filter(|&(node, _)| node != target)
             .filter_map(|(node, _)| {
                 let member = view.members.get(&node)?;
-                let last = (member.addrs.is_empty(), hubs.iter().position(|hub| *hub == node).unwrap_or(usize::MAX));
-                Some((last, node))
+                let rank = (member.addrs.is_empty(), hubs.iter().position(|hub| *hub == node).unwrap_or(usize::MAX));
+                Some((rank, node))
             })
             .collect();
-        found.sort_unstable();
-        found.into_iter().map(|(_, node)| node).collect()
+        candidates.sort_unstable();
+        candidates.into_iter().map(|(_, node)| node).collect()
     }
 }

@@ -21,10 +21,10 @@ const PROBES_MAX: u32 = 4;
 
 /// The longest time without any acknowledgement.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-const SILENT_MAX: Duration = Duration::from_secs(20);
+const USER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sets the options of a connection. If that fails, the connection is used as it is.
-pub(crate) fn set_up(stream: TcpStream) -> TcpStream {
+pub(crate) fn configure(stream: TcpStream) -> TcpStream {
     if let Err(error) = enable_keepalive(&SockRef::from(&stream.0)) {
         tracing::debug!(%error, "TCP keep-alive could not be enabled for a connection");
     }
@@ -37,7 +37,7 @@ fn enable_keepalive(socket: &SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive)?;
     #[cfg(any(target_os = "linux", target_os = "android"))]
     if !crate::os::is_portable() {
-        socket.set_tcp_user_timeout(Some(SILENT_MAX))?;
+        socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
     }
     Ok(())
 }
@@ -50,13 +50,13 @@ mod tests {
     async fn keepalive_is_enabled() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let stream = set_up(TcpStream(stream));
+        let stream = configure(TcpStream(stream));
         let socket = SockRef::from(&stream.0);
         assert!(socket.keepalive().unwrap());
         #[cfg(target_os = "linux")]
         {
             assert_eq!(socket.tcp_keepalive_time().unwrap(), PROBE_AFTER_IDLE);
-            assert_eq!(socket.tcp_user_timeout().unwrap(), Some(SILENT_MAX));
+            assert_eq!(socket.tcp_user_timeout().unwrap(), Some(USER_TIMEOUT));
         }
     }
 }

@@ -24,9 +24,10 @@ impl BlockTraffic {
     pub(crate) fn fetched_from(&self, node: NodeId) -> Arc<AtomicU64> {
         let mut fetched = self.fetched();
         if fetched.len() >= NODES_MAX && !fetched.contains_key(&node) {
-            let least = fetched.iter().min_by_key(|(_, nbytes)| nbytes.load(Ordering::Relaxed)).map(|(node, _)| *node);
-            if let Some(least) = least {
-                fetched.remove(&least);
+            let smallest =
+                fetched.iter().min_by_key(|(_, nbytes)| nbytes.load(Ordering::Relaxed)).map(|(node, _)| *node);
+            if let Some(smallest) = smallest {
+                fetched.remove(&smallest);
             }
         }
         Arc::clone(fetched.entry(node).or_default())
@@ -80,7 +81,7 @@ mod tests {
             traffic.fetched_from(node(number)).store(if number == 7 { 1 } else { 2 }, Ordering::Relaxed);
         }
         traffic.fetched_from(node(NODES_MAX)).store(2, Ordering::Relaxed);
-        let others = (0..=NODES_MAX).filter(|number| *number != 7).map(node);
-        assert!(traffic.all_fetched().into_iter().map(|(node, _)| node).eq(others));
+        let remaining = (0..=NODES_MAX).filter(|number| *number != 7).map(node);
+        assert!(traffic.all_fetched().into_iter().map(|(node, _)| node).eq(remaining));
     }
 }

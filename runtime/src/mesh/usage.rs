@@ -33,9 +33,9 @@ impl ConnUsage {
     }
 
     /// True if the connection has had no stream for this time.
-    pub(crate) fn is_idle_for(&self, time: Duration) -> bool {
+    pub(crate) fn is_idle_for(&self, duration: Duration) -> bool {
         let streams = self.lock();
-        streams.open == 0 && streams.last_closed.elapsed() >= time
+        streams.open == 0 && streams.last_closed.elapsed() >= duration
     }
 
     fn lock(&self) -> MutexGuard<'_, StreamCount> {

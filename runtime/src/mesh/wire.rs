@@ -54,7 +54,7 @@ pub(crate) enum Dismissal {
 
 impl PeerMsg {
     pub(crate) fn encode(&self) -> Bytes {
-        // These messages can always be encoded. Were one not, the peer would refuse the empty frame.
+        // Encoding cannot fail. If it did, the peer would reject the empty frame.
         postcard::to_stdvec(self).map_or_else(|_| Bytes::new(), Bytes::from)
     }
 

@@ -53,24 +53,24 @@ pub(super) fn is_sealed(file: &File) -> bool {
     fcntl_get_seals(file).is_ok_and(|seals| seals.contains(SealFlags::WRITE))
 }
 
-/// Grows a file from `present` to `nbytes` bytes and allocates the pages. The file can never shrink again.
-pub(super) fn extend(file: &File, present: u64, nbytes: u64) -> io::Result<()> {
-    if present == 0 {
+/// Grows a file from `current_nbytes` to `nbytes` bytes and allocates the pages. The file can never shrink again.
+pub(super) fn extend(file: &File, current_nbytes: u64, nbytes: u64) -> io::Result<()> {
+    if current_nbytes == 0 {
         super::huge_pages::allocate(file, nbytes as usize);
     }
-    retry_on_intr(|| fallocate(file, FallocateFlags::empty(), present, nbytes - present))?;
+    retry_on_intr(|| fallocate(file, FallocateFlags::empty(), current_nbytes, nbytes - current_nbytes))?;
     Ok(fcntl_add_seals(file, SealFlags::SHRINK)?)
 }
 
 /// Another open file description of the file, with a shared lock.
 pub(super) fn reopen_locked(file: &File, is_writable: bool) -> io::Result<File> {
-    let other = File::options().read(true).write(is_writable).open(format!(
+    let reopened = File::options().read(true).write(is_writable).open(format!(
         "{}/{}",
-        super::proc::OWN_FILES,
+        super::proc::SELF_FD_DIR,
         file.as_raw_fd()
     ))?;
-    other.try_lock_shared()?;
-    Ok(other)
+    reopened.try_lock_shared()?;
+    Ok(reopened)
 }
 
 /// Maps the file of a segment that has been written.

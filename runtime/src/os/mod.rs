@@ -48,8 +48,8 @@ pub fn heap_bytes() -> Option<u64> {
 
 /// The number of file descriptors that this process has open.
 pub fn open_files() -> Option<u64> {
-    let folder = if is_portable() { "/dev/fd" } else { proc::OWN_FILES };
-    Some(fs::read_dir(folder).ok()?.count() as u64)
+    let dir = if is_portable() { "/dev/fd" } else { proc::SELF_FD_DIR };
+    Some(fs::read_dir(dir).ok()?.count() as u64)
 }
 
 /// The highest soft limit of open files that a process with this hard limit can set.

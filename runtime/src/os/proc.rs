@@ -20,7 +20,7 @@ use super::is_portable;
 /// The program's own file, even if it has been replaced since the start.
 pub const OWN_PROGRAM: &str = "/proc/self/exe";
 /// The directory with a link to each open file of this process.
-pub(super) const OWN_FILES: &str = "/proc/self/fd";
+pub(super) const SELF_FD_DIR: &str = "/proc/self/fd";
 
 /// The unit of CPU time in `/proc`, in milliseconds.
 const TICK_MS: u64 = 10;
@@ -34,11 +34,11 @@ pub struct ProcFs<'a> {
 impl<'a> ProcFs<'a> {
     /// The real `/proc`.
     pub fn system() -> ProcFs<'a> {
-        ProcFs::below(Path::new("/"))
+        ProcFs::with_root(Path::new("/"))
     }
 
     /// The files with `root` in place of the system's root directory.
-    pub(crate) fn below(root: &'a Path) -> ProcFs<'a> {
+    pub(crate) fn with_root(root: &'a Path) -> ProcFs<'a> {
         ProcFs { root }
     }
 
@@ -72,7 +72,7 @@ impl<'a> ProcFs<'a> {
         })
     }
 
-    /// The cgroup of this process in each hierarchy. That of version 2 has no controllers.
+    /// The cgroup of this process in each hierarchy. The cgroup v2 entry lists no controllers.
     pub fn cgroups(self) -> Option<Vec<ProcessCGroup>> {
         Some(ProcessCGroups::from_buf_read(self.read("self/cgroup")?.as_bytes()).ok()?.0)
     }
@@ -89,8 +89,8 @@ impl<'a> ProcFs<'a> {
     /// The type of the file system that has this canonical path, such as `tmpfs`.
     pub fn file_system_of(self, path: &Path) -> Option<String> {
         // The longest matching mount point wins, and among equal ones the last.
-        let above = self.mounts().into_iter().filter(|mount| path.starts_with(&mount.mount_point));
-        above.max_by_key(|mount| mount.mount_point.as_os_str().len()).map(|mount| mount.fs_type)
+        let ancestors = self.mounts().into_iter().filter(|mount| path.starts_with(&mount.mount_point));
+        ancestors.max_by_key(|mount| mount.mount_point.as_os_str().len()).map(|mount| mount.fs_type)
     }
 }
 
@@ -177,12 +177,12 @@ pub(crate) fn process_ids() -> Option<BTreeSet<u32>> {
 }
 
 /// The id of this process in `/proc`. In a container, it may differ from the one that the process knows.
-pub(crate) fn own_process_id() -> Option<u32> {
+pub(crate) fn self_process_id() -> Option<u32> {
     fs::read_link("/proc/self").ok()?.to_str()?.parse().ok()
 }
 
 /// The id of the calling thread.
-pub(crate) fn own_thread_id() -> Option<i32> {
+pub(crate) fn current_thread_id() -> Option<i32> {
     // The link is `PID/task/TID`.
     fs::read_link("/proc/thread-self").ok()?.file_name()?.to_str()?.parse().ok()
 }
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn the_calling_thread_runs_and_a_missing_one_does_not() {
-        assert!(is_thread_running(own_thread_id().unwrap()));
+        assert!(is_thread_running(current_thread_id().unwrap()));
         assert!(!is_thread_running(0));
     }
 
@@ -294,7 +294,7 @@ mod tests {
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/mountinfo"), lines.concat()).unwrap();
         let paths = ["/tmp", "/tmp/big", "/tmpx", "/tmp/big disk/x", "/run/x"];
-        let kinds = paths.map(|path| ProcFs::below(root.path()).file_system_of(Path::new(path)).unwrap());
+        let kinds = paths.map(|path| ProcFs::with_root(root.path()).file_system_of(Path::new(path)).unwrap());
         assert_eq!(kinds, ["tmpfs", "tmpfs", "ext4", "xfs", "nfs"]);
     }
 

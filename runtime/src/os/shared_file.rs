@@ -18,8 +18,8 @@ pub(crate) fn create(nbytes: usize) -> io::Result<File> {
     super::signals::survive_file_size_limit();
     return_on_linux!(memfd::create().inspect(|file| huge_pages::allocate(file, nbytes)));
     tempfile::tempfile().map_err(|error| {
-        let folder = std::env::temp_dir();
-        io::Error::new(error.kind(), format!("cannot create a file in {} (TMPDIR): {error}", folder.display()))
+        let dir = std::env::temp_dir();
+        io::Error::new(error.kind(), format!("cannot create a file in {} (TMPDIR): {error}", dir.display()))
     })
 }
 
@@ -38,8 +38,8 @@ pub(crate) fn map(file: &File) -> io::Result<Mmap> {
     Err(ErrorKind::Unsupported.into())
 }
 
-pub(crate) fn extend(file: &File, present: u64, nbytes: u64) -> io::Result<()> {
-    return_on_linux!(memfd::extend(file, present, nbytes));
+pub(crate) fn extend(file: &File, current_nbytes: u64, nbytes: u64) -> io::Result<()> {
+    return_on_linux!(memfd::extend(file, current_nbytes, nbytes));
     Err(ErrorKind::Unsupported.into())
 }
 

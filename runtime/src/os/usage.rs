@@ -10,7 +10,7 @@ use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUp
 /// The interval at which all processes of the machine are listed. Only then are new descendants found.
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a process and its living descendants use together.
+/// The total resource use of a process and its live descendants.
 pub(crate) struct TreeUsage {
     pub(crate) memory_bytes: u64,
     pub(crate) cpu_time: Duration,

@@ -37,15 +37,15 @@ use crate::task::{TaskDef, Tasks};
 
 /// The longest time for which tasks are sampled.
 pub const DURATION_MAX: Duration = Duration::from_secs(30);
-/// The largest number of frames of a stack. Of a deeper one, the innermost are kept.
+/// The maximum number of frames per stack. A deeper stack is truncated to its innermost frames.
 pub const FRAMES_MAX: usize = 64;
 /// The maximum number of distinct stacks in a profile. Further samples are counted without their frames.
 pub const STACKS_MAX: usize = 10_000;
 
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
-/// The frame of a task that waits, for example for a disk or for other tasks.
-const WAITS: &str = "(waits)";
+/// The placeholder frame of a blocked task, for example one that waits for a disk or for other tasks.
+const WAITING_FRAME: &str = "(waits)";
 /// The reason why profiles have no stacks on other systems.
 const NO_SAMPLER: &str = "stacks are sampled on x86-64 Linux only";
 
@@ -67,11 +67,11 @@ pub fn sample(node: NodeId, threads: Option<&TaskThreads>, duration: Duration) -
     let foreign: Vec<&'static ForeignTasks> = inventory::iter::<ForeignTasks>().collect();
     let kinds: Vec<KindId> = foreign.iter().map(|tasks| tasks.task.kind()).collect();
     thread::scope(|scope| {
-        let asked: Vec<_> = foreign.iter().map(|tasks| scope.spawn(move || (tasks.sample)(node, duration))).collect();
+        let handles: Vec<_> = foreign.iter().map(|tasks| scope.spawn(move || (tasks.sample)(node, duration))).collect();
         let mut stacks = threads.map_or_else(Vec::new, |threads| sample_threads(threads, &kinds, duration));
-        for answer in asked {
-            // A panic there is printed, and costs only the stacks of these tasks.
-            stacks.extend(answer.join().unwrap_or_default());
+        for handle in handles {
+            // A panic in a foreign sampler is printed, and loses only that sampler's stacks.
+            stacks.extend(handle.join().unwrap_or_default());
         }
         Profile::of(stacks)
     })
@@ -80,9 +80,9 @@ pub fn sample(node: NodeId, threads: Option<&TaskThreads>, duration: Duration) -
 /// The activity of a task in one sample.
 #[derive(PartialEq, Eq, Hash)]
 enum TaskActivity {
-    Waits,
+    Waiting,
     /// The addresses of the calls on the task's stack, the innermost first. Empty if they are not known.
-    Runs(Vec<u64>),
+    Running(Vec<u64>),
 }
 
 /// Samples the tasks on these threads, except those of the `foreign` kinds.
@@ -91,33 +91,33 @@ fn sample_threads(threads: &TaskThreads, foreign: &[KindId], duration: Duration)
         if symbols::has_symbols() { StackSampler::start() } else { Err("the program has no symbols".to_owned()) };
     let mut counts: HashMap<(KindId, TaskActivity), u64> = HashMap::new();
     let mut next = Instant::now();
-    let ends = next + duration;
-    while next < ends {
+    let deadline = next + duration;
+    while next < deadline {
         for thread in threads.all() {
             // The thread cannot end while this is locked.
             let is_alive = thread.lock();
             let task = thread.task().filter(|(kind, _)| *is_alive && !foreign.contains(kind));
             let Some((kind, stack)) = task else { continue };
             let activity = match &mut sampler {
-                _ if !thread.is_runnable() => TaskActivity::Waits,
-                Ok(sampler) => TaskActivity::Runs(sampler.calls(thread.id(), stack)),
-                Err(_) => TaskActivity::Runs(Vec::new()),
+                _ if !thread.is_runnable() => TaskActivity::Waiting,
+                Ok(sampler) => TaskActivity::Running(sampler.calls(thread.id(), stack)),
+                Err(_) => TaskActivity::Running(Vec::new()),
             };
-            let mut seen = (kind, activity);
-            if counts.len() >= STACKS_MAX && !counts.contains_key(&seen) {
-                seen.1 = TaskActivity::Runs(Vec::new());
+            let mut key = (kind, activity);
+            if counts.len() >= STACKS_MAX && !counts.contains_key(&key) {
+                key.1 = TaskActivity::Running(Vec::new());
             }
-            *counts.entry(seen).or_default() += 1;
+            *counts.entry(key).or_default() += 1;
         }
         next = (next + SAMPLE_INTERVAL).max(Instant::now());
         thread::sleep(next.saturating_duration_since(Instant::now()));
     }
-    let mut names = SymbolCache::default();
+    let mut symbol_cache = SymbolCache::default();
     let stacks = counts.into_iter().map(|((kind, activity), samples)| {
         let frames = match (activity, &sampler) {
-            (TaskActivity::Waits, _) => vec![WAITS.to_owned()],
-            (TaskActivity::Runs(_), Err(reason)) => vec![format!("({reason})")],
-            (TaskActivity::Runs(calls), Ok(_)) => names.frames(&calls),
+            (TaskActivity::Waiting, _) => vec![WAITING_FRAME.to_owned()],
+            (TaskActivity::Running(_), Err(reason)) => vec![format!("({reason})")],
+            (TaskActivity::Running(calls), Ok(_)) => symbol_cache.frames(&calls),
         };
         let function = Tasks::linked().get(kind).map_or("(unknown)", |task| task.def.name).to_owned();
         ProfileStack { function, frames, samples }
@@ -134,19 +134,19 @@ mod tests {
 
     /// Computes until it is told to stop.
     #[inline(never)]
-    fn spin_until_stopped(is_over: &AtomicBool) {
-        while !is_over.load(Ordering::Relaxed) {
+    fn spin_until_stopped(should_stop: &AtomicBool) {
+        while !should_stop.load(Ordering::Relaxed) {
             std::hint::spin_loop();
         }
     }
 
     /// Samples a thread on which `task` runs until it is told to stop. Returns the first stacks that are found.
     fn stacks_of(task: fn(&AtomicBool)) -> Vec<ProfileStack> {
-        let (threads, is_over) = (Arc::new(TaskThreads::default()), AtomicBool::new(false));
+        let (threads, should_stop) = (Arc::new(TaskThreads::default()), AtomicBool::new(false));
         thread::scope(|scope| {
             scope.spawn(|| {
                 let _entered = threads.enter();
-                in_task(KindId(1), || task(&is_over));
+                in_task(KindId(1), || task(&should_stop));
             });
             let deadline = Instant::now() + Duration::from_secs(60);
             let stacks = loop {
@@ -155,7 +155,7 @@ mod tests {
                     break stacks;
                 }
             };
-            is_over.store(true, Ordering::Relaxed);
+            should_stop.store(true, Ordering::Relaxed);
             stacks
         })
     }
@@ -176,32 +176,32 @@ mod tests {
 
     #[test]
     fn a_sleeping_task_is_sampled_as_waiting() {
-        let stacks = stacks_of(|is_over| {
-            while !is_over.load(Ordering::Relaxed) {
+        let stacks = stacks_of(|should_stop| {
+            while !should_stop.load(Ordering::Relaxed) {
                 thread::sleep(Duration::from_millis(200));
             }
         });
-        assert!(stacks.iter().any(|stack| stack.frames == [WAITS]), "{stacks:?}");
+        assert!(stacks.iter().any(|stack| stack.frames == [WAITING_FRAME]), "{stacks:?}");
     }
 
     #[test]
     fn foreign_tasks_are_not_sampled_here() {
         let threads = Arc::new(TaskThreads::default());
         let sampled = thread::scope(|scope| {
-            let (begun, has_begun) = std::sync::mpsc::sync_channel(0);
-            let (over, is_over) = std::sync::mpsc::sync_channel::<()>(0);
+            let (started, started_rx) = std::sync::mpsc::sync_channel(0);
+            let (stop, should_stop) = std::sync::mpsc::sync_channel::<()>(0);
             let threads = &threads;
             scope.spawn(move || {
                 let _entered = threads.enter();
                 in_task(KindId(1), || {
-                    begun.send(()).unwrap();
+                    started.send(()).unwrap();
                     // It ends when the sender is dropped.
-                    let _ = is_over.recv();
+                    let _ = should_stop.recv();
                 });
             });
-            has_begun.recv().unwrap();
+            started_rx.recv().unwrap();
             let sampled = sample_threads(threads, &[KindId(1)], Duration::from_millis(20));
-            drop(over);
+            drop(stop);
             sampled
         });
         assert_eq!(sampled, []);

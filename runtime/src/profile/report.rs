@@ -12,9 +12,9 @@ const NAMES_MAX: usize = 100_000;
 /// The length to which a table's names are cut, since each frame gets a copy of its name.
 const RECEIVED_NAME_BYTES_MAX: usize = 512;
 
-/// The frame in place of those that are left out.
+/// The placeholder for frame names that do not fit in the table.
 const OTHER_FUNCTIONS: &str = "(other functions)";
-/// The function in place of those whose stacks are left out.
+/// The placeholder function of the merged stacks beyond the limit.
 const OTHER_STACKS: &str = "(other stacks)";
 
 /// The functions in which running tasks have spent their time.
@@ -54,9 +54,9 @@ impl Profile {
         }
         let stacks = counts.into_iter().map(|((function, frames), samples)| ProfileStack { function, frames, samples });
         let mut stacks: Vec<ProfileStack> = stacks.collect();
-        stacks.sort_unstable_by(|one, other| {
-            let by_name = || (&one.function, &one.frames).cmp(&(&other.function, &other.frames));
-            other.samples.cmp(&one.samples).then_with(by_name)
+        stacks.sort_unstable_by(|a, b| {
+            let by_name = || (&a.function, &a.frames).cmp(&(&b.function, &b.frames));
+            b.samples.cmp(&a.samples).then_with(by_name)
         });
         if stacks.len() > STACKS_MAX {
             let samples = total(&stacks.split_off(STACKS_MAX - 1));
@@ -86,11 +86,11 @@ pub struct ProfileTable {
 impl From<&Profile> for ProfileTable {
     fn from(profile: &Profile) -> ProfileTable {
         let mut names = Vec::new();
-        let mut numbers: HashMap<&str, u32> = HashMap::new();
+        let mut indices: HashMap<&str, u32> = HashMap::new();
         let mut stacks = Vec::with_capacity(profile.stacks.len());
         for ProfileStack { function, frames, samples } in &profile.stacks {
-            let function = intern(function, &mut numbers, &mut names);
-            let frames = frames.iter().map(|frame| intern(frame, &mut numbers, &mut names)).collect();
+            let function = intern(function, &mut indices, &mut names);
+            let frames = frames.iter().map(|frame| intern(frame, &mut indices, &mut names)).collect();
             stacks.push((function, frames, *samples));
         }
         ProfileTable { names, stacks }
@@ -98,10 +98,10 @@ impl From<&Profile> for ProfileTable {
 }
 
 /// Interns a name, unless the table is full, and returns its index.
-fn intern<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
-    let has_room = names.len() < NAMES_MAX || numbers.contains_key(name);
-    let name = if has_room { name } else { OTHER_FUNCTIONS };
-    *numbers.entry(name).or_insert_with(|| {
+fn intern<'a>(name: &'a str, indices: &mut HashMap<&'a str, u32>, names: &mut Vec<String>) -> u32 {
+    let has_capacity = names.len() < NAMES_MAX || indices.contains_key(name);
+    let name = if has_capacity { name } else { OTHER_FUNCTIONS };
+    *indices.entry(name).or_insert_with(|| {
         names.push(name.to_owned());
         names.len() as u32 - 1
     })
@@ -110,9 +110,9 @@ fn intern<'a>(name: &'a str, numbers: &mut HashMap<&'a str, u32>, names: &mut Ve
 impl ProfileTable {
     /// The stacks with their names. Leaves out what is beyond the bounds of a profile, and names that are missing.
     pub fn into_stacks(self) -> Vec<ProfileStack> {
-        let name = |number: u32| {
+        let name = |index: u32| {
             self.names
-                .get(number as usize)
+                .get(index as usize)
                 .map(|name| name[..name.floor_char_boundary(RECEIVED_NAME_BYTES_MAX)].to_owned())
         };
         let stacks = self.stacks.iter().take(STACKS_MAX).filter_map(|(function, frames, samples)| {

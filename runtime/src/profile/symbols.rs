@@ -25,8 +25,8 @@ impl SymbolCache {
         for call in calls.iter().rev() {
             frames.extend_from_slice(self.0.entry(*call).or_insert_with(|| names_at(*call)));
         }
-        let own = frames.iter().position(|name| !is_runtime_frame(name)).unwrap_or(frames.len());
-        frames.split_off(own.max(frames.len().saturating_sub(FRAMES_MAX)))
+        let first_user_frame = frames.iter().position(|name| !is_runtime_frame(name)).unwrap_or(frames.len());
+        frames.split_off(first_user_frame.max(frames.len().saturating_sub(FRAMES_MAX)))
     }
 }
 
@@ -44,8 +44,8 @@ fn is_runtime_frame(name: &str) -> bool {
 
 /// False if the program was stripped of the names of its functions.
 pub(super) fn has_symbols() -> bool {
-    let own = has_symbols as *const () as usize;
-    names_at(own as u64).iter().any(|name| name != UNKNOWN_NAME)
+    let address = has_symbols as *const () as usize;
+    names_at(address as u64).iter().any(|name| name != UNKNOWN_NAME)
 }
 
 /// The names of the function at this address and of those that are inlined there, the outermost first.
@@ -89,9 +89,9 @@ mod tests {
     fn runtime_frames_are_omitted() {
         let outer = ["core::ops::function::Fn::call", "my::_::DEF::{{closure}}::{{closure}}"];
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<String>>();
-        let mut known =
+        let mut cache =
             SymbolCache(HashMap::from([(1, names(&outer)), (2, names(&["my::count", "core::ops::function::f"]))]));
-        assert_eq!(known.frames(&[2, 1]), ["my::count", "core::ops::function::f"]);
+        assert_eq!(cache.frames(&[2, 1]), ["my::count", "core::ops::function::f"]);
     }
 
     #[test]

@@ -37,15 +37,15 @@ pub(super) struct TaskThread {
 
 thread_local! {
     /// `None` on a thread that belongs to no executor.
-    static OWN: RefCell<Option<Arc<TaskThread>>> = const { RefCell::new(None) };
+    static CURRENT_THREAD: RefCell<Option<Arc<TaskThread>>> = const { RefCell::new(None) };
 }
 
 impl TaskThreads {
     /// Registers the calling thread until the returned guard is dropped.
     pub(crate) fn enter(self: &Arc<Self>) -> ThreadRegistration {
-        let thread = Arc::new(TaskThread::own());
+        let thread = Arc::new(TaskThread::current());
         self.threads.lock().push(Arc::clone(&thread));
-        OWN.set(Some(thread));
+        CURRENT_THREAD.set(Some(thread));
         ThreadRegistration(Arc::clone(self))
     }
 
@@ -59,7 +59,7 @@ pub(crate) struct ThreadRegistration(Arc<TaskThreads>);
 
 impl Drop for ThreadRegistration {
     fn drop(&mut self) {
-        if let Some(thread) = OWN.take() {
+        if let Some(thread) = CURRENT_THREAD.take() {
             // This waits for a sample that is being taken.
             *thread.is_alive.lock() = false;
             self.0.threads.lock().retain(|other| !Arc::ptr_eq(other, &thread));
@@ -69,12 +69,12 @@ impl Drop for ThreadRegistration {
 
 impl TaskThread {
     /// The calling thread.
-    fn own() -> TaskThread {
+    fn current() -> TaskThread {
         // Without the id, signals to the thread would fail, and it would seem to wait.
-        let id = os::proc::own_thread_id().unwrap_or_default();
+        let id = os::proc::current_thread_id().unwrap_or_default();
         let marker = 0_u8;
-        let left = stacker::remaining_stack().unwrap_or_default();
-        let stack_end = std::ptr::from_ref(&marker).addr().saturating_sub(left);
+        let remaining = stacker::remaining_stack().unwrap_or_default();
+        let stack_end = std::ptr::from_ref(&marker).addr().saturating_sub(remaining);
         TaskThread {
             id,
             stack_end,
@@ -112,10 +112,10 @@ impl TaskThread {
 pub(crate) fn in_task<R>(kind: KindId, run: impl FnOnce() -> R) -> R {
     let marker = 0_u64;
     let start = std::ptr::from_ref(&marker).addr();
-    OWN.with_borrow(|own| {
-        if let Some(own) = own {
-            own.kind.store(kind.0, Ordering::Relaxed);
-            own.task_start.store(start, Ordering::Release);
+    CURRENT_THREAD.with_borrow(|thread| {
+        if let Some(thread) = thread {
+            thread.kind.store(kind.0, Ordering::Relaxed);
+            thread.task_start.store(start, Ordering::Release);
         }
     });
     let _running = TaskGuard;
@@ -127,9 +127,9 @@ struct TaskGuard;
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        OWN.with_borrow(|own| {
-            if let Some(own) = own {
-                own.task_start.store(0, Ordering::Release);
+        CURRENT_THREAD.with_borrow(|thread| {
+            if let Some(thread) = thread {
+                thread.task_start.store(0, Ordering::Release);
             }
         });
     }

@@ -8,15 +8,15 @@ use std::env;
 use super::SECRET_ENV;
 
 /// The secret that was taken out of the environment.
-static TAKEN: Mutex<Option<String>> = Mutex::new(None);
+static SAVED_SECRET: Mutex<Option<String>> = Mutex::new(None);
 
-fn taken() -> MutexGuard<'static, Option<String>> {
-    TAKEN.lock()
+fn saved_secret() -> MutexGuard<'static, Option<String>> {
+    SAVED_SECRET.lock()
 }
 
 /// The secret that the environment has, or had before [`take_from_environment`].
 pub fn in_environment() -> Option<String> {
-    env::var(SECRET_ENV).ok().or_else(|| taken().clone()).filter(|text| !text.is_empty())
+    env::var(SECRET_ENV).ok().or_else(|| saved_secret().clone()).filter(|text| !text.is_empty())
 }
 
 /// Removes the secret from the environment, so that child processes do not inherit it. It remains available in this
@@ -28,7 +28,7 @@ pub fn take_from_environment() {
     if !is_only_thread() {
         return;
     }
-    *taken() = Some(text);
+    *saved_secret() = Some(text);
     // SAFETY: this thread is the only one of the process, and only it could start others. So nobody else reads or
     // writes the environment.
     unsafe { env::remove_var(SECRET_ENV) };

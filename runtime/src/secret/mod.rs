@@ -114,7 +114,7 @@ pub enum SecretError {
         /// The number of characters of the text.
         chars: usize,
     },
-    /// The text begins like a generated secret but is damaged.
+    /// The string has the prefix of a generated secret, but is truncated or malformed.
     #[error(
         "the secret in {from} is cut short or mistyped: copy the whole line from the scheduler's ~/.config/starling/secret"
     )]
@@ -233,11 +233,11 @@ impl ClusterSecret {
     }
 
     /// This secret, associated with the file of `other`.
-    pub(crate) fn in_place_of(self, other: &ClusterSecret) -> ClusterSecret {
+    pub(crate) fn with_file_of(self, other: &ClusterSecret) -> ClusterSecret {
         ClusterSecret { file: other.file.clone(), ..self }
     }
 
-    fn in_file(self, path: &Path) -> ClusterSecret {
+    fn with_file(self, path: &Path) -> ClusterSecret {
         ClusterSecret { file: std::path::absolute(path).ok(), ..self }
     }
 
@@ -254,7 +254,9 @@ impl ClusterSecret {
         let mut bytes = Vec::new();
         file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
         match String::from_utf8(bytes) {
-            Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => Ok(ClusterSecret::from_text(&text, from)?.in_file(path)),
+            Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => {
+                Ok(ClusterSecret::from_text(&text, from)?.with_file(path))
+            }
             _ => Err(SecretError::NotText { from }),
         }
     }
@@ -279,8 +281,8 @@ impl ClusterSecret {
     /// Reads the secret at the default path, or generates one there. Also returns the path, and true if it is new.
     pub fn create_default() -> Result<(ClusterSecret, PathBuf, bool), SecretError> {
         let path = default_path().ok_or(SecretError::NoHome)?;
-        let (secret, made) = ClusterSecret::create(&path)?;
-        Ok((secret, path, made))
+        let (secret, created) = ClusterSecret::create(&path)?;
+        Ok((secret, path, created))
     }
 
     /// Reads the secret in this file, or generates one in a new file with mode 0600. Also returns true if it is new.
@@ -291,15 +293,15 @@ impl ClusterSecret {
         if path.try_exists().map_err(failed)? {
             return Ok((existing()?, false));
         }
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        create_private_dir(folder).map_err(failed)?;
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        create_private_dir(dir).map_err(failed)?;
         let secret = ClusterSecret::generate();
         // Write a temporary file and hard-link it into place. Unlike a rename, linking never replaces an existing file.
-        let draft = folder.join(format!(".secret-{:016x}", rand::random::<u64>()));
-        let linked = write_private(&draft, secret.to_text()).and_then(|()| fs::hard_link(&draft, path));
-        drop(fs::remove_file(&draft));
-        match linked.and_then(|()| sync_directory(folder)) {
-            Ok(()) => Ok((secret.in_file(path), true)),
+        let temp_path = dir.join(format!(".secret-{:016x}", rand::random::<u64>()));
+        let linked = write_private(&temp_path, secret.to_text()).and_then(|()| fs::hard_link(&temp_path, path));
+        drop(fs::remove_file(&temp_path));
+        match linked.and_then(|()| sync_directory(dir)) {
+            Ok(()) => Ok((secret.with_file(path), true)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok((existing()?, false)),
             Err(error) => Err(failed(error)),
         }
@@ -309,8 +311,8 @@ impl ClusterSecret {
 /// The user's default secret path: `$XDG_CONFIG_HOME/starling/secret`, or `~/.config/starling/secret`. `None` without a
 /// home directory.
 pub fn default_path() -> Option<PathBuf> {
-    let set = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let config = set("XDG_CONFIG_HOME").or_else(|| set("HOME").map(|home| home.join(".config")))?;
+    let env_path = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let config = env_path("XDG_CONFIG_HOME").or_else(|| env_path("HOME").map(|home| home.join(".config")))?;
     Some(config.join("starling").join("secret"))
 }
 
@@ -319,7 +321,7 @@ fn find_in(
     environment: Option<&str>,
     config_value: Option<&str>,
     default: Option<&Path>,
-    of_machine: &Path,
+    machine_path: &Path,
 ) -> Result<(ClusterSecret, SecretSource), SecretError> {
     let (secret, from) = if let Some(path) = explicit_file {
         let from = SecretSource::File(path.to_owned());
@@ -329,29 +331,29 @@ fn find_in(
     } else if let Some(text) = config_value {
         (ClusterSecret::from_text(text, SecretSource::Configuration), SecretSource::Configuration)
     } else {
-        return find_default(default, of_machine);
+        return find_default(default, machine_path);
     };
     Ok((secret?, from))
 }
 
 /// Finds the user's secret, or else that of the machine.
-fn find_default(default: Option<&Path>, of_machine: &Path) -> Result<(ClusterSecret, SecretSource), SecretError> {
+fn find_default(default: Option<&Path>, machine_path: &Path) -> Result<(ClusterSecret, SecretSource), SecretError> {
     let read = |path: &Path| {
         let from = SecretSource::Default(path.to_owned());
         ClusterSecret::read_as(path, from.clone()).map(|secret| (secret, from))
     };
-    let is = |error: &SecretError, kind: io::ErrorKind| matches!(error, SecretError::Io { source, .. } if source.kind() == kind);
+    let has_kind = |error: &SecretError, kind: io::ErrorKind| matches!(error, SecretError::Io { source, .. } if source.kind() == kind);
     match default.map(read) {
-        Some(Err(error)) if is(&error, io::ErrorKind::NotFound) => {}
+        Some(Err(error)) if has_kind(&error, io::ErrorKind::NotFound) => {}
         None => {}
         Some(found) => return found,
     }
-    match read(of_machine) {
-        Err(error) if is(&error, io::ErrorKind::NotFound) => {
+    match read(machine_path) {
+        Err(error) if has_kind(&error, io::ErrorKind::NotFound) => {
             Err(SecretError::Missing { path: default.map(Path::to_owned) })
         }
-        Err(error) if is(&error, io::ErrorKind::PermissionDenied) => {
-            Err(SecretError::NotAllowed { path: of_machine.to_owned() })
+        Err(error) if has_kind(&error, io::ErrorKind::PermissionDenied) => {
+            Err(SecretError::NotAllowed { path: machine_path.to_owned() })
         }
         found => found,
     }
@@ -399,11 +401,11 @@ pub fn exposure(path: &Path, metadata: &fs::Metadata) -> Exposure {
 }
 
 #[cfg(unix)]
-fn exposure_of(mode: u32, is_roots: bool, is_mounted_read_only: impl FnOnce() -> bool) -> Exposure {
-    let is_fixed = || (is_roots && mode & 0o222 == 0) || is_mounted_read_only();
-    if mode & 0o077 == 0 || (is_roots && mode & 0o037 == 0) {
+fn exposure_of(mode: u32, is_root_owned: bool, is_mounted_read_only: impl FnOnce() -> bool) -> Exposure {
+    let is_immutable = || (is_root_owned && mode & 0o222 == 0) || is_mounted_read_only();
+    if mode & 0o077 == 0 || (is_root_owned && mode & 0o037 == 0) {
         Exposure::None
-    } else if mode & 0o022 == 0 && is_fixed() {
+    } else if mode & 0o022 == 0 && is_immutable() {
         Exposure::Mounted { mode }
     } else {
         Exposure::Open { mode }
@@ -422,12 +424,12 @@ fn is_mounted_read_only(path: &Path) -> bool {
     statvfs(path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-fn create_private_dir(folder: &Path) -> io::Result<()> {
+fn create_private_dir(dir: &Path) -> io::Result<()> {
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true);
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(folder)
+    builder.create(dir)
 }
 
 fn write_private(path: &Path, text: &str) -> io::Result<()> {

@@ -2,14 +2,14 @@
 
 use super::*;
 
-fn folder() -> tempfile::TempDir {
+fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
 /// A machine-wide secret path that does not exist.
 const NO_MACHINE: &str = "/nonexistent/secret";
 
-fn private(path: &Path, text: &str) {
+fn write_secret(path: &Path, text: &str) {
     write_private(path, text).unwrap();
 }
 
@@ -40,11 +40,11 @@ fn a_short_truncated_or_multiline_secret_is_rejected() {
 
 #[test]
 fn sources_are_tried_in_order() {
-    let folder = folder();
-    let (named, default) = (folder.path().join("named"), folder.path().join("default"));
+    let dir = temp_dir();
+    let (named, default) = (dir.path().join("named"), dir.path().join("default"));
     let [a, b, c, d] = [(); 4].map(|()| ClusterSecret::generate());
-    private(&named, a.to_text());
-    private(&default, d.to_text());
+    write_secret(&named, a.to_text());
+    write_secret(&default, d.to_text());
     let find = |file, environment, config| {
         find_in(file, environment, config, Some(default.as_path()), Path::new(NO_MACHINE)).unwrap()
     };
@@ -57,10 +57,10 @@ fn sources_are_tried_in_order() {
 
 #[test]
 fn a_source_with_an_invalid_secret_is_not_skipped() {
-    let folder = folder();
-    let default = folder.path().join("default");
-    private(&default, ClusterSecret::generate().to_text());
-    let absent = folder.path().join("absent");
+    let dir = temp_dir();
+    let default = dir.path().join("default");
+    write_secret(&default, ClusterSecret::generate().to_text());
+    let absent = dir.path().join("absent");
     let error = find_in(Some(&absent), None, None, Some(&default), Path::new(NO_MACHINE)).unwrap_err();
     assert!(error.to_string().contains("scp user@scheduler"), "{error}");
     assert!(find_in(None, Some("short"), None, Some(&default), Path::new(NO_MACHINE)).is_err());
@@ -68,22 +68,22 @@ fn a_source_with_an_invalid_secret_is_not_skipped() {
 
 #[test]
 fn the_machines_secret_is_for_users_without_their_own() {
-    let folder = folder();
-    let (own, of_machine) = (folder.path().join("own"), folder.path().join("machine"));
+    let dir = temp_dir();
+    let (user_path, machine_path) = (dir.path().join("own"), dir.path().join("machine"));
     let shared = ClusterSecret::generate();
-    private(&of_machine, shared.to_text());
-    let found = find_in(None, None, None, Some(&own), &of_machine).unwrap();
-    assert_eq!(found, (shared, SecretSource::Default(of_machine)));
+    write_secret(&machine_path, shared.to_text());
+    let found = find_in(None, None, None, Some(&user_path), &machine_path).unwrap();
+    assert_eq!(found, (shared, SecretSource::Default(machine_path)));
 }
 
 #[test]
 fn the_user_secret_takes_precedence_over_the_machine_secret() {
-    let folder = folder();
-    let (own, of_machine) = (folder.path().join("own"), folder.path().join("machine"));
+    let dir = temp_dir();
+    let (user_path, machine_path) = (dir.path().join("own"), dir.path().join("machine"));
     let secret = ClusterSecret::generate();
-    private(&own, secret.to_text());
-    private(&of_machine, ClusterSecret::generate().to_text());
-    assert_eq!(find_in(None, None, None, Some(&own), &of_machine).unwrap().0, secret);
+    write_secret(&user_path, secret.to_text());
+    write_secret(&machine_path, ClusterSecret::generate().to_text());
+    assert_eq!(find_in(None, None, None, Some(&user_path), &machine_path).unwrap().0, secret);
 }
 
 #[cfg(unix)]
@@ -106,8 +106,8 @@ fn the_group_may_not_write_a_secret_of_root() {
 
 #[test]
 fn a_missing_secret_error_explains_how_to_copy_it() {
-    let folder = folder();
-    let path = folder.path().join("none");
+    let dir = temp_dir();
+    let path = dir.path().join("none");
     let error = find_in(None, None, None, Some(&path), Path::new(NO_MACHINE)).unwrap_err();
     assert!(matches!(error, SecretError::Missing { .. }));
     let text = error.to_string();
@@ -117,24 +117,24 @@ fn a_missing_secret_error_explains_how_to_copy_it() {
 
 #[test]
 fn a_file_is_created_once_and_then_read() {
-    let folder = folder();
-    let path = folder.path().join("deep/er/secret");
-    let (made, new) = ClusterSecret::create(&path).unwrap();
+    let dir = temp_dir();
+    let path = dir.path().join("deep/er/secret");
+    let (created, new) = ClusterSecret::create(&path).unwrap();
     assert!(new);
-    let (again, new) = ClusterSecret::create(&path).unwrap();
+    let (reread, new) = ClusterSecret::create(&path).unwrap();
     assert!(!new);
-    assert_eq!(made, again);
-    let left: Vec<_> = fs::read_dir(path.parent().unwrap()).unwrap().collect();
-    assert_eq!(left.len(), 1, "a draft was left behind: {left:?}");
+    assert_eq!(created, reread);
+    let files: Vec<_> = fs::read_dir(path.parent().unwrap()).unwrap().collect();
+    assert_eq!(files.len(), 1, "a temporary file was left behind: {files:?}");
 }
 
 #[test]
 fn concurrent_creators_get_the_same_secret() {
-    let folder = folder();
-    let path = folder.path().join("secret");
+    let dir = temp_dir();
+    let path = dir.path().join("secret");
     let secrets: Vec<_> = std::thread::scope(|scope| {
-        let makers: Vec<_> = (0..8).map(|_| scope.spawn(|| ClusterSecret::create(&path).unwrap())).collect();
-        makers.into_iter().map(|maker| maker.join().unwrap()).collect()
+        let creators: Vec<_> = (0..8).map(|_| scope.spawn(|| ClusterSecret::create(&path).unwrap())).collect();
+        creators.into_iter().map(|creator| creator.join().unwrap()).collect()
     });
     assert_eq!(secrets.iter().filter(|(_, new)| *new).count(), 1);
     assert!(secrets.iter().all(|(secret, _)| *secret == secrets[0].0));
@@ -144,8 +144,8 @@ fn concurrent_creators_get_the_same_secret() {
 #[test]
 fn a_created_file_is_private_and_an_exposed_one_is_rejected() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = folder();
-    let path = folder.path().join("secret");
+    let dir = temp_dir();
+    let path = dir.path().join("secret");
     ClusterSecret::create(&path).unwrap();
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
@@ -158,25 +158,25 @@ fn a_created_file_is_private_and_an_exposed_one_is_rejected() {
 #[test]
 fn a_container_mount_is_accepted_unless_others_can_write_it() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-    let folder = folder();
+    let dir = temp_dir();
     // Kubernetes reaches the file through two links.
-    let data = folder.path().join("..2026_01_01");
+    let data = dir.path().join("..2026_01_01");
     fs::create_dir(&data).unwrap();
     let secret = ClusterSecret::generate();
-    private(&data.join("secret"), secret.to_text());
-    symlink(&data, folder.path().join("..data")).unwrap();
-    let path = folder.path().join("secret");
+    write_secret(&data.join("secret"), secret.to_text());
+    symlink(&data, dir.path().join("..data")).unwrap();
+    let path = dir.path().join("secret");
     symlink("..data/secret", &path).unwrap();
     let read_as = |mode| {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         ClusterSecret::read(&path)
     };
-    let is_roots = fs::metadata(&path).unwrap().uid() == 0;
+    let is_root_owned = fs::metadata(&path).unwrap().uid() == 0;
     for mode in [0o444, 0o440] {
         match read_as(mode) {
-            Ok(read) => assert!(is_roots && read == secret),
+            Ok(read) => assert!(is_root_owned && read == secret),
             // The owner can change the mode of the file, so it is refused.
-            Err(error) => assert!(!is_roots && matches!(error, SecretError::Exposed { .. }), "{error}"),
+            Err(error) => assert!(!is_root_owned && matches!(error, SecretError::Exposed { .. }), "{error}"),
         }
     }
     assert_eq!(read_as(0o400).unwrap(), secret);

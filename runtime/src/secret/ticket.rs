@@ -214,10 +214,10 @@ impl FromStr for Ticket {
             return Err(TicketError::Damaged);
         };
         let ticket = Ticket { credential, addrs: parse_addrs(addrs)? };
-        let is_whole = ticket.credential.format == FORMAT
+        let is_valid = ticket.credential.format == FORMAT
             && role.parse() == Ok(ticket.role())
             && ticket.grant().is_signed_by(ticket.authority());
-        if is_whole { Ok(ticket) } else { Err(TicketError::Damaged) }
+        if is_valid { Ok(ticket) } else { Err(TicketError::Damaged) }
     }
 }
 

@@ -22,8 +22,8 @@ fn a_ticket_is_one_line_that_names_its_role_and_addresses() {
     );
     assert_eq!(format!(" {text}\r\n").parse(), Ok(ticket.clone()));
     assert_eq!(ticket.id().to_string().parse(), Ok(ticket.id()));
-    let left = ticket.id().expires_at().duration_since(SystemTime::now()).unwrap();
-    assert!(left > HOUR / 2 && left <= HOUR + Duration::from_secs(1), "{left:?}");
+    let remaining = ticket.id().expires_at().duration_since(SystemTime::now()).unwrap();
+    assert!(remaining > HOUR / 2 && remaining <= HOUR + Duration::from_secs(1), "{remaining:?}");
 }
 
 #[test]
@@ -51,12 +51,12 @@ fn any_change_of_the_credential_is_noticed_and_no_error_repeats_it() {
     let text = ticket(TicketRole::Client).to_text();
     let credential = text.rfind("client:").unwrap() + 7..text.find('@').unwrap();
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
-    for at in credential.clone() {
+    for index in credential.clone() {
         let mut changed = text.clone().into_bytes();
-        changed[at] = (changed[at] - b'!' + random.random_range(1..94)) % 94 + b'!';
-        for damaged in [String::from_utf8(changed).unwrap(), text[..at].to_owned()] {
-            let as_secret = ClusterSecret::from_text(&damaged, SecretSource::Environment).unwrap_err().to_string();
-            let as_address = parse_addr(&damaged).unwrap_err().to_string();
+        changed[index] = (changed[index] - b'!' + random.random_range(1..94)) % 94 + b'!';
+        for corrupt in [String::from_utf8(changed).unwrap(), text[..index].to_owned()] {
+            let as_secret = ClusterSecret::from_text(&corrupt, SecretSource::Environment).unwrap_err().to_string();
+            let as_address = parse_addr(&corrupt).unwrap_err().to_string();
             assert!(!(as_secret + &as_address).contains(&text[credential.start + 30..][..10]));
         }
     }

@@ -115,8 +115,8 @@ impl MemoryConfig {
         if let Some(&(name, value)) = named.iter().find(|(_, value)| !(0.0..=1.0).contains(value)) {
             return Err(MemoryConfigError::NoFraction { name, value });
         }
-        let given: Vec<_> = named.into_iter().filter(|(_, value)| *value > 0.0).collect();
-        match given.windows(2).find(|pair| pair[0].1 > pair[1].1) {
+        let enabled: Vec<_> = named.into_iter().filter(|(_, value)| *value > 0.0).collect();
+        match enabled.windows(2).find(|pair| pair[0].1 > pair[1].1) {
             None => Ok(()),
             Some(pair) => Err(MemoryConfigError::Order {
                 lower: pair[0].0,
@@ -139,16 +139,16 @@ impl MemoryConfig {
 
     pub(crate) fn thresholds(&self) -> Thresholds {
         let limit = if self.limit == 0 { u64::MAX } else { self.limit };
-        let part = |fraction: f64| {
+        let to_bytes = |fraction: f64| {
             let is_off = self.limit == 0 || fraction == 0.0;
             if is_off { u64::MAX } else { (self.limit as f64 * fraction) as u64 }
         };
         Thresholds {
             limit,
-            target: part(self.target),
-            spill: part(self.spill),
-            pause: part(self.pause),
-            refuse: part(self.refuse).min(limit),
+            target: to_bytes(self.target),
+            spill: to_bytes(self.spill),
+            pause: to_bytes(self.pause),
+            refuse: to_bytes(self.refuse).min(limit),
         }
     }
 }
@@ -187,12 +187,12 @@ mod tests {
 
     #[test]
     fn invalid_or_unordered_thresholds_are_rejected_by_name() {
-        let of = |config: MemoryConfig| config.check().unwrap_err().to_string();
-        let percent = of(MemoryConfig { pause: 80.0, ..MemoryConfig::default() });
+        let error_of = |config: MemoryConfig| config.check().unwrap_err().to_string();
+        let percent = error_of(MemoryConfig { pause: 80.0, ..MemoryConfig::default() });
         assert!(percent.starts_with("--memory-pause 80 is not a fraction"), "{percent}");
-        let nan = of(MemoryConfig { target: f64::NAN, ..MemoryConfig::default() });
+        let nan = error_of(MemoryConfig { target: f64::NAN, ..MemoryConfig::default() });
         assert!(nan.starts_with("--memory-target NaN"), "{nan}");
-        let order = of(MemoryConfig { spill: 0.0, target: 0.9, ..MemoryConfig::default() });
+        let order = error_of(MemoryConfig { spill: 0.0, target: 0.9, ..MemoryConfig::default() });
         assert!(order.starts_with("--memory-target 0.9 is above --memory-pause 0.8"), "{order}");
     }
 }

@@ -53,13 +53,13 @@ pub(super) struct SpillDirectory {
     limit: u64,
     /// The number of bytes in files, those in the trash included.
     used: AtomicU64,
-    next_number: AtomicU64,
+    next_file_id: AtomicU64,
     /// Unreferenced files, as number and size. Deletion can be slow, so it is deferred to a thread that may block.
     trash: Mutex<Vec<(u64, u64)>>,
     /// Held while files are deleted, so that a thread that needs the disk space can wait for it.
-    emptying: Mutex<()>,
+    deletion_lock: Mutex<()>,
     /// Called when a file is added to the trash.
-    trashed: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    on_trashed: OnceLock<Box<dyn Fn() + Send + Sync>>,
     closed: AtomicBool,
     /// The memory into which shared buffers are read.
     segments: Arc<SegmentPool>,
@@ -68,7 +68,7 @@ pub(super) struct SpillDirectory {
 /// A file of one or more blocks.
 struct SpillFile {
     disk: Arc<SpillDirectory>,
-    number: u64,
+    file_id: u64,
     nbytes: u64,
     /// True if the buffers came from shared memory. They are read back into it, to avoid a copy per consumer process.
     was_shared: bool,
@@ -99,7 +99,7 @@ pub(super) enum SpillReadError {
     #[error(transparent)]
     Disk(#[from] io::Error),
     #[error("its checksum does not match")]
-    Damaged,
+    Corrupt,
 }
 
 impl SpillDirectory {
@@ -107,26 +107,26 @@ impl SpillDirectory {
     /// of the same user.
     pub(super) fn create(parent: &Path, limit: u64, segments: &Arc<SegmentPool>) -> io::Result<Arc<SpillDirectory>> {
         crate::os::signals::survive_file_size_limit();
-        let named = parent.join(format!("{PREFIX}{:016x}", rand::random::<u64>()));
-        let lock = create_locked(&named)?;
-        remove_stale_directories(parent, &named);
-        if is_in_memory(&named) {
+        let directory_path = parent.join(format!("{PREFIX}{:016x}", rand::random::<u64>()));
+        let lock = create_locked(&directory_path)?;
+        remove_stale_directories(parent, &directory_path);
+        if is_in_memory(&directory_path) {
             tracing::warn!(
-                directory = %named.display(),
+                directory = %directory_path.display(),
                 "values are spilled to a file system that is in memory, which frees nothing: give a --spill-directory on \
                  a disk"
             );
         }
         Ok(Arc::new(SpillDirectory {
-            directory: named,
+            directory: directory_path,
             lock: Mutex::new(lock),
             extent_bytes: extent_bytes(),
             limit,
             used: AtomicU64::new(0),
-            next_number: AtomicU64::new(0),
+            next_file_id: AtomicU64::new(0),
             trash: Mutex::default(),
-            emptying: Mutex::default(),
-            trashed: OnceLock::new(),
+            deletion_lock: Mutex::default(),
+            on_trashed: OnceLock::new(),
             closed: AtomicBool::new(false),
             segments: Arc::clone(segments),
         }))
@@ -143,21 +143,21 @@ impl SpillDirectory {
 
     /// Begins a file, for one value or several.
     pub(super) fn writer(self: &Arc<SpillDirectory>) -> io::Result<SpillWriter> {
-        let (number, file) = self.create_file()?;
-        let target = SpillFile { disk: Arc::clone(self), number, nbytes: 0, was_shared: false };
+        let (file_id, file) = self.create_file()?;
+        let target = SpillFile { disk: Arc::clone(self), file_id, nbytes: 0, was_shared: false };
         Ok(SpillWriter { file, target, buffered: Vec::new(), crc: Hasher::new(), error: None })
     }
 
     /// Creates a file, and returns its number with it.
     pub(super) fn create_file(&self) -> io::Result<(u64, SplitFile)> {
         self.check_open()?;
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let create = || SplitFile::create(self.path(number), self.extent_bytes);
+        let file_id = self.next_file_id.fetch_add(1, Ordering::Relaxed);
+        let create = || SplitFile::create(self.path(file_id), self.extent_bytes);
         let file = match create() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.recreate().and_then(|()| create()),
             created => created,
         };
-        Ok((number, file?))
+        Ok((file_id, file?))
     }
 
     fn check_open(&self) -> io::Result<()> {
@@ -180,26 +180,26 @@ impl SpillDirectory {
     pub(super) fn write(self: &Arc<SpillDirectory>, value: &Value) -> Result<DiskLocation, SpillWriteError> {
         let mut writer = self.writer()?;
         let location = writer.append(value)?;
-        let mut placed = writer.finish([location])?;
+        let mut locations = writer.finish([location])?;
         // One value was appended, so there is one location.
-        placed.pop().ok_or_else(|| SpillWriteError::Disk(io::Error::other("nothing was written")))
+        locations.pop().ok_or_else(|| SpillWriteError::Disk(io::Error::other("nothing was written")))
     }
 
     /// Registers a callback that is called, on any thread, whenever [`SpillDirectory::empty_trash`] has work to do.
-    pub(super) fn on_trash(&self, trashed: impl Fn() + Send + Sync + 'static) {
+    pub(super) fn on_trash(&self, on_trashed: impl Fn() + Send + Sync + 'static) {
         // A directory has one store, which calls this once.
-        let _ = self.trashed.set(Box::new(trashed));
+        let _ = self.on_trashed.set(Box::new(on_trashed));
     }
 
     /// Removes the files that nothing refers to. When it returns, files that another thread was removing are gone, too.
     pub(super) fn empty_trash(&self) {
-        let _emptying = self.emptying.lock();
+        let _guard = self.deletion_lock.lock();
         let trash = std::mem::take(&mut *self.trash.lock());
-        for (number, nbytes) in trash {
-            if let Err(error) = SplitFile::remove(&self.path(number), self.extent_bytes)
+        for (file_id, nbytes) in trash {
+            if let Err(error) = SplitFile::remove(&self.path(file_id), self.extent_bytes)
                 && !self.closed.load(Ordering::Relaxed)
             {
-                tracing::warn!(path = %self.path(number).display(), %error, "a spilled file cannot be removed");
+                tracing::warn!(path = %self.path(file_id).display(), %error, "a spilled file cannot be removed");
             }
             self.used.fetch_sub(nbytes, Ordering::Relaxed);
         }
@@ -218,8 +218,8 @@ impl SpillDirectory {
         }
     }
 
-    fn path(&self, number: u64) -> PathBuf {
-        self.directory.join(format!("{number}"))
+    fn path(&self, file_id: u64) -> PathBuf {
+        self.directory.join(format!("{file_id}"))
     }
 
     /// Counts bytes that are about to be written. Fails if there would be too many.
@@ -245,10 +245,10 @@ impl SpillDirectory {
     }
 
     /// Queues an unreferenced file for deletion.
-    pub(super) fn move_to_trash(&self, number: u64, nbytes: u64) {
-        self.trash.lock().push((number, nbytes));
-        if let Some(trashed) = self.trashed.get() {
-            trashed();
+    pub(super) fn move_to_trash(&self, file_id: u64, nbytes: u64) {
+        self.trash.lock().push((file_id, nbytes));
+        if let Some(on_trashed) = self.on_trashed.get() {
+            on_trashed();
         }
     }
 }
@@ -256,25 +256,25 @@ impl SpillDirectory {
 /// Creates a directory and its parents. Returns its locked file.
 fn create_locked(directory: &Path) -> io::Result<File> {
     // Rename the directory only after locking it, so that no other node mistakes it for a stale one.
-    let unnamed = directory.with_file_name(format!(".{PREFIX}{:016x}", rand::random::<u64>()));
+    let temp_path = directory.with_file_name(format!(".{PREFIX}{:016x}", rand::random::<u64>()));
     directory.parent().map(fs::create_dir_all).transpose()?;
-    DirBuilder::new().mode(0o700).create(&unnamed)?;
+    DirBuilder::new().mode(0o700).create(&temp_path)?;
     OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(unnamed.join(LOCK))
+        .open(temp_path.join(LOCK))
         .and_then(|lock| lock.lock().map(|()| lock))
-        .and_then(|lock| fs::rename(&unnamed, directory).map(|()| lock))
-        .inspect_err(|_| drop(fs::remove_dir_all(&unnamed)))
+        .and_then(|lock| fs::rename(&temp_path, directory).map(|()| lock))
+        .inspect_err(|_| drop(fs::remove_dir_all(&temp_path)))
 }
 
 /// The default parent of the spill directory: the system's temporary directory, or `/var/tmp` if only the former is a
 /// tmpfs, where spilling frees no memory.
 pub(super) fn default_parent() -> PathBuf {
-    let usual = std::env::temp_dir();
-    let lasting = Path::new("/var/tmp");
-    if is_in_memory(&usual) && lasting.is_dir() && !is_in_memory(lasting) { lasting.to_owned() } else { usual }
+    let temp_dir = std::env::temp_dir();
+    let var_tmp = Path::new("/var/tmp");
+    if is_in_memory(&temp_dir) && var_tmp.is_dir() && !is_in_memory(var_tmp) { var_tmp.to_owned() } else { temp_dir }
 }
 
 impl Drop for SpillDirectory {
@@ -285,7 +285,7 @@ impl Drop for SpillDirectory {
 
 impl Drop for SpillFile {
     fn drop(&mut self) {
-        self.disk.move_to_trash(self.number, self.nbytes);
+        self.disk.move_to_trash(self.file_id, self.nbytes);
     }
 }
 
@@ -295,14 +295,14 @@ fn is_in_memory(directory: &Path) -> bool {
     matches!(crate::os::proc::ProcFs::system().file_system_of(&directory).as_deref(), Some("tmpfs" | "ramfs"))
 }
 
-/// Removes stale siblings of `own`, left by dead nodes of the same user. Liveness is detected by the file lock, which
-/// the kernel releases on exit. Unlike a pid, that also works across containers.
-fn remove_stale_directories(parent: &Path, own: &Path) {
-    let Ok(user) = fs::symlink_metadata(own).map(|metadata| metadata.uid()) else { return };
+/// Removes stale siblings of `current`, left by dead nodes of the same user. Liveness is detected by the file lock,
+/// which the kernel releases on exit. Unlike a pid, that also works across containers.
+fn remove_stale_directories(parent: &Path, current: &Path) {
+    let Ok(user) = fs::symlink_metadata(current).map(|metadata| metadata.uid()) else { return };
     let Ok(entries) = fs::read_dir(parent) else { return };
     for entry in entries.flatten() {
         let path = entry.path();
-        if path == own || !entry.file_name().to_string_lossy().starts_with(PREFIX) {
+        if path == current || !entry.file_name().to_string_lossy().starts_with(PREFIX) {
             continue;
         }
         // Only directories into which nobody else can have put files are removed.
@@ -401,8 +401,8 @@ impl SpillWriter {
         let sections = postcard::to_stdvec(&sections).map_err(io::Error::other)?;
         self.add(&sections)?;
         self.add(&(sections.len() as u32).to_le_bytes())?;
-        let sum = self.take_checksum();
-        Ok(self.add(&sum.to_le_bytes())?)
+        let checksum = self.take_checksum();
+        Ok(self.add(&checksum.to_le_bytes())?)
     }
 
     /// The checksum of the bytes that were written since the last call.
@@ -434,10 +434,10 @@ impl SpillWriter {
     fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
         let nbytes = chunk.len() as u64;
         self.target.disk.reserve(nbytes)?;
-        let at = self.target.nbytes;
+        let position = self.target.nbytes;
         // The bytes are counted before they are written: what a failed write leaves behind is deleted with the file.
         self.target.nbytes += nbytes;
-        self.file.write_all_at(chunk, at)
+        self.file.write_all_at(chunk, position)
     }
 
     fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -456,7 +456,7 @@ impl SpillWriter {
     }
 }
 
-/// An encoder loses the error of its output, so the writer remembers it.
+/// The encoder discards I/O errors, so the writer records the first one.
 impl Write for SpillWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.add(bytes) {
@@ -476,7 +476,7 @@ impl Write for SpillWriter {
 
 impl DiskLocation {
     pub(super) fn path(&self) -> PathBuf {
-        self.file.disk.path(self.file.number)
+        self.file.disk.path(self.file.file_id)
     }
 
     /// Reads the value, and checks it.
@@ -491,34 +491,34 @@ impl DiskLocation {
         let block = self.open()?;
         let Some(layout) = PartsLayout::of(&block.read(0)?) else { return self.read() };
         let buffers: Vec<usize> = layout.buffers_of(number).into_iter().map(|buffer| buffer as usize + 1).collect();
-        layout.only(number, block.read_buffers(&buffers)?).map_err(|_| SpillReadError::Damaged)
+        layout.only(number, block.read_buffers(&buffers)?).map_err(|_| SpillReadError::Corrupt)
     }
 
     fn open(&self) -> Result<BlockReader, SpillReadError> {
         let file = SplitFile::open(self.path(), self.file.disk.extent_bytes)?;
-        let mut tail = [0; FOOTER_BYTES as usize];
-        let tail_at = self.length.checked_sub(FOOTER_BYTES).ok_or(SpillReadError::Damaged)?;
-        file.read_exact_at(&mut tail, self.offset + tail_at)?;
-        let [a, b, c, d, sum @ ..] = tail;
+        let mut footer = [0; FOOTER_BYTES as usize];
+        let footer_offset = self.length.checked_sub(FOOTER_BYTES).ok_or(SpillReadError::Corrupt)?;
+        file.read_exact_at(&mut footer, self.offset + footer_offset)?;
+        let [a, b, c, d, checksum @ ..] = footer;
         let table_nbytes = u64::from(u32::from_le_bytes([a, b, c, d]));
-        let pieces_nbytes = tail_at.checked_sub(table_nbytes).ok_or(SpillReadError::Damaged)?;
+        let sections_nbytes = footer_offset.checked_sub(table_nbytes).ok_or(SpillReadError::Corrupt)?;
         let mut table = vec![0; table_nbytes as usize];
-        file.read_exact_at(&mut table, self.offset + pieces_nbytes)?;
+        file.read_exact_at(&mut table, self.offset + sections_nbytes)?;
         let mut crc = Hasher::new();
         crc.update(&table);
-        crc.update(&tail[..4]);
-        if crc.finalize() != u32::from_le_bytes(sum) {
-            return Err(SpillReadError::Damaged);
+        crc.update(&footer[..4]);
+        if crc.finalize() != u32::from_le_bytes(checksum) {
+            return Err(SpillReadError::Corrupt);
         }
-        let table: Vec<BlockSection> = postcard::from_bytes(&table).map_err(|_| SpillReadError::Damaged)?;
-        let mut at = self.offset;
+        let table: Vec<BlockSection> = postcard::from_bytes(&table).map_err(|_| SpillReadError::Corrupt)?;
+        let mut position = self.offset;
         let mut sections = Vec::with_capacity(table.len());
-        for (length, sum) in table {
-            sections.push((at, length, sum));
-            at = at.checked_add(length).ok_or(SpillReadError::Damaged)?;
+        for (length, checksum) in table {
+            sections.push((position, length, checksum));
+            position = position.checked_add(length).ok_or(SpillReadError::Corrupt)?;
         }
-        if at != self.offset + pieces_nbytes {
-            return Err(SpillReadError::Damaged);
+        if position != self.offset + sections_nbytes {
+            return Err(SpillReadError::Corrupt);
         }
         Ok(BlockReader { file, sections, segments: self.file.was_shared.then(|| Arc::clone(&self.file.disk.segments)) })
     }
@@ -535,11 +535,11 @@ struct BlockReader {
 
 impl BlockReader {
     /// Reads these sections into the kind of memory that they came from.
-    fn read_buffers(&self, numbers: &[usize]) -> Result<Vec<Bytes>, SpillReadError> {
-        let sections = numbers.iter().filter_map(|&number| self.sections.get(number));
-        let nbytes = sections.map(|piece| piece.1.next_multiple_of(ALIGNMENT)).sum();
+    fn read_buffers(&self, indices: &[usize]) -> Result<Vec<Bytes>, SpillReadError> {
+        let sections = indices.iter().filter_map(|&index| self.sections.get(index));
+        let nbytes = sections.map(|section| section.1.next_multiple_of(ALIGNMENT)).sum();
         if let Some(segments) = self.segments.as_ref().filter(|_| nbytes >= CHUNK_BYTES as u64) {
-            match self.read_shared(numbers, nbytes, segments) {
+            match self.read_shared(indices, nbytes, segments) {
                 // If the disk is at fault, it fails again below.
                 Err(SpillReadError::Disk(error)) => {
                     tracing::debug!(%error, "a spilled value could not be read into shared memory")
@@ -547,30 +547,30 @@ impl BlockReader {
                 read => return read,
             }
         }
-        numbers.iter().map(|&number| self.read(number)).collect()
+        indices.iter().map(|&index| self.read(index)).collect()
     }
 
     /// Reads sections totalling `nbytes` bytes into one shared memory segment.
     fn read_shared(
         &self,
-        numbers: &[usize],
+        indices: &[usize],
         nbytes: u64,
         segments: &Arc<SegmentPool>,
     ) -> Result<Vec<Bytes>, SpillReadError> {
         let (memory, mut start) = (segments.take(nbytes)?, 0);
         let mut chunk = vec![0; CHUNK_BYTES];
-        let mut ranges = Vec::with_capacity(numbers.len());
-        for &number in numbers {
-            let &(at, length, sum) = self.sections.get(number).ok_or(SpillReadError::Damaged)?;
+        let mut ranges = Vec::with_capacity(indices.len());
+        for &index in indices {
+            let &(position, length, checksum) = self.sections.get(index).ok_or(SpillReadError::Corrupt)?;
             let mut crc = Hasher::new();
             for done in (0..length).step_by(CHUNK_BYTES) {
                 let chunk = &mut chunk[..CHUNK_BYTES.min((length - done) as usize)];
-                self.file.read_exact_at(chunk, at + done)?;
+                self.file.read_exact_at(chunk, position + done)?;
                 crc.update(chunk);
                 memory.write_at(chunk, start + done)?;
             }
-            if crc.finalize() != sum {
-                return Err(SpillReadError::Damaged);
+            if crc.finalize() != checksum {
+                return Err(SpillReadError::Corrupt);
             }
             ranges.push(start as usize..(start + length) as usize);
             start += length.next_multiple_of(ALIGNMENT);
@@ -580,16 +580,16 @@ impl BlockReader {
     }
 
     /// Reads a section. Index 0 is the head, and the buffers follow.
-    fn read(&self, number: usize) -> Result<Bytes, SpillReadError> {
-        let &(mut at, length, sum) = self.sections.get(number).ok_or(SpillReadError::Damaged)?;
+    fn read(&self, index: usize) -> Result<Bytes, SpillReadError> {
+        let &(mut position, length, checksum) = self.sections.get(index).ok_or(SpillReadError::Corrupt)?;
         let mut crc = Hasher::new();
-        let mut piece = shared::try_zeroed(length)?;
-        for chunk in piece.chunks_mut(CHUNK_BYTES) {
-            self.file.read_exact_at(chunk, at)?;
+        let mut section = shared::try_zeroed(length)?;
+        for chunk in section.chunks_mut(CHUNK_BYTES) {
+            self.file.read_exact_at(chunk, position)?;
             // Checksum each chunk right after reading it, while it is in the CPU cache.
             crc.update(chunk);
-            at += chunk.len() as u64;
+            position += chunk.len() as u64;
         }
-        if crc.finalize() == sum { Ok(piece.into()) } else { Err(SpillReadError::Damaged) }
+        if crc.finalize() == checksum { Ok(section.into()) } else { Err(SpillReadError::Corrupt) }
     }
 }

@@ -12,7 +12,7 @@ use crate::value::shared::SegmentPool;
 fn with_spilled<T>(read: impl FnOnce(&DiskLocation) -> T) -> T {
     let directory = SpillDirectory::create(&default_parent(), u64::MAX, &SegmentPool::new(0));
     let directory = directory.expect("there is a temporary directory");
-    let result = read(&directory.write(&values()[1]).expect("the disk has room"));
+    let result = read(&directory.write(&values()[1]).expect("the disk has space"));
     directory.close();
     result
 }

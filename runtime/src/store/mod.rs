@@ -52,7 +52,7 @@ pub use self::config::{MemoryConfig, MemoryConfigError};
 use self::disk::{DiskLocation, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
 use self::read_failures::ReadFailures;
 pub use self::scratch::{ScratchBlock, ScratchFile};
-use self::spill::{SPILL_BYTES_MIN, Spill};
+use self::spill::{SPILL_BYTES_MIN, SpillManager};
 use crate::deep;
 use crate::memory::AddressSpace;
 use crate::parts::encode_part;
@@ -68,7 +68,7 @@ const ADDRESS_SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// Spare segments may use at most the memory limit divided by this.
 const SPARE_DIVISOR: u64 = 16;
 /// The maximum bytes of spare segments without a memory limit.
-const SPARE_BYTES_UNLIMITED: u64 = 512 * 1024 * 1024;
+const DEFAULT_SPARE_BYTES: u64 = 512 * 1024 * 1024;
 
 /// The values of a node, by task. The executor's threads, the mesh and the worker actor share it.
 pub struct Store {
@@ -80,9 +80,9 @@ pub struct Store {
     /// The bytes of the processes that run tasks for this node.
     pub(crate) task_process_bytes: AtomicU64,
     /// `None` without a limit.
-    spill: Option<Arc<Spill>>,
+    spill: Option<Arc<SpillManager>>,
     segments: Arc<SegmentPool>,
-    losses: Mutex<ReadFailures>,
+    read_failures: Mutex<ReadFailures>,
 }
 
 struct StoredValue {
@@ -95,9 +95,9 @@ struct StoredValue {
     in_memory: u64,
     /// The sequence number of the insertion; 0 without a limit.
     serial: u64,
-    /// The last use, by the clock of [`Spill`].
-    used: AtomicU64,
-    /// True if the value could not be encoded when it was to be spilled.
+    /// The last use, by the clock of [`SpillManager`].
+    last_used: AtomicU64,
+    /// True if encoding the value failed during a spill.
     is_unspillable: bool,
 }
 
@@ -157,7 +157,7 @@ pub enum StoreError {
         /// The file.
         path: PathBuf,
     },
-    /// The value cannot be encoded, so that no other node could ever have it.
+    /// The value cannot be encoded, so it could never be transferred to another node.
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
@@ -175,7 +175,7 @@ impl From<StoreError> for FailureCause {
     }
 }
 
-/// Errors of starting a store. Nothing of it is left.
+/// Errors of starting a store. A failed start leaves nothing behind.
 #[derive(Debug, thiserror::Error)]
 #[allow(clippy::exhaustive_enums)]
 pub enum StoreStartError {
@@ -189,7 +189,7 @@ pub enum StoreStartError {
         .parent.display()
     )]
     Directory {
-        /// The folder in which the directory was to be made.
+        /// The parent of the spill directory.
         parent: PathBuf,
         /// The system's error.
         source: io::Error,
@@ -251,7 +251,7 @@ impl Store {
                 disk.ok()
             }
         };
-        let spill = Arc::new(Spill::new(config.thresholds(), disk));
+        let spill = Arc::new(SpillManager::new(config.thresholds(), disk));
         let store = Arc::new(Store::with(Some(Arc::clone(&spill)), segments));
         if let Some(disk) = &spill.disk {
             let weak_spill = Arc::downgrade(&spill);
@@ -272,10 +272,10 @@ impl Store {
 
     /// A store without a limit, which never spills.
     pub fn unlimited() -> Arc<Store> {
-        Arc::new(Store::with(None, SegmentPool::new(SPARE_BYTES_UNLIMITED)))
+        Arc::new(Store::with(None, SegmentPool::new(DEFAULT_SPARE_BYTES)))
     }
 
-    fn with(spill: Option<Arc<Spill>>, segments: Arc<SegmentPool>) -> Store {
+    fn with(spill: Option<Arc<SpillManager>>, segments: Arc<SegmentPool>) -> Store {
         let [nbytes, spilled, task_process_bytes] = [0; 3].map(AtomicU64::new);
         Store {
             values: DashMap::default(),
@@ -284,7 +284,7 @@ impl Store {
             task_process_bytes,
             spill,
             segments,
-            losses: Mutex::default(),
+            read_failures: Mutex::default(),
         }
     }
 
@@ -327,7 +327,7 @@ impl Store {
     /// Stores an admitted value as the output of `task`, in place of an earlier one. Returns its size in bytes. Never
     /// waits.
     pub fn place(&self, task: TaskId, mut admitted: Admitted) -> u64 {
-        debug_assert!(std::ptr::eq(self, &*admitted.store), "a place in another store");
+        debug_assert!(std::ptr::eq(self, &*admitted.store), "admitted by another store");
         if let Some(reservation) = admitted.reservation.take() {
             self.insert_reserved(task, reservation, admitted.sizes);
         }
@@ -339,14 +339,14 @@ impl Store {
         let nbytes = sizes.nbytes;
         let (memory, disk, in_memory) = match reservation {
             Reservation::Memory(value) => (Some(value), None, sizes.in_memory),
-            Reservation::Disk(place) => (None, Some(Box::new(place)), 0),
+            Reservation::Disk(location) => (None, Some(Box::new(location)), 0),
         };
         if in_memory < nbytes {
             self.spilled.fetch_add(nbytes - in_memory, Ordering::Relaxed);
         }
         let is_in_memory = memory.is_some();
-        let used = AtomicU64::new(serial);
-        let stored = StoredValue { memory, disk, nbytes, in_memory, serial, used, is_unspillable: false };
+        let last_used = AtomicU64::new(serial);
+        let stored = StoredValue { memory, disk, nbytes, in_memory, serial, last_used, is_unspillable: false };
         if let Some(old) = self.values.insert(task, stored) {
             self.subtract_sizes(&old);
         }
@@ -368,16 +368,16 @@ impl Store {
     /// The output of `task`. A spilled output is read back, and cached in memory if it fits. `None` if the store does
     /// not have it.
     pub fn get(&self, task: TaskId) -> Result<Option<Value>, StoreError> {
-        let (place, serial) = match self.touch(task) {
+        let (location, serial) = match self.touch(task) {
             None => return Ok(None),
             Some(Ok(value)) => return Ok(Some(value)),
             Some(Err(on_disk)) => on_disk,
         };
-        let value = Value::Encoded(self.record_read(task, serial, read(task, &place))?);
+        let value = Value::Encoded(self.record_read(task, serial, read(task, &location))?);
         // This handle must not keep alive the file of a disk copy that is being deleted.
-        drop(place);
+        drop(location);
         self.cache_loaded(task, serial, &value);
-        Ok(Some(value.lend()))
+        Ok(Some(value.clone_tracked()))
     }
 
     /// The output of `task` for a consumer of part `number`: the entire value if it is in memory, otherwise only that
@@ -386,8 +386,8 @@ impl Store {
         match self.touch(task) {
             None => Ok(None),
             Some(Ok(value)) => Ok(Some(value)),
-            Some(Err((place, serial))) => {
-                let part = place.read_part(number).map_err(|error| read_error(task, &place, error));
+            Some(Err((location, serial))) => {
+                let part = location.read_part(number).map_err(|error| read_error(task, &location, error));
                 Ok(Some(Value::Encoded(self.record_read(task, serial, part)?)))
             }
         }
@@ -396,10 +396,10 @@ impl Store {
     /// Remembers whether an output could be read from disk.
     fn record_read(&self, task: TaskId, serial: u64, read: Result<Encoded, StoreError>) -> Result<Encoded, StoreError> {
         match &read {
-            Ok(_) => self.losses.lock().forget(task),
+            Ok(_) => self.read_failures.lock().forget(task),
             Err(error) => {
                 tracing::warn!(%error, "a spilled output is lost");
-                self.losses.lock().add(task, serial);
+                self.read_failures.lock().add(task, serial);
             }
         }
         read
@@ -409,18 +409,18 @@ impl Store {
     /// that has failed several times in a row.
     pub fn should_recompute(&self, task: TaskId) -> bool {
         let serial = self.values.get(&task).map(|stored| stored.serial);
-        serial.is_some_and(|serial| self.losses.lock().should_recompute(task, serial))
+        serial.is_some_and(|serial| self.read_failures.lock().should_recompute(task, serial))
     }
 
     /// The output if it is in memory, otherwise its disk location and sequence number. Updates the LRU clock.
     fn touch(&self, task: TaskId) -> Option<Result<Value, (DiskLocation, u64)>> {
         let stored = self.values.get(&task)?;
         if let Some(spill) = &self.spill {
-            stored.used.store(spill.clock.load(Ordering::Relaxed), Ordering::Relaxed);
+            stored.last_used.store(spill.clock.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         match (&stored.memory, &stored.disk) {
-            (Some(value), _) => Some(Ok(value.lend())),
-            (None, Some(place)) => Some(Err(((**place).clone(), stored.serial))),
+            (Some(value), _) => Some(Ok(value.clone_tracked())),
+            (None, Some(location)) => Some(Err(((**location).clone(), stored.serial))),
             (None, None) => None,
         }
     }
@@ -433,8 +433,10 @@ impl Store {
         let encoded = match (found, number) {
             (Ok(value), None) => encode_value(value)?,
             (Ok(value), Some(number)) => encode_part(&value, number)?,
-            (Err(place), None) => read(task, &place)?,
-            (Err(place), Some(number)) => place.read_part(number).map_err(|error| read_error(task, &place, error))?,
+            (Err(location), None) => read(task, &location)?,
+            (Err(location), Some(number)) => {
+                location.read_part(number).map_err(|error| read_error(task, &location, error))?
+            }
         };
         Ok(Some(encoded))
     }
@@ -446,8 +448,8 @@ impl Store {
             None => (self.values.get(&task.whole()).filter(|_| task.is_part())?, task.part_number()),
         };
         match (&stored.memory, &stored.disk) {
-            (Some(value), _) => Some((Ok(value.lend()), number)),
-            (None, Some(place)) => Some((Err((**place).clone()), number)),
+            (Some(value), _) => Some((Ok(value.clone_tracked()), number)),
+            (None, Some(location)) => Some((Err((**location).clone()), number)),
             (None, None) => None,
         }
     }
@@ -526,11 +528,13 @@ impl Store {
         self.spill.as_ref().map(|spill| spill.thresholds)
     }
 
-    /// Requests spilling of `excess` bytes because process memory is too high. If `is_short` is true, all new outputs
+    /// Requests spilling of `excess` bytes because process memory is too high. If `is_memory_low` is true, all new outputs
     /// go straight to disk until the next call.
-    pub(crate) fn request_spill(&self, excess: u64, is_short: bool) {
+    pub(crate) fn request_spill(&self, excess: u64, is_memory_low: bool) {
         if let Some(spill) = &self.spill {
-            spill.is_short.store(is_short || spill.lacks_address_space.load(Ordering::Relaxed), Ordering::Relaxed);
+            spill
+                .is_memory_low
+                .store(is_memory_low || spill.lacks_address_space.load(Ordering::Relaxed), Ordering::Relaxed);
             if excess > 0 {
                 spill.request_excess(excess);
             }
@@ -562,18 +566,18 @@ impl Store {
 
     /// Reserves memory for a value, if it fits.
     fn reserve(&self, nbytes: u64) -> bool {
-        let before = self.nbytes.fetch_add(nbytes, Ordering::Relaxed);
+        let previous = self.nbytes.fetch_add(nbytes, Ordering::Relaxed);
         let Some(spill) = &self.spill else { return true };
         // Large outputs can exhaust the address space between two samples of the memory monitor.
-        if nbytes >= ADDRESS_SPACE_CHECK_BYTES && spill.address_space.is_some_and(|space| space.is_short()) {
-            spill.is_short.store(true, Ordering::Relaxed);
+        if nbytes >= ADDRESS_SPACE_CHECK_BYTES && spill.address_space.is_some_and(|space| space.is_memory_low()) {
+            spill.is_memory_low.store(true, Ordering::Relaxed);
         }
-        let now = before.saturating_add(nbytes);
-        if now <= spill.thresholds.target.min(spill.refuse_above()) && !spill.is_short.load(Ordering::Relaxed) {
+        let total = previous.saturating_add(nbytes);
+        if total <= spill.thresholds.target.min(spill.refuse_above()) && !spill.is_memory_low.load(Ordering::Relaxed) {
             return true;
         }
         spill.request_round();
-        if now <= spill.admission_limit(nbytes) {
+        if total <= spill.admission_limit(nbytes) {
             return true;
         }
         self.nbytes.fetch_sub(nbytes, Ordering::Relaxed);
@@ -597,7 +601,7 @@ impl Store {
     }
 
     #[cold]
-    fn allocate_by_spilling(&self, spill: &Spill, value: Value, nbytes: u64) -> Result<Reservation, StoreError> {
+    fn allocate_by_spilling(&self, spill: &SpillManager, value: Value, nbytes: u64) -> Result<Reservation, StoreError> {
         let max = spill.admission_limit(nbytes);
         if nbytes <= max && spill.wait_for_memory(nbytes, || self.reserve_below(nbytes, max)) {
             return Ok(Reservation::Memory(value));
@@ -617,7 +621,7 @@ impl Store {
             written = disk.write(&value);
         }
         match written {
-            Ok(place) => Ok(Reservation::Disk(place)),
+            Ok(location) => Ok(Reservation::Disk(location)),
             Err(error) => {
                 disk.empty_trash();
                 // A value that cannot be encoded is refused, because that is a fault of the value and not of the disk.
@@ -642,7 +646,7 @@ impl Store {
     /// Reserves memory for an unspillable value that would fit but for unmanaged memory. Allocators retain freed memory
     /// for a while, so a small value is admitted immediately while outputs use less than half of the budget, and a
     /// larger one may wait.
-    fn reserve_despite_unmanaged(&self, spill: &Spill, nbytes: u64) -> bool {
+    fn reserve_despite_unmanaged(&self, spill: &SpillManager, nbytes: u64) -> bool {
         let refuse = spill.thresholds.refuse;
         if nbytes <= SMALL_VALUE_BYTES_MAX && self.reserve_below(nbytes, refuse / 2) {
             return true;
@@ -657,10 +661,10 @@ impl Store {
         let Some(spill) = &self.spill else { return };
         let nbytes = self.nbytes_of(task);
         let Thresholds { target, spill: max, refuse, .. } = spill.thresholds;
-        if spill.is_short.load(Ordering::Relaxed) || !self.reserve_below(nbytes, max.min(refuse)) {
+        if spill.is_memory_low.load(Ordering::Relaxed) || !self.reserve_below(nbytes, max.min(refuse)) {
             return;
         }
-        let is_kept = self.values.get_mut(&task).is_some_and(|mut stored| {
+        let is_cached = self.values.get_mut(&task).is_some_and(|mut stored| {
             let is_same = stored.serial == serial && stored.memory.is_none();
             if is_same {
                 stored.memory = Some(value.clone());
@@ -668,7 +672,7 @@ impl Store {
             }
             is_same
         });
-        if !is_kept {
+        if !is_cached {
             self.nbytes.fetch_sub(nbytes, Ordering::Relaxed);
             return;
         }
@@ -680,9 +684,9 @@ impl Store {
     }
 
     /// Queues a value in memory for spilling. A value that was removed meanwhile does no harm.
-    fn enqueue(&self, task: TaskId, nbytes: u64, serial: u64, used: u64) {
+    fn enqueue(&self, task: TaskId, nbytes: u64, serial: u64, last_used: u64) {
         if let Some(spill) = self.spill.as_ref().filter(|spill| spill.disk.is_some() && nbytes >= SPILL_BYTES_MIN) {
-            spill.enqueue(task, serial, used);
+            spill.enqueue(task, serial, last_used);
         }
     }
 
@@ -704,14 +708,14 @@ impl Store {
     /// Deletes the copies on disk of values that are in memory, too, and returns when their files are gone. True if
     /// there were any.
     fn drop_disk_copies(&self) -> bool {
-        let mut is_any = false;
+        let mut has_dropped = false;
         for mut stored in self.values.iter_mut() {
-            is_any |= stored.memory.is_some() && stored.disk.take().is_some();
+            has_dropped |= stored.memory.is_some() && stored.disk.take().is_some();
         }
-        if let Some(disk) = self.spill.as_ref().and_then(|spill| spill.disk.as_ref()).filter(|_| is_any) {
+        if let Some(disk) = self.spill.as_ref().and_then(|spill| spill.disk.as_ref()).filter(|_| has_dropped) {
             disk.empty_trash();
         }
-        is_any
+        has_dropped
     }
 
     fn mark_unspillable(&self, task: TaskId, serial: u64) {
@@ -744,13 +748,15 @@ fn encode_value(value: Value) -> Result<Encoded, CodecError> {
     encoded
 }
 
-fn read(task: TaskId, place: &DiskLocation) -> Result<Encoded, StoreError> {
-    place.read().map_err(|error| read_error(task, place, error))
+fn read(task: TaskId, location: &DiskLocation) -> Result<Encoded, StoreError> {
+    location.read().map_err(|error| read_error(task, location, error))
 }
 
-fn read_error(task: TaskId, place: &DiskLocation, error: SpillReadError) -> StoreError {
+fn read_error(task: TaskId, location: &DiskLocation, error: SpillReadError) -> StoreError {
     match error {
-        SpillReadError::Disk(source) => StoreError::Unreadable { task, path: place.path(), source: Arc::new(source) },
-        SpillReadError::Damaged => StoreError::Damaged { task, path: place.path() },
+        SpillReadError::Disk(source) => {
+            StoreError::Unreadable { task, path: location.path(), source: Arc::new(source) }
+        }
+        SpillReadError::Corrupt => StoreError::Damaged { task, path: location.path() },
     }
 }

@@ -13,7 +13,7 @@ const OUTPUTS_MAX: usize = 1 << 20;
 pub(super) struct ReadFailures(FixedMap<TaskId, ReadFailure>);
 
 struct ReadFailure {
-    /// The number of the insertion that was lost last.
+    /// The sequence number of the last insertion that could not be read.
     serial: u64,
     count: u8,
 }
@@ -24,20 +24,20 @@ impl ReadFailures {
         if self.0.len() >= OUTPUTS_MAX {
             self.0.clear();
         }
-        let loss = self.0.entry(task).or_insert(ReadFailure { serial, count: 1 });
-        if loss.serial != serial {
-            *loss = ReadFailure { serial, count: loss.count.saturating_add(1) };
+        let failure = self.0.entry(task).or_insert(ReadFailure { serial, count: 1 });
+        if failure.serial != serial {
+            *failure = ReadFailure { serial, count: failure.count.saturating_add(1) };
         }
     }
 
-    /// Forgets the losses of an output that could be read.
+    /// Resets the count of an output after a successful read.
     pub(super) fn forget(&mut self, task: TaskId) {
         self.0.remove(&task);
     }
 
-    /// True if this insertion was lost, and the output is worth another try.
+    /// True if this insertion could not be read, and the output has not reached the recomputation limit.
     pub(super) fn should_recompute(&self, task: TaskId, serial: u64) -> bool {
-        self.0.get(&task).is_some_and(|loss| loss.serial == serial && loss.count <= RECOMPUTATIONS_MAX)
+        self.0.get(&task).is_some_and(|failure| failure.serial == serial && failure.count <= RECOMPUTATIONS_MAX)
     }
 }
 
@@ -49,14 +49,14 @@ mod tests {
 
     #[test]
     fn recomputation_stops_after_repeated_read_failures() {
-        let (mut losses, task) = (ReadFailures::default(), TaskId::new(JobId(0), 0));
+        let (mut failures, task) = (ReadFailures::default(), TaskId::new(JobId(0), 0));
         let tries = [1, 1, 2, 3, 4].map(|serial| {
-            losses.add(task, serial);
-            losses.should_recompute(task, serial)
+            failures.add(task, serial);
+            failures.should_recompute(task, serial)
         });
         assert_eq!(tries, [true, true, true, true, false]);
-        losses.forget(task);
-        losses.add(task, 5);
-        assert!(losses.should_recompute(task, 5) && !losses.should_recompute(task, 6));
+        failures.forget(task);
+        failures.add(task, 5);
+        assert!(failures.should_recompute(task, 5) && !failures.should_recompute(task, 6));
     }
 }

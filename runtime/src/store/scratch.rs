@@ -14,7 +14,7 @@ pub struct ScratchFile {
     /// Weak, since a value in the store may own the file.
     store: Weak<Store>,
     disk: Arc<SpillDirectory>,
-    number: u64,
+    file_id: u64,
     file: SplitFile,
     nbytes: AtomicU64,
 }
@@ -22,16 +22,16 @@ pub struct ScratchFile {
 /// The location and checksum of a block in a scratch file.
 #[derive(Clone, Copy, Debug)]
 pub struct ScratchBlock {
-    at: u64,
+    offset: u64,
     length: usize,
-    sum: u32,
+    checksum: u32,
 }
 
 impl ScratchFile {
     pub(super) fn create(store: &Arc<Store>, disk: &Arc<SpillDirectory>) -> io::Result<ScratchFile> {
-        let (number, file) = disk.create_file()?;
+        let (file_id, file) = disk.create_file()?;
         let (store, disk) = (Arc::downgrade(store), Arc::clone(disk));
-        Ok(ScratchFile { store, disk, number, file, nbytes: AtomicU64::new(0) })
+        Ok(ScratchFile { store, disk, file_id, file, nbytes: AtomicU64::new(0) })
     }
 
     /// The size of the file in bytes.
@@ -53,14 +53,14 @@ impl ScratchFile {
     }
 
     fn try_append(&self, bytes: &[u8]) -> io::Result<()> {
-        let at = self.nbytes.load(Ordering::Relaxed);
+        let offset = self.nbytes.load(Ordering::Relaxed);
         self.disk.reserve(bytes.len() as u64)?;
-        if let Err(error) = self.file.write_all_at(bytes, at) {
+        if let Err(error) = self.file.write_all_at(bytes, offset) {
             // The bytes of a failed write are never read, and the next append overwrites them.
             self.disk.release_bytes(bytes.len() as u64);
             return Err(error);
         }
-        self.nbytes.store(at + bytes.len() as u64, Ordering::Release);
+        self.nbytes.store(offset + bytes.len() as u64, Ordering::Release);
         Ok(())
     }
 
@@ -69,9 +69,9 @@ impl ScratchFile {
     /// # Errors
     /// Those of [`append`](ScratchFile::append).
     pub fn append_block(&self, bytes: &[u8]) -> io::Result<ScratchBlock> {
-        let at = self.nbytes.load(Ordering::Relaxed);
+        let offset = self.nbytes.load(Ordering::Relaxed);
         self.append(bytes)?;
-        Ok(ScratchBlock { at, length: bytes.len(), sum: crc32fast::hash(bytes) })
+        Ok(ScratchBlock { offset, length: bytes.len(), checksum: crc32fast::hash(bytes) })
     }
 
     /// Reads a block of this file.
@@ -80,31 +80,31 @@ impl ScratchFile {
     /// If the block cannot be read, or is not what was written.
     pub fn read_block(&self, block: &ScratchBlock) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; block.length];
-        self.file.read_exact_at(&mut bytes, block.at)?;
-        if crc32fast::hash(&bytes) != block.sum {
-            let what = "the spilled data is damaged: its checksum does not match; check the disk, or give another --spill-directory";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        self.file.read_exact_at(&mut bytes, block.offset)?;
+        if crc32fast::hash(&bytes) != block.checksum {
+            let message = "the spilled data is damaged: its checksum does not match; check the disk, or give another --spill-directory";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         Ok(bytes)
     }
 
-    /// Reads up to `max` bytes from offset `at` on; none at the end.
-    pub fn read_at(&self, at: u64, max: usize) -> io::Result<Vec<u8>> {
-        let left = self.nbytes().saturating_sub(at);
-        let mut bytes = vec![0; left.min(max as u64) as usize];
-        self.file.read_exact_at(&mut bytes, at)?;
+    /// Reads up to `max` bytes at `offset`. Returns no bytes at the end of the file.
+    pub fn read_at(&self, offset: u64, max: usize) -> io::Result<Vec<u8>> {
+        let remaining = self.nbytes().saturating_sub(offset);
+        let mut bytes = vec![0; remaining.min(max as u64) as usize];
+        self.file.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
 }
 
 impl std::fmt::Debug for ScratchFile {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "ScratchFile({}, {} bytes)", self.number, self.nbytes())
+        write!(f, "ScratchFile({}, {} bytes)", self.file_id, self.nbytes())
     }
 }
 
 impl Drop for ScratchFile {
     fn drop(&mut self) {
-        self.disk.move_to_trash(self.number, self.nbytes());
+        self.disk.move_to_trash(self.file_id, self.nbytes());
     }
 }

@@ -48,7 +48,7 @@ const UNMANAGED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const UNMANAGED_WAIT_COOLDOWN: Duration = Duration::from_secs(1);
 
 /// The minimum queue length at which stale entries are compacted.
-const QUEUE_COMPACTED_MIN: usize = 4096;
+const COMPACTION_LEN_MIN: usize = 4096;
 
 /// A value in memory that may be spilled.
 #[derive(Clone, Copy)]
@@ -57,21 +57,21 @@ struct SpillCandidate {
     /// The sequence number of the insertion.
     serial: u64,
     /// The value's last use when it was queued.
-    used: u64,
+    last_used: u64,
 }
 
 /// The spill state, shared by the store and the spill thread. It exists only with a memory limit.
-pub(super) struct Spill {
+pub(super) struct SpillManager {
     pub(super) thresholds: Thresholds,
     /// `None` if nothing may be spilled.
     pub(super) disk: Option<Arc<SpillDirectory>>,
     /// The logical clock for LRU ordering: the number of insertions.
     pub(super) clock: AtomicU64,
-    /// True if the system is so short of memory that everything has to go straight to disk.
-    pub(super) is_short: AtomicBool,
+    /// True if memory is so low that all new values go straight to disk.
+    pub(super) is_memory_low: AtomicBool,
     /// `None` without a `ulimit` on memory, or if nothing may be spilled.
     pub(super) address_space: Option<AddressSpace>,
-    /// True if address space is nearly exhausted. Implies `is_short`.
+    /// True if address space is nearly exhausted. Implies `is_memory_low`.
     pub(super) lacks_address_space: AtomicBool,
     /// The process's unmanaged memory, if it is monitored. It reduces the budget for values.
     pub(super) unmanaged_bytes: AtomicU64,
@@ -95,7 +95,7 @@ struct SpillQueue {
 
 #[derive(Default)]
 struct SpillState {
-    is_wanted: bool,
+    should_run: bool,
     is_closed: bool,
     /// Bytes to spill because of the process's memory, whatever the managed bytes are.
     excess: u64,
@@ -104,13 +104,13 @@ struct SpillState {
     /// No value waits for unmanaged memory to shrink before this time, because a recent wait timed out.
     no_wait_until: Option<Instant>,
     /// The numbers of rounds that have begun, and that have ended.
-    begun: u64,
-    ended: u64,
+    rounds_started: u64,
+    rounds_finished: u64,
     /// Bytes that spilling has freed since the start.
     freed: u64,
 }
 
-struct CloseOnDrop<'a>(&'a Spill);
+struct CloseOnDrop<'a>(&'a SpillManager);
 
 impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
@@ -134,18 +134,18 @@ enum QueueFront {
     Empty,
 }
 
-impl Spill {
-    pub(super) fn new(thresholds: Thresholds, disk: Option<Arc<SpillDirectory>>) -> Spill {
-        Spill {
+impl SpillManager {
+    pub(super) fn new(thresholds: Thresholds, disk: Option<Arc<SpillDirectory>>) -> SpillManager {
+        SpillManager {
             thresholds,
             address_space: disk.as_ref().and_then(|_| AddressSpace::of_process()),
             disk,
             clock: AtomicU64::new(0),
-            is_short: AtomicBool::new(false),
+            is_memory_low: AtomicBool::new(false),
             lacks_address_space: AtomicBool::new(false),
             unmanaged_bytes: AtomicU64::new(0),
             is_requested: AtomicBool::new(false),
-            queue: Mutex::new(SpillQueue { compact_at: QUEUE_COMPACTED_MIN, ..SpillQueue::default() }),
+            queue: Mutex::new(SpillQueue { compact_at: COMPACTION_LEN_MIN, ..SpillQueue::default() }),
             state: Mutex::default(),
             wake: Condvar::new(),
             progress: Condvar::new(),
@@ -164,7 +164,7 @@ impl Spill {
     pub(super) fn admission_limit(&self, nbytes: u64) -> u64 {
         match nbytes {
             ..SPILL_BYTES_MIN => self.thresholds.limit,
-            _ if self.is_short.load(Ordering::Relaxed) => 0,
+            _ if self.is_memory_low.load(Ordering::Relaxed) => 0,
             _ => self.refuse_above(),
         }
     }
@@ -177,7 +177,7 @@ impl Spill {
     /// Requests a round of spilling. Costs nothing if one is requested already.
     pub(super) fn request_round(&self) {
         if !self.is_requested.swap(true, Ordering::Relaxed) {
-            self.state().is_wanted = true;
+            self.state().should_run = true;
             self.wake.notify_one();
         }
     }
@@ -200,9 +200,9 @@ impl Spill {
     }
 
     /// Queues a value in memory that may be spilled.
-    pub(super) fn enqueue(&self, task: TaskId, serial: u64, used: u64) {
+    pub(super) fn enqueue(&self, task: TaskId, serial: u64, last_used: u64) {
         let mut queue = self.queue();
-        queue.entries.push_back(SpillCandidate { task, serial, used });
+        queue.entries.push_back(SpillCandidate { task, serial, last_used });
         let is_long = queue.entries.len() >= queue.compact_at;
         drop(queue);
         if is_long {
@@ -220,10 +220,10 @@ impl Spill {
         let mut is_reserved = false;
         for _ in 0..ROUNDS_MAX {
             // A round in progress may have skipped a value that has been released since.
-            let (round, freed) = (state.begun + 1, state.freed);
-            state.is_wanted = true;
+            let (round, freed) = (state.rounds_started + 1, state.freed);
+            state.should_run = true;
             self.wake.notify_one();
-            while !is_reserved && !state.is_closed && state.ended < round {
+            while !is_reserved && !state.is_closed && state.rounds_finished < round {
                 self.progress.wait(&mut state);
                 is_reserved = try_reserve();
             }
@@ -247,11 +247,11 @@ impl Spill {
             return false;
         }
         let mut state = self.state();
-        let begun = Instant::now();
-        if state.no_wait_until.is_some_and(|until| begun < until) {
+        let started = Instant::now();
+        if state.no_wait_until.is_some_and(|until| started < until) {
             return false;
         }
-        let deadline = begun + UNMANAGED_WAIT_TIMEOUT;
+        let deadline = started + UNMANAGED_WAIT_TIMEOUT;
         state.waiting += nbytes;
         let mut is_reserved = false;
         while !is_reserved && !state.is_closed && fits() && Instant::now() < deadline {
@@ -259,9 +259,9 @@ impl Spill {
             is_reserved = try_reserve();
         }
         state.waiting -= nbytes;
-        let ended = Instant::now();
-        if !is_reserved && ended >= deadline {
-            state.no_wait_until = Some(ended + UNMANAGED_WAIT_COOLDOWN);
+        let finished = Instant::now();
+        if !is_reserved && finished >= deadline {
+            state.no_wait_until = Some(finished + UNMANAGED_WAIT_COOLDOWN);
         }
         is_reserved
     }
@@ -272,25 +272,25 @@ impl Spill {
     }
 
     /// Spills values until the store is dropped or closed. Runs on a thread of its own.
-    pub(super) fn run(self: Arc<Spill>, store: Weak<Store>) {
+    pub(super) fn run(self: Arc<SpillManager>, store: Weak<Store>) {
         // Release all waiters however the thread exits.
         let _closing = CloseOnDrop(&self);
-        let mut pause = None;
+        let mut backoff = None;
         loop {
             let mut state = self.state();
-            if let Some(pause) = pause {
+            if let Some(backoff) = backoff {
                 let is_idle = |state: &mut SpillState| state.waiting == 0 && !state.is_closed;
-                self.wake.wait_while_for(&mut state, is_idle, pause);
+                self.wake.wait_while_for(&mut state, is_idle, backoff);
             }
-            while pause.is_none() && !state.is_wanted && !state.is_closed {
+            while backoff.is_none() && !state.should_run && !state.is_closed {
                 self.wake.wait(&mut state);
             }
             if state.is_closed {
                 return;
             }
-            state.is_wanted = false;
+            state.should_run = false;
             self.is_requested.store(false, Ordering::Relaxed);
-            state.begun += 1;
+            state.rounds_started += 1;
             let (excess, waiting, freed) = (std::mem::take(&mut state.excess), state.waiting, state.freed);
             drop(state);
 
@@ -308,14 +308,14 @@ impl Spill {
             if let Some(disk) = &self.disk {
                 disk.empty_trash();
             }
-            let is_left = store.nbytes() > floor;
+            let is_above_floor = store.nbytes() > floor;
             drop(store);
 
             let mut state = self.state();
-            state.ended = state.begun;
-            pause = match pause {
-                _ if !is_left => None,
-                Some(pause) if state.freed == freed => Some(BACKOFF_MAX.min(2 * pause)),
+            state.rounds_finished = state.rounds_started;
+            backoff = match backoff {
+                _ if !is_above_floor => None,
+                Some(backoff) if state.freed == freed => Some(BACKOFF_MAX.min(2 * backoff)),
                 _ => Some(BACKOFF_MIN),
             };
             drop(state);
@@ -333,7 +333,7 @@ impl Spill {
             old.retain(|entry| store.values.get(&entry.task).is_some_and(|stored| stored.serial == entry.serial));
             queue = self.queue();
             // Values that were queued meanwhile may be gone as well: if there were many, the search goes on at once.
-            queue.compact_at = QUEUE_COMPACTED_MIN.max(2 * old.len());
+            queue.compact_at = COMPACTION_LEN_MIN.max(2 * old.len());
             old.append(&mut queue.entries);
             queue.entries = old;
         }
@@ -342,29 +342,29 @@ impl Spill {
     /// Spills until at most `floor` bytes are managed, or every queue entry has been visited.
     fn spill_round(&self, store: &Store, floor: u64) {
         let Some(disk) = &self.disk else { return };
-        let mut looks = self.queue().entries.len();
+        let mut unvisited = self.queue().entries.len();
         let mut is_out_of_entries = false;
         while !is_out_of_entries && store.nbytes() > floor {
             let needed = store.nbytes() - floor;
             let mut victims: Vec<Victim> = Vec::new();
-            let mut found = 0;
-            while found < needed.min(SHARED_FILE_BYTES) {
-                if looks == 0 {
+            let mut selected_bytes = 0;
+            while selected_bytes < needed.min(SHARED_FILE_BYTES) {
+                if unvisited == 0 {
                     is_out_of_entries = true;
                     break;
                 }
-                looks -= 1;
+                unvisited -= 1;
                 match self.next(store) {
                     QueueFront::Victim(victim) => {
-                        found += victim.nbytes;
+                        selected_bytes += victim.nbytes;
                         victims.push(victim);
                     }
                     QueueFront::Freed(nbytes) => {
-                        found += nbytes;
+                        selected_bytes += nbytes;
                         self.count_freed(nbytes);
                     }
                     QueueFront::Skipped => {}
-                    QueueFront::Empty => looks = 0,
+                    QueueFront::Empty => unvisited = 0,
                 }
             }
             let (small, large): (Vec<_>, Vec<_>) = victims.into_iter().partition(|victim| victim.nbytes <= SMALL_BYTES);
@@ -390,10 +390,10 @@ impl Spill {
         let Some(value) = stored.memory.as_ref().filter(|_| serial == entry.serial && !stored.is_unspillable) else {
             return QueueFront::Skipped;
         };
-        let used = stored.used.load(Ordering::Relaxed);
-        if used > entry.used || value.is_shared() {
+        let last_used = stored.last_used.load(Ordering::Relaxed);
+        if last_used > entry.last_used || value.is_shared() {
             drop(stored);
-            self.enqueue(entry.task, serial, used);
+            self.enqueue(entry.task, serial, last_used);
             return QueueFront::Skipped;
         }
         if stored.disk.is_some() {
@@ -446,9 +446,9 @@ impl Spill {
         };
         stored.disk = Some(Box::new(location));
         if stored.memory.as_ref().is_some_and(Value::is_shared) {
-            let used = stored.used.load(Ordering::Relaxed);
+            let last_used = stored.last_used.load(Ordering::Relaxed);
             drop(stored);
-            return self.enqueue(entry.task, entry.serial, used);
+            return self.enqueue(entry.task, entry.serial, last_used);
         }
         if let Some(dropped) = stored.memory.take() {
             let freed = store.count_spilled(&mut stored);
@@ -461,7 +461,7 @@ impl Spill {
     fn requeue(&self, victim: Victim) {
         let Victim { entry, value, .. } = victim;
         drop_catching_panic(Some(value));
-        self.enqueue(entry.task, entry.serial, entry.used);
+        self.enqueue(entry.task, entry.serial, entry.last_used);
     }
 
     fn count_freed(&self, nbytes: u64) {

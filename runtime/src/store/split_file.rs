@@ -27,7 +27,7 @@ pub(super) struct SplitFile {
 impl SplitFile {
     /// Creates a file that does not exist yet.
     pub(super) fn create(path: PathBuf, extent_bytes: u64) -> io::Result<SplitFile> {
-        Ok(SplitFile { first: for_writing().create_new(true).open(&path)?, path, extent_bytes })
+        Ok(SplitFile { first: write_options().create_new(true).open(&path)?, path, extent_bytes })
     }
 
     /// Opens a file for reading.
@@ -45,16 +45,19 @@ impl SplitFile {
     }
 
     pub(super) fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.spans(offset, bytes.len()).try_for_each(|(extent, at, range)| match extent {
-            0 => self.first.write_all_at(&bytes[range], at),
-            _ => for_writing().create(true).open(extent_path(&self.path, extent))?.write_all_at(&bytes[range], at),
+        self.spans(offset, bytes.len()).try_for_each(|(extent, position, range)| match extent {
+            0 => self.first.write_all_at(&bytes[range], position),
+            _ => write_options()
+                .create(true)
+                .open(extent_path(&self.path, extent))?
+                .write_all_at(&bytes[range], position),
         })
     }
 
     pub(super) fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.spans(offset, bytes.len()).try_for_each(|(extent, at, range)| match extent {
-            0 => self.first.read_exact_at(&mut bytes[range], at),
-            _ => File::open(extent_path(&self.path, extent))?.read_exact_at(&mut bytes[range], at),
+        self.spans(offset, bytes.len()).try_for_each(|(extent, position, range)| match extent {
+            0 => self.first.read_exact_at(&mut bytes[range], position),
+            _ => File::open(extent_path(&self.path, extent))?.read_exact_at(&mut bytes[range], position),
         })
     }
 
@@ -67,14 +70,14 @@ impl SplitFile {
     fn spans(&self, offset: u64, length: usize) -> impl Iterator<Item = (u64, u64, Range<usize>)> + use<> {
         let (extent_bytes, mut done) = (self.extent_bytes, 0);
         std::iter::from_fn(move || {
-            let (start, at) = (done, offset + done as u64);
-            done += ((length - start) as u64).min(extent_bytes - at % extent_bytes) as usize;
-            (done > start).then_some((at / extent_bytes, at % extent_bytes, start..done))
+            let (start, position) = (done, offset + done as u64);
+            done += ((length - start) as u64).min(extent_bytes - position % extent_bytes) as usize;
+            (done > start).then_some((position / extent_bytes, position % extent_bytes, start..done))
         })
     }
 }
 
-fn for_writing() -> OpenOptions {
+fn write_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600);
     options
@@ -90,9 +93,9 @@ mod tests {
 
     #[test]
     fn bytes_span_extents_that_keep_their_size_and_are_removed_together() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("7");
-        let sizes = || fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("7");
+        let sizes = || fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().metadata().unwrap().len());
         let bytes: Vec<u8> = (0..35).collect();
         let file = SplitFile::create(path.clone(), 10).unwrap();
         file.write_all_at(&bytes[..7], 0).unwrap();

@@ -54,7 +54,7 @@ impl SpillingStore {
 
     /// Reads a value that [`SpillingStore::put`] has put.
     fn read(&self, index: u32, nbytes: usize) {
-        let value = self.get(task(index)).unwrap().expect("it is held");
+        let value = self.get(task(index)).unwrap().expect("the value is stored");
         assert!(*value.get::<String>().unwrap() == text(nbytes, index), "the value of {index} has changed");
     }
 
@@ -86,7 +86,7 @@ impl SpillingStore {
 fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not come about");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -110,7 +110,7 @@ fn an_oversized_value_is_rejected_if_spilling_is_disabled() {
     let full = store.insert(task(1), Value::live(text(400, 1))).unwrap_err();
     assert!(matches!(full, StoreError::Full { nbytes: 400, held: 600, limit: 1000 }), "{full}");
     assert!(full.to_string().contains("--memory-limit"), "{full}");
-    // Small values may use the room above refuse.
+    // Small values may use the memory between the refuse threshold and the limit.
     store.insert(task(2), Value::live(text(250, 2))).unwrap();
     store.insert(task(3), Value::live(text(150, 3))).unwrap();
     assert!(store.insert(task(4), Value::live(7_u8)).is_err());
@@ -123,8 +123,8 @@ fn values_over_the_target_are_spilled_reloaded_and_cleaned_up() {
     for index in 0..100 {
         store.put(index, 3_000);
     }
-    eventually("the target", || store.nbytes() <= 60_000);
-    // The store goes on spilling below the target, so two of its figures may differ by the values that it is writing.
+    eventually("memory below the target", || store.nbytes() <= 60_000);
+    // Spilling continues below the target, so the counters may briefly disagree by the values being written.
     eventually("all values counted once", || store.nbytes() + store.spilled_bytes() == 300_000);
     eventually("the total of spilled bytes", || store.spilled_bytes_total() >= store.spilled_bytes());
     eventually("the files' sizes", || store.disk_bytes() == store.files().iter().map(|file| file.1).sum::<u64>());
@@ -149,13 +149,13 @@ fn least_recently_used_values_are_spilled_first() {
     store.read(0, 10_000);
     store.read(2, 10_000);
     store.put(5, 20_000);
-    eventually("the target", || store.nbytes() == 50_000);
+    eventually("memory below the target", || store.nbytes() == 50_000);
     assert_eq!(store.in_memory(), [0, 2, 4, 5]);
     // Reading a value loads it back and evicts the least recently used one.
     store.read(1, 10_000);
     assert!(store.is_in_memory(1));
     store.put(6, 10_000);
-    eventually("the target", || store.nbytes() <= 56_250);
+    eventually("memory below the target", || store.nbytes() <= 56_250);
     assert!(!store.is_in_memory(4) && store.is_in_memory(1) && store.is_in_memory(6), "{:?}", store.in_memory());
 }
 
@@ -163,17 +163,17 @@ fn least_recently_used_values_are_spilled_first() {
 fn values_in_use_are_spilled_last() {
     let store = spilling(100_000);
     store.put(0, 20_000);
-    let in_hand = store.get(task(0)).unwrap().unwrap();
+    let in_use = store.get(task(0)).unwrap().unwrap();
     let encoded = Value::Encoded(Encoded::of(&text(20_000, 1)).unwrap());
     store.insert(task(1), encoded).unwrap();
-    let also_in_hand = store.get(task(1)).unwrap().unwrap();
+    let also_in_use = store.get(task(1)).unwrap().unwrap();
     store.put(2, 15_000);
     store.put(3, 10_000);
-    eventually("the target", || !store.is_in_memory(2));
+    eventually("memory below the target", || !store.is_in_memory(2));
     assert_eq!(store.in_memory(), [0, 1, 3]);
-    drop((in_hand, also_in_hand));
+    drop((in_use, also_in_use));
     store.put(4, 25_000);
-    eventually("the target", || store.nbytes() <= 56_250);
+    eventually("memory below the target", || store.nbytes() <= 56_250);
     assert!(!store.is_in_memory(0) && store.is_in_memory(4), "{:?}", store.in_memory());
 }
 
@@ -182,7 +182,7 @@ fn a_reloaded_value_keeps_its_disk_copy_and_is_not_rewritten() {
     let store = spilling(100_000);
     store.put(0, 30_000);
     store.put(1, 40_000);
-    eventually("the target", || store.nbytes() == 40_000);
+    eventually("memory below the target", || store.nbytes() == 40_000);
     let (files, freed) = (store.files(), store.spilled_bytes_total());
     assert_eq!((files.len(), freed), (1, 30_000));
     // The value is loaded although memory is above the target, which evicts the other one.
@@ -200,12 +200,12 @@ fn a_reloaded_value_keeps_its_disk_copy_and_is_not_rewritten() {
 fn a_reloaded_value_that_does_not_fit_is_not_cached() {
     let store = spilling(100_000);
     store.put(0, 50_000);
-    let in_hand = store.get(task(0)).unwrap().unwrap();
+    let in_use = store.get(task(0)).unwrap().unwrap();
     store.put(1, 30_000);
-    eventually("the target", || store.nbytes() == 50_000);
+    eventually("memory below the target", || store.nbytes() == 50_000);
     store.read(1, 30_000);
     assert_eq!((store.in_memory(), store.nbytes(), store.spilled_bytes()), (vec![0], 50_000, 30_000));
-    drop(in_hand);
+    drop(in_use);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn a_decoded_value_replaces_its_encoding() {
     let store = spilling(100_000);
     store.put(0, 30_000);
     store.put(1, 40_000);
-    eventually("the target", || store.nbytes() == 40_000);
+    eventually("memory below the target", || store.nbytes() == 40_000);
     store.remove(task(1));
     let Some(Value::Encoded(encoded)) = store.get(task(0)).unwrap() else { panic!("it comes encoded from disk") };
     let live = Value::live(encoded.decode::<String>().unwrap());
@@ -235,7 +235,7 @@ fn a_decoded_value_replaces_its_encoding() {
     // It leaves memory again without being written again.
     let files = store.files();
     store.put(2, 40_000);
-    eventually("it on disk", || !store.is_in_memory(0));
+    eventually("the value on disk", || !store.is_in_memory(0));
     assert_eq!(store.files(), files);
     store.read(0, 30_000);
 }
@@ -265,8 +265,8 @@ fn all_buffers_of_a_spilled_value_round_trip() {
             buffers: vec![vec![1; size].into(), Buffer(Bytes::new()), vec![2; size / 3].into()],
             name: "n".repeat(300),
         };
-        let room = store.admit(Value::live(parts.clone())).unwrap();
-        store.place(task(index as u32), room);
+        let reservation = store.admit(Value::live(parts.clone())).unwrap();
+        store.place(task(index as u32), reservation);
         if size > 1000 {
             assert!(!store.is_in_memory(index as u32));
         }
@@ -293,12 +293,12 @@ fn a_part_is_extracted_from_memory_and_from_disk() {
     let encoded = Store::unlimited();
     encoded.insert(task(0), Value::Encoded(Encoded::of(&parts()).unwrap())).unwrap();
     check(&encoded);
-    // A part that is stored under its own key comes before the whole; a value that is not in parts is given whole.
+    // A part stored under its own key takes precedence. An unpartitioned value is returned in full.
     encoded.insert(task(0).part(2), Value::live(7_u8)).unwrap();
     assert_eq!(encoded.get_encoded(task(0).part(2)).unwrap().unwrap().decode::<u8>().unwrap(), 7);
     encoded.insert(task(2), Value::live(text(100, 2))).unwrap();
-    let whole = encoded.get_encoded(task(2).part(1)).unwrap().unwrap();
-    assert_eq!(whole.decode::<String>().unwrap(), text(100, 2));
+    let full_value = encoded.get_encoded(task(2).part(1)).unwrap().unwrap();
+    assert_eq!(full_value.decode::<String>().unwrap(), text(100, 2));
 
     let spilled = spilling(100_000);
     spilled.insert(task(0), Value::live(parts())).unwrap();
@@ -310,16 +310,16 @@ fn a_part_is_extracted_from_memory_and_from_disk() {
     assert_eq!(spilled.in_memory_of(&[0, 2]), Vec::<u32>::new());
     assert_eq!(live.get_part(task(0), 1).unwrap().unwrap().get::<Parts>().unwrap().here().count(), 4);
     assert!(live.get_part(task(1), 1).unwrap().is_none());
-    let whole = spilled.get_encoded(task(2).part(1)).unwrap().unwrap();
-    assert_eq!(whole.decode::<String>().unwrap(), text(200_000, 2));
+    let full_value = spilled.get_encoded(task(2).part(1)).unwrap().unwrap();
+    assert_eq!(full_value.decode::<String>().unwrap(), text(200_000, 2));
 
     // Only the part that is read is checked.
     let file = fs::OpenOptions::new().write(true).open(spilled.path_of(0)).unwrap();
     let nbytes = file.metadata().unwrap().len();
     file.write_all_at(&[9], nbytes - 10_000).unwrap();
     assert!(spilled.get_encoded(task(0).part(0)).unwrap().is_some());
-    let damaged = spilled.get_encoded(task(0).part(3)).unwrap_err();
-    assert!(matches!(&damaged, StoreError::Damaged { task: of, .. } if *of == task(0).part(3)), "{damaged}");
+    let corrupt = spilled.get_encoded(task(0).part(3)).unwrap_err();
+    assert!(matches!(&corrupt, StoreError::Damaged { task: of, .. } if *of == task(0).part(3)), "{corrupt}");
 }
 
 #[test]
@@ -346,27 +346,27 @@ fn a_corrupt_truncated_or_missing_file_fails_only_its_own_value() {
     }
     let file = fs::OpenOptions::new().write(true).open(store.path_of(0)).unwrap();
     file.write_all_at(b"y", 10_000).unwrap();
-    let damaged = store.get(task(0)).unwrap_err();
-    assert!(matches!(&damaged, StoreError::Damaged { task: of, path } if *of == task(0) && *path == store.path_of(0)));
+    let corrupt = store.get(task(0)).unwrap_err();
+    assert!(matches!(&corrupt, StoreError::Damaged { task: of, path } if *of == task(0) && *path == store.path_of(0)));
     assert!(store.get_encoded(task(0)).is_err());
-    assert!(matches!(FailureCause::from(damaged), FailureCause::Store { .. }));
-    // Damages the numbers at the end of the block, and the lengths before them.
-    for back in 1..=16 {
+    assert!(matches!(FailureCause::from(corrupt), FailureCause::Store { .. }));
+    // Corrupt each byte of the footer, and the end of the table before it.
+    for distance in 1..=16 {
         let file = fs::OpenOptions::new().read(true).write(true).open(store.path_of(3)).unwrap();
-        let at = file.metadata().unwrap().len() - back;
+        let offset = file.metadata().unwrap().len() - distance;
         let mut byte = [0];
-        file.read_exact_at(&mut byte, at).unwrap();
-        file.write_all_at(&[byte[0] ^ 0x55], at).unwrap();
-        assert!(store.get(task(3)).is_err(), "{back} bytes before the end");
-        file.write_all_at(&byte, at).unwrap();
+        file.read_exact_at(&mut byte, offset).unwrap();
+        file.write_all_at(&[byte[0] ^ 0x55], offset).unwrap();
+        assert!(store.get(task(3)).is_err(), "{distance} bytes before the end");
+        file.write_all_at(&byte, offset).unwrap();
         assert!(store.get(task(3)).is_ok());
     }
 
     fs::OpenOptions::new().write(true).open(store.path_of(1)).unwrap().set_len(15_000).unwrap();
     assert!(matches!(store.get(task(1)).unwrap_err(), StoreError::Unreadable { .. }));
     fs::remove_file(store.path_of(2)).unwrap();
-    let gone = store.get(task(2)).unwrap_err();
-    assert!(gone.to_string().contains("--spill-directory"), "{gone}");
+    let missing = store.get(task(2)).unwrap_err();
+    assert!(missing.to_string().contains("--spill-directory"), "{missing}");
     store.read(3, 20_000);
     assert_eq!((store.nbytes(), store.spilled_bytes()), (0, 80_000));
 }
@@ -376,7 +376,7 @@ fn over_the_spill_limit_a_value_stays_in_memory_if_it_can_and_is_refused_if_not(
     let store = spilling_with(MemoryConfig { spill_limit: Some(50_000), ..MemoryConfig::limited(100_000) });
     store.put(0, 40_000);
     store.put(1, 40_000);
-    eventually("the target", || store.nbytes() == 40_000);
+    eventually("memory below the target", || store.nbytes() == 40_000);
     store.put(2, 40_000);
     // Memory stays above the target, since nothing more can be spilled.
     assert_eq!((store.nbytes(), store.spilled_bytes()), (80_000, 40_000));
@@ -386,7 +386,7 @@ fn over_the_spill_limit_a_value_stays_in_memory_if_it_can_and_is_refused_if_not(
         assert!(refused.to_string().contains(option), "{refused}");
     }
     assert_eq!((store.nbytes(), store.spilled_bytes(), store.len()), (80_000, 40_000, 3));
-    eventually("no half files", || store.files().len() == 1);
+    eventually("no partial files", || store.files().len() == 1);
     for index in 0..3 {
         store.read(index, 40_000);
     }
@@ -399,17 +399,17 @@ fn over_the_spill_limit_a_value_stays_in_memory_if_it_can_and_is_refused_if_not(
 #[test]
 fn scratch_files_count_as_spilled_until_dropped() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(50_000), ..MemoryConfig::limited(10_000) });
-    let aside = store.scratch().unwrap().unwrap();
-    aside.append(&[1; 20_000]).unwrap();
-    aside.append(&[2; 20_000]).unwrap();
-    assert_eq!(aside.read_at(19_999, 2).unwrap(), [1, 2]);
-    assert_eq!(aside.read_at(39_999, 100).unwrap(), [2]);
-    assert!(aside.read_at(40_000, 100).unwrap().is_empty());
-    let refused = aside.append(&[3; 20_000]).unwrap_err().to_string();
+    let scratch = store.scratch().unwrap().unwrap();
+    scratch.append(&[1; 20_000]).unwrap();
+    scratch.append(&[2; 20_000]).unwrap();
+    assert_eq!(scratch.read_at(19_999, 2).unwrap(), [1, 2]);
+    assert_eq!(scratch.read_at(39_999, 100).unwrap(), [2]);
+    assert!(scratch.read_at(40_000, 100).unwrap().is_empty());
+    let refused = scratch.append(&[3; 20_000]).unwrap_err().to_string();
     assert!(refused.contains("--spill-limit is 50000"), "{refused}");
     assert!(store.insert(task(0), Value::live(text(20_000, 0))).is_err());
-    assert_eq!((aside.nbytes(), store.disk_bytes()), (40_000, 40_000));
-    drop(aside);
+    assert_eq!((scratch.nbytes(), store.disk_bytes()), (40_000, 40_000));
+    drop(scratch);
     store.put(0, 20_000);
     eventually("one file", || store.files().len() == 1);
 }
@@ -417,13 +417,13 @@ fn scratch_files_count_as_spilled_until_dropped() {
 #[test]
 fn a_scratch_block_is_verified_on_read() {
     let store = spilling(10_000);
-    let aside = store.scratch().unwrap().unwrap();
-    let blocks = [1, 2].map(|byte| aside.append_block(&[byte; 1000]).unwrap());
-    assert_eq!(aside.read_block(&blocks[1]).unwrap(), [2; 1000]);
+    let scratch = store.scratch().unwrap().unwrap();
+    let blocks = [1, 2].map(|byte| scratch.append_block(&[byte; 1000]).unwrap());
+    assert_eq!(scratch.read_block(&blocks[1]).unwrap(), [2; 1000]);
     let file = fs::OpenOptions::new().write(true).open(&store.files()[0].0).unwrap();
     file.write_all_at(b"damage", 1500).unwrap();
-    assert_eq!(aside.read_block(&blocks[0]).unwrap(), [1; 1000]);
-    assert!(aside.read_block(&blocks[1]).unwrap_err().to_string().contains("checksum"));
+    assert_eq!(scratch.read_block(&blocks[0]).unwrap(), [1; 1000]);
+    assert!(scratch.read_block(&blocks[1]).unwrap_err().to_string().contains("checksum"));
 }
 
 /// A value that keeps most of its data on disk.
@@ -447,7 +447,7 @@ fn scratch_data_does_not_count_as_memory() {
     assert_eq!((store.nbytes(), store.spilled_bytes(), store.nbytes_of(task(0))), (10_000, 90_000, 100_000));
     store.put(1, 39_000);
     store.request_spill(10_000, false);
-    eventually("that it is on disk as a whole", || (store.nbytes(), store.spilled_bytes()) == (39_000, 100_000));
+    eventually("the entire value on disk", || (store.nbytes(), store.spilled_bytes()) == (39_000, 100_000));
     assert_eq!(store.remove(task(1)).unwrap().memory_bytes(), 39_000);
     assert_eq!(store.remove(task(0)).unwrap().memory_bytes(), 0);
     assert_eq!((store.nbytes(), store.spilled_bytes()), (0, 0));
@@ -458,8 +458,8 @@ fn a_write_waits_for_pending_file_deletions() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(50_000), ..MemoryConfig::limited(10_000) });
     for round in 0..2_000 {
         // The store's thread removes the file of the previous round.
-        let aside = store.scratch().unwrap().unwrap();
-        aside.append(&[1; 40_000]).unwrap_or_else(|error| panic!("round {round}: {error}"));
+        let scratch = store.scratch().unwrap().unwrap();
+        scratch.append(&[1; 40_000]).unwrap_or_else(|error| panic!("round {round}: {error}"));
     }
 }
 
@@ -473,9 +473,9 @@ struct WithFile {
 #[test]
 fn scratch_files_do_not_keep_the_store_alive() {
     let SpillingStore { store, parent } = spilling(10_000);
-    let aside = store.scratch().unwrap().unwrap();
-    aside.append(&[1; 1000]).unwrap();
-    store.insert(task(0), Value::live(WithFile { _file: Some(Arc::new(aside)) })).unwrap();
+    let scratch = store.scratch().unwrap().unwrap();
+    scratch.append(&[1; 1000]).unwrap();
+    store.insert(task(0), Value::live(WithFile { _file: Some(Arc::new(scratch)) })).unwrap();
     drop(store);
     eventually("an empty directory", || fs::read_dir(parent.path()).unwrap().count() == 0);
 }
@@ -492,7 +492,7 @@ fn disk_copies_are_dropped_when_the_disk_is_full() {
     let store = spilling_with(MemoryConfig { spill_limit: Some(45_000), ..MemoryConfig::limited(100_000) });
     store.put(0, 40_000);
     store.put(1, 30_000);
-    eventually("the target", || store.in_memory() == [1]);
+    eventually("memory below the target", || store.in_memory() == [1]);
     // Memory is above the target, so the other value is spilled, and replaces this one's disk copy.
     store.read(0, 40_000);
     eventually("the other on disk", || store.in_memory() == [0]);
@@ -509,7 +509,7 @@ fn a_full_disk_is_an_error_and_leaves_no_half_files() {
     let mount = tempfile::tempdir().unwrap();
     let test = std::env::current_exe().unwrap();
     let name = "store::tests::a_full_disk_is_an_error_and_leaves_no_half_files";
-    // A mount of its own, which nobody else sees and which goes with the process.
+    // A private mount, which disappears with the process.
     let script = "mount -t tmpfs -o size=256k tmpfs \"$1\" || exit 77; exec \"$2\" --exact \"$3\" --nocapture";
     let run = std::process::Command::new("unshare")
         .args(["--mount", "sh", "-c", script, "sh"])
@@ -538,7 +538,7 @@ fn on_a_full_disk(mounted: &Path) {
     assert!(matches!(&full, StoreError::Spill { source, .. } if source.kind() == io::ErrorKind::StorageFull));
     let in_directory = || fs::read_dir(store.spill_directory().unwrap()).unwrap().count();
     assert_eq!((in_directory(), store.spilled_bytes(), store.nbytes()), (2, 100_000, 0), "a lock and one file");
-    // There is room again for what fits.
+    // The failed write has released its space.
     store.insert(task(2), Value::live(text(100_000, 2))).unwrap();
     assert_eq!(*store.get(task(2)).unwrap().unwrap().get::<String>().unwrap(), text(100_000, 2));
     store.close();
@@ -547,7 +547,7 @@ fn on_a_full_disk(mounted: &Path) {
     let store = Store::start(&MemoryConfig { limit: 1_000_000, ..config }).unwrap();
     store.insert(task(0), Value::live(text(150_000, 0))).unwrap();
     store.request_spill(150_000, false);
-    eventually("that it is on disk", || store.nbytes() == 0);
+    eventually("the value on disk", || store.nbytes() == 0);
     assert!(store.get(task(0)).unwrap().is_some());
     assert_eq!((store.nbytes(), store.disk_bytes() >= 150_000), (150_000, true));
     store.scratch().unwrap().unwrap().append(&[1; 200_000]).unwrap();
@@ -569,10 +569,10 @@ impl Serialize for FailsToEncode {
 
 #[test]
 fn an_unencodable_value_stays_in_memory_or_is_rejected() {
-    let touchy = |numbers: std::ops::Range<u32>| Value::live(numbers.map(FailsToEncode).collect::<Vec<_>>());
+    let unencodable = |numbers: std::ops::Range<u32>| Value::live(numbers.map(FailsToEncode).collect::<Vec<_>>());
     for numbers in [400..5_400, 501..5_501] {
         let store = spilling(100_000);
-        let nbytes = store.insert(task(0), touchy(numbers.clone())).unwrap();
+        let nbytes = store.insert(task(0), unencodable(numbers.clone())).unwrap();
         store.put(1, 10_000);
         store.put(2, 40_000);
         eventually("others on disk", || store.nbytes() <= 60_000);
@@ -584,12 +584,12 @@ fn an_unencodable_value_stays_in_memory_or_is_rejected() {
             400 => matches!(refused, StoreError::Full { .. }),
             _ => matches!(refused, StoreError::Codec(_)),
         };
-        let refused = store.insert(task(3), touchy(numbers.start..40_000)).unwrap_err();
+        let refused = store.insert(task(3), unencodable(numbers.start..40_000)).unwrap_err();
         assert!(is_expected(&refused), "{refused}");
         assert_eq!((store.nbytes() + store.spilled_bytes(), store.len()), (held + spilled, 3));
         // Unmanaged memory is so high that even a small value must go to disk.
         store.set_unmanaged_bytes(100_000);
-        let refused = store.insert(task(3), touchy(numbers.clone())).unwrap_err();
+        let refused = store.insert(task(3), unencodable(numbers.clone())).unwrap_err();
         assert!(is_expected(&refused), "{refused}");
         assert_eq!(store.len(), 3);
     }
@@ -598,13 +598,14 @@ fn an_unencodable_value_stays_in_memory_or_is_rejected() {
 #[test]
 fn an_unused_reservation_is_released() {
     let store = spilling(10_000);
-    let room = store.admit_now(Value::live(text(9_000, 0))).unwrap().unwrap_or_else(|_| panic!("there is room"));
+    let reservation =
+        store.admit_now(Value::live(text(9_000, 0))).unwrap().unwrap_or_else(|_| panic!("the value fits"));
     assert_eq!(store.nbytes(), 9_000);
-    let Ok(Err(value)) = store.admit_now(Value::live(text(9_000, 1))) else { panic!("there is no room") };
+    let Ok(Err(value)) = store.admit_now(Value::live(text(9_000, 1))) else { panic!("the value must not fit") };
     // The value goes straight to disk.
-    let placed = store.admit(value).unwrap();
+    let on_disk = store.admit(value).unwrap();
     assert_eq!((store.nbytes(), store.files().len()), (9_000, 1));
-    drop((room, placed));
+    drop((reservation, on_disk));
     store.put(2, 300);
     store.remove(task(2));
     assert_eq!((store.nbytes(), store.spilled_bytes(), store.len()), (0, 0, 0));
@@ -679,18 +680,18 @@ fn without_spilling_unmanaged_memory_admits_small_values_and_delays_large_ones()
 fn after_a_timed_out_wait_the_next_value_does_not_wait() {
     let store = Store::start(&MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(1_000) }).unwrap();
     let spill = store.spill.as_ref().unwrap();
-    let looks = std::cell::Cell::new(0);
-    let waits_in_vain = || {
-        let before = looks.get();
+    let polls = std::cell::Cell::new(0);
+    let polls_until_timeout = || {
+        let before = polls.get();
         let fits = || {
-            looks.set(looks.get() + 1);
+            polls.set(polls.get() + 1);
             true
         };
         assert!(!spill.wait_for_unmanaged(1, fits, || false));
-        looks.get() - before
+        polls.get() - before
     };
-    assert!(waits_in_vain() > 0);
-    assert_eq!((waits_in_vain(), spill.waiting()), (0, 0));
+    assert!(polls_until_timeout() > 0);
+    assert_eq!((polls_until_timeout(), spill.waiting()), (0, 0));
 }
 
 #[test]
@@ -703,7 +704,9 @@ fn the_spill_directory_is_private_and_removed_with_the_store() {
     let SpillingStore { store, parent } = store;
     let weak = Arc::downgrade(&store);
     drop(store);
-    eventually("nothing", || weak.upgrade().is_none() && fs::read_dir(parent.path()).unwrap().next().is_none());
+    eventually("the directory to be removed", || {
+        weak.upgrade().is_none() && fs::read_dir(parent.path()).unwrap().next().is_none()
+    });
 
     let store = spilling(10_000);
     store.put(0, 20_000);
@@ -821,13 +824,13 @@ fn use_by_many_threads(store: &SpillingStore, may_be_full: bool) {
     });
     assert!(store.spilled_bytes_total() > 0);
     let sizes: Vec<u64> = (0..TASKS).map(|index| store.nbytes_of(task(index))).collect();
-    eventually("settled accounts", || store.nbytes() + store.spilled_bytes() == sizes.iter().sum::<u64>());
+    eventually("consistent counters", || store.nbytes() + store.spilled_bytes() == sizes.iter().sum::<u64>());
     for index in 0..TASKS {
         if let Some(value) = store.get(task(index)).unwrap() {
             assert_eq!(*value.get::<String>().unwrap(), contents(index));
         }
         store.remove(task(index));
     }
-    eventually("empty accounts", || (store.nbytes(), store.spilled_bytes(), store.disk_bytes()) == (0, 0, 0));
+    eventually("zero counters", || (store.nbytes(), store.spilled_bytes(), store.disk_bytes()) == (0, 0, 0));
     assert!(store.is_empty() && store.files().is_empty());
 }

@@ -269,9 +269,9 @@ impl TaskArgs {
         self.args.is_empty()
     }
 
-    /// Argument `at` as it is, live or encoded, for code that does not know its type.
-    pub fn value(&mut self, at: usize) -> Result<Value, FailureCause> {
-        match self.take(at)? {
+    /// Argument `index` as it is, live or encoded, for code that does not know its type.
+    pub fn value(&mut self, index: usize) -> Result<Value, FailureCause> {
+        match self.take(index)? {
             Arg::Value(encoded) => Ok(Value::Encoded(encoded)),
             Arg::Input(number) => self
                 .inputs
@@ -279,7 +279,7 @@ impl TaskArgs {
                 .cloned()
                 .ok_or_else(|| FailureCause::Codec { message: format!("input {number} is missing") }),
             Arg::Inputs(_) => {
-                Err(FailureCause::Codec { message: format!("argument {at} is a list of futures, not one value") })
+                Err(FailureCause::Codec { message: format!("argument {index} is a list of futures, not one value") })
             }
         }
     }
@@ -289,54 +289,54 @@ impl TaskArgs {
         &self.inputs
     }
 
-    /// Argument `at`, shared with the store if it is another task's output.
-    pub fn shared<T: Data>(&mut self, at: usize) -> Result<Arc<T>, FailureCause> {
-        match self.take(at)? {
+    /// Argument `index`, shared with the store if it is another task's output.
+    pub fn shared<T: Data>(&mut self, index: usize) -> Result<Arc<T>, FailureCause> {
+        match self.take(index)? {
             Arg::Value(encoded) => encoded.decode().map(Arc::new).map_err(codec_failure),
             Arg::Input(number) => self.input(number),
             Arg::Inputs(_) => Err(FailureCause::Codec {
                 message: format!(
-                    "argument {at} is a list of futures, but {} is not a list",
+                    "argument {index} is a list of futures, but {} is not a list",
                     std::any::type_name::<T>()
                 ),
             }),
         }
     }
 
-    /// Argument `at`, owned. It is copied if the store or another task holds it, too.
-    pub fn owned<T: Data>(&mut self, at: usize) -> Result<T, FailureCause> {
-        self.shared(at).map(Arc::unwrap_or_clone)
+    /// Argument `index`, owned. It is copied if the store or another task holds it, too.
+    pub fn owned<T: Data>(&mut self, index: usize) -> Result<T, FailureCause> {
+        self.shared(index).map(Arc::unwrap_or_clone)
     }
 
-    /// The list argument `at`, its elements shared.
-    pub fn list_shared<T: Data>(&mut self, at: usize) -> Result<Vec<Arc<T>>, FailureCause> {
-        match self.take(at)? {
+    /// The list argument `index`, its elements shared.
+    pub fn list_shared<T: Data>(&mut self, index: usize) -> Result<Vec<Arc<T>>, FailureCause> {
+        match self.take(index)? {
             Arg::Inputs(numbers) => numbers.into_iter().map(|number| self.input(number)).collect(),
             arg => {
-                self.args[at] = Some(arg);
-                Ok(self.owned::<Vec<T>>(at)?.into_iter().map(Arc::new).collect())
+                self.args[index] = Some(arg);
+                Ok(self.owned::<Vec<T>>(index)?.into_iter().map(Arc::new).collect())
             }
         }
     }
 
-    /// The list argument `at`, owned.
-    pub fn list<T: Data>(&mut self, at: usize) -> Result<Vec<T>, FailureCause> {
-        match self.take(at)? {
+    /// The list argument `index`, owned.
+    pub fn list<T: Data>(&mut self, index: usize) -> Result<Vec<T>, FailureCause> {
+        match self.take(index)? {
             Arg::Inputs(numbers) => {
                 numbers.into_iter().map(|number| self.input(number).map(Arc::unwrap_or_clone)).collect()
             }
             arg => {
-                self.args[at] = Some(arg);
-                self.owned(at)
+                self.args[index] = Some(arg);
+                self.owned(index)
             }
         }
     }
 
-    fn take(&mut self, at: usize) -> Result<Arg, FailureCause> {
+    fn take(&mut self, index: usize) -> Result<Arg, FailureCause> {
         self.args
-            .get_mut(at)
+            .get_mut(index)
             .and_then(Option::take)
-            .ok_or_else(|| FailureCause::Codec { message: format!("argument {at} is missing") })
+            .ok_or_else(|| FailureCause::Codec { message: format!("argument {index} is missing") })
     }
 
     fn input<T: Data>(&mut self, number: u32) -> Result<Arc<T>, FailureCause> {
@@ -378,41 +378,41 @@ impl<T> Extract<T> {
 
 /// Takes an argument for a parameter of type `Vec<Arc<T>>`.
 pub trait ExtractListShared<T> {
-    /// Takes argument `at`.
-    fn extract(&self, args: &mut TaskArgs, at: usize) -> Result<Arc<T>, FailureCause>;
+    /// Takes argument `index`.
+    fn extract(&self, args: &mut TaskArgs, index: usize) -> Result<Arc<T>, FailureCause>;
 }
 
 impl<T: Data> ExtractListShared<Vec<Arc<T>>> for &&Extract<Vec<Arc<T>>> {
-    fn extract(&self, args: &mut TaskArgs, at: usize) -> Result<Arc<Vec<Arc<T>>>, FailureCause> {
-        args.list_shared(at).map(Arc::new)
+    fn extract(&self, args: &mut TaskArgs, index: usize) -> Result<Arc<Vec<Arc<T>>>, FailureCause> {
+        args.list_shared(index).map(Arc::new)
     }
 }
 
 /// Takes an argument for a parameter of type `Vec<T>`.
 pub trait ExtractList<T> {
-    /// Takes argument `at`.
-    fn extract(&self, args: &mut TaskArgs, at: usize) -> Result<Arc<T>, FailureCause>;
+    /// Takes argument `index`.
+    fn extract(&self, args: &mut TaskArgs, index: usize) -> Result<Arc<T>, FailureCause>;
 }
 
 impl<T: Data> ExtractList<Vec<T>> for &Extract<Vec<T>> {
-    fn extract(&self, args: &mut TaskArgs, at: usize) -> Result<Arc<Vec<T>>, FailureCause> {
-        if matches!(args.args.get(at), Some(Some(Arg::Inputs(_)))) {
-            args.list(at).map(Arc::new)
+    fn extract(&self, args: &mut TaskArgs, index: usize) -> Result<Arc<Vec<T>>, FailureCause> {
+        if matches!(args.args.get(index), Some(Some(Arg::Inputs(_)))) {
+            args.list(index).map(Arc::new)
         } else {
-            args.shared(at)
+            args.shared(index)
         }
     }
 }
 
 /// Takes an argument for a parameter of any other type.
 pub trait ExtractPlain<T> {
-    /// Takes argument `at`.
-    fn extract(&self, args: &mut TaskArgs, at: usize) -> Result<Arc<T>, FailureCause>;
+    /// Takes argument `index`.
+    fn extract(&self, args: &mut TaskArgs, index: usize) -> Result<Arc<T>, FailureCause>;
 }
 
 impl<T: Data> ExtractPlain<T> for Extract<T> {
-    fn extract(&self, args: &mut TaskArgs, at: usize) -> Result<Arc<T>, FailureCause> {
-        args.shared(at)
+    fn extract(&self, args: &mut TaskArgs, index: usize) -> Result<Arc<T>, FailureCause> {
+        args.shared(index)
     }
 }
 

@@ -78,17 +78,20 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let codec_failure = |message: String| FailureCause::Codec { message };
     let mut head = postcard::to_stdvec(&calls.len()).map_err(|error| codec_failure(error.to_string()))?;
     let mut buffers = Vec::new();
-    let mut from = 0;
-    for (inner, at) in calls.iter().zip(1..) {
+    let mut start = 0;
+    for (inner, position) in calls.iter().zip(1..) {
         stop_if_cancelled();
-        let until = from + inner.inputs as usize;
-        let inputs =
-            args.inputs().get(from..until).ok_or_else(|| codec_failure(format!("call {at} lacks inputs")))?.to_vec();
-        from = until;
+        let end = start + inner.inputs as usize;
+        let inputs = args
+            .inputs()
+            .get(start..end)
+            .ok_or_else(|| codec_failure(format!("call {position} lacks inputs")))?
+            .to_vec();
+        start = end;
         let task = Tasks::linked().get(inner.kind).ok_or(FailureCause::UnknownKind)?;
         let output = TaskArgs::new(&inner.payload, inputs)
             .and_then(|mut args| (task.entries.call)(&mut args))
-            .map_err(|cause| add_call_context(cause, task.def.name, at, calls.len()))?;
+            .map_err(|cause| add_call_context(cause, task.def.name, position, calls.len()))?;
         match output {
             Value::Live(live) => live.encode_behind(&mut head, &mut buffers),
             Value::Encoded(encoded) if encoded.buffers.is_empty() => {
@@ -105,11 +108,11 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
 }
 
 /// Adds the call's index to a failure's message, if it has one.
-fn add_call_context(cause: FailureCause, name: &str, at: usize, count: usize) -> FailureCause {
-    let located = |message: String| format!("call {at} of {count}, of {name}: {message}");
+fn add_call_context(cause: FailureCause, name: &str, position: usize, count: usize) -> FailureCause {
+    let with_context = |message: String| format!("call {position} of {count}, of {name}: {message}");
     match cause {
-        FailureCause::Error { message, sources } => FailureCause::Error { message: located(message), sources },
-        FailureCause::Codec { message } => FailureCause::Codec { message: located(message) },
+        FailureCause::Error { message, sources } => FailureCause::Error { message: with_context(message), sources },
+        FailureCause::Codec { message } => FailureCause::Codec { message: with_context(message) },
         other => other,
     }
 }

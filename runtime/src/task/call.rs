@@ -214,7 +214,7 @@ impl<R> Call<R> {
     /// # }
     /// ```
     pub fn workers(mut self, workers: impl IntoIterator<Item = impl Into<String>>) -> Call<R> {
-        workers.into_iter().for_each(|worker| self.untyped.allow(worker.into()));
+        workers.into_iter().for_each(|worker| self.untyped.add_worker(worker.into()));
         self
     }
 
@@ -261,11 +261,11 @@ impl<R> Call<R> {
 
 impl UntypedCall {
     fn set_label(&mut self, label: Arc<str>) {
-        let changed: Option<Arc<str>> = match label_text(&label) {
+        let sanitized: Option<Arc<str>> = match label_text(&label) {
             Cow::Borrowed(_) => None,
             Cow::Owned(text) => Some(text.into()),
         };
-        self.label = changed.or(Some(label)).filter(|label| !label.is_empty());
+        self.label = sanitized.or(Some(label)).filter(|label| !label.is_empty());
     }
 
     fn set_timeout(&mut self, timeout: Duration) {
@@ -309,7 +309,7 @@ impl UntypedCall {
         }
     }
 
-    fn allow(&mut self, worker: String) {
+    fn add_worker(&mut self, worker: String) {
         match validate_name("worker", &worker) {
             Some(problem) => self.record_error(problem),
             None => self.requirements().workers.push(worker),
@@ -322,14 +322,17 @@ impl UntypedCall {
         }
         let name = self.def.name;
         self.options.requirements =
-            self.options.requirements.filter(|needs| !needs.resources.is_empty() || !needs.workers.is_empty());
-        let counts =
-            self.options.requirements.as_ref().map_or((0, 0), |needs| (needs.resources.len(), needs.workers.len()));
+            self.options.requirements.filter(|required| !required.resources.is_empty() || !required.workers.is_empty());
+        let counts = self
+            .options
+            .requirements
+            .as_ref()
+            .map_or((0, 0), |required| (required.resources.len(), required.workers.len()));
         let too_many = |what: &str, count: usize| {
             (count > REQUIREMENTS_MAX).then(|| format!("{count} {what} are too many: name at most {REQUIREMENTS_MAX}"))
         };
-        let no_part = self.options.part.and_then(|part| part.problem(self.args.inputs.len()));
-        let problem = self.problem.or(too_many("resources", counts.0)).or(too_many("workers", counts.1)).or(no_part);
+        let part_error = self.options.part.and_then(|part| part.problem(self.args.inputs.len()));
+        let problem = self.problem.or(too_many("resources", counts.0)).or(too_many("workers", counts.1)).or(part_error);
         if let Some(problem) = problem {
             return Err(ClientError::BadOptions { name, problem });
         }

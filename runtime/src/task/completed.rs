@@ -21,45 +21,45 @@ use crate::value::{Data, Value};
 /// # use futures::StreamExt;
 /// # use starling_runtime::task::{ClientError, Future, as_completed};
 /// # async fn run(parts: Vec<Future<i64>>, more: impl Fn(i64) -> Option<Future<i64>>) -> Result<(), ClientError> {
-/// let mut ended = as_completed(parts);
-/// while let Some(part) = ended.next().await {
+/// let mut completed = as_completed(parts);
+/// while let Some(part) = completed.next().await {
 ///     if let Some(another) = more(part.result().await?) {
-///         ended.add(another);
+///         completed.add(another);
 ///     }
 /// }
 /// # Ok(())
 /// # }
 /// ```
 pub fn as_completed<T: 'static>(futures: impl IntoIterator<Item = Future<T>>) -> AsCompleted<T> {
-    let mut ended = AsCompleted { waiting: FuturesUnordered::new() };
-    ended.extend(futures);
-    ended
+    let mut completed = AsCompleted { unfinished: FuturesUnordered::new() };
+    completed.extend(futures);
+    completed
 }
 
 /// The stream that [`as_completed`] returns. Dropping it releases the pending futures.
 pub struct AsCompleted<T> {
-    waiting: FuturesUnordered<BoxFuture<'static, Future<T>>>,
+    unfinished: FuturesUnordered<BoxFuture<'static, Future<T>>>,
 }
 
 impl<T: 'static> AsCompleted<T> {
     /// Adds a future to wait for.
     pub fn add(&mut self, future: Future<T>) {
-        let waiting = async move {
+        let unfinished = async move {
             // The caller reads the outcome from the future itself.
             let _ = future.wait().await;
             future
         };
-        self.waiting.push(waiting.boxed());
+        self.unfinished.push(unfinished.boxed());
     }
 
     /// The number of futures not yet yielded.
     pub fn len(&self) -> usize {
-        self.waiting.len()
+        self.unfinished.len()
     }
 
     /// True if all futures have been yielded.
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.unfinished.is_empty()
     }
 }
 
@@ -70,8 +70,8 @@ impl<T: Data> AsCompleted<T> {
     /// # use futures::StreamExt;
     /// # use starling_runtime::task::{Future, as_completed};
     /// # async fn run(parts: Vec<Future<i64>>) {
-    /// let mut ended = as_completed(parts).with_results();
-    /// while let Some((part, result)) = ended.next().await {
+    /// let mut completed = as_completed(parts).with_results();
+    /// while let Some((part, result)) = completed.next().await {
     ///     println!("{part:?}: {result:?}");
     /// }
     /// # }
@@ -94,17 +94,17 @@ impl<T> Stream for AsCompleted<T> {
     type Item = Future<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Future<T>>> {
-        self.waiting.poll_next_unpin(context)
+        self.unfinished.poll_next_unpin(context)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.waiting.len(), None)
+        (self.unfinished.len(), None)
     }
 }
 
 impl<T> fmt::Debug for AsCompleted<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AsCompleted({} to come)", self.waiting.len())
+        write!(f, "AsCompleted({} to come)", self.unfinished.len())
     }
 }
 
@@ -114,12 +114,17 @@ impl<T> fmt::Debug for AsCompleted<T> {
 /// # use std::time::Duration;
 /// # use starling_runtime::task::{Future, wait};
 /// # async fn run(parts: Vec<Future<i64>>) {
-/// let ended = wait(&parts).first_failure().timeout(Duration::from_secs(60)).await;
-/// println!("{} of {} have ended", ended.done.len(), parts.len());
+/// let outcome = wait(&parts).first_failure().timeout(Duration::from_secs(60)).await;
+/// println!("{} of {} are done", outcome.done.len(), parts.len());
 /// # }
 /// ```
 pub fn wait<'a, T: 'static>(futures: impl IntoIterator<Item = &'a Future<T>>) -> Wait<T> {
-    Wait { futures: futures.into_iter().cloned().collect(), until: ReturnWhen::All, timeout: None, has_bar: false }
+    Wait {
+        futures: futures.into_iter().cloned().collect(),
+        until: ReturnWhen::All,
+        timeout: None,
+        show_progress: false,
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +140,7 @@ pub struct Wait<T> {
     futures: Vec<Future<T>>,
     until: ReturnWhen,
     timeout: Option<Duration>,
-    has_bar: bool,
+    show_progress: bool,
 }
 
 impl<T> Wait<T> {
@@ -163,7 +168,7 @@ impl<T> Wait<T> {
     /// # }
     /// ```
     pub fn progress(self) -> Wait<T> {
-        Wait { has_bar: true, ..self }
+        Wait { show_progress: true, ..self }
     }
 }
 
@@ -190,10 +195,10 @@ impl<T: 'static> IntoFuture for Wait<T> {
     type IntoFuture = BoxFuture<'static, Waited<T>>;
 
     fn into_future(self) -> BoxFuture<'static, Waited<T>> {
-        let Wait { futures, until, timeout, has_bar } = self;
-        let waiting = wait_untyped(futures.iter().map(Future::untyped).collect(), until, timeout, has_bar);
+        let Wait { futures, until, timeout, show_progress } = self;
+        let unfinished = wait_untyped(futures.iter().map(Future::untyped).collect(), until, timeout, show_progress);
         async move {
-            let timed_out = waiting.await;
+            let timed_out = unfinished.await;
             let (done, not_done) = futures.into_iter().partition(Future::is_done);
             Waited { done, not_done, timed_out }
         }
@@ -207,15 +212,15 @@ fn wait_untyped(
     futures: Vec<Future<Value>>,
     until: ReturnWhen,
     timeout: Option<Duration>,
-    has_bar: bool,
+    show_progress: bool,
 ) -> BoxFuture<'static, bool> {
     async move {
-        let bar = if has_bar { WaitProgress::on_terminal(futures.len()) } else { None };
-        let enough = wait_until(futures, until, bar);
+        let bar = if show_progress { WaitProgress::on_terminal(futures.len()) } else { None };
+        let condition = wait_until(futures, until, bar);
         match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, enough).await.is_err(),
+            Some(timeout) => tokio::time::timeout(timeout, condition).await.is_err(),
             None => {
-                enough.await;
+                condition.await;
                 false
             }
         }
@@ -225,7 +230,7 @@ fn wait_untyped(
 
 async fn wait_until(futures: Vec<Future<Value>>, until: ReturnWhen, mut bar: Option<WaitProgress>) {
     let is_failed = |status| matches!(status, FutureStatus::Error | FutureStatus::Cancelled | FutureStatus::Lost);
-    let is_enough = |future: &Future<Value>| match until {
+    let should_return = |future: &Future<Value>| match until {
         ReturnWhen::All => false,
         ReturnWhen::FirstCompleted => future.is_done(),
         ReturnWhen::FirstFailure => is_failed(future.status()),
@@ -234,15 +239,15 @@ async fn wait_until(futures: Vec<Future<Value>>, until: ReturnWhen, mut bar: Opt
     if let Some(bar) = &mut bar {
         done.iter().for_each(|future| bar.count(is_failed(future.status())));
     }
-    if done.iter().any(is_enough) {
+    if done.iter().any(should_return) {
         return;
     }
-    let mut ended = pin!(as_completed(pending));
-    while let Some(future) = ended.next().await {
+    let mut completed = pin!(as_completed(pending));
+    while let Some(future) = completed.next().await {
         if let Some(bar) = &mut bar {
             bar.count(is_failed(future.status()));
         }
-        if is_enough(&future) {
+        if should_return(&future) {
             return;
         }
     }

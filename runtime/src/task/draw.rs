@@ -92,10 +92,10 @@ impl Graph {
     pub fn to_dot(&self) -> String {
         let Diagram { nodes, arrows } = self.diagram();
         let mut dot = "digraph {\n  node [shape=box, style=rounded, fontname=\"sans-serif\"];\n".to_owned();
-        for (number, node) in nodes.iter().enumerate() {
+        for (index, node) in nodes.iter().enumerate() {
             let shape = if node.is_task { "" } else { ", shape=ellipse" };
             // Writing to a string does not fail.
-            let _ = writeln!(dot, "  n{number} [label=\"{}\"{shape}];", escape_dot(&node.title));
+            let _ = writeln!(dot, "  n{index} [label=\"{}\"{shape}];", escape_dot(&node.title));
         }
         for (from, to) in arrows {
             let _ = writeln!(dot, "  n{from} -> n{to};");
@@ -107,8 +107,8 @@ impl Graph {
     fn diagram(&self) -> Diagram {
         let tasks = self.tasks();
         let titles = self.titles();
-        let mut number_of: HashMap<GraphInput, usize> =
-            tasks.iter().enumerate().map(|(number, task)| (GraphInput::Key(task.key.to_owned()), number)).collect();
+        let mut index_of: HashMap<GraphInput, usize> =
+            tasks.iter().enumerate().map(|(index, task)| (GraphInput::Key(task.key.to_owned()), index)).collect();
         let title = |task: &starling_core::graph::GraphTask<'_>| {
             titles.get(task.key).cloned().unwrap_or_else(|| {
                 let function = self.name_of(task.kind);
@@ -124,7 +124,7 @@ impl Graph {
         let mut arrows = BTreeSet::new();
         for (to, task) in tasks.iter().enumerate() {
             for input in task.inputs {
-                let from = *number_of.entry(input.clone()).or_insert_with(|| {
+                let from = *index_of.entry(input.clone()).or_insert_with(|| {
                     let title = match input {
                         GraphInput::Key(key) => format!("{} is missing", truncate_title(key)),
                         GraphInput::Submitted(index) => format!("future {index}"),
@@ -151,9 +151,9 @@ impl Graph {
         if diagram.nodes.len() > LAYOUT_NODES_MAX {
             return Err(too_large);
         }
-        let rows = diagram.ranks().ok_or(DrawError::Cyclic)?;
-        let passed: usize = diagram.arrows.iter().map(|(from, to)| rows[*to] - rows[*from] - 1).sum();
-        if diagram.nodes.len() + passed > LAYOUT_NODES_MAX {
+        let node_ranks = diagram.ranks().ok_or(DrawError::Cyclic)?;
+        let crossings: usize = diagram.arrows.iter().map(|(from, to)| node_ranks[*to] - node_ranks[*from] - 1).sum();
+        if diagram.nodes.len() + crossings > LAYOUT_NODES_MAX {
             return Err(too_large);
         }
         // A failed assertion in the layout library must not crash the user's program.
@@ -165,26 +165,26 @@ impl Graph {
 impl Diagram {
     /// The rank of each node, which is the length of the longest path to it; `None` if there is a cycle.
     fn ranks(&self) -> Option<Vec<usize>> {
-        let mut arrows_to = vec![0_usize; self.nodes.len()];
-        let mut arrows_from = vec![Vec::new(); self.nodes.len()];
+        let mut in_degrees = vec![0_usize; self.nodes.len()];
+        let mut successors = vec![Vec::new(); self.nodes.len()];
         for (from, to) in &self.arrows {
-            arrows_to[*to] += 1;
-            arrows_from[*from].push(*to);
+            in_degrees[*to] += 1;
+            successors[*from].push(*to);
         }
-        let mut rows = vec![0; self.nodes.len()];
-        let mut ready: Vec<usize> = (0..self.nodes.len()).filter(|node| arrows_to[*node] == 0).collect();
+        let mut node_ranks = vec![0; self.nodes.len()];
+        let mut ready: Vec<usize> = (0..self.nodes.len()).filter(|node| in_degrees[*node] == 0).collect();
         let mut count = 0;
         while let Some(from) = ready.pop() {
             count += 1;
-            for &to in &arrows_from[from] {
-                rows[to] = rows[to].max(rows[from] + 1);
-                arrows_to[to] -= 1;
-                if arrows_to[to] == 0 {
+            for &to in &successors[from] {
+                node_ranks[to] = node_ranks[to].max(node_ranks[from] + 1);
+                in_degrees[to] -= 1;
+                if in_degrees[to] == 0 {
                     ready.push(to);
                 }
             }
         }
-        (count == self.nodes.len()).then_some(rows)
+        (count == self.nodes.len()).then_some(node_ranks)
     }
 }
 

@@ -49,8 +49,8 @@ fn dot_output_has_names_and_edges() {
 #[cfg(feature = "visualize")]
 #[test]
 fn svg_output_has_escaped_names_and_an_edge_per_dependency() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("graph.svg");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("graph.svg");
     diamond().visualize(&path).unwrap();
     let svg = std::fs::read_to_string(&path).unwrap();
     for name in [">work<", ">left<", ">right<", "load &quot;a&quot; &lt;&amp;&gt;"] {
@@ -64,12 +64,12 @@ fn svg_output_has_escaped_names_and_an_edge_per_dependency() {
 #[cfg(feature = "visualize")]
 #[test]
 fn a_large_or_cyclic_graph_is_rejected_with_a_remedy_and_no_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("graph.svg");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("graph.svg");
     // Few tasks, but arrows over many rows.
     let mut chain = vec![call().delayed()];
-    for at in 0..70 {
-        let all = chain[..=at].to_vec();
+    for index in 0..70 {
+        let all = chain[..=index].to_vec();
         chain.push(call().arg::<Vec<u64>>(all).delayed());
     }
     let error = chain[70].visualize(&path).unwrap_err();
@@ -83,10 +83,10 @@ fn a_large_or_cyclic_graph_is_rejected_with_a_remedy_and_no_file() {
     cyclic.add("a", call().arg::<u64>(key("b"))).unwrap();
     cyclic.add("b", call().arg::<u64>(key("a"))).unwrap();
     assert!(matches!(cyclic.visualize(&path), Err(DrawError::Cyclic)));
-    assert!(matches!(cyclic.visualize(folder.path().join("graph.png")), Err(DrawError::UnknownFormat(_))));
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
-    wide.visualize(folder.path().join("graph.dot")).unwrap();
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+    assert!(matches!(cyclic.visualize(dir.path().join("graph.png")), Err(DrawError::UnknownFormat(_))));
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    wide.visualize(dir.path().join("graph.dot")).unwrap();
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
 
 #[test]

@@ -177,11 +177,11 @@ pub trait ResultSource: Send + Sync + 'static {
     fn accepted(&self, task: TaskId) -> BoxFuture<'static, Result<(), ClientError>>;
     /// The state of the task, as far as it is known here.
     fn status(&self, task: TaskId) -> FutureStatus;
-    /// The output, if it was inlined in the completion message.
+    /// The inline result: the output, if the completion message carried it.
     fn at_hand(&self, _: TaskId) -> Option<Value> {
         None
     }
-    /// The address of the client that sees these outputs, if the cluster keeps them, whatever their job is.
+    /// For a persisted output, the address of the client that can access it regardless of its job.
     fn keeper(&self) -> Option<usize> {
         None
     }
@@ -204,7 +204,7 @@ impl FutureInner {
         std::ptr::addr_eq(Arc::as_ptr(&self.source), source)
     }
 
-    /// True if the cluster keeps the output, and this client sees it.
+    /// True if the output is persisted in the cluster, and accessible to this client.
     pub fn is_kept_for<S: ResultSource>(&self, client: &S) -> bool {
         self.source.keeper() == Some(std::ptr::from_ref(client).addr())
     }
@@ -260,7 +260,7 @@ impl<T> Future<T> {
         self.inner.is_of(source)
     }
 
-    /// True if the cluster keeps the output, and this client sees it.
+    /// True if the output is persisted in the cluster, and accessible to this client.
     pub fn is_kept_for<S: ResultSource>(&self, client: &S) -> bool {
         self.inner.is_kept_for(client)
     }

@@ -129,28 +129,28 @@ impl Graph {
     /// arbitrarily long.
     fn add_nodes(&mut self, inputs: &[Input]) -> Result<(), ClientError> {
         let mut seen = HashSet::new();
-        let mut new: Vec<Arc<DelayedNode>> = Vec::new();
-        let mut look_at = |new: &mut Vec<Arc<DelayedNode>>, inputs: &[Input]| {
+        let mut missing: Vec<Arc<DelayedNode>> = Vec::new();
+        let mut visit = |missing: &mut Vec<Arc<DelayedNode>>, inputs: &[Input]| {
             for input in inputs {
                 if let Input::Delayed(node) = input
                     && !self.delayed.contains_key(&address(node))
                     && seen.insert(address(node))
                 {
-                    new.push(Arc::clone(node));
+                    missing.push(Arc::clone(node));
                 }
             }
         };
-        look_at(&mut new, inputs);
-        let mut at = 0;
-        while let Some(node) = new.get(at).cloned() {
-            look_at(&mut new, &node.call()?.inputs);
-            at += 1;
+        visit(&mut missing, inputs);
+        let mut index = 0;
+        while let Some(node) = missing.get(index).cloned() {
+            visit(&mut missing, &node.call()?.inputs);
+            index += 1;
         }
-        for node in &new {
+        for node in &missing {
             let key = self.unique_key(&node.title());
             self.delayed.insert(address(node), (Arc::clone(node), key));
         }
-        for node in new {
+        for node in missing {
             let key = self.key_of(&node);
             self.add_call(key, node.call()?)?;
         }
@@ -182,10 +182,10 @@ impl Graph {
         let inputs = inputs.collect();
         let function = call.def.kind();
         let kind = call.label.as_deref().map_or(function, |label| Label::kind_of(function, label));
-        let said_priority = call.has_priority.then(|| key.clone());
+        let explicit_priority = call.has_priority.then(|| key.clone());
         self.graph.add_with(key, kind, Bytes::clone(&call.payload), inputs, call.options.clone())?;
         self.futures.extend(futures);
-        self.with_priority.extend(said_priority);
+        self.with_priority.extend(explicit_priority);
         self.defs.insert(kind, call.def);
         if let Some(label) = &call.label {
             self.labels.entry(kind).or_insert_with(|| Label { function, text: label.as_ref().to_owned() });

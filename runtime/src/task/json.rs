@@ -12,10 +12,10 @@ use crate::suggest::distance_if_near;
 use crate::value::{self, CodecError, Data, Encoded, Value};
 
 /// The number of names that an error lists.
-const LISTED_MAX: usize = 8;
+const LISTED_NAMES_MAX: usize = 8;
 
 /// The number of characters of an argument that an error shows.
-const SHOWN_MAX: usize = 60;
+const ARGUMENT_CHARS_MAX: usize = 60;
 
 /// The functions for calls of a task with arguments in JSON. Written by the macro.
 #[allow(clippy::exhaustive_structs)]
@@ -170,7 +170,7 @@ fn format_suggestion(known: &[&'static str]) -> String {
 }
 
 fn format_names(names: &[&'static str]) -> String {
-    let more = names.len().saturating_sub(LISTED_MAX);
+    let more = names.len().saturating_sub(LISTED_NAMES_MAX);
     let mut list = names[..names.len() - more].join(", ");
     if more > 0 {
         list += &format!(" and {more} more");
@@ -185,7 +185,7 @@ pub fn encode_json<T: Data>(text: &str) -> Result<Encoded, JsonArgumentError> {
 }
 
 fn from_json<T: DeserializeOwned>(text: &str) -> Result<T, serde_json::Error> {
-    value::plain(|| serde_json::from_str(text))
+    value::with_in_band_buffers(|| serde_json::from_str(text))
 }
 
 /// Writes a value that is a `T` as JSON. The macro names this function for each result. A [`Buffer`](value::Buffer) and
@@ -260,11 +260,11 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
     if let Some(exact) = defs.iter().find(|def| def.name == name) {
         return Ok(exact);
     }
-    let ends_so = |def: &TaskDef| def.name.strip_suffix(name).is_some_and(|path| path.ends_with("::"));
+    let has_suffix = |def: &TaskDef| def.name.strip_suffix(name).is_some_and(|path| path.ends_with("::"));
     let mut callable: Vec<&'static TaskDef> = defs.iter().copied().filter(|def| def.json.is_some()).collect();
     callable.sort_unstable_by_key(|def| def.name);
-    let matching: Vec<_> = callable.iter().copied().filter(|def| ends_so(def)).collect();
-    match (matching.as_slice(), defs.iter().find(|def| ends_so(def))) {
+    let matching: Vec<_> = callable.iter().copied().filter(|def| has_suffix(def)).collect();
+    match (matching.as_slice(), defs.iter().find(|def| has_suffix(def))) {
         ([def], _) => Ok(def),
         ([], Some(def)) => Ok(def),
         ([], None) => Err(JsonCallError::NoSuchTask { name: name.to_owned(), known: suggest_tasks(name, &callable) }),
@@ -277,17 +277,17 @@ fn find(name: &str, defs: &[&'static TaskDef]) -> Result<&'static TaskDef, JsonC
 
 /// Suggestions for an unknown name: the tasks with similar names, or else all.
 fn suggest_tasks(name: &str, callable: &[&'static TaskDef]) -> Vec<&'static str> {
-    let last = |path: &'static str| path.rsplit("::").next().unwrap_or(path);
+    let last_segment = |path: &'static str| path.rsplit("::").next().unwrap_or(path);
     let distance = |def: &TaskDef| {
-        let whole = distance_if_near(name, def.name).filter(|_| name.contains("::"));
-        whole.into_iter().chain(distance_if_near(name, last(def.name))).min()
+        let by_path = distance_if_near(name, def.name).filter(|_| name.contains("::"));
+        by_path.into_iter().chain(distance_if_near(name, last_segment(def.name))).min()
     };
-    let mut near: Vec<_> = callable.iter().filter_map(|def| Some((distance(def)?, def.name))).collect();
-    near.sort_unstable();
-    if near.is_empty() {
+    let mut similar: Vec<_> = callable.iter().filter_map(|def| Some((distance(def)?, def.name))).collect();
+    similar.sort_unstable();
+    if similar.is_empty() {
         return callable.iter().map(|def| def.name).collect();
     }
-    near.into_iter().map(|(_, name)| name).take(3).collect()
+    similar.into_iter().map(|(_, name)| name).take(3).collect()
 }
 
 fn parse_call(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCallError> {
@@ -299,10 +299,10 @@ fn parse_call(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCall
         return Err(JsonCallError::Count { call: def.display_signature(), takes, given });
     }
     let mut call = Call::new(def);
-    for (at, (parameter, arg)) in entry.parameters.iter().zip(args).enumerate() {
+    for (index, (parameter, arg)) in entry.parameters.iter().zip(args).enumerate() {
         let encoded = (parameter.encode)(arg).map_err(|source| JsonCallError::Argument {
             call: def.display_signature(),
-            position: at + 1,
+            position: index + 1,
             given: truncate_argument(arg),
             written: parameter.written,
             source,
@@ -313,7 +313,7 @@ fn parse_call(def: &'static TaskDef, args: &str) -> Result<Call<Value>, JsonCall
 }
 
 fn truncate_argument(text: &str) -> String {
-    match text.char_indices().nth(SHOWN_MAX) {
+    match text.char_indices().nth(ARGUMENT_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
     }

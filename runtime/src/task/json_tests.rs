@@ -67,7 +67,7 @@ mod other {
     fn nothing() {}
 }
 
-const HERE: &str = "starling_runtime::task::json::tests::";
+const MODULE_PREFIX: &str = "starling_runtime::task::json::tests::";
 
 /// Calls the task as a worker would, and shows the result, once live and once encoded.
 fn run(name: &str, args: &str) -> Result<String, FailureCause> {
@@ -77,25 +77,25 @@ fn run(name: &str, args: &str) -> Result<String, FailureCause> {
     assert_eq!(parts.inputs.len(), 0);
     let task = Tasks::linked().get(def.kind()).unwrap();
     let output = (task.entries.call)(&mut TaskArgs::new(&parts.payload, Vec::new()).unwrap())?;
-    let shown = def.show(&output).unwrap();
-    assert_eq!(def.show(&Value::Encoded(output.encode().unwrap())).unwrap(), shown);
-    Ok(shown)
+    let output_json = def.show(&output).unwrap();
+    assert_eq!(def.show(&Value::Encoded(output.encode().unwrap())).unwrap(), output_json);
+    Ok(output_json)
 }
 
-fn refusal(name: &str, args: &str) -> String {
+fn call_error(name: &str, args: &str) -> String {
     Call::from_json(name, args).err().map(|error| error.to_string()).unwrap_or_default()
 }
 
 #[test]
 fn arguments_of_every_kind_reach_the_task_as_they_were_written() {
-    let shown = run(
+    let output_json = run(
         "every_kind",
         r#" [ "a, \"b\" ]", [1, -2],{"most": 340282366920938463463374607431768211455} ,{"label": null, "min": 6}] "#,
     );
     let expected =
         r#"["a, \"b\" ] [1, -2] {\"most\": 340282366920938463463374607431768211455} Limits { min: 7, label: None }"]"#;
-    assert_eq!(shown.unwrap(), expected);
-    assert_eq!(run(&format!("{HERE}nothing"), "[ ]").unwrap(), "null");
+    assert_eq!(output_json.unwrap(), expected);
+    assert_eq!(run(&format!("{MODULE_PREFIX}nothing"), "[ ]").unwrap(), "null");
 }
 
 #[test]
@@ -107,10 +107,10 @@ fn ok_is_unwrapped_and_err_fails_the_task() {
 #[test]
 fn bulk_bytes_are_shown_by_their_size_and_written_as_a_string() {
     assert_eq!(run("buffer_of", r#"["naïve"]"#).unwrap(), r#"["Buffer(6 bytes)",{"bytes":6}]"#);
-    let shown = run("in_parts", "[0]").unwrap();
-    let shown: Vec<BTreeMap<String, u64>> = serde_json::from_str(&shown).unwrap();
-    assert_eq!((shown.len(), shown[0]["parts"]), (1, 2));
-    assert!((1_024..1_100).contains(&shown[0]["bytes"]), "{shown:?}");
+    let output_json = run("in_parts", "[0]").unwrap();
+    let output_json: Vec<BTreeMap<String, u64>> = serde_json::from_str(&output_json).unwrap();
+    assert_eq!((output_json.len(), output_json[0]["parts"]), (1, 2));
+    assert!((1_024..1_100).contains(&output_json[0]["bytes"]), "{output_json:?}");
     // Buffers become their sizes only while they are shown.
     let buffer = Buffer::from(vec![1, 2]);
     assert_eq!(serde_json::to_string(&buffer).unwrap(), "[1,2]");
@@ -119,8 +119,8 @@ fn bulk_bytes_are_shown_by_their_size_and_written_as_a_string() {
 
 #[test]
 fn values_without_a_json_form_are_rejected() {
-    assert!(refusal("of_parts", "[[1, 2, 3]]").contains("a value in parts cannot be written as text"));
-    assert!(refusal("internal", "[]").ends_with(
+    assert!(call_error("of_parts", "[[1, 2, 3]]").contains("a value in parts cannot be written as text"));
+    assert!(call_error("internal", "[]").ends_with(
         "internal cannot be called by its name: it has a parameter or a result that cannot be written as JSON"
     ));
     let def = Call::from_json("by_pair", "[]").unwrap().def();
@@ -130,27 +130,27 @@ fn values_without_a_json_form_are_rejected() {
     assert!(error.starts_with("the value has the type u8, but"), "{error}");
     let internal = Tasks::linked().find("tests::internal").unwrap();
     let error = internal.show(&Value::live(1_u8)).unwrap_err().to_string();
-    assert_eq!(error, format!("the results of {HERE}internal cannot be written as JSON"));
+    assert_eq!(error, format!("the results of {MODULE_PREFIX}internal cannot be written as JSON"));
 }
 
 #[test]
 fn an_argument_error_names_the_task_its_parameters_and_the_position() {
     assert_eq!(
-        refusal("halved", r#"["three"]"#),
+        call_error("halved", r#"["three"]"#),
         format!(
-            "argument 1 of {HERE}halved(n: u64) is \"three\", which is not a valid u64: invalid type: string \
+            "argument 1 of {MODULE_PREFIX}halved(n: u64) is \"three\", which is not a valid u64: invalid type: string \
              \"three\", expected u64 at line 1 column 7"
         )
     );
     let limits = r#"["", [], {}, {"min": 1.5, "label": "a very long label that goes on and on and on without end"}]"#;
-    let error = refusal("every_kind", limits);
-    let beginning = format!(
-        "argument 4 of {HERE}every_kind(text: &str, list: &[i64], shared: Arc<BTreeMap<String, u128>>, limits: Limits) \
+    let error = call_error("every_kind", limits);
+    let prefix = format!(
+        "argument 4 of {MODULE_PREFIX}every_kind(text: &str, list: &[i64], shared: Arc<BTreeMap<String, u128>>, limits: Limits) \
          is {{\"min\": 1.5, \"label\": \"a very long label that goes on and on..., which is not a valid Limits: "
     );
-    assert!(error.starts_with(&beginning), "{error}");
-    assert_eq!(refusal("halved", "[]"), format!("{HERE}halved(n: u64) takes 1 argument, not 0"));
-    assert_eq!(refusal("halved", "[1, 2]"), format!("{HERE}halved(n: u64) takes 1 argument, not 2"));
+    assert!(error.starts_with(&prefix), "{error}");
+    assert_eq!(call_error("halved", "[]"), format!("{MODULE_PREFIX}halved(n: u64) takes 1 argument, not 0"));
+    assert_eq!(call_error("halved", "[1, 2]"), format!("{MODULE_PREFIX}halved(n: u64) takes 1 argument, not 2"));
 }
 
 #[test]
@@ -167,27 +167,34 @@ fn a_malformed_argument_array_is_rejected_with_its_cause() {
         ("[7,]", "element 2: expected value at line 1 column 1"),
         ("[\"a]", "element 1: EOF while parsing a string at line 1 column 3"),
     ] {
-        let error = refusal("halved", args);
-        let start = format!("the arguments of {HERE}halved(n: u64) are not a JSON array, such as [\"a.txt\", 3]: ");
+        let error = call_error("halved", args);
+        let start =
+            format!("the arguments of {MODULE_PREFIX}halved(n: u64) are not a JSON array, such as [\"a.txt\", 3]: ");
         assert_eq!(error.strip_prefix(&start), Some(problem), "{args}: {error}");
     }
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);
-    assert!(refusal("halved", &deep).contains("is [[[[[["), "refused, not a stack that overflows");
+    assert!(call_error("halved", &deep).contains("is [[[[[["), "refused, not a stack that overflows");
 }
 
 #[test]
 fn a_task_is_found_by_an_unambiguous_path_suffix() {
-    assert_eq!(Call::from_json("tests::halved", "[1]").unwrap().def().name, format!("{HERE}halved"));
+    assert_eq!(Call::from_json("tests::halved", "[1]").unwrap().def().name, format!("{MODULE_PREFIX}halved"));
     assert_eq!(
-        refusal("nothing", "[]"),
-        format!("nothing may be any of {HERE}nothing, {HERE}other::nothing: give more of its path")
+        call_error("nothing", "[]"),
+        format!("nothing may be any of {MODULE_PREFIX}nothing, {MODULE_PREFIX}other::nothing: give more of its path")
     );
     assert!(Call::from_json("other::nothing", "[]").is_ok());
     // Only whole segments count.
-    assert_eq!(refusal("alved", "[1]"), format!("this program has no task alved: did you mean {HERE}halved?"));
-    assert_eq!(refusal("haled", "[1]"), format!("this program has no task haled: did you mean {HERE}halved?"));
-    let all = refusal("something-else", "[]");
-    assert!(all.contains(&format!("did you mean {HERE}buffer_of, ")) && !all.contains("internal"), "{all}");
+    assert_eq!(
+        call_error("alved", "[1]"),
+        format!("this program has no task alved: did you mean {MODULE_PREFIX}halved?")
+    );
+    assert_eq!(
+        call_error("haled", "[1]"),
+        format!("this program has no task haled: did you mean {MODULE_PREFIX}halved?")
+    );
+    let all = call_error("something-else", "[]");
+    assert!(all.contains(&format!("did you mean {MODULE_PREFIX}buffer_of, ")) && !all.contains("internal"), "{all}");
     let none = find("count", &[]).err().unwrap().to_string();
     assert!(none.contains("calls starling::main()"), "{none}");
 }

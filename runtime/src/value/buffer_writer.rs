@@ -22,7 +22,7 @@ impl Buffer {
     /// # Errors
     /// Those of `write`, and if there is no memory.
     pub fn written<E: From<io::Error>>(write: impl FnOnce(&mut dyn Write) -> Result<(), E>) -> Result<Buffer, E> {
-        let mut writer = BufferWriter { is_private: crate::os::is_portable(), ..BufferWriter::default() };
+        let mut writer = BufferWriter { is_heap_only: crate::os::is_portable(), ..BufferWriter::default() };
         write(&mut writer)?;
         Ok(writer.finish()?)
     }
@@ -31,43 +31,43 @@ impl Buffer {
 #[derive(Default)]
 struct BufferWriter {
     /// Set once the buffer is large, if shared memory is available.
-    memory: Option<SharedWriter>,
-    /// The bytes that follow those in `memory`.
+    shared_writer: Option<SharedWriter>,
+    /// The bytes that follow those in `shared_writer`.
     buffered: Vec<u8>,
     /// True if shared memory is unavailable or exhausted.
-    is_private: bool,
+    is_heap_only: bool,
 }
 
 impl BufferWriter {
     /// Writes the gathered bytes and `bytes` to shared memory. After an error, `bytes` are not written.
     fn write_shared(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let memory = match &mut self.memory {
-            Some(memory) => memory,
+        let shared_writer = match &mut self.shared_writer {
+            Some(shared_writer) => shared_writer,
             none => none.insert(SharedWriter::create()?),
         };
-        memory.append(&self.buffered)?;
+        shared_writer.append(&self.buffered)?;
         self.buffered.clear();
-        memory.append(bytes)
+        shared_writer.append(bytes)
     }
 
-    fn make_private(&mut self, error: &io::Error) -> io::Result<()> {
+    fn move_to_heap(&mut self, error: &io::Error) -> io::Result<()> {
         tracing::debug!(%error, "a buffer is not shared with other processes");
-        self.is_private = true;
-        if let Some(memory) = self.memory.take() {
-            let behind = std::mem::replace(&mut self.buffered, memory.take_back()?);
-            self.buffered.extend_from_slice(&behind);
+        self.is_heap_only = true;
+        if let Some(shared_writer) = self.shared_writer.take() {
+            let pending = std::mem::replace(&mut self.buffered, shared_writer.copy_to_heap()?);
+            self.buffered.extend_from_slice(&pending);
         }
         Ok(())
     }
 
     fn finish(mut self) -> io::Result<Buffer> {
-        if self.memory.is_some()
+        if self.shared_writer.is_some()
             && let Err(error) = self.write_shared(&[])
         {
-            self.make_private(&error)?;
+            self.move_to_heap(&error)?;
         }
-        match self.memory {
-            Some(memory) => Ok(Buffer(memory.finish()?)),
+        match self.shared_writer {
+            Some(shared_writer) => Ok(Buffer(shared_writer.finish()?)),
             None => Ok(self.buffered.into()),
         }
     }
@@ -75,10 +75,10 @@ impl BufferWriter {
 
 impl Write for BufferWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.is_private && self.buffered.len() + bytes.len() > BUFFERED_BYTES_MAX {
+        if !self.is_heap_only && self.buffered.len() + bytes.len() > BUFFERED_BYTES_MAX {
             match self.write_shared(bytes) {
                 Ok(()) => return Ok(bytes.len()),
-                Err(error) => self.make_private(&error)?,
+                Err(error) => self.move_to_heap(&error)?,
             }
         }
         self.buffered.extend_from_slice(bytes);
@@ -95,15 +95,15 @@ mod tests {
     use super::*;
 
     fn numbers(count: usize) -> Vec<u8> {
-        (0..count).map(|at| (at / 251) as u8).collect()
+        (0..count).map(|index| (index / 251) as u8).collect()
     }
 
     #[test]
     fn a_large_buffer_has_all_bytes_in_order_whatever_the_sizes_of_the_writes() {
-        let all = numbers(2_000_000);
+        let data = numbers(2_000_000);
         for size in [1000, BUFFERED_BYTES_MAX - 1, BUFFERED_BYTES_MAX + 1] {
-            let buffer = Buffer::written(|out| all.chunks(size).try_for_each(|chunk| out.write_all(chunk))).unwrap();
-            assert!(*buffer == *all, "in writes of {size}");
+            let buffer = Buffer::written(|out| data.chunks(size).try_for_each(|chunk| out.write_all(chunk))).unwrap();
+            assert!(*buffer == *data, "in writes of {size}");
         }
     }
 
@@ -119,13 +119,13 @@ mod tests {
 
     #[test]
     fn a_buffer_is_complete_after_shared_memory_runs_out() {
-        let all = numbers(BUFFERED_BYTES_MAX * 3);
+        let data = numbers(BUFFERED_BYTES_MAX * 3);
         let mut writer = BufferWriter::default();
-        let (shared, private) = all.split_at(BUFFERED_BYTES_MAX * 2);
+        let (shared, private) = data.split_at(BUFFERED_BYTES_MAX * 2);
         writer.write_all(shared).unwrap();
-        writer.make_private(&io::ErrorKind::StorageFull.into()).unwrap();
+        writer.move_to_heap(&io::ErrorKind::StorageFull.into()).unwrap();
         writer.write_all(private).unwrap();
-        assert!(*writer.finish().unwrap() == *all);
+        assert!(*writer.finish().unwrap() == *data);
     }
 
     #[test]

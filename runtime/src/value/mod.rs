@@ -3,7 +3,7 @@
 //! An output stays live on its worker, and is encoded only when it is transferred or spilled. Postcard encodes the
 //! structure (the *head*). Each [`Buffer`] is carried out of band, as in pickle protocol 5, so bulk data is not copied.
 
-// For the host of Python, whose processes share values in the same way.
+// Public for the Python host, whose processes share values in the same way.
 mod buffer_writer;
 #[doc(hidden)]
 pub mod shared;
@@ -112,7 +112,7 @@ impl Encoded {
     /// `out` has to remember its error.
     pub fn write<T: Serialize + ?Sized>(value: &T, out: &mut dyn Write) -> Result<Vec<Bytes>, CodecError> {
         let scope = BufferModeGuard::enter(BufferMode::OutOfBand(Vec::new()));
-        // A half-written head cannot be written again on another stack, so the deep stack is used at once.
+        // A partly written head cannot be retried on another stack, so use the deep stack from the start.
         deep::on_deep_stack(u64::MAX, || deep::to_io(value, BufWriter::with_capacity(WRITE_BYTES, out)))
             .map_err(|source| CodecError::Encode { type_name: std::any::type_name::<T>(), source })?;
         Ok(scope.leave())
@@ -161,7 +161,7 @@ pub(crate) fn with_buffer_lengths<R>(serialize: impl FnOnce() -> R) -> R {
 }
 
 /// Runs `deserialize` with each [`Buffer`] read as plain bytes, as in every format but [`Encoded`].
-pub(crate) fn plain<R>(deserialize: impl FnOnce() -> R) -> R {
+pub(crate) fn with_in_band_buffers<R>(deserialize: impl FnOnce() -> R) -> R {
     let _scope = BufferModeGuard::enter(BufferMode::InBand);
     deserialize()
 }
@@ -367,9 +367,9 @@ impl Value {
     /// The approximate size in bytes, and how much of it is in memory: a value may have put some of its data on disk
     /// itself.
     pub(crate) fn sizes(&self) -> Result<Sizes, CodecError> {
-        let (nbytes, aside) = size::with_disk_bytes(|| self.nbytes());
+        let (nbytes, on_disk) = size::with_disk_bytes(|| self.nbytes());
         let nbytes = nbytes?;
-        Ok(Sizes { nbytes, in_memory: nbytes.saturating_sub(aside) })
+        Ok(Sizes { nbytes, in_memory: nbytes.saturating_sub(on_disk) })
     }
 
     /// The encoding. Takes no time if the value is encoded already.
@@ -392,12 +392,12 @@ impl Value {
 
     /// A clone for a task or a transfer. While any of its buffers is in use, [`is_shared`](Self::is_shared) is true for
     /// the original.
-    pub(crate) fn lend(&self) -> Value {
+    pub(crate) fn clone_tracked(&self) -> Value {
         match self {
             Value::Live(live) => Value::Live(Arc::clone(live)),
             Value::Encoded(Encoded { head, buffers }) => Value::Encoded(Encoded {
-                head: shared::lend(head),
-                buffers: buffers.iter().map(shared::lend).collect(),
+                head: shared::clone_tracked(head),
+                buffers: buffers.iter().map(shared::clone_tracked).collect(),
             }),
         }
     }
@@ -410,7 +410,7 @@ impl Value {
             Value::Encoded(encoded) => {
                 let mut parts = std::iter::once(&encoded.head).chain(&encoded.buffers);
                 // `Bytes::is_unique` is always false for shared memory.
-                parts.any(|part| !part.is_empty() && !part.is_unique() && shared::is_lent(part).unwrap_or(true))
+                parts.any(|part| !part.is_empty() && !part.is_unique() && shared::has_other_users(part).unwrap_or(true))
             }
         }
     }
@@ -461,9 +461,9 @@ mod tests {
         assert_eq!(encoded.head.len(), 5);
         assert_eq!(encoded.buffers.len(), 2);
         assert_eq!(encoded.buffers[0].as_ptr(), value.data.0.as_ptr());
-        let back: Chunk = encoded.decode().unwrap();
-        assert_eq!(back, value);
-        assert_eq!(back.data.0.as_ptr(), value.data.0.as_ptr());
+        let decoded: Chunk = encoded.decode().unwrap();
+        assert_eq!(decoded, value);
+        assert_eq!(decoded.data.0.as_ptr(), value.data.0.as_ptr());
     }
 
     #[test]

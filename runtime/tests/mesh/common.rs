@@ -55,7 +55,7 @@ pub(crate) fn reserve_addr() -> Multiaddr {
 }
 
 /// The settings of a node. By default it listens on loopback, runs without a secret and is a worker.
-pub(crate) struct Setup {
+pub(crate) struct NodeSetup {
     pub(crate) listen: Vec<Multiaddr>,
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) role: Role,
@@ -63,9 +63,9 @@ pub(crate) struct Setup {
     pub(crate) limits: MeshLimits,
 }
 
-impl Default for Setup {
-    fn default() -> Setup {
-        Setup {
+impl Default for NodeSetup {
+    fn default() -> NodeSetup {
+        NodeSetup {
             listen: vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()],
             secret: None,
             role: Role::Worker,
@@ -76,21 +76,21 @@ impl Default for Setup {
     }
 }
 
-impl Setup {
-    pub(crate) fn scheduler() -> Setup {
-        Setup { role: Role::Scheduler, ..Setup::default() }
+impl NodeSetup {
+    pub(crate) fn scheduler() -> NodeSetup {
+        NodeSetup { role: Role::Scheduler, ..NodeSetup::default() }
     }
 
-    pub(crate) fn dial_out_only() -> Setup {
-        Setup { listen: Vec::new(), ..Setup::default() }
+    pub(crate) fn dial_out_only() -> NodeSetup {
+        NodeSetup { listen: Vec::new(), ..NodeSetup::default() }
     }
 
-    pub(crate) fn secret(self, secret: &ClusterSecret) -> Setup {
-        Setup { secret: Some(secret.clone()), ..self }
+    pub(crate) fn secret(self, secret: &ClusterSecret) -> NodeSetup {
+        NodeSetup { secret: Some(secret.clone()), ..self }
     }
 
     pub(crate) async fn try_start(self) -> Result<Node, MeshError> {
-        let Setup { listen, secret, role, keypair, limits } = self;
+        let NodeSetup { listen, secret, role, keypair, limits } = self;
         let store = Arc::new(MapStore::default());
         let member = MemberInfo { name: format!("{role:?}"), role, room: 0, keeps: false };
         let config = MeshConfig { keypair, listen, secret, member, limits };
@@ -122,9 +122,9 @@ impl Node {
         self.mesh.join(&other.addr()).await.unwrap()
     }
 
-    /// The first value that `pick` makes of an event.
+    /// Waits for the first event that `pick` maps to `Some`.
     pub(crate) async fn event<T>(&mut self, mut pick: impl FnMut(MeshEvent) -> Option<T>) -> T {
-        within("an event", async {
+        with_deadline("an event", async {
             loop {
                 if let Some(found) = pick(self.events.recv().await.expect("the mesh has ended")) {
                     return found;
@@ -146,7 +146,7 @@ impl Node {
     pub(crate) async fn wait_for_members(&self, nodes: &[NodeId]) {
         let mut expected = nodes.to_vec();
         expected.sort_unstable();
-        until(&format!("{} members", nodes.len()), || {
+        wait_until(&format!("{} members", nodes.len()), || {
             self.mesh.members().iter().map(|member| member.node).collect::<Vec<_>>() == expected
         })
         .await;
@@ -154,13 +154,13 @@ impl Node {
 }
 
 /// The output of a future. The test fails if there is none in time.
-pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("waited in vain for {what}"))
+pub(crate) async fn with_deadline<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 /// Waits until a condition holds.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    within(what, async {
+pub(crate) async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    with_deadline(what, async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -169,7 +169,7 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Starts nodes that join the first one, and waits until each knows all.
-pub(crate) async fn cluster(setups: Vec<Setup>) -> Vec<Node> {
+pub(crate) async fn cluster(setups: Vec<NodeSetup>) -> Vec<Node> {
     let mut nodes = Vec::new();
     for setup in setups {
         nodes.push(setup.start().await);

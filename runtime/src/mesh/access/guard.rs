@@ -21,14 +21,14 @@ use crate::secret::Authority;
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The grace period in which a disconnected peer can read the reason.
-const DISMISSAL_GRACE: Duration = Duration::from_millis(250);
+const DISCONNECT_GRACE: Duration = Duration::from_millis(250);
 
 /// Runs until the connection closes. It was admitted under `authority`; `sender` is set for a control connection.
 pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Authority, sender: Option<LinkSender>) {
-    let may_tell = shared.keyring().own().access() == Access::Full;
-    let sender = sender.filter(|_| may_tell);
+    let may_send_updates = shared.keyring().credentials().access() == Access::Full;
+    let sender = sender.filter(|_| may_send_updates);
     // A peer that does not read delays only its own updates, not its disconnection.
-    let telling = async {
+    let send_updates = async {
         if let Some(sender) = &sender {
             send_keyring_updates(&shared, &conn, authority, sender).await;
         }
@@ -37,19 +37,19 @@ pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Author
     let refusal = tokio::select! {
         biased;
         () = conn.closed.cancelled() => return,
-        refusal = wait_for_ticket_end(&shared, &conn) => refusal,
-        () = telling => return,
+        refusal = wait_until_ticket_invalid(&shared, &conn) => refusal,
+        () = send_updates => return,
     };
-    tracing::warn!(addr = %conn.remote, %refusal, "a peer is dismissed");
+    tracing::warn!(addr = %conn.remote, %refusal, "disconnecting a peer whose ticket is no longer valid");
     let dismissal = if refusal == Refusal::TicketRevoked { Dismissal::Revoked } else { Dismissal::Expired };
     if sender.is_some_and(|sender| sender.try_send(PeerMsg::Dismissed(dismissal).encode()).is_ok()) {
-        drop(timeout(DISMISSAL_GRACE, conn.closed.cancelled()).await);
+        drop(timeout(DISCONNECT_GRACE, conn.closed.cancelled()).await);
     }
     drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
 }
 
 /// Returns when the peer's ticket has expired or is revoked, and never for a peer with the secret.
-async fn wait_for_ticket_end(shared: &MeshShared, conn: &Conn) -> Refusal {
+async fn wait_until_ticket_invalid(shared: &MeshShared, conn: &Conn) -> Refusal {
     let Some(grant) = conn.admitted().grant else { return std::future::pending().await };
     let mut keyrings = shared.keyring.subscribe();
     loop {
@@ -57,9 +57,9 @@ async fn wait_for_ticket_end(shared: &MeshShared, conn: &Conn) -> Refusal {
         if let Err(refusal) = keyrings.borrow_and_update().check(grant.id, now) {
             return refusal;
         }
-        let left = grant.id.expires_at().duration_since(now).unwrap_or_default();
+        let remaining = grant.id.expires_at().duration_since(now).unwrap_or_default();
         tokio::select! {
-            () = sleep(left.min(CLOCK_INTERVAL)) => {}
+            () = sleep(remaining.min(CLOCK_INTERVAL)) => {}
             // `shared` holds the sender, so the channel stays open.
             _ = keyrings.changed() => {}
         }

@@ -74,7 +74,7 @@ impl Keyring {
     }
 
     /// This node's credentials, as its peers see them.
-    pub(crate) fn own(&self) -> Admitted {
+    pub(crate) fn credentials(&self) -> Admitted {
         Admitted { protocol: PROTOCOL_VERSION, grant: self.grant, is_unverified: false }
     }
 
@@ -130,10 +130,11 @@ impl Keyring {
 
     /// The keyring with these tickets revoked, up to the limit. `None` if nothing changes.
     pub(crate) fn with_revoked(&self, tickets: &[TicketId], now: SystemTime) -> Option<Keyring> {
-        let matters = |ticket: &&TicketId| now < ticket.expires_at() + CLOCK_SKEW_MAX;
-        let mut news = tickets.iter().filter(matters).filter(|ticket| !self.revoked.contains(ticket)).peekable();
-        news.peek()?;
-        let revoked: BTreeSet<_> = self.revoked.iter().filter(matters).chain(news).take(REVOKED_MAX).copied().collect();
+        let is_relevant = |ticket: &&TicketId| now < ticket.expires_at() + CLOCK_SKEW_MAX;
+        let mut added = tickets.iter().filter(is_relevant).filter(|ticket| !self.revoked.contains(ticket)).peekable();
+        added.peek()?;
+        let revoked: BTreeSet<_> =
+            self.revoked.iter().filter(is_relevant).chain(added).take(REVOKED_MAX).copied().collect();
         (revoked != *self.revoked).then(|| Keyring { revoked: Arc::new(revoked), ..self.clone() })
     }
 
@@ -150,8 +151,8 @@ impl Keyring {
 
     /// The keyring after a rotation. `None` if the rotation is already known, or is not for this node.
     pub(crate) fn with_rotation(&self, rotation: &Rotation) -> Option<Keyring> {
-        let own = self.secret.as_ref()?;
-        let secret = match (&rotation.successor, own.ticket()) {
+        let current = self.secret.as_ref()?;
+        let secret = match (&rotation.successor, current.ticket()) {
             (Successor::Secret(text), None) => {
                 let secret = ClusterSecret::from_text(text, SecretSource::Configuration).ok();
                 secret.filter(|secret| secret.ticket().is_none())?
@@ -161,13 +162,13 @@ impl Keyring {
             }
             _ => return None,
         };
-        let next = Keyring::new(Some(secret.in_place_of(own)));
-        let (parent, earlier) = rotation.retired.split_last()?;
+        let next = Keyring::new(Some(secret.with_file_of(current)));
+        let (parent, ancestors) = rotation.retired.split_last()?;
         // Of two concurrent rotations, all nodes choose the one with the higher key.
         let wins = self.retired.last() == Some(parent) && next.authority > self.authority;
         let is_new = next.authority != self.authority && !self.retired.contains(&next.authority);
         (is_new && (wins || rotation.retired.contains(&self.authority))).then(|| Keyring {
-            retired: latest_distinct(self.retired.iter().chain(earlier).chain([&self.authority, parent])),
+            retired: latest_distinct(self.retired.iter().chain(ancestors).chain([&self.authority, parent])),
             rotated_at: Some(Instant::now()),
             revoked: self.revoked.clone(),
             ..next

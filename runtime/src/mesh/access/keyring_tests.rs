@@ -12,29 +12,29 @@ fn holder(secret: &ClusterSecret) -> Keyring {
     Keyring::new(Some(ticket.to_secret()))
 }
 
-fn judge(judge: &Keyring, peer: &Keyring, now: SystemTime) -> Result<(), Refusal> {
-    judge.verify(b"nonces", &peer.sign(b"nonces"), peer.grant.as_ref(), now)
+fn verify(verifier: &Keyring, peer: &Keyring, now: SystemTime) -> Result<(), Refusal> {
+    verifier.verify(b"nonces", &peer.sign(b"nonces"), peer.grant.as_ref(), now)
 }
 
 #[test]
 fn a_ticket_is_valid_until_it_expires_or_is_revoked() {
     let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
     let (node, holder) = (Keyring::new(Some(secret.clone())), holder(&secret));
-    assert_eq!((judge(&node, &holder, now), judge(&holder, &node, now)), (Ok(()), Ok(())));
-    assert_eq!(judge(&node, &holder, now + 2 * HOUR), Err(Refusal::TicketExpired));
+    assert_eq!((verify(&node, &holder, now), verify(&holder, &node, now)), (Ok(()), Ok(())));
+    assert_eq!(verify(&node, &holder, now + 2 * HOUR), Err(Refusal::TicketExpired));
     let id = holder.grant.unwrap().id;
     let node = node.with_revoked(&[id], now).unwrap();
-    assert_eq!(judge(&node, &holder, now), Err(Refusal::TicketRevoked));
-    assert!(node.with_revoked(&[id], now).is_none(), "it is no news");
+    assert_eq!(verify(&node, &holder, now), Err(Refusal::TicketRevoked));
+    assert!(node.with_revoked(&[id], now).is_none(), "it is already revoked");
 }
 
 #[test]
 fn a_grant_needs_its_private_key_and_a_ticket_is_not_the_secret() {
     let (secret, now) = (ClusterSecret::generate(), SystemTime::now());
     let (node, first, second) = (Keyring::new(Some(secret.clone())), holder(&secret), holder(&secret));
-    assert_eq!(judge(&node, &Keyring { grant: second.grant, ..first.clone() }, now), Err(Refusal::Unproven));
-    assert_eq!(judge(&node, &Keyring { grant: None, ..first }, now), Err(Refusal::Unproven));
-    assert_eq!(judge(&node, &holder(&ClusterSecret::generate()), now), Err(Refusal::Unproven));
+    assert_eq!(verify(&node, &Keyring { grant: second.grant, ..first.clone() }, now), Err(Refusal::Unproven));
+    assert_eq!(verify(&node, &Keyring { grant: None, ..first }, now), Err(Refusal::Unproven));
+    assert_eq!(verify(&node, &holder(&ClusterSecret::generate()), now), Err(Refusal::Unproven));
 }
 
 #[test]
@@ -44,9 +44,9 @@ fn a_rotation_renews_reached_tickets_and_invalidates_the_others() {
     let new = old.with_secret(&ClusterSecret::generate()).unwrap();
     let renewal = new.rotation_for(reached.grant.as_ref()).unwrap();
     let renewed = reached.with_rotation(&renewal).unwrap();
-    assert_eq!((judge(&new, &renewed, now), judge(&renewed, &new, now)), (Ok(()), Ok(())));
+    assert_eq!((verify(&new, &renewed, now), verify(&renewed, &new, now)), (Ok(()), Ok(())));
     assert!(absent.with_rotation(&renewal).is_none() && renewed.rotation_for(None).is_none());
-    assert_eq!((judge(&new, &absent, now), judge(&new, &old, now)), (Err(Refusal::Rotated), Err(Refusal::Rotated)));
+    assert_eq!((verify(&new, &absent, now), verify(&new, &old, now)), (Err(Refusal::Rotated), Err(Refusal::Rotated)));
     assert!(new.with_secret(&secret).is_none(), "the old secret does not come back");
     assert!(Keyring::new(None).with_rotation(&new.rotation_for(None).unwrap()).is_none());
 }
@@ -70,8 +70,8 @@ fn concurrent_rotations_converge() {
                 nodes[to] = changed;
             }
         }
-        let ends: BTreeSet<_> = nodes.iter().map(Keyring::authority).collect();
-        assert!(ends.len() == 1 && !ends.contains(&first), "seed {seed}");
+        let authorities: BTreeSet<_> = nodes.iter().map(Keyring::authority).collect();
+        assert!(authorities.len() == 1 && !authorities.contains(&first), "seed {seed}");
     }
 }
 

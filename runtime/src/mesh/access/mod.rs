@@ -154,7 +154,7 @@ pub struct AccessReport {
 impl Mesh {
     /// What this node may do.
     pub fn access(&self) -> Access {
-        self.shared().keyring().own().access()
+        self.shared().keyring().credentials().access()
     }
 
     /// This node's present secret or ticket. `None` in a cluster without a secret.
@@ -218,7 +218,8 @@ impl Mesh {
         persistence::restore(self.shared(), path)
     }
 
-    /// The reason why the cluster has expelled this node, if a peer with the secret has reported one.
+    /// The dismissal: the reason why the cluster has disconnected this node for good (its ticket has expired or was
+    /// revoked), if a peer with the secret has reported one.
     pub fn dismissal(&self) -> Option<Refusal> {
         *self.shared().dismissal.borrow()
     }

@@ -70,8 +70,8 @@ pub(crate) async fn persist_keyrings(shared: Arc<MeshShared>, mut keyrings: watc
             tokio::task::spawn_blocking(move || AccessReport::of(&keyring, save(&keyring, file.as_deref())));
         let Ok(report) = persistence.await else { return };
         has_failed = report.not_saved.is_some();
-        let before = shared.access_report.send_replace(report.clone());
-        if let Some(why) = report.not_saved.as_ref().filter(|_| report != before) {
+        let previous = shared.access_report.send_replace(report.clone());
+        if let Some(why) = report.not_saved.as_ref().filter(|_| report != previous) {
             tracing::warn!(why, "the next start of this node will not know the new secret or the revoked tickets");
         }
     }
@@ -80,12 +80,16 @@ pub(crate) async fn persist_keyrings(shared: Arc<MeshShared>, mut keyrings: watc
 /// Returns the errors, if anything could not be saved.
 fn save(keyring: &Keyring, access_file: Option<&Path>) -> Option<String> {
     let rotated = keyring.secret().filter(|_| keyring.rotated_at().is_some());
-    let of_secret = rotated.and_then(|secret| secret.replace_in_file(keyring.retired()).err());
+    let secret_error = rotated.and_then(|secret| secret.replace_in_file(keyring.retired()).err());
     let is_empty = keyring.revoked().is_empty() && keyring.retired().is_empty();
-    let of_list = access_file.filter(|_| !is_empty).and_then(|path| {
+    let access_file_error = access_file.filter(|_| !is_empty).and_then(|path| {
         write(path, keyring).err().map(|error| format!("{} cannot be written: {error}", path.display()))
     });
-    of_secret.map(|error| error.to_string()).into_iter().chain(of_list).reduce(|first, second| first + "; " + &second)
+    secret_error
+        .map(|error| error.to_string())
+        .into_iter()
+        .chain(access_file_error)
+        .reduce(|first, second| first + "; " + &second)
 }
 
 fn write(path: &Path, keyring: &Keyring) -> io::Result<()> {

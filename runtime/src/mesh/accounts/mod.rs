@@ -41,16 +41,16 @@ const STREAMS_WARNING: usize = 448;
 pub(crate) const STREAMS_PER_SECOND: u32 = 500;
 
 /// The rate limit for log lines, across all nodes.
-const LINES_PER_SECOND: u32 = 10;
+const LOG_LINES_PER_SECOND: u32 = 10;
 
 /// The memory quota of one node's links, in frames of the maximum size.
-const LARGEST_FRAMES: usize = 2;
+const FRAME_QUOTA: usize = 2;
 
 /// The maximum number of characters of peer-supplied text in a log line.
 const DETAIL_CHARS_MAX: usize = 2000;
 
 /// The number of accounts below which none are pruned.
-const ACCOUNTS_KEPT: usize = 64;
+const PRUNE_THRESHOLD_MIN: usize = 64;
 
 /// The accounts of the connected nodes, and of those with a recent offence.
 pub(crate) struct PeerAccounts {
@@ -92,7 +92,7 @@ struct AccountState {
     offences: OffenceRecord,
     /// By [`Budget`].
     rate_limits: [RateLimit; Budget::ALL.len()],
-    /// Only decides when new streams are worth a line in the log.
+    /// The rate of new streams above which a warning is logged. It does not throttle.
     new_streams: RateLimit,
     /// The admitted connections, the oldest first. Some may be closed.
     conns: Vec<Conn>,
@@ -111,7 +111,7 @@ pub struct PeerAccount {
 
 impl PeerAccounts {
     pub(crate) fn new(limits: MeshLimits, view: watch::Receiver<Arc<MembersView>>) -> PeerAccounts {
-        let log = Arc::new(OffenceLog { view, lines: Mutex::new(RateLimit::new(LINES_PER_SECOND)) });
+        let log = Arc::new(OffenceLog { view, lines: Mutex::new(RateLimit::new(LOG_LINES_PER_SECOND)) });
         PeerAccounts { table: Mutex::default(), log, limits }
     }
 
@@ -121,7 +121,7 @@ impl PeerAccounts {
         if table.accounts.len() >= table.prune_at {
             let now = Instant::now();
             table.accounts.retain(|_, it| Arc::strong_count(it) > 1 || it.state.lock().offences.is_recent(now));
-            table.prune_at = ACCOUNTS_KEPT.max(2 * table.accounts.len());
+            table.prune_at = PRUNE_THRESHOLD_MIN.max(2 * table.accounts.len());
         }
         let account = table.accounts.entry((node, is_relayed)).or_insert_with(|| self.create(conn, node, is_relayed));
         PeerAccount { account: Some(account.clone()), origin: None }
@@ -144,7 +144,7 @@ impl PeerAccounts {
             is_relayed,
             log: self.log.clone(),
             state: Mutex::new(state),
-            frame_memory: Arc::new(Semaphore::new(LARGEST_FRAMES * frame_permits(frame_bytes_max) as usize)),
+            frame_memory: Arc::new(Semaphore::new(FRAME_QUOTA * frame_permits(frame_bytes_max) as usize)),
             transfers: Arc::new(Semaphore::new(transfers_max.clamp(1, Semaphore::MAX_PERMITS))),
             receivers: Arc::default(),
             bans: watch::Sender::new(()),
@@ -255,9 +255,9 @@ impl PeerAccount {
         let mut state = account.state.lock();
         let streams: usize = state.conns.iter().map(|conn| conn.usage.open_streams()).sum();
         let streams = streams.max(Arc::strong_count(&account.receivers) - 1);
-        let has_hardware_aes = !state.new_streams.try_take(Instant::now());
+        let is_rate_exceeded = !state.new_streams.try_take(Instant::now());
         drop(state);
-        if has_hardware_aes || streams >= STREAMS_WARNING {
+        if is_rate_exceeded || streams >= STREAMS_WARNING {
             self.report(Offence::TooManyStreams, &format_args!("{streams} are open, and further ones may wait"));
         }
         streams < STREAMS_MAX

@@ -65,12 +65,12 @@ pub(super) struct OffenceRecord {
     /// For each kind, the number of offences and the time at which one was last logged.
     counts: BTreeMap<Offence, (u64, Option<Instant>)>,
     strikes: u32,
-    struck_at: Option<Instant>,
+    last_strike_at: Option<Instant>,
     banned_at: Option<Instant>,
 }
 
-fn is_within(time: Duration, since: Option<Instant>, now: Instant) -> bool {
-    since.is_some_and(|since| now < since + time)
+fn is_within(window: Duration, since: Option<Instant>, now: Instant) -> bool {
+    since.is_some_and(|since| now < since + window)
 }
 
 impl OffenceRecord {
@@ -89,8 +89,8 @@ impl OffenceRecord {
         if self.is_banned(now) {
             return false;
         }
-        self.strikes = if is_within(OFFENCE_WINDOW, self.struck_at, now) { self.strikes + 1 } else { 1 };
-        self.struck_at = Some(now);
+        self.strikes = if is_within(OFFENCE_WINDOW, self.last_strike_at, now) { self.strikes + 1 } else { 1 };
+        self.last_strike_at = Some(now);
         if self.strikes >= STRIKES_MAX {
             (self.strikes, self.banned_at) = (0, Some(now));
         }
@@ -103,7 +103,7 @@ impl OffenceRecord {
 
     /// True if the record still has an effect.
     pub(super) fn is_recent(&self, now: Instant) -> bool {
-        let mut times = self.counts.values().map(|(_, logged_at)| *logged_at).chain([self.struck_at]);
+        let mut times = self.counts.values().map(|(_, logged_at)| *logged_at).chain([self.last_strike_at]);
         self.is_banned(now) || times.any(|at| is_within(OFFENCE_WINDOW, at, now))
     }
 }

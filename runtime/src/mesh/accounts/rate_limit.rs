@@ -45,19 +45,19 @@ impl Budget {
 
 /// A token bucket that may go into debt.
 pub(crate) struct RateLimit {
-    unit: Duration,
+    token_interval: Duration,
     /// The time at which the bucket is full again; `None` before its first use.
     full_at: Option<Instant>,
 }
 
 impl RateLimit {
     pub(crate) fn new(units_per_second: u32) -> RateLimit {
-        RateLimit { unit: Duration::from_secs(1) / units_per_second, full_at: None }
+        RateLimit { token_interval: Duration::from_secs(1) / units_per_second, full_at: None }
     }
 
     /// Consumes tokens. Returns the time to wait if they are not available yet.
     pub(crate) fn take(&mut self, now: Instant, units: usize) -> Option<Duration> {
-        let cost = self.unit.saturating_mul(u32::try_from(units).unwrap_or(u32::MAX)).min(COST_MAX);
+        let cost = self.token_interval.saturating_mul(u32::try_from(units).unwrap_or(u32::MAX)).min(COST_MAX);
         let full_at = self.full_at.map_or(now, |at| at.max(now)) + cost;
         self.full_at = Some(full_at);
         (full_at - now).checked_sub(BURST).filter(|delay| !delay.is_zero())
@@ -65,7 +65,7 @@ impl RateLimit {
 
     /// Consumes one token if it is available.
     pub(super) fn try_take(&mut self, now: Instant) -> bool {
-        self.full_at.is_none_or(|at| at + self.unit <= now + BURST) && self.take(now, 1).is_none()
+        self.full_at.is_none_or(|at| at + self.token_interval <= now + BURST) && self.take(now, 1).is_none()
     }
 }
 

@@ -81,8 +81,8 @@ impl FrameReader {
             let count = ready!(poll_some(socket, cx, &mut self.header[self.received..]))?;
             if count == 0 {
                 let is_between_frames = self.received == 0;
-                let ended = if is_between_frames { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
-                return Poll::Ready(ended);
+                let eof = if is_between_frames { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+                return Poll::Ready(eof);
             }
             self.received += count;
         }
@@ -105,14 +105,14 @@ impl FrameReader {
         let nonce = self.cipher.next_frame();
         let (length, tag) = self.header.split_at(LENGTH_BYTES);
         let key = &self.cipher.key;
-        let opened = Tag::try_from(tag)
+        let decrypted = Tag::try_from(tag)
             .and_then(|tag| key.open_in_place_separate_tag(nonce, Aad::from(length), tag, bytes, 0..).map(drop));
-        let changed = |_| io::Error::new(io::ErrorKind::InvalidData, "a frame failed authentication");
-        Poll::Ready(opened.map_err(changed))
+        let auth_error = |_| io::Error::new(io::ErrorKind::InvalidData, "a frame failed authentication");
+        Poll::Ready(decrypted.map_err(auth_error))
     }
 }
 
-/// Reads as many bytes as there are, and returns their number.
+/// Reads the available bytes, and returns their count.
 fn poll_some(socket: &mut TcpStream, cx: &mut Context<'_>, bytes: &mut [u8]) -> Poll<io::Result<usize>> {
     let mut buffer = ReadBuf::new(bytes);
     ready!(tokio::io::AsyncRead::poll_read(Pin::new(socket), cx, &mut buffer))?;
@@ -122,13 +122,13 @@ fn poll_some(socket: &mut TcpStream, cx: &mut Context<'_>, bytes: &mut [u8]) -> 
 /// An encrypted connection.
 pub(crate) struct CipherStream {
     socket: TcpStream,
-    sealing: FrameCipher,
+    send_cipher: FrameCipher,
     /// The frame being sent, and the number of its bytes already written.
     outgoing: Vec<u8>,
     sent: usize,
     incoming: FrameReader,
     /// The plaintext of a frame that did not fit in the caller's buffer, and its unread range.
-    ahead: Vec<u8>,
+    plaintext: Vec<u8>,
     unread: Range<usize>,
 }
 
@@ -137,11 +137,11 @@ impl CipherStream {
         let cipher = FrameCipher::new(keys.receiving, 0);
         CipherStream {
             socket,
-            sealing: FrameCipher::new(keys.sending, 0),
+            send_cipher: FrameCipher::new(keys.sending, 0),
             outgoing: Vec::with_capacity(HEADER_BYTES + PLAIN_BYTES_MAX),
             sent: 0,
             incoming: FrameReader { cipher, header: [0; HEADER_BYTES], received: 0 },
-            ahead: Vec::new(),
+            plaintext: Vec::new(),
             unread: 0..0,
         }
     }
@@ -152,9 +152,9 @@ impl CipherStream {
         self.outgoing.extend_from_slice(&length);
         self.outgoing.extend_from_slice(&[0; MAX_TAG_LEN]);
         self.outgoing.extend_from_slice(bytes);
-        let nonce = self.sealing.next_frame();
+        let nonce = self.send_cipher.next_frame();
         let (header, bytes) = self.outgoing.split_at_mut(HEADER_BYTES);
-        let Ok(tag) = self.sealing.key.seal_in_place_separate_tag(nonce, Aad::from(length), bytes) else {
+        let Ok(tag) = self.send_cipher.key.seal_in_place_separate_tag(nonce, Aad::from(length), bytes) else {
             // The buffer may still hold plaintext, which must not be sent.
             self.outgoing.clear();
             return Err(io::Error::other("a frame could not be encrypted"));
@@ -183,18 +183,18 @@ impl AsyncRead for CipherStream {
     /// Reads at most one frame, and decrypts it in `buf` if it fits. After `Pending`, the next call must therefore pass
     /// the same buffer with its contents intact, as `read_exact` and `BufReader` do. Otherwise authentication fails.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
-        let CipherStream { socket, incoming, ahead, unread, .. } = self.get_mut();
+        let CipherStream { socket, incoming, plaintext, unread, .. } = self.get_mut();
         if Range::is_empty(unread) {
             let Some(length) = ready!(incoming.poll_header(socket, cx))? else { return Poll::Ready(Ok(0)) };
             if let Some(bytes) = buf.get_mut(..length) {
                 return incoming.poll_bytes(socket, cx, bytes).map_ok(|()| length);
             }
-            ahead.resize(length, 0);
-            ready!(incoming.poll_bytes(socket, cx, ahead))?;
+            plaintext.resize(length, 0);
+            ready!(incoming.poll_bytes(socket, cx, plaintext))?;
             *unread = 0..length;
         }
         let count = unread.len().min(buf.len());
-        buf[..count].copy_from_slice(&ahead[unread.start..unread.start + count]);
+        buf[..count].copy_from_slice(&plaintext[unread.start..unread.start + count]);
         unread.start += count;
         Poll::Ready(Ok(count))
     }

@@ -34,12 +34,12 @@ fn encrypted_frames(bytes: &[u8]) {
 }
 
 async fn sent_frames() -> io::Result<Vec<u8>> {
-    let (near, mut far) = UnixStream::pair()?;
-    let (mut stream, mut bytes) = (encrypted(near)?, Vec::new());
+    let (local, mut remote) = UnixStream::pair()?;
+    let (mut stream, mut bytes) = (encrypted(local)?, Vec::new());
     for frame in PLAIN.chunks(25) {
         stream.write_all(frame).await?;
     }
     stream.close().await?;
-    far.read_to_end(&mut bytes)?;
+    remote.read_to_end(&mut bytes)?;
     Ok(bytes)
 }

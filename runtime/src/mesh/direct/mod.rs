@@ -44,7 +44,7 @@ use super::{addr, sockets};
 use crate::secret::hmac;
 
 /// The timeout for establishing the connection.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first bytes of a dedicated connection. A libp2p connection starts with the length of a protocol name, which is
 /// less than the first byte here.
@@ -67,24 +67,24 @@ pub(crate) struct Proposal {
 
 /// The inbound dedicated connections that this node expects.
 #[derive(Clone, Default)]
-pub(crate) struct AwaitedConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<TcpStream>>>>);
+pub(crate) struct ExpectedConnections(Arc<Mutex<HashMap<ConnectionId, oneshot::Sender<TcpStream>>>>);
 
 /// An expected connection. Dropping this unregisters it.
-struct AwaitedConnection {
-    all: AwaitedConnections,
+struct ExpectedConnection {
+    registry: ExpectedConnections,
     id: ConnectionId,
-    arrival: oneshot::Receiver<TcpStream>,
+    receiver: oneshot::Receiver<TcpStream>,
 }
 
-impl AwaitedConnections {
+impl ExpectedConnections {
     fn lock(&self) -> MutexGuard<'_, HashMap<ConnectionId, oneshot::Sender<TcpStream>>> {
         self.0.lock()
     }
 
-    fn wait_for(&self, id: ConnectionId) -> AwaitedConnection {
-        let (arrived, arrival) = oneshot::channel();
-        self.lock().insert(id, arrived);
-        AwaitedConnection { all: self.clone(), id, arrival }
+    fn wait_for(&self, id: ConnectionId) -> ExpectedConnection {
+        let (sender, receiver) = oneshot::channel();
+        self.lock().insert(id, sender);
+        ExpectedConnection { registry: self.clone(), id, receiver }
     }
 
     /// Intercepts an inbound dedicated connection, which libp2p's transport sees as an error. Returns any other
@@ -102,9 +102,9 @@ impl AwaitedConnections {
         let (mut magic, mut id) = ([0; MAGIC.len()], ConnectionId::default());
         stream.read_exact(&mut magic).await?;
         stream.read_exact(&mut id).await?;
-        let awaited = self.lock().remove(&id).filter(|_| magic == MAGIC);
-        let taken = awaited.is_some_and(|awaited| awaited.send(stream).is_ok());
-        Err(io::Error::other(if taken {
+        let expected_conns = self.lock().remove(&id).filter(|_| magic == MAGIC);
+        let is_delivered = expected_conns.is_some_and(|expected_conns| expected_conns.send(stream).is_ok());
+        Err(io::Error::other(if is_delivered {
             "the connection is a dedicated block connection"
         } else {
             "unexpected block connection"
@@ -112,21 +112,21 @@ impl AwaitedConnections {
     }
 }
 
-impl Drop for AwaitedConnection {
+impl Drop for ExpectedConnection {
     fn drop(&mut self) {
-        self.all.lock().remove(&self.id);
+        self.registry.lock().remove(&self.id);
     }
 }
 
 /// Dials the other end of `conn`, which this node has dialed before.
 async fn dial(conn: &Conn, id: ConnectionId) -> io::Result<TcpStream> {
-    let at = addr::socket(&conn.remote).ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let stream = TcpStream::connect(at).await?;
+    let socket_addr = addr::socket(&conn.remote).ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let stream = TcpStream::connect(socket_addr).await?;
     stream.set_nodelay(true)?;
-    let mut stream = sockets::set_up(tcp::tokio::TcpStream(stream)).0;
-    let mut opening = MAGIC.to_vec();
-    opening.extend_from_slice(&id);
-    stream.write_all(&opening).await?;
+    let mut stream = sockets::configure(tcp::tokio::TcpStream(stream)).0;
+    let mut preamble = MAGIC.to_vec();
+    preamble.extend_from_slice(&id);
+    stream.write_all(&preamble).await?;
     Ok(stream)
 }
 
@@ -174,25 +174,25 @@ pub(crate) async fn open(
     shared: &MeshShared,
     node: NodeId,
     conn: &Conn,
-    mesh: &mut Blocks,
+    mesh_stream: &mut Blocks,
 ) -> io::Result<Option<Blocks>> {
     if !has_hardware_aes() {
         return Ok(None);
     }
     let (id, half) = (rand::random(), rand::random());
-    let awaited = (!conn.dialer).then(|| shared.awaited.wait_for(id));
-    mesh.write_header(&BlockRequest::Direct(Proposal { id, half, dials: conn.dialer })).await?;
-    mesh.flush().await?;
-    let Some(other_half) = mesh.read_header::<Option<KeyHalf>>().await? else { return Ok(None) };
-    let agreement = KeyAgreement { nodes: [shared.node, node], halves: [half, other_half] };
-    let opening = async {
-        let mut stream = connect(conn, id, awaited, &agreement.initiator_keys()).await?;
+    let expected_conns = (!conn.dialer).then(|| shared.expected_conns.wait_for(id));
+    mesh_stream.write_header(&BlockRequest::Direct(Proposal { id, half, dials: conn.dialer })).await?;
+    mesh_stream.flush().await?;
+    let Some(peer_half) = mesh_stream.read_header::<Option<KeyHalf>>().await? else { return Ok(None) };
+    let agreement = KeyAgreement { nodes: [shared.node, node], halves: [half, peer_half] };
+    let handshake = async {
+        let mut stream = connect(conn, id, expected_conns, &agreement.initiator_keys()).await?;
         let mut answer = [0];
         stream.read_exact(&mut answer).await?;
         if answer == [WELCOME] { Ok(stream) } else { Err(io::ErrorKind::InvalidData.into()) }
     };
-    match with_stall_timeout(OPENING_TIMEOUT, opening).await {
-        Ok(stream) => Ok(Some(Blocks::on(BulkIo::Direct(Box::new(stream)), shared.limits.stall_timeout))),
+    match with_stall_timeout(CONNECT_TIMEOUT, handshake).await {
+        Ok(stream) => Ok(Some(Blocks::over(BulkIo::Direct(Box::new(stream)), shared.limits.stall_timeout))),
         Err(error) => {
             tracing::debug!(%node, %error, "no dedicated connection; falling back to a mesh stream");
             Ok(None)
@@ -206,40 +206,45 @@ pub(crate) async fn serve(
     shared: &MeshShared,
     node: NodeId,
     conn: &Conn,
-    mesh: &mut Blocks,
+    mesh_stream: &mut Blocks,
     proposal: Proposal,
 ) -> io::Result<()> {
     let Proposal { id, half, dials } = proposal;
     let permit = shared.pool.reserve_side_channel();
     // Only the side that has dialed before knows an address that works.
     if permit.is_none() || !has_hardware_aes() || dials == conn.dialer {
-        mesh.write_header(&None::<KeyHalf>).await?;
-        return mesh.flush().await;
+        mesh_stream.write_header(&None::<KeyHalf>).await?;
+        return mesh_stream.flush().await;
     }
-    let awaited = dials.then(|| shared.awaited.wait_for(id));
-    let own_half: KeyHalf = rand::random();
-    mesh.write_header(&Some(own_half)).await?;
-    mesh.flush().await?;
-    let agreement = KeyAgreement { nodes: [node, shared.node], halves: [half, own_half] };
-    let opening = async {
-        let mut stream = connect(conn, id, awaited, &agreement.responder_keys()).await?;
+    let expected_conns = dials.then(|| shared.expected_conns.wait_for(id));
+    let local_half: KeyHalf = rand::random();
+    mesh_stream.write_header(&Some(local_half)).await?;
+    mesh_stream.flush().await?;
+    let agreement = KeyAgreement { nodes: [node, shared.node], halves: [half, local_half] };
+    let handshake = async {
+        let mut stream = connect(conn, id, expected_conns, &agreement.responder_keys()).await?;
         stream.write_all(&[WELCOME]).await?;
         stream.flush().await?;
         Ok(BulkIo::Direct(Box::new(stream)))
     };
-    bulk::serve_side_channel(shared, &shared.account_on(conn, node), mesh, with_stall_timeout(OPENING_TIMEOUT, opening))
-        .await
+    bulk::serve_side_channel(
+        shared,
+        &shared.account_on(conn, node),
+        mesh_stream,
+        with_stall_timeout(CONNECT_TIMEOUT, handshake),
+    )
+    .await
 }
 
 /// Waits for the connection, or dials it if nothing is awaited.
 async fn connect(
     conn: &Conn,
     id: ConnectionId,
-    awaited: Option<AwaitedConnection>,
+    expected_conns: Option<ExpectedConnection>,
     keys: &CipherKeys,
 ) -> io::Result<CipherStream> {
-    let stream = match awaited {
-        Some(mut awaited) => (&mut awaited.arrival).await.map_err(io::Error::other)?,
+    let stream = match expected_conns {
+        Some(mut expected_conns) => (&mut expected_conns.receiver).await.map_err(io::Error::other)?,
         None => dial(conn, id).await?,
     };
     Ok(CipherStream::new(stream, keys))

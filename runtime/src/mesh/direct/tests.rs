@@ -36,57 +36,57 @@ async fn is_fetched_directly(mesh: &Mesh, from: &Mesh) -> bool {
     let mut on_block = |_, block| found = block;
     let tasks = [TaskId::new(JobId(1), 1)];
     let fetching = mesh.fetch(from.node(), &tasks, &mut on_block);
-    tokio::time::timeout(DEADLINE, fetching).await.expect("the fetch stands still").unwrap();
+    tokio::time::timeout(DEADLINE, fetching).await.expect("the fetch timed out").unwrap();
     assert!(found == OneBlock.get(tasks[0]));
     mesh.shared().pool.is_direct(from.node())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocks_have_their_own_connection_whichever_node_can_dial() {
-    let ([near, far], _events) = pair().await;
-    let there = is_fetched_directly(&near, &far).await;
-    let back = is_fetched_directly(&far, &near).await;
-    assert_eq!((there, back), (has_hardware_aes(), has_hardware_aes()));
+    let ([local, remote], _events) = pair().await;
+    let forward = is_fetched_directly(&local, &remote).await;
+    let reverse = is_fetched_directly(&remote, &local).await;
+    assert_eq!((forward, reverse), (has_hardware_aes(), has_hardware_aes()));
 }
 
 /// Two nodes of which one can dial the other.
 async fn pair() -> ([Mesh; 2], [tokio::sync::mpsc::Receiver<MeshEvent>; 2]) {
-    let (near, near_events) = mesh(&[]).await;
-    let (far, far_events) = mesh(&["/ip4/127.0.0.1/tcp/0"]).await;
-    near.join(&far.listen_addrs()[0]).await.unwrap();
-    ([near, far], [near_events, far_events])
+    let (local, local_events) = mesh(&[]).await;
+    let (remote, remote_events) = mesh(&["/ip4/127.0.0.1/tcp/0"]).await;
+    local.join(&remote.listen_addrs()[0]).await.unwrap();
+    ([local, remote], [local_events, remote_events])
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_at_its_side_channel_limit_accepts_no_more() {
-    let ([near, far], _events) = pair().await;
-    let _others: Vec<_> = std::iter::from_fn(|| far.shared().pool.reserve_side_channel()).collect();
-    assert!(!is_fetched_directly(&near, &far).await);
+    let ([local, remote], _events) = pair().await;
+    let _permits: Vec<_> = std::iter::from_fn(|| remote.shared().pool.reserve_side_channel()).collect();
+    assert!(!is_fetched_directly(&local, &remote).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_dedicated_connection_is_not_retried_for_a_while() {
-    let ([near, far], _events) = pair().await;
-    is_fetched_directly(&near, &far).await;
-    near.shared().pool.suspend_side_channels(far.node());
-    assert!(!is_fetched_directly(&near, &far).await);
+    let ([local, remote], _events) = pair().await;
+    is_fetched_directly(&local, &remote).await;
+    local.shared().pool.suspend_side_channels(remote.node());
+    assert!(!is_fetched_directly(&local, &remote).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unused_connection_is_closed() {
-    let ([near, far], _events) = pair().await;
-    is_fetched_directly(&near, &far).await;
-    near.shared().pool.close_idle(Duration::ZERO);
-    assert!(!near.shared().pool.is_direct(far.node()));
+    let ([local, remote], _events) = pair().await;
+    is_fetched_directly(&local, &remote).await;
+    local.shared().pool.close_idle(Duration::ZERO);
+    assert!(!local.shared().pool.is_direct(remote.node()));
 }
 
 /// The outcome for an inbound connection on which these bytes come.
 async fn intercept_bytes(bytes: &[u8]) -> io::Result<tcp::tokio::TcpStream> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    let mut near = TcpStream::connect(listener.local_addr()?).await?;
-    near.write_all(bytes).await?;
+    let mut local = TcpStream::connect(listener.local_addr()?).await?;
+    local.write_all(bytes).await?;
     let point = ConnectedPoint::Listener { local_addr: Multiaddr::empty(), send_back_addr: Multiaddr::empty() };
-    AwaitedConnections::default().intercept(tcp::tokio::TcpStream(listener.accept().await?.0), point).await
+    ExpectedConnections::default().intercept(tcp::tokio::TcpStream(listener.accept().await?.0), point).await
 }
 
 #[tokio::test]
@@ -107,9 +107,9 @@ fn agreement() -> KeyAgreement {
 
 #[test]
 fn both_sides_have_the_same_keys_and_each_direction_another() {
-    let (opener, answerer) = (agreement().initiator_keys(), agreement().responder_keys());
-    assert_eq!((opener.sending, opener.receiving), (answerer.receiving, answerer.sending));
-    assert_ne!(opener.sending, opener.receiving);
+    let (initiator, responder) = (agreement().initiator_keys(), agreement().responder_keys());
+    assert_eq!((initiator.sending, initiator.receiving), (responder.receiving, responder.sending));
+    assert_ne!(initiator.sending, initiator.receiving);
 }
 
 #[test]

@@ -13,22 +13,22 @@ use crate::mesh::profile::MemberProfile;
 use crate::mesh::wire::{Dismissal, PeerMsg};
 use crate::mesh::{Access, Offence, Refusal};
 
-/// The largest number of [`UnprovenLeaders`].
-const UNPROVEN_MAX: usize = 8;
+/// The largest number of [`UnverifiedLeaders`].
+const UNVERIFIED_LEADERS_MAX: usize = 8;
 /// The time for which such a node is dialed.
-const UNPROVEN_VALID: Duration = Duration::from_secs(10);
+const UNVERIFIED_LEADER_TTL: Duration = Duration::from_secs(10);
 
 /// Leader candidates reported only by ticket holders. They are dialed, and become members only by announcing themselves
 /// on a connection authenticated with the secret.
 #[derive(Default)]
-pub(super) struct UnprovenLeaders(BTreeMap<NodeId, (Vec<Multiaddr>, Instant)>);
+pub(super) struct UnverifiedLeaders(BTreeMap<NodeId, (Vec<Multiaddr>, Instant)>);
 
-impl UnprovenLeaders {
+impl UnverifiedLeaders {
     /// False if the node is already listed, or the list is full.
     fn insert(&mut self, now: Instant, ident: &Ident<MemberProfile>) -> bool {
-        let is_new = self.0.len() < UNPROVEN_MAX && !self.0.contains_key(&ident.node());
+        let is_new = self.0.len() < UNVERIFIED_LEADERS_MAX && !self.0.contains_key(&ident.node());
         if is_new {
-            self.0.insert(ident.node(), (ident.profile().addrs.clone(), now + UNPROVEN_VALID));
+            self.0.insert(ident.node(), (ident.profile().addrs.clone(), now + UNVERIFIED_LEADER_TTL));
         }
         is_new
     }
@@ -61,14 +61,20 @@ impl MeshDriver {
         if access == Access::Full || self.depends_on(sender) {
             return message;
         }
-        let doubted: Vec<_> = reports.extract_if(.., |report| self.changes_leaders(&report.ident, sender)).collect();
-        let is_dialed = |report: &&Report<MemberProfile>| {
+        let unverified: Vec<_> = reports.extract_if(.., |report| self.changes_leaders(&report.ident, sender)).collect();
+        let should_dial = |report: &&Report<MemberProfile>| {
             report.state == State::Alive
                 && needed_for(&report.ident) == Access::Full
                 && report.ident.profile().is_valid()
         };
         let now = Instant::now();
-        if doubted.iter().filter(is_dialed).filter(|report| self.unproven.insert(now, &report.ident)).count() > 0 {
+        if unverified
+            .iter()
+            .filter(should_dial)
+            .filter(|report| self.unverified_leaders.insert(now, &report.ident))
+            .count()
+            > 0
+        {
             self.plan_dials();
         }
         message
@@ -86,8 +92,9 @@ impl MeshDriver {
     /// True if this node must rely on a worker for the leader candidates: while it joins through that worker, or if
     /// neither it nor any of its peers has the secret.
     fn depends_on(&self, sender: NodeId) -> bool {
-        self.syncing.iter().any(|(conn, (node, _))| *node == sender && self.joins.contains(conn))
-            || self.shared.keyring().own().access() < Access::Full && !self.shared.table().has_peer_with(Access::Full)
+        self.pending_syncs.iter().any(|(conn, (node, _))| *node == sender && self.join_conns.contains(conn))
+            || self.shared.keyring().credentials().access() < Access::Full
+                && !self.shared.table().has_peer_with(Access::Full)
     }
 
     /// True if this update about a third node would add or change a leader candidate.
@@ -96,30 +103,30 @@ impl MeshDriver {
         if ident.node() == sender || ident.node() == self.shared.node {
             return false;
         }
-        let known = self.membership.member(ident.node());
+        let current = self.membership.member(ident.node());
         let is_same =
-            known.is_some_and(|it| it.incarnation() == ident.incarnation() && it.profile() == ident.profile());
-        !is_same && known.into_iter().chain([ident]).any(|it| needed_for(it) == Access::Full)
+            current.is_some_and(|it| it.incarnation() == ident.incarnation() && it.profile() == ident.profile());
+        !is_same && current.into_iter().chain([ident]).any(|it| needed_for(it) == Access::Full)
     }
 
-    pub(super) fn on_access_update(&self, conn: ConnectionId, sender: NodeId, access: Access, news: PeerMsg) {
+    pub(super) fn on_access_update(&self, conn: ConnectionId, sender: NodeId, access: Access, update: PeerMsg) {
         if access < Access::Full {
             if let Some(conn) = self.swarm.behaviour().conn(conn) {
-                let detail = format_args!("{access} does not allow news of tickets or the secret");
+                let detail = format_args!("{access} may not send revocations or secret rotations");
                 self.shared.account_on(conn, sender).report(Offence::Refused, &detail);
             }
             return;
         }
         let shared = &self.shared;
-        match news {
+        match update {
             PeerMsg::Revoked(tickets) => {
                 shared.change_keyring(|keyring| keyring.with_revoked(&tickets, SystemTime::now()));
             }
             PeerMsg::Rotated(rotation) => {
-                let is_news = shared.change_keyring(|keyring| keyring.with_rotation(&rotation));
-                is_news.then(|| tracing::info!(node = %sender, "the cluster's secret was rotated"));
+                let is_changed = shared.change_keyring(|keyring| keyring.with_rotation(&rotation));
+                is_changed.then(|| tracing::info!(node = %sender, "the cluster's secret was rotated"));
             }
-            PeerMsg::Dismissed(dismissal) if shared.keyring().own().access() < Access::Full => {
+            PeerMsg::Dismissed(dismissal) if shared.keyring().credentials().access() < Access::Full => {
                 shared.dismissal.send_replace(Some(match dismissal {
                     Dismissal::Expired => Refusal::TicketExpired,
                     Dismissal::Revoked => Refusal::TicketRevoked,

@@ -15,7 +15,7 @@ use crate::mesh::{Budget, LogLimit, MeshError, MeshEvent, node_of};
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
 
 /// All meshes of a process share its log.
-static REFUSAL_LINES: LazyLock<Mutex<LogLimit>> = LazyLock::new(Mutex::default);
+static REFUSAL_LOG_LIMIT: LazyLock<Mutex<LogLimit>> = LazyLock::new(Mutex::default);
 
 pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Plane, reply: Option<DialReply>) {
     let (timeout, keyring) = (shared.limits.slow_handshake_timeout(), shared.keyring());
@@ -29,15 +29,16 @@ pub(super) async fn admit_dialed(shared: Arc<MeshShared>, conn: Conn, plane: Pla
                 error => MeshError::Broken { node, source: std::io::Error::other(error) },
             })?
             .uncounted();
-        let parties = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
-        let outcome = dial(&mut stream, &parties, plane, |peer| conn.admit(peer)).await;
+        let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
+        let outcome = dial(&mut stream, &peers, plane, |peer| conn.admit(peer)).await;
         outcome.map(|()| stream).map_err(|error| match error {
             AdmitError::Refused(refusal) => MeshError::Refused { at: conn.remote.to_string(), refusal },
             AdmitError::Io(source) => MeshError::Broken { node, source },
         })
     };
-    let late = || MeshError::Timeout { what: format!("admission at {}", conn.remote), ms: timeout.as_millis() as u64 };
-    let outcome = tokio::time::timeout(timeout, handshake).await.unwrap_or_else(|_| Err(late()));
+    let timeout_error =
+        || MeshError::Timeout { what: format!("admission at {}", conn.remote), ms: timeout.as_millis() as u64 };
+    let outcome = tokio::time::timeout(timeout, handshake).await.unwrap_or_else(|_| Err(timeout_error()));
     match outcome {
         Ok(stream) => {
             let authority = keyring.authority();
@@ -63,8 +64,8 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
     };
     conn.closed.run_until_cancelled(shared.accounts.existing(node).spend(Budget::Connections, 1)).await;
     let keyring = shared.keyring();
-    let parties = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
-    let error = match listen(&mut stream, &parties, |peer| conn.admit(peer)).await {
+    let peers = HandshakePeers { keyring: &keyring, me: shared.node, peer: node };
+    let error = match listen(&mut stream, &peers, |peer| conn.admit(peer)).await {
         Ok(plane) => {
             let authority = keyring.authority();
             drop(shared.cmds.send(Cmd::Admitted { conn, plane, authority, stream, reply: None }).await);
@@ -72,12 +73,12 @@ pub(super) async fn admit_inbound(shared: Arc<MeshShared>, conn: Conn, mut strea
         }
         Err(error) => error,
     };
-    let allowed = REFUSAL_LINES.lock().allow(Instant::now());
+    let allowed = REFUSAL_LOG_LIMIT.lock().allow(Instant::now());
     if let Some(omitted) = allowed {
         tracing::info!(addr = %conn.remote, %error, omitted, "a connection was refused");
     }
     if let AdmitError::Refused(refusal) = error {
-        drop(shared.arrivals.try_send(MeshEvent::Refused { addr: conn.remote.clone(), refusal }));
+        drop(shared.inbound_events.try_send(MeshEvent::Refused { addr: conn.remote.clone(), refusal }));
         // The peer closes the connection once it has read the reason.
         drop(tokio::time::timeout(REFUSAL_LINGER, conn.closed.cancelled()).await);
     }

@@ -59,17 +59,18 @@ impl MeshDriver {
     }
 
     fn is_unneeded(&self, node: NodeId, id: ConnectionId) -> bool {
-        let is_kept = self.membership.overlay().nodes().any(|kept| kept == node)
+        let is_persistent = self.membership.overlay().nodes().any(|peer| peer == node)
             || self.seeds.contains(node)
-            || self.shared.always_dialed.borrow().iter().any(|(kept, _)| *kept == node);
+            || self.shared.always_dialed.borrow().iter().any(|(peer, _)| *peer == node);
         let table = self.shared.table();
         let is_first = |plane| table.conn(node, plane).is_some_and(|first| first.id == id);
         let is_duplicate = !is_first(Plane::Control) && !is_first(Plane::Bulk);
-        let mut concerned = table.conns(node).into_iter().filter(|conn| !is_duplicate || conn.id == id);
-        (is_duplicate || !is_kept) && concerned.all(|conn| conn.usage.is_idle_for(self.shared.limits.stall_timeout))
+        let mut affected = table.conns(node).into_iter().filter(|conn| !is_duplicate || conn.id == id);
+        (is_duplicate || !is_persistent)
+            && affected.all(|conn| conn.usage.is_idle_for(self.shared.limits.stall_timeout))
     }
 
-    /// Sends a message on one connection. Returns false if that is no control connection.
+    /// Sends a message on one connection. Returns false if it is not a control connection.
     fn send_on(&self, node: NodeId, id: ConnectionId, msg: &PeerMsg) -> bool {
         self.shared.table().sender_on(node, id).map(|sender| sender.try_send(msg.encode())).is_some()
     }

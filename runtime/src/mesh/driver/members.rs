@@ -9,36 +9,36 @@ use starling_membership::{Departure, Effect};
 use super::{LEAVE_GRACE, MeshDriver, close_later};
 use crate::mesh::DownReason;
 use crate::mesh::profile::member_of;
-use crate::mesh::shared::{Down, MembersView};
+use crate::mesh::shared::{DownRecord, MembersView};
 use crate::mesh::wire::PeerMsg;
 
 impl MeshDriver {
-    pub(super) fn perform(&mut self) {
+    pub(super) fn apply_effects(&mut self) {
         let effects = self.membership.take_effects();
         if self.leaving {
             return;
         }
         // The changes of one input are published together.
-        let mut changed: Option<MembersView> = None;
+        let mut new_view: Option<MembersView> = None;
         let shared = self.shared.clone();
-        let published = || MembersView::clone(&shared.view.borrow());
+        let current_view = || MembersView::clone(&shared.view.borrow());
         for effect in effects {
             match effect {
                 Effect::Send { to, message } => self.send(&to, &PeerMsg::Gossip(message)),
                 Effect::Up(ident) => {
-                    let view = changed.get_or_insert_with(published);
+                    let view = new_view.get_or_insert_with(current_view);
                     view.members.insert(ident.node(), Arc::new(member_of(&ident)));
                 }
                 Effect::Down(node, departure) => {
                     let reason = if departure == Departure::Left { DownReason::Left } else { DownReason::Silent };
-                    let down = Down { reason, has_ended: departure != Departure::Silent };
-                    if changed.get_or_insert_with(published).remove(node, down) {
-                        self.forget(node, reason);
+                    let down = DownRecord { reason, has_ended: departure != Departure::Silent };
+                    if new_view.get_or_insert_with(current_view).remove(node, down) {
+                        self.disconnect_member(node, reason);
                     }
                 }
                 Effect::ClientReleased(node) => {
                     let reason = DownReason::Disconnected;
-                    changed.get_or_insert_with(published).remove(node, Down { reason, has_ended: false });
+                    new_view.get_or_insert_with(current_view).remove(node, DownRecord { reason, has_ended: false });
                     shared.pool.forget(node);
                     shared.end_links(node, reason);
                 }
@@ -50,7 +50,7 @@ impl MeshDriver {
                 }
             }
         }
-        if let Some(view) = changed {
+        if let Some(view) = new_view {
             shared.view.send_replace(Arc::new(view));
         }
     }
@@ -66,11 +66,11 @@ impl MeshDriver {
     /// Tears down the state for a node that is down, without waiting for TCP to notice. A leaving node closes its own
     /// links after flushing them. An unresponsive node keeps its connections if it recovers promptly: on an overloaded
     /// machine, reconnecting would only add load.
-    fn forget(&mut self, node: NodeId, reason: DownReason) {
+    fn disconnect_member(&mut self, node: NodeId, reason: DownReason) {
         self.shared.pool.forget(node);
         self.shared.end_links(node, reason);
         if reason == DownReason::Left {
-            self.redials.postpone(node, Instant::now() + LEAVE_GRACE);
+            self.dial_scheduler.postpone(node, Instant::now() + LEAVE_GRACE);
         }
         let conns = self.shared.table().conns(node);
         for conn in conns {
@@ -83,13 +83,15 @@ impl MeshDriver {
         let now = Instant::now();
         let table = self.shared.table();
         let always_dialed = self.shared.always_dialed.borrow();
-        let chosen = self.membership.wanted().map(|ident| (ident.node(), ident.profile().addrs.as_slice()));
-        let wanted = chosen.chain(always_dialed.iter().map(|(node, addrs)| (*node, addrs.as_slice())));
-        let wanted = wanted.chain(self.unproven.wanted());
-        self.redials.members = self.membership.node_count();
-        self.redials.want(now, wanted.filter(|(node, _)| *node != self.shared.node && !table.has_control(*node)));
+        let overlay_peers = self.membership.wanted().map(|ident| (ident.node(), ident.profile().addrs.as_slice()));
+        let targets = overlay_peers.chain(always_dialed.iter().map(|(node, addrs)| (*node, addrs.as_slice())));
+        let targets = targets.chain(self.unverified_leaders.wanted());
+        self.dial_scheduler.members = self.membership.node_count();
+        self.dial_scheduler
+            .set_targets(now, targets.filter(|(node, _)| *node != self.shared.node && !table.has_control(*node)));
         // Without any peer, the known members may be out of date.
-        let alone = table.neighbours().next().is_none();
-        self.seeds.update(now, |node| table.has_control(node) || !alone && self.membership.member(node).is_some());
+        let is_isolated = table.neighbours().next().is_none();
+        self.seeds
+            .update(now, |node| table.has_control(node) || !is_isolated && self.membership.member(node).is_some());
     }
 }

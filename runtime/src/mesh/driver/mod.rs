@@ -22,12 +22,12 @@ use starling_core::ids::NodeId;
 use starling_membership::{Departure, Disconnect, Membership, Message, Profile, State};
 use tokio::sync::{Semaphore, mpsc};
 
-use self::access::UnprovenLeaders;
+use self::access::UnverifiedLeaders;
 use self::handshake::{admit_dialed, admit_inbound};
 use super::access::Access;
 use super::access::guard::guard;
 use super::admission::Plane;
-use super::listen::EarlyEvents;
+use super::listen::StartupEvents;
 use super::net::{self, Behaviour, BehaviourEvent, Conn};
 use super::profile::MemberProfile;
 use super::redial::DialScheduler;
@@ -39,7 +39,7 @@ use super::{Budget, DownReason, MeshError, Offence, bulk, dial_errors, link, nod
 use crate::secret::Authority;
 
 /// The largest number of inbound streams that are served on one connection.
-const STREAMS_SERVED: usize = 256;
+const INBOUND_STREAMS_MAX: usize = 256;
 
 /// The grace period in which a leaving peer can close the connection itself.
 const LEAVE_GRACE: Duration = Duration::from_secs(3);
@@ -50,7 +50,7 @@ const RECOVERY_GRACE: Duration = Duration::from_secs(1);
 /// The timeout for closing all connections gracefully at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-const OWN_LIMIT: &str = "this node has reached its limit of peers: raise --peers-max";
+const PEER_LIMIT_MESSAGE: &str = "this node has reached its limit of peers: raise --peers-max";
 
 /// A dial in progress.
 struct PendingDial {
@@ -71,16 +71,16 @@ pub(crate) struct MeshDriver {
     /// Inbound connections whose admission stream has not come yet.
     unadmitted: HashMap<ConnectionId, Conn>,
     /// The connections by which this node joins.
-    joins: HashSet<ConnectionId>,
+    join_conns: HashSet<ConnectionId>,
     /// Admitted dials that are waiting for the peer's hello or, for a join, its member list.
-    syncing: HashMap<ConnectionId, (NodeId, DialReply)>,
+    pending_syncs: HashMap<ConnectionId, (NodeId, DialReply)>,
     streams: HashMap<ConnectionId, Arc<Semaphore>>,
-    redials: DialScheduler,
+    dial_scheduler: DialScheduler,
     /// The time of the next search for idle connections.
     sweep_at: Instant,
     seeds: SeedAddresses,
     siblings: Siblings,
-    unproven: UnprovenLeaders,
+    unverified_leaders: UnverifiedLeaders,
     leaving: bool,
 }
 
@@ -90,7 +90,7 @@ impl MeshDriver {
         swarm: Swarm<Behaviour>,
         membership: Membership<MemberProfile>,
     ) -> MeshDriver {
-        let redials = DialScheduler::new(shared.node, shared.dialable);
+        let dial_scheduler = DialScheduler::new(shared.node, shared.dialable);
         MeshDriver {
             siblings: Siblings::join(shared.node),
             shared,
@@ -98,23 +98,23 @@ impl MeshDriver {
             membership,
             dials: HashMap::new(),
             unadmitted: HashMap::new(),
-            syncing: HashMap::new(),
+            pending_syncs: HashMap::new(),
             streams: HashMap::new(),
-            redials,
+            dial_scheduler,
             started: Instant::now(),
-            joins: HashSet::new(),
+            join_conns: HashSet::new(),
             sweep_at: Instant::now(),
             seeds: SeedAddresses::default(),
-            unproven: UnprovenLeaders::default(),
+            unverified_leaders: UnverifiedLeaders::default(),
             leaving: false,
         }
     }
 
-    pub(crate) async fn run(mut self, mut cmds: mpsc::Receiver<Cmd>, early: EarlyEvents) {
+    pub(crate) async fn run(mut self, mut cmds: mpsc::Receiver<Cmd>, startup_events: StartupEvents) {
         let cancel = self.shared.cancel.clone();
         let mut always_dialed = self.shared.always_dialed.subscribe();
-        self.perform();
-        for event in early {
+        self.apply_effects();
+        for event in startup_events {
             self.on_event(event);
         }
         loop {
@@ -131,9 +131,9 @@ impl MeshDriver {
             // A timer that was recreated after each input could starve under load.
             let now = Instant::now();
             if !self.leaving && wake <= now {
-                self.on_time(now);
+                self.on_timer(now);
             }
-            self.perform();
+            self.apply_effects();
         }
         cmds.close();
         self.close().await;
@@ -141,7 +141,7 @@ impl MeshDriver {
 
     fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
-            SwarmEvent::Behaviour(BehaviourEvent::Up(conn)) => self.on_up(conn),
+            SwarmEvent::Behaviour(BehaviourEvent::Up(conn)) => self.on_connection_established(conn),
             SwarmEvent::Behaviour(BehaviourEvent::Stream { id, protocol, stream }) => {
                 self.on_stream(id, &protocol, stream)
             }
@@ -163,9 +163,9 @@ impl MeshDriver {
         match cmd {
             Cmd::Join { addr, peer, reply } => {
                 let node = peer.as_ref().and_then(node_of);
-                let dialing = PendingDial { plane: Plane::Control, node, addr: addr.clone(), reply: Some(reply) };
-                let id = self.dial(dialing, vec![addr]);
-                self.joins.extend(id);
+                let pending = PendingDial { plane: Plane::Control, node, addr: addr.clone(), reply: Some(reply) };
+                let id = self.dial(pending, vec![addr]);
+                self.join_conns.extend(id);
             }
             Cmd::JoinEnded { addr, outcome } => {
                 self.seeds.join_ended(Instant::now(), &addr, outcome);
@@ -185,20 +185,20 @@ impl MeshDriver {
             Cmd::Introduce { info, done } => {
                 let addrs = self.membership.me().profile().addrs.clone();
                 self.membership.introduce(self.started.elapsed(), MemberProfile { info, addrs });
-                self.perform();
+                self.apply_effects();
                 done.send(()).ok();
             }
             Cmd::Leave { done } => {
                 self.leaving = true;
-                let farewell = self.leave_message().encode();
+                let frame = self.leave_message().encode();
                 let neighbours: Vec<_> = self.shared.table().neighbours().map(|(_, sender)| sender.clone()).collect();
                 // Unlike gossip, the leave message is never repeated, so it waits if the queue is full.
                 self.shared.spawn(async move {
-                    let telling = neighbours.into_iter().map(|sender| {
-                        let farewell = farewell.clone();
-                        async move { sender.send(farewell).await.ok() }
+                    let sends = neighbours.into_iter().map(|sender| {
+                        let frame = frame.clone();
+                        async move { sender.send(frame).await.ok() }
                     });
-                    drop(join_all(telling).await);
+                    drop(join_all(sends).await);
                     done.send(()).ok();
                 });
             }
@@ -208,12 +208,12 @@ impl MeshDriver {
     // ---- connections
 
     /// Begins a dial. Returns the id of its connection, unless it has failed at once.
-    fn dial(&mut self, dialing: PendingDial, addrs: Vec<Multiaddr>) -> Option<ConnectionId> {
-        let opts = match dialing.node {
-            None => DialOpts::unknown_peer_id().address(dialing.addr.clone()).allocate_new_port().build(),
+    fn dial(&mut self, pending: PendingDial, addrs: Vec<Multiaddr>) -> Option<ConnectionId> {
+        let opts = match pending.node {
+            None => DialOpts::unknown_peer_id().address(pending.addr.clone()).allocate_new_port().build(),
             Some(node) => {
                 let Some(peer) = peer_of(&node) else {
-                    self.dialed(dialing, Err(MeshError::NoRoute { node, why: "no such key exists".to_owned() }));
+                    self.finish_dial(pending, Err(MeshError::NoRoute { node, why: "no such key exists".to_owned() }));
                     return None;
                 };
                 DialOpts::peer_id(peer).condition(PeerCondition::Always).addresses(addrs).allocate_new_port().build()
@@ -221,40 +221,40 @@ impl MeshDriver {
         };
         let id = opts.connection_id();
         if let Err(error) = self.swarm.dial(opts) {
-            let error = dial_errors::error(&dialing.addr, &error);
-            self.dialed(dialing, Err(error));
+            let error = dial_errors::error(&pending.addr, &error);
+            self.finish_dial(pending, Err(error));
             return None;
         }
-        self.dials.insert(id, dialing);
+        self.dials.insert(id, pending);
         Some(id)
     }
 
     /// Completes a dial that did not produce an admitted connection.
-    fn dialed(&mut self, dialing: PendingDial, outcome: Result<NodeId, MeshError>) {
-        if let (Some(node), Plane::Control, Err(error)) = (dialing.node, dialing.plane, &outcome) {
+    fn finish_dial(&mut self, pending: PendingDial, outcome: Result<NodeId, MeshError>) {
+        if let (Some(node), Plane::Control, Err(error)) = (pending.node, pending.plane, &outcome) {
             tracing::debug!(%node, %error, "a dial failed");
-            self.redials.failed(Instant::now(), node);
+            self.dial_scheduler.failed(Instant::now(), node);
         }
-        if let Some(reply) = dialing.reply {
+        if let Some(reply) = pending.reply {
             drop(reply.send(outcome));
         }
     }
 
     fn on_dial_error(&mut self, id: ConnectionId, error: &DialError) {
-        self.joins.remove(&id);
-        if let Some(dialing) = self.dials.remove(&id) {
-            let error = dial_errors::error(&dialing.addr, error);
-            self.dialed(dialing, Err(error));
+        self.join_conns.remove(&id);
+        if let Some(pending) = self.dials.remove(&id) {
+            let error = dial_errors::error(&pending.addr, error);
+            self.finish_dial(pending, Err(error));
         }
     }
 
     /// Handles a new connection, which is closed if it is not admitted in time.
-    fn on_up(&mut self, conn: Conn) {
-        self.streams.insert(conn.id, Arc::new(Semaphore::new(STREAMS_SERVED)));
+    fn on_connection_established(&mut self, conn: Conn) {
+        self.streams.insert(conn.id, Arc::new(Semaphore::new(INBOUND_STREAMS_MAX)));
         if conn.dialer {
             match self.dials.remove(&conn.id) {
-                Some(dialing) => {
-                    self.shared.spawn(admit_dialed(self.shared.clone(), conn, dialing.plane, dialing.reply))
+                Some(pending) => {
+                    self.shared.spawn(admit_dialed(self.shared.clone(), conn, pending.plane, pending.reply))
                 }
                 None => drop(self.swarm.close_connection(conn.id)),
             }
@@ -291,10 +291,10 @@ impl MeshDriver {
         let Some(conn) = self.swarm.behaviour().conn(id).filter(|conn| conn.is_admitted()) else { return };
         let Some(node) = node_of(&conn.peer) else { return };
         let (link, bulk, conn) = (*protocol == net::LINK, *protocol == net::BULK, conn.clone());
-        let own = shared.accounts.open(&conn, node, false);
-        let has_room = own.add_stream();
-        let account = if link || bulk { own } else { shared.accounts.open(&conn, node, true) };
-        let streams = self.streams.get(&id).filter(|_| has_room);
+        let direct_account = shared.accounts.open(&conn, node, false);
+        let is_within_limit = direct_account.add_stream();
+        let account = if link || bulk { direct_account } else { shared.accounts.open(&conn, node, true) };
+        let streams = self.streams.get(&id).filter(|_| is_within_limit);
         let Some(Ok(permit)) = streams.map(|streams| streams.clone().try_acquire_owned()) else {
             return account.report(Offence::TooManyStreams, &"further ones are reset");
         };
@@ -326,16 +326,16 @@ impl MeshDriver {
             drop(reply.map(|reply| reply.send(Err(MeshError::Closed))));
             return;
         }
-        let full = !self.shared.table().can_admit(node, self.shared.limits.peers_max);
-        if full || !conn.is_open() {
-            if full && plane == Plane::Control {
-                tracing::warn!(%node, "a node was rejected: {OWN_LIMIT}");
+        let is_full = !self.shared.table().can_admit(node, self.shared.limits.peers_max);
+        if is_full || !conn.is_open() {
+            if is_full && plane == Plane::Control {
+                tracing::warn!(%node, "a node was rejected: {PEER_LIMIT_MESSAGE}");
                 self.send_last(stream, node, &conn, &PeerMsg::Full);
                 self.shared.spawn(close_later(self.shared.clone(), conn, DownReason::Left));
             } else {
                 self.swarm.close_connection(conn.id);
             }
-            let why = if full { OWN_LIMIT } else { "the connection closed at once" };
+            let why = if is_full { PEER_LIMIT_MESSAGE } else { "the connection closed at once" };
             drop(reply.map(|reply| reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() }))));
             return;
         }
@@ -356,9 +356,9 @@ impl MeshDriver {
                 let link::Link { tx, rx, .. } =
                     link::spawn(stream, node, conn.admitted(), account, wire::LIMITS, drain, &self.shared.links);
                 self.shared.spawn(guard(self.shared.clone(), conn.clone(), authority, Some(tx.clone())));
-                self.redials.connected(node);
-                self.syncing.extend(reply.map(|reply| (conn.id, (node, reply))));
-                self.membership.connected(self.started.elapsed(), node, self.joins.contains(&conn.id));
+                self.dial_scheduler.connected(node);
+                self.pending_syncs.extend(reply.map(|reply| (conn.id, (node, reply))));
+                self.membership.connected(self.started.elapsed(), node, self.join_conns.contains(&conn.id));
                 self.shared.spawn(forward_messages(self.shared.clone(), conn.clone(), node, rx));
                 self.shared.table().insert_control(node, conn, tx);
             }
@@ -376,16 +376,16 @@ impl MeshDriver {
     fn on_closed(&mut self, peer: PeerId, id: ConnectionId, cause: Option<&ConnectionError>) {
         self.unadmitted.remove(&id);
         self.streams.remove(&id);
-        self.joins.remove(&id);
+        self.join_conns.remove(&id);
         let Some(node) = node_of(&peer) else { return };
-        if let Some((_, reply)) = self.syncing.remove(&id) {
+        if let Some((_, reply)) = self.pending_syncs.remove(&id) {
             let source = std::io::Error::from(std::io::ErrorKind::UnexpectedEof);
             drop(reply.send(Err(MeshError::Broken { node, source })));
         }
         let plane = self.shared.table().remove(node, id);
         match plane {
             Some(_) => self.shared.table_changed.send_replace(()),
-            None => self.redials.failed(Instant::now(), node),
+            None => self.dial_scheduler.failed(Instant::now(), node),
         }
         if plane != Some(Plane::Control) || self.connected(node) || self.leaving {
             return;
@@ -397,9 +397,9 @@ impl MeshDriver {
         self.membership.disconnected(self.started.elapsed(), node, reason);
         self.plan_dials();
         match self.membership.member(node) {
-            Some(_) if hung_up => self.redials.dial_now(Instant::now(), node),
+            Some(_) if hung_up => self.dial_scheduler.dial_now(Instant::now(), node),
             Some(_) => {}
-            None => self.redials.postpone(node, Instant::now() + LEAVE_GRACE),
+            None => self.dial_scheduler.postpone(node, Instant::now() + LEAVE_GRACE),
         }
     }
 
@@ -433,11 +433,12 @@ impl MeshDriver {
     fn on_gossip(&mut self, conn: ConnectionId, sender: NodeId, message: &Message<MemberProfile>) {
         self.membership.receive(self.started.elapsed(), sender, message);
         // The members are published before a dial is answered.
-        self.perform();
+        self.apply_effects();
         match message {
             Message::Hello(_) | Message::Synced => {
-                let is_done = |id: &ConnectionId| matches!(message, Message::Synced) || !self.joins.contains(id);
-                for (_, (node, reply)) in self.syncing.extract_if(|id, (node, _)| *node == sender && is_done(id)) {
+                let is_done = |id: &ConnectionId| matches!(message, Message::Synced) || !self.join_conns.contains(id);
+                for (_, (node, reply)) in self.pending_syncs.extract_if(|id, (node, _)| *node == sender && is_done(id))
+                {
                     drop(reply.send(Ok(node)));
                 }
             }
@@ -451,12 +452,12 @@ impl MeshDriver {
     }
 
     fn fail_dial(&mut self, conn: ConnectionId, why: &str) {
-        if let Some((node, reply)) = self.syncing.remove(&conn) {
+        if let Some((node, reply)) = self.pending_syncs.remove(&conn) {
             drop(reply.send(Err(MeshError::NoRoute { node, why: why.to_owned() })));
         }
     }
 
-    /// Makes a connection to a member that cannot dial this node.
+    /// Dials a member that cannot dial this node.
     fn dial_back(&mut self, node: NodeId, plane: Plane) {
         let is_known = self.membership.member(node).is_some() || self.connected(node);
         let in_flight = || self.shared.pool.gate(node, plane).try_lock().is_err();
@@ -474,32 +475,32 @@ impl MeshDriver {
     // ---- time
 
     fn wake_at(&self) -> Instant {
-        let dials = self.redials.wake_at().into_iter().chain(self.seeds.wake_at());
+        let dials = self.dial_scheduler.wake_at().into_iter().chain(self.seeds.wake_at());
         dials.fold(self.started + self.membership.wake_at(), Instant::min)
     }
 
-    fn on_time(&mut self, now: Instant) {
+    fn on_timer(&mut self, now: Instant) {
         // Two siblings without addresses depend on a relay, which may be gone.
         self.membership.tick(now - self.started, |ident| {
             (self.shared.dialable || ident.profile().is_dialable()) && self.siblings.contains(ident.node())
         });
-        if self.unproven.expire(now) {
+        if self.unverified_leaders.expire(now) {
             self.plan_dials();
         }
         if now >= self.sweep_at {
             self.sweep_idle(now);
         }
-        let room = self.shared.limits.peers_max.saturating_sub(self.shared.table().peer_count());
-        for (node, addrs) in self.redials.due(now, room) {
+        let capacity = self.shared.limits.peers_max.saturating_sub(self.shared.table().peer_count());
+        for (node, addrs) in self.dial_scheduler.due(now, capacity) {
             let addr = addrs.first().cloned().unwrap_or_else(Multiaddr::empty);
             self.dial(PendingDial { plane: Plane::Control, node: Some(node), addr, reply: None }, addrs);
         }
         for (addr, node) in self.seeds.due(now) {
             let shared = self.shared.clone();
             // The address may now belong to another cluster, so only a node without any peers joins it.
-            let only = node.filter(|_| shared.table().peer_count() > 0);
+            let expected_node = node.filter(|_| shared.table().peer_count() > 0);
             self.shared.spawn(async move {
-                if let Err(error) = seeds::join(&shared, &addr, only).await {
+                if let Err(error) = seeds::join(&shared, &addr, expected_node).await {
                     tracing::debug!(%addr, %error, "no node answers at a seed address");
                 }
             });
@@ -560,8 +561,9 @@ async fn close_later(shared: Arc<MeshShared>, conn: Conn, reason: DownReason) {
     if tokio::time::timeout(linger, conn.closed.cancelled()).await.is_ok() {
         return;
     }
-    let back = reason != DownReason::Left && node_of(&conn.peer).is_some_and(|node| shared.member(node).is_some());
-    if !back {
+    let has_recovered =
+        reason != DownReason::Left && node_of(&conn.peer).is_some_and(|node| shared.member(node).is_some());
+    if !has_recovered {
         drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);
     }
 }

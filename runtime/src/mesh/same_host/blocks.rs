@@ -38,64 +38,65 @@ pub(crate) struct BufferPlace {
 #[derive(Default)]
 struct SharedBuffers {
     files: Vec<Arc<File>>,
-    places: Vec<BufferPlace>,
+    locations: Vec<BufferPlace>,
 }
 
 impl SharedBuffers {
     /// Locates the buffers of at least `bytes_min` bytes in shared memory, copying them there if needed. May be slow.
     fn of(buffers: &[Bytes], bytes_min: u64) -> SharedBuffers {
         let large = (0..).zip(buffers).filter(|(_, buffer)| buffer.len() as u64 >= bytes_min);
-        let large: Vec<_> = large.map(|(number, buffer)| (number, buffer, shared::place_of(buffer))).collect();
+        let large: Vec<_> = large.map(|(index, buffer)| (index, buffer, shared::place_of(buffer))).collect();
         let mut used: HashMap<*const File, u64> = HashMap::new();
-        for (_, buffer, place) in &large {
-            if let Some(place) = place {
-                *used.entry(Arc::as_ptr(&place.file)).or_default() += buffer.len() as u64;
+        for (_, buffer, location) in &large {
+            if let Some(location) = location {
+                *used.entry(Arc::as_ptr(&location.file)).or_default() += buffer.len() as u64;
             }
         }
-        let mut found = SharedBuffers::default();
+        let mut shared_buffers = SharedBuffers::default();
         let mut copied = Vec::new();
         let mut copied_nbytes = 0;
-        for (number, buffer, place) in large {
+        for (index, buffer, location) in large {
             // The peer keeps the entire segment mapped, so do not share one of which it needs only a small part.
-            let place = place.filter(|place| used[&Arc::as_ptr(&place.file)] >= place.memory_nbytes / 2);
-            let place = place.filter(|place| place.seal().is_ok());
-            let numbered = place.and_then(|place| Some((found.file_index(&place.file)?, place.offset)));
-            if let Some((file, offset)) = numbered {
-                found.places.push(BufferPlace { buffer: number, file, offset });
+            let location = location.filter(|location| used[&Arc::as_ptr(&location.file)] >= location.memory_nbytes / 2);
+            let location = location.filter(|location| location.seal().is_ok());
+            let file_and_offset =
+                location.and_then(|location| Some((shared_buffers.file_index(&location.file)?, location.offset)));
+            if let Some((file, offset)) = file_and_offset {
+                shared_buffers.locations.push(BufferPlace { buffer: index, file, offset });
             } else if copied_nbytes + buffer.len() as u64 <= COPIED_BYTES_MAX {
                 copied_nbytes += buffer.len() as u64;
-                copied.push((number, buffer));
+                copied.push((index, buffer));
             }
         }
         if !copied.is_empty()
-            && let Err(error) = found.copy(&copied)
+            && let Err(error) = shared_buffers.copy(&copied)
         {
             tracing::debug!(%error, "shared memory is unavailable; sending the buffers inline");
         }
-        found
+        shared_buffers
     }
 
     /// The index of a file; `None` at the limit. One index is reserved for copied buffers.
     fn file_index(&mut self, file: &Arc<File>) -> Option<u32> {
-        if let Some(number) = self.files.iter().position(|known| Arc::ptr_eq(known, file)) {
-            return Some(number as u32);
+        if let Some(index) = self.files.iter().position(|existing| Arc::ptr_eq(existing, file)) {
+            return Some(index as u32);
         }
-        let has_room = self.files.len() + 1 < FILES_MAX;
-        has_room.then(|| {
+        let has_capacity = self.files.len() + 1 < FILES_MAX;
+        has_capacity.then(|| {
             self.files.push(Arc::clone(file));
             self.files.len() as u32 - 1
         })
     }
 
     fn copy(&mut self, buffers: &[(u32, &Bytes)]) -> io::Result<()> {
-        let mut memory = SharedWriter::for_at_least(buffers.iter().map(|(_, bytes)| bytes.len()).sum())?;
+        let mut writer = SharedWriter::for_at_least(buffers.iter().map(|(_, bytes)| bytes.len()).sum())?;
         let file = self.files.len() as u32;
-        let mut places = Vec::with_capacity(buffers.len());
+        let mut locations = Vec::with_capacity(buffers.len());
         for &(buffer, bytes) in buffers {
-            places.push(BufferPlace { buffer, file, offset: memory.append_buffer(bytes)? });
+            locations.push(BufferPlace { buffer, file, offset: writer.append_buffer(bytes)? });
         }
-        self.files.push(Arc::new(memory.seal()?));
-        self.places.append(&mut places);
+        self.files.push(Arc::new(writer.seal()?));
+        self.locations.append(&mut locations);
         Ok(())
     }
 }
@@ -107,56 +108,56 @@ fn socket(blocks: &mut Blocks) -> io::Result<&mut FileSocket> {
     }
 }
 
-/// Writes a block, with the buffers from `bytes_min` bytes on in shared memory.
+/// Writes a block. Buffers of at least `bytes_min` bytes are passed in shared memory.
 pub(crate) async fn write_block(blocks: &mut Blocks, value: &Encoded, bytes_min: u64) -> io::Result<()> {
     if value.buffers.iter().all(|buffer| (buffer.len() as u64) < bytes_min) {
         blocks.write_header(&(0_u32, Vec::<BufferPlace>::new())).await?;
         return blocks.write_block(value).await;
     }
     let buffers = value.buffers.clone();
-    let finding = tokio::task::spawn_blocking(move || SharedBuffers::of(&buffers, bytes_min));
-    let found = finding.await.map_err(io::Error::other)?;
-    blocks.write_header(&(found.files.len() as u32, &found.places)).await?;
-    // Each file goes with a byte of its own.
+    let locating = tokio::task::spawn_blocking(move || SharedBuffers::of(&buffers, bytes_min));
+    let shared_buffers = locating.await.map_err(io::Error::other)?;
+    blocks.write_header(&(shared_buffers.files.len() as u32, &shared_buffers.locations)).await?;
+    // Each file descriptor is sent with one byte of its own.
     blocks.write_out().await?;
-    for file in found.files {
+    for file in shared_buffers.files {
         socket(blocks)?.send_next(file);
         blocks.write_byte(0).await?;
     }
-    let mut rest = value.clone();
-    for place in &found.places {
-        rest.buffers[place.buffer as usize] = Bytes::new();
+    let mut inline = value.clone();
+    for location in &shared_buffers.locations {
+        inline.buffers[location.buffer as usize] = Bytes::new();
     }
-    blocks.write_block(&rest).await
+    blocks.write_block(&inline).await
 }
 
 /// Reads a block with these lengths that [`write_block`] wrote.
 pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_max: u64) -> io::Result<ReceivedBlock> {
     shape.check(bytes_max)?;
-    let (files, places): (u32, Vec<BufferPlace>) = blocks.read_header().await?;
-    if files as usize > FILES_MAX || places.is_empty() && files > 0 {
+    let (files, locations): (u32, Vec<BufferPlace>) = blocks.read_header().await?;
+    if files as usize > FILES_MAX || locations.is_empty() && files > 0 {
         return Err(invalid_data("too many file descriptors with a block"));
     }
-    if places.is_empty() {
+    if locations.is_empty() {
         return blocks.read_block(shape, bytes_max).await;
     }
-    let mut memories = Vec::with_capacity(files as usize);
+    let mut mappings = Vec::with_capacity(files as usize);
     for _ in 0..files {
         blocks.read_byte().await?;
         let file = socket(blocks)?.take_file().ok_or_else(|| invalid_data("a file descriptor is missing"))?;
         // At least half of each segment belongs to the block.
-        let opening = tokio::task::spawn_blocking(move || shared::open(file, bytes_max.saturating_mul(2)));
-        memories.push(opening.await.map_err(io::Error::other)??);
+        let mapping = tokio::task::spawn_blocking(move || shared::open(file, bytes_max.saturating_mul(2)));
+        mappings.push(mapping.await.map_err(io::Error::other)??);
     }
-    let mut rest = shape.clone();
-    let mut buffers = Vec::with_capacity(places.len());
-    for BufferPlace { buffer, file, offset } in places {
+    let mut inline = shape.clone();
+    let mut buffers = Vec::with_capacity(locations.len());
+    for BufferPlace { buffer, file, offset } in locations {
         let buffer = buffer as usize;
-        let length = rest.buffers.get_mut(buffer).map(std::mem::take);
-        let bytes = length.and_then(|length| checked_slice(memories.get(file as usize)?, offset, length));
+        let length = inline.buffers.get_mut(buffer).map(std::mem::take);
+        let bytes = length.and_then(|length| checked_slice(mappings.get(file as usize)?, offset, length));
         buffers.push((buffer, bytes.ok_or_else(|| invalid_data("a shared buffer has an invalid location"))?));
     }
-    let mut received = blocks.read_block(&rest, bytes_max).await?;
+    let mut received = blocks.read_block(&inline, bytes_max).await?;
     if let ReceivedBlock::Valid(value) = &mut received {
         for (buffer, bytes) in buffers {
             value.buffers[buffer] = bytes;
@@ -166,9 +167,9 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
 }
 
 /// A slice of a mapping; `None` if it is out of bounds.
-fn checked_slice(memory: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
-    let (from, to) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
-    (to <= memory.len()).then(|| memory.slice(from..to))
+fn checked_slice(mapping: &Bytes, offset: u64, length: u64) -> Option<Bytes> {
+    let (start, end) = (usize::try_from(offset).ok()?, usize::try_from(offset.checked_add(length)?).ok()?);
+    (end <= mapping.len()).then(|| mapping.slice(start..end))
 }
 
 #[cfg(test)]

@@ -15,9 +15,9 @@ const STALL: Duration = Duration::from_secs(20);
 const LARGE: usize = 100_000;
 
 fn sockets() -> (Blocks, Blocks) {
-    let (near, far) = UnixStream::pair().unwrap();
+    let (local, remote) = UnixStream::pair().unwrap();
     let blocks = |socket| BlockStream::new(BulkIo::Host(FileSocket::new(socket)), STALL);
-    (blocks(near), blocks(far))
+    (blocks(local), blocks(remote))
 }
 
 fn bytes(length: usize) -> Bytes {
@@ -37,21 +37,21 @@ fn value(buffers: Vec<Bytes>) -> Encoded {
 
 /// The value as it arrives at the other end of a socket.
 async fn round_trip(value: &Encoded) -> Encoded {
-    let (mut near, mut far) = sockets();
+    let (mut local, mut remote) = sockets();
     let writing = async {
-        write_block(&mut near, value, LARGE as u64).await.unwrap();
-        near.flush().await.unwrap();
+        write_block(&mut local, value, LARGE as u64).await.unwrap();
+        local.flush().await.unwrap();
     };
     let shape = BlockShape::of(value);
-    let (received, ()) = tokio::join!(read_block(&mut far, &shape, u64::MAX), writing);
+    let (received, ()) = tokio::join!(read_block(&mut remote, &shape, u64::MAX), writing);
     match received.unwrap() {
         ReceivedBlock::Valid(value) => value,
-        ReceivedBlock::Damaged => panic!("the block is damaged"),
+        ReceivedBlock::Corrupt => panic!("the block is damaged"),
     }
 }
 
 /// The inode of the shared memory region that contains the bytes.
-fn memory(bytes: &Bytes) -> Option<u64> {
+fn region(bytes: &Bytes) -> Option<u64> {
     shared::place_of(bytes).map(|place| place.file.metadata().unwrap().ino())
 }
 
@@ -68,7 +68,7 @@ async fn blocks_of_every_shape_arrive_as_they_were() {
 #[tokio::test]
 async fn only_large_buffers_arrive_in_shared_memory() {
     let received = round_trip(&value(vec![bytes(LARGE - 1), bytes(LARGE)])).await;
-    let is_shared: Vec<_> = received.buffers.iter().map(|buffer| memory(buffer).is_some()).collect();
+    let is_shared: Vec<_> = received.buffers.iter().map(|buffer| region(buffer).is_some()).collect();
     assert_eq!(is_shared, [false, true]);
 }
 
@@ -76,14 +76,14 @@ async fn only_large_buffers_arrive_in_shared_memory() {
 async fn a_buffer_in_shared_memory_is_passed_on_without_a_copy() {
     let buffer = shared_bytes(LARGE);
     let received = round_trip(&value(vec![buffer.clone()])).await;
-    assert_eq!(memory(&received.buffers[0]), memory(&buffer));
+    assert_eq!(region(&received.buffers[0]), region(&buffer));
 }
 
 #[tokio::test]
 async fn a_small_slice_does_not_pin_its_region() {
     let buffer = shared_bytes(LARGE * 3);
     let received = round_trip(&value(vec![buffer.slice(LARGE..2 * LARGE)])).await;
-    assert_ne!(memory(&received.buffers[0]), memory(&buffer));
+    assert_ne!(region(&received.buffers[0]), region(&buffer));
 }
 
 #[tokio::test]
@@ -94,15 +94,15 @@ async fn excess_regions_are_copied_into_one() {
 
 #[tokio::test]
 async fn an_out_of_bounds_location_is_rejected() {
-    let (mut near, mut far) = sockets();
-    let mut memory = SharedWriter::create().unwrap();
-    memory.append(&bytes(100)).unwrap();
-    near.write_header(&(1_u32, vec![BufferPlace { buffer: 0, file: 0, offset: 1 }])).await.unwrap();
-    near.write_out().await.unwrap();
-    socket(&mut near).unwrap().send_next(Arc::new(memory.seal().unwrap()));
-    near.write_byte(0).await.unwrap();
+    let (mut local, mut remote) = sockets();
+    let mut region = SharedWriter::create().unwrap();
+    region.append(&bytes(100)).unwrap();
+    local.write_header(&(1_u32, vec![BufferPlace { buffer: 0, file: 0, offset: 1 }])).await.unwrap();
+    local.write_out().await.unwrap();
+    socket(&mut local).unwrap().send_next(Arc::new(region.seal().unwrap()));
+    local.write_byte(0).await.unwrap();
     let shape = BlockShape::of(&value(vec![bytes(100)]));
-    let error = read_block(&mut far, &shape, u64::MAX).await.err().unwrap();
+    let error = read_block(&mut remote, &shape, u64::MAX).await.err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
 }
 
@@ -128,27 +128,27 @@ async fn mesh(block: Encoded, shared_bytes_min: u64) -> (Mesh, tokio::sync::mpsc
 }
 
 /// The buffer that one node fetches from another one.
-async fn fetched(buffer: &Buffer, shared_bytes_min: u64) -> Bytes {
-    let (far, _far_events) = mesh(value(vec![buffer.0.clone()]), shared_bytes_min).await;
-    let (near, _near_events) = mesh(Encoded::default(), LARGE as u64).await;
-    near.join(&far.listen_addrs()[0]).await.unwrap();
+async fn fetch_buffer(buffer: &Buffer, shared_bytes_min: u64) -> Bytes {
+    let (remote, _remote_events) = mesh(value(vec![buffer.0.clone()]), shared_bytes_min).await;
+    let (local, _local_events) = mesh(Encoded::default(), LARGE as u64).await;
+    local.join(&remote.listen_addrs()[0]).await.unwrap();
     let mut found = None;
     let tasks = [TaskId::new(JobId(1), 1)];
     let mut on_block = |_, block| found = block;
-    let fetching = near.fetch(far.node(), &tasks, &mut on_block);
-    tokio::time::timeout(STALL, fetching).await.expect("the fetch stands still").unwrap();
+    let fetching = local.fetch(remote.node(), &tasks, &mut on_block);
+    tokio::time::timeout(STALL, fetching).await.expect("the fetch timed out").unwrap();
     found.unwrap().buffers.remove(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_of_one_host_read_a_written_buffer_in_the_same_memory() {
     let buffer = Buffer::written(|out| out.write_all(&vec![7; 1 << 20])).unwrap();
-    assert_eq!(memory(&fetched(&buffer, LARGE as u64).await), memory(&buffer.0));
+    assert_eq!(region(&fetch_buffer(&buffer, LARGE as u64).await), region(&buffer.0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_shares_nothing_sends_its_blocks_over_the_mesh() {
     let buffer = Buffer::from(vec![7; 1 << 20]);
-    let received = fetched(&buffer, u64::MAX).await;
-    assert_eq!((memory(&received), received == buffer.0), (None, true));
+    let received = fetch_buffer(&buffer, u64::MAX).await;
+    assert_eq!((region(&received), received == buffer.0), (None, true));
 }

@@ -24,14 +24,14 @@ fn buffer_places(bytes: &[u8]) {
 
 /// Reads a block with two buffers from a peer that sends this header, one file, and no other bytes of the block.
 async fn send_and_read(header: &[u8]) -> io::Result<ReceivedBlock> {
-    let (near, far) = UnixStream::pair()?;
-    let (mut peer, mut memory) = (FileSocket::new(far), SharedWriter::for_at_least(128)?);
-    memory.append_buffer(&[7; 128])?;
+    let (local, remote) = UnixStream::pair()?;
+    let (mut peer, mut writer) = (FileSocket::new(remote), SharedWriter::for_at_least(128)?);
+    writer.append_buffer(&[7; 128])?;
     peer.write_all(&[&(header.len() as u32).to_le_bytes(), header].concat()).await?;
-    peer.send_next(Arc::new(memory.seal()?));
+    peer.send_next(Arc::new(writer.seal()?));
     // The file's byte, and the checksum of no bytes.
     peer.write_all(&[0; 5]).await?;
     drop(peer);
     let shape = BlockShape::of(&Encoded { buffers: vec![vec![7; 64].into(); 2], ..Encoded::default() });
-    Blocks::on(BulkIo::Host(FileSocket::new(near)), STALL).read_value(&shape, BLOCK_BYTES_MAX).await
+    Blocks::over(BulkIo::Host(FileSocket::new(local)), STALL).read_value(&shape, BLOCK_BYTES_MAX).await
 }

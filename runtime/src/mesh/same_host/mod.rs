@@ -41,42 +41,43 @@ use super::shared::MeshShared;
 use crate::memory;
 use crate::os::proc;
 
-/// The time that the two processes have to connect.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for establishing the socket connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The listener's answer to the right token.
 const WELCOME: u8 = 1;
 
-/// A hash that is equal for processes with the same network namespace, user and memory cgroup.
+/// A hash that is equal for processes with the same network namespace, user and memory cgroup. Its serialized name is
+/// `mark`.
 pub(crate) type HostFingerprint = [u8; 32];
 
 /// The fingerprint of this process; `None` if `/proc` lacks the information.
-static OWN_FINGERPRINT: LazyLock<Option<HostFingerprint>> = LazyLock::new(|| {
+static LOCAL_FINGERPRINT: LazyLock<Option<HostFingerprint>> = LazyLock::new(|| {
     let boot = proc::boot_id()?;
     // Abstract names belong to a network namespace, and most containers have one of their own.
     let network = proc::network_namespace()?;
-    let mut mark = Sha256::new_with_prefix(boot);
-    mark.update(network.dev().to_le_bytes());
-    mark.update(network.ino().to_le_bytes());
-    mark.update(geteuid().as_raw().to_le_bytes());
+    let mut hasher = Sha256::new_with_prefix(boot);
+    hasher.update(network.dev().to_le_bytes());
+    hasher.update(network.ino().to_le_bytes());
+    hasher.update(geteuid().as_raw().to_le_bytes());
     // The kernel charges shared memory to the cgroup of the writer, so sharing across cgroups would let one consume the
     // other's limit.
     if let Some((device, inode)) = memory::limiting_cgroup() {
-        mark.update(device.to_le_bytes());
-        mark.update(inode.to_le_bytes());
+        hasher.update(device.to_le_bytes());
+        hasher.update(inode.to_le_bytes());
     }
-    Some(mark.finalize().into())
+    Some(hasher.finalize().into())
 });
 
 /// Requests a Unix socket from the peer of a mesh stream. `None` if the peer is on another host or the socket cannot be
 /// connected, in which case the stream remains usable.
-pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Option<Blocks>> {
-    let Some(mark) = *OWN_FINGERPRINT else { return Ok(None) };
-    mesh.write_header(&BlockRequest::SameHost { mark }).await?;
-    mesh.flush().await?;
-    let Some(invitation) = mesh.read_header::<Option<Invitation>>().await? else { return Ok(None) };
+pub(crate) async fn open(mesh_stream: &mut Blocks, stall_timeout: Duration) -> io::Result<Option<Blocks>> {
+    let Some(mark) = *LOCAL_FINGERPRINT else { return Ok(None) };
+    mesh_stream.write_header(&BlockRequest::SameHost { mark }).await?;
+    mesh_stream.flush().await?;
+    let Some(invitation) = mesh_stream.read_header::<Option<Invitation>>().await? else { return Ok(None) };
     match accept_invitation(&invitation).await {
-        Ok(socket) => Ok(Some(Blocks::on(BulkIo::Host(socket), stall))),
+        Ok(socket) => Ok(Some(Blocks::over(BulkIo::Host(socket), stall_timeout))),
         Err(error) => {
             tracing::debug!(%error, "no Unix socket to a node on this host; falling back to a mesh stream");
             Ok(None)
@@ -88,16 +89,16 @@ pub(crate) async fn open(mesh: &mut Blocks, stall: Duration) -> io::Result<Optio
 pub(crate) async fn serve(
     shared: &MeshShared,
     account: &PeerAccount,
-    mesh: &mut Blocks,
+    mesh_stream: &mut Blocks,
     mark: HostFingerprint,
 ) -> io::Result<()> {
-    let is_wanted = shared.limits.shared_bytes_min < u64::MAX;
+    let is_enabled = shared.limits.shared_bytes_min < u64::MAX;
     let permit = shared.pool.reserve_side_channel();
-    let (invitation, listener) = (is_wanted && permit.is_some()).then(|| invite(mark)).flatten().unzip();
-    mesh.write_header(&invitation).await?;
-    mesh.flush().await?;
+    let (invitation, listener) = (is_enabled && permit.is_some()).then(|| invite(mark)).flatten().unzip();
+    mesh_stream.write_header(&invitation).await?;
+    mesh_stream.flush().await?;
     let Some(listener) = listener else { return Ok(()) };
-    bulk::serve_side_channel(shared, account, mesh, async { listener.accept().await.map(BulkIo::Host) }).await
+    bulk::serve_side_channel(shared, account, mesh_stream, async { listener.accept().await.map(BulkIo::Host) }).await
 }
 
 /// The address and token of a single-use socket. Both are secret.
@@ -114,8 +115,8 @@ struct InvitedListener {
 }
 
 /// Listens for one process with this fingerprint; `None` if it is on another host, or if binding fails.
-fn invite(mark: HostFingerprint) -> Option<(Invitation, InvitedListener)> {
-    if *OWN_FINGERPRINT != Some(mark) {
+fn invite(fingerprint: HostFingerprint) -> Option<(Invitation, InvitedListener)> {
+    if *LOCAL_FINGERPRINT != Some(fingerprint) {
         return None;
     }
     let (name, token) = (rand::random(), rand::random());
@@ -132,14 +133,14 @@ fn listen(name: &[u8; 16]) -> io::Result<UnixListener> {
 impl InvitedListener {
     /// Accepts one connection and checks its token. There is no second attempt, so tokens cannot be brute-forced.
     async fn accept(self) -> io::Result<FileSocket> {
-        with_stall_timeout(OPENING_TIMEOUT, async {
+        with_stall_timeout(CONNECT_TIMEOUT, async {
             let (stream, _) = self.listener.accept().await?;
             check_user(&stream)?;
             let mut socket = FileSocket::new(stream);
             let mut token = [0; 32];
             socket.read_exact(&mut token).await?;
             if token != self.token {
-                return Err(refused("it does not have the token"));
+                return Err(refused("the peer sent a wrong token"));
             }
             socket.write_all(&[WELCOME]).await?;
             Ok(socket)
@@ -150,7 +151,7 @@ impl InvitedListener {
 
 /// Connects with the process that sent the invitation.
 async fn accept_invitation(invitation: &Invitation) -> io::Result<FileSocket> {
-    with_stall_timeout(OPENING_TIMEOUT, async {
+    with_stall_timeout(CONNECT_TIMEOUT, async {
         // Connecting to a Unix socket does not wait, since its queue is empty.
         let stream = StdUnixStream::connect_addr(&SocketAddr::from_abstract_name(invitation.name)?)?;
         stream.set_nonblocking(true)?;
@@ -160,7 +161,7 @@ async fn accept_invitation(invitation: &Invitation) -> io::Result<FileSocket> {
         socket.write_all(&invitation.token).await?;
         let mut answer = [0];
         socket.read_exact(&mut answer).await?;
-        if answer == [WELCOME] { Ok(socket) } else { Err(refused("it does not welcome this node")) }
+        if answer == [WELCOME] { Ok(socket) } else { Err(refused("the peer rejected the token")) }
     })
     .await
 }
@@ -168,7 +169,7 @@ async fn accept_invitation(invitation: &Invitation) -> io::Result<FileSocket> {
 /// Fails if the process at the other end belongs to another user.
 fn check_user(stream: &UnixStream) -> io::Result<()> {
     let is_same = stream.peer_cred()?.uid() == geteuid().as_raw();
-    if is_same { Ok(()) } else { Err(refused("it belongs to another user")) }
+    if is_same { Ok(()) } else { Err(refused("the peer belongs to another user")) }
 }
 
 fn refused(why: &'static str) -> io::Error {
@@ -181,21 +182,21 @@ mod tests {
 
     #[tokio::test]
     async fn the_invited_process_gets_a_socket() {
-        let (invitation, listener) = invite(OWN_FINGERPRINT.unwrap()).unwrap();
-        let (far, near) = tokio::join!(listener.accept(), accept_invitation(&invitation));
-        let (mut far, mut near) = (far.unwrap(), near.unwrap());
-        near.write_all(b"hello").await.unwrap();
+        let (invitation, listener) = invite(LOCAL_FINGERPRINT.unwrap()).unwrap();
+        let (responder, initiator) = tokio::join!(listener.accept(), accept_invitation(&invitation));
+        let (mut responder, mut initiator) = (responder.unwrap(), initiator.unwrap());
+        initiator.write_all(b"hello").await.unwrap();
         let mut read = [0; 5];
-        far.read_exact(&mut read).await.unwrap();
+        responder.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"hello");
     }
 
     #[tokio::test]
     async fn a_process_without_the_token_is_refused() {
-        let (invitation, listener) = invite(OWN_FINGERPRINT.unwrap()).unwrap();
+        let (invitation, listener) = invite(LOCAL_FINGERPRINT.unwrap()).unwrap();
         let guess = Invitation { token: [0; 32], ..invitation };
-        let (far, near) = tokio::join!(listener.accept(), accept_invitation(&guess));
-        assert!(far.is_err() && near.is_err());
+        let (responder, initiator) = tokio::join!(listener.accept(), accept_invitation(&guess));
+        assert!(responder.is_err() && initiator.is_err());
     }
 
     #[tokio::test]

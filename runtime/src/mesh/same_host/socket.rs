@@ -17,8 +17,8 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-/// The largest number of files that were received and not taken. A peer that sends more loses the socket.
-const FILES_WAITING_MAX: usize = 64;
+/// The maximum number of received descriptors that are not yet consumed. Exceeding it closes the socket.
+const PENDING_FILES_MAX: usize = 64;
 
 /// A connected socket.
 pub(crate) struct FileSocket {
@@ -54,7 +54,7 @@ fn receive(socket: impl AsFd, buf: &mut [u8], files: &mut VecDeque<File>) -> io:
             files.extend(sent.map(File::from));
         }
     }
-    if files.len() > FILES_WAITING_MAX {
+    if files.len() > PENDING_FILES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "too many file descriptors were sent"));
     }
     Ok(received.bytes)
@@ -126,19 +126,19 @@ mod tests {
 
     #[tokio::test]
     async fn files_arrive_in_order_with_the_bytes_around_them() {
-        let (near, far) = UnixStream::pair().unwrap();
-        let (mut near, mut far) = (FileSocket::new(near), FileSocket::new(far));
-        near.write_all(b"before ").await.unwrap();
+        let (sender, receiver) = UnixStream::pair().unwrap();
+        let (mut sender, mut receiver) = (FileSocket::new(sender), FileSocket::new(receiver));
+        sender.write_all(b"before ").await.unwrap();
         for text in ["one", "two"] {
-            near.send_next(file(text));
-            near.write_all(b"!").await.unwrap();
+            sender.send_next(file(text));
+            sender.write_all(b"!").await.unwrap();
         }
-        near.write_all(b" after").await.unwrap();
-        near.close().await.unwrap();
+        sender.write_all(b" after").await.unwrap();
+        sender.close().await.unwrap();
         let mut bytes = Vec::new();
-        far.read_to_end(&mut bytes).await.unwrap();
+        receiver.read_to_end(&mut bytes).await.unwrap();
         let mut texts = Vec::new();
-        while let Some(mut file) = far.take_file() {
+        while let Some(mut file) = receiver.take_file() {
             let mut text = String::new();
             file.read_to_string(&mut text).unwrap();
             texts.push(text);

@@ -20,8 +20,8 @@ const WORDS_MAX: usize = 32 * 1024;
 /// The size of a word in bytes.
 const WORD: usize = 8;
 /// The timeout for a thread's response. A descheduled thread responds later.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(20);
-/// The time between two checks of whether the copy is there.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(20);
+/// The interval of polling for the completed copy.
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The number of states that a request may have.
@@ -78,18 +78,18 @@ pub(super) fn install() -> Result<(), String> {
 fn try_install() -> Result<(), String> {
     let failed = || Err(format!("the profiler's signal handler cannot be installed: {}", io::Error::last_os_error()));
     // SAFETY: `sigaction` consists of numbers, for all of which 0 is valid.
-    let (mut before, mut ours): (libc::sigaction, libc::sigaction) = unsafe { (mem::zeroed(), mem::zeroed()) };
-    // SAFETY: without a new action, the call only writes the present one to `before`.
-    if unsafe { libc::sigaction(SIGNAL, ptr::null(), &raw mut before) } != 0 {
+    let (mut previous, mut action): (libc::sigaction, libc::sigaction) = unsafe { (mem::zeroed(), mem::zeroed()) };
+    // SAFETY: without a new action, the call only writes the present one to `previous`.
+    if unsafe { libc::sigaction(SIGNAL, ptr::null(), &raw mut previous) } != 0 {
         return failed();
     }
-    if before.sa_sigaction != libc::SIG_DFL && before.sa_sigaction != libc::SIG_IGN {
+    if previous.sa_sigaction != libc::SIG_DFL && previous.sa_sigaction != libc::SIG_IGN {
         return Err("the program handles SIGURG itself, by which stacks are sampled".to_owned());
     }
-    ours.sa_sigaction = copy_stack as *const () as libc::sighandler_t;
-    ours.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART | libc::SA_ONSTACK;
+    action.sa_sigaction = copy_stack as *const () as libc::sighandler_t;
+    action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART | libc::SA_ONSTACK;
     // SAFETY: the handler has the parameters that `SA_SIGINFO` demands, and may interrupt any code.
-    if unsafe { libc::sigaction(SIGNAL, &raw const ours, ptr::null_mut()) } != 0 {
+    if unsafe { libc::sigaction(SIGNAL, &raw const action, ptr::null_mut()) } != 0 {
         return failed();
     }
     Ok(())
@@ -98,19 +98,20 @@ fn try_install() -> Result<(), String> {
 /// Copies the part of a thread's stack that ends before the end of `stack`. `None` if the thread does not answer in
 /// time. The thread must not end meanwhile, and `stack` must lie on its stack.
 pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _only = ONE_AT_A_TIME.lock();
-    let number = (REQUEST.state.load(Ordering::Relaxed) / STATES + 1) * STATES;
+    static CAPTURE_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = CAPTURE_LOCK.lock();
+    let sequence = (REQUEST.state.load(Ordering::Relaxed) / STATES + 1) * STATES;
     REQUEST.thread.store(thread.into(), Ordering::Relaxed);
     REQUEST.start.store(stack.start, Ordering::Relaxed);
     REQUEST.end.store(stack.end, Ordering::Relaxed);
-    REQUEST.state.store(number + REQUESTED, Ordering::Release);
+    REQUEST.state.store(sequence + REQUESTED, Ordering::Release);
     // SAFETY: the call has no conditions. It fails if there is no such thread.
     let is_sent = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, SIGNAL) } == 0;
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
-    while REQUEST.state.load(Ordering::Acquire) != number + COPIED {
-        let withdraw =
-            || REQUEST.state.compare_exchange(number + REQUESTED, number, Ordering::AcqRel, Ordering::Acquire).is_ok();
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    while REQUEST.state.load(Ordering::Acquire) != sequence + COPIED {
+        let withdraw = || {
+            REQUEST.state.compare_exchange(sequence + REQUESTED, sequence, Ordering::AcqRel, Ordering::Acquire).is_ok()
+        };
         // A copy in progress finishes soon.
         if (!is_sent || Instant::now() >= deadline) && withdraw() {
             return None;
@@ -128,30 +129,30 @@ pub(super) fn copy(thread: i32, stack: Range<usize>) -> Option<StackCopy> {
 extern "C" fn copy_stack(_signal: libc::c_int, _info: *mut libc::siginfo_t, context: *mut libc::c_void) {
     let state = REQUEST.state.load(Ordering::Acquire);
     // SAFETY: the call has no conditions, and changes no `errno`, since it never fails.
-    let own = unsafe { libc::syscall(libc::SYS_gettid) };
-    let is_wanted = state % STATES == REQUESTED && REQUEST.thread.load(Ordering::Relaxed) == own;
-    let being_made = state - state % STATES + COPYING;
-    if !is_wanted || REQUEST.state.compare_exchange(state, being_made, Ordering::AcqRel, Ordering::Relaxed).is_err() {
+    let thread_id = unsafe { libc::syscall(libc::SYS_gettid) };
+    let is_requested = state % STATES == REQUESTED && REQUEST.thread.load(Ordering::Relaxed) == thread_id;
+    let copying = state - state % STATES + COPYING;
+    if !is_requested || REQUEST.state.compare_exchange(state, copying, Ordering::AcqRel, Ordering::Relaxed).is_err() {
         return;
     }
     // SAFETY: with `SA_SIGINFO` the system passes the state of the interrupted code in this form.
     let registers = unsafe { (*context.cast::<libc::ucontext_t>()).uc_mcontext.gregs };
     let values = [libc::REG_RIP, libc::REG_RSP, libc::REG_RBP].map(|register| registers[register as usize] as u64);
-    for (place, value) in REQUEST.registers.iter().zip(values) {
-        place.store(value, Ordering::Relaxed);
+    for (slot, value) in REQUEST.registers.iter().zip(values) {
+        slot.store(value, Ordering::Relaxed);
     }
     let (start, end) = (REQUEST.start.load(Ordering::Relaxed), REQUEST.end.load(Ordering::Relaxed));
     let from = values[1] as usize;
-    // The code may run on another stack for a while, of which nothing is known.
+    // The thread may be running on an alternate stack, whose bounds are unknown.
     let is_on_stack = (start..end).contains(&from) && from.is_multiple_of(WORD);
     let len = if is_on_stack { ((end - from) / WORD).min(WORDS_MAX) } else { 0 };
     let first = ptr::with_exposed_provenance::<u64>(from);
-    for (number, place) in REQUEST.words.iter().take(len).enumerate() {
+    for (index, slot) in REQUEST.words.iter().take(len).enumerate() {
         // SAFETY: the word lies between the stack pointer and an address that was on the same stack. All of that is
         // mapped for as long as the thread lives. Nobody else writes there while the thread is in this handler.
-        let word = unsafe { ptr::read_volatile(first.add(number)) };
-        place.store(word, Ordering::Relaxed);
+        let word = unsafe { ptr::read_volatile(first.add(index)) };
+        slot.store(word, Ordering::Relaxed);
     }
     REQUEST.len.store(len, Ordering::Relaxed);
-    REQUEST.state.store(being_made - COPYING + COPIED, Ordering::Release);
+    REQUEST.state.store(copying - COPYING + COPIED, Ordering::Release);
 }

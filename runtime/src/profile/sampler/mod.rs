@@ -12,7 +12,7 @@ use self::walk::StackWalker;
 pub(super) struct StackSampler(StackWalker);
 
 impl StackSampler {
-    /// Prepares this process for samples. The error is the reason why it cannot have any.
+    /// Installs the signal handler. The error explains why sampling is unavailable.
     pub(super) fn start() -> Result<StackSampler, String> {
         if crate::os::is_portable() {
             return Err(super::NO_SAMPLER.to_owned());
@@ -21,8 +21,8 @@ impl StackSampler {
         Ok(StackSampler(StackWalker::new()))
     }
 
-    /// The addresses of the calls on a thread's stack, the innermost first. `stack` are the addresses that belong to
-    /// its task. Empty if the thread does not answer at once. It must not end meanwhile.
+    /// The call addresses on a thread's stack, the innermost first. `stack` is the address range of its task's frames.
+    /// Empty if the thread does not respond in time. The thread must not exit meanwhile.
     pub(super) fn calls(&mut self, thread: i32, stack: Range<usize>) -> Vec<u64> {
         capture::copy(thread, stack).map_or_else(Vec::new, |copy| self.0.calls(&copy))
     }

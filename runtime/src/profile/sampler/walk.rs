@@ -67,7 +67,7 @@ fn module(path: &Path, addresses: Range<u64>) -> Option<Module<Vec<u8>>> {
     let file = object::File::parse(&content).ok()?;
     let lowest = file.segments().map(|segment| segment.address()).min()?;
     // The difference between the addresses here and those in the file.
-    let shift = addresses.start.checked_sub(lowest - lowest % PAGE_BYTES)?;
+    let load_bias = addresses.start.checked_sub(lowest - lowest % PAGE_BYTES)?;
     let range_of = |name: &str| {
         let section = file.section_by_name(name)?;
         Some(section.address()..section.address().checked_add(section.size())?)
@@ -82,7 +82,7 @@ fn module(path: &Path, addresses: Range<u64>) -> Option<Module<Vec<u8>>> {
         eh_frame_hdr: data_of(".eh_frame_hdr"),
         ..ExplicitModuleSectionInfo::default()
     };
-    Some(Module::new(path.display().to_string(), addresses, shift, sections))
+    Some(Module::new(path.display().to_string(), addresses, load_bias, sections))
 }
 
 #[cfg(test)]

@@ -139,30 +139,30 @@ impl BlockBuilder {
     /// Appends an encoded item.
     pub fn push(&mut self, item: &[u8]) -> Result<(), FailureCause> {
         self.bytes.extend_from_slice(item);
-        self.close(item.len())
+        self.finish_item(item.len())
     }
 
     /// Appends a pair of encoded values as one item.
     pub fn push_pair(&mut self, first: &[u8], second: &[u8]) -> Result<(), FailureCause> {
         self.bytes.extend_from_slice(first);
         self.bytes.extend_from_slice(second);
-        self.close(first.len() + second.len())
+        self.finish_item(first.len() + second.len())
     }
 
     /// Appends an item whose parts are encoded.
     pub fn push_parts(&mut self, parts: &[&[u8]]) -> Result<(), FailureCause> {
         parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
-        self.close(parts.iter().map(|part| part.len()).sum())
+        self.finish_item(parts.iter().map(|part| part.len()).sum())
     }
 
     /// Encodes an item and appends it.
     pub fn push_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), FailureCause> {
-        let before = self.bytes.len();
+        let start = self.bytes.len();
         encode_to(value, &mut self.bytes)?;
-        self.close(self.bytes.len() - before)
+        self.finish_item(self.bytes.len() - start)
     }
 
-    fn close(&mut self, len: usize) -> Result<(), FailureCause> {
+    fn finish_item(&mut self, len: usize) -> Result<(), FailureCause> {
         self.cancellation.stop_if_cancelled();
         let len = u32::try_from(len).map_err(|_| FailureCause::Codec {
             message: format!("an item of {len} bytes is too large: the limit is 4 GiB"),

@@ -35,19 +35,19 @@ pub enum Cell {
 
 /// A type mismatch while deserializing a [`Cell`], with the path of the offending field.
 #[derive(Debug)]
-pub struct Misfit {
+pub struct CellTypeError {
     path: Vec<String>,
     message: String,
 }
 
-impl Misfit {
-    fn under(mut self, field: &str) -> Misfit {
+impl CellTypeError {
+    fn in_field(mut self, field: &str) -> CellTypeError {
         self.path.insert(0, field.to_owned());
         self
     }
 }
 
-impl fmt::Display for Misfit {
+impl fmt::Display for CellTypeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.path.is_empty() {
             write!(f, "field {}: ", self.path.join("."))?;
@@ -56,11 +56,11 @@ impl fmt::Display for Misfit {
     }
 }
 
-impl std::error::Error for Misfit {}
+impl std::error::Error for CellTypeError {}
 
-impl serde::de::Error for Misfit {
-    fn custom<T: fmt::Display>(message: T) -> Misfit {
-        Misfit { path: Vec::new(), message: message.to_string() }
+impl serde::de::Error for CellTypeError {
+    fn custom<T: fmt::Display>(message: T) -> CellTypeError {
+        CellTypeError { path: Vec::new(), message: message.to_string() }
     }
 }
 
@@ -70,21 +70,21 @@ struct CellFields<'a> {
 }
 
 impl<'de, 'a: 'de> MapAccess<'de> for CellFields<'a> {
-    type Error = Misfit;
+    type Error = CellTypeError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Misfit> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, CellTypeError> {
         self.current = self.rest.next();
         let key = |(name, _): &'a (String, Cell)| seed.deserialize(StrDeserializer::new(name));
         self.current.map(key).transpose()
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Misfit> {
-        let (name, cell) = self.current.ok_or_else(|| Misfit::custom("a value without a name"))?;
-        seed.deserialize(cell).map_err(|misfit| misfit.under(name))
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, CellTypeError> {
+        let (name, cell) = self.current.ok_or_else(|| CellTypeError::custom("a value without a name"))?;
+        seed.deserialize(cell).map_err(|error| error.in_field(name))
     }
 }
 
-impl<'de, 'a: 'de> IntoDeserializer<'de, Misfit> for &'a Cell {
+impl<'de, 'a: 'de> IntoDeserializer<'de, CellTypeError> for &'a Cell {
     type Deserializer = &'a Cell;
 
     fn into_deserializer(self) -> &'a Cell {
@@ -95,7 +95,7 @@ impl<'de, 'a: 'de> IntoDeserializer<'de, Misfit> for &'a Cell {
 /// Generates methods that parse an untyped string as the requested numeric type.
 macro_rules! parsed {
     ($($method:ident $visit:ident $type:ty),*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CellTypeError> {
             match self {
                 Cell::Loose(text) => match text.parse::<$type>() {
                     Ok(value) => visitor.$visit(value),
@@ -108,9 +108,9 @@ macro_rules! parsed {
 }
 
 impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
-    type Error = Misfit;
+    type Error = CellTypeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CellTypeError> {
         match self {
             Cell::Null => visitor.visit_unit(),
             Cell::Bool(value) => visitor.visit_bool(*value),
@@ -124,7 +124,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
         }
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CellTypeError> {
         match self {
             Cell::Null => visitor.visit_none(),
             Cell::Loose(text) if text.is_empty() => visitor.visit_none(),
@@ -132,7 +132,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
         }
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CellTypeError> {
         match self {
             Cell::Loose(text) => match text.as_str() {
                 "true" | "True" | "1" => visitor.visit_bool(true),
@@ -143,7 +143,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Misfit> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CellTypeError> {
         match self {
             Cell::Bytes(bytes) => visitor.visit_seq(SeqDeserializer::new(bytes.iter().copied())),
             // A record may be read by the order of its fields, as in CSV files.
@@ -152,7 +152,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Misfit> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, CellTypeError> {
         self.deserialize_seq(visitor)
     }
 
@@ -161,11 +161,15 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
         _: &'static str,
         _: usize,
         visitor: V,
-    ) -> Result<V::Value, Misfit> {
+    ) -> Result<V::Value, CellTypeError> {
         self.deserialize_seq(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, Misfit> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, CellTypeError> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -174,7 +178,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Misfit> {
+    ) -> Result<V::Value, CellTypeError> {
         match self {
             Cell::Text(text) | Cell::Loose(text) => visitor.visit_enum(StrDeserializer::new(text)),
             Cell::Fields(fields) => {
@@ -201,8 +205,8 @@ impl<'de, 'a: 'de> Deserializer<'de> for &'a Cell {
 mod tests {
     use super::*;
 
-    fn taken<'a, T: Deserialize<'a>>(cell: &'a Cell) -> Result<T, String> {
-        T::deserialize(cell).map_err(|misfit| misfit.to_string())
+    fn deserialize_cell<'a, T: Deserialize<'a>>(cell: &'a Cell) -> Result<T, String> {
+        T::deserialize(cell).map_err(|error| error.to_string())
     }
 
     fn loose(text: &str) -> Cell {
@@ -246,21 +250,21 @@ mod tests {
             bytes: vec![1, 2],
             names: vec!["a".to_owned(), "b".to_owned()],
         };
-        assert_eq!(taken(&outer(Cell::Int(7))), Ok(expected(Some(7))));
-        assert_eq!(taken(&outer(loose("7"))), Ok(expected(Some(7))));
-        assert_eq!(taken(&outer(loose(""))), Ok(expected(None)));
-        let error = taken::<Outer>(&outer(Cell::Int(-1))).unwrap_err();
+        assert_eq!(deserialize_cell(&outer(Cell::Int(7))), Ok(expected(Some(7))));
+        assert_eq!(deserialize_cell(&outer(loose("7"))), Ok(expected(Some(7))));
+        assert_eq!(deserialize_cell(&outer(loose(""))), Ok(expected(None)));
+        let error = deserialize_cell::<Outer>(&outer(Cell::Int(-1))).unwrap_err();
         assert_eq!(error, "field inner.at: invalid value: integer `-1`, expected u8");
-        let error = taken::<Outer>(&outer(loose("x"))).unwrap_err();
+        let error = deserialize_cell::<Outer>(&outer(loose("x"))).unwrap_err();
         assert_eq!(error, "field inner.at: invalid type: string \"x\", expected u8");
     }
 
     #[test]
     fn untyped_strings_parse_as_the_requested_type() {
-        assert_eq!(taken(&loose("-1.5")), Ok(-1.5));
-        assert_eq!(taken(&loose("True")), Ok(true));
-        assert_eq!(taken(&loose("12")), Ok("12".to_owned()));
+        assert_eq!(deserialize_cell(&loose("-1.5")), Ok(-1.5));
+        assert_eq!(deserialize_cell(&loose("True")), Ok(true));
+        assert_eq!(deserialize_cell(&loose("12")), Ok("12".to_owned()));
         let row = Cell::Fields(vec![("a".to_owned(), loose("1")), ("b".to_owned(), loose("x"))]);
-        assert_eq!(taken(&row), Ok((1_u32, "x".to_owned())));
+        assert_eq!(deserialize_cell(&row), Ok((1_u32, "x".to_owned())));
     }
 }

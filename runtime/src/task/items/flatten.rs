@@ -82,11 +82,11 @@ struct ListSerializer<'a> {
 impl ListSerializer<'_> {
     fn element<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
         self.scratch.clear();
-        self.pair_element(element)
+        self.append_and_push(element)
     }
 
     /// Appends the element to the scratch buffer, and pushes the buffer to the next sink.
-    fn pair_element<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
+    fn append_and_push<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
         encode_to(element, self.scratch).map_err(|cause| FlattenError::Stop(cause.into()))?;
         (self.push)(self.scratch).map_err(FlattenError::Stop)
     }
@@ -129,7 +129,7 @@ impl SerializeMap for ListSerializer<'_> {
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), FlattenError> {
-        self.pair_element(value)
+        self.append_and_push(value)
     }
 
     fn end(self) -> Result<(), FlattenError> {
@@ -137,7 +137,7 @@ impl SerializeMap for ListSerializer<'_> {
     }
 }
 
-macro_rules! no_list {
+macro_rules! reject_scalars {
     ($($method:ident($ty:ty)),*) => {
         $(fn $method(self, _: $ty) -> Result<(), FlattenError> {
             Err(not_a_list())
@@ -160,7 +160,7 @@ impl Serializer for ListSerializer<'_> {
     type SerializeStruct = Impossible<(), FlattenError>;
     type SerializeStructVariant = Impossible<(), FlattenError>;
 
-    no_list!(
+    reject_scalars!(
         serialize_bool(bool),
         serialize_i8(i8),
         serialize_i16(i16),

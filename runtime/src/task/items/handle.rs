@@ -18,7 +18,7 @@ use crate::value::{CodecError, Data, Encoded, Value};
 /// Marks a parameter in a [`TaskFn`]'s type that is taken by reference.
 pub struct Ref<U: ?Sized>(PhantomData<fn(&U)>);
 
-/// A parameter of a closure: a type stands for itself, and [`Ref`] for a reference to a type.
+/// A closure parameter: a plain type is taken by value, and [`Ref`] by reference.
 pub trait Param: 'static {
     /// The type of the value that a caller gives, and of an item.
     type Item: Data;
@@ -143,7 +143,7 @@ impl<P, R> PlainFn<P, R> {
         Ok(FnRef { kind: self.def.kind(), captures: self.captures.clone()? })
     }
 
-    fn begin<T>(&self) -> Call<T> {
+    fn call_with_captures<T>(&self) -> Call<T> {
         Call::new(self.def).arg::<Captures>(Captures(self.captures.clone()))
     }
 }
@@ -182,14 +182,14 @@ macro_rules! call {
         impl<$($param: Param,)* R: Data> PlainFn<($($param,)*), R> {
             /// A call of the closure as one task.
             pub fn call(&self, $($arg: impl IntoArg<$param::Item>),*) -> Call<R> {
-                self.begin()$(.arg::<$param::Item>($arg))*
+                self.call_with_captures()$(.arg::<$param::Item>($arg))*
             }
         }
 
         impl<$($param: Param,)* T: Data, E: Into<Box<dyn Error + Send + Sync>>> TaskFn<($($param,)*), Result<T, E>> {
             /// A call of the closure as one task, which fails if the closure returns an error.
             pub fn call(&self, $($arg: impl IntoArg<$param::Item>),*) -> Call<T> {
-                self.begin()$(.arg::<$param::Item>($arg))*
+                self.call_with_captures()$(.arg::<$param::Item>($arg))*
             }
         }
     };
@@ -222,7 +222,7 @@ impl<R> Outcome<R> {
     }
 }
 
-/// Makes an output of a `Result<T, E>`.
+/// Converts a `Result<T, E>` into a task output.
 pub trait OutcomeResult {
     /// The output, or the failure.
     fn output(&self) -> Result<Value, FailureCause>;
@@ -234,7 +234,7 @@ impl<T: Data, E: Into<Box<dyn Error + Send + Sync>>> OutcomeResult for &&Outcome
     }
 }
 
-/// Makes an output of a plain value.
+/// Converts any other value into a task output.
 pub trait OutcomePlain {
     /// The output.
     fn output(&self) -> Result<Value, FailureCause>;
@@ -246,9 +246,9 @@ impl<T: Data> OutcomePlain for &Outcome<T> {
     }
 }
 
-/// Refuses a value that cannot be a task's output, such as an iterator.
+/// Rejects a value that cannot be a task's output, such as an iterator.
 pub trait OutcomeNone {
-    /// The error that says so.
+    /// Always an error, which names the type.
     fn output(&self) -> Result<Value, FailureCause>;
 }
 

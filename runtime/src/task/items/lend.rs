@@ -1,4 +1,5 @@
-//! Closures whose results borrow from their item: `|line: &str| -> impl Iterator<Item = &str> { .. }`.
+//! Borrowing (lending) closures, whose results borrow from their item:
+//! `|line: &str| -> impl Iterator<Item = &str> { .. }`.
 //!
 //! Items outlive their step, so a borrowed result cannot be one. But the next step can consume it immediately, so that,
 //! for example, a line's words are counted without copying. `task!` turns such a closure into a function, since only a
@@ -14,7 +15,7 @@ use std::marker::PhantomData;
 use starling_core::failure::FailureCause;
 
 use super::block::{Buckets, encode_to};
-use super::shape::{HasFlatMap, HasKey, HasMap, HasOrder, Look, PartitionSink, captures, topk_sink};
+use super::shape::{ApplyRef, HasFlatMap, HasKey, HasMap, HasOrder, PartitionSink, captures, topk_sink};
 use super::sink::{AnySink, Sink, Stop, mismatch};
 use super::{AnyKey, ItemFns, ItemType, Key, KeyFns, Through, TopK};
 use crate::executor::Cancellation;
@@ -22,14 +23,14 @@ use crate::value::{Data, Encoded};
 
 /// A string as a `&U`, if `U` is `str`.
 pub(super) fn str_as<U: ?Sized + 'static>(text: &str) -> Option<&U> {
-    let same: fn(&str) -> &str = |text| text;
-    (&same as &dyn Any).downcast_ref::<fn(&str) -> &U>().map(|same| same(text))
+    let identity: fn(&str) -> &str = |text| text;
+    (&identity as &dyn Any).downcast_ref::<fn(&str) -> &U>().map(|identity| identity(text))
 }
 
 /// A `&U` as a string, if `U` is `str`.
 fn downcast_str<U: ?Sized + 'static>(item: &U) -> Option<&str> {
-    let same: fn(&str) -> &str = |text| text;
-    (&same as &dyn Any).downcast_ref::<fn(&U) -> &str>().map(|same| same(item))
+    let identity: fn(&str) -> &str = |text| text;
+    (&identity as &dyn Any).downcast_ref::<fn(&U) -> &str>().map(|identity| identity(item))
 }
 
 /// A string as a `&U`, or an error that names the expected type.
@@ -37,7 +38,7 @@ pub(super) fn try_str_as<U: ?Sized + 'static>(text: &str) -> Result<&U, Stop> {
     str_as(text).ok_or_else(|| mismatch::<str>(std::any::type_name::<U>()).into())
 }
 
-/// Gives a borrowed item to a sink of its type.
+/// Pushes a borrowed item to a sink of its owned type.
 fn push_borrowed<V: ToOwned + ?Sized + 'static>(next: &mut dyn Sink<V::Owned>, item: &V) -> Result<(), Stop> {
     match downcast_str(item) {
         Some(text) => next.push_str(text),
@@ -59,7 +60,7 @@ impl<V: ToOwned + ?Sized> IntoIterator for Lends<V> {
 }
 
 /// A function of captures and an item that yields items borrowed from either.
-pub trait GivesMany<'a, C, U: ?Sized, V: ?Sized + 'a>: 'static {
+pub trait BorrowingIterFn<'a, C, U: ?Sized, V: ?Sized + 'a>: 'static {
     /// The type that the function returns.
     type Many: IntoIterator<Item = &'a V>;
 
@@ -67,7 +68,7 @@ pub trait GivesMany<'a, C, U: ?Sized, V: ?Sized + 'a>: 'static {
     fn give(&self, captures: &'a C, item: &'a U) -> Self::Many;
 }
 
-impl<'a, C: 'a, U: ?Sized + 'a, V: ?Sized + 'a, F, I> GivesMany<'a, C, U, V> for F
+impl<'a, C: 'a, U: ?Sized + 'a, V: ?Sized + 'a, F, I> BorrowingIterFn<'a, C, U, V> for F
 where
     F: Fn(&'a C, &'a U) -> I + 'static,
     I: IntoIterator<Item = &'a V>,
@@ -80,23 +81,23 @@ where
 }
 
 /// A function that yields borrowed items. Type parameters: captures, input item, output item, function.
-pub struct Many<C, U: ?Sized, V: ?Sized, F> {
+pub struct BorrowedIterShape<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
     types: PhantomData<fn(C, &U, &V)>,
 }
 
 /// The shape of `|item: &U| -> impl Iterator<Item = &V> ...`.
-pub fn lends_many<C, U, V, F>(f: F) -> Many<C, U, V, F>
+pub fn lends_many<C, U, V, F>(f: F) -> BorrowedIterShape<C, U, V, F>
 where
     U: ?Sized,
     V: ?Sized,
-    F: for<'a> GivesMany<'a, C, U, V>,
+    F: for<'a> BorrowingIterFn<'a, C, U, V>,
 {
-    Many { f, types: PhantomData }
+    BorrowedIterShape { f, types: PhantomData }
 }
 
-impl<C, U, V, F> Many<C, U, V, F>
+impl<C, U, V, F> BorrowedIterShape<C, U, V, F>
 where
     U: ToOwned<Owned: Data> + ?Sized,
     V: ?Sized + 'static,
@@ -119,9 +120,9 @@ impl<C, U, V, F> BorrowedFlatMapSink<C, U, V, F>
 where
     U: ?Sized,
     V: ToOwned<Owned: 'static> + ?Sized + 'static,
-    F: for<'a> GivesMany<'a, C, U, V>,
+    F: for<'a> BorrowingIterFn<'a, C, U, V>,
 {
-    fn look(&mut self, item: &U) -> Result<(), Stop> {
+    fn push_ref(&mut self, item: &U) -> Result<(), Stop> {
         let (next, cancellation) = (&mut *self.next, &self.cancellation);
         self.f.give(&self.captures, item).into_iter().try_for_each(|item| {
             cancellation.stop_if_cancelled();
@@ -135,14 +136,14 @@ where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
     V: ToOwned<Owned: 'static> + ?Sized + 'static,
-    F: for<'a> GivesMany<'a, C, U, V>,
+    F: for<'a> BorrowingIterFn<'a, C, U, V>,
 {
     fn push(&mut self, item: U::Owned) -> Result<(), Stop> {
-        self.look(item.borrow())
+        self.push_ref(item.borrow())
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        self.look(try_str_as(text)?)
+        self.push_ref(try_str_as(text)?)
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -150,12 +151,12 @@ where
     }
 }
 
-impl<C, U, V, F> HasFlatMap for Many<C, U, V, F>
+impl<C, U, V, F> HasFlatMap for BorrowedIterShape<C, U, V, F>
 where
     C: Data,
     U: ToOwned<Owned: Data> + ?Sized + 'static,
     V: ToOwned<Owned: Data> + ?Sized + 'static,
-    F: for<'a> GivesMany<'a, C, U, V> + Copy + Send + Sync,
+    F: for<'a> BorrowingIterFn<'a, C, U, V> + Copy + Send + Sync,
 {
     fn flat_map(&self) -> Option<Through> {
         let f = self.f;
@@ -173,23 +174,23 @@ where
 }
 
 /// A function that returns a reference into its item. Type parameters: captures, item, referent, function.
-pub struct One<C, U: ?Sized, V: ?Sized, F> {
+pub struct BorrowedRefShape<C, U: ?Sized, V: ?Sized, F> {
     f: F,
     #[allow(clippy::type_complexity)] // The doc comment names the types.
     types: PhantomData<fn(C, &U, &V)>,
 }
 
 /// The shape of `|item: &U| -> &V ...`.
-pub fn lends_one<C, U, V, F>(f: F) -> One<C, U, V, F>
+pub fn lends_one<C, U, V, F>(f: F) -> BorrowedRefShape<C, U, V, F>
 where
     U: ?Sized,
     V: ?Sized,
     F: for<'a> Fn(&'a C, &'a U) -> &'a V,
 {
-    One { f, types: PhantomData }
+    BorrowedRefShape { f, types: PhantomData }
 }
 
-impl<C, U, V, F> One<C, U, V, F>
+impl<C, U, V, F> BorrowedRefShape<C, U, V, F>
 where
     U: ToOwned<Owned: Data> + ?Sized,
     V: ToOwned<Owned: 'static> + ?Sized,
@@ -208,7 +209,7 @@ struct BorrowingClosure<C, U: ?Sized, V: ?Sized, F> {
     types: PhantomData<fn(&U) -> V>,
 }
 
-impl<C, U, V, F> Look<U::Owned, V::Owned> for BorrowingClosure<C, U, V, F>
+impl<C, U, V, F> ApplyRef<U::Owned, V::Owned> for BorrowingClosure<C, U, V, F>
 where
     C: 'static,
     U: ToOwned + ?Sized + 'static,
@@ -225,7 +226,7 @@ where
 }
 
 struct BorrowedMapSink<C, U: ?Sized, V: ToOwned<Owned: 'static> + ?Sized, F> {
-    lent: BorrowingClosure<C, U, V, F>,
+    closure: BorrowingClosure<C, U, V, F>,
     next: Box<dyn Sink<V::Owned>>,
 }
 
@@ -237,11 +238,11 @@ where
     F: for<'a> Fn(&'a C, &'a U) -> &'a V + 'static,
 {
     fn push(&mut self, item: U::Owned) -> Result<(), Stop> {
-        push_borrowed(&mut *self.next, (self.lent.f)(&self.lent.captures, item.borrow()))
+        push_borrowed(&mut *self.next, (self.closure.f)(&self.closure.captures, item.borrow()))
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        push_borrowed(&mut *self.next, (self.lent.f)(&self.lent.captures, try_str_as(text)?))
+        push_borrowed(&mut *self.next, (self.closure.f)(&self.closure.captures, try_str_as(text)?))
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -249,7 +250,7 @@ where
     }
 }
 
-impl<C, U, V, F> One<C, U, V, F>
+impl<C, U, V, F> BorrowedRefShape<C, U, V, F>
 where
     C: Data,
     U: ?Sized,
@@ -261,7 +262,7 @@ where
     }
 }
 
-impl<C, U, V, F> HasMap for One<C, U, V, F>
+impl<C, U, V, F> HasMap for BorrowedRefShape<C, U, V, F>
 where
     C: Data,
     U: ToOwned<Owned: Data> + ?Sized + 'static,
@@ -272,7 +273,7 @@ where
         let f = self.f;
         Some(Through {
             open: Box::new(move |encoded, next| {
-                Ok(AnySink::new::<U::Owned>(BorrowedMapSink { lent: Self::open(f, encoded)?, next: next.typed()? }))
+                Ok(AnySink::new::<U::Owned>(BorrowedMapSink { closure: Self::open(f, encoded)?, next: next.typed()? }))
             }),
             takes: ItemType::of::<U::Owned>(),
             gives: ItemType::of::<V::Owned>(),
@@ -280,7 +281,7 @@ where
     }
 }
 
-impl<C, U, V, F> HasKey for One<C, U, V, F>
+impl<C, U, V, F> HasKey for BorrowedRefShape<C, U, V, F>
 where
     C: Data,
     U: ToOwned<Owned: Data> + ?Sized + 'static,
@@ -290,8 +291,8 @@ where
     fn key(&self) -> Option<KeyFns> {
         let f = self.f;
         let key = move |encoded: &Encoded| -> Result<Key<U::Owned>, FailureCause> {
-            let lent = Self::open(f, encoded)?;
-            Ok(Box::new(move |item, bytes| encode_to((lent.f)(&lent.captures, item.borrow()), bytes)))
+            let closure = Self::open(f, encoded)?;
+            Ok(Box::new(move |item, bytes| encode_to((closure.f)(&closure.captures, item.borrow()), bytes)))
         };
         Some(KeyFns {
             extract: Box::new(move |encoded| Ok(AnyKey::new(key(encoded)?))),
@@ -300,7 +301,7 @@ where
     }
 }
 
-impl<C, U, V, F> HasOrder for One<C, U, V, F>
+impl<C, U, V, F> HasOrder for BorrowedRefShape<C, U, V, F>
 where
     C: Data,
     U: ToOwned<Owned: Data> + ?Sized + 'static,

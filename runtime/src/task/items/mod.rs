@@ -2,7 +2,8 @@
 //!
 //! A collection task is one function for all item types: it receives closure ids and looks up their [`ItemFns`]. Each
 //! of these builds one stage of a push-based pipeline of sinks (`sink`), in which only adjacent stages share a type.
-//! `task!` generates the functions (`shape`) and returns a typed handle, [`TaskFn`].
+//! `task!` generates the functions (`shape`) and returns a typed handle, [`TaskFn`]. A stage that transforms items is a
+//! [`Through`], and [`Makes`] is the `Result` of building a stage.
 
 mod block;
 mod cell;
@@ -21,19 +22,23 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+// The aliases are the names under which `starling::__private` exports these items.
 pub use block::{BlockBuilder, Bucket, Buckets, ItemBlock, Items, decode, encode_to};
-pub use cell::{Cell, Misfit};
+pub use cell::{Cell, CellTypeError as Misfit};
 pub use handle::{
     FnRef, Outcome, OutcomeNone, OutcomePlain, OutcomeResult, Param, Params, PlainFn, Ref, TaskClosure, TaskFn, never,
 };
 pub use item_type::{Gate, ItemType};
-pub use lend::{GivesMany, Lends, Many, NoOutput, One, lends_many, lends_one};
+pub use lend::{
+    BorrowedIterShape as Many, BorrowedRefShape as One, BorrowingIterFn as GivesMany, Lends, NoOutput, lends_many,
+    lends_one,
+};
 pub use per_partition::{HasPartitions, HasReduce, HasRemove, LacksPartitions, LacksReduce, LacksRemove};
 pub use record::{Content, Record, RecordPlace, StoredRecord};
 pub use shape::{
-    Apply, ByRef, ByValue, FoldShape, HasFilter, HasFlatMap, HasFold, HasKey, HasMap, HasOrder, HasTryMap, LacksFilter,
-    LacksFlatMap, LacksFold, LacksKey, LacksMap, LacksOrder, LacksTryMap, Look, Make, Shape, Step, by_ref, by_value,
-    fold_by_ref, fold_by_value,
+    Apply, ApplyRef as Look, ByRef, ByValue, ClosureFactory as Make, FoldShape, FoldStep as Step, HasFilter,
+    HasFlatMap, HasFold, HasKey, HasMap, HasOrder, HasTryMap, LacksFilter, LacksFlatMap, LacksFold, LacksKey, LacksMap,
+    LacksOrder, LacksTryMap, Shape, by_ref, by_value, fold_by_ref, fold_by_value,
 };
 pub use sink::{AnySink, Collect, Count, Frequencies, PairSink, RawSink, Row, Sink, Stop, misfit, row_fields};
 pub use table::{Counts, KeyTable, bucket_of, key_hash};

@@ -2,7 +2,7 @@
 
 use starling_core::failure::FailureCause;
 
-use super::shape::{Apply, Look, Make, Shape, capability, captures};
+use super::shape::{Apply, ApplyRef, ClosureFactory, Shape, capability, captures};
 use super::sink::{AnySink, Sink, Stop};
 use super::{Buckets, ItemType, Through};
 use crate::executor::Cancellation;
@@ -26,7 +26,7 @@ struct WholePartitionSink<W, X, R, I> {
     f: W,
     items: Vec<X>,
     next: Box<dyn Sink<I>>,
-    /// Gives the closure's result to the next sink.
+    /// Pushes the closure's result to the next sink.
     emit: fn(R, &mut dyn Sink<I>) -> Result<(), Stop>,
 }
 
@@ -58,7 +58,7 @@ where
     X: Data,
     R: IntoIterator<Item: Data> + 'static,
     W: Apply<Vec<X>, R>,
-    M: Make<C, W>,
+    M: ClosureFactory<C, W>,
 {
     fn partitions(&self) -> Option<Through> {
         let make = self.make.clone();
@@ -80,7 +80,7 @@ where
     }
 }
 
-impl<C: Data, X: Data, R: Data, W: Apply<Vec<X>, R>, M: Make<C, W>> HasReduce for Shape<C, Vec<X>, R, W, M> {
+impl<C: Data, X: Data, R: Data, W: Apply<Vec<X>, R>, M: ClosureFactory<C, W>> HasReduce for Shape<C, Vec<X>, R, W, M> {
     fn reduce(&self) -> Option<Through> {
         let make = self.make.clone();
         Some(Through {
@@ -100,7 +100,7 @@ struct RemoveSink<W, A> {
     next: Box<dyn Sink<A>>,
 }
 
-impl<A: 'static, W: Look<A, bool>> Sink<A> for RemoveSink<W, A> {
+impl<A: 'static, W: ApplyRef<A, bool>> Sink<A> for RemoveSink<W, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         if self.f.look(&item) { Ok(()) } else { self.next.push(item) }
     }
@@ -110,7 +110,7 @@ impl<A: 'static, W: Look<A, bool>> Sink<A> for RemoveSink<W, A> {
     }
 }
 
-impl<C: Data, A: Data, W: Look<A, bool>, M: Make<C, W>> HasRemove for Shape<C, A, bool, W, M> {
+impl<C: Data, A: Data, W: ApplyRef<A, bool>, M: ClosureFactory<C, W>> HasRemove for Shape<C, A, bool, W, M> {
     fn remove(&self) -> Option<Through> {
         let make = self.make.clone();
         Some(Through {

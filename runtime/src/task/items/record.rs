@@ -86,14 +86,15 @@ impl Record<'_> {
                 Content::Cell(cell) => A::deserialize(cell).map_err(|error| error.to_string()),
             };
         }
-        let taken = match self.content {
+        let result = match self.content {
             Content::Json(text) => json_result(text).map_err(|error| format_json_error(&error)),
             Content::Cell(cell) => A::deserialize(ResultDeserializer(Ok(cell))).map_err(|error| error.to_string()),
         };
-        taken.or_else(|message| {
+        result.or_else(|message| {
             let message = format!("{}, {}: {message}", self.path, self.place);
-            let bad: ResultDeserializer<StringDeserializer<serde::de::value::Error>> = ResultDeserializer(Err(message));
-            A::deserialize(bad).map_err(|error| error.to_string())
+            let invalid: ResultDeserializer<StringDeserializer<serde::de::value::Error>> =
+                ResultDeserializer(Err(message));
+            A::deserialize(invalid).map_err(|error| error.to_string())
         })
     }
 

@@ -3,11 +3,11 @@
 use starling_core::failure::FailureCause;
 
 use super::block::{BlockBuilder, Bucket, Buckets, ItemBlock};
-use super::shape::{Step, fold_item};
+use super::shape::{FoldStep, fold_item};
 use super::sink::{Sink, Stop};
 use crate::value::Data;
 
-/// Keeps the state after each item. The output has the states, and in a bucket of its own the last one.
+/// Emits the state after each item. The output has two buckets: all states, and the last one.
 pub(super) struct ScanSink<W, S> {
     f: W,
     state: Option<S>,
@@ -15,17 +15,17 @@ pub(super) struct ScanSink<W, S> {
 }
 
 impl<W, S: Data> ScanSink<W, S> {
-    /// Begins with `state`, which is kept as the first of the states if `keeps_zero` is true.
-    pub(super) fn new(f: W, state: Option<S>, keeps_zero: bool) -> Result<ScanSink<W, S>, FailureCause> {
+    /// Starts from `state`, which is also emitted if `emits_zero` is true.
+    pub(super) fn new(f: W, state: Option<S>, emits_zero: bool) -> Result<ScanSink<W, S>, FailureCause> {
         let mut states = BlockBuilder::default();
-        if keeps_zero && let Some(state) = &state {
+        if emits_zero && let Some(state) = &state {
             states.push_value(state)?;
         }
         Ok(ScanSink { f, state, states })
     }
 }
 
-impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for ScanSink<W, S> {
+impl<S: Data, A: Data, W: FoldStep<S, A>> Sink<A> for ScanSink<W, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         let state = fold_item(&self.f, self.state.take(), item)?;
         self.states.push_value(&state)?;

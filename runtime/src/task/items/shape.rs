@@ -59,15 +59,15 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Apply<U::Owned,
 }
 
 /// A closure of one parameter that takes its item by reference.
-pub trait Look<A, R>: 'static {
-    /// The closure's result.
+pub trait ApplyRef<A, R>: 'static {
+    /// Applies the closure to a borrowed item.
     fn look(&self, item: &A) -> R;
 
     /// The closure's result for a string. Fails if items are not strings.
     fn look_str(&self, text: &str) -> Result<R, Stop>;
 }
 
-impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Look<U::Owned, R> for ByRef<U, F> {
+impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> ApplyRef<U::Owned, R> for ByRef<U, F> {
     fn look(&self, item: &U::Owned) -> R {
         (self.0)(item.borrow())
     }
@@ -78,7 +78,7 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Look<U::Owned, 
 }
 
 /// A closure of two parameters, as a step of a fold.
-pub trait Step<S, A>: 'static {
+pub trait FoldStep<S, A>: 'static {
     /// The state after the item.
     fn step(&self, state: S, item: A) -> S;
 
@@ -86,7 +86,7 @@ pub trait Step<S, A>: 'static {
     fn step_str(&self, state: S, text: &str) -> Result<S, Stop>;
 }
 
-impl<S, A: 'static, F: Fn(S, A) -> S + 'static> Step<S, A> for ByValue<F> {
+impl<S, A: 'static, F: Fn(S, A) -> S + 'static> FoldStep<S, A> for ByValue<F> {
     fn step(&self, state: S, item: A) -> S {
         (self.0)(state, item)
     }
@@ -96,7 +96,7 @@ impl<S, A: 'static, F: Fn(S, A) -> S + 'static> Step<S, A> for ByValue<F> {
     }
 }
 
-impl<S, U: ToOwned + ?Sized + 'static, F: Fn(S, &U) -> S + 'static> Step<S, U::Owned> for ByRef<U, F> {
+impl<S, U: ToOwned + ?Sized + 'static, F: Fn(S, &U) -> S + 'static> FoldStep<S, U::Owned> for ByRef<U, F> {
     fn step(&self, state: S, item: U::Owned) -> S {
         (self.0)(state, item.borrow())
     }
@@ -107,9 +107,9 @@ impl<S, U: ToOwned + ?Sized + 'static, F: Fn(S, &U) -> S + 'static> Step<S, U::O
 }
 
 /// A factory that rebuilds a closure from its captures.
-pub trait Make<C, W>: Fn(C) -> W + Clone + Send + Sync + 'static {}
+pub trait ClosureFactory<C, W>: Fn(C) -> W + Clone + Send + Sync + 'static {}
 
-impl<C, W, M: Fn(C) -> W + Clone + Send + Sync + 'static> Make<C, W> for M {}
+impl<C, W, M: Fn(C) -> W + Clone + Send + Sync + 'static> ClosureFactory<C, W> for M {}
 
 /// The signature of a unary closure. Type parameters: captures, item, result, closure, factory.
 pub struct Shape<C, A, R, W, M> {
@@ -118,26 +118,26 @@ pub struct Shape<C, A, R, W, M> {
 }
 
 /// The shape of `|item: A| ...`.
-pub fn by_value<C, A, R, F, M>(make: M) -> Shape<C, A, R, ByValue<F>, impl Make<C, ByValue<F>>>
+pub fn by_value<C, A, R, F, M>(make: M) -> Shape<C, A, R, ByValue<F>, impl ClosureFactory<C, ByValue<F>>>
 where
     F: Fn(A) -> R + 'static,
-    M: Make<C, F>,
+    M: ClosureFactory<C, F>,
 {
     Shape { make: move |captures| ByValue(make(captures)), types: PhantomData }
 }
 
 /// The shape of `|item: &U| ...`.
 #[allow(clippy::type_complexity)] // Only `task!` sees it.
-pub fn by_ref<C, U, R, F, M>(make: M) -> Shape<C, U::Owned, R, ByRef<U, F>, impl Make<C, ByRef<U, F>>>
+pub fn by_ref<C, U, R, F, M>(make: M) -> Shape<C, U::Owned, R, ByRef<U, F>, impl ClosureFactory<C, ByRef<U, F>>>
 where
     U: ToOwned + ?Sized + 'static,
     F: Fn(&U) -> R + 'static,
-    M: Make<C, F>,
+    M: ClosureFactory<C, F>,
 {
     Shape { make: move |captures| ByRef(make(captures), PhantomData), types: PhantomData }
 }
 
-impl<C: Data, A: Data, R: 'static, W: 'static, M: Make<C, W>> Shape<C, A, R, W, M> {
+impl<C: Data, A: Data, R: 'static, W: 'static, M: ClosureFactory<C, W>> Shape<C, A, R, W, M> {
     /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<A, R>()
@@ -217,7 +217,7 @@ impl<A: 'static, R: 'static, W: Apply<A, R>> Sink<A> for MapSink<W, R> {
     }
 }
 
-impl<C: Data, A: Data, R: Data, W: Apply<A, R>, M: Make<C, W>> HasMap for Shape<C, A, R, W, M> {
+impl<C: Data, A: Data, R: Data, W: Apply<A, R>, M: ClosureFactory<C, W>> HasMap for Shape<C, A, R, W, M> {
     fn map(&self) -> Option<Through> {
         let make = self.make.clone();
         Some(Through {
@@ -235,7 +235,7 @@ struct FilterSink<W, A> {
     next: Box<dyn Sink<A>>,
 }
 
-impl<A: 'static, W: Look<A, bool>> Sink<A> for FilterSink<W, A> {
+impl<A: 'static, W: ApplyRef<A, bool>> Sink<A> for FilterSink<W, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         if self.f.look(&item) { self.next.push(item) } else { Ok(()) }
     }
@@ -249,7 +249,7 @@ impl<A: 'static, W: Look<A, bool>> Sink<A> for FilterSink<W, A> {
     }
 }
 
-impl<C: Data, A: Data, W: Look<A, bool>, M: Make<C, W>> HasFilter for Shape<C, A, bool, W, M> {
+impl<C: Data, A: Data, W: ApplyRef<A, bool>, M: ClosureFactory<C, W>> HasFilter for Shape<C, A, bool, W, M> {
     fn filter(&self) -> Option<Through> {
         let make = self.make.clone();
         Some(Through {
@@ -300,7 +300,7 @@ where
     A: Data,
     R: IntoIterator<Item: Data> + 'static,
     W: Apply<A, R>,
-    M: Make<C, W>,
+    M: ClosureFactory<C, W>,
 {
     fn flat_map(&self) -> Option<Through> {
         let make = self.make.clone();
@@ -348,7 +348,7 @@ where
     T: Data,
     E: Into<Box<dyn Error + Send + Sync>> + 'static,
     W: Apply<A, Result<T, E>>,
-    M: Make<C, W>,
+    M: ClosureFactory<C, W>,
 {
     fn try_map(&self) -> Option<Through> {
         let make = self.make.clone();
@@ -395,17 +395,19 @@ impl<A: Data> Sink<A> for PartitionSink<A> {
     }
 }
 
-impl<C: Data, A: Data, R: Data, W: Look<A, R>, M: Make<C, W>> HasKey for Shape<C, A, R, W, M> {
+impl<C: Data, A: Data, R: Data, W: ApplyRef<A, R>, M: ClosureFactory<C, W>> HasKey for Shape<C, A, R, W, M> {
     fn key(&self) -> Option<KeyFns> {
         let make = self.make.clone();
         let key = move |encoded: &Encoded| -> Result<Key<A>, FailureCause> {
             let f = make(captures(encoded)?);
             Ok(Box::new(move |item: &A, bytes: &mut Vec<u8>| encode_to(&f.look(item), bytes)))
         };
-        let also = key.clone();
+        let key_for_partition = key.clone();
         Some(KeyFns {
             extract: Box::new(move |encoded| Ok(AnyKey::new(key(encoded)?))),
-            partition: Box::new(move |encoded, count| Ok(AnySink::new(PartitionSink::new(also(encoded)?, count)))),
+            partition: Box::new(move |encoded, count| {
+                Ok(AnySink::new(PartitionSink::new(key_for_partition(encoded)?, count)))
+            }),
         })
     }
 }
@@ -445,16 +447,16 @@ struct TopKSink<W, K, A> {
     candidates: BinaryHeap<std::cmp::Reverse<Candidate<K, A>>>,
 }
 
-impl<A: Data, K: Ord + 'static, W: Look<A, K>> Sink<A> for TopKSink<W, K, A> {
+impl<A: Data, K: Ord + 'static, W: ApplyRef<A, K>> Sink<A> for TopKSink<W, K, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         let candidate = Candidate { key: self.f.look(&item), number: self.seen, item };
         self.seen += 1;
         if self.candidates.len() < self.limit {
             self.candidates.push(std::cmp::Reverse(candidate));
-        } else if let Some(mut least) = self.candidates.peek_mut()
-            && candidate > least.0
+        } else if let Some(mut smallest) = self.candidates.peek_mut()
+            && candidate > smallest.0
         {
-            least.0 = candidate;
+            smallest.0 = candidate;
         }
         Ok(())
     }
@@ -463,9 +465,9 @@ impl<A: Data, K: Ord + 'static, W: Look<A, K>> Sink<A> for TopKSink<W, K, A> {
         let mut items = BlockBuilder::default();
         let cancellation = Cancellation::current();
         let mut candidates = self.candidates.into_vec();
-        candidates.sort_unstable_by(|one, other| {
+        candidates.sort_unstable_by(|a, other| {
             cancellation.stop_if_cancelled();
-            one.cmp(other)
+            a.cmp(other)
         });
         for std::cmp::Reverse(candidate) in candidates {
             items.push_value(&candidate.item)?;
@@ -475,12 +477,12 @@ impl<A: Data, K: Ord + 'static, W: Look<A, K>> Sink<A> for TopKSink<W, K, A> {
 }
 
 /// A sink that keeps the `limit` items for which `f` gives the largest keys.
-pub(super) fn topk_sink<A: Data, K: Ord + 'static, W: Look<A, K>>(f: W, limit: u64) -> AnySink {
+pub(super) fn topk_sink<A: Data, K: Ord + 'static, W: ApplyRef<A, K>>(f: W, limit: u64) -> AnySink {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     AnySink::new::<A>(TopKSink { f, limit, seen: 0, candidates: BinaryHeap::new() })
 }
 
-impl<C: Data, A: Data, R: Ord + 'static, W: Look<A, R>, M: Make<C, W>> HasOrder for Shape<C, A, R, W, M> {
+impl<C: Data, A: Data, R: Ord + 'static, W: ApplyRef<A, R>, M: ClosureFactory<C, W>> HasOrder for Shape<C, A, R, W, M> {
     fn topk(&self) -> Option<TopK> {
         let make = self.make.clone();
         Some(Box::new(move |encoded, limit| Ok(topk_sink::<A, R, W>(make(captures(encoded)?), limit))))
@@ -495,26 +497,28 @@ pub struct FoldShape<C, S, A, R, W, M> {
 }
 
 /// The shape of `|state: S, item: A| ...`.
-pub fn fold_by_value<C, S, A, R, F, M>(make: M) -> FoldShape<C, S, A, R, ByValue<F>, impl Make<C, ByValue<F>>>
+pub fn fold_by_value<C, S, A, R, F, M>(make: M) -> FoldShape<C, S, A, R, ByValue<F>, impl ClosureFactory<C, ByValue<F>>>
 where
     F: Fn(S, A) -> R + 'static,
-    M: Make<C, F>,
+    M: ClosureFactory<C, F>,
 {
     FoldShape { make: move |captures| ByValue(make(captures)), types: PhantomData }
 }
 
 /// The shape of `|state: S, item: &U| ...`.
 #[allow(clippy::type_complexity)] // Only `task!` sees it.
-pub fn fold_by_ref<C, S, U, R, F, M>(make: M) -> FoldShape<C, S, U::Owned, R, ByRef<U, F>, impl Make<C, ByRef<U, F>>>
+pub fn fold_by_ref<C, S, U, R, F, M>(
+    make: M,
+) -> FoldShape<C, S, U::Owned, R, ByRef<U, F>, impl ClosureFactory<C, ByRef<U, F>>>
 where
     U: ToOwned + ?Sized + 'static,
     F: Fn(S, &U) -> R + 'static,
-    M: Make<C, F>,
+    M: ClosureFactory<C, F>,
 {
     FoldShape { make: move |captures| ByRef(make(captures), PhantomData), types: PhantomData }
 }
 
-impl<C: Data, S: Data, A: Data, R: 'static, W: 'static, M: Make<C, W>> FoldShape<C, S, A, R, W, M> {
+impl<C: Data, S: Data, A: Data, R: 'static, W: 'static, M: ClosureFactory<C, W>> FoldShape<C, S, A, R, W, M> {
     /// The base entry points, before capabilities are added.
     pub fn base(&self) -> ItemFns {
         ItemFns::taking::<A, R>()
@@ -528,14 +532,18 @@ struct FoldSink<W, S> {
 }
 
 /// The state after one more item.
-pub(super) fn fold_item<S: Data, A: Data>(f: &impl Step<S, A>, state: Option<S>, item: A) -> Result<S, FailureCause> {
+pub(super) fn fold_item<S: Data, A: Data>(
+    f: &impl FoldStep<S, A>,
+    state: Option<S>,
+    item: A,
+) -> Result<S, FailureCause> {
     match state {
         Some(state) => Ok(f.step(state, item)),
         None => same_type(item).ok_or_else(|| mismatch::<A>(std::any::type_name::<S>())),
     }
 }
 
-impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldSink<W, S> {
+impl<S: Data, A: Data, W: FoldStep<S, A>> Sink<A> for FoldSink<W, S> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         self.state = Some(fold_item(&self.f, self.state.take(), item)?);
         Ok(())
@@ -572,7 +580,7 @@ fn encode_states<S: Data>(states: KeyTable<Option<S>>, buckets: u32) -> Result<B
     })
 }
 
-impl<S: Data, A: Data, W: Step<S, A>> Sink<A> for FoldBySink<W, S, A> {
+impl<S: Data, A: Data, W: FoldStep<S, A>> Sink<A> for FoldBySink<W, S, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
         self.scratch.clear();
         (self.key)(&item, &mut self.scratch)?;
@@ -594,7 +602,7 @@ struct MergeSink<W, S, A> {
     item: PhantomData<fn(A)>,
 }
 
-impl<S: Data, A: Data, W: Step<S, A>> PairSink for MergeSink<W, S, A> {
+impl<S: Data, A: Data, W: FoldStep<S, A>> PairSink for MergeSink<W, S, A> {
     fn push_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), Stop> {
         let state = self.states.get_or_insert_with(key, || None)?;
         *state = Some(fold_item(&self.f, state.take(), decode::<A>(value)?)?);
@@ -606,7 +614,7 @@ impl<S: Data, A: Data, W: Step<S, A>> PairSink for MergeSink<W, S, A> {
     }
 }
 
-impl<C: Data, S: Data, A: Data, W: Step<S, A>, M: Make<C, W>> HasFold for FoldShape<C, S, A, S, W, M> {
+impl<C: Data, S: Data, A: Data, W: FoldStep<S, A>, M: ClosureFactory<C, W>> HasFold for FoldShape<C, S, A, S, W, M> {
     fn fold(&self) -> Option<FoldFns> {
         let (make, make_by, make_merge) = (self.make.clone(), self.make.clone(), self.make.clone());
         let make_scan = self.make.clone();
@@ -625,8 +633,8 @@ impl<C: Data, S: Data, A: Data, W: Step<S, A>, M: Make<C, W>> HasFold for FoldSh
                     scratch: Vec::new(),
                 }))
             }),
-            scan: Box::new(move |encoded, zero, keeps_zero| {
-                let scan = ScanSink::new(make_scan(captures(encoded)?), state(zero)?, keeps_zero)?;
+            scan: Box::new(move |encoded, zero, emits_zero| {
+                let scan = ScanSink::new(make_scan(captures(encoded)?), state(zero)?, emits_zero)?;
                 Ok(AnySink::new::<A>(scan))
             }),
             merge: Box::new(move |encoded, buckets| {

@@ -73,7 +73,7 @@ pub trait RawSink: 'static {
     /// Takes an item in its encoding.
     fn push_encoded(&mut self, item: &[u8]) -> Result<(), Stop>;
 
-    /// Takes a line of a file or another text as an item of type `String`.
+    /// Consumes a line of a file, or any other string, as an item of type `String`.
     fn push_line(&mut self, line: &str) -> Result<(), Stop>;
 
     /// Takes a record of a CSV file.
@@ -131,8 +131,8 @@ impl AnySink {
     }
 }
 
-pub(super) fn mismatch<A: ?Sized>(wanted: &str) -> FailureCause {
-    FailureCause::Codec { message: format!("a step gives {}, but the next one takes {wanted}", type_name::<A>()) }
+pub(super) fn mismatch<A: ?Sized>(expected: &str) -> FailureCause {
+    FailureCause::Codec { message: format!("a step gives {}, but the next one takes {expected}", type_name::<A>()) }
 }
 
 /// Moves a value into the type `B`, if that is the type `A`.
@@ -287,36 +287,36 @@ impl Collect {
         Collect { limit, items: BlockBuilder::default() }
     }
 
-    fn taken(&self) -> Result<(), Stop> {
+    fn check_limit(&self) -> Result<(), Stop> {
         if self.items.count() < self.limit { Ok(()) } else { Err(Stop::Enough) }
     }
 }
 
 impl RawSink for Collect {
     fn push_encoded(&mut self, item: &[u8]) -> Result<(), Stop> {
-        self.taken()?;
+        self.check_limit()?;
         self.items.push(item)?;
-        self.taken()
+        self.check_limit()
     }
 
     fn push_line(&mut self, line: &str) -> Result<(), Stop> {
-        self.taken()?;
+        self.check_limit()?;
         self.items.push_value(line)?;
-        self.taken()
+        self.check_limit()
     }
 
     fn push_row(&mut self, row: &Row<'_>) -> Result<(), Stop> {
-        self.taken()?;
+        self.check_limit()?;
         let fields: Vec<&[u8]> = row.record.iter().collect();
         self.items.push_value(&(row.offset, fields))?;
-        self.taken()
+        self.check_limit()
     }
 
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
-        self.taken()?;
+        self.check_limit()?;
         record.check().map_err(|message| Stop::Unfit(message.into()))?;
         self.items.push_value(&record.stored())?;
-        self.taken()
+        self.check_limit()
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {

@@ -14,14 +14,14 @@ const fn mix(hash: u64, word: u64) -> u64 {
     (product as u64) ^ ((product >> 64) as u64)
 }
 
-const fn begin(len: u64) -> u64 {
+const fn seed(len: u64) -> u64 {
     mix(0x243f_6a88_85a3_08d3, len)
 }
 
 /// A hash of an encoded key that is stable across nodes, since it partitions keys among tasks. It is fast and unkeyed:
 /// adversarial keys can collide, which only costs time.
 pub fn key_hash(key: &[u8]) -> u64 {
-    let mut hash = begin(key.len() as u64);
+    let mut hash = seed(key.len() as u64);
     let mut chunks = key.chunks_exact(8);
     for chunk in &mut chunks {
         hash = mix(
@@ -39,16 +39,16 @@ const SHORT_MAX: usize = 16;
 
 /// [`key_hash`] of a short key, from its bytes as a little-endian word.
 fn short_hash(word: u128, len: usize) -> u64 {
-    const BEGIN: [u64; SHORT_MAX + 1] = {
-        let mut begins = [0; SHORT_MAX + 1];
+    const SEEDS: [u64; SHORT_MAX + 1] = {
+        let mut seeds = [0; SHORT_MAX + 1];
         let mut len = 0;
         while len <= SHORT_MAX {
-            begins[len] = begin(len as u64);
+            seeds[len] = seed(len as u64);
             len += 1;
         }
-        begins
+        seeds
     };
-    let mut hash = mix(BEGIN[len], word as u64);
+    let mut hash = mix(SEEDS[len], word as u64);
     if len >= 8 {
         hash = mix(hash, (word >> 64) as u64);
     }
@@ -129,11 +129,11 @@ struct KeyEntry<V> {
 impl<V> KeyEntry<V> {
     fn key<'a>(&'a self, long: &'a [u8]) -> &'a [u8] {
         let len = self.len as usize;
-        if len <= SHORT_MAX { &self.key[..len] } else { &long[self.begin()..][..len] }
+        if len <= SHORT_MAX { &self.key[..len] } else { &long[self.long_key_offset()..][..len] }
     }
 
     /// The offset of a long key.
-    fn begin(&self) -> usize {
+    fn long_key_offset(&self) -> usize {
         u128::from_le_bytes(self.key) as usize
     }
 
@@ -174,51 +174,51 @@ impl<V> KeyTable<V> {
             return None;
         }
         match self.find(&KeyProbe::of(key).ok()?) {
-            ProbeResult::Occupied(at) => Some(&self.entries[at].value),
+            ProbeResult::Occupied(entry_index) => Some(&self.entries[entry_index].value),
             ProbeResult::Vacant(_) => None,
         }
     }
 
-    /// The value of `key`, made by `make` if the key is new.
-    pub fn get_or_insert_with(&mut self, key: &[u8], make: impl FnOnce() -> V) -> Result<&mut V, FailureCause> {
-        self.entry(&KeyProbe::of(key)?, make)
+    /// The value of `key`, made by `init` if the key is new.
+    pub fn get_or_insert_with(&mut self, key: &[u8], init: impl FnOnce() -> V) -> Result<&mut V, FailureCause> {
+        self.entry(&KeyProbe::of(key)?, init)
     }
 
-    fn entry(&mut self, probe: &KeyProbe<'_>, make: impl FnOnce() -> V) -> Result<&mut V, FailureCause> {
+    fn entry(&mut self, probe: &KeyProbe<'_>, init: impl FnOnce() -> V) -> Result<&mut V, FailureCause> {
         self.reserve(1)?;
-        let at = match self.find(probe) {
-            ProbeResult::Occupied(at) => at,
-            ProbeResult::Vacant(place) => {
-                let at = self.entries.len();
+        let entry_index = match self.find(probe) {
+            ProbeResult::Occupied(entry_index) => entry_index,
+            ProbeResult::Vacant(position) => {
+                let entry_index = self.entries.len();
                 let key = if probe.is_short() { probe.word } else { self.long.len() as u128 };
                 self.long.extend_from_slice(probe.long);
-                self.entries.push(KeyEntry { key: key.to_le_bytes(), len: probe.len, hash: probe.hash, value: make() });
-                self.index[place] = slot(probe.hash, at);
-                at
+                self.entries.push(KeyEntry { key: key.to_le_bytes(), len: probe.len, hash: probe.hash, value: init() });
+                self.index[position] = slot(probe.hash, entry_index);
+                entry_index
             }
         };
-        Ok(&mut self.entries[at].value)
+        Ok(&mut self.entries[entry_index].value)
     }
 
     fn find(&self, probe: &KeyProbe<'_>) -> ProbeResult {
         let mask = self.index.len() - 1;
-        let mut place = probe.hash as usize & mask;
+        let mut position = probe.hash as usize & mask;
         loop {
-            let slot = self.index[place];
+            let slot = self.index[position];
             if slot == 0 {
-                return ProbeResult::Vacant(place);
+                return ProbeResult::Vacant(position);
             }
-            let at = (slot as u32 - 1) as usize;
-            if (slot >> 32) as u32 == probe.hash && self.entries[at].is(probe, &self.long) {
-                return ProbeResult::Occupied(at);
+            let entry_index = (slot as u32 - 1) as usize;
+            if (slot >> 32) as u32 == probe.hash && self.entries[entry_index].is(probe, &self.long) {
+                return ProbeResult::Occupied(entry_index);
             }
-            place = (place + 1) & mask;
+            position = (position + 1) & mask;
         }
     }
 
-    /// Reserves capacity for `more` keys. The load factor stays at most 3/4, to keep probe sequences short.
-    fn reserve(&mut self, more: usize) -> Result<(), FailureCause> {
-        while self.entries.len() + more > self.index.len() / 4 * 3 {
+    /// Reserves capacity for `additional` keys. The load factor stays at most 3/4, to keep probe sequences short.
+    fn reserve(&mut self, additional: usize) -> Result<(), FailureCause> {
+        while self.entries.len() + additional > self.index.len() / 4 * 3 {
             self.grow()?;
         }
         Ok(())
@@ -235,12 +235,12 @@ impl<V> KeyTable<V> {
         let mask = size - 1;
         self.index.clear();
         self.index.resize(size, 0);
-        for (at, entry) in self.entries.iter().enumerate() {
-            let mut place = entry.hash as usize & mask;
-            while self.index[place] != 0 {
-                place = (place + 1) & mask;
+        for (entry_index, entry) in self.entries.iter().enumerate() {
+            let mut position = entry.hash as usize & mask;
+            while self.index[position] != 0 {
+                position = (position + 1) & mask;
             }
-            self.index[place] = slot(entry.hash, at);
+            self.index[position] = slot(entry.hash, entry_index);
         }
         Ok(())
     }
@@ -337,13 +337,13 @@ impl Counts {
             *slot = index[probe.hash as usize & mask];
         }
         // Most keys already exist, and are found by the first probe.
-        let mut known = [false; LOOKUP_BATCH];
-        for ((known, slot), (_, probe)) in known.iter_mut().zip(slots).zip(&self.pending) {
+        let mut is_hit = [false; LOOKUP_BATCH];
+        for ((is_hit, slot), (_, probe)) in is_hit.iter_mut().zip(slots).zip(&self.pending) {
             let entry = entries.get((slot as u32).wrapping_sub(1) as usize);
-            *known = entry.is_some_and(|entry| entry.is(probe, &[]));
+            *is_hit = entry.is_some_and(|entry| entry.is(probe, &[]));
         }
-        for ((known, slot), (count, probe)) in known.into_iter().zip(slots).zip(&self.pending) {
-            if known {
+        for ((is_hit, slot), (count, probe)) in is_hit.into_iter().zip(slots).zip(&self.pending) {
+            if is_hit {
                 self.table.entries[(slot as u32 - 1) as usize].value += count;
             } else {
                 *self.table.entry(probe, || 0)? += count;
@@ -360,8 +360,8 @@ impl Counts {
     }
 }
 
-fn slot(hash: u32, at: usize) -> u64 {
-    u64::from(hash) << 32 | (at as u64 + 1)
+fn slot(hash: u32, entry_index: usize) -> u64 {
+    u64::from(hash) << 32 | (entry_index as u64 + 1)
 }
 
 fn keyed_bucket(keys: ItemBlock, items: ItemBlock) -> super::Bucket {

@@ -48,12 +48,12 @@ fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedRegion>> {
 
 /// The total size of the regions mapped in this process.
 pub(crate) fn mapped_bytes() -> u64 {
-    mapped().values().map(|memory| memory.nbytes as u64).sum()
+    mapped().values().map(|region| region.nbytes as u64).sum()
 }
 
 /// Like [`mapped_bytes`], but a region that is mapped several times counts once. Calls `fstat` on each file.
 pub(crate) fn distinct_mapped_bytes() -> u64 {
-    let files: Vec<Weak<File>> = mapped().values().map(|memory| Arc::downgrade(&memory.file)).collect();
+    let files: Vec<Weak<File>> = mapped().values().map(|region| Arc::downgrade(&region.file)).collect();
     let metadata = files.iter().filter_map(|file| file.upgrade()?.metadata().ok());
     metadata.map(|it| (it.ino(), it.len())).collect::<BTreeMap<_, _>>().values().sum()
 }
@@ -89,38 +89,38 @@ impl SharedPlace {
 /// The shared memory in which `bytes` lie, and their offset there.
 fn find_region<'a>(mapped: &'a BTreeMap<usize, MappedRegion>, bytes: &Bytes) -> Option<(&'a MappedRegion, usize)> {
     // Non-empty `Bytes` keep their memory alive, so an address within a mapping belongs to that mapping.
-    let at = Some(bytes.as_ptr() as usize).filter(|_| !bytes.is_empty())?;
-    let (start, memory) = mapped.range(..=at).next_back()?;
-    let offset = at - start;
-    (offset + bytes.len() <= memory.nbytes).then_some((memory, offset))
+    let address = Some(bytes.as_ptr() as usize).filter(|_| !bytes.is_empty())?;
+    let (start, region) = mapped.range(..=address).next_back()?;
+    let offset = address - start;
+    (offset + bytes.len() <= region.nbytes).then_some((region, offset))
 }
 
 /// The location of `bytes`, if they are in shared memory.
 pub fn place_of(bytes: &Bytes) -> Option<SharedPlace> {
     let mapped = mapped();
-    let (memory, offset) = find_region(&mapped, bytes)?;
-    Some(SharedPlace { file: Arc::clone(&memory.file), offset: offset as u64, memory_nbytes: memory.nbytes as u64 })
+    let (region, offset) = find_region(&mapped, bytes)?;
+    Some(SharedPlace { file: Arc::clone(&region.file), offset: offset as u64, memory_nbytes: region.nbytes as u64 })
 }
 
-/// Clones `bytes` for another user. For shared memory, [`is_lent`] then detects the clone.
-pub(crate) fn lend(bytes: &Bytes) -> Bytes {
+/// Clones `bytes` for another user. For shared memory, [`has_other_users`] then detects the clone.
+pub(crate) fn clone_tracked(bytes: &Bytes) -> Bytes {
     // `Bytes::is_unique` is always false for shared memory.
     if bytes.is_unique() {
         return bytes.clone();
     }
     let mapped = mapped();
-    let lent = find_region(&mapped, bytes).and_then(|(memory, offset)| {
-        // `bytes` keeps the mapping, too, so it is never unmapped here, where its entry is locked.
-        let user = MappingUser(memory.mapping.upgrade()?);
+    let handle = find_region(&mapped, bytes).and_then(|(region, offset)| {
+        // `bytes` keeps the mapping alive, so it cannot be unmapped here, while the table is locked.
+        let user = MappingUser(region.mapping.upgrade()?);
         Some(Bytes::from_owner(user).slice(offset..offset + bytes.len()))
     });
-    lent.unwrap_or_else(|| bytes.clone())
+    handle.unwrap_or_else(|| bytes.clone())
 }
 
 /// True if the shared memory in which `bytes` lie has several users. `None` for bytes elsewhere.
-pub(crate) fn is_lent(bytes: &Bytes) -> Option<bool> {
+pub(crate) fn has_other_users(bytes: &Bytes) -> Option<bool> {
     let mapped = mapped();
-    find_region(&mapped, bytes).map(|(memory, _)| memory.mapping.strong_count() > 1)
+    find_region(&mapped, bytes).map(|(region, _)| region.mapping.strong_count() > 1)
 }
 
 /// Maps a sealed region of at most `nbytes_max` bytes. Copies it instead if too many are mapped or `mmap` fails.
@@ -129,11 +129,11 @@ pub fn open(file: File, nbytes_max: u64) -> io::Result<Bytes> {
     if nbytes > nbytes_max {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the shared memory is larger than the limit"));
     }
-    read_in_place(Arc::new(file), nbytes, None)
+    map_or_copy(Arc::new(file), nbytes, None)
 }
 
 /// The bytes of a file that is sealed, or that of `segment`.
-fn read_in_place(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::Result<Bytes> {
+fn map_or_copy(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::Result<Bytes> {
     if mapped().len() >= *MAPPED_MAX {
         return copy(&file, nbytes);
     }
@@ -227,7 +227,7 @@ impl SharedWriter {
         Ok(offset)
     }
 
-    /// The memory without seals, for a writer whom its readers trust.
+    /// The unsealed file, for readers that trust the writer.
     pub fn into_file(self) -> File {
         self.file
     }
@@ -244,19 +244,19 @@ impl SharedWriter {
     /// The bytes written, in place, or copied if the system does not seal the memory.
     pub fn finish(self) -> io::Result<Bytes> {
         if !self.overflow.is_empty() {
-            return self.take_back().map(Bytes::from);
+            return self.copy_to_heap().map(Bytes::from);
         }
         match shared_file::seal(&self.file) {
             Ok(()) => open(self.file, u64::MAX),
             Err(error) => {
                 tracing::debug!(%error, "a buffer is not shared with other processes");
-                self.take_back().map(Bytes::from)
+                self.copy_to_heap().map(Bytes::from)
             }
         }
     }
 
     /// Copies the bytes written so far into private memory.
-    pub(crate) fn take_back(self) -> io::Result<Vec<u8>> {
+    pub(crate) fn copy_to_heap(self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.nbytes as usize];
         self.file.read_exact_at(&mut bytes, 0)?;
         bytes.extend_from_slice(&self.overflow);
@@ -296,21 +296,21 @@ mod tests {
     fn two_readers_map_the_same_region() {
         let (file, offsets) = sealed(&[b"first", &[7; 100_000]]);
         assert_eq!(offsets, [0, 64]);
-        let near = open(file.try_clone().unwrap(), 1 << 20).unwrap();
-        let far = open(file, 1 << 20).unwrap();
-        assert_eq!(near, far);
-        assert_ne!(near.as_ptr(), far.as_ptr());
-        assert_eq!((&near[..5], near[64], near.len()), (&b"first"[..], 7, 100_064));
+        let first = open(file.try_clone().unwrap(), 1 << 20).unwrap();
+        let second = open(file, 1 << 20).unwrap();
+        assert_eq!(first, second);
+        assert_ne!(first.as_ptr(), second.as_ptr());
+        assert_eq!((&first[..5], first[64], first.len()), (&b"first"[..], 7, 100_064));
     }
 
     #[test]
     fn a_slice_of_shared_memory_is_found_for_as_long_as_it_lives() {
         let (file, _) = sealed(&[&[1; 10_000]]);
         let bytes = open(file, 1 << 20).unwrap().slice(100..200);
-        let place = place_of(&bytes).unwrap();
-        assert_eq!((place.offset, place.memory_nbytes), (100, 10_000));
-        let file = Arc::downgrade(&place.file);
-        drop((place, bytes));
+        let location = place_of(&bytes).unwrap();
+        assert_eq!((location.offset, location.memory_nbytes), (100, 10_000));
+        let file = Arc::downgrade(&location.file);
+        drop((location, bytes));
         assert!(file.upgrade().is_none());
     }
 

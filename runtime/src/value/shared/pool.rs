@@ -88,7 +88,7 @@ pub struct Segment {
 }
 
 impl SegmentPool {
-    /// A pool that keeps spare segments of up to so many bytes together.
+    /// A pool that retains at most `spare_bytes_max` bytes of spare segments.
     pub fn new(spare_bytes_max: u64) -> Arc<SegmentPool> {
         let state = Mutex::new(PoolState { spare_limit: spare_bytes_max, ..PoolState::default() });
         Arc::new(SegmentPool { state, returned: Condvar::new(), spare_bytes_max })
@@ -106,17 +106,17 @@ impl SegmentPool {
         if IN_USE.load(Ordering::Relaxed) >= *MAPPED_MAX {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
-        let (file, present) = match self.take_spare(nbytes) {
+        let (file, current_nbytes) = match self.take_spare(nbytes) {
             Some(spare) => (spare.file, spare.nbytes),
             None => (Arc::new(shared_file::create(0)?), 0),
         };
-        let nbytes = nbytes.max(present);
+        let nbytes = nbytes.max(current_nbytes);
         self.evict_after(|state| {
             state.used_bytes += nbytes;
             state.peak_bytes = state.peak_bytes.max(state.used_bytes);
         });
-        if present < nbytes {
-            shared_file::extend(&file, present, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
+        if current_nbytes < nbytes {
+            shared_file::extend(&file, current_nbytes, nbytes).inspect_err(|_| self.state().used_bytes -= nbytes)?;
         }
         IN_USE.fetch_add(1, Ordering::Relaxed);
         Ok(Segment { file, nbytes, pool: Arc::downgrade(self) })
@@ -128,14 +128,14 @@ impl SegmentPool {
         let mut state = self.state();
         if state.has_reused && state.spare_limit >= nbytes {
             let timeout = Duration::from_micros(nbytes / WAIT_BYTES_PER_US).min(WAIT_MAX);
-            self.returned.wait_while_for(&mut state, |state| state.nearest(nbytes).is_none(), timeout);
+            self.returned.wait_while_for(&mut state, |state| state.best_fit(nbytes).is_none(), timeout);
         }
-        let index = state.nearest(nbytes);
+        let index = state.best_fit(nbytes);
         state.has_reused = index.is_some();
         state.spares.remove(index?)
     }
 
-    /// Keeps at most so many spare bytes from now on.
+    /// Limits the spare segments to `nbytes` bytes.
     pub(crate) fn set_spare_limit(&self, nbytes: u64) {
         self.evict_after(|state| state.spare_limit = nbytes.min(self.spare_bytes_max));
     }
@@ -145,8 +145,8 @@ impl SegmentPool {
         self.evict_after(|state| {
             let expired = state.spares.partition_point(|spare| spare.since + SPARE_TIMEOUT <= now);
             if expired > 0 {
-                let kept: u64 = state.spares.range(expired..).map(|spare| spare.nbytes).sum();
-                state.peak_bytes = state.used_bytes + kept;
+                let retained: u64 = state.spares.range(expired..).map(|spare| spare.nbytes).sum();
+                state.peak_bytes = state.used_bytes + retained;
             }
         });
     }
@@ -160,7 +160,7 @@ impl SegmentPool {
         while state.spares.len() > SPARES_MAX || state.spare_bytes() > spare_limit {
             evicted.extend(state.spares.pop_front());
         }
-        // Freeing takes time.
+        // Free the evicted segments outside the lock, since that is slow.
         drop(state);
     }
 }
@@ -171,7 +171,7 @@ impl PoolState {
     }
 
     /// The index of the spare segment that fits best. Of equal ones it is the latest, which may still be in the cache.
-    fn nearest(&self, nbytes: u64) -> Option<usize> {
+    fn best_fit(&self, nbytes: u64) -> Option<usize> {
         let sizes = nbytes - nbytes / GROWTH_DIVISOR..=nbytes.saturating_add(nbytes / SLACK_DIVISOR);
         let fitting = self.spares.iter().enumerate().rev().filter(|(_, spare)| sizes.contains(&spare.nbytes));
         fitting.min_by_key(|(_, spare)| spare.nbytes.abs_diff(nbytes)).map(|(index, _)| index)
@@ -200,9 +200,9 @@ impl Segment {
         is_locked(&self.file)
     }
 
-    /// The bytes, as [`open`](super::open) gives them. The writer must have given up its access.
+    /// Maps the segment, like [`open`](super::open). The writer must have released its access.
     pub fn into_bytes(self) -> io::Result<Bytes> {
-        super::read_in_place(Arc::clone(&self.file), self.nbytes, Some(self))
+        super::map_or_copy(Arc::clone(&self.file), self.nbytes, Some(self))
     }
 }
 
@@ -235,7 +235,7 @@ mod tests {
     const SIZE: u64 = 64_000;
 
     /// Bytes in a segment, the first of which is `mark`.
-    fn marked(pool: &Arc<SegmentPool>, mark: u8) -> Bytes {
+    fn marked_bytes(pool: &Arc<SegmentPool>, mark: u8) -> Bytes {
         let segment = pool.take(SIZE).unwrap();
         segment.write_at(&[mark], 0).unwrap();
         segment.into_bytes().unwrap()
@@ -245,7 +245,7 @@ mod tests {
     fn a_segment_is_reused_for_a_similar_size() {
         for (nbytes, first) in [(SIZE, 7), (SIZE - 100, 7), (SIZE + 9_000, 7), (SIZE / 2, 0), (SIZE * 2, 0)] {
             let pool = SegmentPool::new(u64::MAX);
-            drop(marked(&pool, 7));
+            drop(marked_bytes(&pool, 7));
             let bytes = pool.take(nbytes).unwrap().into_bytes().unwrap();
             assert_eq!((bytes[0], bytes.len() as u64 >= nbytes), (first, true), "{nbytes}");
         }
@@ -254,34 +254,34 @@ mod tests {
     #[test]
     fn a_segment_that_a_process_has_mapped_is_not_written_again() {
         let pool = SegmentPool::new(u64::MAX);
-        let bytes = marked(&pool, 1);
-        let kept = shared_file::map_segment(&place_of(&bytes).unwrap().file_for_task().unwrap()).unwrap();
+        let bytes = marked_bytes(&pool, 1);
+        let retained = shared_file::map_segment(&place_of(&bytes).unwrap().file_for_task().unwrap()).unwrap();
         drop(bytes);
-        assert_eq!((marked(&pool, 2)[0], kept[0]), (2, 1));
+        assert_eq!((marked_bytes(&pool, 2)[0], retained[0]), (2, 1));
     }
 
     #[test]
     fn a_task_cannot_write_to_its_input() {
-        let bytes = marked(&SegmentPool::new(0), 1);
+        let bytes = marked_bytes(&SegmentPool::new(0), 1);
         assert!(place_of(&bytes).unwrap().file_for_task().unwrap().write_all_at(&[2], 0).is_err());
     }
 
     #[test]
     fn a_segment_that_was_sealed_for_a_peer_leaves_the_pool() {
         let pool = SegmentPool::new(u64::MAX);
-        let bytes = marked(&pool, 1);
-        let place = place_of(&bytes).unwrap();
-        place.seal().unwrap();
-        let kept = open(place.file.try_clone().unwrap(), SIZE).unwrap();
-        drop((place, bytes));
-        assert_eq!((marked(&pool, 2)[0], kept[0]), (2, 1));
+        let bytes = marked_bytes(&pool, 1);
+        let location = place_of(&bytes).unwrap();
+        location.seal().unwrap();
+        let retained = open(location.file.try_clone().unwrap(), SIZE).unwrap();
+        drop((location, bytes));
+        assert_eq!((marked_bytes(&pool, 2)[0], retained[0]), (2, 1));
     }
 
     #[test]
     fn spare_segments_are_evicted_by_new_ones_the_limit_and_expiry() {
         let pool = SegmentPool::new(5 * SIZE);
         let spares = || pool.state().spares.len();
-        drop([1; 6].map(|mark| marked(&pool, mark)));
+        drop([1; 6].map(|mark| marked_bytes(&pool, mark)));
         assert_eq!(spares(), 5);
         let _large = pool.take(3 * SIZE).unwrap();
         assert_eq!(spares(), 3);
