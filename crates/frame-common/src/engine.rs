@@ -25,14 +25,14 @@ pub trait QueryEngine<E> {
     /// Computes the frame on the workers of its session. Fails if it cannot be planned, or the session has no cluster.
     fn compute_partitions(frame: Self::Frame) -> BoxFuture<'static, Result<Partitions, FrameError>>;
 
-    /// A frame of partitions that the cluster holds, in the client's session. There is at least one.
+    /// Creates a frame in the client's session over one or more partitions in the cluster.
     ///
     /// # Errors
     /// If two columns have the same name.
     fn frame_of(&self, schema: SchemaRef, partitions: Vec<Future<Parts>>) -> Result<Self::Frame, FrameError>;
 }
 
-/// DataFusion's `DataFrame`. The compiler infers `E`.
+/// Resolves to DataFusion's `DataFrame`; see [`QueryEngine`].
 pub type FrameOf<E> = <Cluster as QueryEngine<E>>::Frame;
 
 /// A cluster, and a future of each partition of a frame there.

@@ -1,4 +1,4 @@
-//! The partitions of frames, as outputs of tasks.
+//! Conversion between record batches and the task outputs that hold a frame's partitions.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ pub fn batches_in(output: &Parts) -> Result<Arc<Batches>, RowsError> {
 /// The batches of a partition.
 ///
 /// # Errors
-/// If they are damaged.
+/// If a spilled batch cannot be read, or the output cannot be decoded.
 pub fn batches(output: &Parts) -> Result<Vec<RecordBatch>, RowsError> {
     batches_in(output)?.iter().collect::<Result<_, _>>().map_err(RowsError::Batch)
 }
 
-/// A partition of these batches.
+/// Wraps batches as a task output.
 pub fn output_of(batches: Vec<RecordBatch>) -> Parts {
     Parts::live([Batches::new(batches)])
 }

@@ -68,8 +68,8 @@ pub(crate) async fn run_subqueries(
     state: &SessionState,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let Some(subqueries) = plan.downcast_ref::<ScalarSubqueryExec>() else { return Ok(plan) };
-    let nothing = Arc::new(EmptyExec::new(plan.schema()));
-    let run = ScalarSubqueryExec::new(nothing, subqueries.subqueries().to_vec(), subqueries.results().clone());
+    let empty = Arc::new(EmptyExec::new(plan.schema()));
+    let run = ScalarSubqueryExec::new(empty, subqueries.subqueries().to_vec(), subqueries.results().clone());
     collect(Arc::new(run), state.task_ctx()).await?;
     Ok(Arc::clone(subqueries.input()))
 }
@@ -87,7 +87,7 @@ pub(crate) async fn compute_and_store(
         Ok(match node.downcast_ref::<MeshExec>() {
             Some(distributed) => {
                 statement = Arc::clone(distributed.statement());
-                Transformed::yes(Arc::clone(distributed.whole()))
+                Transformed::yes(Arc::clone(distributed.original_plan()))
             }
             None => Transformed::no(node),
         })

@@ -113,7 +113,7 @@ pub(crate) fn levels_max() -> usize {
 pub(crate) fn check_statement(statement: &mut Statement, stack_levels: usize) -> Result<()> {
     let mut levels = DepthChecker::default();
     visit(statement, &mut levels)?;
-    check_expression(levels.deepest, stack_levels)
+    check_expression(levels.max_depth, stack_levels)
 }
 
 /// Fails if a plan, with the views in it, is too deep or too large.
@@ -160,8 +160,8 @@ fn check_expression(levels: usize, stack_levels: usize) -> Result<()> {
 
 #[derive(Default)]
 struct DepthChecker {
-    now: usize,
-    deepest: usize,
+    current: usize,
+    max_depth: usize,
 }
 
 impl Rewriter for DepthChecker {
@@ -174,13 +174,13 @@ impl Rewriter for DepthChecker {
     }
 
     fn enter_expr(&mut self, _: &mut ast::Expr) -> Result<()> {
-        self.now += 1;
-        self.deepest = self.deepest.max(self.now);
-        check_nesting(self.now)
+        self.current += 1;
+        self.max_depth = self.max_depth.max(self.current);
+        check_nesting(self.current)
     }
 
     fn leave_expr(&mut self, _: &mut ast::Expr) -> Result<()> {
-        self.now -= 1;
+        self.current -= 1;
         Ok(())
     }
 }
@@ -204,27 +204,27 @@ pub(crate) fn check_nesting(levels: usize) -> Result<()> {
 
 /// The maximum expression depth in a plan.
 pub(crate) fn plan_depth(plan: &LogicalPlan) -> Result<usize> {
-    let mut deepest = 0;
+    let mut max_depth = 0;
     plan.apply_with_subqueries(|node| {
         node.apply_expressions(|expr| {
-            deepest = expr_depth(expr)?.max(deepest);
+            max_depth = expr_depth(expr)?.max(max_depth);
             Ok(TreeNodeRecursion::Continue)
         })
     })?;
-    Ok(deepest)
+    Ok(max_depth)
 }
 
 fn expr_depth(expr: &Expr) -> Result<usize> {
-    let mut deepest = 0;
-    let mut found = vec![(expr, 1)];
-    while let Some((expr, level)) = found.pop() {
-        deepest = deepest.max(level);
+    let mut max_depth = 0;
+    let mut pending = vec![(expr, 1)];
+    while let Some((expr, level)) = pending.pop() {
+        max_depth = max_depth.max(level);
         expr.apply_children(|child| {
-            found.push((child, level + 1));
+            pending.push((child, level + 1));
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
-    Ok(deepest)
+    Ok(max_depth)
 }
 
 /// An upper bound on the expression depth of a statement, from its tokens: each operator and operand counts as a
@@ -236,7 +236,7 @@ fn text_depth(sql: &str, dialect: &Dialect) -> usize {
     let keywords = [Keyword::SELECT, Keyword::VALUES, Keyword::JOIN];
     let is_query = |token: &&Token| matches!(token, Token::Word(word) if keywords.contains(&word.keyword));
     let query_levels = 4 * tokens.iter().filter(is_query).count();
-    let (mut deepest, mut words) = (0, 0);
+    let (mut max_depth, mut chain_tokens) = (0, 0);
     // The maximum token count so far within the innermost open parenthesis.
     let mut inner = 0;
     // For each open parenthesis: the token count before it, and the `inner` of the enclosing one.
@@ -245,22 +245,22 @@ fn text_depth(sql: &str, dialect: &Dialect) -> usize {
         match token {
             Token::Whitespace(_) | Token::Period => {}
             Token::LParen | Token::LBracket => {
-                outer.push((words, inner));
-                inner = words;
+                outer.push((chain_tokens, inner));
+                inner = chain_tokens;
             }
             Token::RParen | Token::RBracket => {
                 // An operator after the parenthesis is one level above the deeper of its operands.
                 let (before, inner_before) = outer.pop().unwrap_or_default();
-                words = before.max(inner - before) + 1;
+                chain_tokens = before.max(inner - before) + 1;
                 inner = inner.max(inner_before);
             }
-            Token::Comma | Token::SemiColon => words = outer.last().map_or(0, |(before, _)| *before),
-            _ => words += 1,
+            Token::Comma | Token::SemiColon => chain_tokens = outer.last().map_or(0, |(before, _)| *before),
+            _ => chain_tokens += 1,
         }
-        inner = inner.max(words);
-        deepest = deepest.max(words);
+        inner = inner.max(chain_tokens);
+        max_depth = max_depth.max(chain_tokens);
     }
-    deepest + query_levels
+    max_depth + query_levels
 }
 
 #[cfg(test)]
@@ -269,10 +269,10 @@ mod tests {
 
     use super::*;
 
-    fn depth(left: u32) -> u32 {
+    fn depth(remaining: u32) -> u32 {
         // Takes more stack than the test's thread has.
-        let ballast = std::hint::black_box([left; 256]);
-        if left == 0 { ballast[0] } else { 1 + grow_stack(|| depth(left - 1)) }
+        let padding = std::hint::black_box([remaining; 256]);
+        if remaining == 0 { padding[0] } else { 1 + grow_stack(|| depth(remaining - 1)) }
     }
 
     #[test]
@@ -283,11 +283,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_deep_statement_has_a_large_stack_wherever_it_is_polled() {
-        let left = with_statement_stack(10_000, async {
+        let remaining = with_statement_stack(10_000, async {
             tokio::task::yield_now().await;
             stacker::remaining_stack()
         });
-        assert!(left.await.is_none_or(|left| left >= 10_000 * LEVEL_BYTES));
+        assert!(remaining.await.is_none_or(|remaining| remaining >= 10_000 * LEVEL_BYTES));
     }
 
     #[tokio::test]
@@ -298,7 +298,7 @@ mod tests {
         let context = SessionContext::new();
         context.sql("CREATE TABLE t AS VALUES (1)").await.unwrap();
         let dialect = context.copied_config().options().sql_parser.dialect;
-        for (text, least, deepest) in [
+        for (text, min_depth, max_depth) in [
             (format!("SELECT {sum} FROM t"), 500, 2_000),
             (format!("SELECT a IN (1, {sum}) FROM t"), 500, 2_000),
             (format!("SELECT a FROM t WHERE {either}"), 300, 3_000),
@@ -310,7 +310,7 @@ mod tests {
             (format!("SELECT ((({part}) + {part}) + {part}) + {part} FROM t"), 400, 1_600),
         ] {
             let estimate = text_depth(&text, &dialect);
-            assert!((least..=deepest).contains(&estimate), "{estimate} levels in {text}");
+            assert!((min_depth..=max_depth).contains(&estimate), "{estimate} levels in {text}");
             let text = text.replace("a", "column1").replace("SELECT column1 FROM t -- it's", "SELECT column1 FROM t");
             let plan = with_statement_stack(estimate, context.state().create_logical_plan(&text)).await.unwrap();
             assert!(plan_depth(&plan).unwrap() <= estimate.max(2), "{text}");

@@ -1,4 +1,4 @@
-//! The deleted rows of one file, small enough to travel in a plan.
+//! The deletion bitmap of one data file, compact enough to be serialized with a plan.
 
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::RowSelection;
@@ -12,15 +12,15 @@ use crate::LakeError;
 pub struct DeletedRows {
     /// A serialized Roaring bitmap. Only the task that reads the file decodes it.
     positions: Bytes,
-    /// The number of all rows in the file.
+    /// The total number of rows in the file.
     file_rows: u64,
 }
 
 impl DeletedRows {
-    /// Takes the positions in a file with this many rows.
+    /// Creates the bitmap from the deleted positions in a file of `file_rows` rows.
     ///
     /// # Errors
-    /// A position is behind the file's end.
+    /// A position is past the end of the file.
     pub fn new(positions: &RoaringTreemap, file_rows: u64) -> Result<DeletedRows, LakeError> {
         check_range(positions, file_rows)?;
         let mut bytes = Vec::with_capacity(positions.serialized_size());
@@ -28,7 +28,7 @@ impl DeletedRows {
         Ok(DeletedRows { positions: bytes.into(), file_rows })
     }
 
-    /// The rows that are left.
+    /// The Parquet row selection that skips the deleted rows.
     ///
     /// # Errors
     /// The value was deserialized from malformed bytes.
@@ -37,8 +37,8 @@ impl DeletedRows {
         check_range(&positions, self.file_rows)?;
         let mut start = 0;
         let ends = positions.iter().chain([self.file_rows]).map(|end| end as usize);
-        let kept = ends.map(|end| std::mem::replace(&mut start, end + 1)..end);
-        Ok(RowSelection::from_consecutive_ranges(kept, self.file_rows as usize))
+        let live_ranges = ends.map(|end| std::mem::replace(&mut start, end + 1)..end);
+        Ok(RowSelection::from_consecutive_ranges(live_ranges, self.file_rows as usize))
     }
 }
 

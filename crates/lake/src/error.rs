@@ -3,10 +3,10 @@
 /// The reason why a table cannot be read. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum LakeError {
-    /// The program has no readers.
+    /// The crate was built without the feature `readers`.
     #[error("this program cannot read its log: build it with the feature `lake` of `starling`")]
     NotBuilt,
-    /// The table uses this feature of its format.
+    /// The table uses an unsupported feature of its format.
     #[error("{0} is not supported: export the rows to Parquet with the engine that wrote them")]
     Unsupported(String),
     /// The options do not select one snapshot.
@@ -18,7 +18,7 @@ pub enum LakeError {
          metadata_file"
     )]
     Ambiguous(String),
-    /// The library rejects a metadata file of Iceberg.
+    /// iceberg-rust cannot parse a metadata file.
     #[error("{file} cannot be parsed: {source}")]
     Metadata {
         /// The name of the file.

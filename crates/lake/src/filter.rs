@@ -1,4 +1,4 @@
-//! The conditions by which a snapshot skips files.
+//! Format-independent predicates for file pruning.
 
 /// A condition that holds for all rows that a query needs. Columns are indices into the snapshot's schema.
 ///
@@ -34,7 +34,7 @@ pub enum Comparison {
     GtEq,
 }
 
-/// A value that is not NULL. Floats are left out, since statistics hide NaN.
+/// A non-null literal. Floats are unsupported, because min/max statistics exclude NaN.
 #[derive(Clone, Debug)]
 pub enum Value {
     /// A boolean.

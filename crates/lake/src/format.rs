@@ -1,4 +1,4 @@
-//! Recognizes the folder of a table by its log.
+//! Detects a table's format from its log folder.
 
 use std::fmt;
 
@@ -8,19 +8,19 @@ use object_store::path::Path;
 
 use crate::names::metadata_version;
 
-/// A table format in which a log says which files and rows belong to the table.
+/// A table format whose log or metadata lists the table's live files and rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LakeFormat {
     /// Delta Lake.
     Delta,
     /// Apache Iceberg.
     Iceberg,
-    /// Apache Hudi, which is only recognized.
+    /// Apache Hudi, which is detected but cannot be read.
     Hudi,
 }
 
 impl LakeFormat {
-    /// Delta Lake is first, since it may write metadata for the others, which lags behind its own.
+    /// Delta Lake comes first: a Delta table may also have Iceberg or Hudi metadata, which lags behind the Delta log.
     const ALL: [LakeFormat; 3] = [LakeFormat::Delta, LakeFormat::Iceberg, LakeFormat::Hudi];
 
     /// The format of the table in this folder; `None` if it has no log that can be listed.
@@ -37,7 +37,7 @@ impl LakeFormat {
         futures::future::join_all(probes).await.into_iter().flatten().next()
     }
 
-    /// The format and folder of the table to whose log this file belongs.
+    /// The format and table folder of a log file; `None` for other files.
     pub fn of_log_file(file: &Path) -> Option<(LakeFormat, Path)> {
         let mut parts = file.as_ref().rsplitn(3, '/');
         let (name, log) = (parts.next()?, parts.next()?);

@@ -1,4 +1,4 @@
-//! Checks the converted schemas of both formats.
+//! Invariant checks that the Delta Lake and Iceberg schema fuzz targets share.
 
 use arrow::datatypes::DataType;
 use parquet::schema::parser::parse_message_type;
@@ -14,7 +14,7 @@ const FILE_SCHEMA: &str = "message file {
     optional group c (MAP) { repeated group key_value { required int32 key; optional int32 value; } }
 }";
 
-/// Checks that Arrow has such types, and applies the mapping to a file.
+/// Checks that the types are valid in Arrow, and applies the column mapping to a sample file schema.
 pub(crate) fn check_fields((fields, columns): MappedFields) {
     assert_eq!(fields.len(), columns.len());
     for field in fields {

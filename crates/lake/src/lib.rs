@@ -1,4 +1,4 @@
-//! Delta Lake and Iceberg tables: which Parquet files make a snapshot, and which of their rows and columns count.
+//! Delta Lake and Iceberg tables: resolves a snapshot to its Parquet files, deleted rows and column mapping.
 //!
 //! ```text
 //!  client:  LakeFormat::detect -> open -> Snapshot::files(filter) -> DataFile, with its DeletedRows

@@ -1,4 +1,4 @@
-//! Schema evolution: gives the columns in a file's footer the names that they have in the table today.
+//! Column mapping for schema evolution: renames the columns in a Parquet footer to their current names in the table.
 //!
 //! After that a reader matches columns by name as for any Parquet file, with the pruning of row groups and pages.
 
@@ -11,33 +11,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::StoredValue;
 
-/// How files name a column, or a field of a struct.
+/// Maps a table column, or a struct field, to its counterpart in data files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnMapping {
     /// Its name in the table.
     pub name: String,
-    /// Its field id, if the table goes by ids.
+    /// The field id, if the table matches columns by id.
     pub id: Option<i32>,
-    /// Its names in files, which count if the table or the file has no ids.
+    /// The physical names in files, used if the table or the file has no field ids.
     pub stored_names: Vec<String>,
-    /// True if it has another value than NULL in files that lack it, and `nesting` cannot hold that value.
+    /// True if the column has a non-null default value that `nesting` cannot represent.
     pub has_default: bool,
     /// The fields inside it.
     pub nesting: Nesting,
 }
 
-/// The fields inside a type.
+/// The mappings of the fields nested in a type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Nesting {
-    /// None.
+    /// A type without nested fields.
     Primitive,
-    /// Those of a struct.
+    /// The fields of a struct.
     Struct(Vec<ColumnMapping>),
-    /// Those inside the elements of a list.
+    /// The nesting of a list's element type.
     List(Box<Nesting>),
-    /// Those inside the keys and the values of a map.
+    /// The nesting of a map's key and value types.
     Map(Box<Nesting>, Box<Nesting>),
-    /// None, and the column has this value in files that lack it.
+    /// A primitive type with a default value for files that lack the column.
     WithDefault(StoredValue),
 }
 
@@ -54,7 +54,7 @@ impl Nesting {
     }
 }
 
-/// The schema of a file with the table's names. Dropped columns get names that no query asks for.
+/// Renames a file's columns to the table's names. Dropped columns get placeholder names.
 ///
 /// # Errors
 /// The file lacks a nested column with a default value.

@@ -1,4 +1,4 @@
-//! The names that Iceberg's writers give to files.
+//! File naming conventions of Iceberg writers.
 
 /// The name of a metadata file without its extensions; `None` for other files.
 pub(crate) fn metadata_stem(name: &str) -> Option<&str> {
@@ -29,9 +29,9 @@ pub fn is_iceberg_data_name(name: &str) -> bool {
 const UUID_BYTES: usize = 36;
 
 fn is_uuid(text: &[u8]) -> bool {
-    let fits = |(index, byte): (usize, &u8)| match index {
+    let is_valid_byte = |(index, byte): (usize, &u8)| match index {
         8 | 13 | 18 | 23 => *byte == b'-',
         _ => byte.is_ascii_hexdigit(),
     };
-    text.len() == UUID_BYTES && text.iter().enumerate().all(fits)
+    text.len() == UUID_BYTES && text.iter().enumerate().all(is_valid_byte)
 }

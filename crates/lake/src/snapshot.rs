@@ -1,4 +1,4 @@
-//! What the formats have in common: a snapshot, and its files.
+//! The format-independent interface to a table snapshot and its files.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -17,10 +17,10 @@ use crate::{ColumnMapping, DeletedRows, Filter, LakeError};
 /// A table at one point of its history.
 #[async_trait]
 pub trait Snapshot: Debug + Send + Sync {
-    /// The columns, with the partition columns in their places.
+    /// The table schema, including partition columns.
     fn schema(&self) -> SchemaRef;
 
-    /// How files name the columns of the schema.
+    /// The column mapping from the schema to data files.
     fn mapping(&self) -> &[ColumnMapping];
 
     /// The files that may have rows for which the filter holds.
@@ -51,7 +51,7 @@ impl TableFolder {
     }
 }
 
-/// The choice of a snapshot.
+/// Selects a snapshot, for time travel.
 #[derive(Clone, Debug)]
 pub enum AsOf {
     /// The current one.
@@ -65,9 +65,9 @@ pub enum AsOf {
 /// The files that a scan reads.
 #[derive(Debug, Default)]
 pub struct SnapshotFiles {
-    /// The files with the rows.
+    /// The data files.
     pub data: Vec<DataFile>,
-    /// The keys of rows that are deleted from them.
+    /// The equality deletes that apply to the data files.
     pub equality_deletes: Vec<EqualityDeletes>,
 }
 
@@ -80,24 +80,24 @@ pub struct DataFile {
     pub size: u64,
     /// The time of its last change, if the caller has looked it up.
     pub modified: Option<SystemTime>,
-    /// The number of its rows without those in `deleted`, if the log has it.
+    /// The row count excluding `deleted`, if the log records it.
     pub rows: Option<u64>,
     /// Its partition values by the index of their column, each an array of one element. The file may lack these columns.
     pub constants: BTreeMap<usize, ArrayRef>,
     /// The rows that are deleted by their position.
     pub deleted: Option<DeletedRows>,
-    /// Orders the files by their commits. For a file of keys it is that of the last data file to which it applies.
+    /// The commit order. An equality delete file has the number of the newest data file to which it applies.
     pub sequence_number: i64,
-    /// A number that all and only the files of one partition share, if there are equality deletes.
+    /// A partition id, unique within the scan. Only equality deletes use it.
     pub partition: i64,
 }
 
-/// Files of keys. A key deletes the equal rows of the data files up to its file's `sequence_number`. NULL equals NULL.
+/// Equality delete files. A key deletes matching rows in data files up to its `sequence_number`. NULL equals NULL.
 #[derive(Debug)]
 pub struct EqualityDeletes {
     /// The indices of the key's columns.
     pub columns: Vec<usize>,
-    /// True if keys apply to all partitions, and false if only to that of their file.
+    /// True if the deletes apply to all partitions, rather than only to the delete file's partition.
     pub is_global: bool,
     /// The files.
     pub files: Vec<DataFile>,

@@ -1,5 +1,5 @@
-//! Builds the Arrow types of nested columns together with their mappings. The names inside lists and maps are those that
-//! `mapping` gives. All but the keys of maps may be NULL, since writers mark required columns as optional in files.
+//! Builds nested Arrow types together with their column mappings. List and map children are named as in `mapping`.
+//! Everything except map keys is nullable, since writers mark required columns as optional in files.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Single values from a table's metadata: those of partitions, and defaults.
+//! Scalar values in table metadata: partition values and column defaults.
 
 use std::sync::Arc;
 

@@ -7,8 +7,7 @@ use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 
-/// The schema in which dictionaries of dictionaries have plain values, since Arrow IPC cannot encode them nested;
-/// `None` if there are none.
+/// The schema with each dictionary of dictionaries flattened to one level; `None` if there is nothing to flatten.
 pub(super) fn flat_schema(schema: &Schema) -> Option<SchemaRef> {
     let fields: Vec<_> = schema.fields().iter().map(flat_field).collect();
     let is_flat = fields.iter().zip(schema.fields()).all(|(flat, field)| Arc::ptr_eq(flat, field));

@@ -18,9 +18,9 @@ static STREAM: LazyLock<BatchStream> =
 
 /// Two batches of two rows, with a dictionary of dictionaries.
 fn sample() -> Result<Option<BatchStream>, ArrowError> {
-    let once = DataType::Dictionary(Box::new(DataType::Int8), Box::new(DataType::Utf8));
-    let twice = DataType::Dictionary(Box::new(DataType::Int32), Box::new(once.clone()));
-    let column = cast(&cast(&StringArray::from(vec!["x", "y"]), &once)?, &twice)?;
+    let single_level = DataType::Dictionary(Box::new(DataType::Int8), Box::new(DataType::Utf8));
+    let nested = DataType::Dictionary(Box::new(DataType::Int32), Box::new(single_level.clone()));
+    let column = cast(&cast(&StringArray::from(vec!["x", "y"]), &single_level)?, &nested)?;
     let batch = RecordBatch::try_from_iter([("d", column)])?;
     Batches::new(vec![batch; 2]).encode()
 }

@@ -25,8 +25,8 @@ use starling_runtime::size;
 use starling_runtime::store::{ScratchBlock, ScratchFile};
 use starling_runtime::value::Buffer;
 
-/// Record batches of one schema, perhaps none. They are encoded as an Arrow IPC stream, out of band, which is decoded
-/// without a copy, also from memory that another worker of the host has written. Without batches the encoding is empty.
+/// Zero or more record batches of one schema. They are encoded out of band as an Arrow IPC stream, and decoded without
+/// copying, also from another worker's shared memory. An empty list has an empty encoding.
 #[derive(Clone, Debug, Default)]
 pub struct Batches {
     batches: Vec<OutputBatch>,
@@ -59,10 +59,10 @@ impl SpilledBatch {
     pub fn write(file: &Arc<ScratchFile>, batch: &RecordBatch) -> Result<SpilledBatch, ArrowError> {
         let nbytes = nbytes_of(batch);
         let flat = flat_schema(batch.schema_ref()).map(|flat| cast_to(batch, &flat)).transpose()?;
-        let written = flat.as_ref().unwrap_or(batch);
-        let buffer = Vec::with_capacity(nbytes as usize + MESSAGE_HEAD_BYTES);
-        let mut writer = StreamWriter::try_new(buffer, written.schema_ref())?;
-        writer.write(written)?;
+        let encodable = flat.as_ref().unwrap_or(batch);
+        let buffer = Vec::with_capacity(nbytes as usize + MESSAGE_OVERHEAD_BYTES);
+        let mut writer = StreamWriter::try_new(buffer, encodable.schema_ref())?;
+        writer.write(encodable)?;
         writer.finish()?;
         let block = file.append_block(writer.get_ref())?;
         let types = flat.is_some().then(|| batch.schema());
@@ -119,9 +119,9 @@ impl Batches {
         self.batches.iter().map(OutputBatch::get)
     }
 
-    /// The same batches for callers that share ownership of them.
+    /// Like [`iter`](Batches::iter), but the iterator owns a reference to the batches.
     pub fn iter_shared(self: Arc<Batches>) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + Send + 'static {
-        (0..self.batches.len()).map(move |number| self.batches[number].get())
+        (0..self.batches.len()).map(move |index| self.batches[index].get())
     }
 
     pub fn size(&self) -> u64 {
@@ -164,19 +164,19 @@ impl Batches {
         Ok(Some(BatchStream { types: Some(types.encode_to_vec()), ..stream }))
     }
 
-    /// Encodes the batches as a stream with this schema. `prepared` converts each batch to it.
+    /// Encodes the batches as a stream with this schema. `convert` converts each batch to it.
     fn encode_stream(
         &self,
         schema: &Schema,
-        prepared: impl Fn(RecordBatch) -> Result<RecordBatch, ArrowError>,
+        convert: impl Fn(RecordBatch) -> Result<RecordBatch, ArrowError>,
     ) -> Result<BatchStream, ArrowError> {
         let mut lengths = Vec::with_capacity(self.batches.len() + 1);
         let bytes = Buffer::written(|out| {
-            let mut writer = StreamWriter::try_new(CountedWriter { out, nbytes: 0 }, schema)?;
+            let mut writer = StreamWriter::try_new(CountingWriter { out, nbytes: 0 }, schema)?;
             lengths.push(writer.get_mut().take_count());
-            for (number, batch) in self.batches.iter().enumerate() {
-                writer.write(&prepared(batch.get()?)?)?;
-                if number + 1 == self.batches.len() {
+            for (index, batch) in self.batches.iter().enumerate() {
+                writer.write(&convert(batch.get()?)?)?;
+                if index + 1 == self.batches.len() {
                     // Arrow decodes a batch without buffers only once another message follows.
                     writer.finish()?;
                 }
@@ -217,8 +217,8 @@ impl Batches {
     }
 }
 
-/// Encoded batches. All of them are in one buffer, so that workers of one host share even small batches. Each has a
-/// part of that buffer for itself: operators that measure the memory behind arrays then count each batch once.
+/// Encoded batches. They share one buffer, so that even small batches use shared memory between workers of a host. Each
+/// decodes to its own slice of the buffer, so that memory accounting counts each batch once.
 #[derive(Serialize, Deserialize)]
 struct BatchStream {
     /// The types of the columns, if Arrow IPC cannot encode them.
@@ -230,19 +230,19 @@ struct BatchStream {
 }
 
 /// Counts the bytes that go to `out`.
-struct CountedWriter<'a> {
+struct CountingWriter<'a> {
     out: &'a mut dyn Write,
     nbytes: u64,
 }
 
-impl CountedWriter<'_> {
+impl CountingWriter<'_> {
     /// The number of bytes since the last call.
     fn take_count(&mut self) -> u64 {
         std::mem::take(&mut self.nbytes)
     }
 }
 
-impl Write for CountedWriter<'_> {
+impl Write for CountingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.nbytes += written as u64;
@@ -255,7 +255,7 @@ impl Write for CountedWriter<'_> {
 }
 
 /// The approximate size of a message without the bytes of its columns, padding included.
-const MESSAGE_HEAD_BYTES: usize = 4096;
+const MESSAGE_OVERHEAD_BYTES: usize = 4096;
 
 /// The encoded size of a batch. For shared buffers, only its own rows count.
 pub fn nbytes_of(batch: &RecordBatch) -> u64 {
@@ -265,7 +265,7 @@ pub fn nbytes_of(batch: &RecordBatch) -> u64 {
 
 /// The size of the strings that an array's views refer to. Arrow omits them from the size of a slice.
 fn viewed_bytes(data: &ArrayData) -> usize {
-    let texts = match data.data_type() {
+    let string_bytes = match data.data_type() {
         DataType::Utf8View | DataType::BinaryView => {
             let views = data.buffers().first().map_or(&[][..], |views| views.typed_data::<u128>());
             let views = views.iter().skip(data.offset()).take(data.len());
@@ -273,7 +273,7 @@ fn viewed_bytes(data: &ArrayData) -> usize {
         }
         _ => 0,
     };
-    texts + data.child_data().iter().map(viewed_bytes).sum::<usize>()
+    string_bytes + data.child_data().iter().map(viewed_bytes).sum::<usize>()
 }
 
 impl Serialize for Batches {
@@ -336,27 +336,28 @@ mod tests {
 
     #[test]
     fn batches_on_disk_are_the_same_and_take_no_memory() {
-        let folder = tempfile::tempdir().unwrap();
-        let memory = MemoryConfig { spill_directory: Some(folder.path().to_owned()), ..MemoryConfig::limited(1 << 20) };
+        let temp_dir = tempfile::tempdir().unwrap();
+        let memory =
+            MemoryConfig { spill_directory: Some(temp_dir.path().to_owned()), ..MemoryConfig::limited(1 << 20) };
         let store = Store::start(&memory).unwrap();
         let file = Arc::new(store.scratch().unwrap().unwrap());
-        let here = Batches::new(vec![batch(0), batch(1000).slice(10, 500)]);
+        let in_memory = Batches::new(vec![batch(0), batch(1000).slice(10, 500)]);
         let spilled =
-            here.iter().map(|batch| OutputBatch::Spilled(SpilledBatch::write(&file, &batch.unwrap()).unwrap()));
+            in_memory.iter().map(|batch| OutputBatch::Spilled(SpilledBatch::write(&file, &batch.unwrap()).unwrap()));
         let spilled = Batches::with_spilled(spilled.collect());
-        assert_eq!((spilled.rows(), spilled.size()), (1500, here.size()));
-        assert_eq!(all(&spilled), all(&here));
-        assert_eq!(all(&Encoded::of(&spilled).unwrap().decode().unwrap()), all(&here));
+        assert_eq!((spilled.rows(), spilled.size()), (1500, in_memory.size()));
+        assert_eq!(all(&spilled), all(&in_memory));
+        assert_eq!(all(&Encoded::of(&spilled).unwrap().decode().unwrap()), all(&in_memory));
         let task = TaskId::new(JobId(0), 0);
-        assert_eq!(store.insert(task, Value::live(spilled)).unwrap(), here.size());
-        assert_eq!((store.nbytes(), store.spilled_bytes()), (0, here.size()));
+        assert_eq!(store.insert(task, Value::live(spilled)).unwrap(), in_memory.size());
+        assert_eq!((store.nbytes(), store.spilled_bytes()), (0, in_memory.size()));
     }
 
     #[test]
     fn batches_are_decoded_as_they_were() {
         let batches = Batches::new(vec![batch(0), batch(1000).slice(10, 500)]);
-        let back: Batches = Encoded::of(&batches).unwrap().decode().unwrap();
-        assert_eq!(all(&back), all(&batches));
+        let decoded: Batches = Encoded::of(&batches).unwrap().decode().unwrap();
+        assert_eq!(all(&decoded), all(&batches));
     }
 
     /// The first buffer of the first column of each batch.
@@ -366,18 +367,18 @@ mod tests {
 
     #[test]
     fn decoding_does_not_copy_buffers() {
-        let encoded = Encoded::of(&Batches::new((0..20).map(|number| batch(1000 * number)).collect())).unwrap();
+        let encoded = Encoded::of(&Batches::new((0..20).map(|index| batch(1000 * index)).collect())).unwrap();
         let [stream] = &*encoded.buffers else { panic!("{} buffers", encoded.buffers.len()) };
-        let back: Batches = encoded.decode().unwrap();
-        let places = stream.as_ptr_range();
-        assert!(first_buffers(&back).iter().all(|buffer| places.contains(&buffer.as_ptr())));
+        let decoded: Batches = encoded.decode().unwrap();
+        let stream_range = stream.as_ptr_range();
+        assert!(first_buffers(&decoded).iter().all(|buffer| stream_range.contains(&buffer.as_ptr())));
     }
 
     #[test]
     fn the_memory_of_decoded_batches_is_counted_once() {
-        let encoded = Encoded::of(&Batches::new((0..20).map(|number| batch(1000 * number)).collect())).unwrap();
-        let back: Batches = encoded.decode().unwrap();
-        let counted: usize = first_buffers(&back).iter().map(|buffer| buffer.capacity()).sum();
+        let encoded = Encoded::of(&Batches::new((0..20).map(|index| batch(1000 * index)).collect())).unwrap();
+        let decoded: Batches = encoded.decode().unwrap();
+        let counted: usize = first_buffers(&decoded).iter().map(|buffer| buffer.capacity()).sum();
         assert!(counted as u64 <= encoded.nbytes(), "{counted} of {}", encoded.nbytes());
     }
 
@@ -391,32 +392,32 @@ mod tests {
     #[test]
     fn dictionaries_of_dictionaries_are_decoded_as_they_were_wherever_they_are() {
         let dictionary = |keys, values| DataType::Dictionary(Box::new(keys), Box::new(values));
-        let twice = dictionary(DataType::Int32, dictionary(DataType::Int8, DataType::Utf8));
+        let nested = dictionary(DataType::Int32, dictionary(DataType::Int8, DataType::Utf8));
         let texts: ArrayRef = Arc::new(StringViewArray::from_iter([Some("x"), None, Some("y"), Some("x")]));
         // Arrow adds one dictionary level at a time, not two.
-        let once = cast(&texts, &dictionary(DataType::Int8, DataType::Utf8)).unwrap();
-        let column = |data_type: &DataType| cast(&once, data_type).unwrap();
-        let within = Arc::new(Field::new("d", twice.clone(), true));
-        let object: ArrayRef = Arc::new(StructArray::from(vec![(within, column(&twice))]));
-        let items = Arc::new(Field::new_list_field(twice.clone(), true));
-        let list = ListArray::new(items, OffsetBuffer::from_lengths([1, 0, 2, 1]), column(&twice), None);
-        let columns = [("a", column(&twice)), ("b", object), ("c", Arc::new(list)), ("d", texts.clone())];
+        let single_level = cast(&texts, &dictionary(DataType::Int8, DataType::Utf8)).unwrap();
+        let column = |data_type: &DataType| cast(&single_level, data_type).unwrap();
+        let field = Arc::new(Field::new("d", nested.clone(), true));
+        let object: ArrayRef = Arc::new(StructArray::from(vec![(field, column(&nested))]));
+        let items = Arc::new(Field::new_list_field(nested.clone(), true));
+        let list = ListArray::new(items, OffsetBuffer::from_lengths([1, 0, 2, 1]), column(&nested), None);
+        let columns = [("a", column(&nested)), ("b", object), ("c", Arc::new(list)), ("d", texts.clone())];
         let batch = RecordBatch::try_from_iter(columns).unwrap();
         let batches = Batches::new(vec![batch.clone(), batch.slice(1, 2)]);
-        let back: Batches = Encoded::of(&batches).unwrap().decode().unwrap();
-        assert_eq!(all(&back), all(&batches));
+        let decoded: Batches = Encoded::of(&batches).unwrap().decode().unwrap();
+        assert_eq!(all(&decoded), all(&batches));
     }
 
     #[test]
     fn batches_without_buffers_are_decoded_too() {
         let options = RecordBatchOptions::new().with_row_count(Some(7));
-        let nothing = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).unwrap();
+        let no_columns = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).unwrap();
         let nulls = RecordBatch::try_from_iter([("n", Arc::new(NullArray::new(7)) as ArrayRef)]).unwrap();
-        for batch in [nothing, nulls, batch(0).slice(0, 0)] {
+        for batch in [no_columns, nulls, batch(0).slice(0, 0)] {
             for count in [1, 2] {
                 let batches = Batches::new(vec![batch.clone(); count]);
-                let back: Batches = Encoded::of(&batches).unwrap().decode().unwrap();
-                assert_eq!(all(&back), all(&batches));
+                let decoded: Batches = Encoded::of(&batches).unwrap().decode().unwrap();
+                assert_eq!(all(&decoded), all(&batches));
             }
         }
     }
@@ -446,7 +447,7 @@ mod tests {
     #[test]
     fn an_invalid_stream_is_an_error() {
         let stream = BatchStream { types: None, lengths: vec![100], bytes: vec![1_u8; 100].into() };
-        let broken = Encoded::of(&Some(stream)).unwrap();
-        assert!(broken.decode::<Batches>().is_err());
+        let invalid = Encoded::of(&Some(stream)).unwrap();
+        assert!(invalid.decode::<Batches>().is_err());
     }
 }

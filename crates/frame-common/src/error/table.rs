@@ -10,8 +10,8 @@ const EXTENSIONS: &str = ".csv, .tsv, .json, .jsonl, .ndjson, .parquet, .pq, .av
                        formats also with .gz, .zst, .bz2 or .xz appended; or name the format \
                        (--format, TableSource::format)";
 
-/// What to do about a file whose extension is not that of a table.
-fn about_extension(path: &str) -> String {
+/// The advice for a file with an unsupported extension.
+fn extension_advice(path: &str) -> String {
     match path.rsplit_once('.').map(|(_, extension)| extension.to_ascii_lowercase()).as_deref() {
         Some("xlsx" | "xlsm" | "xlsb" | "xls" | "ods") => {
             "is that of a spreadsheet, which cannot be read: save the sheet as CSV, or convert it with \
@@ -66,7 +66,7 @@ pub enum TableError {
         problem: String,
     },
     /// The file's name has no known extension.
-    #[error("the name of {path} {}", about_extension(path))]
+    #[error("the name of {path} {}", extension_advice(path))]
     UnknownFormat {
         /// The file.
         path: String,

@@ -52,11 +52,11 @@ const ROW_INDEX_COLUMN: &str = "__datafusion_file_row_index";
 /// Encodes a plan.
 #[derive(Default)]
 pub(crate) struct PlanEncoder {
-    /// The number of levels above the current one, counted from the last that was encoded as bytes.
-    levels: Cell<u32>,
+    /// The nesting depth since the last subtree that was embedded as bytes.
+    depth: Cell<u32>,
     subqueries: RefCell<Option<Subqueries>>,
     /// The ids of the dynamic filters so far.
-    filters: RefCell<Vec<u64>>,
+    filter_ids: RefCell<Vec<u64>>,
 }
 
 /// The scalar subqueries whose results a plan refers to.
@@ -90,13 +90,13 @@ impl PlanEncoder {
     }
 
     /// Runs `encode` one level deeper. The returned flag is true if its message must be embedded as bytes.
-    fn nested<T>(&self, encode: impl FnOnce() -> Result<T>) -> Result<(T, bool)> {
-        let levels = self.levels.get();
-        let is_encoded = levels == LEVELS_MAX;
-        self.levels.set(if is_encoded { 1 } else { levels + 1 });
+    fn encode_nested<T>(&self, encode: impl FnOnce() -> Result<T>) -> Result<(T, bool)> {
+        let depth = self.depth.get();
+        let embed_as_bytes = depth == LEVELS_MAX;
+        self.depth.set(if embed_as_bytes { 1 } else { depth + 1 });
         let encoded = recursion::grow_stack(encode);
-        self.levels.set(levels);
-        Ok((encoded?, is_encoded))
+        self.depth.set(depth);
+        Ok((encoded?, embed_as_bytes))
     }
 
     fn plan(&self, plan: &Arc<dyn ExecutionPlan>, codec: &dyn PhysicalExtensionCodec) -> Result<PhysicalPlanNode> {
@@ -114,7 +114,7 @@ impl PlanEncoder {
     }
 
     fn expr(&self, expr: &Arc<dyn PhysicalExpr>, codec: &dyn PhysicalExtensionCodec) -> Result<PhysicalExprNode> {
-        if let Some(literal) = expr.downcast_ref::<Literal>().filter(|literal| !is_encoded_in_full(literal)) {
+        if let Some(literal) = expr.downcast_ref::<Literal>().filter(|literal| !encodes_losslessly(literal)) {
             let field = literal.return_field(&Schema::empty())?;
             let literal = scalars::encode([(field.as_ref().clone().with_nullable(true), literal.value().clone())])?;
             return Ok(extension_expr(ExprNode { literal: Some(literal), ..ExprNode::default() }, Vec::new()));
@@ -142,22 +142,23 @@ impl PlanEncoder {
 
     /// Renumbers a dynamic filter for this encoding. Process-wide ids would make identical plans differ.
     fn renumber_filter(&self, id: u64) -> u64 {
-        let mut known = self.filters.borrow_mut();
-        let index = known.iter().position(|known| *known == id);
+        let mut ids = self.filter_ids.borrow_mut();
+        let index = ids.iter().position(|ids| *ids == id);
         index.unwrap_or_else(|| {
-            known.push(id);
-            known.len() - 1
+            ids.push(id);
+            ids.len() - 1
         }) as u64
     }
 
     fn record_subquery(&self, results: &ScalarSubqueryResults, index: usize) -> Result<()> {
-        let mut known = self.subqueries.borrow_mut();
-        let known = known.get_or_insert_with(|| Subqueries { results: results.clone(), indices: BTreeSet::new() });
-        if !ScalarSubqueryResults::ptr_eq(&known.results, results) {
+        let mut subqueries = self.subqueries.borrow_mut();
+        let subqueries =
+            subqueries.get_or_insert_with(|| Subqueries { results: results.clone(), indices: BTreeSet::new() });
+        if !ScalarSubqueryResults::ptr_eq(&subqueries.results, results) {
             let what = "subqueries of several levels in one stage cannot be sent to workers".to_owned();
             return Err(DataFusionError::NotImplemented(what));
         }
-        known.indices.insert(index);
+        subqueries.indices.insert(index);
         Ok(())
     }
 }
@@ -168,8 +169,8 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
         plan: &Arc<dyn ExecutionPlan>,
         codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalPlanNode> {
-        let (node, is_encoded) = self.nested(|| self.plan(plan, codec))?;
-        Ok(match is_encoded {
+        let (node, embed_as_bytes) = self.encode_nested(|| self.plan(plan, codec))?;
+        Ok(match embed_as_bytes {
             true => extension(ExtensionNode::of_encoded(node.encode_to_vec()), Vec::new()),
             false => node,
         })
@@ -180,8 +181,8 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
         expr: &Arc<dyn PhysicalExpr>,
         codec: &dyn PhysicalExtensionCodec,
     ) -> Result<PhysicalExprNode> {
-        let (node, is_encoded) = self.nested(|| self.expr(expr, codec))?;
-        Ok(match is_encoded {
+        let (node, embed_as_bytes) = self.encode_nested(|| self.expr(expr, codec))?;
+        Ok(match embed_as_bytes {
             true => extension_expr(ExprNode { encoded: Some(node.encode_to_vec()), ..ExprNode::default() }, Vec::new()),
             false => node,
         })
@@ -208,7 +209,7 @@ impl PhysicalProtoConverterExtension for PlanEncoder {
 /// Decodes a plan. Operators that shared a dynamic filter when the plan was encoded share it again.
 #[derive(Default)]
 pub(crate) struct PlanDecoder {
-    shared: RefCell<HashMap<u64, Arc<dyn PhysicalExpr>>>,
+    dynamic_filters: RefCell<HashMap<u64, Arc<dyn PhysicalExpr>>>,
     /// True if the plan is decoded for execution rather than for comparison. Its expressions then get size checks.
     is_for_task: bool,
     /// True while the children of an expression are decoded.
@@ -241,13 +242,13 @@ impl PhysicalProtoConverterExtension for PlanDecoder {
         self.is_in_expr.set(is_child);
         let expr = if self.is_for_task { with_checked_operands(with_lazy_terms(expr?), !is_child)? } else { expr? };
         let Some(id) = node.expr_id else { return Ok(expr) };
-        let known = self.shared.borrow().get(&id).cloned();
-        let Some(known) = known else {
-            self.shared.borrow_mut().insert(id, Arc::clone(&expr));
+        let existing = self.dynamic_filters.borrow().get(&id).cloned();
+        let Some(existing) = existing else {
+            self.dynamic_filters.borrow_mut().insert(id, Arc::clone(&expr));
             return Ok(expr);
         };
         let children = expr.children().into_iter().cloned().collect();
-        known.with_new_children(children)
+        existing.with_new_children(children)
     }
 
     fn execution_plan_to_proto(
@@ -278,17 +279,17 @@ fn extension_expr(node: ExprNode, inputs: Vec<PhysicalExprNode>) -> PhysicalExpr
 }
 
 /// True if DataFusion's message of the literal decodes to the same literal.
-fn is_encoded_in_full(literal: &Literal) -> bool {
+fn encodes_losslessly(literal: &Literal) -> bool {
     let value = literal.value();
     if literal.return_field(&Schema::empty()).is_ok_and(|field| !field.metadata().is_empty()) {
         return false;
     }
-    let is_plain = matches!(
+    let is_simple_type = matches!(
         value.data_type(),
         DataType::Boolean | DataType::Int32 | DataType::Int64 | DataType::Float64 | DataType::Utf8 | DataType::Utf8View
     );
     let round_trip = || ScalarValue::try_from(&protobuf::ScalarValue::try_from(value).ok()?).ok();
-    is_plain
+    is_simple_type
         || round_trip().is_some_and(|round_trip| round_trip.data_type() == value.data_type() && round_trip == *value)
 }
 
@@ -393,21 +394,21 @@ pub(crate) fn window_function_of(expr: &Arc<dyn WindowExpr>) -> Option<&WindowUD
 /// functions with their forward forms. Returns the indices of the reversed functions.
 fn set_window_flags(exprs: &[Arc<dyn WindowExpr>], window: &mut WindowAggExecNode) -> Result<Vec<u32>> {
     let mut reversed = Vec::new();
-    for (number, (expr, message)) in exprs.iter().zip(&mut window.window_expr).enumerate() {
+    for (index, (expr, message)) in exprs.iter().zip(&mut window.window_expr).enumerate() {
         let Some(function) = window_function_of(expr) else { continue };
-        let cannot = || {
+        let to_error = || {
             let what = format!("the window function {} cannot be sent to workers", expr.name());
             DataFusionError::NotImplemented(what)
         };
-        let WindowFlags { is_reversed, ignores_nulls } = WindowFlags::of(function).ok_or_else(cannot)?;
+        let WindowFlags { is_reversed, ignores_nulls } = WindowFlags::of(function).ok_or_else(to_error)?;
         message.ignore_nulls = ignores_nulls;
         if is_reversed {
             let forward =
                 expr.as_any().downcast_ref::<StandardWindowExpr>().map(StandardWindowExpr::get_standard_func_expr);
-            let forward = forward.and_then(|function| function.reverse_expr()).ok_or_else(cannot)?;
-            let forward = forward.as_any().downcast_ref::<WindowUDFExpr>().ok_or_else(cannot)?;
+            let forward = forward.and_then(|function| function.reverse_expr()).ok_or_else(to_error)?;
+            let forward = forward.as_any().downcast_ref::<WindowUDFExpr>().ok_or_else(to_error)?;
             message.window_function = Some(WindowFunction::UserDefinedWindowFunction(forward.fun().name().to_owned()));
-            reversed.push(number as u32);
+            reversed.push(index as u32);
         }
     }
     Ok(reversed)
@@ -436,15 +437,15 @@ impl WindowFlags {
 /// Reverses the functions with these indices of a window operator.
 pub(crate) fn reverse_window_functions(
     plan: &Arc<dyn ExecutionPlan>,
-    numbers: &[u32],
+    indices: &[u32],
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let cannot = || malformed_plan("a window function that cannot be reversed");
-    let exprs = window_exprs(plan).iter().enumerate().map(|(number, expr)| {
-        if !numbers.contains(&(number as u32)) {
+    let to_error = || malformed_plan("a window function that cannot be reversed");
+    let exprs = window_exprs(plan).iter().enumerate().map(|(index, expr)| {
+        if !indices.contains(&(index as u32)) {
             return Ok(Arc::clone(expr));
         }
-        let forward = expr.as_any().downcast_ref::<StandardWindowExpr>().ok_or_else(cannot)?;
-        let reversed = forward.get_standard_func_expr().reverse_expr().ok_or_else(cannot)?;
+        let forward = expr.as_any().downcast_ref::<StandardWindowExpr>().ok_or_else(to_error)?;
+        let reversed = forward.get_standard_func_expr().reverse_expr().ok_or_else(to_error)?;
         let (partition_by, order_by) = (forward.partition_by(), forward.order_by());
         let frame = Arc::clone(forward.get_window_frame());
         Ok(Arc::new(StandardWindowExpr::new(reversed, partition_by, order_by, frame)) as Arc<dyn WindowExpr>)
@@ -454,7 +455,7 @@ pub(crate) fn reverse_window_functions(
         let (input, mode) = (Arc::clone(window.input()), window.input_order_mode.clone());
         return Ok(Arc::new(BoundedWindowAggExec::try_new(exprs, input, mode, !window.partition_keys().is_empty())?));
     }
-    let window = plan.downcast_ref::<WindowAggExec>().ok_or_else(cannot)?;
+    let window = plan.downcast_ref::<WindowAggExec>().ok_or_else(to_error)?;
     let input = Arc::clone(window.input());
     Ok(Arc::new(WindowAggExec::try_new(exprs, input, !window.partition_keys().is_empty())?))
 }

@@ -14,7 +14,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 
 use crate::plan::node_macros::fixed_node_methods;
 use crate::read::json::{JsonFileSource, JsonScanOptions};
-use crate::read::parquet_adapter::{LakeScan, needs_readers, with_readers};
+use crate::read::parquet_adapter::{LakeScan, needs_custom_readers, with_readers};
 
 /// A file scan and its extra options.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl ScanExec {
         }
         let compression = scan.file_compression_type;
         let json = JsonFileSource::options_of(&*scan.file_source);
-        if compression == FileCompressionType::UNCOMPRESSED && json.is_none() && !needs_readers(scan) {
+        if compression == FileCompressionType::UNCOMPRESSED && json.is_none() && !needs_custom_readers(scan) {
             return Ok(None);
         }
         let lake = LakeScan::of(scan);
@@ -66,8 +66,8 @@ impl ScanExec {
 impl ScanOptions {
     /// Adds the options to the decoded scan.
     pub(crate) fn restore(&self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        let no_files = || DataFusionError::Plan("the plan sent as a scan of files is another node".to_owned());
-        let scan = file_scan_config(plan).ok_or_else(no_files)?;
+        let not_a_scan = || DataFusionError::Plan("expected a file scan in the encoded plan".to_owned());
+        let scan = file_scan_config(plan).ok_or_else(not_a_scan)?;
         let mut restored = FileScanConfigBuilder::from(scan.clone())
             .with_file_compression_type(FileCompressionType::from_str(&self.compression)?);
         if let Some(options) = self.json {

@@ -32,7 +32,7 @@ fn samples() -> datafusion::error::Result<Vec<bytes::Bytes>> {
     let keys: Arc<dyn ExecutionPlan> = Arc::new(KeySetExec::try_new(Arc::clone(&source), 0)?);
     let filter: Arc<dyn ExecutionPlan> = Arc::new(KeyFilterExec::try_new(Arc::clone(&keys), Arc::clone(&source), 0)?);
     let checked = |plan| {
-        let bytes = encode(&plan)?.to_send()?;
+        let bytes = encode(&plan)?.to_wire_bytes()?;
         decode(&bytes, &CONTEXT)?;
         Ok(bytes)
     };

@@ -58,7 +58,7 @@ pub(crate) struct ScanNode {
     pub(crate) lake: Option<Vec<u8>>,
 }
 
-/// Expressions that have the same value in all rows of an exchange, or that equal each other.
+/// A list of expressions: the constants of an exchange, or one equivalence class.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ExpressionsNode {
     #[prost(message, repeated, tag = "1")]

@@ -72,10 +72,11 @@ pub(crate) struct EncodedPlan {
 pub(crate) fn encode(plan: &Arc<dyn ExecutionPlan>) -> Result<EncodedPlan> {
     let plan = Arc::clone(plan).transform_up(make_encodable).data()?;
     let (encoder, codec) = (PlanEncoder::default(), FrameCodec::default());
-    let node = encoder.execution_plan_to_proto(&plan, &codec).map_err(|error| match codec.refused.into_inner() {
-        Some(refused) => error.context(refused),
-        None => error,
-    })?;
+    let node =
+        encoder.execution_plan_to_proto(&plan, &codec).map_err(|error| match codec.unsupported.into_inner() {
+            Some(unsupported) => error.context(unsupported),
+            None => error,
+        })?;
     let mut bytes = BytesMut::with_capacity(VALUES_LENGTH_BYTES + node.encoded_len());
     bytes.put_u32_le(0);
     node.encode(&mut bytes).map_err(|error| DataFusionError::External(Box::new(error)))?;
@@ -97,8 +98,8 @@ impl EncodedPlan {
     pub(crate) fn is_same(&self, other: &EncodedPlan) -> bool {
         let has_same_values = match (&self.subqueries, &other.subqueries) {
             (None, None) => true,
-            (Some(own), Some(others)) => {
-                ScalarSubqueryResults::ptr_eq(&own.results, &others.results) && own.indices == others.indices
+            (Some(left), Some(right)) => {
+                ScalarSubqueryResults::ptr_eq(&left.results, &right.results) && left.indices == right.indices
             }
             _ => false,
         };
@@ -109,11 +110,12 @@ impl EncodedPlan {
     ///
     /// # Errors
     /// A subquery has not been run yet.
-    pub(crate) fn to_send(&self) -> Result<Bytes> {
+    pub(crate) fn to_wire_bytes(&self) -> Result<Bytes> {
         let Some(Subqueries { results, indices }) = &self.subqueries else { return Ok(self.bytes.clone()) };
         let values = indices.iter().map(|index| {
-            let none = || DataFusionError::Internal("a plan is sent before its subqueries were run".to_owned());
-            let value = results.get(SubqueryIndex::new(*index)).ok_or_else(none)?;
+            let missing_result =
+                || DataFusionError::Internal("a plan is sent before its subqueries were run".to_owned());
+            let value = results.get(SubqueryIndex::new(*index)).ok_or_else(missing_result)?;
             Ok((Field::new(index.to_string(), value.data_type(), true), value))
         });
         let values = scalars::encode(values.collect::<Result<Vec<_>>>()?)?;
@@ -161,22 +163,26 @@ pub(crate) fn decode(bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn Exec
     let length = u32::from_le_bytes(*length) as usize;
     let (values, plan) = rest.split_at_checked(length).ok_or_else(|| malformed_plan("it is truncated"))?;
     if values.is_empty() {
-        return FrameCodec::default().plan_with(plan, context, &PlanDecoder::for_task());
+        return FrameCodec::default().decode_plan_with(plan, context, &PlanDecoder::for_task());
     }
-    let mut indexed = Vec::new();
+    let mut indexed_values = Vec::new();
     for (field, value) in scalars::decode(values)? {
-        let index = field.name().parse::<u32>().map_err(|_| malformed_plan("a value without a number"))?;
-        indexed.push((index as usize, value));
+        let index = field.name().parse::<u32>().map_err(|_| malformed_plan("a subquery result has no index"))?;
+        indexed_values.push((index as usize, value));
     }
-    let count = indexed.iter().map(|(index, _)| index + 1).max().unwrap_or_default();
+    let count = indexed_values.iter().map(|(index, _)| index + 1).max().unwrap_or_default();
     if count > SUBQUERIES_MAX {
         return Err(malformed_plan("it has too many subqueries"));
     }
     let results = ScalarSubqueryResults::new(count);
-    for (index, value) in indexed {
+    for (index, value) in indexed_values {
         results.set(SubqueryIndex::new(index), value)?;
     }
-    FrameCodec { subqueries: Some(results), ..FrameCodec::default() }.plan_with(plan, context, &PlanDecoder::for_task())
+    FrameCodec { subqueries: Some(results), ..FrameCodec::default() }.decode_plan_with(
+        plan,
+        context,
+        &PlanDecoder::for_task(),
+    )
 }
 
 /// Encodes and decodes the plan nodes that DataFusion does not know.
@@ -186,13 +192,13 @@ struct FrameCodec {
     subqueries: Option<ScalarSubqueryResults>,
     /// A message about the first operator or expression that could not be encoded. DataFusion's own error contains the
     /// whole plan and asks for a bug report.
-    refused: OnceLock<String>,
+    unsupported: OnceLock<String>,
 }
 
 impl FrameCodec {
-    fn refuse(&self, what: impl std::fmt::Display) -> DataFusionError {
-        let refused = self.refused.get_or_init(|| format!("workers cannot run {what}"));
-        DataFusionError::NotImplemented(refused.clone())
+    fn unsupported_error(&self, what: impl std::fmt::Display) -> DataFusionError {
+        let unsupported = self.unsupported.get_or_init(|| format!("workers cannot run {what}"));
+        DataFusionError::NotImplemented(unsupported.clone())
     }
 
     fn context<'a>(&'a self, context: &'a TaskContext) -> PhysicalPlanDecodeContext<'a> {
@@ -204,10 +210,10 @@ impl FrameCodec {
     }
 
     fn plan(&self, bytes: &[u8], context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-        self.plan_with(bytes, context, &PlanDecoder::default())
+        self.decode_plan_with(bytes, context, &PlanDecoder::default())
     }
 
-    fn plan_with(
+    fn decode_plan_with(
         &self,
         bytes: &[u8],
         context: &TaskContext,
@@ -244,9 +250,8 @@ impl PhysicalExtensionCodec for FrameCodec {
                 let exprs = serialize_physical_exprs(&exprs, self, converter)?;
                 Ok::<_, DataFusionError>(ExpressionsNode { exprs })
             };
-            let is_same_in_all =
-                |constant: &ConstExpr| matches!(constant.across_partitions, AcrossPartitions::Uniform(_));
-            let (constants, partition_constants) = equivalence.constants().into_iter().partition(is_same_in_all);
+            let is_uniform = |constant: &ConstExpr| matches!(constant.across_partitions, AcrossPartitions::Uniform(_));
+            let (constants, partition_constants) = equivalence.constants().into_iter().partition(is_uniform);
             let constant_exprs =
                 |constants: Vec<ConstExpr>| exprs(constants.into_iter().map(|constant| constant.expr).collect());
             encoded.exchange = Some(ExchangeNode {
@@ -274,13 +279,13 @@ impl PhysicalExtensionCodec for FrameCodec {
         } else if let Some(scan) = node.downcast_ref::<CsvScanExec>() {
             encoded.csv = Some(scan.encode()?);
         } else if let Some(write) = node.downcast_ref::<WriteFilesExec>() {
-            encoded.write = Some(encode(write.sink_plan())?.to_send()?.to_vec());
+            encoded.write = Some(encode(write.sink_plan())?.to_wire_bytes()?.to_vec());
         } else if let Some(set) = node.downcast_ref::<KeySetExec>() {
             encoded.key = Some(set.column() as u32);
         } else if let Some(filter) = node.downcast_ref::<KeyFilterExec>() {
             encoded.key = Some(filter.column() as u32);
         } else {
-            return Err(self.refuse(node.name()));
+            return Err(self.unsupported_error(node.name()));
         }
         encoded.encode(buf).map_err(|error| DataFusionError::External(Box::new(error)))
     }
@@ -297,7 +302,7 @@ impl PhysicalExtensionCodec for FrameCodec {
             return CsvScanExec::decode(&scan, context);
         }
         if let Some(ScanNode { scan, compression, json, lake }) = node.scan {
-            let scan = self.plan_with(&scan, context, converter)?;
+            let scan = self.decode_plan_with(&scan, context, converter)?;
             let json = json.as_deref().map(postcard::from_bytes).transpose();
             let json = json.map_err(|error| malformed_plan(&error.to_string()))?;
             let lake = lake.as_deref().map(postcard::from_bytes).transpose();
@@ -305,7 +310,7 @@ impl PhysicalExtensionCodec for FrameCodec {
             return ScanOptions { compression, json, lake }.restore(&scan);
         }
         if let Some(plan) = node.encoded {
-            let plan = self.plan_with(&plan, context, converter)?;
+            let plan = self.decode_plan_with(&plan, context, converter)?;
             return if node.is_opaque { restore_opaque(&plan) } else { Ok(plan) };
         }
         if !node.reversed.is_empty() {
@@ -317,13 +322,13 @@ impl PhysicalExtensionCodec for FrameCodec {
         if let Some(sink) = node.write {
             let [input] = inputs else { return Err(malformed_plan("a write of files needs one input")) };
             let write = WriteFilesExec::of(decode(&sink, context)?, Arc::clone(input))?;
-            return Ok(Arc::new(write.ok_or_else(|| malformed_plan("a write without a sink of files"))?));
+            return Ok(Arc::new(write.ok_or_else(|| malformed_plan("a write has no file sink"))?));
         }
         if let Some(column) = node.key.map(|column| column as usize) {
             return Ok(match inputs {
                 [input] => Arc::new(KeySetExec::try_new(Arc::clone(input), column)?),
                 [keys, input] => Arc::new(KeyFilterExec::try_new(Arc::clone(keys), Arc::clone(input), column)?),
-                _ => return Err(malformed_plan("an operator of keys needs one or two inputs")),
+                _ => return Err(malformed_plan("a key set or key filter needs one or two inputs")),
             });
         }
         let Some(source) = node.exchange else { return Err(malformed_plan("an extension node of no known kind")) };
@@ -365,7 +370,7 @@ impl PhysicalExtensionCodec for FrameCodec {
             source.outputs,
             *EXCHANGE_READS
                 .get(source.read as usize)
-                .ok_or_else(|| malformed_plan("an unknown way to read an exchange"))?,
+                .ok_or_else(|| malformed_plan("an exchange has an unknown read mode"))?,
             equivalence,
             partitioning.ok_or_else(|| malformed_plan("no partitioning"))?,
         )))
@@ -377,7 +382,7 @@ impl PhysicalExtensionCodec for FrameCodec {
         _: &mut Vec<u8>,
         _: &PhysicalExprEncodeCtx<'_>,
     ) -> Result<()> {
-        Err(self.refuse(format_args!("the expression {expr}")))
+        Err(self.unsupported_error(format_args!("the expression {expr}")))
     }
 
     fn try_decode_udf(&self, name: &str, _: &[u8]) -> Result<Arc<ScalarUDF>> {

@@ -27,7 +27,7 @@ use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, ExecutionPlanP
 
 use super::converter::{WindowFlags, window_exprs, window_function_of};
 use super::{EncodedPlan, encode};
-use crate::exec::slice::orders_of;
+use crate::exec::slice::unprojected_orderings;
 use crate::read::csv::CsvScanExec;
 
 /// The largest encoding that is compared in full. Larger ones are mostly file lists or table data.
@@ -67,7 +67,7 @@ fn shrink_scan(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Execu
     if let Some(table) = source.data_source().downcast_ref::<MemorySourceConfig>() {
         let partitions = vec![Vec::new(); table.partitions().len()];
         let empty = MemorySourceConfig::try_new(&partitions, table.original_schema(), table.projection().clone())?;
-        let empty = empty.with_limit(table.fetch()).try_with_sort_information(orders_of(table))?;
+        let empty = empty.with_limit(table.fetch()).try_with_sort_information(unprojected_orderings(table))?;
         return Ok(Transformed::yes(DataSourceExec::from_data_source(empty)));
     }
     Ok(Transformed::no(plan))
@@ -76,8 +76,9 @@ fn shrink_scan(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn Execu
 fn compare(original: &Arc<dyn ExecutionPlan>, decoded: &Arc<dyn ExecutionPlan>) -> Result<()> {
     let mut pairs = vec![(original, decoded)];
     while let Some((original, decoded)) = pairs.pop() {
-        if let Some(lost) = first_difference(original, decoded)? {
-            let what = format!("{lost} of {} would be lost when the plan is encoded for workers", original.name());
+        if let Some(difference) = first_difference(original, decoded)? {
+            let what =
+                format!("{difference} of {} would be lost when the plan is encoded for workers", original.name());
             return Err(DataFusionError::NotImplemented(what));
         }
         pairs.extend(original.children().into_iter().zip(decoded.children()));
@@ -102,7 +103,7 @@ fn first_difference(
     if original.fetch() != decoded.fetch() {
         return Ok(Some("the limit"));
     }
-    if !are_same(&exprs(original)?, &exprs(decoded)?)? {
+    if !exprs_equal(&exprs(original)?, &exprs(decoded)?)? {
         return Ok(Some("an expression"));
     }
     for (original, decoded) in window_exprs(original).iter().zip(window_exprs(decoded)) {
@@ -137,7 +138,7 @@ fn exprs(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
 }
 
 /// Compares lists of expressions. Lists of different lengths differ.
-fn are_same(original: &[Arc<dyn PhysicalExpr>], decoded: &[Arc<dyn PhysicalExpr>]) -> Result<bool> {
+fn exprs_equal(original: &[Arc<dyn PhysicalExpr>], decoded: &[Arc<dyn PhysicalExpr>]) -> Result<bool> {
     if original.len() != decoded.len() {
         return Ok(false);
     }
@@ -183,7 +184,7 @@ fn is_same_aggregate(original: &AggregateFunctionExpr, decoded: &AggregateFuncti
         && original.field().data_type() == decoded.field().data_type()
         && aggregate_hash(original.fun()) == aggregate_hash(decoded.fun())
         && is_same_order(original.order_bys(), decoded.order_bys())?
-        && are_same(&original.expressions(), &decoded.expressions())?)
+        && exprs_equal(&original.expressions(), &decoded.expressions())?)
 }
 
 /// Hashes an aggregate function's `Debug` output, without its input order, which the worker derives again.
@@ -209,13 +210,13 @@ fn is_same_window(original: &Arc<dyn WindowExpr>, decoded: &Arc<dyn WindowExpr>)
     };
     Ok(debug_hash(original.fun().inner()) == debug_hash(decoded.fun().inner())
         && WindowFlags::of(original) == WindowFlags::of(decoded)
-        && are_same(original.args(), decoded.args())?)
+        && exprs_equal(original.args(), decoded.args())?)
 }
 
 fn is_same_order(original: &[PhysicalSortExpr], decoded: &[PhysicalSortExpr]) -> Result<bool> {
-    let exprs = |order: &[PhysicalSortExpr]| order.iter().map(|by| Arc::clone(&by.expr)).collect::<Vec<_>>();
-    let is_same = original.iter().map(|by| by.options).eq(decoded.iter().map(|by| by.options));
-    Ok(is_same && are_same(&exprs(original), &exprs(decoded))?)
+    let exprs = |order: &[PhysicalSortExpr]| order.iter().map(|key| Arc::clone(&key.expr)).collect::<Vec<_>>();
+    let is_same = original.iter().map(|key| key.options).eq(decoded.iter().map(|key| key.options));
+    Ok(is_same && exprs_equal(&exprs(original), &exprs(decoded))?)
 }
 
 pub(crate) fn aggregate_of(expr: &Arc<dyn WindowExpr>) -> Option<&AggregateFunctionExpr> {
@@ -249,25 +250,26 @@ impl Debug for OperatorText<'_> {
 /// because metadata is stored in hash maps.
 fn debug_hash<T: Debug + ?Sized>(value: &T) -> (u64, u64) {
     static HASHER: OnceLock<RandomState> = OnceLock::new();
-    let mut words = TokenHasher { hasher: HASHER.get_or_init(RandomState::new), word: String::new(), sum: 0, count: 0 };
+    let mut hasher =
+        TokenHasher { hasher: HASHER.get_or_init(RandomState::new), token: String::new(), sum: 0, count: 0 };
     // Writing to a `TokenHasher` never fails.
-    let _ = write!(words, "{value:?}");
-    words.end();
-    (words.sum, words.count)
+    let _ = write!(hasher, "{value:?}");
+    hasher.end();
+    (hasher.sum, hasher.count)
 }
 
 struct TokenHasher<'a> {
     hasher: &'a RandomState,
-    word: String,
+    token: String,
     sum: u64,
     count: u64,
 }
 
 impl TokenHasher<'_> {
     fn end(&mut self) {
-        self.sum = self.sum.wrapping_add(self.hasher.hash_one(&self.word));
+        self.sum = self.sum.wrapping_add(self.hasher.hash_one(&self.token));
         self.count += 1;
-        self.word.clear();
+        self.token.clear();
     }
 }
 
@@ -277,7 +279,7 @@ impl Write for TokenHasher<'_> {
             if number > 0 {
                 self.end();
             }
-            self.word.push_str(part);
+            self.token.push_str(part);
         }
         Ok(())
     }

@@ -30,11 +30,11 @@ pub(crate) fn encode(values: impl IntoIterator<Item = (Field, ScalarValue)>) -> 
 /// # Errors
 /// The bytes do not come from [`encode`].
 pub(crate) fn decode(bytes: &[u8]) -> Result<Vec<(FieldRef, ScalarValue)>> {
-    let none = || DataFusionError::Plan("the encoding of scalar values must have one row".to_owned());
+    let no_row_error = || DataFusionError::Plan("the encoding of scalar values must have one row".to_owned());
     // Arrow's `StreamReader` would allocate the lengths that the bytes claim.
-    let row = StreamDecoder::new().decode(&mut Buffer::from(bytes))?.ok_or_else(none)?;
+    let row = StreamDecoder::new().decode(&mut Buffer::from(bytes))?.ok_or_else(no_row_error)?;
     if row.num_rows() != 1 {
-        return Err(none());
+        return Err(no_row_error());
     }
     let fields = row.schema_ref().fields().iter().cloned();
     let values = row.columns().iter().map(|column| ScalarValue::try_from_array(column, 0));

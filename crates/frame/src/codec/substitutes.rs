@@ -6,8 +6,8 @@
 //! | original | substitute |
 //! |---|---|
 //! | `checked_add(a, b)` and the like | the operator on decimals, and a cast back that fails on overflow |
-//! | `starling_opaque(x)` | a chain of the one term `x` |
-//! | `OpaqueExec` | a projection with such a chain for each column |
+//! | `starling_opaque(x)` | an `operator_chain` call with the single term `x` |
+//! | `OpaqueExec` | a projection with such a call for each column |
 
 use std::sync::{Arc, LazyLock};
 
@@ -25,18 +25,19 @@ use crate::semantics::{CheckedOperator, OpaqueExec, opaque_function};
 use crate::sql::chains::chain_function;
 
 /// Holds every integer. A product that overflows this type overflows every integer type.
-const WIDE: DataType = DataType::Decimal128(20, 0);
+const WIDE_DECIMAL: DataType = DataType::Decimal128(20, 0);
 
 /// `None` if every worker knows the function.
 pub(crate) fn substitute_call(call: &ScalarFunctionExpr) -> Option<Arc<dyn PhysicalExpr>> {
     match (call.fun().inner().downcast_ref::<CheckedOperator>(), call.args()) {
         (Some(checked), [left, right]) => {
-            let widen = |operand: &Arc<dyn PhysicalExpr>| Arc::new(CastExpr::new(Arc::clone(operand), WIDE, None));
+            let widen =
+                |operand: &Arc<dyn PhysicalExpr>| Arc::new(CastExpr::new(Arc::clone(operand), WIDE_DECIMAL, None));
             let wide = Arc::new(BinaryExpr::new(widen(left), checked.op, widen(right)));
             Some(Arc::new(CastExpr::new(wide, call.return_type().clone(), None)))
         }
         (None, [value]) if *call.fun() == *opaque_function() => {
-            Some(chain_of_one(Arc::clone(value), call.return_type(), call.nullable()))
+            Some(single_term_chain(Arc::clone(value), call.return_type(), call.nullable()))
         }
         _ => None,
     }
@@ -44,20 +45,20 @@ pub(crate) fn substitute_call(call: &ScalarFunctionExpr) -> Option<Arc<dyn Physi
 
 /// The reverse of [`substitute_call`], for a call with this return field.
 pub(crate) fn restore_call(substitute: &Arc<dyn PhysicalExpr>, field: FieldRef) -> Result<Arc<dyn PhysicalExpr>> {
-    let unknown = || malformed_plan("an unknown substitute of a function");
+    let unknown_error = || malformed_plan("an unknown substitute of a function");
     match substitute.children()[..] {
-        [_, value] => Ok(call_of(opaque_function(), vec![Arc::clone(value)], field)),
+        [_, value] => Ok(scalar_call(opaque_function(), vec![Arc::clone(value)], field)),
         [wide] => {
             let is_checked =
                 |wide: &&BinaryExpr| matches!(wide.op(), Operator::Plus | Operator::Minus | Operator::Multiply);
-            let wide = wide.downcast_ref::<BinaryExpr>().filter(is_checked).ok_or_else(unknown)?;
+            let wide = wide.downcast_ref::<BinaryExpr>().filter(is_checked).ok_or_else(unknown_error)?;
             let operands = [wide.left(), wide.right()]
                 .into_iter()
                 .map(|operand| operand.downcast_ref::<CastExpr>().map(|cast| Arc::clone(cast.expr())));
-            let operands = operands.collect::<Option<_>>().ok_or_else(unknown)?;
-            Ok(call_of(CheckedOperator::function(*wide.op()), operands, field))
+            let operands = operands.collect::<Option<_>>().ok_or_else(unknown_error)?;
+            Ok(scalar_call(CheckedOperator::function(*wide.op()), operands, field))
         }
-        _ => Err(unknown()),
+        _ => Err(unknown_error()),
     }
 }
 
@@ -67,7 +68,7 @@ pub(crate) fn substitute_opaque(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<
     let schema = plan.schema();
     let columns = schema.fields().iter().enumerate().map(|(index, field)| {
         let column = Arc::new(Column::new(field.name(), index));
-        (chain_of_one(column, field.data_type(), field.is_nullable()), field.name().clone())
+        (single_term_chain(column, field.data_type(), field.is_nullable()), field.name().clone())
     });
     Ok(Some(Arc::new(ProjectionExec::try_new(columns, Arc::clone(input))?)))
 }
@@ -78,14 +79,14 @@ pub(crate) fn restore_opaque(substitute: &Arc<dyn ExecutionPlan>) -> Result<Arc<
     Ok(Arc::new(OpaqueExec::new(Arc::clone(input))))
 }
 
-fn chain_of_one(value: Arc<dyn PhysicalExpr>, data_type: &DataType, is_nullable: bool) -> Arc<dyn PhysicalExpr> {
+fn single_term_chain(value: Arc<dyn PhysicalExpr>, data_type: &DataType, is_nullable: bool) -> Arc<dyn PhysicalExpr> {
     let function = chain_function();
     let field = Arc::new(Field::new(function.name(), data_type.clone(), is_nullable));
-    call_of(function, vec![lit(""), value], field)
+    scalar_call(function, vec![lit(""), value], field)
 }
 
 /// A call of a function that reads no setting.
-fn call_of(function: Arc<ScalarUDF>, args: Vec<Arc<dyn PhysicalExpr>>, field: FieldRef) -> Arc<dyn PhysicalExpr> {
+fn scalar_call(function: Arc<ScalarUDF>, args: Vec<Arc<dyn PhysicalExpr>>, field: FieldRef) -> Arc<dyn PhysicalExpr> {
     static OPTIONS: LazyLock<Arc<ConfigOptions>> = LazyLock::new(Arc::default);
     Arc::new(ScalarFunctionExpr::new(function.name(), Arc::clone(&function), args, field, Arc::clone(&OPTIONS)))
 }

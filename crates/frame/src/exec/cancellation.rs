@@ -219,7 +219,7 @@ mod tests {
         Ok((context.sql(query).await?.create_physical_plan().await?, context.task_ctx()))
     }
 
-    static IS_BEGUN: AtomicBool = AtomicBool::new(false);
+    static HAS_STARTED: AtomicBool = AtomicBool::new(false);
 
     /// Runs a join without a condition that takes hours.
     #[task(crate = starling_runtime, json = false)]
@@ -231,7 +231,7 @@ mod tests {
                     plan_of(&format!("SELECT count(*) FROM {rows} WHERE (a.value * b.value + c.value) % 7 = d.value"))
                         .await?;
                 let plan = with_cancellation(&plan)?;
-                IS_BEGUN.store(true, Ordering::Release);
+                HAS_STARTED.store(true, Ordering::Release);
                 Ok::<u64, DataFusionError>(collect(plan, context).await?.len() as u64)
             })
         })?
@@ -240,9 +240,9 @@ mod tests {
     #[test]
     fn a_join_without_a_condition_ends_when_its_task_is_cancelled() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let (say, said) = sync_channel(10);
-        let done = move |event| say.send(event).unwrap();
-        let executor = Executor::start(1, Store::unlimited(), runtime.handle().clone(), None, done).unwrap();
+        let (sender, events) = sync_channel(10);
+        let on_event = move |event| sender.send(event).unwrap();
+        let executor = Executor::start(1, Store::unlimited(), runtime.handle().clone(), None, on_event).unwrap();
         let parts = counts_for_hours::task().into_parts().unwrap();
         let (task, attempt) = (TaskId::new(JobId(0), 0), Attempt(1));
         let execution = Execution {
@@ -257,13 +257,13 @@ mod tests {
         };
         executor.execute(execution).unwrap();
         let deadline = Instant::now() + Duration::from_secs(120);
-        while !IS_BEGUN.load(Ordering::Acquire) {
+        while !HAS_STARTED.load(Ordering::Acquire) {
             assert!(Instant::now() < deadline, "the query has not begun");
             std::thread::sleep(Duration::from_millis(5));
         }
         assert!(executor.cancel(task, attempt).is_none(), "it runs");
-        let Event::Executed { outcome, .. } = said.recv_timeout(Duration::from_secs(120)).unwrap() else {
-            panic!("it has no reason to wait")
+        let Event::Executed { outcome, .. } = events.recv_timeout(Duration::from_secs(120)).unwrap() else {
+            panic!("expected an Executed event")
         };
         assert!(matches!(outcome, Outcome::Failed { cause: FailureCause::Cancelled, .. }), "{outcome:?}");
     }
@@ -273,12 +273,12 @@ mod tests {
         let query =
             "SELECT count(*) AS n, sum(a.value) AS total FROM range(100) a JOIN range(50) b ON a.value = b.value";
         let (plan, context) = plan_of(query).await.unwrap();
-        let watched = with_cancellation(&plan).unwrap();
-        let shown = |plan: &Arc<dyn ExecutionPlan>| displayable(&**plan).indent(true).to_string();
-        assert_eq!(shown(&watched), shown(&plan));
-        let answer = collect(Arc::clone(&watched), Arc::clone(&context)).await.unwrap();
-        assert_eq!(watched.metrics().and_then(|metrics| metrics.output_rows()), Some(1));
-        let (plain, context) = plan_of(query).await.unwrap();
-        assert_eq!(answer, collect(plain, context).await.unwrap());
+        let wrapped = with_cancellation(&plan).unwrap();
+        let display = |plan: &Arc<dyn ExecutionPlan>| displayable(&**plan).indent(true).to_string();
+        assert_eq!(display(&wrapped), display(&plan));
+        let batches = collect(Arc::clone(&wrapped), Arc::clone(&context)).await.unwrap();
+        assert_eq!(wrapped.metrics().and_then(|metrics| metrics.output_rows()), Some(1));
+        let (unwrapped, context) = plan_of(query).await.unwrap();
+        assert_eq!(batches, collect(unwrapped, context).await.unwrap());
     }
 }

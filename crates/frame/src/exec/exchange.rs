@@ -41,7 +41,7 @@ impl ExchangeRead {
 /// Reads the outputs of a stage, from the [`TaskInputs`] in the task's session.
 #[derive(Debug)]
 pub(crate) struct ExchangeSourceExec {
-    /// The number of the stage in the query.
+    /// The number of the upstream stage.
     pub(crate) exchange: u32,
     /// The number of the stage's outputs.
     pub(crate) outputs: u32,
@@ -103,8 +103,8 @@ impl ExchangeSourceExec {
             DataFusionError::Internal(what)
         };
         let inputs = context.session_config().get_extension::<TaskInputs>().ok_or_else(missing)?;
-        let given = inputs.exchanges.iter().find(|given| given.0 == self.exchange).ok_or_else(missing)?;
-        Ok((given.2.clone(), given.1))
+        let entry = inputs.exchanges.iter().find(|entry| entry.0 == self.exchange).ok_or_else(missing)?;
+        Ok((entry.2.clone(), entry.1))
     }
 }
 
@@ -160,18 +160,18 @@ impl ExecutionPlan for ExchangeSourceExec {
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let mut batches = Batches::iter_shared(Arc::default());
         let mut outputs = outputs.into_iter();
-        let next = std::iter::from_fn(move || {
+        let all_batches = std::iter::from_fn(move || {
             loop {
                 if let Some(batch) = batches.next() {
                     return Some(batch.map_err(DataFusionError::from));
                 }
                 match batches_of(&*outputs.next()?, part) {
-                    Ok(more) => batches = Batches::iter_shared(more),
+                    Ok(next_batches) => batches = Batches::iter_shared(next_batches),
                     Err(error) => return Some(Err(error)),
                 }
             }
         });
-        let counted = next.inspect(move |batch: &Result<RecordBatch>| {
+        let counted = all_batches.inspect(move |batch: &Result<RecordBatch>| {
             if let Ok(batch) = batch {
                 metrics.record_output(batch.num_rows());
             }
@@ -195,7 +195,7 @@ impl ExchangeSourceExec {
         let ordering = self.properties.equivalence_properties().output_ordering();
         let ordering = ordering
             .ok_or_else(|| DataFusionError::Internal("an exchange merges outputs that have no order".to_owned()))?;
-        let each = ExchangeSourceExec::new(
+        let per_output = ExchangeSourceExec::new(
             self.exchange,
             outputs.len() as u32,
             ExchangeRead::Each,
@@ -214,6 +214,6 @@ impl ExchangeSourceExec {
             context.window_functions().clone(),
             context.runtime_env(),
         ));
-        SortPreservingMergeExec::new(ordering, Arc::new(each)).execute(0, context)
+        SortPreservingMergeExec::new(ordering, Arc::new(per_output)).execute(0, context)
     }
 }

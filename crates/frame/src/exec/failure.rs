@@ -140,9 +140,9 @@ mod tests {
             DataFusionError::Execution("e".into()).context("while it ran"),
         ];
         for error in errors {
-            let again = parse_datafusion_error(&error.to_string(), " (here)").unwrap();
-            assert_eq!(again.to_string(), format!("{error} (here)"));
-            assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&error));
+            let parsed = parse_datafusion_error(&error.to_string(), " (here)").unwrap();
+            assert_eq!(parsed.to_string(), format!("{error} (here)"));
+            assert_eq!(std::mem::discriminant(&parsed), std::mem::discriminant(&error));
         }
         let internal = parse_datafusion_error(&DataFusionError::Internal("i".into()).to_string(), " (here)").unwrap();
         assert_eq!(internal.to_string(), DataFusionError::Internal("i (here)".into()).to_string());

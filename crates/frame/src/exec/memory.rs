@@ -32,7 +32,7 @@ const FULL_BATCHES_BYTES: usize = 192 << 20;
 const BATCH_ROWS_MIN: usize = 1024;
 
 /// The number of bytes that are read from a spill file at a time.
-const READ_BYTES: usize = 128 << 10;
+const SPILL_READ_BYTES: usize = 128 << 10;
 
 /// The state that the tasks on a node share.
 pub(crate) struct FrameNode {
@@ -47,15 +47,15 @@ impl FrameNode {
     }
 }
 
-fn config_for(operators: Option<usize>) -> SessionConfig {
+fn config_for(operator_bytes: Option<usize>) -> SessionConfig {
     let mut config = SessionConfig::new();
-    let Some(operators) = operators else { return config };
-    let usual = config.batch_size();
+    let Some(operator_bytes) = operator_bytes else { return config };
+    let default_batch_size = config.batch_size();
     let execution = &mut config.options_mut().execution;
     execution.sort_spill_reservation_bytes =
-        execution.sort_spill_reservation_bytes.min(operators / SORT_RESERVATION_DIVISOR);
-    let rows = (operators / (FULL_BATCHES_BYTES / usual)).next_power_of_two();
-    config.with_batch_size(rows.clamp(BATCH_ROWS_MIN, usual))
+        execution.sort_spill_reservation_bytes.min(operator_bytes / SORT_RESERVATION_DIVISOR);
+    let rows = (operator_bytes / (FULL_BATCHES_BYTES / default_batch_size)).next_power_of_two();
+    config.with_batch_size(rows.clamp(BATCH_ROWS_MIN, default_batch_size))
 }
 
 /// The memory in bytes for a node's operators; `None` if there is no limit.
@@ -129,15 +129,15 @@ pub(crate) fn with_memory_advice(error: DataFusionError, memory: &MemoryConfig) 
     if !is_out_of_memory(&error) {
         return error;
     }
-    let remedy = match memory.spill_limit {
+    let advice = match memory.spill_limit {
         Some(0) => {
             "this worker may not write to disk: raise --spill-limit from 0, or give the workers a larger --memory-limit"
         }
         _ => "give the workers a larger --memory-limit or fewer --threads",
     };
-    let operators = operators_bytes(memory).unwrap_or_default() >> 20;
+    let operator_bytes = operators_bytes(memory).unwrap_or_default() >> 20;
     error.context(format!(
-        "the query needs more than the {operators} MiB that its operators may use on this worker: {remedy}"
+        "the query needs more than the {operator_bytes} MiB that its operators may use on this worker: {advice}"
     ))
 }
 
@@ -168,9 +168,9 @@ impl SpillFile for ScratchSpillFile {
 
     /// Reads on the calling thread, which is the task's own.
     fn read_stream(&self) -> Result<Pin<Box<dyn Stream<Item = Result<Bytes>> + Send>>> {
-        let read = |(file, at): (Arc<ScratchFile>, u64)| async move {
-            let bytes = file.read_at(at, READ_BYTES)?;
-            let next = at + bytes.len() as u64;
+        let read = |(file, offset): (Arc<ScratchFile>, u64)| async move {
+            let bytes = file.read_at(offset, SPILL_READ_BYTES)?;
+            let next = offset + bytes.len() as u64;
             Ok::<_, DataFusionError>((!bytes.is_empty()).then(|| (Bytes::from(bytes), (file, next))))
         };
         Ok(Box::pin(stream::try_unfold((Arc::clone(&self.0), 0), read)))

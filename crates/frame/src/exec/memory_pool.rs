@@ -23,7 +23,7 @@ pub(crate) struct OperatorPool {
 #[derive(Debug, Default)]
 struct PoolUsage {
     /// The number of operators that can spill.
-    spillers: usize,
+    spillable_consumers: usize,
     /// The bytes reserved by spillable operators.
     spillable: usize,
     /// The bytes reserved by unspillable operators.
@@ -42,8 +42,8 @@ impl OperatorPool {
 
 impl PoolUsage {
     /// The maximum reservation of one spillable operator.
-    fn spiller_max(&self, limit: usize) -> usize {
-        limit.saturating_sub(self.unspillable.max(limit / 4)) / self.spillers.max(1)
+    fn fair_share(&self, limit: usize) -> usize {
+        limit.saturating_sub(self.unspillable.max(limit / 4)) / self.spillable_consumers.max(1)
     }
 }
 
@@ -53,31 +53,33 @@ impl MemoryPool for OperatorPool {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        self.usage().spillers += usize::from(consumer.can_spill());
+        self.usage().spillable_consumers += usize::from(consumer.can_spill());
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
         let mut usage = self.usage();
-        usage.spillers = usage.spillers.saturating_sub(usize::from(consumer.can_spill()));
+        usage.spillable_consumers = usage.spillable_consumers.saturating_sub(usize::from(consumer.can_spill()));
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
         let mut usage = self.usage();
-        let held = if reservation.consumer().can_spill() { &mut usage.spillable } else { &mut usage.unspillable };
-        *held += additional;
+        let reserved_bytes =
+            if reservation.consumer().can_spill() { &mut usage.spillable } else { &mut usage.unspillable };
+        *reserved_bytes += additional;
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
         let mut usage = self.usage();
-        let held = if reservation.consumer().can_spill() { &mut usage.spillable } else { &mut usage.unspillable };
-        *held = held.saturating_sub(shrink);
+        let reserved_bytes =
+            if reservation.consumer().can_spill() { &mut usage.spillable } else { &mut usage.unspillable };
+        *reserved_bytes = reserved_bytes.saturating_sub(shrink);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         let mut usage = self.usage();
         let free = self.limit.saturating_sub(usage.spillable + usage.unspillable);
-        let (held, available) = if reservation.consumer().can_spill() {
-            let available = usage.spiller_max(self.limit).saturating_sub(reservation.size()).min(free);
+        let (reserved_bytes, available) = if reservation.consumer().can_spill() {
+            let available = usage.fair_share(self.limit).saturating_sub(reservation.size()).min(free);
             (&mut usage.spillable, available)
         } else {
             (&mut usage.unspillable, free)
@@ -92,7 +94,7 @@ impl MemoryPool for OperatorPool {
                 human_readable_size(self.limit),
             )));
         }
-        *held += additional;
+        *reserved_bytes += additional;
         Ok(())
     }
 

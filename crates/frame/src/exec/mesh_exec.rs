@@ -56,13 +56,13 @@ const PLAN_BYTES_INLINE_MAX: usize = 256 * 1024;
 
 /// The largest plan that is stored as a task output, which is recomputed if its worker is lost. A larger plan contains
 /// table data and exceeds the limit on task arguments, so the client scatters it.
-const PLAN_BYTES_HELD_MAX: usize = 12 << 20;
+const PLAN_BYTES_STORED_MAX: usize = 12 << 20;
 
 /// The parts of a session that its queries need.
 #[derive(Clone, Debug)]
 pub(crate) struct MeshSession {
     pub(crate) cluster: WeakCluster,
-    /// The files on the workers' disks.
+    /// The object store over the workers' disks.
     pub(crate) files: MeshFiles,
     /// The runtime with the session's stores of files.
     pub(crate) runtime: Arc<RuntimeEnv>,
@@ -75,12 +75,12 @@ pub(crate) struct MeshSession {
 pub(crate) struct MeshExec {
     session: MeshSession,
     /// The plan before it was cut into stages.
-    whole: Arc<dyn ExecutionPlan>,
+    original_plan: Arc<dyn ExecutionPlan>,
     statement: Arc<Statement>,
     stages: Arc<PlanStages>,
     properties: Arc<PlanProperties>,
     /// The plan that `EXPLAIN` shows below this node.
-    explained: Arc<dyn ExecutionPlan>,
+    display_plan: Arc<dyn ExecutionPlan>,
     run: Mutex<Arc<MeshRun>>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) struct MeshExec {
 struct MeshRun {
     submitted: OnceCell<SubmittedStages>,
     /// True for each partition that was executed.
-    taken: Mutex<Vec<bool>>,
+    executed: Mutex<Vec<bool>>,
     /// True once the skipped rows were logged.
     is_skipping_logged: AtomicBool,
 }
@@ -100,17 +100,17 @@ struct SubmittedStages {
     /// The metrics of each stage that was submitted, with its number.
     metrics: Vec<(u32, Future<StageMetrics>)>,
     /// The Tokio task that reports progress, if there is a subscriber.
-    watcher: Option<JoinHandle<()>>,
+    progress_task: Option<JoinHandle<()>>,
 }
 
 impl SubmittedStages {
-    /// Waits for the metrics of all stages, and puts them into `all`.
-    async fn collect_metrics(&self, all: &QueryMetrics) -> Result<SkippedRows> {
+    /// Waits for the metrics of all stages, and puts them into `query_metrics`.
+    async fn collect_metrics(&self, query_metrics: &QueryMetrics) -> Result<SkippedRows> {
         let mut skipped = SkippedRows::default();
         for (stage, metrics) in &self.metrics {
             let metrics = metrics.result().await.map_err(from_client_error)?;
             skipped.add(&metrics);
-            all.set(*stage, metrics);
+            query_metrics.set(*stage, metrics);
         }
         Ok(skipped)
     }
@@ -118,26 +118,26 @@ impl SubmittedStages {
 
 impl Drop for SubmittedStages {
     fn drop(&mut self) {
-        if let Some(watcher) = &self.watcher {
-            watcher.abort();
+        if let Some(progress_task) = &self.progress_task {
+            progress_task.abort();
         }
     }
 }
 
 /// Reports the progress of the stages until all tasks are done.
-async fn watch_stages(progress: Arc<watch::Sender<QueryProgress>>, stages: StageOutputs) {
+async fn report_progress(progress: Arc<watch::Sender<QueryProgress>>, stages: StageOutputs) {
     let count = |(stage, tasks): (&u32, &Vec<_>)| StageProgress { stage: *stage as usize, tasks: tasks.len(), done: 0 };
     progress.send_replace(QueryProgress { stages: stages.iter().map(count).collect() });
     let tasks = stages.into_values().enumerate();
     let tasks = tasks.flat_map(|(index, tasks)| tasks.into_iter().map(move |task| (index, task)));
-    let mut waiting: FuturesUnordered<_> = tasks
+    let mut pending: FuturesUnordered<_> = tasks
         .map(|(index, task)| async move {
             // The query itself reports a failure.
             let _ = task.wait().await;
             index
         })
         .collect();
-    while let Some(index) = waiting.next().await {
+    while let Some(index) = pending.next().await {
         progress.send_modify(|progress| {
             if let Some(stage) = progress.stages.get_mut(index) {
                 stage.done += 1;
@@ -178,8 +178,8 @@ impl MeshExec {
         };
         Ok(MeshExec {
             session: session.clone(),
-            whole: Arc::clone(plan),
-            explained: explain::explain_stages(&stages, &statement.metrics)?,
+            original_plan: Arc::clone(plan),
+            display_plan: explain::explain_stages(&stages, &statement.metrics)?,
             statement: Arc::clone(statement),
             stages: Arc::new(stages),
             properties: Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative)),
@@ -193,8 +193,8 @@ impl MeshExec {
     }
 
     /// The plan before it was cut into stages.
-    pub(crate) fn whole(&self) -> &Arc<dyn ExecutionPlan> {
-        &self.whole
+    pub(crate) fn original_plan(&self) -> &Arc<dyn ExecutionPlan> {
+        &self.original_plan
     }
 
     /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the returned future
@@ -223,26 +223,26 @@ impl MeshExec {
             statement: Arc::clone(&self.statement),
             stages: Arc::clone(&self.stages),
             settings: Arc::new(changed_settings(options)),
-            wants_metrics: self.statement.is_measured(),
+            wants_metrics: self.statement.has_metrics(),
             write: None,
             query: None,
         }
     }
 
     /// The current run, or a new one if this partition was executed in it already.
-    fn run_of(&self, partition: usize) -> Arc<MeshRun> {
+    fn run_for_partition(&self, partition: usize) -> Arc<MeshRun> {
         let mut run = self.run.lock();
-        let is_taken = {
-            let mut taken = run.taken.lock();
-            taken.resize(self.properties.output_partitioning().partition_count(), false);
-            std::mem::replace(&mut taken[partition], true)
+        let was_executed = {
+            let mut executed = run.executed.lock();
+            executed.resize(self.properties.output_partitioning().partition_count(), false);
+            std::mem::replace(&mut executed[partition], true)
         };
-        if !is_taken {
+        if !was_executed {
             return Arc::clone(&run);
         }
-        let mut taken = vec![false; self.properties.output_partitioning().partition_count()];
-        taken[partition] = true;
-        let next = Arc::new(MeshRun { taken: Mutex::new(taken), ..MeshRun::default() });
+        let mut executed = vec![false; self.properties.output_partitioning().partition_count()];
+        executed[partition] = true;
+        let next = Arc::new(MeshRun { executed: Mutex::new(executed), ..MeshRun::default() });
         let last = std::mem::replace(&mut *run, Arc::clone(&next));
         drop(run);
         // Releases the futures of the last run without the lock.
@@ -255,7 +255,7 @@ fn take_output(output: &Mutex<Option<Future<Parts>>>) -> Option<Future<Parts>> {
     output.lock().take()
 }
 
-/// The parts of a [`MeshExec`] that submitting needs.
+/// The state that a [`MeshExec`] needs to submit its stages.
 #[derive(Clone)]
 struct Submission {
     session: MeshSession,
@@ -271,33 +271,33 @@ struct Submission {
 
 impl Submission {
     async fn submit(&self) -> Result<SubmittedStages> {
-        let gone = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
-        let cluster = self.session.cluster.upgrade().ok_or_else(gone)?;
-        let mut kept = self.statement.kept.lock().await;
-        let (mut outputs, missing) = self.stages.claim_shared_outputs(&mut kept);
+        let shutdown_error = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
+        let cluster = self.session.cluster.upgrade().ok_or_else(shutdown_error)?;
+        let mut shared_outputs = self.statement.shared_outputs.lock().await;
+        let (mut outputs, missing) = self.stages.claim_shared_outputs(&mut shared_outputs);
         let mut metrics = Vec::new();
         for stage in missing {
             let tasks = match &stage.stored {
                 Some(stored) => stored.to_vec(),
-                None => self.submit_stage(&cluster, stage, stage.encoded.to_send()?, &outputs).await?,
+                None => self.submit_stage(&cluster, stage, stage.encoded.to_wire_bytes()?, &outputs).await?,
             };
             if self.wants_metrics && stage.stored.is_none() {
                 let parts = stage.parts();
                 let call = gather_metrics::task(tasks.clone(), parts as u32).part(parts, parts + 1, 0);
                 metrics.push((stage.number, cluster.submit(call)));
             }
-            kept.keep(stage, &tasks);
+            shared_outputs.share(stage, &tasks);
             outputs.insert(stage.number, tasks);
         }
-        drop(kept);
-        let is_watched = self.session.progress.receiver_count() > 0;
-        let watch = || tokio::spawn(watch_stages(Arc::clone(&self.session.progress), outputs.clone()));
-        let watcher = is_watched.then(watch);
+        drop(shared_outputs);
+        let has_subscriber = self.session.progress.receiver_count() > 0;
+        let watch = || tokio::spawn(report_progress(Arc::clone(&self.session.progress), outputs.clone()));
+        let progress_task = has_subscriber.then(watch);
         let last = outputs.pop_last().map(|(_, outputs)| outputs).unwrap_or_default();
         Ok(SubmittedStages {
             outputs: last.into_iter().map(|output| Mutex::new(Some(output))).collect(),
             metrics,
-            watcher,
+            progress_task,
         })
     }
 
@@ -310,9 +310,9 @@ impl Submission {
     ) -> Result<Vec<Future<Parts>>> {
         let nbytes = plan.len();
         let plan = Buffer(plan);
-        let (inline, sent) = if nbytes.saturating_mul(stage.tasks) <= PLAN_BYTES_INLINE_MAX {
+        let (inline, plan_future) = if nbytes.saturating_mul(stage.tasks) <= PLAN_BYTES_INLINE_MAX {
             (Some(plan), None)
-        } else if nbytes <= PLAN_BYTES_HELD_MAX {
+        } else if nbytes <= PLAN_BYTES_STORED_MAX {
             (None, Some(cluster.submit(hold_plan::task(plan))))
         } else {
             (None, Some(cluster.scatter(plan).await.map_err(from_client_error)?))
@@ -321,13 +321,14 @@ impl Submission {
         let label = stage_label(self.query.as_deref(), stage, last);
         let mut tasks = Vec::with_capacity(stage.tasks);
         let files = &self.session.files;
-        let mut is_placed = false;
+        let mut has_placement = false;
         for_each_leaf(stage.body(), None, &mut |leaf, _| {
-            is_placed |= !matches!(leaf_placement(files, leaf), Ok(None));
+            has_placement |= !matches!(leaf_placement(files, leaf), Ok(None));
             Ok(())
         })?;
         for partition in 0..stage.tasks {
-            let StageInputs { exchanges, wholes, parted, part } = self.inputs_of(stage, partition, outputs)?;
+            let StageInputs { exchanges, full_outputs, single_parts, part } =
+                self.inputs_of(stage, partition, outputs)?;
             let call = StageCall {
                 plan: inline.clone(),
                 settings: Arc::clone(&self.settings),
@@ -337,14 +338,15 @@ impl Submission {
                 wants_metrics: self.wants_metrics,
                 write: self.write,
             };
-            let from = usize::from(sent.is_some()) + wholes.len();
-            let has_parted = !parted.is_empty();
-            let call = self::stage::task(call, sent.iter().cloned().collect::<Vec<_>>(), wholes, parted);
+            let first_part_input = usize::from(plan_future.is_some()) + full_outputs.len();
+            let has_single_parts = !single_parts.is_empty();
+            let call =
+                self::stage::task(call, plan_future.iter().cloned().collect::<Vec<_>>(), full_outputs, single_parts);
             let mut call = call.label(Arc::clone(&label));
-            if has_parted && let Some((part, of)) = part {
-                call = call.part(part, of, from);
+            if has_single_parts && let Some((part, part_count)) = part {
+                call = call.part(part, part_count, first_part_input);
             }
-            if is_placed {
+            if has_placement {
                 let mut nodes: Option<Vec<NodeId>> = None;
                 for_each_leaf(stage.body(), Some(partition), &mut |leaf, partition| {
                     let leaf =
@@ -378,22 +380,28 @@ impl Submission {
     /// select only one part index, so exchanges that need another index are fetched in full.
     fn inputs_of(&self, stage: &QueryStage, partition: usize, outputs: &StageOutputs) -> Result<StageInputs> {
         let mut inputs = StageInputs::default();
-        let mut parted = Vec::new();
+        let mut single_parts = Vec::new();
         for_each_leaf(stage.body(), Some(partition), &mut |leaf, partition| {
             let Some(source) = leaf.downcast_ref::<ExchangeSourceExec>() else { return Ok(()) };
             let producer = source.exchange;
             let missing = || DataFusionError::Internal(format!("stage {producer} was not submitted"));
             let futures = outputs.get(&producer).ok_or_else(missing)?;
-            if inputs.exchanges.iter().chain(&parted).any(|known: &ExchangeInputs| known.exchange == source.exchange) {
+            if inputs
+                .exchanges
+                .iter()
+                .chain(&single_parts)
+                .any(|existing: &ExchangeInputs| existing.exchange == source.exchange)
+            {
                 return Ok(());
             }
-            let of = self.stages.get(producer).map_or(1, |stage| stage.parts()) + usize::from(self.wants_metrics);
-            let wanted = partition.or_else(|| (leaf.output_partitioning().partition_count() == 1).then_some(0));
-            let part = wanted.filter(|_| source.read.reads_one_part()).unwrap_or_default();
-            let can_be_parted = source.read.reads_one_part()
-                && wanted.is_some()
-                && of > 1
-                && inputs.part.is_none_or(|known| known == (part, of));
+            let part_count =
+                self.stages.get(producer).map_or(1, |stage| stage.parts()) + usize::from(self.wants_metrics);
+            let requested = partition.or_else(|| (leaf.output_partitioning().partition_count() == 1).then_some(0));
+            let part = requested.filter(|_| source.read.reads_one_part()).unwrap_or_default();
+            let can_select_part = source.read.reads_one_part()
+                && requested.is_some()
+                && part_count > 1
+                && inputs.part.is_none_or(|existing| existing == (part, part_count));
             let exchange = source.exchange;
             // Each partition of the leaf is one output, so a sliced leaf needs only that one.
             let futures = match (source.read, partition) {
@@ -401,18 +409,19 @@ impl Submission {
                 _ => futures,
             };
             let count = futures.len() as u32;
-            let given = ExchangeInputs { exchange, outputs: count, part: part as u32, is_parted: can_be_parted };
-            if can_be_parted {
-                inputs.part = Some((part, of));
-                inputs.parted.extend(futures.iter().cloned());
-                parted.push(given);
+            let exchange_inputs =
+                ExchangeInputs { exchange, outputs: count, part: part as u32, is_parted: can_select_part };
+            if can_select_part {
+                inputs.part = Some((part, part_count));
+                inputs.single_parts.extend(futures.iter().cloned());
+                single_parts.push(exchange_inputs);
             } else {
-                inputs.wholes.extend(futures.iter().cloned());
-                inputs.exchanges.push(given);
+                inputs.full_outputs.extend(futures.iter().cloned());
+                inputs.exchanges.push(exchange_inputs);
             }
             Ok(())
         })?;
-        inputs.exchanges.append(&mut parted);
+        inputs.exchanges.append(&mut single_parts);
         Ok(inputs)
     }
 }
@@ -420,9 +429,9 @@ impl Submission {
 #[derive(Default)]
 struct StageInputs {
     exchanges: Vec<ExchangeInputs>,
-    wholes: Vec<Future<Parts>>,
-    parted: Vec<Future<Parts>>,
-    /// The part that is fetched of each output in `parted`, and the number of their parts.
+    full_outputs: Vec<Future<Parts>>,
+    single_parts: Vec<Future<Parts>>,
+    /// The part that is fetched of each output in `single_parts`, and the number of their parts.
     part: Option<(usize, usize)>,
 }
 
@@ -441,7 +450,7 @@ fn skips_bad_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || plan.children().into_iter().any(skips_bad_rows)
 }
 
-/// Keeps a stage's plan as an output, which the tasks fetch.
+/// Stores a stage's plan as a task output, which the stage's tasks fetch.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::mesh_exec")]
 fn hold_plan(plan: Buffer) -> Buffer {
     plan
@@ -467,8 +476,8 @@ fn changed_settings(options: &ConfigOptions) -> Vec<(String, String)> {
     let defaults: std::collections::HashMap<_, _> =
         defaults.into_iter().map(|entry| (entry.key, entry.value)).collect();
     // Workers do not know the options of other extensions.
-    let ours = options.entries().into_iter().filter(|entry| entry.key.starts_with("datafusion."));
-    let changed = ours.filter(|entry| defaults.get(&entry.key) != Some(&entry.value));
+    let datafusion_entries = options.entries().into_iter().filter(|entry| entry.key.starts_with("datafusion."));
+    let changed = datafusion_entries.filter(|entry| defaults.get(&entry.key) != Some(&entry.value));
     changed.filter_map(|entry| Some((entry.key, entry.value?))).collect()
 }
 
@@ -485,14 +494,14 @@ impl MeshRun {
             skipped.log();
         }
         let batches = parts.get::<Batches>(0).map_err(|error| DataFusionError::External(Box::new(error)))?;
-        batches.ok_or_else(|| DataFusionError::Internal("an output without its rows".to_owned()))
+        batches.ok_or_else(|| DataFusionError::Internal("a task output has no record batches".to_owned()))
     }
 }
 
 impl DisplayAs for MeshExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let tasks: usize = self.stages.own().map(|stage| stage.tasks).sum();
-        write!(f, "MeshExec: stages={}, tasks={tasks}", self.stages.own().count())
+        let tasks: usize = self.stages.new_stages().map(|stage| stage.tasks).sum();
+        write!(f, "MeshExec: stages={}, tasks={tasks}", self.stages.new_stages().count())
     }
 }
 
@@ -506,13 +515,13 @@ impl ExecutionPlan for MeshExec {
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.explained]
+        vec![&self.display_plan]
     }
 
     fixed_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let run = self.run_of(partition);
+        let run = self.run_for_partition(partition);
         let write = context.session_config().get_extension::<WriteTask>().map(|task| task.write);
         let query = context.session_config().get_extension::<QueryTitle>();
         let submission = Submission { write, query, ..self.submission(context.session_config().options()) };

@@ -80,11 +80,7 @@ impl StageMetrics {
 
     /// The sum of a metric over all operators.
     pub(crate) fn total(&self, name: &str) -> u64 {
-        self.operators
-            .iter()
-            .filter(|((_, flatten_metric), _)| flatten_metric == name)
-            .map(|(_, (_, value))| value)
-            .sum()
+        self.operators.iter().filter(|((_, metric_name), _)| metric_name == name).map(|(_, (_, value))| value).sum()
     }
 
     /// All metrics: the operator's index, the name and the value.

@@ -13,13 +13,13 @@ use super::memory::FrameNode;
 pub(crate) fn with_node_state<T>(read: impl FnOnce(&FrameNode) -> Result<T>) -> Result<T> {
     let node =
         CurrentNode::get().ok_or_else(|| DataFusionError::Internal("a stage runs outside of a node".to_owned()))?;
-    let shared = node.extension(|| FrameNode::new(node.memory(), node.store()));
-    read(Result::as_ref(&shared).map_err(|error| DataFusionError::Execution(error.to_string()))?)
+    let state = node.extension(|| FrameNode::new(node.memory(), node.store()));
+    read(Result::as_ref(&state).map_err(|error| DataFusionError::Execution(error.to_string()))?)
 }
 
 /// The runtime environment of the current task's node, with its stores of files.
 pub(crate) fn node_runtime_env() -> Result<Arc<RuntimeEnv>> {
-    with_node_state(|shared| Ok(Arc::clone(&shared.runtime)))
+    with_node_state(|state| Ok(Arc::clone(&state.runtime)))
 }
 
 thread_local! {
@@ -34,8 +34,8 @@ pub(crate) fn with_runtime<T>(run: impl FnOnce(&tokio::runtime::Runtime) -> T) -
         None => tokio::runtime::Builder::new_current_thread().enable_all().build()?,
     };
     let outcome = run(&runtime);
-    // Dropped operators abort their Tokio tasks, which hold their resources until the runtime is polled or shut down.
-    // That may never happen, because finishing a write waits for everything that still holds the write.
+    // Dropped operators abort their Tokio tasks, but these hold their resources until the runtime is polled or shut
+    // down. A write waits for those resources before it finishes, so keeping the runtime could deadlock.
     if runtime.metrics().num_alive_tasks() == 0 {
         RUNTIME.set(Some(runtime));
     } else {
@@ -53,19 +53,19 @@ mod tests {
 
     #[test]
     fn an_aborted_task_holds_nothing_after_the_call() {
-        let held = Arc::new(());
-        let theirs = Arc::clone(&held);
+        let resource = Arc::new(());
+        let task_resource = Arc::clone(&resource);
         let outcome = with_runtime(|runtime| {
             runtime.block_on(async {
                 let spawned = tokio::spawn(async move {
                     pending::<()>().await;
-                    drop(theirs);
+                    drop(task_resource);
                 });
                 tokio::task::yield_now().await;
                 spawned.abort();
             });
         });
         outcome.unwrap();
-        assert_eq!(Arc::strong_count(&held), 1);
+        assert_eq!(Arc::strong_count(&resource), 1);
     }
 }

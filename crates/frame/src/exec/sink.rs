@@ -47,7 +47,7 @@ impl OutputPart {
     }
 
     /// Adds the next batch of an output with one part.
-    fn push_whole(&mut self, batch: RecordBatch) -> Result<()> {
+    fn push_unpartitioned(&mut self, batch: RecordBatch) -> Result<()> {
         let is_large = (self.batch_size / 2..=self.batch_size).contains(&batch.num_rows());
         // Rows that wait in the coalescer come first.
         if is_large && self.coalescer.is_empty() && *batch.schema_ref() == self.schema && is_compact(&batch) {
@@ -108,7 +108,7 @@ impl OutputSink {
         let is_full = self.budget.as_mut().is_some_and(|budget| !budget.record_bytes(nbytes_of(&batch)));
         let parts = &mut self.parts;
         match &mut self.partitioner {
-            None => parts[0].push_whole(batch)?,
+            None => parts[0].push_unpartitioned(batch)?,
             Some(partitioner) => partitioner.partition(batch, |part, batch| parts[part].push(batch))?,
         }
         if is_full { self.spill() } else { Ok(()) }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     /// The batches of an output with one part, in which a full batch has 1000 rows.
-    fn collected(batches: &[RecordBatch]) -> Vec<RecordBatch> {
+    fn collect_batches(batches: &[RecordBatch]) -> Vec<RecordBatch> {
         let mut sink = OutputSink::new(&batches[0].schema(), None, 1000, 0, 1, None).unwrap();
         batches.iter().for_each(|batch| sink.push(batch.clone()).unwrap());
         sink.finish().unwrap()[0].iter().collect::<Result<_, _>>().unwrap()
@@ -159,26 +159,27 @@ mod tests {
     #[test]
     fn a_large_batch_of_an_output_with_one_part_is_not_copied() {
         let batch = numbers(0..900);
-        assert_eq!(buffer_address(&collected(std::slice::from_ref(&batch))[0]), buffer_address(&batch));
+        assert_eq!(buffer_address(&collect_batches(std::slice::from_ref(&batch))[0]), buffer_address(&batch));
     }
 
     #[test]
     fn a_slice_of_a_much_larger_batch_is_copied() {
         let slice = numbers(0..100_000).slice(0, 900);
-        assert_ne!(buffer_address(&collected(std::slice::from_ref(&slice))[0]), buffer_address(&slice));
+        assert_ne!(buffer_address(&collect_batches(std::slice::from_ref(&slice))[0]), buffer_address(&slice));
     }
 
     #[test]
     fn the_rows_of_small_and_large_batches_stay_in_order() {
         let batches = [numbers(0..900), numbers(900..910), numbers(910..1810), numbers(1810..1820)];
-        let rows = concat_batches(&batches[0].schema(), &collected(&batches)).unwrap();
+        let rows = concat_batches(&batches[0].schema(), &collect_batches(&batches)).unwrap();
         assert_eq!(rows, numbers(0..1820));
     }
 
     #[test]
     fn an_output_that_is_too_large_for_memory_is_on_disk_and_the_same() {
-        let folder = tempfile::tempdir().unwrap();
-        let memory = MemoryConfig { spill_directory: Some(folder.path().to_owned()), ..MemoryConfig::limited(1 << 20) };
+        let temp_dir = tempfile::tempdir().unwrap();
+        let memory =
+            MemoryConfig { spill_directory: Some(temp_dir.path().to_owned()), ..MemoryConfig::limited(1 << 20) };
         let store = Store::start(&memory).unwrap();
         let batch = |from: i64| {
             let numbers: Int64Array = (from..from + 1000).map(Some).collect();
@@ -186,23 +187,23 @@ mod tests {
         };
         let schema = batch(0).schema();
         let partitioning = Partitioning::Hash(vec![col("n", &schema).unwrap()], 3);
-        let filled = |budget| {
+        let fill_sink = |budget| {
             let mut sink = OutputSink::new(&schema, Some(&partitioning), 100, 0, 1, budget).unwrap();
             (0..100).for_each(|number| sink.push(batch(1000 * number)).unwrap());
             sink.finish().unwrap()
         };
-        let here = filled(None);
+        let in_memory = fill_sink(None);
         assert_eq!(store.disk_bytes(), 0);
-        let spilled = filled(Some(OutputBudget::new(100_000, &store)));
+        let spilled = fill_sink(Some(OutputBudget::new(100_000, &store)));
         assert!(store.disk_bytes() > 800_000, "{}", store.disk_bytes());
-        for (spilled, here) in spilled.iter().zip(&here) {
+        for (spilled, in_memory) in spilled.iter().zip(&in_memory) {
             let rows = |batches: &Batches| {
                 concat_batches(&schema, &batches.iter().collect::<Result<Vec<_>, _>>().unwrap()).unwrap()
             };
-            assert!(here.rows() > 30_000 && rows(spilled) == rows(here));
+            assert!(in_memory.rows() > 30_000 && rows(spilled) == rows(in_memory));
         }
         drop(spilled);
-        let filled = filled(Some(OutputBudget::new(1_000_000, &store)));
-        assert!(filled.iter().flat_map(Batches::iter).count() > 900);
+        let fill_sink = fill_sink(Some(OutputBudget::new(1_000_000, &store)));
+        assert!(fill_sink.iter().flat_map(Batches::iter).count() > 900);
     }
 }

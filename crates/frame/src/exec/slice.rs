@@ -43,21 +43,21 @@ fn route(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<PartitionRou
     if plan.is::<UnionExec>() {
         let mut partition = partition;
         for (child, plan) in children.iter().enumerate() {
-            let here = plan.output_partitioning().partition_count();
-            if partition < here {
+            let child_partitions = plan.output_partitioning().partition_count();
+            if partition < child_partitions {
                 return Ok(PartitionRoute::Only { child, partition });
             }
-            partition -= here;
+            partition -= child_partitions;
         }
         return Err(DataFusionError::Internal("a union has fewer partitions than it reports".to_owned()));
     }
     let routes = children.iter().map(|child| match child.output_partitioning().partition_count() {
-        here if here == partitions && partitions > 1 => Ok(Some(partition)),
+        child_partitions if child_partitions == partitions && partitions > 1 => Ok(Some(partition)),
         // Every partition of a join reads this side whole, or this node gathers it.
         1 => Ok(None),
         _ if partitions == 1 => Ok(None),
-        here => {
-            let what = format!("{} has {partitions} partitions and an input of {here}", plan.name());
+        child_partitions => {
+            let what = format!("{} has {partitions} partitions and an input of {child_partitions}", plan.name());
             Err(DataFusionError::NotImplemented(what))
         }
     });
@@ -65,27 +65,27 @@ fn route(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<PartitionRou
 }
 
 /// Receives a leaf, and the partition that is needed of it.
-type OnLeaf<'a> = dyn FnMut(&Arc<dyn ExecutionPlan>, Option<usize>) -> Result<()> + 'a;
+type LeafVisitor<'a> = dyn FnMut(&Arc<dyn ExecutionPlan>, Option<usize>) -> Result<()> + 'a;
 
-/// Calls `found` with the leaves that a partition of the plan needs, and the partition of each; `None` stands for all
+/// Calls `visit` with the leaves that a partition of the plan needs, and the partition of each; `None` stands for all
 /// partitions.
 pub(crate) fn for_each_leaf(
     plan: &Arc<dyn ExecutionPlan>,
     partition: Option<usize>,
-    found: &mut OnLeaf<'_>,
+    visit: &mut LeafVisitor<'_>,
 ) -> Result<()> {
     let children = plan.children();
     let Some(partition) = partition else {
         if children.is_empty() {
-            return found(plan, None);
+            return visit(plan, None);
         }
-        return children.into_iter().try_for_each(|child| for_each_leaf(child, None, found));
+        return children.into_iter().try_for_each(|child| for_each_leaf(child, None, visit));
     };
     match route(plan, partition)? {
-        PartitionRoute::Leaf => found(plan, Some(partition)),
-        PartitionRoute::Only { child, partition } => for_each_leaf(children[child], Some(partition), found),
+        PartitionRoute::Leaf => visit(plan, Some(partition)),
+        PartitionRoute::Only { child, partition } => for_each_leaf(children[child], Some(partition), visit),
         PartitionRoute::Children(routes) => {
-            children.into_iter().zip(routes).try_for_each(|(child, partition)| for_each_leaf(child, partition, found))
+            children.into_iter().zip(routes).try_for_each(|(child, partition)| for_each_leaf(child, partition, visit))
         }
     }
 }
@@ -100,23 +100,23 @@ pub(crate) struct PlanSlice {
 /// Reduces `plan` to one partition.
 pub(crate) fn slice(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Result<PlanSlice> {
     let mut origins = Vec::new();
-    let mut next = 0;
-    let plan = slice_node(plan, Some(partition), &mut next, Some(&mut origins))?;
+    let mut next_index = 0;
+    let plan = slice_node(plan, Some(partition), &mut next_index, Some(&mut origins))?;
     Ok(PlanSlice { plan, origins })
 }
 
-/// `next` is the pre-order index of `plan` in the whole plan. On return it is the first index after the subtree.
+/// `next_index` is the pre-order index of `plan` in the whole plan. On return it is the first index after the subtree.
 fn slice_node(
     plan: &Arc<dyn ExecutionPlan>,
     partition: Option<usize>,
-    next: &mut u32,
+    next_index: &mut u32,
     mut origins: Option<&mut Vec<u32>>,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let here = *next;
-    *next += 1;
+    let node_index = *next_index;
+    *next_index += 1;
     let route = partition.map(|partition| route(plan, partition)).transpose()?;
     if let (Some(origins), false) = (origins.as_deref_mut(), matches!(route, Some(PartitionRoute::Only { .. }))) {
-        origins.push(here);
+        origins.push(node_index);
     }
     let children = plan.children();
     match route {
@@ -126,7 +126,7 @@ fn slice_node(
             for (number, child) in children.into_iter().enumerate() {
                 let is_only = number == only;
                 let origins = origins.as_deref_mut().filter(|_| is_only);
-                let sliced = slice_node(child, is_only.then_some(partition), next, origins)?;
+                let sliced = slice_node(child, is_only.then_some(partition), next_index, origins)?;
                 if is_only {
                     only_child = Some(sliced);
                 }
@@ -135,14 +135,14 @@ fn slice_node(
         }
         None => {
             for child in children {
-                slice_node(child, None, next, origins.as_deref_mut())?;
+                slice_node(child, None, next_index, origins.as_deref_mut())?;
             }
             Ok(Arc::clone(plan))
         }
         Some(PartitionRoute::Children(routes)) => {
             let mut sliced = Vec::with_capacity(routes.len());
             for (child, partition) in children.into_iter().zip(routes) {
-                sliced.push(slice_node(child, partition, next, origins.as_deref_mut())?);
+                sliced.push(slice_node(child, partition, next_index, origins.as_deref_mut())?);
             }
             replace_children_if_necessary(Arc::clone(plan), sliced)
         }
@@ -174,7 +174,7 @@ pub(crate) fn slice_leaf(plan: &Arc<dyn ExecutionPlan>, partition: usize) -> Res
 
 /// The sort orders of an in-memory table, in terms of its full schema. The table reports them in terms of the
 /// projected schema.
-pub(crate) fn orders_of(memory: &MemorySourceConfig) -> Vec<LexOrdering> {
+pub(crate) fn unprojected_orderings(memory: &MemorySourceConfig) -> Vec<LexOrdering> {
     project_orderings(memory.sort_information(), &memory.original_schema())
 }
 
@@ -189,7 +189,7 @@ fn slice_source(source: &DataSourceExec, partition: usize) -> Result<Arc<dyn Exe
     if let Some(memory) = config.downcast_ref::<MemorySourceConfig>() {
         let batches = memory.partitions().get(partition).cloned().unwrap_or_default();
         let sliced = MemorySourceConfig::try_new(&[batches], memory.original_schema(), memory.projection().clone())?;
-        let sliced = sliced.with_limit(memory.fetch()).try_with_sort_information(orders_of(memory))?;
+        let sliced = sliced.with_limit(memory.fetch()).try_with_sort_information(unprojected_orderings(memory))?;
         return Ok(DataSourceExec::from_data_source(sliced));
     }
     Err(DataFusionError::NotImplemented(

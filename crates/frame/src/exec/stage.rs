@@ -43,7 +43,7 @@ pub(crate) struct StageCall {
     pub(crate) partition: u32,
     /// The number of tasks in the stage.
     pub(crate) tasks: u32,
-    /// The exchanges that the inputs belong to: first those with whole outputs, then those with one part of each.
+    /// The exchanges of the inputs: first those in `wholes` (full outputs), then those in `parted` (single parts).
     pub(crate) exchanges: Vec<ExchangeInputs>,
     /// If set, the output has one more part with the operators' metrics.
     pub(crate) wants_metrics: bool,
@@ -59,7 +59,7 @@ pub(crate) struct ExchangeInputs {
     pub(crate) outputs: u32,
     /// The part that the task reads of each output.
     pub(crate) part: u32,
-    /// If set, the inputs have only that part.
+    /// True if only that part of each output was fetched.
     pub(crate) is_parted: bool,
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn stage(
     let plan = plan.ok_or_else(|| DataFusionError::Internal("a stage's task has no plan".to_owned()))?;
     let inputs = inputs_of(call, wholes, parted)?;
     let run = |mode| {
-        let context = with_node_state(|shared| shared.context(call, inputs.clone(), mode))?;
+        let context = with_node_state(|state| state.context(call, inputs.clone(), mode))?;
         recursion::with_task_stack(plan.len(), || run(plan, call, &context, mode))
     };
     let outcome = match run(MemoryMode::Normal) {

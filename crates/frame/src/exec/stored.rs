@@ -133,8 +133,8 @@ impl ExecutionPlan for StoredExec {
     fixed_node_methods!();
 
     fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        let known = self.statistics.clone().filter(|_| args.partition().is_none());
-        Ok(known.unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
+        let statistics = self.statistics.clone().filter(|_| args.partition().is_none());
+        Ok(statistics.unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
     }
 
     /// Reads the outputs in the client.

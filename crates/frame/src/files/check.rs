@@ -27,7 +27,7 @@ use super::error::StoreError;
 use super::versions::NANOS_PER_MILLI;
 use starling_files::stamp::{modified, same_time};
 
-/// The state of a plan's files when [`check`] compared them.
+/// A snapshot of a plan's files, taken by [`check`] for [`Checked::again`] to compare with.
 #[derive(Debug)]
 pub struct Checked {
     local: Vec<FileState>,
@@ -75,7 +75,7 @@ pub fn check(plan: &Arc<dyn ExecutionPlan>, runtime: &RuntimeEnv) -> Result<Chec
         for meta in metas {
             if is_local {
                 let state = FileState::of(files.path_to_filesystem(&meta.location)?)?;
-                compare(&state, meta)?;
+                check_unchanged(&state, meta)?;
                 checked.local.push(state);
             } else if !is_lake {
                 checked.remote.push((runtime.object_store(&scan.object_store_url)?, meta.clone()));
@@ -94,29 +94,29 @@ impl Checked {
     /// As [`check`], and errors of a remote store.
     pub async fn again(&self) -> Result<()> {
         for state in &self.local {
-            let now = FileState::of(state.path.clone())?;
-            if now != *state {
-                let what = describe_change(state.size, now.size, "it was written to or replaced");
+            let current = FileState::of(state.path.clone())?;
+            if current != *state {
+                let what = describe_change(state.size, current.size, "it was written to or replaced");
                 return Err(changed_error(state.path.display().to_string(), what));
             }
         }
         for (store, meta) in &self.remote {
             let path = || format!("{} of {store}", meta.location);
-            let now = match store.head(&meta.location).await {
-                Ok(now) => now,
+            let current = match store.head(&meta.location).await {
+                Ok(current) => current,
                 Err(Error::NotFound { .. }) => return Err(gone_error(path())),
                 Err(error) => return Err(error.into()),
             };
-            let is_same_tag = match (&meta.e_tag, &now.e_tag) {
-                (Some(then), Some(now)) => then == now,
+            let is_same_tag = match (&meta.e_tag, &current.e_tag) {
+                (Some(planned_tag), Some(current)) => planned_tag == current,
                 _ => true,
             };
             // The sub-millisecond part is a hash of the ETag, which a listing may lack.
             let whole_millis = |meta: &ObjectMeta| modified_nanos(meta) - modified_nanos(meta) % NANOS_PER_MILLI;
-            if now.size != meta.size || !is_same_tag || !same_time(whole_millis(&now), whole_millis(meta)) {
+            if current.size != meta.size || !is_same_tag || !same_time(whole_millis(&current), whole_millis(meta)) {
                 return Err(changed_error(
                     path(),
-                    describe_change(meta.size, now.size, "it was written to or replaced"),
+                    describe_change(meta.size, current.size, "it was written to or replaced"),
                 ));
             }
         }
@@ -124,7 +124,7 @@ impl Checked {
     }
 }
 
-fn compare(state: &FileState, meta: &ObjectMeta) -> Result<()> {
+fn check_unchanged(state: &FileState, meta: &ObjectMeta) -> Result<()> {
     let planned = modified_nanos(meta);
     let is_newer = planned != 0 && state.modified > planned && !same_time(state.modified, planned);
     if state.size == meta.size && !is_newer {
@@ -134,8 +134,8 @@ fn compare(state: &FileState, meta: &ObjectMeta) -> Result<()> {
     Err(changed_error(state.path.display().to_string(), what))
 }
 
-fn describe_change(then: u64, now: u64, otherwise: &str) -> String {
-    if then == now { otherwise.to_owned() } else { format!("it had {then} bytes, and has {now}") }
+fn describe_change(old_size: u64, new_size: u64, fallback: &str) -> String {
+    if old_size == new_size { fallback.to_owned() } else { format!("it had {old_size} bytes, and has {new_size}") }
 }
 
 /// The time of the last change in nanoseconds, or 0 if the store does not report it.

@@ -27,10 +27,10 @@ use object_store::{
 use starling_runtime::whole_file::NewFile;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// The piece size when a part of a file is streamed. Parts of up to `AT_ONCE_BYTES_MAX` bytes are read as one piece,
-/// since their readers need them whole.
-const STREAM_BYTES: u64 = 1 << 20;
-const AT_ONCE_BYTES_MAX: u64 = 8 << 20;
+/// The chunk size for streaming a byte range. A range of up to `SINGLE_CHUNK_BYTES_MAX` is read as one chunk, since its
+/// reader needs all of it at once.
+const CHUNK_BYTES: u64 = 1 << 20;
+const SINGLE_CHUNK_BYTES_MAX: u64 = 8 << 20;
 
 /// The store of the node's disk.
 #[derive(Debug, Default)]
@@ -97,12 +97,12 @@ fn read_range(file: &File, location: &Path, range: &Range<u64>) -> Result<Bytes>
     Ok(bytes.into())
 }
 
-/// Reads a range in pieces. The file may be shorter than the range by then.
+/// Streams a range in chunks. The file may be truncated meanwhile.
 fn stream_range(file: File, location: Path, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
     let nbytes = range.end.saturating_sub(range.start);
-    let step = if nbytes <= AT_ONCE_BYTES_MAX { nbytes.max(1) } else { STREAM_BYTES };
-    let pieces = range.clone().step_by(step as usize).map(move |start| start..(start + step).min(range.end));
-    stream::iter(pieces.map(move |piece| read_range(&file, &location, &piece))).boxed()
+    let step = if nbytes <= SINGLE_CHUNK_BYTES_MAX { nbytes.max(1) } else { CHUNK_BYTES };
+    let chunks = range.clone().step_by(step as usize).map(move |start| start..(start + step).min(range.end));
+    stream::iter(chunks.map(move |chunk| read_range(&file, &location, &chunk))).boxed()
 }
 
 /// An upload of a file.
@@ -112,24 +112,24 @@ struct LocalUpload {
     /// `None` after the upload was completed or aborted.
     file: Option<Arc<NewFile>>,
     /// The offset of the next part.
-    at: u64,
+    offset: u64,
 }
 
 impl LocalUpload {
     /// Creates the file, and missing directories.
     fn begin(path: PathBuf, location: Path) -> Result<LocalUpload> {
-        let made = NewFile::create(&path).or_else(|error| match path.parent() {
+        let created = NewFile::create(&path).or_else(|error| match path.parent() {
             Some(directory) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(directory)?;
                 NewFile::create(&path)
             }
             _ => Err(error),
         });
-        let file = made.map_err(|source| write_error(&location, source))?;
-        Ok(LocalUpload { location, file: Some(Arc::new(file)), at: 0 })
+        let file = created.map_err(|source| write_error(&location, source))?;
+        Ok(LocalUpload { location, file: Some(Arc::new(file)), offset: 0 })
     }
 
-    fn ended_error(&self) -> Error {
+    fn finished_error(&self) -> Error {
         write_error(&self.location, io::Error::other("the upload has already ended"))
     }
 }
@@ -137,13 +137,13 @@ impl LocalUpload {
 #[async_trait]
 impl MultipartUpload for LocalUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let Some(file) = self.file.clone() else { return Box::pin(std::future::ready(Err(self.ended_error()))) };
-        let (mut at, location) = (self.at, self.location.clone());
-        self.at += data.content_length() as u64;
+        let Some(file) = self.file.clone() else { return Box::pin(std::future::ready(Err(self.finished_error()))) };
+        let (mut offset, location) = (self.offset, self.location.clone());
+        self.offset += data.content_length() as u64;
         let write = move || {
-            for piece in &data {
-                file.file().write_all_at(piece, at)?;
-                at += piece.len() as u64;
+            for chunk in &data {
+                file.file().write_all_at(chunk, offset)?;
+                offset += chunk.len() as u64;
             }
             Ok(())
         };
@@ -151,7 +151,7 @@ impl MultipartUpload for LocalUpload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let file = self.file.take().and_then(Arc::into_inner).ok_or_else(|| self.ended_error())?;
+        let file = self.file.take().and_then(Arc::into_inner).ok_or_else(|| self.finished_error())?;
         run_blocking(|| file.put_in_place()).await.map_err(|source| write_error(&self.location, source))?;
         Ok(PutResult { e_tag: None, version: None })
     }

@@ -37,14 +37,14 @@ use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
 
 /// The store's name in errors.
 const STORE: &str = "files of the cluster";
-/// The largest number of remembered files. Beyond it all are forgotten, and looked up again when needed.
-const KNOWN_MAX: usize = 1 << 20;
-/// The largest number of remembered paths without a file.
-const ABSENT_MAX: usize = 1 << 12;
-/// The size of the first piece of a streamed file. It is small, since a reader may need only the beginning.
-const STREAM_BYTES_FIRST: u64 = 256 << 10;
-/// The number of pieces that are requested at the same time.
-const STREAM_PIECES: usize = 2;
+/// The capacity of the file cache. A full cache is cleared, and files are looked up again when needed.
+const CACHED_FILES_MAX: usize = 1 << 20;
+/// The largest number of cached paths that do not exist.
+const ABSENT_PATHS_MAX: usize = 1 << 12;
+/// The size of the first chunk of a streamed file. It is small, since a reader may need only the beginning.
+const FIRST_CHUNK_BYTES: u64 = 256 << 10;
+/// The number of chunks that are requested concurrently.
+const CHUNK_CONCURRENCY: usize = 2;
 
 /// The files on the workers' disks. Clones share their state.
 #[derive(Clone)]
@@ -58,21 +58,21 @@ struct MeshFilesState {
     local: LocalStore,
     paths: LocalFileSystem,
     require_everywhere: AtomicBool,
-    known: Mutex<RememberedFiles>,
+    cache: Mutex<FileCache>,
     registered: RegisteredStores,
 }
 
 /// The files that the last listings and look-ups found.
 #[derive(Default)]
-struct RememberedFiles {
-    files: BTreeMap<String, Arc<KnownFile>>,
+struct FileCache {
+    files: BTreeMap<String, Arc<CachedFile>>,
     /// Paths that were looked up as files, but did not exist.
     absent: BTreeSet<String>,
     /// Warnings that were logged, so that none is repeated.
     warned: HashSet<String>,
 }
 
-struct KnownFile {
+struct CachedFile {
     file: MeshFile,
     /// True if every worker had the file.
     is_everywhere: bool,
@@ -98,7 +98,7 @@ impl MeshFiles {
             local: LocalStore::new(),
             paths: LocalFileSystem::new(),
             require_everywhere: AtomicBool::new(false),
-            known: Mutex::default(),
+            cache: Mutex::default(),
             registered: RegisteredStores::default(),
         };
         MeshFiles { shared: Arc::new(shared) }
@@ -124,11 +124,11 @@ impl MeshFiles {
     /// The nodes that had the file at this absolute path when it was last looked up. `None` if all of them had it, or
     /// if it was never looked up.
     pub fn placement(&self, path: &str) -> Option<Vec<NodeId>> {
-        let known = Arc::clone(self.lock().files.get(path)?);
-        (!known.is_everywhere).then(|| known.file.nodes().collect())
+        let cached = Arc::clone(self.lock().files.get(path)?);
+        (!cached.is_everywhere).then(|| cached.file.nodes().collect())
     }
 
-    /// Looks for a path, directory or pattern on all workers, and remembers the files.
+    /// Looks up a path, directory or pattern on all workers, and caches the files.
     ///
     /// # Errors
     /// [`FilesError::Nowhere`] if no worker has the path, and it is not a directory of the client;
@@ -142,44 +142,44 @@ impl MeshFiles {
         if !is_new_directory {
             listing.check(self.shared.require_everywhere.load(Ordering::Relaxed))?;
         }
-        self.remember(&listing);
+        self.cache_listing(&listing);
         Ok(listing)
     }
 
-    pub(super) fn remember(&self, listing: &Listing) {
-        let mut known = self.lock();
-        if known.files.len() + listing.files.len() > KNOWN_MAX {
-            *known = RememberedFiles::default();
+    pub(super) fn cache_listing(&self, listing: &Listing) {
+        let mut cache = self.lock();
+        if cache.files.len() + listing.files.len() > CACHED_FILES_MAX {
+            *cache = FileCache::default();
         }
         if listing.is_directory {
-            // Forgets deleted files, such as the `_last_checkpoint` of a table that was created again.
+            // Evict deleted files, such as the `_last_checkpoint` of a recreated table.
             let prefix = format!("{}/", listing.path.trim_end_matches('/'));
-            let below = known.files.range(prefix.clone()..).map(|(path, _)| path);
-            let below: Vec<String> = below.take_while(|path| path.starts_with(&prefix)).cloned().collect();
-            for path in below {
-                known.files.remove(&path);
+            let stale_paths = cache.files.range(prefix.clone()..).map(|(path, _)| path);
+            let stale_paths: Vec<String> = stale_paths.take_while(|path| path.starts_with(&prefix)).cloned().collect();
+            for path in stale_paths {
+                cache.files.remove(&path);
             }
         }
         let mut lacking: BTreeMap<Vec<NodeId>, Vec<&str>> = BTreeMap::new();
         for file in &listing.files {
-            let without: Vec<NodeId> = listing.lacking(file).collect();
-            let is_everywhere = without.is_empty();
-            known.files.insert(file.path.clone(), Arc::new(KnownFile { file: file.clone(), is_everywhere }));
+            let missing_on: Vec<NodeId> = listing.lacking(file).collect();
+            let is_everywhere = missing_on.is_empty();
+            cache.files.insert(file.path.clone(), Arc::new(CachedFile { file: file.clone(), is_everywhere }));
             if !is_everywhere {
-                lacking.entry(without).or_default().push(&file.path);
+                lacking.entry(missing_on).or_default().push(&file.path);
             }
         }
         for (nodes, paths) in lacking {
             let nodes = listing.name_of(nodes);
-            if known.warned.insert(format!("{} {nodes}", listing.path)) {
+            if cache.warned.insert(format!("{} {nodes}", listing.path)) {
                 let (path, files) = (paths[0], paths.len());
                 tracing::warn!(path, files, lacking = nodes, "some nodes lack these files: only the others read them");
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, RememberedFiles> {
-        self.shared.known.lock()
+    fn lock(&self) -> MutexGuard<'_, FileCache> {
+        self.shared.cache.lock()
     }
 
     fn cluster(&self) -> std::result::Result<Cluster, FilesError> {
@@ -196,17 +196,17 @@ impl MeshFiles {
     }
 
     /// Looks up the file at a location. A directory is not an object.
-    async fn find(&self, location: &Path) -> Result<Arc<KnownFile>> {
+    async fn find(&self, location: &Path) -> Result<Arc<CachedFile>> {
         let path = self.path_of(location)?;
         let absent = |text: String| Error::NotFound { path: path.clone(), source: text.into() };
         let listing = self.look_up(&path).await.map_err(|error| match error {
             // The caller next lists the path as a directory, and then gets this error.
             FilesError::Nowhere { .. } => {
-                let mut known = self.lock();
-                if known.absent.len() >= ABSENT_MAX {
-                    known.absent.clear();
+                let mut cache = self.lock();
+                if cache.absent.len() >= ABSENT_PATHS_MAX {
+                    cache.absent.clear();
                 }
-                known.absent.insert(path.clone());
+                cache.absent.insert(path.clone());
                 absent(error.to_string())
             }
             error => to_store_error(error),
@@ -224,55 +224,55 @@ impl MeshFiles {
         let listing = starling_files::list_files(&cluster, &paths).await.map_err(to_store_error)?;
         let found = locations.into_iter().zip(paths).map(|(location, path)| {
             let index = listing.files.binary_search_by(|file| file.path.cmp(&path));
-            let asked = || listing.name_of(listing.asked.keys().copied());
-            let file =
-                &listing.files[index.map_err(|_| to_store_error(FilesError::Nowhere { path, asked: asked() }))?];
+            let queried_nodes = || listing.name_of(listing.asked.keys().copied());
+            let file = &listing.files
+                [index.map_err(|_| to_store_error(FilesError::Nowhere { path, asked: queried_nodes() }))?];
             Ok((meta_of(location, file), file.clone()))
         });
         let found = found.collect::<Result<Vec<_>>>()?;
         listing.check(self.shared.require_everywhere.load(Ordering::Relaxed)).map_err(to_store_error)?;
-        self.remember(&listing);
+        self.cache_listing(&listing);
         Ok(found)
     }
 
     /// The file at a location, as it was last looked up.
-    async fn known(&self, location: &Path) -> Result<Arc<KnownFile>> {
+    async fn cached_file(&self, location: &Path) -> Result<Arc<CachedFile>> {
         let path = self.path_of(location)?;
-        let known = self.lock().files.get(&path).cloned();
-        match known {
-            Some(known) => Ok(known),
+        let cached = self.lock().files.get(&path).cloned();
+        match cached {
+            Some(cached) => Ok(cached),
             None => self.find(location).await,
         }
     }
 
     async fn read(&self, file: &MeshFile, range: Range<u64>) -> Result<Bytes> {
         let cluster = self.cluster().map_err(to_store_error)?;
-        let wanted = range.end.min(file.size()).saturating_sub(range.start);
+        let expected_bytes = range.end.min(file.size()).saturating_sub(range.start);
         let bytes = starling_files::read(&cluster, file, range).await.map_err(to_store_error)?;
-        if bytes.len() as u64 == wanted {
+        if bytes.len() as u64 == expected_bytes {
             return Ok(bytes);
         }
-        let text = format!("{}: a worker sent {} bytes instead of {wanted}", file.path, bytes.len());
+        let text = format!("{}: a worker sent {} bytes instead of {expected_bytes}", file.path, bytes.len());
         Err(Error::Generic { store: STORE, source: text.into() })
     }
 
     /// Streams a range in chunks of increasing size.
-    fn stream(&self, known: Arc<KnownFile>, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
-        let mut at = range.start;
-        let mut nbytes = STREAM_BYTES_FIRST;
+    fn stream(&self, cached: Arc<CachedFile>, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
+        let mut offset = range.start;
+        let mut nbytes = FIRST_CHUNK_BYTES;
         let ranges = std::iter::from_fn(move || {
-            let piece = at..(at + nbytes).min(range.end);
-            at = piece.end;
+            let chunk = offset..(offset + nbytes).min(range.end);
+            offset = chunk.end;
             nbytes = (2 * nbytes).min(READ_BYTES_MAX);
-            (!piece.is_empty()).then_some(piece)
+            (!chunk.is_empty()).then_some(chunk)
         });
         let files = self.clone();
         stream::iter(ranges)
             .map(move |range| {
-                let (files, known) = (files.clone(), Arc::clone(&known));
-                async move { files.read(&known.file, range).await }
+                let (files, cached) = (files.clone(), Arc::clone(&cached));
+                async move { files.read(&cached.file, range).await }
             })
-            .buffered(STREAM_PIECES)
+            .buffered(CHUNK_CONCURRENCY)
             .boxed()
     }
 }
@@ -282,7 +282,7 @@ fn to_store_error(error: FilesError) -> Error {
 }
 
 /// The same file on the client's disk, if that has it.
-fn own_copy(file: &MeshFile) -> Option<std::fs::Metadata> {
+fn local_copy(file: &MeshFile) -> Option<std::fs::Metadata> {
     std::fs::metadata(&file.path).ok().filter(|metadata| {
         let time = modified(metadata);
         metadata.len() == file.size() && file.copies.iter().any(|copy| same_time(copy.modified, time))
@@ -292,7 +292,7 @@ fn own_copy(file: &MeshFile) -> Option<std::fs::Metadata> {
 /// The metadata for DataFusion: the file's size, and the time of its newest copy with its version.
 fn meta_of(location: Path, file: &MeshFile) -> ObjectMeta {
     let newest = DateTime::from_timestamp_nanos(i64::try_from(file.modified()).unwrap_or(i64::MAX));
-    let last_modified = file_version(newest, own_copy(file).as_ref());
+    let last_modified = file_version(newest, local_copy(file).as_ref());
     ObjectMeta { location, last_modified, size: file.size(), e_tag: None, version: None }
 }
 
@@ -311,8 +311,8 @@ impl ObjectStore for MeshFiles {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let known = if options.head { self.find(location).await? } else { self.known(location).await? };
-        let meta = meta_of(location.clone(), &known.file);
+        let cached = if options.head { self.find(location).await? } else { self.cached_file(location).await? };
+        let meta = meta_of(location.clone(), &cached.file);
         options.check_preconditions(&meta)?;
         let result =
             |payload, meta: ObjectMeta, range| GetResult { payload, meta, range, attributes: Attributes::default() };
@@ -320,10 +320,10 @@ impl ObjectStore for MeshFiles {
             let range = 0..meta.size;
             return Ok(result(GetResultPayload::Stream(stream::empty().boxed()), meta, range));
         }
-        if own_copy(&known.file).is_some() {
+        if local_copy(&cached.file).is_some() {
             let options = GetOptions { range: options.range, ..GetOptions::default() };
-            let here = self.shared.local.get_opts(location, options).await?;
-            return Ok(result(here.payload, meta, here.range));
+            let local = self.shared.local.get_opts(location, options).await?;
+            return Ok(result(local.payload, meta, local.range));
         }
         let range = match &options.range {
             None => 0..meta.size,
@@ -332,16 +332,16 @@ impl ObjectStore for MeshFiles {
                 range.as_range(meta.size).map_err(invalid)?
             }
         };
-        let payload = GetResultPayload::Stream(self.stream(known, range.clone()));
+        let payload = GetResultPayload::Stream(self.stream(cached, range.clone()));
         Ok(result(payload, meta, range))
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        let known = self.known(location).await?;
-        if own_copy(&known.file).is_some() {
+        let cached = self.cached_file(location).await?;
+        if local_copy(&cached.file).is_some() {
             return self.shared.local.get_ranges(location, ranges).await;
         }
-        futures::future::try_join_all(ranges.iter().map(|range| self.read(&known.file, range.clone()))).await
+        futures::future::try_join_all(ranges.iter().map(|range| self.read(&cached.file, range.clone()))).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -382,10 +382,10 @@ impl ObjectStore for MeshFiles {
                 drop(parts);
                 result.objects.push(object);
             } else {
-                let below = prefix.clone().join(child);
+                let directory = prefix.clone().join(child);
                 // Paths are sorted, so objects of the same directory follow each other.
-                if result.common_prefixes.last() != Some(&below) {
-                    result.common_prefixes.push(below);
+                if result.common_prefixes.last() != Some(&directory) {
+                    result.common_prefixes.push(directory);
                 }
             }
         }

@@ -47,15 +47,15 @@ impl MeshFiles {
         let mut first = None;
         for path in paths {
             let Some(holders) = self.placement(path) else { continue };
-            let both = match &nodes {
+            let shared_nodes = match &nodes {
                 None => holders,
                 Some(nodes) => nodes.iter().copied().filter(|node| holders.contains(node)).collect(),
             };
-            if both.is_empty() {
+            if shared_nodes.is_empty() {
                 let one = first.unwrap_or(path).to_owned();
                 return Err(StoreError::Apart { one, other: path.to_owned() }.into());
             }
-            nodes = Some(both);
+            nodes = Some(shared_nodes);
             first.get_or_insert(path);
         }
         Ok(nodes)
@@ -93,8 +93,9 @@ impl MeshFiles {
 
     /// Splits a group so that one node has all files of each new group.
     fn split(&self, group: &FileGroup) -> Result<Vec<FileGroup>> {
-        let placed = |file: &PartitionedFile| Ok((self.placement(&path_of(&file.object_meta.location)?), file.clone()));
-        let split = group_by_placement(group.files().iter().map(placed).collect::<Result<Vec<_>>>()?);
+        let with_placement =
+            |file: &PartitionedFile| Ok((self.placement(&path_of(&file.object_meta.location)?), file.clone()));
+        let split = group_by_placement(group.files().iter().map(with_placement).collect::<Result<Vec<_>>>()?);
         if split.len() <= 1 {
             return Ok(vec![group.clone()]);
         }
@@ -111,8 +112,8 @@ pub(crate) fn group_by_placement<T>(items: impl IntoIterator<Item = (Option<Vec<
             (None, holders) => Some(holders.clone()),
             (nodes, None) => Some(nodes.clone()),
             (Some(nodes), Some(holders)) => {
-                let both: Vec<NodeId> = nodes.iter().copied().filter(|node| holders.contains(node)).collect();
-                (!both.is_empty()).then_some(Some(both))
+                let shared_nodes: Vec<NodeId> = nodes.iter().copied().filter(|node| holders.contains(node)).collect();
+                (!shared_nodes.is_empty()).then_some(Some(shared_nodes))
             }
         };
         match groups.iter_mut().find_map(|(nodes, items)| common(nodes).map(|common| (common, nodes, items))) {

@@ -12,7 +12,7 @@ use url::Url;
 
 use super::error::StoreError;
 use super::local::LocalStore;
-use super::remote::ExplainedStore;
+use super::remote::AdvisingStore;
 use starling_files::paths::without_user;
 pub(super) use starling_files::stores::environment;
 use starling_files::stores::{self, MakeError, Remote};
@@ -92,7 +92,7 @@ impl StoreRegistry {
         }
         let error = match stores::open(url.scheme(), host_of(url), &self.environment) {
             Ok(Remote { store, name, remedy, list_remedy }) => {
-                return Ok(Arc::new(ExplainedStore { store, name, remedy, list_remedy }));
+                return Ok(Arc::new(AdvisingStore { store, name, remedy, list_remedy }));
             }
             Err(error) => error,
         };
@@ -130,9 +130,9 @@ impl ObjectStoreRegistry for StoreRegistry {
 
     fn deregister_store(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
         let key = key_of(url);
-        let none = || DataFusionError::Execution(format!("no store is registered for {key}"));
+        let not_registered = || DataFusionError::Execution(format!("no store is registered for {key}"));
         self.registered.lock().remove(&key);
-        self.lock().remove(&key).ok_or_else(none)
+        self.lock().remove(&key).ok_or_else(not_registered)
     }
 
     fn get_store(&self, url: &Url) -> Result<Arc<dyn ObjectStore>> {
@@ -145,8 +145,8 @@ impl ObjectStoreRegistry for StoreRegistry {
         if let Some(store) = host.and_then(|host| self.lock().get(&format!("{}://{host}", url.scheme())).cloned()) {
             return Ok(store);
         }
-        // Two threads may make the same store at a time. The first one that is inserted stays.
-        let made = self.create_store(url)?;
-        Ok(Arc::clone(self.lock().entry(key).or_insert(made)))
+        // Two threads may create the same store concurrently. The first insertion wins.
+        let store = self.create_store(url)?;
+        Ok(Arc::clone(self.lock().entry(key).or_insert(store)))
     }
 }

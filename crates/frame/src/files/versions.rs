@@ -13,9 +13,9 @@ use object_store::ObjectMeta;
 
 pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// The time of a file on the workers' disks. `own_copy` is that file on the client's disk.
-pub(super) fn file_version(modified: DateTime<Utc>, own_copy: Option<&Metadata>) -> DateTime<Utc> {
-    match own_copy {
+/// The time of a file on the workers' disks. `local_copy` is that file on the client's disk.
+pub(super) fn file_version(modified: DateTime<Utc>, local_copy: Option<&Metadata>) -> DateTime<Utc> {
+    match local_copy {
         Some(file) if (file.ctime(), file.ctime_nsec()) == (file.mtime(), file.mtime_nsec()) => modified,
         // No program can set the ctime.
         Some(file) => with_version(modified, (file.ino(), file.ctime(), file.ctime_nsec())),

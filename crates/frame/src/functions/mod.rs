@@ -38,7 +38,7 @@ pub(crate) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()>
 struct NodeFunctions {
     state: SessionState,
     /// Functions that depend on session settings, such as the time zone.
-    configured: Vec<Arc<ScalarUDF>>,
+    config_dependent: Vec<Arc<ScalarUDF>>,
 }
 
 impl NodeFunctions {
@@ -46,10 +46,10 @@ impl NodeFunctions {
         let mut state = SessionStateBuilder::new_with_default_features().build();
         register_linked(&mut state)?;
         let functions = state.scalar_functions().values();
-        let is_configured =
+        let depends_on_config =
             |function: &&Arc<ScalarUDF>| function.inner().with_updated_config(state.config_options()).is_some();
-        let configured = functions.filter(is_configured).cloned().collect();
-        Ok(NodeFunctions { state, configured })
+        let config_dependent = functions.filter(depends_on_config).cloned().collect();
+        Ok(NodeFunctions { state, config_dependent })
     }
 }
 
@@ -60,10 +60,10 @@ impl NodeFunctions {
 pub(crate) fn node_context(config: SessionConfig, runtime: Arc<RuntimeEnv>) -> Result<TaskContext> {
     static FUNCTIONS: OnceLock<Result<NodeFunctions>> = OnceLock::new();
     let functions = FUNCTIONS.get_or_init(NodeFunctions::new).as_ref();
-    let NodeFunctions { state, configured } =
+    let NodeFunctions { state, config_dependent } =
         functions.map_err(|error| DataFusionError::Execution(format!("functions cannot be registered: {error}")))?;
     let mut scalar: HashMap<String, Arc<ScalarUDF>> = state.scalar_functions().clone();
-    for function in configured {
+    for function in config_dependent {
         if let Some(updated) = function.inner().with_updated_config(config.options()) {
             scalar.insert(function.name().to_owned(), Arc::new(updated));
         }

@@ -56,9 +56,9 @@ fn mask_nan(floats: &ArrayRef) -> Result<ArrayRef> {
 fn mask<T: ArrowPrimitiveType>(array: &ArrayRef, is_nan: impl Fn(T::Native) -> bool) -> ArrayRef {
     let values = array.as_primitive::<T>().values();
     // Without an early exit, this loop is vectorized.
-    if !values.iter().fold(false, |found, &value| found | is_nan(value)) {
+    if !values.iter().fold(false, |has_nan, &value| has_nan | is_nan(value)) {
         return Arc::clone(array);
     }
-    let numbers = NullBuffer::new(BooleanBuffer::collect_bool(values.len(), |row| !is_nan(values[row])));
-    Arc::new(PrimitiveArray::<T>::new(values.clone(), NullBuffer::union(array.nulls(), Some(&numbers))))
+    let validity = NullBuffer::new(BooleanBuffer::collect_bool(values.len(), |row| !is_nan(values[row])));
+    Arc::new(PrimitiveArray::<T>::new(values.clone(), NullBuffer::union(array.nulls(), Some(&validity))))
 }

@@ -46,8 +46,8 @@ fn prune_scan_filters(
     let Some((config, source)) = scan else { return Ok(None) };
     let Some(predicate) = source.filter() else { return Ok(None) };
     let source: Arc<dyn FileSource> = match prune_conjuncts(&predicate, produced) {
-        Some(rest) if Arc::ptr_eq(&rest, &predicate) => return Ok(None),
-        Some(rest) => Arc::new(source.with_predicate(rest)),
+        Some(remaining) if Arc::ptr_eq(&remaining, &predicate) => return Ok(None),
+        Some(remaining) => Arc::new(source.with_predicate(remaining)),
         None => match without_predicate(source)? {
             Some(source) => source,
             None => return Ok(None),
@@ -66,14 +66,14 @@ fn prune_join_filter(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Exe
         return Ok(None);
     }
     let (left, right) = (Arc::clone(join.left()), Arc::clone(join.right()));
-    let plain = HashJoinExecBuilder::new(left, right, join.on().to_vec(), *join.join_type())
+    let unfiltered = HashJoinExecBuilder::new(left, right, join.on().to_vec(), *join.join_type())
         .with_filter(join.filter().cloned())
         .with_projection_ref(join.projection.clone())
         .with_partition_mode(*join.partition_mode())
         .with_null_equality(join.null_equality())
         .with_null_aware(join.null_aware)
         .with_fetch(join.fetch());
-    Ok(Some(plain.build_exec()?))
+    Ok(Some(unfiltered.build_exec()?))
 }
 
 /// True if an operator of the plan has the dynamic filter with this id.
@@ -94,11 +94,13 @@ fn prune_conjuncts(expr: &Arc<dyn PhysicalExpr>, produced: &BTreeSet<u64>) -> Op
         let is_produced = expr.expression_id().is_some_and(|id| produced.contains(&id));
         return is_produced.then(|| Arc::clone(expr));
     }
-    let Some(both) = expr.downcast_ref::<BinaryExpr>().filter(|both| *both.op() == Operator::And) else {
+    let Some(binary) = expr.downcast_ref::<BinaryExpr>().filter(|binary| *binary.op() == Operator::And) else {
         return Some(Arc::clone(expr));
     };
-    match recursion::grow_stack(|| (prune_conjuncts(both.left(), produced), prune_conjuncts(both.right(), produced))) {
-        (Some(left), Some(right)) if Arc::ptr_eq(&left, both.left()) && Arc::ptr_eq(&right, both.right()) => {
+    match recursion::grow_stack(|| {
+        (prune_conjuncts(binary.left(), produced), prune_conjuncts(binary.right(), produced))
+    }) {
+        (Some(left), Some(right)) if Arc::ptr_eq(&left, binary.left()) && Arc::ptr_eq(&right, binary.right()) => {
             Some(Arc::clone(expr))
         }
         (Some(left), Some(right)) => Some(Arc::new(BinaryExpr::new(left, Operator::And, right))),
@@ -112,11 +114,11 @@ fn without_predicate(source: &ParquetSource) -> Result<Option<Arc<dyn FileSource
     let table = source.table_schema();
     let Some(projection) = source.projection().filter(|_| table.virtual_columns().is_empty()) else { return Ok(None) };
     let options = source.table_parquet_options();
-    let mut plain = ParquetSource::new(table.clone()).with_table_parquet_options(options.clone());
+    let mut unfiltered = ParquetSource::new(table.clone()).with_table_parquet_options(options.clone());
     if let Some(nbytes) = options.global.metadata_size_hint {
-        plain = plain.with_metadata_size_hint(nbytes);
+        unfiltered = unfiltered.with_metadata_size_hint(nbytes);
     }
-    plain.try_pushdown_projection(projection)
+    unfiltered.try_pushdown_projection(projection)
 }
 
 #[cfg(test)]
@@ -131,16 +133,16 @@ mod tests {
 
     /// A session with the table `t` in a Parquet file.
     async fn session() -> (SessionContext, TempDir) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("t.parquet");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("t.parquet");
         let path = path.to_str().unwrap();
         let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
         // No column is in order: a sort changes what its scan says of that.
         let rows = "SELECT value * 37 % 100 AS a, value % 7 AS b FROM range(100)";
-        let written = context.sql(&format!("COPY ({rows}) TO '{path}' STORED AS PARQUET")).await.unwrap();
-        written.collect().await.unwrap();
+        let copy = context.sql(&format!("COPY ({rows}) TO '{path}' STORED AS PARQUET")).await.unwrap();
+        copy.collect().await.unwrap();
         context.register_parquet("t", path, Default::default()).await.unwrap();
-        (context, folder)
+        (context, temp_dir)
     }
 
     async fn plan(context: &SessionContext, query: &str) -> Arc<dyn ExecutionPlan> {
@@ -163,22 +165,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_scan_keeps_the_filter_of_a_sort_in_its_stage() {
-        let (context, _folder) = session().await;
+        let (context, _temp_dir) = session().await;
         let sorted = plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await;
-        let kept = remove_unused_dynamic_filters(Arc::clone(&sorted)).unwrap();
-        assert!(predicate(&sorted).is_some() && predicate(&kept) == predicate(&sorted), "{:?}", predicate(&kept));
+        let pruned = remove_unused_dynamic_filters(Arc::clone(&sorted)).unwrap();
+        assert!(predicate(&sorted).is_some() && predicate(&pruned) == predicate(&sorted), "{:?}", predicate(&pruned));
     }
 
     #[tokio::test]
     async fn a_scan_loses_the_filter_of_a_sort_in_another_stage() {
-        let (context, _folder) = session().await;
-        let below = scan(&plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await);
-        assert_eq!(predicate(&remove_unused_dynamic_filters(below).unwrap()), None);
+        let (context, _temp_dir) = session().await;
+        let scan_plan = scan(&plan(&context, "SELECT a FROM t ORDER BY b LIMIT 3").await);
+        assert_eq!(predicate(&remove_unused_dynamic_filters(scan_plan).unwrap()), None);
     }
 
     #[tokio::test]
     async fn a_join_loses_a_filter_that_only_another_stage_reads() {
-        let (context, _folder) = session().await;
+        let (context, _temp_dir) = session().await;
         let joined = plan(&context, "SELECT x.a FROM t x JOIN t y ON x.b = y.b").await;
         let filters = |plan: Arc<dyn ExecutionPlan>| {
             let mut count = 0;
@@ -191,33 +193,37 @@ mod tests {
             count
         };
         assert_eq!(filters(Arc::clone(&joined)), 1);
-        let cut = joined.transform_up(|node| {
+        let without_scans = joined.transform_up(|node| {
             if !node.is::<DataSourceExec>() {
                 return Ok(Transformed::no(node));
             }
             Ok(Transformed::yes(Arc::new(EmptyExec::new(node.schema())) as _))
         });
-        assert_eq!(filters(cut.data().unwrap()), 0);
+        assert_eq!(filters(without_scans.data().unwrap()), 0);
     }
 
     #[tokio::test]
     async fn a_scan_without_its_only_filter_is_encoded_like_one_that_never_had_any() {
-        let (context, _folder) = session().await;
-        let below = scan(&plan(&context, "SELECT a, b FROM t ORDER BY b LIMIT 3").await);
-        let plain = scan(&plan(&context, "SELECT a, b FROM t").await);
-        let encodings =
-            [remove_unused_dynamic_filters(below).unwrap(), plain].map(|plan| format!("{:?}", encode(&plan).unwrap()));
+        let (context, _temp_dir) = session().await;
+        let scan_plan = scan(&plan(&context, "SELECT a, b FROM t ORDER BY b LIMIT 3").await);
+        let unfiltered = scan(&plan(&context, "SELECT a, b FROM t").await);
+        let encodings = [remove_unused_dynamic_filters(scan_plan).unwrap(), unfiltered]
+            .map(|plan| format!("{:?}", encode(&plan).unwrap()));
         assert_eq!(encodings[0], encodings[1]);
     }
 
     #[tokio::test]
     async fn the_querys_own_conditions_stay() {
-        let (context, _folder) = session().await;
+        let (context, _temp_dir) = session().await;
         let schema = plan(&context, "SELECT * FROM t").await.schema();
         let filter = Arc::new(DynamicFilterPhysicalExpr::new(vec![col("a", &schema).unwrap()], lit(true)));
-        let own: Arc<dyn PhysicalExpr> =
+        let condition: Arc<dyn PhysicalExpr> =
             Arc::new(BinaryExpr::new(col("a", &schema).unwrap(), Operator::Gt, lit(5_i64)));
-        let all: Arc<dyn PhysicalExpr> = Arc::new(BinaryExpr::new(Arc::clone(&own), Operator::And, filter));
-        assert!(prune_conjuncts(&all, &BTreeSet::new()).is_some_and(|rest| Arc::ptr_eq(&rest, &own)));
+        let conjunction: Arc<dyn PhysicalExpr> =
+            Arc::new(BinaryExpr::new(Arc::clone(&condition), Operator::And, filter));
+        assert!(
+            prune_conjuncts(&conjunction, &BTreeSet::new())
+                .is_some_and(|remaining| Arc::ptr_eq(&remaining, &condition))
+        );
     }
 }

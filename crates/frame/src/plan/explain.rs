@@ -36,7 +36,7 @@ impl QueryMetrics {
 /// that runs it. Other consumers show only its number.
 pub(crate) fn explain_stages(stages: &PlanStages, metrics: &Arc<QueryMetrics>) -> Result<Arc<dyn ExecutionPlan>> {
     let last = stages.last().ok_or_else(|| DataFusionError::Internal("a plan has no stages".to_owned()))?;
-    let unexpanded = stages.own().map(|stage| stage.number).collect();
+    let unexpanded = stages.new_stages().map(|stage| stage.number).collect();
     Ok(ExplainBuilder { stages, unexpanded, metrics }.stage(last))
 }
 
@@ -53,7 +53,7 @@ impl ExplainBuilder<'_> {
             let body = self.node(stage.number, stage.body(), &mut 0);
             children.push(match Arc::ptr_eq(stage.body(), &stage.plan) {
                 true => body,
-                false => self.wrap_node(&stage.plan, vec![body], ExplainedNode::Splitter),
+                false => self.wrap_node(&stage.plan, vec![body], ExplainedNode::Partitioner),
             });
         }
         self.wrap_node(&stage.plan, children, ExplainedNode::Stage(Arc::clone(stage)))
@@ -83,7 +83,7 @@ impl ExplainBuilder<'_> {
     }
 }
 
-/// The kind of a node in the shown plan.
+/// The kind of a node in the display plan.
 #[derive(Debug)]
 enum ExplainedNode {
     Stage(Arc<QueryStage>),
@@ -92,7 +92,7 @@ enum ExplainedNode {
         index: u32,
     },
     /// The node that splits the outputs of a stage into parts.
-    Splitter,
+    Partitioner,
 }
 
 #[derive(Debug)]
@@ -133,12 +133,12 @@ impl ExecutionPlan for ExplainedExec {
     fixed_node_methods!();
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        Err(DataFusionError::Internal("a plan that is only shown was run".to_owned()))
+        Err(DataFusionError::Internal("a display-only plan cannot be executed".to_owned()))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
         match &self.node {
-            ExplainedNode::Splitter => None,
+            ExplainedNode::Partitioner => None,
             ExplainedNode::Operator { stage, index } => self.metrics.of(*stage, |metrics| metrics.operator(*index)),
             ExplainedNode::Stage(stage) => self.metrics.of(stage.number, |metrics| {
                 let mut set = MetricsSet::new();

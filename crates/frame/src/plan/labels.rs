@@ -41,8 +41,8 @@ impl QueryTitle {
         let query = query.trim();
         let line = query.lines().next().unwrap_or_default().trim_end();
         let end = line.floor_char_boundary(QUERY_BYTES_MAX);
-        let more = if end < query.len() { "…" } else { "" };
-        QueryTitle(format!("{}{more}", line.split_at(end).0))
+        let ellipsis = if end < query.len() { "…" } else { "" };
+        QueryTitle(format!("{}{ellipsis}", line.split_at(end).0))
     }
 }
 
@@ -107,18 +107,18 @@ fn describe_operator(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
     }
     if let Some(groups) = plan.downcast_ref::<AggregateExec>() {
         // A partial aggregate only shrinks the shuffle, and is not named.
-        let is_last = !matches!(groups.mode(), AggregateMode::Partial | AggregateMode::PartialReduce);
+        let is_final = !matches!(groups.mode(), AggregateMode::Partial | AggregateMode::PartialReduce);
         let names: Vec<&str> = groups.group_expr().expr().iter().map(|(_, name)| name.as_str()).collect();
         let text = if names.is_empty() { "aggregate".to_owned() } else { format!("group by {}", names.join(", ")) };
-        return is_last.then_some(text);
+        return is_final.then_some(text);
     }
-    let others = [
+    let named_operators = [
         (plan.is::<DataSourceExec>(), "scan a table"),
         (plan.is::<SortExec>(), "sort"),
         (plan.is::<WindowAggExec>() || plan.is::<BoundedWindowAggExec>(), "window"),
         (plan.is::<WriteFilesExec>(), "write"),
     ];
-    others.into_iter().find(|(is_it, _)| *is_it).map(|(_, name)| name.to_owned())
+    named_operators.into_iter().find(|(is_match, _)| *is_match).map(|(_, name)| name.to_owned())
 }
 
 fn join_on(keys: JoinOnRef<'_>) -> String {
@@ -132,19 +132,19 @@ fn join_on(keys: JoinOnRef<'_>) -> String {
 /// A short name for a set of files: the stem of a single file, or else the common prefix of the paths.
 fn name_of_files(mut paths: impl Iterator<Item = String>) -> String {
     let Some(first) = paths.next() else { return "no files".to_owned() };
-    let mut shared = first.len();
+    let mut prefix_len = first.len();
     for path in paths.filter(|path| *path != first) {
-        let same = first.bytes().zip(path.bytes()).take_while(|(one, other)| one == other).count();
+        let common_len = first.bytes().zip(path.bytes()).take_while(|(left, right)| left == right).count();
         // A path that extends the first one is a different file too.
-        shared = shared.min(same).min(first.len().saturating_sub(1));
+        prefix_len = prefix_len.min(common_len).min(first.len().saturating_sub(1));
     }
-    if shared == first.len() {
+    if prefix_len == first.len() {
         let name = first.rsplit('/').next().unwrap_or_default();
         return name.split('.').find(|part| !part.is_empty()).unwrap_or(name).to_owned();
     }
-    let shared = first.split_at(first.floor_char_boundary(shared)).0;
-    let folder = shared.rmatch_indices('/').nth(1).map_or(0, |(at, _)| at + 1);
-    format!("{}*", shared.split_at(folder).1)
+    let prefix_len = first.split_at(first.floor_char_boundary(prefix_len)).0;
+    let name_start = prefix_len.rmatch_indices('/').nth(1).map_or(0, |(index, _)| index + 1);
+    format!("{}*", prefix_len.split_at(name_start).1)
 }
 
 #[cfg(test)]
@@ -208,8 +208,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn progress_names_the_stages_of_a_query_in_order() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("posts.csv");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let file = temp_dir.path().join("posts.csv");
         std::fs::write(&file, "kind,score\n1,5\n2,7\n1,9\n").unwrap();
         let cluster = Cluster::local(1).await.unwrap();
         let frames = cluster.frames();

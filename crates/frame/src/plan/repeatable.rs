@@ -39,11 +39,11 @@ pub(crate) fn is_repeatable(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
 
 /// True if one of the operator's aggregate or window functions is volatile. They are not expressions.
 fn calls_volatile(plan: &Arc<dyn ExecutionPlan>) -> bool {
-    let varies = |signature: &Signature| signature.volatility == Volatility::Volatile;
+    let has_volatile_signature = |signature: &Signature| signature.volatility == Volatility::Volatile;
     let aggregates = plan.downcast_ref::<AggregateExec>().map(AggregateExec::aggr_expr).unwrap_or_default();
-    aggregates.iter().any(|aggregate| varies(aggregate.fun().signature()))
+    aggregates.iter().any(|aggregate| has_volatile_signature(aggregate.fun().signature()))
         || window_exprs(plan).iter().any(|expr| {
-            window_function_of(expr).is_some_and(|function| varies(function.fun().signature()))
-                || aggregate_of(expr).is_some_and(|aggregate| varies(aggregate.fun().signature()))
+            window_function_of(expr).is_some_and(|function| has_volatile_signature(function.fun().signature()))
+                || aggregate_of(expr).is_some_and(|aggregate| has_volatile_signature(aggregate.fun().signature()))
         })
 }

@@ -82,8 +82,8 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> StageSplitter<A> {
             return Err(DataFusionError::NotImplemented(what));
         }
         if plan.is::<StoredExec>() {
-            let each = plan.output_partitioning().clone();
-            return self.exchange(plan, Arc::clone(plan), ExchangeRead::Each, each);
+            let per_output = plan.output_partitioning().clone();
+            return self.exchange(plan, Arc::clone(plan), ExchangeRead::Each, per_output);
         }
         let children = match plan.downcast_ref::<HashJoinExec>() {
             Some(join) => self.split_join_inputs(join)?,
@@ -119,9 +119,9 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> StageSplitter<A> {
             && let outputs = merge.input().output_partitioning().partition_count()
             && outputs > 1
         {
-            let each = Partitioning::UnknownPartitioning(outputs);
+            let per_output = Partitioning::UnknownPartitioning(outputs);
             let limited = with_local_limit(merge.input(), merge.fetch());
-            let input = self.exchange(merge.input(), limited, ExchangeRead::Each, each)?;
+            let input = self.exchange(merge.input(), limited, ExchangeRead::Each, per_output)?;
             return replace_children_if_necessary(plan, vec![input]);
         }
         Ok(plan)
@@ -138,17 +138,18 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> StageSplitter<A> {
 
     /// Splits the inputs of a join. The build side comes first, so that probe-side scans can read its keys.
     fn split_join_inputs(&mut self, join: &HashJoinExec) -> Result<Vec<Arc<dyn ExecutionPlan>>> {
-        let wanted = choose_filter_keys(join)?;
+        let filter_keys = choose_filter_keys(join)?;
         let (mut left, mut right) = (self.split(join.left())?, Arc::clone(join.right()));
-        if !wanted.is_empty() && !left.is::<ExchangeSourceExec>() {
+        if !filter_keys.is_empty() && !left.is::<ExchangeSourceExec>() {
             left = self.isolate_stage(&left)?;
         }
         // A broadcast build side is small, so each task builds the key set itself.
-        let is_gathered = left.downcast_ref().is_some_and(|of: &ExchangeSourceExec| of.read == ExchangeRead::Gather);
-        for FilterKey { left: column, right: filtered } in wanted {
+        let is_gathered =
+            left.downcast_ref().is_some_and(|source: &ExchangeSourceExec| source.read == ExchangeRead::Gather);
+        for FilterKey { left: column, right: probe_column } in filter_keys {
             let set: Arc<dyn ExecutionPlan> = Arc::new(KeySetExec::try_new(Arc::clone(&left), column)?);
             let set = if is_gathered { set } else { self.isolate_stage(&set)? };
-            right = with_key_filter(&right, filtered, &set)?;
+            right = with_key_filter(&right, probe_column, &set)?;
         }
         Ok(vec![left, self.split(&right)?])
     }
@@ -156,7 +157,7 @@ impl<A: FnMut(Arc<dyn ExecutionPlan>) -> Result<u32>> StageSplitter<A> {
     /// Makes `plan` a stage of its own, and returns an exchange with the same partitions.
     fn isolate_stage(&mut self, plan: &Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let (read, partitioning) = match plan.output_partitioning() {
-            several if several.partition_count() > 1 => (ExchangeRead::Each, several.clone()),
+            partitioned if partitioned.partition_count() > 1 => (ExchangeRead::Each, partitioned.clone()),
             _ => (ExchangeRead::Gather, Partitioning::UnknownPartitioning(1)),
         };
         self.exchange(plan, Arc::clone(plan), read, partitioning)

@@ -50,12 +50,12 @@ static EXPORT: TaskDef = TaskDef {
 inventory::submit! { Linked(&IMPORT) }
 inventory::submit! { Linked(&EXPORT) }
 
-/// The call that takes the columns of `schema` from a partition, by their names. They stay in its shared memory.
+/// The call that imports the columns of `schema` from a Python partition by name, without copying its shared memory.
 pub(super) fn import_call(schema: &Buffer, partition: &Future<Value>) -> Call<Parts> {
     Call::new(&IMPORT).arg::<Buffer>(schema).arg::<Value>(partition)
 }
 
-/// The call that makes a partition of one part of each output. With `parts` above 1, it fetches only that part.
+/// The call that builds a Python partition from one part of each output. If `parts` > 1, only that part is fetched.
 pub(super) fn export_call(schema: &Buffer, outputs: &[Future<Parts>], part: usize, parts: usize) -> Call<Value> {
     let call = Call::new(&EXPORT).arg::<Buffer>(schema).arg::<usize>(part).arg::<Vec<Parts>>(outputs.to_vec());
     if parts > 1 && !outputs.is_empty() { call.part(part, parts, 0) } else { call }
@@ -68,8 +68,8 @@ pub(super) fn schema_stream(schema: &Schema) -> Result<Buffer> {
 
 fn import_partition(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let schema = read_schema(&args.owned::<Buffer>(0)?).map_err(query_failure)?;
-    let pieces = args.value(1)?.encode().map_err(codec_failure)?.decode::<Vec<Buffer>>();
-    let batches = match pieces.as_deref() {
+    let buffers = args.value(1)?.encode().map_err(codec_failure)?.decode::<Vec<Buffer>>();
+    let batches = match buffers.as_deref() {
         Ok([_, stream]) if stream.starts_with(&CONTINUATION) => read_columns(stream.0.clone(), &schema),
         _ => exec_err!("an input of the query is not an Arrow partition: its task must return as_partition(table)"),
     };
@@ -80,8 +80,8 @@ fn export_partition(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let schema = read_schema(&args.owned::<Buffer>(0)?).map_err(query_failure)?;
     let (part, outputs) = (args.owned::<usize>(1)?, args.list_shared::<Parts>(2)?);
     let stream = write_stream(&schema, &outputs, part).map_err(query_failure)?;
-    let pieces = vec![Buffer(Bytes::from_static(PICKLE)), stream];
-    Encoded::of(&pieces).map(Value::Encoded).map_err(codec_failure)
+    let buffers = vec![Buffer(Bytes::from_static(PICKLE)), stream];
+    Encoded::of(&buffers).map(Value::Encoded).map_err(codec_failure)
 }
 
 fn query_failure(error: DataFusionError) -> FailureCause {
@@ -102,11 +102,11 @@ fn write_stream(schema: &Schema, outputs: &[Arc<Parts>], part: usize) -> Result<
     })
 }
 
-/// Decodes the `wanted` columns in place. Arrow's own decoder would validate the other columns, too, and each of its
+/// Decodes the `target` columns in place. Arrow's own decoder would validate the other columns, too, and each of its
 /// batches would count as the whole stream's memory.
-fn read_columns(mut stream: Bytes, wanted: &SchemaRef) -> Result<Vec<RecordBatch>> {
-    let stored = read_schema(&stream)?;
-    let columns = wanted.fields().iter().map(|field| find_column(&stored, field)).collect::<Result<Vec<_>>>()?;
+fn read_columns(mut stream: Bytes, target: &SchemaRef) -> Result<Vec<RecordBatch>> {
+    let stream_schema = read_schema(&stream)?;
+    let columns = target.fields().iter().map(|field| find_column(&stream_schema, field)).collect::<Result<Vec<_>>>()?;
     let (mut dictionaries, mut batches) = (HashMap::new(), Vec::new());
     loop {
         let length = take_bytes(&mut stream, 8)?.slice(CONTINUATION.len()..).get_u32_le();
@@ -119,10 +119,11 @@ fn read_columns(mut stream: Bytes, wanted: &SchemaRef) -> Result<Vec<RecordBatch
         let body = ArrowBuffer::from(take_bytes(&mut stream, message.bodyLength() as usize)?);
         let version = message.version();
         if let Some(dictionary) = message.header_as_dictionary_batch() {
-            read_dictionary(&body, dictionary, &stored, &mut dictionaries, &version)?;
+            read_dictionary(&body, dictionary, &stream_schema, &mut dictionaries, &version)?;
         } else if let Some(batch) = message.header_as_record_batch() {
-            let batch = read_record_batch(&body, batch, Arc::clone(&stored), &dictionaries, Some(&columns), &version)?;
-            batches.push(with_schema(&batch, wanted)?);
+            let batch =
+                read_record_batch(&body, batch, Arc::clone(&stream_schema), &dictionaries, Some(&columns), &version)?;
+            batches.push(with_schema(&batch, target)?);
         }
     }
 }
@@ -131,36 +132,36 @@ fn take_bytes(stream: &mut Bytes, nbytes: usize) -> Result<Bytes> {
     if nbytes <= stream.len() { Ok(stream.split_to(nbytes)) } else { exec_err!("a partition is truncated") }
 }
 
-fn find_column(stored: &Schema, wanted: &Field) -> Result<usize> {
-    let (name, expected) = (wanted.name(), wanted.data_type());
-    match stored.column_with_name(name) {
-        Some((index, found)) if has_same_values(found.data_type(), expected) => Ok(index),
-        Some((_, found)) => {
-            exec_err!("column {name} is {} in a partition, and {expected} in its table", found.data_type())
+fn find_column(stream_schema: &Schema, target: &Field) -> Result<usize> {
+    let (name, expected) = (target.name(), target.data_type());
+    match stream_schema.column_with_name(name) {
+        Some((index, actual)) if has_same_values(actual.data_type(), expected) => Ok(index),
+        Some((_, actual)) => {
+            exec_err!("column {name} is {} in a partition, and {expected} in its table", actual.data_type())
         }
         None => exec_err!("a partition has no column {name}"),
     }
 }
 
 /// True if two types differ only in their layout.
-fn has_same_values(found: &DataType, wanted: &DataType) -> bool {
+fn has_same_values(actual: &DataType, target: &DataType) -> bool {
     use DataType as T;
-    match (found, wanted) {
+    match (actual, target) {
         (T::Null, _)
         | (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View)
         | (T::Binary | T::LargeBinary | T::BinaryView, T::Binary | T::LargeBinary | T::BinaryView) => true,
-        (T::Dictionary(_, found), T::Dictionary(_, wanted)) => has_same_values(found, wanted),
-        (T::List(found) | T::LargeList(found), T::List(wanted) | T::LargeList(wanted)) => {
-            has_same_values(found.data_type(), wanted.data_type())
+        (T::Dictionary(_, actual), T::Dictionary(_, target)) => has_same_values(actual, target),
+        (T::List(actual) | T::LargeList(actual), T::List(target) | T::LargeList(target)) => {
+            has_same_values(actual.data_type(), target.data_type())
         }
-        _ => found == wanted,
+        _ => actual == target,
     }
 }
 
 pub(super) fn with_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    let checked = CastOptions { safe: false, ..CastOptions::default() };
+    let cast_options = CastOptions { safe: false, ..CastOptions::default() };
     let columns = batch.columns().iter().zip(schema.fields());
-    let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &checked));
+    let columns = columns.map(|(column, field)| cast_with_options(column, field.data_type(), &cast_options));
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
     Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns.collect::<Result<_, _>>()?, &options)?)
 }

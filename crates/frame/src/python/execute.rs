@@ -1,4 +1,4 @@
-//! Runs a physical plan, and decides where its rows go.
+//! Runs a physical plan, and returns its rows to the client or leaves them on the workers.
 //!
 //! All stages are submitted at once. Only the last operators, which gather their outputs, wait for the destination. The
 //! rest of the plan is dropped by then, so that each input is released as soon as its readers are done.
@@ -52,7 +52,7 @@ pub(super) struct StoredResult {
     pub(super) sizes: Vec<u64>,
     pub(super) stability: Stability,
     pub(super) schema: Bytes,
-    /// The column with the partition of each row, if the client has numbered them.
+    /// The column that assigns each row to a partition, if the client specified one.
     pub(super) partition_column: Option<String>,
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn run_plan(
 ) -> Result<QueryRows> {
     let plan = run_subqueries(plan, &state).await?;
     let (gather, outputs, stability) = if let Some(distributed) = gathered_stages(&plan) {
-        let stability = Stability::of(distributed.whole())?;
+        let stability = Stability::of(distributed.original_plan())?;
         let (outputs, skipped_rows) = distributed.start(state.config_options(), state.config().get_extension()).await?;
         let outputs = Arc::new(outputs);
         let gather = replace_stages_with_outputs(plan, &outputs)?;
@@ -130,15 +130,15 @@ fn scan_outputs(plan: &Arc<dyn ExecutionPlan>, outputs: &Arc<Vec<Future<Parts>>>
 
 /// Waits until all tasks are done, or one has failed.
 pub(super) async fn wait_for_all<T>(tasks: &[Future<T>]) -> Result<()> {
-    let ends: FuturesUnordered<_> = tasks.iter().map(Future::wait).collect();
-    ends.try_collect::<()>().await.map_err(from_client_error)
+    let completions: FuturesUnordered<_> = tasks.iter().map(Future::wait).collect();
+    completions.try_collect::<()>().await.map_err(from_client_error)
 }
 
 /// The size of each output in bytes. An output that was just lost is assumed to be as large as the largest.
 pub(super) async fn wait_for_sizes(cluster: &Cluster, outputs: &[Future<Parts>]) -> Result<Vec<u64>> {
     wait_for_all(outputs).await?;
-    let held = cluster.who_has(outputs).await.map_err(from_client_error)?;
-    let sizes: HashMap<_, _> = held.into_iter().map(|(task, _, nbytes)| (task, nbytes)).collect();
+    let replicas = cluster.who_has(outputs).await.map_err(from_client_error)?;
+    let sizes: HashMap<_, _> = replicas.into_iter().map(|(task, _, nbytes)| (task, nbytes)).collect();
     let largest = sizes.values().copied().max().unwrap_or(SMALL_BYTES_MAX + 1);
     Ok(outputs.iter().map(|output| sizes.get(&output.task()).copied().unwrap_or(largest)).collect())
 }
@@ -146,12 +146,12 @@ pub(super) async fn wait_for_sizes(cluster: &Cluster, outputs: &[Future<Parts>])
 /// Runs a plan in the client, and returns its rows as an Arrow stream in shared memory.
 async fn collect(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Bytes> {
     let mut batches = execute_stream(plan, state.task_ctx())?;
-    let mut memory = SharedWriter::create()?;
-    let mut writer = StreamWriter::try_new(BufWriter::new(&mut memory), &batches.schema())?;
+    let mut shared_writer = SharedWriter::create()?;
+    let mut writer = StreamWriter::try_new(BufWriter::new(&mut shared_writer), &batches.schema())?;
     while let Some(batch) = batches.next().await {
         writer.write(&batch?)?;
     }
     writer.finish()?;
     drop(writer);
-    Ok(memory.finish()?)
+    Ok(shared_writer.finish()?)
 }

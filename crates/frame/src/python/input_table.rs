@@ -123,8 +123,8 @@ fn measure_partition(output: &Parts) -> Result<PartitionStatistics> {
     Ok(PartitionStatistics { rows: batches.rows() as usize, nbytes: batches.size() as usize, bounds })
 }
 
-fn merge_bounds(one: (i64, i64), other: (i64, i64)) -> (i64, i64) {
-    (one.0.min(other.0), one.1.max(other.1))
+fn merge_bounds(left: (i64, i64), right: (i64, i64)) -> (i64, i64) {
+    (left.0.min(right.0), left.1.max(right.1))
 }
 
 /// Nothing is exact, since a Python task that runs again may return other rows.

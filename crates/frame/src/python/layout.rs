@@ -40,7 +40,7 @@ const BATCH_ROWS: usize = 8192;
 /// Submits the tasks that make the partitions, of which there is at least one.
 pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLayout) -> Result<Vec<Future<Value>>> {
     if let Some(column) = &result.partition_column {
-        return export_numbered(result, column, layout.count.unwrap_or(1)).await;
+        return export_by_partition_column(result, column, layout.count.unwrap_or(1)).await;
     }
     let StoredResult { cluster, state, gather, stability, .. } = result;
     let schema = gather.schema();
@@ -52,36 +52,36 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
     let exporter = Exporter { cluster, schema: Buffer(result.schema.clone()), bytes_max };
     let nbytes: u64 = result.sizes.iter().sum();
     let count_for = |bytes_min: u64| {
-        let in_parallel = (nbytes / bytes_min).min(result.outputs.len() as u64);
-        layout.count.unwrap_or(nbytes.div_ceil(bytes_max).max(in_parallel).max(1) as usize)
+        let parallelism = (nbytes / bytes_min).min(result.outputs.len() as u64);
+        layout.count.unwrap_or(nbytes.div_ceil(bytes_max).max(parallelism).max(1) as usize)
     };
-    let is_prescribed = layout.count.is_some() || !keys.is_empty();
+    let has_explicit_layout = layout.count.is_some() || !keys.is_empty();
     if gather.is::<StoredExec>() {
-        if is_prescribed {
+        if has_explicit_layout {
             return Ok(exporter.export(&result.outputs, &keys, count_for(PARTITION_BYTES_MIN)));
         }
         let is_key = |index: &usize| stability.columns[*index] && !schema.field(*index).data_type().is_nested();
-        let hashed: Vec<usize> = (0..schema.fields().len()).filter(is_key).collect();
+        let hash_keys: Vec<usize> = (0..schema.fields().len()).filter(is_key).collect();
         return Ok(if stability.keeps_order {
             exporter.export_by_size(&result.outputs, &result.sizes, &[])
-        } else if stability.may_be_sorted || hashed.is_empty() {
+        } else if stability.may_be_sorted || hash_keys.is_empty() {
             exporter.without_splitting().export_by_size(&result.outputs, &result.sizes, &[])
         } else {
-            exporter.export_by_size(&result.outputs, &result.sizes, &hashed)
+            exporter.export_by_size(&result.outputs, &result.sizes, &hash_keys)
         });
     }
-    let ranged = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
-    let (outputs, _) = compute_and_store(ranged.unwrap_or_else(|| Arc::clone(gather)), state).await?;
+    let range_plan = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
+    let (outputs, _) = compute_and_store(range_plan.unwrap_or_else(|| Arc::clone(gather)), state).await?;
     let sizes = wait_for_sizes(cluster, &outputs).await?;
-    if is_prescribed {
+    if has_explicit_layout {
         return Ok(exporter.export(&outputs, &keys, count_for(PARTITION_BYTES_MIN)));
     }
     let exporter = if stability.keeps_order { exporter } else { exporter.without_splitting() };
     Ok(exporter.export_by_size(&outputs, &sizes, &[]))
 }
 
-/// Makes `count` partitions, whose numbers are the values of an `Int64` column.
-async fn export_numbered(result: &StoredResult, column: &str, count: usize) -> Result<Vec<Future<Value>>> {
+/// Exports `count` partitions. An `Int64` column holds each row's partition number.
+async fn export_by_partition_column(result: &StoredResult, column: &str, count: usize) -> Result<Vec<Future<Value>>> {
     let key = PhysicalSortExpr::new_default(Arc::new(Column::new_with_schema(column, &result.gather.schema())?));
     let points = (1..count as i64).map(|number| SplitPoint::new(vec![ScalarValue::from(number)])).collect();
     let ranges = Partitioning::Range(RangePartitioning::try_new(LexOrdering::from([key]), points)?);
@@ -147,13 +147,13 @@ fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -
     }
     let schema = read_schema(schema)?;
     let keys = keys.iter().map(|index| hash_key(&schema, *index)).collect::<Result<_>>()?;
-    let room = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
-    let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, room)?;
+    let budget = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
+    let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, budget)?;
     batches.iter().try_for_each(|batch| sink.push(batch?))?;
     Ok(Parts::live(sink.finish()?))
 }
 
-/// Doubles are rounded. A client may name a sum as a key, whose last digits depend on the order of its terms.
+/// Rounds doubles to floats: a key may be a sum, whose last digits depend on the order of its terms.
 fn hash_key(schema: &Schema, index: usize) -> Result<Arc<dyn PhysicalExpr>> {
     let field = schema.field(index);
     let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));

@@ -41,10 +41,10 @@ use crate::{FrameExt, recursion};
 inventory::submit! { QueryAnswerer(answer_query) }
 
 /// Held while a query's tables are registered and it is planned, so that a concurrent query cannot replace them.
-static PLANNING: Mutex<()> = Mutex::const_new(());
+static PLANNING_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// Limits the threads that plan. They come from the runtime's blocking pool, which they also need to read files.
-static PLANNERS: Semaphore = Semaphore::const_new(8);
+static PLANNER_PERMITS: Semaphore = Semaphore::const_new(8);
 
 /// Runs a query that the Python package has encoded as JSON.
 fn answer_query(
@@ -57,20 +57,20 @@ fn answer_query(
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
         let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
         let partition_column = query.partition_column.take();
-        let planning = if query.is_isolated { None } else { Some(PLANNING.lock().await) };
+        let planning_guard = if query.is_isolated { None } else { Some(PLANNING_LOCK.lock().await) };
         let logical = on_planner_thread(Box::pin(async move {
             let (state, plan) = query.plan(&frames, &inputs).await?.into_parts();
-            drop(planning);
-            let awaited = if may_join(&plan).map_err(error_message)? { inputs } else { Vec::new() };
-            Ok((Box::new(state), plan, awaited))
+            drop(planning_guard);
+            let inputs_to_measure = if may_join(&plan).map_err(error_message)? { inputs } else { Vec::new() };
+            Ok((Box::new(state), plan, inputs_to_measure))
         }));
-        let (mut state, plan, awaited) = logical.await?;
+        let (mut state, plan, inputs_to_measure) = logical.await?;
         // Join reordering needs the sizes of the inputs. Other queries read each partition as soon as it is ready.
-        if !awaited.is_empty() {
-            wait_for_all(&awaited).await.map_err(error_message)?;
+        if !inputs_to_measure.is_empty() {
+            wait_for_all(&inputs_to_measure).await.map_err(error_message)?;
             state.config_mut().set_extension(Arc::new(MeasureInputs));
         }
-        drop(awaited);
+        drop(inputs_to_measure);
         if file.is_some() {
             scan_in_order(&mut state);
         }
@@ -90,8 +90,8 @@ fn answer_query(
 /// True if the plan has a join, or a subquery that may become one.
 fn may_join(plan: &LogicalPlan) -> Result<bool> {
     let end = plan.apply_with_subqueries(|node| {
-        let combines = matches!(node, LogicalPlan::Join(_) | LogicalPlan::Subquery(_));
-        Ok(if combines { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        let is_join = matches!(node, LogicalPlan::Join(_) | LogicalPlan::Subquery(_));
+        Ok(if is_join { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     Ok(end == TreeNodeRecursion::Stop)
 }
@@ -99,14 +99,14 @@ fn may_join(plan: &LogicalPlan) -> Result<bool> {
 /// Runs `work` on a blocking thread, with enough stack for any statement. On a runtime thread, a long statement would
 /// delay the client's other requests and its keep-alives. Dropping the future cancels the work.
 async fn on_planner_thread<T: Send + 'static>(work: BoxFuture<'static, Result<T, String>>) -> Result<T, String> {
-    let permit = PLANNERS.acquire().await;
-    let (_wanted, unwanted) = oneshot::channel::<()>();
+    let permit = PLANNER_PERMITS.acquire().await;
+    let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
     let thread = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         Handle::current().block_on(recursion::with_statement_stack(recursion::LEVELS_MAX, async {
             tokio::select! {
                 outcome = work => outcome,
-                _ = unwanted => Err("the query was cancelled".to_owned()),
+                _ = cancelled => Err("the query was cancelled".to_owned()),
             }
         }))
     });

@@ -71,7 +71,7 @@ fn write_partition(file: &PartitionFile, outputs: Vec<Arc<Parts>>) -> Result<()>
         .set_key_value_metadata(Some(metadata.collect()));
     // A worker that was declared lost may still be writing the same file.
     let path = format!("{}.{:016x}", file.path, random());
-    let _draft = Draft::new(path.clone());
+    let _temp_file_guard = Draft::new(path.clone());
     let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;
     let outputs = outputs.iter().map(|output| batches_of(output, 0)).collect::<Result<Vec<_>>>()?;
     for batch in outputs.iter().flat_map(|batches| batches.iter()) {

@@ -29,7 +29,7 @@ const SAMPLES_PER_RANGE: u64 = 32;
 
 /// A plan for the sorted result in up to `count` consecutive partitions. `None` if one task has to gather the result.
 pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let Some(merge) = divisible_merge(&result.gather).filter(|_| count > 1) else { return Ok(None) };
+    let Some(merge) = splittable_merge(&result.gather).filter(|_| count > 1) else { return Ok(None) };
     let (schema, ordering) = (merge.schema(), merge.expr());
     let stable_keys = ordering.iter().take_while(|key| is_stable(&key.expr, &result.stability.columns)).cloned();
     let Some(keys) = LexOrdering::new(stable_keys) else { return Ok(None) };
@@ -56,9 +56,9 @@ pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Resu
 }
 
 /// The merge below the plan's projections, if it has no limit and its keys can be compared with constants.
-fn divisible_merge(plan: &Arc<dyn ExecutionPlan>) -> Option<&SortPreservingMergeExec> {
+fn splittable_merge(plan: &Arc<dyn ExecutionPlan>) -> Option<&SortPreservingMergeExec> {
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
-        return divisible_merge(projection.input());
+        return splittable_merge(projection.input());
     }
     let merge = plan.downcast_ref::<SortPreservingMergeExec>()?;
     let has_plain_keys = merge.expr().iter().all(|key| {

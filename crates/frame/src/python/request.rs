@@ -41,13 +41,13 @@ pub(super) struct QueryRequest {
     /// The tables that only this query sees.
     #[serde(default)]
     temporary: BTreeMap<String, TemporaryTable>,
-    /// The client's numbers of the tasks that the host passes as futures.
+    /// The client's ids of the input tasks. Unused here, since the host passes the inputs as futures.
     #[serde(default, rename = "inputs")]
     _inputs: Vec<u64>,
     parameters: Option<Parameters>,
     #[serde(default)]
     pub(super) destination: Destination,
-    /// The column with the partition of each row, if the client has numbered them.
+    /// The column that assigns each row to a partition, if the client specified one.
     pub(super) partition_column: Option<String>,
     /// If set, the rows are written to this file instead of `destination`.
     pub(super) file: Option<PartitionFile>,
@@ -74,7 +74,7 @@ pub(super) enum Destination {
 enum TemporaryTable {
     /// Whatever is found at these locations.
     Locations { locations: Vec<String>, options: BTreeMap<String, String> },
-    /// Exactly these files, with a column of their numbers if the first one is given.
+    /// Exactly these files. If `first_number` is set, a column numbers the files from there.
     Parquet { paths: Vec<String>, first_number: Option<i64> },
     /// Exactly these files, read strictly.
     Csv { paths: Vec<String>, schema: Vec<u8>, delimiter: u8, nulls: Vec<String> },
@@ -91,13 +91,13 @@ impl QueryRequest {
             frames.register(name, source).await.map_err(|error| table_error(name, &error))?;
         }
         let mut state = Box::new(frames.context().state());
-        let mut opening = Vec::new();
+        let mut open_futures = Vec::new();
         for (name, table) in &self.temporary {
             let table = table.open(frames, &state, inputs).boxed();
-            opening.push(async move { table.await.map_err(|error| table_error(name, &error)) });
+            open_futures.push(async move { table.await.map_err(|error| table_error(name, &error)) });
         }
-        let opened = try_join_all(opening).await?;
-        let tables = self.temporary.keys().cloned().zip(opened).collect();
+        let providers = try_join_all(open_futures).await?;
+        let tables = self.temporary.keys().cloned().zip(providers).collect();
         with_temporary_tables(&mut state, tables).await.map_err(super::error_message)?;
         if let Some(directory) = self.directory.as_deref().and_then(WorkingDirectory::new) {
             state.config_mut().set_extension(Arc::new(directory));
@@ -150,8 +150,8 @@ fn source_of(locations: &[String], options: &BTreeMap<String, String>) -> Result
             return Ok(source.option(name, value));
         }
         let format = TableFormat::ALL.into_iter().find(|format| format.name().eq_ignore_ascii_case(value));
-        let known = TableFormat::ALL.map(TableFormat::name).join(", ");
-        Ok(source.format(format.ok_or_else(|| plan_datafusion_err!("format is {value}; it may be {known}"))?))
+        let format_names = TableFormat::ALL.map(TableFormat::name).join(", ");
+        Ok(source.format(format.ok_or_else(|| plan_datafusion_err!("format is {value}; it may be {format_names}"))?))
     })
 }
 

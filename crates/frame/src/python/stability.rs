@@ -46,7 +46,7 @@ impl Stability {
     }
 }
 
-/// True if an expression depends only on stable ones of these columns.
+/// True if an expression reads only columns that are marked stable in `columns`.
 pub(super) fn is_stable(expr: &Arc<dyn PhysicalExpr>, columns: &[bool]) -> bool {
     is_movable(expr) && collect_columns(expr).iter().all(|column| columns.get(column.index()) == Some(&true))
 }
@@ -65,9 +65,11 @@ fn stable_columns(plan: &Arc<dyn ExecutionPlan>) -> Result<Vec<bool>> {
         stable_aggregates(aggregate, input)
     } else if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
         let origins = (0..width).map(|column| join_column_origin(join, column));
-        origins.map(|(side, at)| side != JoinSide::None && inputs[usize::from(side == JoinSide::Right)][at]).collect()
-    } else if let Some(kept) = plan.downcast_ref::<FilterExec>().and_then(|filter| filter.projection().as_ref()) {
-        kept.iter().map(|at| input[*at]).collect()
+        origins
+            .map(|(side, index)| side != JoinSide::None && inputs[usize::from(side == JoinSide::Right)][index])
+            .collect()
+    } else if let Some(projected) = plan.downcast_ref::<FilterExec>().and_then(|filter| filter.projection().as_ref()) {
+        projected.iter().map(|index| input[*index]).collect()
     } else if !window_exprs(plan).is_empty() || (children.len() == 1 && children[0].schema() == schema) {
         input.clone()
     } else {

@@ -66,12 +66,12 @@ pub(crate) fn decompress_stream(
     if !file_type.is_compressed() {
         return Ok(bytes);
     }
-    let unpacked = input::unpacked(compression_of(file_type), bytes).map_err(to_datafusion_error)?;
-    let named = move |unpacked: Result<Bytes>| {
-        unpacked.map_err(|error| match error {
+    let decompressed = input::unpacked(compression_of(file_type), bytes).map_err(to_datafusion_error)?;
+    let with_path = move |decompressed: Result<Bytes>| {
+        decompressed.map_err(|error| match error {
             DataFusionError::IoError(source) => decompression_error(file_type, &path, source),
             other => other,
         })
     };
-    Ok(unpacked.map(named).boxed())
+    Ok(decompressed.map(with_path).boxed())
 }

@@ -24,7 +24,7 @@ use crate::codec::file_scan::file_scan_config;
 
 /// Makes errors of casts in a plan's Parquet scans name the column.
 pub(crate) fn with_named_casts(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let named = plan.transform_down(|node| {
+    let rewritten = plan.transform_down(|node| {
         let scan = file_scan_config(&node).filter(|scan| scan.file_source.file_type() == "parquet");
         let Some(scan) = scan.filter(|scan| scan.expr_adapter_factory.is_none()).cloned() else {
             return Ok(Transformed::no(node));
@@ -32,10 +32,10 @@ pub(crate) fn with_named_casts(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn E
         let scan = FileScanConfigBuilder::from(scan).with_expr_adapter(Some(Arc::new(NamedCasts))).build();
         Ok(Transformed::yes(DataSourceExec::from_data_source(scan)))
     });
-    named.data()
+    rewritten.data()
 }
 
-/// A cast of `input` to `field` by a function of our own. It cannot be sent to workers.
+/// An expression that converts `input` to `field` with a closure. It is not serializable.
 pub(crate) fn map_array(
     name: &str,
     input: Arc<dyn PhysicalExpr>,
@@ -81,14 +81,17 @@ impl PhysicalExprAdapter for NamedCastAdapter {
 fn may_truncate_times(filter: &Arc<dyn PhysicalExpr>, file: &Schema) -> Result<bool> {
     filter.exists(|part| {
         let Some(cast) = part.downcast_ref::<CastExpr>() else { return Ok(false) };
-        let (stored, wanted) = (cast.expr().data_type(file)?, cast.cast_type());
-        if !matches!((&stored, wanted), (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) if from < to) {
+        let (file_type, target) = (cast.expr().data_type(file)?, cast.cast_type());
+        if !matches!((&file_type, target), (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) if from < to) {
             return Ok(false);
         }
         filter.exists(|other| {
-            let time = other.downcast_ref::<Literal>().map(Literal::value).filter(|time| time.data_type() == *wanted);
+            let time = other.downcast_ref::<Literal>().map(Literal::value).filter(|time| time.data_type() == *target);
             let is_lost = time.is_some_and(|time| {
-                !time.cast_to(&stored).and_then(|coarse| coarse.cast_to(wanted)).is_ok_and(|back| back == *time)
+                !time
+                    .cast_to(&file_type)
+                    .and_then(|coarse| coarse.cast_to(target))
+                    .is_ok_and(|round_trip| round_trip == *time)
             });
             Ok(is_lost || other.is::<DynamicFilterPhysicalExpr>())
         })
@@ -163,8 +166,8 @@ impl PhysicalExpr for NamedCast {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
-        let none = || DataFusionError::Internal("a cast without its expression".to_owned());
-        let cast = children.pop().ok_or_else(none)?;
+        let no_child = || DataFusionError::Internal("a named cast needs one child expression".to_owned());
+        let cast = children.pop().ok_or_else(no_child)?;
         Ok(Arc::new(NamedCast { column: self.column.clone(), cast }))
     }
 

@@ -40,27 +40,27 @@ impl SkipCounter {
         SkipCounter { metrics: metrics.clone(), partition, rows, parts: Arc::default() }
     }
 
-    /// Adds the skipped rows of the part of a file that begins at byte `start`. `first` is the error in the first of
-    /// them.
-    pub(crate) fn add(&self, path: &str, start: u64, rows: usize, first: &str) {
+    /// Adds the skipped rows of the part of a file that begins at byte `start`. `first_error` is the error in the first
+    /// of them.
+    pub(crate) fn add(&self, path: &str, start: u64, rows: usize, first_error: &str) {
         self.rows.add(rows);
-        let first = first.get(..first.floor_char_boundary(CAUSE_BYTES_MAX)).unwrap_or_default();
+        let first_error = first_error.get(..first_error.floor_char_boundary(CAUSE_BYTES_MAX)).unwrap_or_default();
         if self.parts.fetch_add(1, Ordering::Relaxed) < FILES_MAX {
             // Names sort by the start, so the client sees the first part of a file first.
-            let name = format!("{FILE_METRIC_PREFIX}{path}\0{start:020}\0{first}");
+            let name = format!("{FILE_METRIC_PREFIX}{path}\0{start:020}\0{first_error}");
             MetricBuilder::new(&self.metrics).counter(name, self.partition).add(rows);
         }
         if CurrentNode::get().is_some() {
             // The client logs it too, perhaps in the same process. The target distinguishes the two lines.
-            tracing::warn!(target: "starling_worker", "{}", message_of(path, rows as u64, first));
+            tracing::warn!(target: "starling_worker", "{}", message_of(path, rows as u64, first_error));
         } else {
-            tracing::warn!("{}", message_of(path, rows as u64, first));
+            tracing::warn!("{}", message_of(path, rows as u64, first_error));
         }
     }
 }
 
-fn message_of(path: &str, rows: u64, first: &str) -> String {
-    format!("records left out of {path}: {rows}; the first is in {first}")
+fn message_of(path: &str, rows: u64, first_error: &str) -> String {
+    format!("records left out of {path}: {rows}; the first is in {first_error}")
 }
 
 /// True for the metric of a single file, which `EXPLAIN ANALYZE` does not show.
@@ -71,8 +71,8 @@ pub(crate) fn is_file_metric(name: &str) -> bool {
 /// The path in the name of a file's metric, and the error in the first skipped row.
 fn parse_file_metric(name: &str) -> Option<(&str, &str)> {
     let (path, rest) = name.strip_prefix(FILE_METRIC_PREFIX)?.split_once('\0')?;
-    let (_, first) = rest.split_once('\0')?;
-    Some((path, first))
+    let (_, first_error) = rest.split_once('\0')?;
+    Some((path, first_error))
 }
 
 /// The rows that the scans of a query have skipped.
@@ -80,7 +80,7 @@ fn parse_file_metric(name: &str) -> Option<(&str, &str)> {
 pub(crate) struct SkippedRows {
     rows: u64,
     /// The number of these rows that are reported for single files.
-    named: u64,
+    attributed_rows: u64,
     /// For each file the number of its skipped rows, and the error in the first.
     files: BTreeMap<String, (u64, String)>,
 }
@@ -91,15 +91,15 @@ impl SkippedRows {
         self.rows += stage.total(SKIPPED_ROWS_METRIC);
         let mut scans: BTreeMap<(u32, &str), (u64, &str)> = BTreeMap::new();
         for (operator, name, rows) in stage.entries() {
-            let Some((path, first)) = parse_file_metric(name) else { continue };
-            self.named += rows;
-            scans.entry((operator, path)).or_insert((0, first)).0 += rows;
+            let Some((path, first_error)) = parse_file_metric(name) else { continue };
+            self.attributed_rows += rows;
+            scans.entry((operator, path)).or_insert((0, first_error)).0 += rows;
         }
-        for ((_, path), (rows, first)) in scans {
+        for ((_, path), (rows, first_error)) in scans {
             // Several scans of one file skip the same rows.
-            let known = self.files.entry(path.to_owned()).or_default();
-            if rows > known.0 {
-                *known = (rows, first.to_owned());
+            let entry = self.files.entry(path.to_owned()).or_default();
+            if rows > entry.0 {
+                *entry = (rows, first_error.to_owned());
             }
         }
     }
@@ -111,13 +111,13 @@ impl SkippedRows {
 
     /// Logs a warning for each file.
     pub(crate) fn log(&self) {
-        for (path, (rows, first)) in self.files.iter().take(FILES_MAX) {
-            tracing::warn!("{}", message_of(path, *rows, first));
+        for (path, (rows, first_error)) in self.files.iter().take(FILES_MAX) {
+            tracing::warn!("{}", message_of(path, *rows, first_error));
         }
-        let further: u64 = self.files.values().skip(FILES_MAX).map(|(rows, _)| rows).sum();
-        let others = self.rows.saturating_sub(self.named) + further;
-        if others > 0 {
-            tracing::warn!(rows = others, "bad rows were left out");
+        let unlogged_rows: u64 = self.files.values().skip(FILES_MAX).map(|(rows, _)| rows).sum();
+        let other_rows = self.rows.saturating_sub(self.attributed_rows) + unlogged_rows;
+        if other_rows > 0 {
+            tracing::warn!(rows = other_rows, "bad rows were left out");
         }
     }
 }

@@ -15,10 +15,10 @@ pub(crate) fn transcode_to_utf8(
     let Some(transcoder) = transcoder else { return bytes };
     let texts = stream::try_unfold(Some((bytes, transcoder)), |state| async move {
         let Some((mut bytes, mut transcoder)) = state else { return Ok(None) };
-        let piece = bytes.try_next().await?;
+        let chunk = bytes.try_next().await?;
         let mut text = Vec::new();
-        transcoder.push(piece.as_deref().unwrap_or_default(), piece.is_none(), &mut text);
-        let state = piece.is_some().then_some((bytes, transcoder));
+        transcoder.push(chunk.as_deref().unwrap_or_default(), chunk.is_none(), &mut text);
+        let state = chunk.is_some().then_some((bytes, transcoder));
         Ok(Some((Bytes::from(text), state)))
     });
     texts.boxed()

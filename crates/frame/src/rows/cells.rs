@@ -75,12 +75,12 @@ pub(crate) fn array_to_cells(array: &dyn Array) -> Result<Vec<Cell>, ArrowError>
             primitives::<Float64Type>(&*cast(array, &DataType::Float64)?, Cell::Float)
         }
         &DataType::Decimal256(_, scale) => {
-            let wide =
+            let overflow_error =
                 || ArrowError::CastError("a decimal has too many digits: cast it to VARCHAR in the query".into());
             let decimals = array.as_primitive::<Decimal256Type>().iter();
             let cell = |value: Option<i256>| match value {
                 None => Ok(Cell::Null),
-                Some(value) => Ok(Cell::Decimal { digits: value.to_i128().ok_or_else(wide)?, scale }),
+                Some(value) => Ok(Cell::Decimal { digits: value.to_i128().ok_or_else(overflow_error)?, scale }),
             };
             decimals.map(cell).collect::<Result<_, ArrowError>>()?
         }
@@ -162,7 +162,8 @@ fn bytes<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> Vec<Cell> {
 
 /// The index of the first value that the offsets span, and the number of values.
 fn offset_span<O: OffsetSizeTrait>(offsets: &OffsetBuffer<O>) -> (usize, usize) {
-    let (first, last) = (offsets.first().map_or(0, |at| at.as_usize()), offsets.last().map_or(0, |at| at.as_usize()));
+    let (first, last) =
+        (offsets.first().map_or(0, |index| index.as_usize()), offsets.last().map_or(0, |index| index.as_usize()));
     (first, last - first)
 }
 
@@ -196,7 +197,7 @@ fn view_cells(array: &dyn Array, value: impl Fn(usize) -> ArrayRef) -> Result<Ve
 #[derive(Debug)]
 pub(crate) enum CellMismatch {
     /// The cell with this index does not fit.
-    Cell { at: usize, reason: String },
+    Cell { index: usize, reason: String },
     /// Arrow cannot build the array.
     Arrow(ArrowError),
 }
@@ -208,23 +209,26 @@ impl From<ArrowError> for CellMismatch {
 }
 
 impl CellMismatch {
-    fn new(at: usize, cell: &Cell, data_type: &DataType) -> CellMismatch {
-        CellMismatch::Cell { at, reason: format!("{} does not fit into {data_type}", cell.describe()) }
+    fn new(index: usize, cell: &Cell, data_type: &DataType) -> CellMismatch {
+        CellMismatch::Cell { index, reason: format!("{} does not fit into {data_type}", cell.describe()) }
     }
 
     /// Converts the mismatch of a list item to that of its list. `ends` has the end offset of each list.
     fn of_item(self, ends: &[usize]) -> CellMismatch {
         match self {
-            CellMismatch::Cell { at, reason } => {
-                CellMismatch::Cell { at: ends.partition_point(|&end| end <= at), reason: format!("an item: {reason}") }
-            }
+            CellMismatch::Cell { index, reason } => CellMismatch::Cell {
+                index: ends.partition_point(|&end| end <= index),
+                reason: format!("an item: {reason}"),
+            },
             other => other,
         }
     }
 
     fn of_field(self, name: &str) -> CellMismatch {
         match self {
-            CellMismatch::Cell { at, reason } => CellMismatch::Cell { at, reason: format!("field {name:?}: {reason}") },
+            CellMismatch::Cell { index, reason } => {
+                CellMismatch::Cell { index, reason: format!("field {name:?}: {reason}") }
+            }
             other => other,
         }
     }
@@ -239,56 +243,56 @@ pub(crate) fn cells_to_array(
     is_nullable: bool,
     cells: &CellColumn<'_>,
 ) -> Result<ArrayRef, CellMismatch> {
-    if !is_nullable && let Some(at) = cells.iter().position(|cell| cell.is_some_and(Cell::is_null)) {
-        return Err(CellMismatch::Cell { at, reason: "NULL, which the schema does not allow".to_owned() });
+    if !is_nullable && let Some(index) = cells.iter().position(|cell| cell.is_some_and(Cell::is_null)) {
+        return Err(CellMismatch::Cell { index, reason: "NULL, which the schema does not allow".to_owned() });
     }
-    let to = TypedCells { data_type, cells };
+    let typed = TypedCells { data_type, cells };
     match data_type {
         DataType::Null => {
-            to.values(|_: &Cell| None::<()>)?;
+            typed.values(|_: &Cell| None::<()>)?;
             Ok(Arc::new(NullArray::new(cells.len())))
         }
-        DataType::Boolean => Ok(Arc::new(BooleanArray::from(to.values(bool::from_cell)?))),
-        DataType::Int8 => to.primitive::<Int8Type>(i8::from_cell),
-        DataType::Int16 => to.primitive::<Int16Type>(i16::from_cell),
-        DataType::Int32 => to.primitive::<Int32Type>(i32::from_cell),
-        DataType::Int64 => to.primitive::<Int64Type>(i64::from_cell),
-        DataType::UInt8 => to.primitive::<UInt8Type>(u8::from_cell),
-        DataType::UInt16 => to.primitive::<UInt16Type>(u16::from_cell),
-        DataType::UInt32 => to.primitive::<UInt32Type>(u32::from_cell),
-        DataType::UInt64 => to.primitive::<UInt64Type>(u64::from_cell),
-        DataType::Float32 => to.primitive::<Float32Type>(|cell| {
+        DataType::Boolean => Ok(Arc::new(BooleanArray::from(typed.values(bool::from_cell)?))),
+        DataType::Int8 => typed.primitive::<Int8Type>(i8::from_cell),
+        DataType::Int16 => typed.primitive::<Int16Type>(i16::from_cell),
+        DataType::Int32 => typed.primitive::<Int32Type>(i32::from_cell),
+        DataType::Int64 => typed.primitive::<Int64Type>(i64::from_cell),
+        DataType::UInt8 => typed.primitive::<UInt8Type>(u8::from_cell),
+        DataType::UInt16 => typed.primitive::<UInt16Type>(u16::from_cell),
+        DataType::UInt32 => typed.primitive::<UInt32Type>(u32::from_cell),
+        DataType::UInt64 => typed.primitive::<UInt64Type>(u64::from_cell),
+        DataType::Float32 => typed.primitive::<Float32Type>(|cell| {
             let value = f64::from_cell(cell)?;
             let narrow = value as f32;
             (narrow.is_finite() || !value.is_finite()).then_some(narrow)
         }),
-        DataType::Float64 => to.primitive::<Float64Type>(f64::from_cell),
-        DataType::Decimal32(precision, scale) => to.primitive::<Decimal32Type>(|cell| {
+        DataType::Float64 => typed.primitive::<Float64Type>(f64::from_cell),
+        DataType::Decimal32(precision, scale) => typed.primitive::<Decimal32Type>(|cell| {
             let digits = i32::try_from(decimal_digits(cell, *scale)?).ok()?;
             Decimal32Type::is_valid_decimal_precision(digits, *precision).then_some(digits)
         }),
-        DataType::Decimal64(precision, scale) => to.primitive::<Decimal64Type>(|cell| {
+        DataType::Decimal64(precision, scale) => typed.primitive::<Decimal64Type>(|cell| {
             let digits = i64::try_from(decimal_digits(cell, *scale)?).ok()?;
             Decimal64Type::is_valid_decimal_precision(digits, *precision).then_some(digits)
         }),
-        DataType::Decimal128(precision, scale) => to.primitive::<Decimal128Type>(|cell| {
+        DataType::Decimal128(precision, scale) => typed.primitive::<Decimal128Type>(|cell| {
             decimal_digits(cell, *scale)
                 .filter(|digits| Decimal128Type::is_valid_decimal_precision(*digits, *precision))
         }),
-        DataType::Decimal256(precision, scale) => to.primitive::<Decimal256Type>(|cell| {
+        DataType::Decimal256(precision, scale) => typed.primitive::<Decimal256Type>(|cell| {
             let digits = i256::from_i128(decimal_digits(cell, *scale)?);
             Decimal256Type::is_valid_decimal_precision(digits, *precision).then_some(digits)
         }),
-        DataType::Utf8 => Ok(Arc::new(StringArray::from(to.within_offsets::<str>(str::len)?))),
-        DataType::LargeUtf8 => Ok(Arc::new(LargeStringArray::from(to.values(<&str>::from_cell)?))),
-        DataType::Utf8View => Ok(Arc::new(StringViewArray::from(to.values(<&str>::from_cell)?))),
-        DataType::Binary => Ok(Arc::new(BinaryArray::from(to.within_offsets::<[u8]>(<[u8]>::len)?))),
-        DataType::LargeBinary => Ok(Arc::new(LargeBinaryArray::from(to.values(<&[u8]>::from_cell)?))),
-        DataType::BinaryView => Ok(Arc::new(BinaryViewArray::from(to.values(<&[u8]>::from_cell)?))),
+        DataType::Utf8 => Ok(Arc::new(StringArray::from(typed.within_offsets::<str>(str::len)?))),
+        DataType::LargeUtf8 => Ok(Arc::new(LargeStringArray::from(typed.values(<&str>::from_cell)?))),
+        DataType::Utf8View => Ok(Arc::new(StringViewArray::from(typed.values(<&str>::from_cell)?))),
+        DataType::Binary => Ok(Arc::new(BinaryArray::from(typed.within_offsets::<[u8]>(<[u8]>::len)?))),
+        DataType::LargeBinary => Ok(Arc::new(LargeBinaryArray::from(typed.values(<&[u8]>::from_cell)?))),
+        DataType::BinaryView => Ok(Arc::new(BinaryViewArray::from(typed.values(<&[u8]>::from_cell)?))),
         DataType::FixedSizeBinary(size) => {
-            let is_fit = |bytes: &&[u8]| i32::try_from(bytes.len()) == Ok(*size);
+            let has_size = |bytes: &&[u8]| i32::try_from(bytes.len()) == Ok(*size);
             let mut builder = FixedSizeBinaryBuilder::with_capacity(cells.len(), *size);
-            for value in to.values(|cell| <&[u8]>::from_cell(cell).filter(is_fit))? {
+            for value in typed.values(|cell| <&[u8]>::from_cell(cell).filter(has_size))? {
                 match value {
                     Some(value) => builder.append_value(value)?,
                     None => builder.append_null(),
@@ -296,28 +300,28 @@ pub(crate) fn cells_to_array(
             }
             Ok(Arc::new(builder.finish()))
         }
-        DataType::Date32 => to.primitive::<Date32Type>(days),
-        DataType::Date64 => to.primitive::<Date64Type>(|cell| days(cell).map(|days| i64::from(days) * 86_400_000)),
+        DataType::Date32 => typed.primitive::<Date32Type>(days),
+        DataType::Date64 => typed.primitive::<Date64Type>(|cell| days(cell).map(|days| i64::from(days) * 86_400_000)),
         DataType::Time32(TimeUnit::Second) => {
-            to.primitive::<Time32SecondType>(|cell| i32::try_from(time(cell, Unit::Second)?).ok())
+            typed.primitive::<Time32SecondType>(|cell| i32::try_from(time(cell, Unit::Second)?).ok())
         }
         DataType::Time32(_) => {
-            to.primitive::<Time32MillisecondType>(|cell| i32::try_from(time(cell, Unit::Milli)?).ok())
+            typed.primitive::<Time32MillisecondType>(|cell| i32::try_from(time(cell, Unit::Milli)?).ok())
         }
         DataType::Time64(TimeUnit::Microsecond) => {
-            to.primitive::<Time64MicrosecondType>(|cell| time(cell, Unit::Micro))
+            typed.primitive::<Time64MicrosecondType>(|cell| time(cell, Unit::Micro))
         }
-        DataType::Time64(_) => to.primitive::<Time64NanosecondType>(|cell| time(cell, Unit::Nano)),
+        DataType::Time64(_) => typed.primitive::<Time64NanosecondType>(|cell| time(cell, Unit::Nano)),
         DataType::Timestamp(unit, _) => {
             let value = |cell: &Cell| match cell {
                 Cell::Timestamp { value, unit: from } => from.rescale(*value, unit_of(*unit)),
                 _ => None,
             };
             match unit {
-                TimeUnit::Second => to.primitive::<TimestampSecondType>(value),
-                TimeUnit::Millisecond => to.primitive::<TimestampMillisecondType>(value),
-                TimeUnit::Microsecond => to.primitive::<TimestampMicrosecondType>(value),
-                TimeUnit::Nanosecond => to.primitive::<TimestampNanosecondType>(value),
+                TimeUnit::Second => typed.primitive::<TimestampSecondType>(value),
+                TimeUnit::Millisecond => typed.primitive::<TimestampMillisecondType>(value),
+                TimeUnit::Microsecond => typed.primitive::<TimestampMicrosecondType>(value),
+                TimeUnit::Nanosecond => typed.primitive::<TimestampNanosecondType>(value),
             }
         }
         DataType::Duration(unit) => {
@@ -326,31 +330,33 @@ pub(crate) fn cells_to_array(
                 _ => None,
             };
             match unit {
-                TimeUnit::Second => to.primitive::<DurationSecondType>(value),
-                TimeUnit::Millisecond => to.primitive::<DurationMillisecondType>(value),
-                TimeUnit::Microsecond => to.primitive::<DurationMicrosecondType>(value),
-                TimeUnit::Nanosecond => to.primitive::<DurationNanosecondType>(value),
+                TimeUnit::Second => typed.primitive::<DurationSecondType>(value),
+                TimeUnit::Millisecond => typed.primitive::<DurationMillisecondType>(value),
+                TimeUnit::Microsecond => typed.primitive::<DurationMicrosecondType>(value),
+                TimeUnit::Nanosecond => typed.primitive::<DurationNanosecondType>(value),
             }
         }
-        DataType::Interval(IntervalUnit::YearMonth) => to.primitive::<IntervalYearMonthType>(|cell| match cell {
+        DataType::Interval(IntervalUnit::YearMonth) => typed.primitive::<IntervalYearMonthType>(|cell| match cell {
             Cell::Interval { months, days: 0, nanos: 0 } => Some(*months),
             _ => None,
         }),
-        DataType::Interval(IntervalUnit::DayTime) => to.primitive::<IntervalDayTimeType>(|cell| match cell {
+        DataType::Interval(IntervalUnit::DayTime) => typed.primitive::<IntervalDayTimeType>(|cell| match cell {
             Cell::Interval { months: 0, days, nanos } if nanos % 1_000_000 == 0 => {
                 Some(IntervalDayTime::new(*days, i32::try_from(nanos / 1_000_000).ok()?))
             }
             _ => None,
         }),
-        DataType::Interval(IntervalUnit::MonthDayNano) => to.primitive::<IntervalMonthDayNanoType>(|cell| match cell {
-            Cell::Interval { months, days, nanos } => Some(IntervalMonthDayNano::new(*months, *days, *nanos)),
-            _ => None,
-        }),
-        DataType::List(field) => to.list::<i32>(field),
-        DataType::LargeList(field) => to.list::<i64>(field),
-        DataType::FixedSizeList(field, size) => to.fixed_size_list(field, *size),
-        DataType::Map(field, is_sorted) => to.map(field, *is_sorted),
-        DataType::Struct(fields) => to.structs(fields),
+        DataType::Interval(IntervalUnit::MonthDayNano) => {
+            typed.primitive::<IntervalMonthDayNanoType>(|cell| match cell {
+                Cell::Interval { months, days, nanos } => Some(IntervalMonthDayNano::new(*months, *days, *nanos)),
+                _ => None,
+            })
+        }
+        DataType::List(field) => typed.list::<i32>(field),
+        DataType::LargeList(field) => typed.list::<i64>(field),
+        DataType::FixedSizeList(field, size) => typed.fixed_size_list(field, *size),
+        DataType::Map(field, is_sorted) => typed.map(field, *is_sorted),
+        DataType::Struct(fields) => typed.structs(fields),
         // Arrow casts simpler forms to these types without loss.
         DataType::Float16 => Ok(cast(&cells_to_array(&DataType::Float32, is_nullable, cells)?, data_type)?),
         DataType::ListView(field) => {
@@ -381,12 +387,12 @@ fn decimal_digits(cell: &Cell, scale: i8) -> Option<i128> {
         Cell::Decimal { digits, scale } => (*digits, *scale),
         other => (i128::from_cell(other)?, 0),
     };
-    let by = i32::from(scale) - i32::from(from);
+    let scale_change = i32::from(scale) - i32::from(from);
     if digits == 0 {
         return Some(0);
     }
-    let factor = 10_i128.checked_pow(by.unsigned_abs())?;
-    if by >= 0 { digits.checked_mul(factor) } else { (digits % factor == 0).then_some(digits / factor) }
+    let factor = 10_i128.checked_pow(scale_change.unsigned_abs())?;
+    if scale_change >= 0 { digits.checked_mul(factor) } else { (digits % factor == 0).then_some(digits / factor) }
 }
 
 /// Cells that are to become an Arrow column of this type.
@@ -398,11 +404,11 @@ struct TypedCells<'a> {
 impl<'a> TypedCells<'a> {
     /// Converts each cell with `value`; `None` for NULLs.
     fn values<T>(&self, value: impl Fn(&'a Cell) -> Option<T>) -> Result<Vec<Option<T>>, CellMismatch> {
-        let one = |(at, cell): (usize, &Option<&'a Cell>)| match cell {
+        let convert = |(index, cell): (usize, &Option<&'a Cell>)| match cell {
             None | Some(Cell::Null) => Ok(None),
-            Some(cell) => value(cell).map(Some).ok_or_else(|| CellMismatch::new(at, cell, self.data_type)),
+            Some(cell) => value(cell).map(Some).ok_or_else(|| CellMismatch::new(index, cell, self.data_type)),
         };
-        self.cells.iter().enumerate().map(one).collect()
+        self.cells.iter().enumerate().map(convert).collect()
     }
 
     /// The strings or byte strings, whose total length must fit the `i32` offsets of the column.
@@ -412,12 +418,12 @@ impl<'a> TypedCells<'a> {
     {
         let values = self.values(<&'a T>::from_cell)?;
         let mut total = 0_usize;
-        for (at, value) in values.iter().enumerate() {
+        for (index, value) in values.iter().enumerate() {
             total += value.map_or(0, len);
             if i32::try_from(total).is_err() {
                 let large = if *self.data_type == DataType::Utf8 { DataType::LargeUtf8 } else { DataType::LargeBinary };
                 let reason = format!("the batch has more than {} bytes: make the column {large}", i32::MAX);
-                return Err(CellMismatch::Cell { at, reason });
+                return Err(CellMismatch::Cell { index, reason });
             }
         }
         Ok(values)
@@ -512,15 +518,15 @@ impl<'a> TypedCells<'a> {
         for (number, field) in fields.iter().enumerate() {
             let name = field.name();
             let mut cells = Vec::with_capacity(structs.len());
-            for (at, cell) in structs.iter().enumerate() {
+            for (index, cell) in structs.iter().enumerate() {
                 let Some(cell) = cell else {
                     cells.push(None);
                     continue;
                 };
                 // Most structs have their fields in the schema's order.
-                let same = cell.get(number).filter(|field| field.0 == *name);
-                let found = same.or_else(|| cell.iter().find(|field| field.0 == *name));
-                let missing = || CellMismatch::Cell { at, reason: format!("the struct has no field {name:?}") };
+                let at_same_index = cell.get(number).filter(|field| field.0 == *name);
+                let found = at_same_index.or_else(|| cell.iter().find(|field| field.0 == *name));
+                let missing = || CellMismatch::Cell { index, reason: format!("the struct has no field {name:?}") };
                 cells.push(Some(&found.ok_or_else(missing)?.1));
             }
             let column = cells_to_array(field.data_type(), field.is_nullable(), &cells);

@@ -350,10 +350,10 @@ fn push<'a, T: FromCell<'a> + Serialize>(
     let pushed = match Option::<T>::from_cell(cell) {
         Some(item) if wanted.is_nullable => items.push_value(&item),
         Some(Some(item)) => items.push_value(&item),
-        refused => {
+        rejected => {
             let (column, row, partition) = (wanted.column.clone(), items.count() + 1, partition + 1);
             let wanted = wanted.kind.name();
-            return Err(match refused {
+            return Err(match rejected {
                 Some(_) => RowsError::Null { column, row, partition, wanted },
                 None => RowsError::Value { column, row, partition, found: cell.describe(), wanted },
             });
@@ -369,7 +369,8 @@ fn batches_of(rows: &Buckets, template: &Batches, partition: u64) -> Result<Part
         Some(batch) => batch.schema(),
         None => Arc::new(Schema::empty()),
     };
-    let mut builder = RowsBuilder { schema, partition, rows: Vec::new(), nbytes: 0, done: 0, batches: Vec::new() };
+    let mut builder =
+        RowsBuilder { schema, partition, rows: Vec::new(), nbytes: 0, flushed_rows: 0, batches: Vec::new() };
     for bucket in &rows.0 {
         for item in bucket.items.items().map_err(RowsError::Items)? {
             builder.push(decode(item).map_err(RowsError::Items)?, item.len())?;
@@ -388,7 +389,7 @@ struct RowsBuilder {
     /// The size of these rows as encoded items.
     nbytes: usize,
     /// The number of rows in finished batches.
-    done: u64,
+    flushed_rows: u64,
     batches: Vec<RecordBatch>,
 }
 
@@ -408,7 +409,7 @@ impl RowsBuilder {
         let options = RecordBatchOptions::new().with_row_count(Some(self.rows.len()));
         let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
         self.batches.push(batch.map_err(RowsError::Batch)?);
-        self.done += self.rows.len() as u64;
+        self.flushed_rows += self.rows.len() as u64;
         self.rows.clear();
         self.nbytes = 0;
         Ok(())
@@ -417,20 +418,21 @@ impl RowsBuilder {
     fn column(&self, number: usize) -> Result<ArrayRef, RowsError> {
         let field = self.schema.field(number);
         let column = field.name();
-        let position = |at: usize| (self.done + at as u64 + 1, self.partition + 1);
+        let position = |index: usize| (self.flushed_rows + index as u64 + 1, self.partition + 1);
         let mut cells = Vec::with_capacity(self.rows.len());
-        for (at, row) in self.rows.iter().enumerate() {
+        for (index, row) in self.rows.iter().enumerate() {
             // Most rows have their cells in the schema's order.
-            let same = row.columns().get(number).filter(|name| *name == column).and_then(|_| row.cells().get(number));
-            let Some(cell) = same.or_else(|| row.cell(column)) else {
-                let ((row_number, partition), columns) = (position(at), row.columns().to_vec());
+            let at_same_index =
+                row.columns().get(number).filter(|name| *name == column).and_then(|_| row.cells().get(number));
+            let Some(cell) = at_same_index.or_else(|| row.cell(column)) else {
+                let ((row_number, partition), columns) = (position(index), row.columns().to_vec());
                 return Err(RowsError::MissingCell { row: row_number, partition, column: column.clone(), columns });
             };
             cells.push(Some(cell));
         }
         cells::cells_to_array(field.data_type(), field.is_nullable(), &cells).map_err(|mismatch| match mismatch {
-            CellMismatch::Cell { at, reason } => {
-                let (row, partition) = position(at);
+            CellMismatch::Cell { index, reason } => {
+                let (row, partition) = position(index);
                 RowsError::Cell { row, partition, column: column.clone(), reason }
             }
             CellMismatch::Arrow(source) => RowsError::Arrow { column: column.clone(), source },

@@ -120,9 +120,9 @@ impl Unit {
 
     /// Converts a time to another unit; `None` if that is not a whole number, or too large.
     pub(crate) fn rescale(self, value: i64, unit: Unit) -> Option<i64> {
-        let (have, want) = (i128::from(self.per_second()), i128::from(unit.per_second()));
-        let scaled = i128::from(value) * want;
-        (scaled % have == 0).then_some(scaled / have).and_then(|value| i64::try_from(value).ok())
+        let (from_rate, to_rate) = (i128::from(self.per_second()), i128::from(unit.per_second()));
+        let scaled = i128::from(value) * to_rate;
+        (scaled % from_rate == 0).then_some(scaled / from_rate).and_then(|value| i64::try_from(value).ok())
     }
 }
 
@@ -170,7 +170,7 @@ impl Row {
         Row { columns: ColumnNames(names.into()), cells }
     }
 
-    /// Makes a row of as many names as cells. Consecutive rows with the same names share them.
+    /// Creates a row from one name per cell. Consecutive rows with the same names share them.
     #[doc(hidden)]
     pub fn of_names(names: &[&str], cells: Vec<Cell>) -> Row {
         debug_assert_eq!(names.len(), cells.len(), "a cell for each name");
@@ -251,7 +251,7 @@ impl Cell {
 }
 
 /// The largest number of characters of a string in an error.
-const SHOWN_MAX: usize = 40;
+const DISPLAY_CHARS_MAX: usize = 40;
 
 /// A short form for error messages.
 impl fmt::Display for Cell {
@@ -263,7 +263,7 @@ impl fmt::Display for Cell {
             Cell::UInt(value) => write!(f, "{value}"),
             Cell::Float(value) => write!(f, "{value}"),
             Cell::Decimal { digits, scale } => write!(f, "{digits}e{}", -i32::from(*scale)),
-            Cell::Text(text) => match text.char_indices().nth(SHOWN_MAX) {
+            Cell::Text(text) => match text.char_indices().nth(DISPLAY_CHARS_MAX) {
                 Some((end, _)) => write!(f, "{:?}...", &text[..end]),
                 None => write!(f, "{text:?}"),
             },
@@ -296,17 +296,17 @@ struct ColumnNames(Arc<[String]>);
 
 thread_local! {
     /// The names of the row that was made or decoded last. The next row probably has the same.
-    static LAST: RefCell<Arc<[String]>> = RefCell::new(Arc::default());
+    static LAST_NAMES: RefCell<Arc<[String]>> = RefCell::new(Arc::default());
 }
 
 impl ColumnNames {
     fn of(names: &[&str]) -> ColumnNames {
-        let last = LAST.with_borrow(Arc::clone);
+        let last = LAST_NAMES.with_borrow(Arc::clone);
         if last.iter().eq(names) {
             return ColumnNames(last);
         }
         let columns: Arc<[String]> = names.iter().map(|&name| name.to_owned()).collect();
-        LAST.set(Arc::clone(&columns));
+        LAST_NAMES.set(Arc::clone(&columns));
         ColumnNames(columns)
     }
 }
@@ -319,8 +319,8 @@ impl Serialize for ColumnNames {
 
 impl<'de> Deserialize<'de> for ColumnNames {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ColumnNames, D::Error> {
-        let columns = deserializer.deserialize_seq(ExpectedNames(LAST.with_borrow(Arc::clone)))?;
-        LAST.set(Arc::clone(&columns));
+        let columns = deserializer.deserialize_seq(ExpectedNames(LAST_NAMES.with_borrow(Arc::clone)))?;
+        LAST_NAMES.set(Arc::clone(&columns));
         Ok(ColumnNames(columns))
     }
 }
@@ -336,17 +336,17 @@ impl<'de> Visitor<'de> for ExpectedNames {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Arc<[String]>, A::Error> {
-        let mut same = 0;
+        let mut matched = 0;
         let first_other = loop {
-            match seq.next_element_seed(ExpectedName(self.0.get(same).map(String::as_str)))? {
-                Some(None) => same += 1,
+            match seq.next_element_seed(ExpectedName(self.0.get(matched).map(String::as_str)))? {
+                Some(None) => matched += 1,
                 other => break other.flatten(),
             }
         };
-        if first_other.is_none() && same == self.0.len() {
+        if first_other.is_none() && matched == self.0.len() {
             return Ok(self.0);
         }
-        let mut names = self.0.get(..same).unwrap_or_default().to_vec();
+        let mut names = self.0.get(..matched).unwrap_or_default().to_vec();
         names.extend(first_other);
         while let Some(name) = seq.next_element()? {
             names.push(name);

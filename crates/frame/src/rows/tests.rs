@@ -135,10 +135,10 @@ async fn every_type_comes_back_as_it_was() {
     assert_eq!(rows[0].get::<Cell>("struct"), Ok(nested));
     assert!(rows[1].cells().iter().all(Cell::is_null), "{:?}", rows[1]);
 
-    let back = frames.from_bag(bag, batch.schema()).await.unwrap();
-    let back = concat_batches(&batch.schema(), &back.collect().await.unwrap()).unwrap();
+    let round_trip = frames.from_bag(bag, batch.schema()).await.unwrap();
+    let round_trip = concat_batches(&batch.schema(), &round_trip.collect().await.unwrap()).unwrap();
     for (number, field) in batch.schema().fields().iter().enumerate() {
-        assert_eq!(back.column(number).to_data(), canonical(batch.column(number)).to_data(), "{}", field.name());
+        assert_eq!(round_trip.column(number).to_data(), canonical(batch.column(number)).to_data(), "{}", field.name());
     }
 }
 
@@ -146,16 +146,16 @@ async fn every_type_comes_back_as_it_was() {
 fn canonical(column: &ArrayRef) -> ArrayRef {
     let cells = cells::array_to_cells(column).unwrap();
     let cells: Vec<Option<&Cell>> = cells.iter().map(Some).collect();
-    let own = cells::cells_to_array(column.data_type(), true, &cells).unwrap();
-    assert_eq!(&own, column, "{}", column.data_type());
-    own
+    let rebuilt = cells::cells_to_array(column.data_type(), true, &cells).unwrap();
+    assert_eq!(&rebuilt, column, "{}", column.data_type());
+    rebuilt
 }
 
 #[test]
 fn sliced_columns_convert_to_their_own_rows() {
     let batch = every_type();
-    let doubled = concat_batches(&batch.schema(), [&batch, &batch]).unwrap();
-    for (whole, part) in doubled.columns().iter().zip(doubled.slice(2, 3).columns()) {
+    let duplicated = concat_batches(&batch.schema(), [&batch, &batch]).unwrap();
+    for (whole, part) in duplicated.columns().iter().zip(duplicated.slice(2, 3).columns()) {
         let all = cells::array_to_cells(whole).unwrap();
         assert_eq!(cells::array_to_cells(part).unwrap(), all[2..5], "{}", whole.data_type());
     }
@@ -250,8 +250,8 @@ async fn a_bag_of_closures_rows_is_a_table() {
 async fn empty_frames_and_bags_convert() {
     let frames = frames().await;
     let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)]));
-    let nothing = Bag::<Row>::from_sequence(frames.cluster(), Vec::new(), 1).unwrap();
-    let table = frames.from_bag(nothing, Arc::clone(&schema)).await.unwrap();
+    let empty = Bag::<Row>::from_sequence(frames.cluster(), Vec::new(), 1).unwrap();
+    let table = frames.from_bag(empty, Arc::clone(&schema)).await.unwrap();
     assert_eq!(table.clone().count().await.unwrap(), 0);
     let bag = table.to_bag().await.unwrap();
     assert_eq!(bag.count().await.unwrap(), 0);
@@ -292,14 +292,14 @@ async fn columns_become_bags_of_their_types() {
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_that_cannot_become_rows_are_refused() {
     let frames = frames().await;
-    let twice = frames.sql("SELECT * FROM (SELECT 1 AS id) a CROSS JOIN (SELECT 2 AS id) b").await.unwrap();
-    let error = twice.clone().to_bag().await.err().unwrap().to_string();
+    let duplicate_names = frames.sql("SELECT * FROM (SELECT 1 AS id) a CROSS JOIN (SELECT 2 AS id) b").await.unwrap();
+    let error = duplicate_names.clone().to_bag().await.err().unwrap().to_string();
     assert_eq!(error, "two columns are named \"id\": rename one of them with AS in the query");
-    let error = twice.column::<i64>("id").await.err().unwrap().to_string();
+    let error = duplicate_names.column::<i64>("id").await.err().unwrap().to_string();
     assert!(error.starts_with("two columns are named \"id\""), "{error}");
 
-    let elsewhere = SessionContext::new().sql("SELECT 1 AS id").await.unwrap();
-    let error = elsewhere.to_bag().await.err().unwrap().to_string();
+    let without_cluster = SessionContext::new().sql("SELECT 1 AS id").await.unwrap();
+    let error = without_cluster.to_bag().await.err().unwrap().to_string();
     assert!(error.contains("the frame's session has no cluster"), "{error}");
 }
 

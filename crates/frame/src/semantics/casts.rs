@@ -1,8 +1,8 @@
 //! Guards against cast unwrapping and preimage rewrites that would change the result of a comparison.
 //!
-//! It turns `CAST(x AS t) = c` into `x = c`, in the optimizer and again in each scan, and `extract(year FROM x) = c`
-//! into a range of `x`. That lets statistics skip row groups. But it is wrong if the cast rounds or shifts values, if
-//! `c` has digits that `x` lacks, or if the type of `x` cannot hold the range.
+//! DataFusion turns `CAST(x AS t) = c` into `x = c`, in the optimizer and again in each scan, and
+//! `extract(year FROM x) = c` into a range of `x`. That lets statistics skip row groups. But it is wrong if the cast
+//! rounds or shifts values, if `c` has digits that `x` lacks, or if the type of `x` cannot hold the range.
 
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{ScalarValue, plan_err};
@@ -37,21 +37,21 @@ pub(super) fn changes_order(expr: &Expr, context: &SimplifyContext) -> bool {
 }
 
 /// Fails if a chain has so many opaque casts that recursing through them could overflow the stack.
-pub(super) fn check_hidden_depth(expr: &Expr) -> Result<()> {
-    const HIDDEN_CASTS_MAX: usize = 32;
+pub(super) fn check_opaque_depth(expr: &Expr) -> Result<()> {
+    const OPAQUE_CASTS_MAX: usize = 32;
     let chain = std::iter::successors(Some(expr), |expr| match expr {
         Expr::ScalarFunction(call) if is_opaque(expr) => call.args.first(),
         _ => Some(AnyCast::of(expr)?.input),
     });
-    if chain.filter(|expr| is_opaque(expr)).count() >= HIDDEN_CASTS_MAX {
+    if chain.filter(|expr| is_opaque(expr)).count() >= OPAQUE_CASTS_MAX {
         return plan_err!(
-            "a value goes through more than {HIDDEN_CASTS_MAX} casts that lose information: remove some of them"
+            "a value goes through more than {OPAQUE_CASTS_MAX} casts that lose information: remove some of them"
         );
     }
     Ok(())
 }
 
-/// Rounds the bounds of a timestamp to its own unit, and hides an operand through which a constant cannot move.
+/// Rounds timestamp bounds to the operand's unit, and makes the operand opaque if unwrapping it would be lossy.
 /// Returns true if anything changed.
 pub(super) fn guard_comparison(comparison: &mut Comparison<'_>, context: &SimplifyContext) -> bool {
     let step = timestamp_step(comparison.operand, context);
@@ -69,7 +69,7 @@ pub(super) fn guard_comparison(comparison: &mut Comparison<'_>, context: &Simpli
             **other = lit(value.clone());
             is_rounded = true;
         }
-        is_exact &= moves_exactly(&value, comparison.operand, context);
+        is_exact &= unwraps_losslessly(&value, comparison.operand, context);
     }
     if !is_exact {
         *comparison.operand = opaque(std::mem::take(comparison.operand));
@@ -133,7 +133,7 @@ fn timestamp_step(operand: &Expr, context: &SimplifyContext) -> i64 {
         DataType::Timestamp(TimeUnit::Nanosecond, _) => Some(1_000_000_000),
         _ => None,
     });
-    ticks_per_second.next().map_or(1, |own| own / ticks_per_second.fold(own, i64::min))
+    ticks_per_second.next().map_or(1, |finest| finest / ticks_per_second.fold(finest, i64::min))
 }
 
 /// Rounds the bound of `x op bound` to an equivalent multiple of `step`. Returns true if it changed.
@@ -156,12 +156,12 @@ fn round_bound(bound: &mut ScalarValue, op: Operator, step: i64) -> bool {
 }
 
 /// True if DataFusion can move the constant through the operand's casts and functions without loss.
-fn moves_exactly(value: &ScalarValue, operand: &Expr, context: &SimplifyContext) -> bool {
+fn unwraps_losslessly(value: &ScalarValue, operand: &Expr, context: &SimplifyContext) -> bool {
     if let Some(cast) = AnyCast::of(operand) {
-        let moved = context.get_data_type(cast.input).ok().and_then(|from| try_cast_literal_to_type(value, &from));
-        return moved.is_none_or(|moved| {
-            moved.cast_to(&value.data_type()).is_ok_and(|back| back == *value)
-                && moves_exactly(&moved, cast.input, context)
+        let unwrapped = context.get_data_type(cast.input).ok().and_then(|from| try_cast_literal_to_type(value, &from));
+        return unwrapped.is_none_or(|unwrapped| {
+            unwrapped.cast_to(&value.data_type()).is_ok_and(|round_trip| round_trip == *value)
+                && unwraps_losslessly(&unwrapped, cast.input, context)
         });
     }
     let Expr::ScalarFunction(call) = operand else { return true };

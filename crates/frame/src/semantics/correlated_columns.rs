@@ -49,8 +49,10 @@ fn exported_columns(plan: &LogicalPlan, is_grouped: bool) -> Result<Option<BTree
     }
     let is_grouped = is_grouped || matches!(plan, LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_));
     for input in plan.inputs() {
-        let Some(below) = recursion::grow_stack(|| exported_columns(input, is_grouped))? else { return Ok(None) };
-        columns.extend(below);
+        let Some(input_columns) = recursion::grow_stack(|| exported_columns(input, is_grouped))? else {
+            return Ok(None);
+        };
+        columns.extend(input_columns);
     }
     match plan {
         LogicalPlan::Filter(filter) => {
@@ -62,9 +64,12 @@ fn exported_columns(plan: &LogicalPlan, is_grouped: bool) -> Result<Option<BTree
             }
         }
         LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => {
-            let all = plan.schema().columns();
+            let output = plan.schema().columns();
             let has_name_collision = |column: &Column| {
-                all.iter().chain(&columns).any(|other| other.name == column.name && other.relation != column.relation)
+                output
+                    .iter()
+                    .chain(&columns)
+                    .any(|other| other.name == column.name && other.relation != column.relation)
             };
             if columns.iter().any(has_name_collision) {
                 return Ok(None);
@@ -113,7 +118,7 @@ fn project_correlated_columns(plan: LogicalPlan, count: &mut usize) -> Result<Tr
 /// Computes the operands above the filter's uncorrelated terms, which may guard them, and below its correlated terms.
 fn project_operands(filter: Filter, count: &mut usize) -> Result<LogicalPlan> {
     let mut columns = output_columns(&filter.input);
-    let (correlated, own): (Vec<_>, _) =
+    let (correlated, uncorrelated): (Vec<_>, _) =
         split_conjunction_owned(filter.predicate).into_iter().partition(Expr::contains_outer);
     let mut terms = Vec::new();
     for term in correlated {
@@ -133,5 +138,5 @@ fn project_operands(filter: Filter, count: &mut usize) -> Result<LogicalPlan> {
         Some(predicate) => plan.filter(predicate),
         None => Ok(plan),
     };
-    add_filter(add_filter(LogicalPlanBuilder::from(filter.input), own)?.project(columns)?, terms)?.build()
+    add_filter(add_filter(LogicalPlanBuilder::from(filter.input), uncorrelated)?.project(columns)?, terms)?.build()
 }

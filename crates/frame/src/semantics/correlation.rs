@@ -1,6 +1,6 @@
 //! Rejects correlated subqueries that DataFusion would decorrelate incorrectly.
 //!
-//! It pulls correlated predicates up into a join, even past operators whose results depend on them.
+//! DataFusion pulls correlated predicates up into a join, even past operators whose results depend on them.
 
 use std::collections::HashSet;
 
@@ -24,26 +24,26 @@ pub(super) fn check_subquery(node: &LogicalPlan) -> Result<()> {
         LogicalPlan::Join(join) if let Some(subquery) = lateral_subquery(join) => {
             outer_conditions(&subquery.subquery, true).map(drop)
         }
-        _ if has_expr(node, exists_loses_limit)? => not_impl_err!(
+        _ if has_expr(node, exists_drops_limit)? => not_impl_err!(
             "EXISTS that refers to the outer query and has a LIMIT in one of its tables: write it as a join"
         ),
         _ => Ok(()),
     }
 }
 
-fn exists_loses_limit(expr: &Expr) -> bool {
-    matches!(expr, Expr::Exists(test) if loses_limit(&test.subquery.subquery, false, &mut false))
+fn exists_drops_limit(expr: &Expr) -> bool {
+    matches!(expr, Expr::Exists(test) if drops_limit(&test.subquery.subquery, false, &mut false))
 }
 
 /// In `EXISTS`, DataFusion drops each `LIMIT` that it visits, bottom-up, after a correlated predicate. That is correct
 /// only if no operator above the limit depends on the rows.
-fn loses_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool) -> bool {
+fn drops_limit(plan: &LogicalPlan, are_rows_read: bool, has_condition: &mut bool) -> bool {
     use LogicalPlan::{Limit, Projection, SubqueryAlias};
     let reads_rows = are_rows_read || !matches!(plan, Limit(_) | Projection(_) | SubqueryAlias(_));
-    let is_lost =
-        plan.inputs().into_iter().any(|input| recursion::grow_stack(|| loses_limit(input, reads_rows, has_condition)));
+    let is_dropped =
+        plan.inputs().into_iter().any(|input| recursion::grow_stack(|| drops_limit(input, reads_rows, has_condition)));
     *has_condition |= plan.contains_outer_reference();
-    is_lost || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
+    is_dropped || (matches!(plan, Limit(_)) && are_rows_read && *has_condition)
 }
 
 /// The correlated predicates of a plan, without those of its own subqueries. Duplicate rows matter only in a lateral
@@ -54,13 +54,13 @@ fn outer_conditions(plan: &LogicalPlan, is_lateral: bool) -> Result<Vec<&Expr>> 
     }
     let mut conditions = Vec::new();
     for (side, input) in plan.inputs().into_iter().enumerate() {
-        let below = recursion::grow_stack(|| outer_conditions(input, is_lateral))?;
-        if !below.is_empty()
-            && let Some(obstacle) = pull_up_obstacle(plan, side, &below, is_lateral)?
+        let input_conditions = recursion::grow_stack(|| outer_conditions(input, is_lateral))?;
+        if !input_conditions.is_empty()
+            && let Some(obstacle) = pull_up_obstacle(plan, side, &input_conditions, is_lateral)?
         {
             return not_impl_err!("a subquery that refers to the outer query below {obstacle}: write it as a join");
         }
-        conditions.extend(below);
+        conditions.extend(input_conditions);
     }
     if let LogicalPlan::Filter(filter) = plan {
         conditions.extend(split_conjunction(&filter.predicate).into_iter().filter(|term| term.contains_outer()));

@@ -28,8 +28,8 @@ pub(super) fn push_down_safely(
     }
     if predicates.iter().any(|predicate| predicate.is_volatile()) {
         let terms = predicates.into_iter().rev().flat_map(split_conjunction).cloned();
-        let (volatile, others) = terms.partition(Expr::is_volatile);
-        return add_filter(add_filter(input.clone(), others)?, volatile).map(Transformed::yes);
+        let (volatile, deterministic) = terms.partition(Expr::is_volatile);
+        return add_filter(add_filter(input.clone(), deterministic)?, volatile).map(Transformed::yes);
     }
     match input {
         // Below the aggregate, a predicate on a volatile key would evaluate it a second time.

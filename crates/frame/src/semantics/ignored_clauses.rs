@@ -14,13 +14,13 @@ impl Rewriter for IgnoredClauses {
     fn enter_query(&mut self, query: &mut Query) -> Result<()> {
         for cte in query.with.iter().filter(|with| with.recursive).flat_map(|with| &with.cte_tables) {
             let is_union = matches!(*cte.query.body, SetExpr::SetOperation { op: SetOperator::Union, .. });
-            refuse(
+            reject_if(
                 is_union && (cte.query.limit_clause.is_some() || cte.query.fetch.is_some()),
                 "LIMIT or OFFSET of a UNION in WITH RECURSIVE: limit the query that reads the CTE",
             )?;
         }
-        refuse(query.settings.is_some(), "SETTINGS in a query: use SET")?;
-        refuse(query.for_clause.is_some() || query.format_clause.is_some(), "FORMAT, FOR JSON or FOR XML: use COPY")
+        reject_if(query.settings.is_some(), "SETTINGS in a query: use SET")?;
+        reject_if(query.for_clause.is_some() || query.format_clause.is_some(), "FORMAT, FOR JSON or FOR XML: use COPY")
     }
 
     fn enter_select(&mut self, select: &mut Select) -> Result<()> {
@@ -30,14 +30,14 @@ impl Rewriter for IgnoredClauses {
         }
         for item in &select.projection {
             if let SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) = item {
-                refuse(options.opt_ilike.is_some(), "* ILIKE: name the columns, or use * EXCLUDE")?;
+                reject_if(options.opt_ilike.is_some(), "* ILIKE: name the columns, or use * EXCLUDE")?;
             }
         }
-        refuse(select.flavor == SelectFlavor::FromFirstNoSelect, "FROM without SELECT: write SELECT * FROM")?;
-        refuse(select.prewhere.is_some(), "PREWHERE: use WHERE")?;
-        refuse(!select.connect_by.is_empty(), "CONNECT BY: use WITH RECURSIVE")?;
-        refuse(select.exclude.is_some(), "EXCLUDE after the select list: put it directly after *")?;
-        refuse(select.value_table_mode.is_some(), "SELECT AS STRUCT or AS VALUE: use named_struct")
+        reject_if(select.flavor == SelectFlavor::FromFirstNoSelect, "FROM without SELECT: write SELECT * FROM")?;
+        reject_if(select.prewhere.is_some(), "PREWHERE: use WHERE")?;
+        reject_if(!select.connect_by.is_empty(), "CONNECT BY: use WITH RECURSIVE")?;
+        reject_if(select.exclude.is_some(), "EXCLUDE after the select list: put it directly after *")?;
+        reject_if(select.value_table_mode.is_some(), "SELECT AS STRUCT or AS VALUE: use named_struct")
     }
 
     fn enter_table(&mut self, table: &mut TableFactor) -> Result<()> {
@@ -55,10 +55,10 @@ impl Rewriter for IgnoredClauses {
 
     fn enter_expr(&mut self, expr: &mut Expr) -> Result<()> {
         let has_parameters = matches!(expr, Expr::Function(call) if call.parameters != FunctionArguments::None);
-        refuse(has_parameters, "a function with two lists of arguments, as in f(a)(b)")
+        reject_if(has_parameters, "a function with two lists of arguments, as in f(a)(b)")
     }
 }
 
-fn refuse(is_present: bool, clause: &str) -> Result<()> {
+fn reject_if(is_present: bool, clause: &str) -> Result<()> {
     if is_present { not_impl_err!("{clause}") } else { Ok(()) }
 }

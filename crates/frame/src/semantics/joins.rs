@@ -63,10 +63,10 @@ pub(super) fn separate_null_equality(mut node: LogicalPlan) -> Transformed<Logic
 
 /// True if a node above a join calls a volatile function.
 pub(super) fn is_volatile_above_join(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries(|node| {
         let is_found = has_expr(node, Expr::is_volatile_node)?
             && node.exists(|below| Ok(matches!(below, LogicalPlan::Join(_))))?;
         Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
-    Ok(end == TreeNodeRecursion::Stop)
+    Ok(traversal == TreeNodeRecursion::Stop)
 }

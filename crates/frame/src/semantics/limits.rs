@@ -42,7 +42,7 @@ impl PhysicalOptimizerRule for SoundTopK {
     }
 }
 
-/// `key` is the plan's column by which a sort above it picks its rows, if nothing in between needs the other rows.
+/// `key` is the column by which a top-k sort above ranks the rows, if no operator in between needs all rows.
 fn check_top_k(mut plan: Arc<dyn ExecutionPlan>, key: Option<usize>) -> Result<Arc<dyn ExecutionPlan>> {
     let mut input_key = None;
     if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {

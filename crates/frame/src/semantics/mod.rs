@@ -178,11 +178,11 @@ fn rewrite_exprs(
     if rewritten.transformed { rewritten.map_data(LogicalPlan::recompute_schema) } else { Ok(rewritten) }
 }
 
-/// True if `is_wanted` is true for a part of one of the node's own expressions.
-fn has_expr(node: &LogicalPlan, is_wanted: impl Fn(&Expr) -> bool) -> Result<bool> {
+/// True if `predicate` is true for a part of one of the node's own expressions.
+fn has_expr(node: &LogicalPlan, predicate: impl Fn(&Expr) -> bool) -> Result<bool> {
     let mut is_found = false;
     node.apply_expressions(|expr| {
-        is_found = is_found || expr.exists(|part| Ok(is_wanted(part)))?;
+        is_found = is_found || expr.exists(|part| Ok(predicate(part)))?;
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(is_found)

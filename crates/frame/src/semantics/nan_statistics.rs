@@ -35,9 +35,9 @@ impl PhysicalOptimizerRule for InexactFloatBounds {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         rewrite_float_scans(plan, |config, _| {
             let schema = config.file_schema();
-            let groups = config.file_groups.iter().map(|group| loosen_group(group, schema)).collect();
+            let groups = config.file_groups.iter().map(|group| group_with_inexact_bounds(group, schema)).collect();
             let scan = FileScanConfigBuilder::from(config.clone()).with_file_groups(groups);
-            Some(scan.with_statistics(loosen_bounds(&config.statistics(), schema)))
+            Some(scan.with_statistics(with_inexact_bounds(&config.statistics(), schema)))
         })
     }
 
@@ -50,18 +50,18 @@ impl PhysicalOptimizerRule for InexactFloatBounds {
     }
 }
 
-fn loosen_group(group: &FileGroup, schema: &Schema) -> FileGroup {
+fn group_with_inexact_bounds(group: &FileGroup, schema: &Schema) -> FileGroup {
     let mut files = group.files().to_vec();
     for statistics in files.iter_mut().filter_map(|file| file.statistics.as_mut()) {
-        *statistics = Arc::new(loosen_bounds(statistics, schema));
+        *statistics = Arc::new(with_inexact_bounds(statistics, schema));
     }
     match group.file_statistics(None) {
-        Some(statistics) => FileGroup::new(files).with_statistics(Arc::new(loosen_bounds(statistics, schema))),
+        Some(statistics) => FileGroup::new(files).with_statistics(Arc::new(with_inexact_bounds(statistics, schema))),
         None => FileGroup::new(files),
     }
 }
 
-fn loosen_bounds(statistics: &Statistics, schema: &Schema) -> Statistics {
+fn with_inexact_bounds(statistics: &Statistics, schema: &Schema) -> Statistics {
     let mut statistics = statistics.clone();
     for (column, field) in statistics.column_statistics.iter_mut().zip(schema.fields()) {
         if is_float(field.data_type()) {
@@ -127,8 +127,8 @@ fn safe_predicate(
 }
 
 fn may_prune(term: &Arc<dyn PhysicalExpr>, schema: &Schema) -> bool {
-    if let Some(both) = term.downcast_ref::<BinaryExpr>().filter(|both| both.op().is_logic_operator()) {
-        return recursion::grow_stack(|| may_prune(both.left(), schema) && may_prune(both.right(), schema));
+    if let Some(binary) = term.downcast_ref::<BinaryExpr>().filter(|binary| binary.op().is_logic_operator()) {
+        return recursion::grow_stack(|| may_prune(binary.left(), schema) && may_prune(binary.right(), schema));
     }
     term.is::<IsNullExpr>()
         || term.is::<IsNotNullExpr>()
@@ -140,8 +140,10 @@ fn may_prune(term: &Arc<dyn PhysicalExpr>, schema: &Schema) -> bool {
 /// True if the term has `x = 0`, for which a Bloom filter would skip a row group whose zeros are all `-0.0`.
 fn tests_for_zero(term: &Arc<dyn PhysicalExpr>) -> bool {
     let is_test = |part: &Arc<dyn PhysicalExpr>| {
-        let equality = part.downcast_ref::<BinaryExpr>().filter(|both| *both.op() == Operator::Eq);
-        equality.and_then(|both| both.right().downcast_ref::<Literal>()).is_some_and(|zero| is_float_zero(zero.value()))
+        let equality = part.downcast_ref::<BinaryExpr>().filter(|binary| *binary.op() == Operator::Eq);
+        equality
+            .and_then(|binary| binary.right().downcast_ref::<Literal>())
+            .is_some_and(|zero| is_float_zero(zero.value()))
     };
     matches!(term.exists(|part| Ok(is_test(part))), Ok(true))
 }

@@ -15,7 +15,7 @@ pub(super) enum NullContext {
 
 impl NullContext {
     /// The position of the operands of `expr`, which is at this position.
-    pub(super) fn below(self, expr: &Expr) -> NullContext {
+    pub(super) fn for_operands(self, expr: &Expr) -> NullContext {
         match expr {
             Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => self,
             Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) if self != NullContext::Value => {

@@ -114,7 +114,7 @@ fn is_top_k(plan: &Arc<dyn ExecutionPlan>) -> bool {
         || (plan.is::<GlobalLimitExec>() && plan.output_ordering().is_some())
 }
 
-/// The same filter without the constants that only its estimate shows; `None` if it has none.
+/// Rewrites the filter so that no constants are inferred from its range estimate; `None` if none are.
 ///
 /// DataFusion estimates ranges only for conjunctions of comparisons. These hold for no NULL, so a further `IS NOT NULL`
 /// drops no row, and it turns the estimate off.

@@ -33,7 +33,7 @@ use crate::persist::compute_and_store;
 use crate::sql::syntax_tree::{Rewriter, visit};
 
 /// The prefix of the table hint and the alias that mark the uses of a CTE. The CTE's id follows.
-const MARK: &str = "__shared_cte_";
+const MARKER_PREFIX: &str = "__shared_cte_";
 
 /// Adds a table hint to each use of a CTE that is read more than once.
 pub(super) fn mark_uses(statement: &mut Statement, options: &ConfigOptions) -> Result<()> {
@@ -99,7 +99,7 @@ impl Rewriter for CteUses {
                 // Each iteration of a recursive CTE reads its tables again.
                 self.reads[index] += if is_in_recursion { 2 } else { 1 };
                 if let Some(Some(id)) = self.ids.get(index) {
-                    with_hints.push(ast::Expr::value(ast::Value::Placeholder(format!("{MARK}{id}"))));
+                    with_hints.push(ast::Expr::value(ast::Value::Placeholder(format!("{MARKER_PREFIX}{id}"))));
                 }
                 break;
             }
@@ -141,14 +141,14 @@ impl RelationPlanner for SharedUses {
 /// Takes the mark and the alias from a marked use.
 fn take_mark(relation: &mut TableFactor) -> Option<(String, Option<ast::TableAlias>)> {
     let TableFactor::Table { with_hints, alias, .. } = relation else { return None };
-    let mark =
-        with_hints.pop_if(|hint| matches!(hint, ast::Expr::Value(value) if value.to_string().starts_with(MARK)))?;
+    let mark = with_hints
+        .pop_if(|hint| matches!(hint, ast::Expr::Value(value) if value.to_string().starts_with(MARKER_PREFIX)))?;
     Some((mark.to_string(), alias.take()))
 }
 
 /// True if the plan reads a column of an enclosing query, or the work table of an enclosing recursive CTE.
 fn reads_outer_rows(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.apply(|node| {
+    let traversal = plan.apply(|node| {
         let is_outer = match node {
             LogicalPlan::Subquery(_) | LogicalPlan::RecursiveQuery(_) => return Ok(TreeNodeRecursion::Jump),
             LogicalPlan::TableScan(scan) => {
@@ -158,24 +158,24 @@ fn reads_outer_rows(plan: &LogicalPlan) -> Result<bool> {
         };
         Ok(if is_outer { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
-    Ok(end == TreeNodeRecursion::Stop)
+    Ok(traversal == TreeNodeRecursion::Stop)
 }
 
 fn marked_id(node: &LogicalPlan) -> Option<u64> {
     let LogicalPlan::SubqueryAlias(alias) = node else { return None };
-    alias.alias.table().strip_prefix(MARK)?.parse().ok()
+    alias.alias.table().strip_prefix(MARKER_PREFIX)?.parse().ok()
 }
 
 /// True if the plan calls a volatile function outside of shared CTEs.
 fn is_volatile(plan: &LogicalPlan) -> Result<bool> {
-    let end = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries(|node| {
         Ok(match marked_id(node) {
             Some(_) => TreeNodeRecursion::Jump,
             None if has_expr(node, Expr::is_volatile_node)? => TreeNodeRecursion::Stop,
             None => TreeNodeRecursion::Continue,
         })
     })?;
-    Ok(end == TreeNodeRecursion::Stop)
+    Ok(traversal == TreeNodeRecursion::Stop)
 }
 
 /// Replaces the node by a scan if it is a marked copy.
@@ -195,13 +195,13 @@ pub(crate) async fn compute_shared_ctes(plan: &LogicalPlan, session: &dyn Sessio
     if ctes.is_empty() || matches!(plan, LogicalPlan::Explain(_)) {
         return Ok(None);
     }
-    let mut stored = BTreeMap::new();
+    let mut materialized = BTreeMap::new();
     for (id, cte) in ctes {
-        let physical = state.create_physical_plan(&read_stored(&cte, &stored)?).await?;
+        let physical = state.create_physical_plan(&scan_materialized(&cte, &materialized)?).await?;
         let (outputs, physical) = Box::pin(compute_and_store(physical, state)).await?;
-        stored.insert(id, provider_as_source(Arc::new(StoredTable::new(physical.schema(), outputs, None))));
+        materialized.insert(id, provider_as_source(Arc::new(StoredTable::new(physical.schema(), outputs, None))));
     }
-    read_stored(plan, &stored).map(Some)
+    scan_materialized(plan, &materialized).map(Some)
 }
 
 fn find_shared(plan: &LogicalPlan, ctes: &mut BTreeMap<u64, Arc<LogicalPlan>>) -> Result<TreeNodeRecursion> {
@@ -211,9 +211,9 @@ fn find_shared(plan: &LogicalPlan, ctes: &mut BTreeMap<u64, Arc<LogicalPlan>>) -
     })
 }
 
-fn read_stored(plan: &LogicalPlan, stored: &BTreeMap<u64, Arc<dyn TableSource>>) -> Result<LogicalPlan> {
+fn scan_materialized(plan: &LogicalPlan, materialized: &BTreeMap<u64, Arc<dyn TableSource>>) -> Result<LogicalPlan> {
     let replaced = plan.clone().transform_up_with_subqueries(|mut node| {
-        let source = SharedCte::scanned_by(&node).and_then(|cte| stored.get(&cte.id));
+        let source = SharedCte::scanned_by(&node).and_then(|cte| materialized.get(&cte.id));
         let (Some(source), LogicalPlan::TableScan(scan)) = (source, &mut node) else {
             return Ok(Transformed::no(node));
         };
@@ -247,7 +247,7 @@ impl TableProvider for SharedCte {
         TableType::Temporary
     }
 
-    /// Only `EXPLAIN` gets here, which computes nothing. It shows the CTE's plan at each use.
+    /// Only reached by `EXPLAIN`, which materializes nothing. Shows the CTE's plan at each use.
     async fn scan(
         &self,
         session: &dyn Session,
@@ -264,8 +264,8 @@ impl TableProvider for SharedCte {
         }
         let plan = state.optimize(&LogicalPlanBuilder::from(Arc::clone(&self.plan)).project(columns)?.build()?)?;
         // The physical rules run later, on the whole plan.
-        let plain = SessionStateBuilder::new_from_existing(state.clone());
-        let plain = Box::new(plain.with_physical_optimizer_rules(Vec::new()).build());
-        DefaultPhysicalPlanner::default().create_physical_plan(&plan, &*plain).await
+        let without_rules = SessionStateBuilder::new_from_existing(state.clone());
+        let without_rules = Box::new(without_rules.with_physical_optimizer_rules(Vec::new()).build());
+        DefaultPhysicalPlanner::default().create_physical_plan(&plan, &*without_rules).await
     }
 }

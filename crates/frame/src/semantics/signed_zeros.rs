@@ -21,11 +21,11 @@ pub(super) fn normalize_keys(mut node: LogicalPlan) -> Result<Transformed<Logica
         let keys = sort.expr.iter_mut().rev().skip(1).map(|key| &mut key.expr);
         is_changed = normalize_all(keys, sort.input.schema());
     }
-    let is_wanted = |expr: &Expr| match expr {
+    let predicate = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) => call.name() == "nullif",
         _ => matches!(expr, Expr::WindowFunction(_) | Expr::Case(Case { expr: Some(_), .. })),
     };
-    Transformed::new_transformed(node, is_changed).transform_data(|node| normalize_operands(node, is_wanted))
+    Transformed::new_transformed(node, is_changed).transform_data(|node| normalize_operands(node, predicate))
 }
 
 /// Normalizes `IN` lists that may contain a zero. Runs after the simplifier, which merges comparisons into lists.
@@ -61,14 +61,14 @@ pub(super) fn is_float_zero(value: &ScalarValue) -> bool {
     }
 }
 
-fn normalize_operands(node: LogicalPlan, is_wanted: impl Fn(&Expr) -> bool) -> Result<Transformed<LogicalPlan>> {
-    if !has_expr(&node, &is_wanted)? {
+fn normalize_operands(node: LogicalPlan, predicate: impl Fn(&Expr) -> bool) -> Result<Transformed<LogicalPlan>> {
+    if !has_expr(&node, &predicate)? {
         return Ok(Transformed::no(node));
     }
     let schema = input_schema(&node)?;
     rewrite_exprs(node, |expr| {
         expr.transform_up(|mut part| {
-            let is_changed = is_wanted(&part) && normalize_all(compared_operands(&mut part), &schema);
+            let is_changed = predicate(&part) && normalize_all(compared_operands(&mut part), &schema);
             Ok(Transformed::new_transformed(part, is_changed))
         })
     })

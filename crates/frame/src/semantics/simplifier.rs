@@ -41,7 +41,7 @@ pub(super) fn guard_exprs(node: LogicalPlan, config: &dyn OptimizerConfig) -> Re
                 || casts::is_unsound_to_unwrap(&part, &context)
                 || (is_projection && casts::changes_order(&part, &context));
             Ok(if needs_barrier && part.any_column_refs() {
-                casts::check_hidden_depth(&part)?;
+                casts::check_opaque_depth(&part)?;
                 Transformed::yes(opaque(part))
             } else {
                 guard_expr(part, &context)
@@ -86,10 +86,10 @@ impl<'a> Comparison<'a> {
 }
 
 fn guard_expr(expr: Expr, context: &SimplifyContext) -> Transformed<Expr> {
-    let is_hidden = is_opaque(&expr);
+    let is_wrapped = is_opaque(&expr);
     match expr {
-        // An earlier pass has hidden the argument already.
-        Expr::ScalarFunction(mut call) if is_hidden && call.args.iter().any(is_opaque) => {
+        // An earlier pass has already made the argument opaque.
+        Expr::ScalarFunction(mut call) if is_wrapped && call.args.iter().any(is_opaque) => {
             Transformed::yes(call.args.swap_remove(0))
         }
         // Here the bounds are the operands.
@@ -137,14 +137,14 @@ fn negate_decimal_one(divisor: &mut Expr, context: &SimplifyContext) -> bool {
     true
 }
 
-/// Hides `term` until it differs from all terms of the chain of `^`.
+/// Wraps `term` in opaque calls until it differs from all terms of the `^` chain.
 fn hide_repeated_term(chain: &Expr, term: &mut Expr) -> bool {
-    let mut is_hidden = false;
+    let mut is_wrapped = false;
     while term.any_column_refs() && has_xor_term(chain, term) {
         *term = opaque(std::mem::take(term));
-        is_hidden = true;
+        is_wrapped = true;
     }
-    is_hidden
+    is_wrapped
 }
 
 fn has_xor_term(chain: &Expr, term: &Expr) -> bool {

@@ -172,34 +172,37 @@ pub(super) fn row_source(plan: &LogicalPlan) -> Option<&LogicalPlan> {
 
 /// Makes the node's scalar subqueries nullable if they may have no row.
 pub(super) fn allow_missing_rows(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    if !has_expr(&node, |expr| matches!(expr, Expr::ScalarSubquery(scalar) if hides_null(&scalar.subquery)))? {
+    if !has_expr(
+        &node,
+        |expr| matches!(expr, Expr::ScalarSubquery(scalar) if is_wrongly_non_nullable(&scalar.subquery)),
+    )? {
         return Ok(Transformed::no(node));
     }
-    let position = if matches!(node, LogicalPlan::Filter(_)) { NullContext::Conjunct } else { NullContext::Value };
-    rewrite_exprs(node, |expr| make_nullable(expr, position))
+    let null_context = if matches!(node, LogicalPlan::Filter(_)) { NullContext::Conjunct } else { NullContext::Value };
+    rewrite_exprs(node, |expr| make_nullable(expr, null_context))
 }
 
-fn make_nullable(expr: Expr, position: NullContext) -> Result<Transformed<Expr>> {
+fn make_nullable(expr: Expr, null_context: NullContext) -> Result<Transformed<Expr>> {
     match &expr {
         // A `CASE` without `ELSE` is nullable, and one with an operand is not simplified.
-        Expr::ScalarSubquery(scalar) if hides_null(&scalar.subquery) => {
+        Expr::ScalarSubquery(scalar) if is_wrongly_non_nullable(&scalar.subquery) => {
             case(lit(true)).when(lit(true), expr).end().map(Transformed::yes)
         }
         // Such a condition is right as it is, and may become the key of a join.
-        Expr::BinaryExpr(both)
-            if position == NullContext::Conjunct
-                && matches!((&*both.left, &*both.right), (Expr::Column(_), Expr::ScalarSubquery(_))) =>
+        Expr::BinaryExpr(binary)
+            if null_context == NullContext::Conjunct
+                && matches!((&*binary.left, &*binary.right), (Expr::Column(_), Expr::ScalarSubquery(_))) =>
         {
             Ok(Transformed::no(expr))
         }
         _ => {
-            let below = position.below(&expr);
-            expr.map_children(|child| recursion::grow_stack(|| make_nullable(child, below)))
+            let operand_context = null_context.for_operands(&expr);
+            expr.map_children(|child| recursion::grow_stack(|| make_nullable(child, operand_context)))
         }
     }
 }
 
-fn hides_null(plan: &LogicalPlan) -> bool {
+fn is_wrongly_non_nullable(plan: &LogicalPlan) -> bool {
     let has_row = row_sources(plan).take_while(|node| !matches!(node, LogicalPlan::Filter(_))).any(|node| {
         is_scalar_aggregate(node) || matches!(node, LogicalPlan::EmptyRelation(empty) if empty.produce_one_row)
     });

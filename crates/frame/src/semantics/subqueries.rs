@@ -33,7 +33,7 @@ use super::single_row::{AggregateRow, selects_aggregate};
 use super::{has_expr, output_columns, rewrite_bottom_up};
 use crate::recursion;
 
-/// The name of what a rewritten subquery selects.
+/// The alias of a rewritten subquery's output column.
 const ITEM: &str = "__item";
 
 /// The first rule of each pass of the optimizer, so that it also sees the conditions of joins that have become filters.
@@ -51,7 +51,7 @@ impl OptimizerRule for ThreeValuedSubqueries {
 }
 
 fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transformed<LogicalPlan>> {
-    let (input, position) = match &node {
+    let (input, null_context) = match &node {
         LogicalPlan::Filter(filter) => (&filter.input, NullContext::Conjunct),
         LogicalPlan::Projection(projection) => (&projection.input, NullContext::Value),
         LogicalPlan::Aggregate(aggregate) => (&aggregate.input, NullContext::Value),
@@ -74,7 +74,7 @@ fn rewrite_node(node: LogicalPlan, aliases: &AliasGenerator) -> Result<Transform
     let (columns, names) = (output_columns(&node), NamePreserver::new(&node));
     let mut rewrite_named = |expr: Expr| {
         let name = names.save(&expr);
-        Ok(joins.rewrite(expr, position)?.update_data(|expr| name.restore(expr)))
+        Ok(joins.rewrite(expr, null_context)?.update_data(|expr| name.restore(expr)))
     };
     let rewritten = node.map_expressions(|expr| match expr {
         Expr::GroupingSet(_) => expr.map_children(&mut rewrite_named),
@@ -94,31 +94,33 @@ struct SubqueryJoins<'a> {
 }
 
 impl SubqueryJoins<'_> {
-    fn rewrite(&mut self, expr: Expr, position: NullContext) -> Result<Transformed<Expr>> {
-        if matches!(&expr, Expr::Not(inner) if is_planned_correctly(inner, true, position)) {
+    fn rewrite(&mut self, expr: Expr, null_context: NullContext) -> Result<Transformed<Expr>> {
+        if matches!(&expr, Expr::Not(inner) if is_planned_correctly(inner, true, null_context)) {
             return Ok(Transformed::no(expr));
         }
-        let below = position.below(&expr);
-        let shows_null = position == NullContext::Value;
-        expr.map_children(|child| recursion::grow_stack(|| self.rewrite(child, below)))?.transform_data(|expr| {
-            let (value, is_negated) = match expr {
-                expr if is_planned_correctly(&expr, false, position) => return Ok(Transformed::no(expr)),
-                Expr::Exists(Exists { subquery, negated }) => (self.exists(&subquery)?, negated),
-                Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
-                    (self.any(*expr, Operator::Eq, subquery, shows_null || negated)?, negated)
-                }
-                Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => match quantifier {
-                    SetQuantifier::Any => (self.any(*expr, op, subquery, shows_null)?, false),
-                    SetQuantifier::All => {
-                        let opposite =
-                            op.negate().ok_or_else(|| not_impl_datafusion_err!("{op} ALL with a subquery"))?;
-                        (self.any(*expr, opposite, subquery, true)?, true)
+        let operand_context = null_context.for_operands(&expr);
+        let is_null_observable = null_context == NullContext::Value;
+        expr.map_children(|child| recursion::grow_stack(|| self.rewrite(child, operand_context)))?.transform_data(
+            |expr| {
+                let (value, is_negated) = match expr {
+                    expr if is_planned_correctly(&expr, false, null_context) => return Ok(Transformed::no(expr)),
+                    Expr::Exists(Exists { subquery, negated }) => (self.exists(&subquery)?, negated),
+                    Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
+                        (self.any(*expr, Operator::Eq, subquery, is_null_observable || negated)?, negated)
                     }
-                },
-                expr => return Ok(Transformed::no(expr)),
-            };
-            Ok(Transformed::yes(if is_negated { !value } else { value }))
-        })
+                    Expr::SetComparison(SetComparison { expr, subquery, op, quantifier }) => match quantifier {
+                        SetQuantifier::Any => (self.any(*expr, op, subquery, is_null_observable)?, false),
+                        SetQuantifier::All => {
+                            let opposite =
+                                op.negate().ok_or_else(|| not_impl_datafusion_err!("{op} ALL with a subquery"))?;
+                            (self.any(*expr, opposite, subquery, true)?, true)
+                        }
+                    },
+                    expr => return Ok(Transformed::no(expr)),
+                };
+                Ok(Transformed::yes(if is_negated { !value } else { value }))
+            },
+        )
     }
 
     fn exists(&mut self, subquery: &Subquery) -> Result<Expr> {
@@ -128,8 +130,8 @@ impl SubqueryJoins<'_> {
         }
     }
 
-    /// Without `shows_null` the result may be false in place of NULL.
-    fn any(&mut self, value: Expr, op: Operator, subquery: Subquery, shows_null: bool) -> Result<Expr> {
+    /// Unless `is_null_observable` is set, the result may be false instead of NULL.
+    fn any(&mut self, value: Expr, op: Operator, subquery: Subquery, is_null_observable: bool) -> Result<Expr> {
         if let Some(row) = AggregateRow::of(&subquery.subquery)?
             && let [item] = row.values.as_slice()
         {
@@ -143,7 +145,7 @@ impl SubqueryJoins<'_> {
         let value = self.compute_once(value)?;
         let rows = DecorrelatedSubquery::new(&subquery, false)?;
         let has_match = self.mark(&rows, |item| Some(binary_expr(value.clone(), op, item)))?;
-        if !(shows_null && (value.nullable(self.input.schema())? || rows.item.nullable(rows.plan.schema())?)) {
+        if !(is_null_observable && (value.nullable(self.input.schema())? || rows.item.nullable(rows.plan.schema())?)) {
             return Ok(has_match);
         }
         let (has_null, has_row) = if rows.correlation.is_empty() {
@@ -199,10 +201,10 @@ impl SubqueryJoins<'_> {
 }
 
 /// True for a subquery that is left to DataFusion.
-fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: NullContext) -> bool {
+fn is_planned_correctly(expr: &Expr, is_under_not: bool, null_context: NullContext) -> bool {
     let is_correlated = |subquery: &Subquery| !subquery.outer_ref_columns.is_empty();
     match expr {
-        _ if position == NullContext::Value => false,
+        _ if null_context == NullContext::Value => false,
         Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })
             if is_correlated(subquery) && selects_aggregate(&subquery.subquery) =>
         {
@@ -212,12 +214,14 @@ fn is_planned_correctly(expr: &Expr, is_under_not: bool, position: NullContext) 
         // DataFusion's mark join fails for a column without a table, and all its joins for some casts.
         Expr::InSubquery(InSubquery { subquery, negated, .. }) if *negated == is_under_not => {
             let has_table = subquery.subquery.schema().iter().all(|(table, _)| table.is_some());
-            (position == NullContext::Conjunct || has_table)
+            (null_context == NullContext::Conjunct || has_table)
                 && !(is_correlated(subquery) && alias_cast(&subquery.subquery).is_some())
         }
         // The null-aware anti join has one key, and is chosen only for nullable columns, not for nullable expressions.
         Expr::InSubquery(test) => {
-            position == NullContext::Conjunct && !is_correlated(&test.subquery) && matches!(*test.expr, Expr::Column(_))
+            null_context == NullContext::Conjunct
+                && !is_correlated(&test.subquery)
+                && matches!(*test.expr, Expr::Column(_))
         }
         _ => false,
     }

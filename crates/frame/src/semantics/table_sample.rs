@@ -10,7 +10,7 @@ use datafusion::sql::sqlparser::ast::{TableFactor, TableSample, TableSampleKind,
 use super::output_columns;
 
 /// The column with a random number for each row.
-const DRAW: &str = "__sample_draw";
+const RANDOM_COLUMN: &str = "__sample_draw";
 
 #[derive(Debug)]
 pub(super) struct TableSamples;
@@ -42,16 +42,17 @@ fn sample_rows(table: LogicalPlan, sample: &TableSample) -> Result<LogicalPlan> 
     };
     let size = quantity.value.to_string();
     let columns = output_columns(&table);
-    let drawn = LogicalPlanBuilder::from(table).project(columns.iter().cloned().chain([random().alias(DRAW)]))?;
+    let with_random =
+        LogicalPlanBuilder::from(table).project(columns.iter().cloned().chain([random().alias(RANDOM_COLUMN)]))?;
     let sampled = if quantity.unit == Some(TableSampleUnit::Rows) {
         let rows =
             size.parse().map_err(|_| plan_datafusion_err!("TABLESAMPLE needs a whole number of rows, not {size}"))?;
-        drawn.sort([col(DRAW).sort(true, false)])?.limit(0, Some(rows))?
+        with_random.sort([col(RANDOM_COLUMN).sort(true, false)])?.limit(0, Some(rows))?
     } else {
         let Ok(percent @ 0.0..=100.0) = size.parse::<f64>() else {
             return plan_err!("TABLESAMPLE needs a percentage from 0 to 100, or a number with ROWS, not {size}");
         };
-        drawn.filter(col(DRAW).lt(lit(percent / 100.0)))?
+        with_random.filter(col(RANDOM_COLUMN).lt(lit(percent / 100.0)))?
     };
     sampled.project(columns)?.build()
 }

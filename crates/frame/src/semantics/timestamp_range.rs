@@ -27,10 +27,10 @@ fn is_nanoseconds(data_type: &DataType) -> bool {
 fn rewrite_comparison(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
     let operands: Vec<&mut Expr> = match &mut expr {
-        Expr::BinaryExpr(both)
-            if matches!(both.op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom) =>
+        Expr::BinaryExpr(binary)
+            if matches!(binary.op, Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom) =>
         {
-            vec![&mut both.left, &mut both.right]
+            vec![&mut binary.left, &mut binary.right]
         }
         Expr::Between(range) => vec![&mut range.expr, &mut range.low, &mut range.high],
         Expr::InList(test) => test.list.iter_mut().chain([&mut *test.expr]).collect(),

@@ -42,7 +42,7 @@ pub(crate) async fn plan_text_in(
         recursion::check_statement(&mut statement, levels_max)?;
         cte_expansion::check_statement(&mut statement)?;
         let plan = match plan_statement(&state, statement, parameters).await {
-            // In `SELECT a + b + c ... GROUP BY a + b` only the original has the key as a subexpression.
+            // In `SELECT a + b + c ... GROUP BY a + b`, flattening removes the grouping key as a subexpression.
             Err(error) if is_flattened => {
                 let mut original = state.sql_to_statement(sql, &dialect)?;
                 recursion::check_statement(&mut original, levels_max).map_err(|_| error)?;

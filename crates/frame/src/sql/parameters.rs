@@ -40,7 +40,7 @@ impl Parameters {
     pub(crate) fn bind(&self, statement: &mut Statement) -> Result<()> {
         let mut marks = QuestionMarks::default();
         visit(statement, &mut marks)?;
-        if marks.has_others && !marks.locations.is_empty() {
+        if marks.has_dollar_placeholders && !marks.locations.is_empty() {
             return plan_err!("the statement has both ? and placeholders with $: use one kind");
         }
         visit(statement, &mut PlaceholderNumberer(marks.locations.into_iter().zip(1..).collect()))?;
@@ -90,14 +90,14 @@ fn as_placeholder(expr: &Expr) -> Option<(&str, Location)> {
 #[derive(Default)]
 struct QuestionMarks {
     locations: BTreeSet<Location>,
-    has_others: bool,
+    has_dollar_placeholders: bool,
 }
 
 impl Rewriter for QuestionMarks {
     fn enter_expr(&mut self, expr: &mut Expr) -> Result<()> {
         match as_placeholder(expr) {
             Some(("?", location)) => self.locations.extend([location]),
-            other => self.has_others |= other.is_some(),
+            other => self.has_dollar_placeholders |= other.is_some(),
         }
         Ok(())
     }

@@ -66,22 +66,22 @@ pub(crate) fn visit_part(part: &mut impl VisitMut, visitor: &mut dyn Rewriter) -
     part.visit(&mut RewriterAdapter(visitor)).break_value().map_or(Ok(()), Err)
 }
 
-/// True if `is_wanted` holds for the expression or a part of it.
-pub(crate) fn contains(expr: &mut Expr, is_wanted: fn(&Expr) -> bool) -> bool {
-    let mut search = ExprSearch { is_wanted, is_found: false };
+/// True if `predicate` holds for the expression or a part of it.
+pub(crate) fn contains(expr: &mut Expr, predicate: fn(&Expr) -> bool) -> bool {
+    let mut search = ExprSearch { predicate, is_found: false };
     // A search never fails.
     let _ = visit_part(expr, &mut search);
     search.is_found
 }
 
 struct ExprSearch {
-    is_wanted: fn(&Expr) -> bool,
+    predicate: fn(&Expr) -> bool,
     is_found: bool,
 }
 
 impl Rewriter for ExprSearch {
     fn enter_expr(&mut self, expr: &mut Expr) -> Result<()> {
-        self.is_found |= (self.is_wanted)(expr);
+        self.is_found |= (self.predicate)(expr);
         Ok(())
     }
 }

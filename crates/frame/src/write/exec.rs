@@ -102,8 +102,8 @@ impl ExecutionPlan for WriteExec {
     unary_node_methods!();
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let gone = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
-        let cluster = self.cluster.upgrade().ok_or_else(gone)?;
+        let shutdown_error = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
+        let cluster = self.cluster.upgrade().ok_or_else(shutdown_error)?;
         let run = WriteRun { input: Arc::clone(&self.input), target: self.target.clone(), cluster };
         let schema = self.schema();
         let row = async move {
@@ -114,7 +114,7 @@ impl ExecutionPlan for WriteExec {
     }
 }
 
-/// The parts of a [`WriteExec`] that its execution needs.
+/// The state that a [`WriteExec`] needs to run.
 struct WriteRun {
     input: Arc<dyn ExecutionPlan>,
     target: Target,
@@ -139,9 +139,9 @@ impl WriteRun {
     async fn write(&self, context: &Arc<TaskContext>) -> Result<u64> {
         let mut attempts = 1;
         loop {
-            let write = random();
-            let cleanup = self.cleanup(write)?;
-            let outcome = self.write_once(write, context).await;
+            let write_id = random();
+            let cleanup = self.cleanup(write_id)?;
+            let outcome = self.write_once(write_id, context).await;
             cleanup.end(matches!(outcome, Ok((_, 0)))).await;
             match outcome? {
                 (rows, 0) => return Ok(rows),
@@ -155,39 +155,39 @@ impl WriteRun {
     }
 
     /// The cleanup guard for one attempt.
-    fn cleanup(&self, write: u64) -> Result<WriteCleanup> {
+    fn cleanup(&self, write_id: u64) -> Result<WriteCleanup> {
         if !self.target.is_local() {
-            let undo = (!self.target.is_file()).then(|| remove::task(write, self.target.clone()));
-            return Ok(WriteCleanup::new(&self.cluster, write, None, undo));
+            let undo = (!self.target.is_file()).then(|| remove::task(write_id, self.target.clone()));
+            return Ok(WriteCleanup::new(&self.cluster, write_id, None, undo));
         }
-        Ok(WriteCleanup::new(&self.cluster, write, Some(self.target.directory_path()?), None))
+        Ok(WriteCleanup::new(&self.cluster, write_id, Some(self.target.directory_path()?), None))
     }
 
     /// Runs one attempt. Returns the number of rows, and of files that were lost before the commit.
-    async fn write_once(&self, write: u64, context: &Arc<TaskContext>) -> Result<(u64, usize)> {
-        let context = with_write_id(context, write);
+    async fn write_once(&self, write_id: u64, context: &Arc<TaskContext>) -> Result<(u64, usize)> {
+        let context = with_write_id(context, write_id);
         let partitions = 0..self.input.output_partitioning().partition_count();
         let outputs = partitions.map(|partition| self.input.execute(partition, Arc::clone(&context)));
         let outputs = outputs.collect::<Result<Vec<_>>>()?;
         let read = outputs.into_iter().map(|output| async { parse_written_files(output.try_collect().await?) });
         let files = try_join_all(read).await?;
 
-        let mut moves: ByNode<(String, String)> = ByNode::new();
+        let mut renames: ByNode<(String, String)> = ByNode::new();
         for (partition, files) in files.iter().enumerate() {
             for file in files {
                 let Some(path) = &file.path else { continue };
-                let name = self.target.path_of(&(file.directory.clone() + &self.target.name(write, partition)))?;
-                moves.entry(file.node.clone()).or_default().push((path.clone(), name));
+                let name = self.target.path_of(&(file.directory.clone() + &self.target.name(write_id, partition)))?;
+                renames.entry(file.node.clone()).or_default().push((path.clone(), name));
             }
         }
-        let lost = publish_all(&self.cluster, moves, !self.target.is_file()).await.map_err(client_error)?;
+        let lost = publish_all(&self.cluster, renames, !self.target.is_file()).await.map_err(client_error)?;
         Ok((files.iter().flatten().map(|file| file.rows).sum(), lost))
     }
 }
 
 /// A copy of the context that passes the id of the write attempt to tasks.
-fn with_write_id(context: &TaskContext, write: u64) -> Arc<TaskContext> {
-    let config = context.session_config().clone().with_extension(Arc::new(WriteTask { write, partition: 0 }));
+fn with_write_id(context: &TaskContext, write_id: u64) -> Arc<TaskContext> {
+    let config = context.session_config().clone().with_extension(Arc::new(WriteTask { write: write_id, partition: 0 }));
     Arc::new(TaskContext::new(
         context.task_id(),
         context.session_id(),
@@ -201,13 +201,14 @@ fn with_write_id(context: &TaskContext, write: u64) -> Arc<TaskContext> {
 }
 
 fn parse_written_files(batches: Vec<RecordBatch>) -> Result<Vec<WrittenFile>> {
-    let wrong = || DataFusionError::Internal("a task that writes files must return a row for each".to_owned());
+    let malformed_error =
+        || DataFusionError::Internal("a task that writes files must return a row for each".to_owned());
     let mut files = Vec::new();
     for batch in &batches {
-        let [rows, path, node, directory] = batch.columns() else { return Err(wrong()) };
-        let rows = rows.as_primitive_opt::<UInt64Type>().ok_or_else(wrong)?;
+        let [rows, path, node, directory] = batch.columns() else { return Err(malformed_error()) };
+        let rows = rows.as_primitive_opt::<UInt64Type>().ok_or_else(malformed_error)?;
         let strings = [path, node, directory].map(|column| column.as_string_opt::<i32>());
-        let [Some(path), Some(node), Some(directory)] = strings else { return Err(wrong()) };
+        let [Some(path), Some(node), Some(directory)] = strings else { return Err(malformed_error()) };
         files.extend((0..batch.num_rows()).map(|row| WrittenFile {
             rows: rows.value(row),
             path: path.is_valid(row).then(|| path.value(row).to_owned()),

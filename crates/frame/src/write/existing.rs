@@ -101,18 +101,18 @@ impl WriteExt for DataFrame {
 #[derive(Debug, thiserror::Error)]
 enum TargetError {
     #[error(
-        "{place} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
+        "{location} holds {format} files already ({count}, such as {first}), and a query of it would read them with \
          the new ones. Replace them: OPTIONS ({OPTION} replace) in COPY, existing_files(ExistingFiles::Replace) \
          before write_{format}; or write to another directory; or add to them with INSERT INTO"
     )]
-    Occupied { place: String, count: usize, format: TableFormat, first: String },
+    Occupied { location: String, count: usize, format: TableFormat, first: String },
     #[error(
         "{path} would be read with the new files, and is not replaced because Starling did not write it: move it \
          away, or write to another directory"
     )]
     Foreign { path: String },
-    #[error("{place} belongs to a table of {format}, which is read-only: write to another directory")]
-    Lake { place: String, format: LakeFormat },
+    #[error("{location} belongs to a table of {format}, which is read-only: write to another directory")]
+    Lake { location: String, format: LakeFormat },
 }
 
 /// Finds the existing files for a `COPY` that is about to run. Returns its plan without our option, and the files to
@@ -124,13 +124,15 @@ pub(crate) async fn check_target(
     Ok(match plan {
         LogicalPlan::Copy(copy) => {
             let (copy, existing) = without_option(copy)?;
-            let old = files_to_replace(&copy, existing, session).await?;
-            Some((LogicalPlan::Copy(copy), old))
+            let replaced = files_to_replace(&copy, existing, session).await?;
+            Some((LogicalPlan::Copy(copy), replaced))
         }
-        LogicalPlan::Analyze(analyze) => Box::pin(check_target(&analyze.input, session)).await?.map(|(input, old)| {
-            let analyze = Analyze { input: Arc::new(input), ..analyze.clone() };
-            (LogicalPlan::Analyze(analyze), old)
-        }),
+        LogicalPlan::Analyze(analyze) => {
+            Box::pin(check_target(&analyze.input, session)).await?.map(|(input, replaced)| {
+                let analyze = Analyze { input: Arc::new(input), ..analyze.clone() };
+                (LogicalPlan::Analyze(analyze), replaced)
+            })
+        }
         _ => None,
     })
 }
@@ -238,12 +240,12 @@ async fn files_to_replace(
     let extension = copy.file_type.get_ext();
     let (Some(format), false) = (TableFormat::of_extension(&extension), is_file) else { return Ok(None) };
     let Some(mesh_session) = session.config().get_extension::<MeshSession>() else { return Ok(None) };
-    let in_lake = |format| target_error(TargetError::Lake { place: copy.output_url.clone(), format });
+    let lake_error = |format| target_error(TargetError::Lake { location: copy.output_url.clone(), format });
     // The client may have no access to remote stores. For those, the listing below detects a table's log.
     if url.scheme() == "file"
         && let Some(format) = enclosing_lake_format(&mesh_session.files, &url).await
     {
-        return Err(in_lake(format));
+        return Err(lake_error(format));
     }
     if existing == ExistingFiles::Append {
         return Ok(None);
@@ -264,37 +266,38 @@ async fn files_to_replace(
         }
         _ => TargetStore::Client(session.runtime_env().object_store(&url)?),
     };
-    let mut old =
+    let mut replaced =
         ReplacedFiles { cluster: mesh_session.cluster.clone(), files: ByNode::new(), objects: Vec::new(), store };
     let conflicts = |path: &Path| {
-        let below = path.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default();
-        !is_hidden(below, "") && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
+        let relative_path = path.as_ref().strip_prefix(url.prefix().as_ref()).unwrap_or_default();
+        !is_hidden(relative_path, "")
+            && path.filename().and_then(FileKind::of).is_some_and(|kind| kind.format() == format)
     };
     if !is_local || is_client_write {
-        let listed = old.store.list(&cluster, url.prefix()).await?;
+        let listed = replaced.store.list(&cluster, url.prefix()).await?;
         if let Some((format, _)) = listed.iter().find_map(LakeFormat::of_log_file) {
-            return Err(in_lake(format));
+            return Err(lake_error(format));
         }
-        old.objects = listed.into_iter().filter(conflicts).collect();
+        replaced.objects = listed.into_iter().filter(conflicts).collect();
     }
     if is_local {
         let directory = LocalFileSystem::new().path_to_filesystem(url.prefix())?;
-        old.files = list_on_nodes(&cluster, &directory.display().to_string(), conflicts).await?;
+        replaced.files = list_on_nodes(&cluster, &directory.display().to_string(), conflicts).await?;
     }
 
     let root = if is_local { "/".to_owned() } else { url.object_store().to_string() };
-    let objects = old.objects.iter().map(|path| format!("{root}{path}"));
-    let mut paths: Vec<String> = old.files.values().flatten().cloned().chain(objects).collect();
+    let objects = replaced.objects.iter().map(|path| format!("{root}{path}"));
+    let mut paths: Vec<String> = replaced.files.values().flatten().cloned().chain(objects).collect();
     paths.sort_unstable();
     paths.dedup();
     let Some(first) = paths.first() else { return Ok(None) };
     if existing == ExistingFiles::Refuse {
-        let place = copy.output_url.clone();
-        return Err(target_error(TargetError::Occupied { place, count: paths.len(), format, first: first.clone() }));
+        let location = copy.output_url.clone();
+        return Err(target_error(TargetError::Occupied { location, count: paths.len(), format, first: first.clone() }));
     }
     match paths.iter().find(|path| !is_generated_name(path.rsplit('/').next().unwrap_or_default())) {
         Some(path) => Err(target_error(TargetError::Foreign { path: path.clone() })),
-        None => Ok(Some(old)),
+        None => Ok(Some(replaced)),
     }
 }
 
@@ -310,31 +313,31 @@ async fn list_on_nodes(
 ) -> Result<ByNode<String>> {
     let listing = starling_files::list(cluster, directory).await;
     let listing = listing.map_err(|error| DataFusionError::External(Box::new(error)))?;
-    let mut found = ByNode::new();
+    let mut by_node = ByNode::new();
     for file in &listing.files {
         if listing.is_directory && conflicts(&Path::from_absolute_path(&file.path)?) {
             for node in file.nodes() {
-                found.entry(node.hex()).or_insert_with(Vec::new).push(file.path.clone());
+                by_node.entry(node.hex()).or_insert_with(Vec::new).push(file.path.clone());
             }
         }
     }
-    Ok(found)
+    Ok(by_node)
 }
 
-/// Marks the names of files that the client writes, before their extension, since DataFusion chooses the names.
-const MARK: &str = "part";
+/// The marker before the extension of files that the client writes, whose names DataFusion chooses.
+const NAME_MARKER: &str = "part";
 
 /// True if a directory write generates such names: `part-00003-5f0c...9a.parquet` from a task, or
 /// `1wXb...Qe_3.part.parquet` from the client. The client's Arrow files have no mark.
 fn is_generated_name(name: &str) -> bool {
     let (stem, extensions) = name.split_once('.').unwrap_or((name, ""));
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if let Some((number, write)) = stem.strip_prefix("part-").and_then(|rest| rest.split_once('-')) {
-        return is_digits(number) && write.len() == 16 && write.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if let Some((number, write_id)) = stem.strip_prefix("part-").and_then(|rest| rest.split_once('-')) {
+        return is_digits(number) && write_id.len() == 16 && write_id.bytes().all(|byte| byte.is_ascii_hexdigit());
     }
-    let (write, number) = stem.split_once('_').unwrap_or((stem, "0"));
-    let is_marked = extensions.starts_with(&format!("{MARK}.")) || extensions == "arrow" && stem.contains('_');
-    is_marked && write.len() == 16 && write.bytes().all(|byte| byte.is_ascii_alphanumeric()) && is_digits(number)
+    let (write_id, number) = stem.split_once('_').unwrap_or((stem, "0"));
+    let is_marked = extensions.starts_with(&format!("{NAME_MARKER}.")) || extensions == "arrow" && stem.contains('_');
+    is_marked && write_id.len() == 16 && write_id.bytes().all(|byte| byte.is_ascii_alphanumeric()) && is_digits(number)
 }
 
 /// Marks the names of the files, if the client writes them.
@@ -345,7 +348,7 @@ fn mark_file_names(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan
         return replace_children_if_necessary(Arc::clone(&plan), children.collect::<Result<_>>()?);
     }
     let Some(sink) = plan.downcast_ref::<DataSinkExec>() else { return Ok(plan) };
-    let mark = |config: &mut FileSinkConfig| config.file_extension = format!("{MARK}.{}", config.file_extension);
+    let mark = |config: &mut FileSinkConfig| config.file_extension = format!("{NAME_MARKER}.{}", config.file_extension);
     match with_config(sink.sink(), mark) {
         Ok(marked) => Ok(Arc::new(DataSinkExec::new(Arc::clone(sink.input()), marked, sink.sort_order().clone()))),
         Err(_) => Ok(plan),
@@ -366,18 +369,18 @@ impl ReplacedFiles {
     }
 }
 
-/// The plan of a `COPY` that removes `old` once its new files are complete.
+/// The plan of a `COPY` that removes `replaced` once its new files are complete.
 pub(crate) fn with_replacement(
     plan: Arc<dyn ExecutionPlan>,
-    old: Option<ReplacedFiles>,
+    replaced: Option<ReplacedFiles>,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     if plan.is::<AnalyzeExec>() {
-        let children = plan.children().into_iter().map(|child| with_replacement(Arc::clone(child), old.clone()));
+        let children = plan.children().into_iter().map(|child| with_replacement(Arc::clone(child), replaced.clone()));
         return replace_children_if_necessary(Arc::clone(&plan), children.collect::<Result<_>>()?);
     }
     let input = mark_file_names(plan)?;
-    Ok(match old {
-        Some(old) => Arc::new(ReplaceExec { input, old }),
+    Ok(match replaced {
+        Some(replaced) => Arc::new(ReplaceExec { input, replaced }),
         None => input,
     })
 }
@@ -386,19 +389,19 @@ pub(crate) fn with_replacement(
 #[derive(Debug)]
 struct ReplaceExec {
     input: Arc<dyn ExecutionPlan>,
-    old: ReplacedFiles,
+    replaced: ReplacedFiles,
 }
 
 impl ReplaceExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(ReplaceExec { input, old: self.old.clone() }))
+        Ok(Arc::new(ReplaceExec { input, replaced: self.replaced.clone() }))
     }
 }
 
 impl DisplayAs for ReplaceExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let files: BTreeSet<&String> = self.old.files.values().flatten().collect();
-        write!(f, "ReplaceExec: files={}", files.len() + self.old.objects.len())
+        let files: BTreeSet<&String> = self.replaced.files.values().flatten().collect();
+        write!(f, "ReplaceExec: files={}", files.len() + self.replaced.objects.len())
     }
 }
 
@@ -415,11 +418,11 @@ impl ExecutionPlan for ReplaceExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let written = self.input.execute(partition, context)?;
-        let old = self.old.clone();
+        let replaced = self.replaced.clone();
         // Return the row count only after the old files are removed.
         let batches = async move {
             let batches: Vec<_> = written.try_collect().await?;
-            old.remove().await?;
+            replaced.remove().await?;
             Ok::<_, DataFusionError>(stream::iter(batches).map(Ok))
         };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(batches).try_flatten())))

@@ -60,8 +60,8 @@ fn escape_columns(input: Arc<LogicalPlan>, partition_columns: &[String]) -> Resu
             return Ok(column);
         }
         let column = if has_strings(field.data_type()) { escape_strings(column)? } else { column };
-        let mark = if name.trim_start_matches(' ').starts_with(FORMULA_STARTS) { "'" } else { "" };
-        Ok(column.alias_qualified(table.cloned(), format!("{mark}{name}")))
+        let prefix = if name.trim_start_matches(' ').starts_with(FORMULA_STARTS) { "'" } else { "" };
+        Ok(column.alias_qualified(table.cloned(), format!("{prefix}{name}")))
     });
     let columns = columns.collect::<Result<_>>()?;
     Ok(LogicalPlan::Projection(Projection::try_new(columns, input)?))

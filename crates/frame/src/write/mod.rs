@@ -58,7 +58,7 @@ pub(crate) fn write_error(error: WriteError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// The write that a task takes part in. The task's session holds it.
+/// Identifies a task within a write attempt. It is stored as a session extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WriteTask {
     /// The id of the write attempt.
@@ -113,10 +113,10 @@ impl Target {
     }
 
     /// The name of a partition's file. Names sort by partition.
-    pub(crate) fn name(&self, write: u64, partition: usize) -> String {
+    pub(crate) fn name(&self, write_id: u64, partition: usize) -> String {
         match &self.file {
             Some(file) => file.clone(),
-            None => format!("part-{partition:05}-{write:016x}.{}", self.extension),
+            None => format!("part-{partition:05}-{write_id:016x}.{}", self.extension),
         }
     }
 
@@ -185,8 +185,8 @@ pub(crate) fn file_sink_config(sink: &dyn DataSink) -> Option<&FileSinkConfig> {
 
 /// A copy of the sink with a changed configuration.
 pub(crate) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSinkConfig)) -> Result<Arc<dyn DataSink>> {
-    let not_ours = || DataFusionError::Internal("the sink does not write files".to_owned());
-    let mut config = file_sink_config(sink).ok_or_else(not_ours)?.clone();
+    let not_a_file_sink = || DataFusionError::Internal("the sink does not write files".to_owned());
+    let mut config = file_sink_config(sink).ok_or_else(not_a_file_sink)?.clone();
     change(&mut config);
     Ok(if let Some(sink) = sink.downcast_ref::<ParquetSink>() {
         Arc::new(ParquetSink::new(config, sink.parquet_options().clone()))
@@ -195,39 +195,39 @@ pub(crate) fn with_config(sink: &dyn DataSink, change: impl FnOnce(&mut FileSink
     } else if let Some(sink) = as_json_sink(sink) {
         Arc::new(JsonRowsSink(JsonSink::new(config, sink.writer_options().clone())))
     } else {
-        return Err(not_ours());
+        return Err(not_a_file_sink());
     })
 }
 
 /// Replaces empty date and time formats with the defaults. DataFusion encodes a missing format as an empty one, with
 /// which every date would be written as an empty string.
 fn with_formats(options: &CsvWriterOptions) -> CsvWriterOptions {
-    let given = &options.writer_options;
+    let original = &options.writer_options;
     let mut builder = WriterBuilder::new()
-        .with_header(given.header())
-        .with_delimiter(given.delimiter())
-        .with_quote(given.quote())
-        .with_escape(given.escape())
-        .with_double_quote(given.double_quote())
-        .with_null(given.null().to_owned())
-        .with_ignore_leading_whitespace(given.ignore_leading_whitespace())
-        .with_ignore_trailing_whitespace(given.ignore_trailing_whitespace())
-        .with_quote_style(given.quote_style())
-        .with_line_terminator(given.line_terminator().clone());
+        .with_header(original.header())
+        .with_delimiter(original.delimiter())
+        .with_quote(original.quote())
+        .with_escape(original.escape())
+        .with_double_quote(original.double_quote())
+        .with_null(original.null().to_owned())
+        .with_ignore_leading_whitespace(original.ignore_leading_whitespace())
+        .with_ignore_trailing_whitespace(original.ignore_trailing_whitespace())
+        .with_quote_style(original.quote_style())
+        .with_line_terminator(original.line_terminator().clone());
     let format = |format: Option<&str>| format.filter(|format| !format.is_empty()).map(str::to_owned);
-    if let Some(format) = format(given.date_format()) {
+    if let Some(format) = format(original.date_format()) {
         builder = builder.with_date_format(format);
     }
-    if let Some(format) = format(given.datetime_format()) {
+    if let Some(format) = format(original.datetime_format()) {
         builder = builder.with_datetime_format(format);
     }
-    if let Some(format) = format(given.time_format()) {
+    if let Some(format) = format(original.time_format()) {
         builder = builder.with_time_format(format);
     }
-    if let Some(format) = format(given.timestamp_format()) {
+    if let Some(format) = format(original.timestamp_format()) {
         builder = builder.with_timestamp_format(format);
     }
-    if let Some(format) = format(given.timestamp_tz_format()) {
+    if let Some(format) = format(original.timestamp_tz_format()) {
         builder = builder.with_timestamp_tz_format(format);
     }
     CsvWriterOptions { writer_options: builder, ..options.clone() }
@@ -262,9 +262,9 @@ impl WriteFilesExec {
             return Ok(None);
         }
         // The tasks do not need the list of existing files.
-        let bare = with_config(sink.sink(), |config| config.file_group = FileGroup::default())?;
-        let nothing = Arc::new(EmptyExec::new(sink.input().schema()));
-        WriteFilesExec::of(Arc::new(DataSinkExec::new(nothing, bare, None)), input)
+        let without_files = with_config(sink.sink(), |config| config.file_group = FileGroup::default())?;
+        let empty = Arc::new(EmptyExec::new(sink.input().schema()));
+        WriteFilesExec::of(Arc::new(DataSinkExec::new(empty, without_files, None)), input)
     }
 
     /// Makes the node from a [`DataSinkExec`] without rows. `None` as in [`try_new`](WriteFilesExec::try_new).
@@ -290,13 +290,13 @@ impl WriteFilesExec {
     }
 
     fn sink(&self) -> Result<&dyn DataSink> {
-        let not_one = || DataFusionError::Internal("a write of files without its sink".to_owned());
-        self.sink.downcast_ref::<DataSinkExec>().map(DataSinkExec::sink).ok_or_else(not_one)
+        let no_sink_error = || DataFusionError::Internal("WriteFilesExec has no file sink".to_owned());
+        self.sink.downcast_ref::<DataSinkExec>().map(DataSinkExec::sink).ok_or_else(no_sink_error)
     }
 
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        let not_one = || DataFusionError::Internal("a write of files without its sink".to_owned());
-        Ok(Arc::new(WriteFilesExec::of(Arc::clone(&self.sink), input)?.ok_or_else(not_one)?))
+        let no_sink_error = || DataFusionError::Internal("WriteFilesExec has no file sink".to_owned());
+        Ok(Arc::new(WriteFilesExec::of(Arc::clone(&self.sink), input)?.ok_or_else(no_sink_error)?))
     }
 }
 
@@ -329,9 +329,9 @@ impl ExecutionPlan for WriteFilesExec {
 
     /// Runs only in a stage's task, whose plan has one partition.
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let outside = || DataFusionError::Internal("only a stage's task can write files".to_owned());
-        let task = context.session_config().get_extension::<WriteTask>().ok_or_else(outside)?;
-        let node = CurrentNode::get().ok_or_else(outside)?;
+        let not_in_task = || DataFusionError::Internal("only a stage's task can write files".to_owned());
+        let task = context.session_config().get_extension::<WriteTask>().ok_or_else(not_in_task)?;
+        let node = CurrentNode::get().ok_or_else(not_in_task)?;
         let files = TaskFiles {
             sink: with_config(self.sink()?, |_| {})?,
             target: self.target.clone(),
@@ -375,18 +375,18 @@ impl TaskFiles {
         Ok(concat_batches(&written_schema(), &written)?)
     }
 
-    /// Writes one file, and returns its result row. Drafts stay in the top directory, so that a failed write creates no
-    /// subdirectories.
+    /// Writes one file, and returns its result row. Temporary files (`Draft`) stay in the top directory, so that a
+    /// failed write creates no subdirectories.
     async fn write_file(
         &self,
         directory: &str,
         schema: SchemaRef,
         rows: SendableRecordBatchStream,
     ) -> Result<RecordBatch> {
-        let (name, draft) = if self.target.is_local() {
+        let (name, temp_file) = if self.target.is_local() {
             let name = draft_name(self.task.write);
-            let draft = Draft::new(self.target.path_of(&name)?);
-            (name, Some(draft))
+            let temp_file = Draft::new(self.target.path_of(&name)?);
+            (name, Some(temp_file))
         } else {
             (directory.to_owned() + &self.target.name(self.task.write, self.task.partition as usize), None)
         };
@@ -410,7 +410,7 @@ impl TaskFiles {
             written_schema(),
             vec![
                 Arc::new(UInt64Array::from(vec![count])),
-                Arc::new(StringArray::from(vec![draft.map(Draft::keep)])),
+                Arc::new(StringArray::from(vec![temp_file.map(Draft::keep)])),
                 Arc::new(StringArray::from(vec![self.node.as_str()])),
                 Arc::new(StringArray::from(vec![directory])),
             ],

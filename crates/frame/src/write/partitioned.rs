@@ -105,7 +105,7 @@ struct DirectoryRuns {
     /// The names and indices of the partition columns.
     keys: Vec<(String, usize)>,
     /// The indices of the columns of the files.
-    stored: Vec<usize>,
+    file_columns: Vec<usize>,
     /// The rest of the last batch, split by directory.
     pending: VecDeque<(String, RecordBatch)>,
     is_exhausted: bool,
@@ -117,17 +117,19 @@ impl DirectoryStreams {
         config: &FileSinkConfig,
         context: Arc<TaskContext>,
     ) -> Result<DirectoryStreams> {
-        let all = config.output_schema();
-        let keys = config.table_partition_cols.iter().map(|(name, _)| Ok((name.clone(), all.index_of(name)?)));
+        let output_schema = config.output_schema();
+        let keys =
+            config.table_partition_cols.iter().map(|(name, _)| Ok((name.clone(), output_schema.index_of(name)?)));
         let keys: Vec<(String, usize)> = keys.collect::<Result<_>>()?;
-        let is_stored = |index: &usize| config.keep_partition_by_columns || keys.iter().all(|(_, key)| key != index);
-        let stored: Vec<usize> = (0..all.fields().len()).filter(is_stored).collect();
-        if stored.is_empty() {
+        let is_file_column =
+            |index: &usize| config.keep_partition_by_columns || keys.iter().all(|(_, key)| key != index);
+        let file_columns: Vec<usize> = (0..output_schema.fields().len()).filter(is_file_column).collect();
+        if file_columns.is_empty() {
             return plan_err!("all columns are in PARTITIONED BY, so the files would have none: leave one out");
         }
-        let schema = Arc::new(all.project(&stored)?);
+        let schema = Arc::new(output_schema.project(&file_columns)?);
         let input = sort_by_directory(input, &keys, context)?;
-        let runs = DirectoryRuns { input, keys, stored, pending: VecDeque::new(), is_exhausted: false };
+        let runs = DirectoryRuns { input, keys, file_columns, pending: VecDeque::new(), is_exhausted: false };
         Ok(DirectoryStreams { schema, runs: Arc::new(Mutex::new(runs)) })
     }
 
@@ -157,13 +159,13 @@ impl DirectoryRuns {
 
     fn split(&mut self, batch: &RecordBatch) -> Result<()> {
         let keys: Vec<ArrayRef> = self.keys.iter().map(|(_, index)| Arc::clone(batch.column(*index))).collect();
-        let stored = batch.project(&self.stored)?;
+        let file_columns = batch.project(&self.file_columns)?;
         for run in partition(&keys)?.ranges() {
             let names = self.keys.iter().zip(&keys).map(|((name, _), values)| {
                 Ok(directory_name(name, format_value(&ScalarValue::try_from_array(values, run.start)?)?.as_deref())
                     + "/")
             });
-            self.pending.push_back((names.collect::<Result<_>>()?, stored.slice(run.start, run.len())));
+            self.pending.push_back((names.collect::<Result<_>>()?, file_columns.slice(run.start, run.len())));
         }
         Ok(())
     }
@@ -176,12 +178,14 @@ pub(crate) fn stringify_partition_values(
     session: &dyn Session,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     // The Arrow sink does not expose its configuration, so the logical plan is consulted too.
-    let mut is_kept = session.config_options().execution.keep_partition_by_columns;
-    let of_statement = match logical {
+    let mut keep_columns = session.config_options().execution.keep_partition_by_columns;
+    let statement_columns = match logical {
         LogicalPlan::Analyze(analyze) => return stringify_partition_values(plan, &analyze.input, session),
         LogicalPlan::Copy(copy) => {
-            is_kept =
-                copy.options.get("execution.keep_partition_by_columns").map_or(is_kept, |text| text.trim() == "true");
+            keep_columns = copy
+                .options
+                .get("execution.keep_partition_by_columns")
+                .map_or(keep_columns, |text| text.trim() == "true");
             copy.partition_by.clone()
         }
         LogicalPlan::Dml(insert) => {
@@ -191,11 +195,11 @@ pub(crate) fn stringify_partition_values(
         }
         _ => return Ok(plan),
     };
-    let named = plan.transform_up(|node| {
+    let rewritten = plan.transform_up(|node| {
         let Some(sink) = node.downcast_ref::<DataSinkExec>() else { return Ok(Transformed::no(node)) };
         let keys: Vec<&String> = match file_sink_config(sink.sink()) {
             Some(config) => config.table_partition_cols.iter().map(|(name, _)| name).collect(),
-            None => of_statement.iter().collect(),
+            None => statement_columns.iter().collect(),
         };
         if keys.is_empty() {
             return Ok(Transformed::no(node));
@@ -204,20 +208,20 @@ pub(crate) fn stringify_partition_values(
         let columns = schema.fields().iter().enumerate().map(|(index, field)| {
             let column = Arc::new(Column::new(field.name(), index));
             (
-                if keys.contains(&field.name()) { partition_value_expr(column, field, is_kept) } else { column },
+                if keys.contains(&field.name()) { partition_value_expr(column, field, keep_columns) } else { column },
                 field.name().clone(),
             )
         });
         let input = Arc::new(ProjectionExec::try_new(columns, Arc::clone(sink.input()))?);
         Ok(Transformed::yes(replace_children_if_necessary(node, vec![input])?))
     });
-    named.data()
+    rewritten.data()
 }
 
 /// A column that is kept in the files cannot become strings, so there NULL is an error.
-fn partition_value_expr(column: Arc<dyn PhysicalExpr>, field: &Field, is_kept: bool) -> Arc<dyn PhysicalExpr> {
+fn partition_value_expr(column: Arc<dyn PhysicalExpr>, field: &Field, keep_columns: bool) -> Arc<dyn PhysicalExpr> {
     let name = field.name().clone();
-    if is_kept {
+    if keep_columns {
         return map_array("not_null", column, Arc::new(field.clone()), move |values| {
             match values.logical_null_count() {
                 0 => Ok(Arc::clone(values)),

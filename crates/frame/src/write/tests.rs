@@ -29,7 +29,7 @@ static GATES_CHANGED: Condvar = Condvar::new();
 #[derive(Clone, Copy, Default)]
 struct Gate {
     /// The node whose task waits at the gate.
-    at: Option<NodeId>,
+    node: Option<NodeId>,
     is_open: bool,
 }
 
@@ -52,14 +52,14 @@ fn wait_at_gate(number: i64, is_reached: impl Fn(&Gate) -> bool) -> Gate {
     }
 }
 
-/// Returns the first argument, `n`. Calls `wait` with the second one, a number, if `n` has it.
+/// Returns the first argument, the column `n`. Calls `wait` with the second argument if `n` contains that number.
 fn stop_at(args: &[ColumnarValue], wait: impl FnOnce(i64)) -> Result<ColumnarValue> {
     let arrays = ColumnarValue::values_to_arrays(args)?;
     let rows = arrays[0].as_primitive::<Int64Type>();
     let number = arrays[1].as_primitive::<Int64Type>().value(0);
     if rows.values().contains(&number) {
         let node = CurrentNode::get().unwrap().node();
-        with_gate(number, |gate| gate.at = Some(node));
+        with_gate(number, |gate| gate.node = Some(node));
         wait(number);
     }
     Ok(ColumnarValue::Array(Arc::clone(&arrays[0])))
@@ -73,7 +73,7 @@ fn pass_gate(args: &[ColumnarValue]) -> Result<ColumnarValue> {
 }
 
 /// `held(n, number)` returns `n`, and stops when `n` is `number` until the task is cancelled.
-fn hold(args: &[ColumnarValue]) -> Result<ColumnarValue> {
+fn wait_until_cancelled(args: &[ColumnarValue]) -> Result<ColumnarValue> {
     stop_at(args, |_| {
         let cancellation = Cancellation::current();
         while !cancellation.is_cancelled() {
@@ -84,7 +84,7 @@ fn hold(args: &[ColumnarValue]) -> Result<ColumnarValue> {
 
 crate::functions!(|registry| {
     let functions: [(&str, ScalarFunctionImplementation); 2] =
-        [("gate", Arc::new(pass_gate)), ("held", Arc::new(hold))];
+        [("gate", Arc::new(pass_gate)), ("held", Arc::new(wait_until_cancelled))];
     for (name, function) in functions {
         let arguments = vec![DataType::Int64, DataType::Int64];
         let function = create_udf(name, arguments, DataType::Int64, Volatility::Volatile, function);
@@ -94,7 +94,7 @@ crate::functions!(|registry| {
 });
 
 struct Fixture {
-    folder: TempDir,
+    temp_dir: TempDir,
     cluster: Cluster,
     frames: Frames,
 }
@@ -109,11 +109,11 @@ impl Fixture {
         let partitions: Vec<Vec<RecordBatch>> = partitions.collect();
         let table = MemTable::try_new(partitions[0][0].schema(), partitions).unwrap();
         frames.context().register_table("t", Arc::new(table)).unwrap();
-        Fixture { folder: tempfile::tempdir().unwrap(), cluster, frames }
+        Fixture { temp_dir: tempfile::tempdir().unwrap(), cluster, frames }
     }
 
     fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).to_str().unwrap().to_owned()
+        self.temp_dir.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// Runs a statement, and returns the number of rows that it wrote.
@@ -126,14 +126,14 @@ impl Fixture {
 
     /// The sorted names of all files in a directory, with hidden ones.
     fn names(&self, directory: &str) -> Vec<String> {
-        let Ok(entries) = fs::read_dir(self.folder.path().join(directory)) else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(self.temp_dir.path().join(directory)) else { return Vec::new() };
         let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort_unstable();
         names
     }
 
     /// Waits until this many files are complete and have no final names yet.
-    async fn wait_for_drafts(&self, directory: &str, count: usize) {
+    async fn wait_for_temp_files(&self, directory: &str, count: usize) {
         while self.names(directory).iter().filter(|name| name.ends_with(".tmp")).count() < count {
             tokio::task::yield_now().await;
         }
@@ -170,7 +170,7 @@ async fn assert_partitions(fixture: &Fixture, directory: &str, extension: &str) 
     assert_parts(&names, extension, 4);
     for (number, name) in (0_i64..).zip(&names) {
         let expected: Range<i64> = number * 1000..(number + 1) * 1000;
-        let found = read(&fixture.folder.path().join(directory).join(name)).await;
+        let found = read(&fixture.temp_dir.path().join(directory).join(name)).await;
         assert_eq!(found, expected.collect::<Vec<_>>(), "{name}");
     }
 }
@@ -228,7 +228,7 @@ async fn a_target_that_is_a_file_is_that_file_and_is_replaced() {
     );
     let ordered = fixture.names("o");
     assert_parts(&ordered, "csv", 1);
-    assert_eq!(read(&fixture.folder.path().join("o").join(&ordered[0])).await, (0..4000).rev().collect::<Vec<_>>());
+    assert_eq!(read(&fixture.temp_dir.path().join("o").join(&ordered[0])).await, (0..4000).rev().collect::<Vec<_>>());
     let path = fixture.path("none.parquet");
     assert_eq!(fixture.count(&format!("COPY (SELECT n FROM t WHERE n < 0) TO '{path}'")).await, 0);
     assert_eq!(read(Path::new(&path)).await, Vec::<i64>::new());
@@ -243,7 +243,7 @@ async fn a_query_that_fails_in_the_middle_leaves_no_file() {
     let directory = fixture.path("failed");
     let query = format!("COPY (SELECT 1 / (gate(n, 2500) - 2500) AS n FROM t) TO '{directory}/' STORED AS parquet");
     let failed = tokio::spawn(fixture.frames.sql(&query).await.unwrap().collect());
-    fixture.wait_for_drafts("failed", 3).await;
+    fixture.wait_for_temp_files("failed", 3).await;
     with_gate(2500, |gate| gate.is_open = true);
     let error = failed.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("Divide by zero"), "{error}");
@@ -258,8 +258,8 @@ async fn a_query_that_fails_ends_while_another_partition_is_written() {
         fixture.path("cancelled")
     );
     let failed = tokio::spawn(fixture.frames.sql(&query).await.unwrap().collect());
-    // The third partition is at its second batch, which then has to wait, since its file has not been begun.
-    tokio::task::spawn_blocking(|| wait_at_gate(2150, |gate| gate.at.is_some())).await.unwrap();
+    // The third partition is blocked in its second batch, before its file is created.
+    tokio::task::spawn_blocking(|| wait_at_gate(2150, |gate| gate.node.is_some())).await.unwrap();
     with_gate(50, |gate| gate.is_open = true);
     let error = failed.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("Divide by zero"), "{error}");
@@ -272,7 +272,7 @@ async fn a_query_that_is_dropped_leaves_no_file() {
     let directory = fixture.path("dropped");
     let query = format!("COPY (SELECT gate(n, 2600) AS n FROM t) TO '{directory}/' STORED AS csv");
     let dropped = tokio::spawn(fixture.frames.sql(&query).await.unwrap().collect());
-    fixture.wait_for_drafts("dropped", 3).await;
+    fixture.wait_for_temp_files("dropped", 3).await;
     dropped.abort();
     assert!(dropped.await.unwrap_err().is_cancelled());
     with_gate(2600, |gate| gate.is_open = true);
@@ -386,14 +386,14 @@ async fn files_of_an_earlier_write_are_refused_or_replaced_and_never_mixed() {
         assert_eq!(fixture.names(format), old);
 
         fs::write(format!("{directory}/README.md"), "ours").unwrap();
-        let few = "(SELECT n FROM t WHERE n < 10 ORDER BY n)";
+        let small_query = "(SELECT n FROM t WHERE n < 10 ORDER BY n)";
         fails(&copy("(SELECT 1 / (n - 5) AS n FROM t)", "OPTIONS (existing_files replace)")).await;
         assert_eq!(fixture.names(format)[1..], old, "a write that fails has replaced nothing");
-        assert_eq!(fixture.count(&copy(few, "OPTIONS (existing_files replace)")).await, 10);
+        assert_eq!(fixture.count(&copy(small_query, "OPTIONS (existing_files replace)")).await, 10);
         let new = fixture.names(format);
         assert_eq!((new.len(), new[0].as_str()), (2, "README.md"), "{new:?}");
         assert_eq!(read(&Path::new(&directory).join(&new[1])).await, (0..10).collect::<Vec<_>>());
-        assert_eq!(fixture.count(&copy(few, "OPTIONS (existing_files append)")).await, 10);
+        assert_eq!(fixture.count(&copy(small_query, "OPTIONS (existing_files append)")).await, 10);
         assert_eq!(fixture.names(format).len(), 3);
 
         // A file that no write made is never removed.
@@ -435,22 +435,22 @@ async fn files_that_are_split_by_columns_are_replaced_too() {
     assert!(rows.contains("| 5 | 7 |"), "{rows}");
 }
 
-/// Stops a worker when all files but one are complete. Also deletes its files if `is_with_disk` is set.
-async fn lose_a_worker(number: i64, is_with_disk: bool) {
+/// Stops a worker when all files but one are complete. Also deletes its files if `loses_disk` is set.
+async fn lose_a_worker(number: i64, loses_disk: bool) {
     let fixture = Fixture::new().await;
     let path = fixture.path("lost");
     let mut progress = fixture.frames.progress();
     let query = format!("COPY (SELECT gate(n, {number}) AS n FROM t) TO '{path}/' STORED AS parquet");
     let written = tokio::spawn(fixture.frames.sql(&query).await.unwrap().collect());
-    let gate = tokio::task::spawn_blocking(move || wait_at_gate(number, |gate| gate.at.is_some())).await.unwrap();
-    fixture.wait_for_drafts("lost", 3).await;
+    let gate = tokio::task::spawn_blocking(move || wait_at_gate(number, |gate| gate.node.is_some())).await.unwrap();
+    fixture.wait_for_temp_files("lost", 3).await;
     // A task still uses its file for a moment after that has appeared.
     progress.wait_for(|progress| progress.stages.iter().any(|stage| stage.done >= 3)).await.unwrap();
-    let other = fixture.cluster.nodes()[1..].iter().find(|node| Some(node.id()) != gate.at).unwrap();
+    let other = fixture.cluster.nodes()[1..].iter().find(|node| Some(node.id()) != gate.node).unwrap();
     other.mesh().shutdown().await;
-    if is_with_disk {
+    if loses_disk {
         for name in fixture.names("lost") {
-            fs::remove_file(fixture.folder.path().join("lost").join(name)).unwrap();
+            fs::remove_file(fixture.temp_dir.path().join("lost").join(name)).unwrap();
         }
     }
     with_gate(number, |gate| gate.is_open = true);

@@ -1,4 +1,4 @@
-//! Schemas with any content.
+//! Fuzz target for converting Delta Lake schemas.
 
 use delta_kernel::schema::StructType;
 use delta_kernel::table_features::ColumnMappingMode;

@@ -1,4 +1,4 @@
-//! Notices a table that was migrated to Iceberg in its folder. The log of Delta Lake stays there, and becomes stale.
+//! Detects a Delta Lake table that was migrated to Iceberg in place, which leaves a stale Delta log.
 
 use futures::{TryStreamExt, future};
 use object_store::path::Path;
@@ -29,24 +29,24 @@ pub(super) async fn check_not_migrated(folder: &TableFolder) -> Result<(), LakeE
     Ok(())
 }
 
-/// The file with the greatest key in a subfolder, of those that have one.
+/// The file with the greatest key in a subfolder. Files without a key are ignored.
 async fn last_file<K: Ord>(
     folder: &TableFolder,
     subfolder: &str,
     key_of: fn(&ObjectMeta) -> Option<K>,
 ) -> Result<Option<ObjectMeta>, LakeError> {
     let path = Path::from_url_path(folder.url.path()).map_err(LakeError::read)?.join(subfolder);
-    let later = |last: Option<ObjectMeta>, file: ObjectMeta| {
+    let keep_greater = |last: Option<ObjectMeta>, file: ObjectMeta| {
         future::ok(if key_of(&file) > last.as_ref().and_then(key_of) { Some(file) } else { last })
     };
-    folder.store.list(Some(&path)).try_fold(None, later).await.map_err(LakeError::read)
+    folder.store.list(Some(&path)).try_fold(None, keep_greater).await.map_err(LakeError::read)
 }
 
-/// The time at this JSON pointer in a file, or else that of the file, which a copy changes.
+/// The commit time at this JSON pointer. Falls back to the modification time, which copying a file resets.
 async fn commit_ms(folder: &TableFolder, file: &ObjectMeta, pointer: &str) -> Result<i64, LakeError> {
-    let opened = folder.store.get(&file.location).await.map_err(LakeError::read)?;
-    let bytes = opened.bytes().await.map_err(LakeError::read)?;
+    let object = folder.store.get(&file.location).await.map_err(LakeError::read)?;
+    let bytes = object.bytes().await.map_err(LakeError::read)?;
     let mut values = Deserializer::from_slice(&bytes).into_iter::<Value>().map_while(Result::ok);
-    let recorded = values.find_map(|value| value.pointer(pointer)?.as_i64());
-    Ok(recorded.unwrap_or(file.last_modified.timestamp_millis()))
+    let recorded_ms = values.find_map(|value| value.pointer(pointer)?.as_i64());
+    Ok(recorded_ms.unwrap_or(file.last_modified.timestamp_millis()))
 }

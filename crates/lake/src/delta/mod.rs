@@ -1,4 +1,4 @@
-//! Delta Lake, through `delta_kernel`. Its calls block, so they run on threads for blocking work.
+//! The Delta Lake reader, built on `delta_kernel`. Kernel calls block, so they run on Tokio's blocking pool.
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
@@ -23,7 +23,7 @@ use roaring::RoaringTreemap;
 use crate::{AsOf, ColumnMapping, DataFile, DeletedRows, Filter, LakeError, Snapshot, SnapshotFiles, TableFolder};
 
 /// The number of deletion vectors that are read at the same time.
-const VECTORS_AT_ONCE: usize = 16;
+const VECTOR_READ_CONCURRENCY: usize = 16;
 
 /// One version of a table.
 pub(crate) struct DeltaSnapshot {
@@ -46,7 +46,7 @@ impl DeltaSnapshot {
         if matches!(as_of, AsOf::Latest) {
             migration::check_not_migrated(&folder).await?;
         }
-        let log = blocking(|| DeltaLog::open(folder, as_of)).await?;
+        let log = run_blocking(|| DeltaLog::open(folder, as_of)).await?;
         let mode = log.snapshot.table_configuration().column_mapping_mode();
         let (fields, mapping) = schema::convert_fields(&log.snapshot.schema(), mode)?;
         Ok(DeltaSnapshot { log: Arc::new(log), schema: Arc::new(Schema::new(fields)), mapping })
@@ -65,18 +65,21 @@ impl Snapshot for DeltaSnapshot {
 
     async fn files(&self, filter: &Filter) -> Result<SnapshotFiles, LakeError> {
         let (log, predicate) = (Arc::clone(&self.log), schema::convert_filter(filter, &self.schema));
-        let waiter = Arc::new(());
-        let waiting = Arc::downgrade(&waiter);
-        let files = stream::iter(blocking(move || log.list(predicate, &waiting)).await?).map(|file| {
+        let query_guard = Arc::new(());
+        let query_alive = Arc::downgrade(&query_guard);
+        let files = stream::iter(run_blocking(move || log.list(predicate, &query_alive)).await?).map(|file| {
             let log = Arc::clone(&self.log);
             async move {
                 match file.dv_info.has_vector() {
-                    true => blocking(move || log.data_file(&file)).await,
+                    true => run_blocking(move || log.data_file(&file)).await,
                     false => log.data_file(&file),
                 }
             }
         });
-        Ok(SnapshotFiles { data: files.buffered(VECTORS_AT_ONCE).try_collect().await?, ..SnapshotFiles::default() })
+        Ok(SnapshotFiles {
+            data: files.buffered(VECTOR_READ_CONCURRENCY).try_collect().await?,
+            ..SnapshotFiles::default()
+        })
     }
 }
 
@@ -105,11 +108,11 @@ impl DeltaLog {
         Ok(DeltaLog { folder, engine: Box::new(engine), snapshot })
     }
 
-    /// Replays the log, but only as long as a query waits for it.
-    fn list(&self, predicate: Option<Predicate>, waiter: &Weak<()>) -> Result<Vec<ScanFile>, LakeError> {
+    /// Replays the log. Stops early if the query is dropped.
+    fn list(&self, predicate: Option<Predicate>, query_alive: &Weak<()>) -> Result<Vec<ScanFile>, LakeError> {
         let scan = Arc::clone(&self.snapshot).scan_builder().with_predicate(predicate.map(Arc::new)).build()?;
         let mut files = Vec::new();
-        for batch in scan.scan_metadata(&*self.engine)?.take_while(|_| waiter.strong_count() > 0) {
+        for batch in scan.scan_metadata(&*self.engine)?.take_while(|_| query_alive.strong_count() > 0) {
             files = batch?.visit_scan_files(files, Vec::push)?;
         }
         Ok(files)
@@ -138,18 +141,18 @@ impl DeltaLog {
     fn partition_values(&self, file: &ScanFile) -> Result<BTreeMap<usize, ArrayRef>, LakeError> {
         let (table, schema) = (self.snapshot.table_configuration(), self.snapshot.schema());
         let values = table.logical_partition_columns().iter().map(|name| {
-            let damaged = || LakeError::Damaged(format!("{name} cannot be a partition column"));
-            let (index, field) = schema.field_with_index(name).ok_or_else(damaged)?;
+            let invalid_column = || LakeError::Damaged(format!("{name} cannot be a partition column"));
+            let (index, field) = schema.field_with_index(name).ok_or_else(invalid_column)?;
             // A missing value and an empty one are both NULL.
             let text = file.partition_values.get(field.physical_name(table.column_mapping_mode()));
-            let primitive = field.data_type().as_primitive_opt().ok_or_else(damaged)?;
+            let primitive = field.data_type().as_primitive_opt().ok_or_else(invalid_column)?;
             Ok((index, primitive.parse_scalar(text.map_or("", String::as_str))?.to_array(1)?))
         });
         values.collect()
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LakeError> + Send + 'static,
 ) -> Result<T, LakeError> {
     tokio::task::spawn_blocking(work).await.map_err(LakeError::read)?

@@ -1,4 +1,4 @@
-//! Converts the kernel's types to Arrow's, and filters to the kernel's predicates.
+//! Converts `delta_kernel` types to Arrow types, and filters to `delta_kernel` predicates.
 
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use delta_kernel::expressions::Scalar;
@@ -66,7 +66,7 @@ pub(super) fn convert_filter(filter: &Filter, schema: &Schema) -> Option<Predica
     let inner = |filter| convert_filter(filter, schema);
     Some(match filter {
         Filter::Any => return None,
-        // An empty partition value is NULL, but not for the kernel's pruning.
+        // An empty partition value means NULL, but the kernel's pruning treats it as a string.
         Filter::IsNull(index) if *schema.field(*index).data_type() == DataType::Utf8 => {
             Predicate::or(column(index).is_null(), Predicate::eq(column(index), Scalar::from("")))
         }

@@ -1,7 +1,7 @@
 //! Finds the current metadata file of a folder without a catalog.
 //!
-//! The file with the highest version is taken, unless something in the folder suggests that a catalog names another one.
-//! That is an error, and never a guess at the other file.
+//! The file with the highest version is used. If the folder has evidence that the catalog points to a different file,
+//! that is an error: the other file is never guessed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -12,7 +12,7 @@ use iceberg::table::Table;
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
-use super::FILES_AT_ONCE;
+use super::READ_CONCURRENCY;
 use super::metadata::MetadataFile;
 use super::storage::TableStorage;
 use crate::LakeError;
@@ -25,13 +25,13 @@ const COMPARED_FILES_MAX: usize = 64;
 const LISTED_OBJECTS_MAX: usize = 20_000;
 /// The number of recent snapshots in whose manifests a data file is looked up.
 const SEARCHED_SNAPSHOTS_MAX: usize = 20;
-/// A metadata file whose time is further from that of its commit is a copy.
-const COMMIT_MS_MAX: u64 = 600_000;
+/// A metadata file whose modification time is further than this from its commit time is considered a copy.
+const COMMIT_SKEW_MS_MAX: u64 = 600_000;
 
 /// The metadata file with the highest version.
 pub(super) struct NewestMetadata {
     pub(super) file: MetadataFile,
-    /// When the last file of a commit in `metadata/` was written; `None` if the times are those of a copy.
+    /// The latest modification time of a commit file in `metadata/`; `None` if copying has reset the times.
     log_written_ms: Option<i64>,
 }
 
@@ -51,9 +51,9 @@ impl NewestMetadata {
         }
         let (version, newest) = match versions.last_key_value().map(|(version, files)| (*version, &files[..])) {
             Some((version, [newest])) => (version, *newest),
-            Some((_, [one, other, ..])) => {
-                let (one, other) = (name_of(one), name_of(other));
-                return Err(LakeError::Ambiguous(format!("{one} and {other} have the same version")));
+            Some((_, [first, second, ..])) => {
+                let (first, second) = (name_of(first), name_of(second));
+                return Err(LakeError::Ambiguous(format!("{first} and {second} have the same version")));
             }
             _ => return Err(LakeError::Ambiguous("metadata/ has no metadata file with a version".to_owned())),
         };
@@ -63,29 +63,31 @@ impl NewestMetadata {
             check_hint(&String::from_utf8_lossy(&storage.read_path(&hint.location).await?), file.name(), version)?;
         }
 
-        // A long history is not read. Another table shows at the ends of a run of versions, or in a repeated one.
-        let logged: HashSet<&str> = file.logged_names().chain([file.name()]).collect();
-        let is_single = |version: u64| versions.get(&version).is_some_and(|files| files.len() == 1);
+        // To avoid reading a long history, look for other tables only at the ends of a version sequence and at
+        // duplicate versions.
+        let logged_names: HashSet<&str> = file.logged_names().chain([file.name()]).collect();
+        let is_unique = |version: u64| versions.get(&version).is_some_and(|files| files.len() == 1);
         let is_suspect = |other: &&ObjectMeta| match metadata_version(name_of(other)) {
-            _ if logged.contains(name_of(other)) => false,
+            _ if logged_names.contains(name_of(other)) => false,
             Some(version) => {
-                let is_in_run = [version.wrapping_sub(1), version, version.wrapping_add(1)].into_iter().all(is_single);
-                !is_in_run || other.last_modified > newest.last_modified
+                let is_inside_sequence =
+                    [version.wrapping_sub(1), version, version.wrapping_add(1)].into_iter().all(is_unique);
+                !is_inside_sequence || other.last_modified > newest.last_modified
             }
             // Hadoop tables stage their commits under such names.
             None => metadata_stem(name_of(other)).is_some() && !(hint.is_some() && is_hadoop_metadata(file.name())),
         };
         let suspects = log.iter().filter(is_suspect).cloned().collect();
-        compare(storage, &file, suspects, |other| match other.is_of_other_table(&file) {
+        check_conflicts(storage, &file, suspects, |other| match other.is_of_other_table(&file) {
             true => Some(format!("{} and {} belong to different tables", other.name(), file.name())),
-            false => later_commit(&file, other),
+            false => later_commit_conflict(&file, other),
         })
         .await?;
 
-        let is_original = written_ms(newest).abs_diff(file.updated_ms()) <= COMMIT_MS_MAX;
-        let is_of_commit =
+        let is_original = written_ms(newest).abs_diff(file.updated_ms()) <= COMMIT_SKEW_MS_MAX;
+        let is_commit_file =
             |file: &&ObjectMeta| metadata_stem(name_of(file)).is_some() || name_of(file).ends_with(".avro");
-        let log_written_ms = log.iter().filter(is_of_commit).map(written_ms).max().filter(|_| is_original);
+        let log_written_ms = log.iter().filter(is_commit_file).map(written_ms).max().filter(|_| is_original);
         Ok(NewestMetadata { log_written_ms, file })
     }
 
@@ -98,26 +100,26 @@ impl NewestMetadata {
             return Ok(());
         }
         let log = storage.log_folder();
-        let mut files = list_some(storage, storage.root()).await?;
+        let mut files = list_bounded(storage, storage.root()).await?;
         if let Some(uri) = self.file.property("write.metadata.path") {
-            let elsewhere = |_| LakeError::Ambiguous(format!("its write.metadata.path is {uri}"));
-            files.extend(list_some(storage, &storage.path_of(uri).map_err(elsewhere)?).await?);
+            let ambiguous_error = |_| LakeError::Ambiguous(format!("its write.metadata.path is {uri}"));
+            files.extend(list_bounded(storage, &storage.path_of(uri).map_err(ambiguous_error)?).await?);
         }
         let is_stray = |file: &&ObjectMeta| metadata_stem(name_of(file)).is_some() && !is_child(&file.location, &log);
         let strays = files.iter().filter(is_stray).cloned().collect();
-        compare(storage, &self.file, strays, |other| later_commit(&self.file, other)).await?;
+        check_conflicts(storage, &self.file, strays, |other| later_commit_conflict(&self.file, other)).await?;
 
         let Some(log_written_ms) = self.log_written_ms else { return Ok(()) };
         let data = self.data_folder(storage);
         if !data.prefix_matches(storage.root()) {
-            files = list_some(storage, &data).await?;
+            files = list_bounded(storage, &data).await?;
         }
-        // Stores may blur times by less than a millisecond.
+        // Allow for stores that round timestamps to milliseconds.
         files.retain(|file| written_ms(file) > log_written_ms.saturating_add(1) && file.location.prefix_matches(&data));
-        let late: BTreeSet<&str> = files.iter().map(name_of).filter(|name| is_iceberg_data_name(name)).collect();
-        let Some(first) = late.first() else { return Ok(()) };
-        // A table can have committed such a file if it was copied soon afterwards.
-        if has_any_file(storage, table, &late).await? {
+        let newer_names: BTreeSet<&str> = files.iter().map(name_of).filter(|name| is_iceberg_data_name(name)).collect();
+        let Some(first) = newer_names.first() else { return Ok(()) };
+        // Such a file may still be committed, if the table was copied soon after the commit.
+        if has_any_file(storage, table, &newer_names).await? {
             return Ok(());
         }
         Err(LakeError::Ambiguous(format!(
@@ -126,36 +128,37 @@ impl NewestMetadata {
         )))
     }
 
-    /// The folder of new data files. The object storage layout is meant to be shared by tables, so its files prove nothing.
+    /// The folder for new data files. A path in the object storage layout is ignored, because tables may share it.
     fn data_folder(&self, storage: &TableStorage) -> Path {
         let is_shared =
             self.file.property("write.object-storage.enabled").is_some_and(|on| on.eq_ignore_ascii_case("true"));
-        let own =
+        let data_path =
             self.file.property("write.data.path").filter(|_| !is_shared).and_then(|uri| storage.path_of(uri).ok());
-        own.unwrap_or_else(|| storage.root().clone().join("data"))
+        data_path.unwrap_or_else(|| storage.root().clone().join("data"))
     }
 }
 
-/// Fails if the hint makes another file than the newest one likely.
+/// Fails if the version hint suggests that the newest file is not the current one.
 fn check_hint(hint: &str, newest: &str, version: u64) -> Result<(), LakeError> {
     let hint = hint.trim();
-    let Some(hinted) = metadata_version(hint).or_else(|| metadata_version(&format!("{hint}.metadata.json"))) else {
+    let Some(hinted_version) = metadata_version(hint).or_else(|| metadata_version(&format!("{hint}.metadata.json")))
+    else {
         return Ok(());
     };
     // A Hadoop table commits by creating the file. With a catalog, the file after the hinted one may be a failed commit.
-    if hinted > version || version - hinted == 1 && !is_hadoop_metadata(newest) {
+    if hinted_version > version || version - hinted_version == 1 && !is_hadoop_metadata(newest) {
         return Err(LakeError::Ambiguous(format!("{VERSION_HINT} names {hint}, but the highest version is {newest}")));
     }
     Ok(())
 }
 
-fn later_commit(newest: &MetadataFile, other: &MetadataFile) -> Option<String> {
+fn later_commit_conflict(newest: &MetadataFile, other: &MetadataFile) -> Option<String> {
     (!other.is_of_other_table(newest) && other.updated_ms() > newest.updated_ms())
         .then(|| format!("/{} was written after {}", other.path, newest.name()))
 }
 
 /// Fails with the first conflict that one of these metadata files has with the newest one.
-async fn compare(
+async fn check_conflicts(
     storage: &TableStorage,
     newest: &MetadataFile,
     mut files: Vec<ObjectMeta>,
@@ -168,7 +171,7 @@ async fn compare(
     for file in files {
         reads.push(MetadataFile::read(storage, file.location).boxed());
     }
-    let mut reads = stream::iter(reads).buffered(FILES_AT_ONCE);
+    let mut reads = stream::iter(reads).buffered(READ_CONCURRENCY);
     while let Some(other) = reads.next().await {
         match other {
             Ok(other) => conflict(&other).map_or(Ok(()), |reason| Err(LakeError::Ambiguous(reason)))?,
@@ -196,11 +199,11 @@ async fn has_any_file(storage: &TableStorage, table: &Table, names: &BTreeSet<&s
                 reads.push(storage.read_file(&manifest.manifest_path).boxed());
             }
         }
-        let mut reads = stream::iter(reads).buffer_unordered(FILES_AT_ONCE);
+        let mut reads = stream::iter(reads).buffer_unordered(READ_CONCURRENCY);
         while let Some(bytes) = reads.try_next().await? {
             let manifest = Manifest::parse_avro(&bytes)?;
-            let mut listed = manifest.entries().iter().filter_map(|entry| entry.file_path().rsplit('/').next());
-            if listed.any(|name| names.contains(name)) {
+            let mut file_names = manifest.entries().iter().filter_map(|entry| entry.file_path().rsplit('/').next());
+            if file_names.any(|name| names.contains(name)) {
                 return Ok(true);
             }
         }
@@ -208,8 +211,8 @@ async fn has_any_file(storage: &TableStorage, table: &Table, names: &BTreeSet<&s
     Ok(false)
 }
 
-/// All files below a folder on a disk, and the first ones in a store.
-async fn list_some(storage: &TableStorage, folder: &Path) -> Result<Vec<ObjectMeta>, LakeError> {
+/// Lists a folder recursively. In a remote store, the listing stops after [`LISTED_OBJECTS_MAX`] objects.
+async fn list_bounded(storage: &TableStorage, folder: &Path) -> Result<Vec<ObjectMeta>, LakeError> {
     let count = if storage.is_local() { usize::MAX } else { LISTED_OBJECTS_MAX };
     let files = storage.store().list(Some(folder)).take(count).try_collect().await;
     files.map_err(|error| LakeError::Ambiguous(format!("/{folder} cannot be listed ({error})")))

@@ -1,5 +1,5 @@
-//! Row-level deletes. Positions are read here, into one bitmap for each data file. Files of keys are only listed, for a
-//! join on the workers.
+//! Row-level deletes. Position deletes are read here, into one bitmap per data file. Equality delete files are only
+//! listed; workers apply them with an anti join.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,32 +15,32 @@ use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderB
 use roaring::RoaringTreemap;
 
 use super::storage::TableStorage;
-use super::{FILES_AT_ONCE, IcebergSnapshot, check_readable};
+use super::{IcebergSnapshot, READ_CONCURRENCY, check_readable};
 use crate::{DataFile, DeletedRows, EqualityDeletes, LakeError};
 
-/// The first bytes of a deletion vector, behind its length.
+/// The magic bytes of a deletion vector, which follow its length.
 pub(super) const VECTOR_MAGIC: [u8; 4] = [0xD1, 0xD3, 0x39, 0x64];
 
 /// Deleted positions, by the URI of their data file.
 type Positions = HashMap<String, RoaringTreemap>;
 
-/// Reads each file of positions once, and notes the deleted rows in `data`, which has one file for each task.
-pub(super) async fn apply_positions(
+/// Reads each position delete file once, and records the deleted rows in `data`, which has one file per task.
+pub(super) async fn apply_position_deletes(
     storage: &TableStorage,
     tasks: &[FileScanTask],
     data: &mut [DataFile],
 ) -> Result<(), LakeError> {
-    let mut sources = BTreeMap::new();
+    let mut delete_files = BTreeMap::new();
     for (index, task) in tasks.iter().enumerate() {
         for file in task.deletes().iter().filter(|file| file.file_type == DataContentType::PositionDeletes) {
-            sources.entry((&file.file_path, file.content_offset)).or_insert((file, Vec::new())).1.push(index);
+            delete_files.entry((&file.file_path, file.content_offset)).or_insert((file, Vec::new())).1.push(index);
         }
     }
-    let mut reads = Vec::with_capacity(sources.len());
-    for (file, targets) in sources.into_values() {
+    let mut reads = Vec::with_capacity(delete_files.len());
+    for (file, targets) in delete_files.into_values() {
         reads.push(async move { Ok::<_, LakeError>((read_positions(storage, file).await?, targets)) }.boxed());
     }
-    let mut reads = stream::iter(reads).buffer_unordered(FILES_AT_ONCE);
+    let mut reads = stream::iter(reads).buffer_unordered(READ_CONCURRENCY);
     let mut deleted = vec![RoaringTreemap::new(); tasks.len()];
     while let Some((positions, targets)) = reads.try_next().await? {
         for index in targets {
@@ -67,12 +67,13 @@ async fn read_positions(storage: &TableStorage, file: &FileScanTaskDeleteFile) -
     };
     let range = start.unsigned_abs()..start.saturating_add(length).unsigned_abs();
     let blob = storage.store().get_range(&storage.path_of(&file.file_path)?, range).await.map_err(LakeError::read)?;
-    let damaged = || LakeError::Damaged(format!("{} has no valid deletion vector at byte {start}", file.file_path));
-    Ok(Positions::from([(target.clone(), decode_vector(&blob).ok_or_else(damaged)?)]))
+    let corrupt_error =
+        || LakeError::Damaged(format!("{} has no valid deletion vector at byte {start}", file.file_path));
+    Ok(Positions::from([(target.clone(), decode_vector(&blob).ok_or_else(corrupt_error)?)]))
 }
 
 fn decode_parquet(uri: &str, bytes: Bytes) -> Result<Positions, LakeError> {
-    let damaged = || LakeError::Damaged(format!("{uri} does not have a file_path and a pos in each row"));
+    let corrupt_error = || LakeError::Damaged(format!("{uri} does not have a file_path and a pos in each row"));
     let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
     let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes, options).map_err(LakeError::read)?;
     let columns = ProjectionMask::columns(reader.parquet_schema(), ["file_path", "pos"]);
@@ -81,11 +82,11 @@ fn decode_parquet(uri: &str, bytes: Bytes) -> Result<Positions, LakeError> {
         let batch = batch.map_err(LakeError::read)?;
         let paths = batch.column_by_name("file_path").and_then(|paths| paths.as_string_opt::<i32>());
         let rows = batch.column_by_name("pos").and_then(|rows| rows.as_primitive_opt::<Int64Type>());
-        let (paths, rows) = paths.zip(rows).ok_or_else(damaged)?;
+        let (paths, rows) = paths.zip(rows).ok_or_else(corrupt_error)?;
         for (path, row) in paths.iter().zip(rows) {
-            let (path, row) = path.zip(row.and_then(|row| u64::try_from(row).ok())).ok_or_else(damaged)?;
+            let (path, row) = path.zip(row.and_then(|row| u64::try_from(row).ok())).ok_or_else(corrupt_error)?;
             match positions.get_mut(path) {
-                Some(known) => known.insert(row),
+                Some(bitmap) => bitmap.insert(row),
                 None => positions.entry(path.to_owned()).or_default().insert(row),
             };
         }
@@ -100,17 +101,17 @@ pub(super) fn decode_vector(blob: &[u8]) -> Option<RoaringTreemap> {
     RoaringTreemap::deserialize_from(bitmap).ok()
 }
 
-/// The files of keys that apply to the tasks, grouped by their columns.
-pub(super) fn group_keys(
+/// The equality delete files that apply to the tasks, grouped by their key columns.
+pub(super) fn group_equality_deletes(
     snapshot: &IcebergSnapshot,
     tasks: &[FileScanTask],
     data: &[DataFile],
 ) -> Result<Vec<EqualityDeletes>, LakeError> {
-    // Each file of keys, with the last data file to which it applies.
-    let mut sources = BTreeMap::new();
+    // Each equality delete file, with the newest data file to which it applies.
+    let mut delete_files = BTreeMap::new();
     for (task, target) in tasks.iter().zip(data) {
         for file in task.deletes().iter().filter(|file| file.file_type == DataContentType::EqualityDeletes) {
-            let (_, last) = sources.entry(&file.file_path).or_insert((file, target));
+            let (_, last) = delete_files.entry(&file.file_path).or_insert((file, target));
             if target.sequence_number > last.sequence_number {
                 *last = target;
             }
@@ -118,7 +119,7 @@ pub(super) fn group_keys(
     }
     let metadata = snapshot.table.metadata();
     let mut groups: BTreeMap<(Vec<usize>, bool), Vec<DataFile>> = BTreeMap::new();
-    for (file, last) in sources.into_values() {
+    for (file, last) in delete_files.into_values() {
         check_readable(file.file_format, file.key_metadata.as_deref())?;
         let columns: Option<Vec<usize>> = file.equality_ids.iter().flatten().map(|id| snapshot.index_of(*id)).collect();
         let unsupported = || LakeError::Unsupported("an equality delete by a nested or dropped column".to_owned());

@@ -1,4 +1,4 @@
-//! Converts filters to the library's predicates.
+//! Converts filters to iceberg-rust predicates.
 
 use iceberg::expr::{Predicate, Reference};
 use iceberg::spec::{Datum, PrimitiveType, Schema, TableMetadata, Transform};
@@ -10,9 +10,9 @@ use crate::{Comparison, Filter, Value};
 pub(super) struct FilterColumns<'a> {
     pub(super) metadata: &'a TableMetadata,
     /// The schema that queries see.
-    pub(super) queried: &'a Schema,
-    /// The schema at the snapshot's commit, in which the library looks up names.
-    pub(super) bound: &'a Schema,
+    pub(super) query_schema: &'a Schema,
+    /// The schema at the snapshot's commit, to which iceberg-rust binds column names.
+    pub(super) snapshot_schema: &'a Schema,
 }
 
 impl FilterColumns<'_> {
@@ -40,17 +40,17 @@ impl FilterColumns<'_> {
         })
     }
 
-    /// `None` also if the column's type was promoted: older manifests then have bounds of another type. The library
-    /// fails for truncated decimals.
+    /// `None` for a column that cannot prune: after type promotion, older manifests have bounds of another type, and
+    /// iceberg-rust fails on decimals with a truncate transform.
     fn column(&self, index: usize) -> Option<(Reference, &PrimitiveType)> {
-        let field = self.queried.as_struct().fields().get(index)?;
+        let field = self.query_schema.as_struct().fields().get(index)?;
         let is_decimal = matches!(field.field_type.as_primitive_type()?, PrimitiveType::Decimal { .. });
         let is_truncated = partition_fields(self.metadata)
-            .any(|by| by.source_id == field.id && matches!(by.transform, Transform::Truncate(_)));
+            .any(|partition| partition.source_id == field.id && matches!(partition.transform, Transform::Truncate(_)));
         if is_promoted(self.metadata, field.id) || is_decimal && is_truncated {
             return None;
         }
-        Some((Reference::new(self.bound.name_by_field_id(field.id)?), field.field_type.as_primitive_type()?))
+        Some((Reference::new(self.snapshot_schema.name_by_field_id(field.id)?), field.field_type.as_primitive_type()?))
     }
 }
 
@@ -62,7 +62,7 @@ fn convert_value(value: &Value, primitive: &PrimitiveType) -> Option<Datum> {
         (Value::Integer(number), PrimitiveType::Int | PrimitiveType::Date) => {
             i32::try_from(*number).ok()?.to_le_bytes().to_vec()
         }
-        // The library computes the wrong day for some timestamps before 1970.
+        // iceberg-rust computes the wrong day for some timestamps before 1970.
         (Value::Integer(..0), _) if *primitive != PrimitiveType::Long => return None,
         (Value::Integer(number), _) => i64::try_from(*number).ok()?.to_le_bytes().to_vec(),
     };

@@ -1,4 +1,4 @@
-//! Deletion vectors and schemas with any content.
+//! Fuzz targets for Iceberg deletion vectors and schemas.
 
 use iceberg::spec::StructType;
 use roaring::RoaringTreemap;
@@ -13,7 +13,7 @@ decoder!(deletion_vector, "tables", {
     RoaringTreemap::from_iter([1, 2, 70_000, 1 << 40]).serialize_into(&mut bitmap).map(|()| bitmap)
 });
 
-/// The bytes as a whole blob, and as the bitmap of one with a valid checksum.
+/// Decodes the input as a complete blob, and then as the bitmap of a blob with a valid checksum.
 fn deletion_vector(bytes: &[u8]) {
     decode_vector(bytes);
     let body = [&VECTOR_MAGIC, bytes].concat();

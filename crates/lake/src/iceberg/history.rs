@@ -1,4 +1,4 @@
-//! Chooses a snapshot in a table's metadata.
+//! Snapshot selection for time travel: by id, branch, tag or timestamp.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use iceberg::spec::{MAIN_BRANCH, SchemaRef, SnapshotRef, TableMetadata};
 use super::metadata::MetadataFile;
 use crate::{AsOf, LakeError};
 
-/// The snapshot with its columns. A branch has the table's current columns, even if they changed after its last commit.
+/// The snapshot and its schema. A branch uses the table's current schema, even if that changed after its last commit.
 pub(super) fn select_snapshot(
     file: &MetadataFile,
     metadata: &TableMetadata,
@@ -17,7 +17,7 @@ pub(super) fn select_snapshot(
     let snapshot = match as_of {
         AsOf::Latest => return head(metadata.current_snapshot()),
         AsOf::Version(name) if name == MAIN_BRANCH => return head(metadata.current_snapshot()),
-        AsOf::Version(name) => match (by_id(metadata, name), metadata.snapshot_for_ref(name)) {
+        AsOf::Version(name) => match (snapshot_by_id(metadata, name), metadata.snapshot_for_ref(name)) {
             (None, Some(snapshot)) if file.is_branch(name) => return head(Some(snapshot)),
             (Some(snapshot), _) | (None, Some(snapshot)) => snapshot,
             (None, None) => {
@@ -26,7 +26,9 @@ pub(super) fn select_snapshot(
                 return Err(LakeError::NoSnapshot(problem));
             }
         },
-        AsOf::Timestamp(ms) => by_time(metadata, *ms).map_err(|problem| LakeError::NoSnapshot(problem.to_owned()))?,
+        AsOf::Timestamp(ms) => {
+            snapshot_at(metadata, *ms).map_err(|problem| LakeError::NoSnapshot(problem.to_owned()))?
+        }
     };
     Ok((Some(Arc::clone(snapshot)), snapshot.schema(metadata)?))
 }
@@ -35,16 +37,16 @@ pub(super) fn select_snapshot(
 pub(super) fn is_final(metadata: &TableMetadata, as_of: &AsOf) -> bool {
     match as_of {
         AsOf::Latest => false,
-        AsOf::Version(name) => by_id(metadata, name).is_some(),
+        AsOf::Version(name) => snapshot_by_id(metadata, name).is_some(),
         AsOf::Timestamp(ms) => *ms <= metadata.last_updated_ms(),
     }
 }
 
-fn by_id<'a>(metadata: &'a TableMetadata, id: &str) -> Option<&'a SnapshotRef> {
+fn snapshot_by_id<'a>(metadata: &'a TableMetadata, id: &str) -> Option<&'a SnapshotRef> {
     metadata.snapshot_by_id(id.parse().ok()?)
 }
 
-fn by_time(metadata: &TableMetadata, ms: i64) -> Result<&SnapshotRef, &'static str> {
+fn snapshot_at(metadata: &TableMetadata, ms: i64) -> Result<&SnapshotRef, &'static str> {
     const EXPIRED: &str = "the snapshot at the timestamp may have expired: choose a later timestamp, or a version";
     let log = metadata.history();
     let index = log.iter().rposition(|entry| entry.timestamp_ms <= ms);
@@ -53,11 +55,11 @@ fn by_time(metadata: &TableMetadata, ms: i64) -> Result<&SnapshotRef, &'static s
     // PyIceberg removes expired snapshots from the middle of the log, and clears the references to them.
     let next = log.get(index + 1).and_then(|entry| metadata.snapshot_by_id(entry.snapshot_id));
     let is_in_gap = next.is_some_and(|next| {
-        let has_lost_parent = match next.parent_snapshot_id() {
+        let is_parent_expired = match next.parent_snapshot_id() {
             Some(parent) => metadata.snapshot_by_id(parent).is_none(),
             None => next.sequence_number() != snapshot.sequence_number().saturating_add(1),
         };
-        has_lost_parent && next.timestamp_ms() > snapshot.timestamp_ms() && ms > log[index].timestamp_ms
+        is_parent_expired && next.timestamp_ms() > snapshot.timestamp_ms() && ms > log[index].timestamp_ms
     });
     if is_in_gap { Err(EXPIRED) } else { Ok(snapshot) }
 }

@@ -1,11 +1,11 @@
-//! Manifest lists from before a table's upgrade. Version 1 may omit their counts, which the library then demands.
+//! Fills in the file and row counts that v1 manifest lists may omit. iceberg-rust requires them in upgraded tables.
 
 use apache_avro::types::Value;
 use apache_avro::{Reader, Schema, Writer};
 use bytes::Bytes;
 use iceberg::spec::{FormatVersion, ManifestList};
 
-/// The fields that the library reads. Planning a scan does not use the counts.
+/// The Avro schema that iceberg-rust reads. Scan planning does not use the counts.
 const SCHEMA: &str = r#"{"type": "record", "name": "manifest_file", "fields": [
     {"name": "manifest_path", "type": "string"},
     {"name": "manifest_length", "type": "long"},
@@ -28,7 +28,7 @@ const SCHEMA: &str = r#"{"type": "record", "name": "manifest_file", "fields": [
             {"name": "upper_bound", "type": ["null", "bytes"], "default": null}]}}]},
     {"name": "key_metadata", "type": ["null", "bytes"], "default": null}]}"#;
 
-/// A manifest list with all counts. One that cannot be completed is left for the library to report.
+/// Adds missing counts to a manifest list. If that fails, the list is returned as is, and iceberg-rust reports it.
 pub(super) fn with_counts(list: Bytes) -> Bytes {
     if ManifestList::parse_with_version(&list, FormatVersion::V2).is_ok() {
         return list;

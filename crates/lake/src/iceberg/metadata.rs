@@ -1,4 +1,4 @@
-//! Reads a metadata file, also in forms that other readers accept and the library does not.
+//! Parses Iceberg metadata files, including variants that other readers accept and iceberg-rust rejects.
 
 use std::io::Read;
 
@@ -15,7 +15,7 @@ use crate::LakeError;
 const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
 const FORMAT_VERSION_MAX: u64 = 3;
 
-/// A metadata file with a JSON object.
+/// A metadata file, parsed as untyped JSON.
 pub(super) struct MetadataFile {
     pub(super) path: Path,
     json: Value,
@@ -26,25 +26,26 @@ impl MetadataFile {
     /// [`LakeError::Damaged`] if the file is not a JSON object, and errors of the store.
     pub(super) async fn read(storage: &TableStorage, path: Path) -> Result<MetadataFile, LakeError> {
         let bytes = storage.read_path(&path).await?;
-        let damaged = |error: &dyn std::error::Error| {
+        let corrupt_error = |error: &dyn std::error::Error| {
             LakeError::Damaged(format!("/{path} is not a metadata file ({error}): name another one in metadata_file"))
         };
-        let mut unzipped = Vec::new();
+        let mut decompressed = Vec::new();
         let text = if bytes.starts_with(&GZIP_MAGIC) {
-            MultiGzDecoder::new(&bytes[..]).read_to_end(&mut unzipped).map_err(|error| damaged(&error))?;
-            &unzipped[..]
+            MultiGzDecoder::new(&bytes[..]).read_to_end(&mut decompressed).map_err(|error| corrupt_error(&error))?;
+            &decompressed[..]
         } else {
             &bytes[..]
         };
-        let json = Value::Object(serde_json::from_slice(text).map_err(|error| damaged(&error))?);
+        let json = Value::Object(serde_json::from_slice(text).map_err(|error| corrupt_error(&error))?);
         Ok(MetadataFile { path, json })
     }
 
     /// Reads the file that the option `metadata_file` names: by a URI, an absolute path, or a path in the table's folder.
-    /// If there is none, its name is looked up in `metadata/`, where a table that was moved has it.
-    pub(super) async fn read_named(storage: &TableStorage, given: &str) -> Result<MetadataFile, LakeError> {
-        let by_name = Path::parse(format!("{}/{}", storage.log_folder(), given.rsplit('/').next().unwrap_or_default()));
-        let literal = given.contains('/').then(|| storage.path_of_option(given));
+    /// If that file does not exist, its name is looked up in `metadata/`, in case the table was moved.
+    pub(super) async fn read_named(storage: &TableStorage, location: &str) -> Result<MetadataFile, LakeError> {
+        let by_name =
+            Path::parse(format!("{}/{}", storage.log_folder(), location.rsplit('/').next().unwrap_or_default()));
+        let literal = location.contains('/').then(|| storage.path_of_option(location));
         let literal_path = literal.as_ref().and_then(|path| path.as_ref().ok()).cloned();
         for path in [literal_path, by_name.ok()].into_iter().flatten() {
             match storage.store().head(&path).await {
@@ -55,7 +56,7 @@ impl MetadataFile {
         }
         literal.transpose()?;
         Err(LakeError::NoSnapshot(format!(
-            "the metadata_file {given} does not exist: give the catalog's metadata_location, or a name in metadata/"
+            "the metadata_file {location} does not exist: give the catalog's metadata_location, or a name in metadata/"
         )))
     }
 
@@ -77,7 +78,7 @@ impl MetadataFile {
         uuids.is_some_and(|(one, other)| !one.eq_ignore_ascii_case(other))
     }
 
-    /// The names of its latest predecessors.
+    /// The file names in `metadata-log`, which lists the previous metadata files.
     pub(super) fn logged_names(&self) -> impl Iterator<Item = &str> {
         let entries = self.json["metadata-log"].as_array().into_iter().flatten();
         entries.filter_map(|entry| entry["metadata-file"].as_str()?.rsplit('/').next())
@@ -93,10 +94,10 @@ impl MetadataFile {
             Some(version) if version > FORMAT_VERSION_MAX => {
                 return Err(LakeError::Unsupported(format!("the format version {version}")));
             }
-            Some(2..) => complete(&mut json),
+            Some(2..) => add_required_fields(&mut json),
             _ => {}
         }
-        // The library borrows strings, which a `Value` does not lend.
+        // iceberg-rust deserializes borrowed strings, which `from_value` cannot provide.
         serde_json::from_str(&json.to_string()).map_err(|error| match unknown_type(&json["schemas"]) {
             Some(name) => LakeError::Unsupported(format!("the type {name}")),
             None => LakeError::Metadata { file: self.name().to_owned(), source: Box::new(error) },
@@ -104,8 +105,8 @@ impl MetadataFile {
     }
 }
 
-/// Adds what the library demands of versions 2 and 3, and a reader does not need.
-fn complete(json: &mut Value) {
+/// Adds fields that iceberg-rust requires in format versions 2 and 3, but that reading does not need.
+fn add_required_fields(json: &mut Value) {
     // PyIceberg writes default values in version 2.
     if json["schemas"].to_string().contains("\"initial-default\":") {
         json["format-version"] = json!(3);
@@ -121,7 +122,7 @@ fn complete(json: &mut Value) {
     }
 }
 
-/// The first type in these schemas that the library does not know. Its own error names none.
+/// The first type in these schemas that iceberg-rust does not support. Its own error does not name the type.
 fn unknown_type(json: &Value) -> Option<&str> {
     match json {
         Value::Array(items) => items.iter().find_map(unknown_type),

@@ -1,4 +1,4 @@
-//! Apache Iceberg, through the crate `iceberg`. There is no catalog: the user or the folder identifies the metadata file.
+//! The Iceberg reader, built on iceberg-rust. It uses no catalog: the metadata file is given, or found in the folder.
 
 mod current;
 mod deletes;
@@ -32,7 +32,7 @@ use self::storage::TableStorage;
 use crate::{AsOf, ColumnMapping, DataFile, Filter, LakeError, Snapshot, SnapshotFiles, TableFolder};
 
 /// The number of manifests or delete files that are read at the same time.
-const FILES_AT_ONCE: usize = 16;
+const READ_CONCURRENCY: usize = 16;
 
 /// One snapshot of a table.
 pub(crate) struct IcebergSnapshot {
@@ -47,23 +47,27 @@ pub(crate) struct IcebergSnapshot {
 
 impl IcebergSnapshot {
     pub(crate) async fn open(folder: TableFolder, as_of: AsOf) -> Result<IcebergSnapshot, LakeError> {
-        let named = folder.metadata_file.clone();
+        let metadata_file = folder.metadata_file.clone();
         let storage = TableStorage::new(folder)?;
-        if let Some(named) = named {
-            let file = MetadataFile::read_named(&storage, &named).await?;
-            return IcebergSnapshot::of_file(storage, &file, &as_of).await;
+        if let Some(metadata_file) = metadata_file {
+            let file = MetadataFile::read_named(&storage, &metadata_file).await?;
+            return IcebergSnapshot::from_metadata_file(storage, &file, &as_of).await;
         }
         let newest = NewestMetadata::find(&storage).await?;
-        let snapshot = IcebergSnapshot::of_file(storage, &newest.file, &as_of).await?;
+        let snapshot = IcebergSnapshot::from_metadata_file(storage, &newest.file, &as_of).await?;
         if !history::is_final(snapshot.table.metadata(), &as_of) {
             newest.check_not_relocated(&snapshot.storage, &snapshot.table).await?;
         }
         Ok(snapshot)
     }
 
-    async fn of_file(storage: TableStorage, file: &MetadataFile, as_of: &AsOf) -> Result<IcebergSnapshot, LakeError> {
+    async fn from_metadata_file(
+        storage: TableStorage,
+        file: &MetadataFile,
+        as_of: &AsOf,
+    ) -> Result<IcebergSnapshot, LakeError> {
         let metadata = file.parse()?;
-        let storage = storage.written_at(metadata.location()).with_manifest_lists(&metadata);
+        let storage = storage.with_recorded_location(metadata.location()).with_manifest_lists(&metadata);
         let (snapshot, columns) = history::select_snapshot(file, &metadata, as_of)?;
         let names = schema::stored_names(&metadata)?;
         let (fields, mapping) = schema::convert_fields(columns.as_struct(), names.as_ref())?;
@@ -95,7 +99,7 @@ impl IcebergSnapshot {
         })
     }
 
-    /// The values of the columns that partition a file as they are. Files that came from Hive tables lack them.
+    /// The values of a file's identity partition columns. Files imported from Hive tables do not store these columns.
     fn identity_partitions(&self, task: &FileScanTask) -> Result<BTreeMap<usize, ArrayRef>, LakeError> {
         let mut constants = BTreeMap::new();
         let (Some(spec), Some(values)) = (task.partition_spec(), task.partition()) else { return Ok(constants) };
@@ -121,8 +125,9 @@ impl Snapshot for IcebergSnapshot {
     async fn files(&self, filter: &Filter) -> Result<SnapshotFiles, LakeError> {
         let Some(snapshot) = &self.snapshot else { return Ok(SnapshotFiles::default()) };
         let metadata = self.table.metadata();
-        let columns = FilterColumns { metadata, queried: &self.columns, bound: &*snapshot.schema(metadata)? };
-        let mut scan = self.table.scan().snapshot_id(snapshot.snapshot_id()).with_concurrency_limit(FILES_AT_ONCE);
+        let columns =
+            FilterColumns { metadata, query_schema: &self.columns, snapshot_schema: &*snapshot.schema(metadata)? };
+        let mut scan = self.table.scan().snapshot_id(snapshot.snapshot_id()).with_concurrency_limit(READ_CONCURRENCY);
         if let Some(predicate) = columns.convert(filter) {
             scan = scan.with_filter(predicate);
         }
@@ -134,8 +139,8 @@ impl Snapshot for IcebergSnapshot {
             let partition = (task.partition_spec().map(|spec| spec.spec_id()), task.partition());
             data.push(self.data_file(task, *partitions.entry(partition).or_insert(next))?);
         }
-        deletes::apply_positions(&self.storage, &tasks, &mut data).await?;
-        Ok(SnapshotFiles { equality_deletes: deletes::group_keys(self, &tasks, &data)?, data })
+        deletes::apply_position_deletes(&self.storage, &tasks, &mut data).await?;
+        Ok(SnapshotFiles { equality_deletes: deletes::group_equality_deletes(self, &tasks, &data)?, data })
     }
 }
 

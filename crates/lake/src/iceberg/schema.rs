@@ -1,4 +1,4 @@
-//! Converts Iceberg's types and values to Arrow's. The library's own conversion is for another version of Arrow.
+//! Converts Iceberg types and values to Arrow. iceberg-rust's own conversion targets another Arrow version.
 
 use std::collections::HashMap;
 
@@ -30,7 +30,7 @@ pub(super) fn convert_fields(fields: &StructType, names: Option<&StoredNames>) -
             Some(names) => names.get(&field.id).cloned().unwrap_or_default(),
             None => vec![field.name.clone()],
         };
-        let (nesting, has_default) = match field.initial_default.as_ref().map(stored_value) {
+        let (nesting, has_default) = match field.initial_default.as_ref().map(convert_primitive_literal) {
             Some(Some(value)) => (Nesting::WithDefault(value), false),
             default => (nesting, default.is_some()),
         };
@@ -81,12 +81,12 @@ fn convert_primitive(primitive: &PrimitiveType) -> Option<DataType> {
 /// A partition value as an array of one element.
 pub(super) fn convert_literal(value: Option<&Literal>, column: &Field) -> Result<ArrayRef, LakeError> {
     let Some(value) = value else { return Ok(new_null_array(column.data_type(), 1)) };
-    let damaged = || LakeError::Damaged(format!("a partition value does not have the type of {}", column.name()));
-    stored_value(value).ok_or_else(damaged)?.to_array(column.data_type()).map_err(LakeError::read)
+    let corrupt_error = || LakeError::Damaged(format!("a partition value does not have the type of {}", column.name()));
+    convert_primitive_literal(value).ok_or_else(corrupt_error)?.to_array(column.data_type()).map_err(LakeError::read)
 }
 
 /// `None` for a nested value.
-fn stored_value(value: &Literal) -> Option<StoredValue> {
+fn convert_primitive_literal(value: &Literal) -> Option<StoredValue> {
     Some(match value.as_primitive_literal()? {
         PrimitiveLiteral::Boolean(value) => StoredValue::Boolean(value),
         PrimitiveLiteral::Int(value) => StoredValue::Int(value),

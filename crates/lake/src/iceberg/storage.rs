@@ -1,4 +1,4 @@
-//! Lets the library read through the table's store, and finds the files that metadata names by absolute URIs.
+//! An iceberg-rust `Storage` adapter over an `ObjectStore`. It also resolves the absolute URIs in metadata to paths.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::manifest_list::with_counts;
 use crate::{LakeError, LakeFormat, TableFolder};
 
-/// The files of one table. The library's traits ask for serde, but no value is ever sent.
+/// The storage of one table. iceberg-rust's traits require serde, but it is never serialized.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct TableStorage {
     #[serde(skip)]
     folder: TableFolder,
     #[serde(skip)]
     root: Path,
-    /// The location in the metadata, once that is read. It is not the folder's if the table was copied or moved.
-    written_at: Option<String>,
+    /// The table location recorded in the metadata. It differs from the folder if the table was copied or moved.
+    recorded_location: Option<String>,
     /// The URIs of the manifest lists, once the metadata is read.
     #[serde(skip)]
     manifest_lists: Arc<HashSet<String>>,
@@ -36,11 +36,11 @@ pub(super) struct TableStorage {
 impl TableStorage {
     pub(super) fn new(folder: TableFolder) -> std::result::Result<TableStorage, LakeError> {
         let root = Path::from_url_path(folder.url.path()).map_err(LakeError::read)?;
-        Ok(TableStorage { folder, root, written_at: None, manifest_lists: Arc::default() })
+        Ok(TableStorage { folder, root, recorded_location: None, manifest_lists: Arc::default() })
     }
 
-    pub(super) fn written_at(self, location: &str) -> TableStorage {
-        TableStorage { written_at: Some(location.to_owned()), ..self }
+    pub(super) fn with_recorded_location(self, location: &str) -> TableStorage {
+        TableStorage { recorded_location: Some(location.to_owned()), ..self }
     }
 
     pub(super) fn with_manifest_lists(self, metadata: &TableMetadata) -> TableStorage {
@@ -68,26 +68,26 @@ impl TableStorage {
         FileIOBuilder::new(Arc::new(self.clone())).build()
     }
 
-    /// The path in the store of a file that the user names. A relative path begins at the table's folder.
-    pub(super) fn path_of_option(&self, given: &str) -> std::result::Result<Path, LakeError> {
-        if is_relative(given) {
-            return Path::parse(format!("{}/{}", self.root, split_uri(given).1)).map_err(LakeError::read);
+    /// Resolves a user-supplied location to a path in the store. Relative paths start at the table's folder.
+    pub(super) fn path_of_option(&self, location: &str) -> std::result::Result<Path, LakeError> {
+        if is_relative(location) {
+            return Path::parse(format!("{}/{}", self.root, split_uri(location).1)).map_err(LakeError::read);
         }
-        self.path_of(given)
+        self.path_of(location)
     }
 
-    /// The path in the store of a file that the metadata names.
+    /// Resolves a URI in the metadata to a path in the store.
     pub(super) fn path_of(&self, uri: &str) -> std::result::Result<Path, LakeError> {
         let (authority, path) = split_uri(uri);
-        let table = self.written_at.as_deref().map(split_uri).filter(|(other, _)| *other == authority);
-        let within = table.and_then(|(_, table)| path.strip_prefix(table)?.strip_prefix('/'));
-        let path = match within {
-            Some(within) => Path::parse(format!("{}/{}", self.root, within.trim_start_matches('/'))),
+        let table = self.recorded_location.as_deref().map(split_uri).filter(|(other, _)| *other == authority);
+        let relative_path = table.and_then(|(_, table)| path.strip_prefix(table)?.strip_prefix('/'));
+        let path = match relative_path {
+            Some(relative_path) => Path::parse(format!("{}/{}", self.root, relative_path.trim_start_matches('/'))),
             None if is_relative(uri) => {
                 // The path begins at the writer's working directory, as the table's location does.
                 let base = table.and_then(|(_, table)| self.root.as_ref().strip_suffix(table));
-                let unknown = || LakeError::Unsupported(format!("a relative path outside the table ({uri})"));
-                Path::parse(format!("{}{path}", base.filter(|base| base.ends_with('/')).ok_or_else(unknown)?))
+                let unsupported_error = || LakeError::Unsupported(format!("a relative path outside the table ({uri})"));
+                Path::parse(format!("{}{path}", base.filter(|base| base.ends_with('/')).ok_or_else(unsupported_error)?))
             }
             None => self.folder.check_store(authority).map(|()| Path::parse(path))?,
         };
@@ -108,7 +108,7 @@ fn is_relative(uri: &str) -> bool {
     !uri.starts_with('/') && !uri.contains(":/")
 }
 
-/// The authority and the path. Iceberg's paths are not percent-encoded, so a parser of URLs would change them.
+/// Splits a URI into authority and path. Iceberg paths are not percent-encoded, so a URL parser would alter them.
 fn split_uri(uri: &str) -> (&str, &str) {
     let (authority, path) = match uri.split_once("://") {
         Some((_, rest)) => rest.split_once('/').unwrap_or((rest, "")),
@@ -119,7 +119,7 @@ fn split_uri(uri: &str) -> (&str, &str) {
 
 impl<'de> Deserialize<'de> for TableStorage {
     fn deserialize<D: Deserializer<'de>>(_: D) -> std::result::Result<TableStorage, D::Error> {
-        Err(serde::de::Error::custom("a store cannot leave its process"))
+        Err(serde::de::Error::custom("table storage is not serializable"))
     }
 }
 
@@ -130,8 +130,8 @@ impl StorageFactory for TableStorage {
     }
 }
 
-/// Planning a scan only reads whole files.
-fn refuse<T>() -> Result<T> {
+/// The error for all operations except reading a whole file, which is all that scan planning needs.
+fn unsupported<T>() -> Result<T> {
     Err(Error::new(ErrorKind::FeatureUnsupported, "this storage only reads whole files"))
 }
 
@@ -139,8 +139,8 @@ fn refuse<T>() -> Result<T> {
 #[typetag::serde]
 impl Storage for TableStorage {
     async fn read(&self, uri: &str) -> Result<Bytes> {
-        let failed = |error| Error::new(ErrorKind::DataInvalid, "metadata cannot be read").with_source(error);
-        let bytes = self.read_file(uri).await.map_err(failed)?;
+        let to_error = |error| Error::new(ErrorKind::DataInvalid, "metadata cannot be read").with_source(error);
+        let bytes = self.read_file(uri).await.map_err(to_error)?;
         Ok(if self.manifest_lists.contains(uri) { with_counts(bytes) } else { bytes })
     }
 
@@ -149,39 +149,39 @@ impl Storage for TableStorage {
     }
 
     async fn exists(&self, _: &str) -> Result<bool> {
-        refuse()
+        unsupported()
     }
 
     async fn metadata(&self, _: &str) -> Result<FileMetadata> {
-        refuse()
+        unsupported()
     }
 
     async fn reader(&self, _: &str) -> Result<Box<dyn FileRead>> {
-        refuse()
+        unsupported()
     }
 
     async fn write(&self, _: &str, _: Bytes) -> Result<()> {
-        refuse()
+        unsupported()
     }
 
     async fn writer(&self, _: &str) -> Result<Box<dyn FileWrite>> {
-        refuse()
+        unsupported()
     }
 
     async fn delete(&self, _: &str) -> Result<()> {
-        refuse()
+        unsupported()
     }
 
     async fn delete_prefix(&self, _: &str) -> Result<()> {
-        refuse()
+        unsupported()
     }
 
     async fn delete_stream(&self, _: BoxStream<'static, String>) -> Result<()> {
-        refuse()
+        unsupported()
     }
 
     fn new_output(&self, _: &str) -> Result<OutputFile> {
-        refuse()
+        unsupported()
     }
 }
 
@@ -198,7 +198,7 @@ mod tests {
             url: "s3://lake/copy/".parse().unwrap(),
             metadata_file: None,
         };
-        let storage = TableStorage::new(folder).unwrap().written_at("file:/old/t/");
+        let storage = TableStorage::new(folder).unwrap().with_recorded_location("file:/old/t/");
         let path = |uri| storage.path_of(uri).map(String::from).ok();
         assert_eq!(path("file:///old/t/data/k=a%2Fb/1.parquet").unwrap(), "copy/data/k=a%2Fb/1.parquet");
         assert_eq!(path("/old/t/1.parquet").unwrap(), "copy/1.parquet");

@@ -55,8 +55,8 @@ impl ResultGrowth {
             (ResultGrowth::Repeat, [value, count]) => {
                 let (sizes, counts) = (RowNumbers::sizes(value)?, RowNumbers::values(count)?);
                 // Empty strings and NULLs take space in a list too.
-                let least = if call.return_type().is_nested() { 8.0 } else { 0.0 };
-                sum_rows(rows, |row| sizes.at(row).max(least) * counts.at(row))
+                let min_item_bytes = if call.return_type().is_nested() { 8.0 } else { 0.0 };
+                sum_rows(rows, |row| sizes.at(row).max(min_item_bytes) * counts.at(row))
             }
             (ResultGrowth::Pad, [_, length, fill @ ..]) => {
                 // A character of the fill has up to four bytes.
@@ -75,7 +75,7 @@ impl ResultGrowth {
                 replaced_bytes(function, call, string, replacement, rows)?
             }
             (ResultGrowth::EachElement, [list, values @ ..]) => {
-                total_bytes(list, rows) + leaf_count(&as_array(list)?) * copies(list, rows) * mean(values)
+                total_bytes(list, rows) + leaf_count(&as_array(list)?) * copy_count(list, rows) * mean(values)
             }
             (ResultGrowth::Separated, [separator, values @ ..]) => {
                 total_bytes(separator, rows) * values.len() as f64 + total(values)
@@ -104,13 +104,14 @@ fn replaced_bytes(
         trial.args[2] = ColumnarValue::Scalar(ScalarValue::from(text).cast_to(&replacement.data_type())?);
         RowNumbers::sizes(&function.invoke_with_args(trial)?)
     };
-    let (before, unmatched, marked) = (RowNumbers::sizes(string)?, sizes_with("")?, sizes_with("x")?);
+    let (original, without_matches, with_marker) = (RowNumbers::sizes(string)?, sizes_with("")?, sizes_with("x")?);
     // Each reference to a group may repeat the whole match.
     let texts = cast(&as_array(replacement)?, &DataType::Utf8View)?;
     let references = texts.as_string_view().iter().flatten().map(|text| text.matches(['\\', '$']).count()).max();
     Ok(sum_rows(rows, |row| {
-        let (matches, matched_bytes) = (marked.at(row) - unmatched.at(row), before.at(row) - unmatched.at(row));
-        unmatched.at(row) + matches * sizes.at(row) + matched_bytes * references.unwrap_or_default() as f64
+        let (matches, matched_bytes) =
+            (with_marker.at(row) - without_matches.at(row), original.at(row) - without_matches.at(row));
+        without_matches.at(row) + matches * sizes.at(row) + matched_bytes * references.unwrap_or_default() as f64
     }))
 }
 
@@ -174,7 +175,7 @@ fn as_array(value: &ColumnarValue) -> Result<ArrayRef> {
     value.to_array(1)
 }
 
-fn copies(value: &ColumnarValue, rows: usize) -> f64 {
+fn copy_count(value: &ColumnarValue, rows: usize) -> f64 {
     if matches!(value, ColumnarValue::Scalar(_)) { rows as f64 } else { 1.0 }
 }
 
@@ -184,7 +185,7 @@ pub(super) fn total_bytes(value: &ColumnarValue, rows: usize) -> f64 {
         ColumnarValue::Scalar(scalar) if let Some(text) = scalar.try_as_str() => text.map_or(0, str::len) as f64,
         _ => as_array(value).map_or(0.0, |array| array_bytes(&array)),
     };
-    bytes * copies(value, rows)
+    bytes * copy_count(value, rows)
 }
 
 /// Counts shared strings once for each row, and of a slice only its own part of the buffers.

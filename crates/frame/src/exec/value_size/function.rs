@@ -50,7 +50,7 @@ impl ScalarUDFImpl for LimitedFunction {
         for constant in call.args.iter().filter(|arg| matches!(arg, ColumnarValue::Scalar(_))) {
             check_value(self.name(), constant, rows)?;
         }
-        // The function has the better error for arguments that cannot be measured.
+        // If the arguments cannot be measured, let the function report its own error.
         let bytes = self.growth.result_bytes(&self.function, &call, rows).unwrap_or_default();
         if is_too_large_to_fold(bytes as usize) {
             // The optimizer drops this error, and keeps the call.

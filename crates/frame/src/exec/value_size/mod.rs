@@ -46,12 +46,12 @@ static PROCESS_BYTES_MAX: LazyLock<usize> =
 /// The bytes of all values that the threads of this process are computing.
 static RESERVED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// The memory of a value that is being computed.
+/// Reserves memory for a value while it is computed.
 struct ValueReservation(usize);
 
 impl ValueReservation {
-    /// Reserves `bytes` for a batch of `what`; `None` if they are too few to count.
-    fn new(what: &str, bytes: usize, rows: usize) -> Result<Option<ValueReservation>> {
+    /// Reserves `bytes` for a batch of `subject`; `None` if the size is too small to track.
+    fn new(subject: &str, bytes: usize, rows: usize) -> Result<Option<ValueReservation>> {
         if bytes <= UNCHECKED_BYTES_MAX {
             return Ok(None);
         }
@@ -62,7 +62,7 @@ impl ValueReservation {
         };
         if bytes > value_max.max(MODERATE_BYTES_MAX) {
             return Err(too_large_error(
-                what,
+                subject,
                 bytes,
                 rows,
                 &format!("this {role} allows {}", human_readable_size(value_max)),
@@ -72,7 +72,7 @@ impl ValueReservation {
         let reservation = ValueReservation(bytes);
         let heap_bytes = starling_runtime::os::heap_bytes().unwrap_or_default() as usize;
         if reserved.saturating_mul(COPIES) > process_max.saturating_sub(heap_bytes) {
-            return Err(too_large_error(what, bytes, rows, &format!("this {role} has too little memory left")));
+            return Err(too_large_error(subject, bytes, rows, &format!("this {role} has too little memory left")));
         }
         Ok(Some(reservation))
     }
@@ -85,17 +85,17 @@ impl Drop for ValueReservation {
 }
 
 /// Fails if there is no memory for a copy of `value` as an array of `rows` rows.
-pub(crate) fn check_value(what: &str, value: &ColumnarValue, rows: usize) -> Result<()> {
-    ValueReservation::new(what, estimate::total_bytes(value, rows) as usize, rows).map(drop)
+pub(crate) fn check_value(subject: &str, value: &ColumnarValue, rows: usize) -> Result<()> {
+    ValueReservation::new(subject, estimate::total_bytes(value, rows) as usize, rows).map(drop)
 }
 
-fn too_large_error(what: &str, bytes: usize, rows: usize, limit: &str) -> DataFusionError {
+fn too_large_error(subject: &str, bytes: usize, rows: usize, limit: &str) -> DataFusionError {
     let size = human_readable_size(bytes);
     DataFusionError::ResourcesExhausted(match rows {
-        1 => format!("{what} needs {size} for one value, and {limit}: make the value smaller"),
+        1 => format!("{subject} needs {size} for one value, and {limit}: make the value smaller"),
         _ => format!(
-            "{what} needs {size} for {rows} rows, and {limit}: make the values smaller, or compute fewer at a time with \
-             SET datafusion.execution.batch_size"
+            "{subject} needs {size} for {rows} rows, and {limit}: make the values smaller, or compute fewer at a \
+             time with SET datafusion.execution.batch_size"
         ),
     })
 }

@@ -68,14 +68,14 @@ fn checked_concatenation(expr: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn Physical
     }
     let operands = expr.children().into_iter().map(|operand| {
         let expr = recursion::grow_stack(|| checked_concatenation(Arc::clone(operand)))?;
-        Ok(Arc::new(CheckedOperand { what: "||", expr }) as _)
+        Ok(Arc::new(CheckedOperand { subject: "||", expr }) as _)
     });
     let operands = operands.collect::<Result<_>>()?;
     expr.with_new_children(operands)
 }
 
 fn checked_constant(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
-    if may_be_large_constant(&expr) { Arc::new(CheckedOperand { what: "a constant", expr }) } else { expr }
+    if may_be_large_constant(&expr) { Arc::new(CheckedOperand { subject: "a constant", expr }) } else { expr }
 }
 
 /// True for a large literal, and for a call with literals that the client has not folded.
@@ -91,7 +91,7 @@ fn may_be_large_constant(expr: &Arc<dyn PhysicalExpr>) -> bool {
 #[derive(Debug, Eq)]
 struct CheckedOperand {
     /// The subject of the error.
-    what: &'static str,
+    subject: &'static str,
     expr: Arc<dyn PhysicalExpr>,
 }
 
@@ -128,7 +128,7 @@ impl PhysicalExpr for CheckedOperand {
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let value = self.expr.evaluate(batch)?;
-        check_value(self.what, &value, batch.num_rows())?;
+        check_value(self.subject, &value, batch.num_rows())?;
         Ok(value)
     }
 
@@ -137,8 +137,8 @@ impl PhysicalExpr for CheckedOperand {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
-        let expr = children.pop().ok_or_else(|| internal_datafusion_err!("a check without its expression"))?;
-        Ok(Arc::new(CheckedOperand { what: self.what, expr }))
+        let expr = children.pop().ok_or_else(|| internal_datafusion_err!("a size check needs one child expression"))?;
+        Ok(Arc::new(CheckedOperand { subject: self.subject, expr }))
     }
 
     /// Scans of Parquet would otherwise fold the check of a constant away, with a batch of one row.

@@ -17,32 +17,32 @@ use starling_files::stores::server::Server;
 
 /// A table with one local file, and a plan that reads it.
 struct PlannedScan {
-    folder: TempDir,
+    temp_dir: TempDir,
     context: SessionContext,
     plan: Arc<dyn ExecutionPlan>,
 }
 
 impl PlannedScan {
     async fn of(text: &str) -> PlannedScan {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("t.csv"), text).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        fs::write(temp_dir.path().join("t.csv"), text).unwrap();
         let context = session(&[]);
-        let path = folder.path().join("t.csv");
+        let path = temp_dir.path().join("t.csv");
         let frame = context.read_csv(path.to_str().unwrap(), Default::default()).await.unwrap();
         let plan = frame.create_physical_plan().await.unwrap();
-        PlannedScan { folder, context, plan }
+        PlannedScan { temp_dir, context, plan }
     }
 
     fn write(&self, text: &str) {
-        fs::write(self.folder.path().join("t.csv"), text).unwrap();
+        fs::write(self.temp_dir.path().join("t.csv"), text).unwrap();
     }
 
     fn set_time(&self, time: SystemTime) {
-        File::options().write(true).open(self.folder.path().join("t.csv")).unwrap().set_modified(time).unwrap();
+        File::options().write(true).open(self.temp_dir.path().join("t.csv")).unwrap().set_modified(time).unwrap();
     }
 
     fn time(&self) -> SystemTime {
-        fs::metadata(self.folder.path().join("t.csv")).unwrap().modified().unwrap()
+        fs::metadata(self.temp_dir.path().join("t.csv")).unwrap().modified().unwrap()
     }
 
     fn check(&self) -> Result<Checked> {
@@ -54,7 +54,7 @@ impl PlannedScan {
     }
 }
 
-fn cause(outcome: Result<impl Sized>) -> StoreError {
+fn store_error(outcome: Result<impl Sized>) -> StoreError {
     match outcome.map(drop) {
         Err(DataFusionError::External(error)) => *error.downcast::<StoreError>().unwrap(),
         other => panic!("{other:?}"),
@@ -63,49 +63,49 @@ fn cause(outcome: Result<impl Sized>) -> StoreError {
 
 #[tokio::test]
 async fn an_unchanged_file_passes_both_checks() {
-    let planned = PlannedScan::of("n\n1\n2\n").await;
-    planned.check().unwrap().again().await.unwrap();
+    let scan = PlannedScan::of("n\n1\n2\n").await;
+    scan.check().unwrap().again().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_file_that_grows_before_the_plan_runs_is_named_with_its_sizes() {
-    let planned = PlannedScan::of("n\n1\n2\n").await;
-    planned.write("n\n1\n2\n3\n");
-    let text = cause(planned.check()).to_string();
+    let scan = PlannedScan::of("n\n1\n2\n").await;
+    scan.write("n\n1\n2\n3\n");
+    let text = store_error(scan.check()).to_string();
     assert!(text.contains("/t.csv has changed on this machine") && text.contains("run the query again"), "{text}");
     assert!(text.contains("it had 6 bytes, and has 8"), "{text}");
 }
 
 #[tokio::test]
 async fn a_file_of_the_same_size_that_was_written_to_later_has_changed() {
-    let planned = PlannedScan::of("n\n1\n2\n").await;
-    let time = planned.time();
-    planned.write("n\n1\n3\n");
-    planned.set_time(time + Duration::from_millis(1_500));
-    assert!(matches!(cause(planned.check()), StoreError::Changed { .. }));
+    let scan = PlannedScan::of("n\n1\n2\n").await;
+    let time = scan.time();
+    scan.write("n\n1\n3\n");
+    scan.set_time(time + Duration::from_millis(1_500));
+    assert!(matches!(store_error(scan.check()), StoreError::Changed { .. }));
 }
 
 #[tokio::test]
 async fn a_copy_that_is_older_than_the_newest_one_is_fine_as_long_as_it_stays() {
-    let planned = PlannedScan::of("n\n1\n2\n").await;
-    let time = planned.time();
-    planned.set_time(time - Duration::from_millis(86_400_500));
-    let checked = planned.check().unwrap();
+    let scan = PlannedScan::of("n\n1\n2\n").await;
+    let time = scan.time();
+    scan.set_time(time - Duration::from_millis(86_400_500));
+    let checked = scan.check().unwrap();
     checked.again().await.unwrap();
     // The time is older than the planned one, but differs from the time at the first check.
-    planned.set_time(time - Duration::from_millis(3_500));
-    assert!(matches!(cause(checked.again().await), StoreError::Changed { .. }));
+    scan.set_time(time - Duration::from_millis(3_500));
+    assert!(matches!(store_error(checked.again().await), StoreError::Changed { .. }));
 }
 
 #[tokio::test]
 async fn a_deleted_file_is_reported_before_and_after_the_run() {
-    let planned = PlannedScan::of("n\n1\n2\n").await;
-    let checked = planned.check().unwrap();
-    fs::remove_file(planned.folder.path().join("t.csv")).unwrap();
-    for gone in [cause(checked.again().await), cause(planned.check())] {
-        let text = gone.to_string();
+    let scan = PlannedScan::of("n\n1\n2\n").await;
+    let checked = scan.check().unwrap();
+    fs::remove_file(scan.temp_dir.path().join("t.csv")).unwrap();
+    for error in [store_error(checked.again().await), store_error(scan.check())] {
+        let text = error.to_string();
         assert!(
-            matches!(gone, StoreError::Gone { .. }) && text.contains("/t.csv is no longer on this machine"),
+            matches!(error, StoreError::Gone { .. }) && text.contains("/t.csv is no longer on this machine"),
             "{text}"
         );
     }
@@ -113,13 +113,13 @@ async fn a_deleted_file_is_reported_before_and_after_the_run() {
 
 #[tokio::test]
 async fn a_file_that_is_replaced_while_the_plan_runs_has_changed_although_it_looks_alike() {
-    let planned = PlannedScan::of("n\n1\n2\n").await;
-    let (checked, time) = (planned.check().unwrap(), planned.time());
-    let other = planned.folder.path().join("other");
+    let scan = PlannedScan::of("n\n1\n2\n").await;
+    let (checked, time) = (scan.check().unwrap(), scan.time());
+    let other = scan.temp_dir.path().join("other");
     fs::write(&other, "n\n1\n9\n").unwrap();
-    fs::rename(&other, planned.folder.path().join("t.csv")).unwrap();
-    planned.set_time(time);
-    assert!(matches!(cause(checked.again().await), StoreError::Changed { .. }));
+    fs::rename(&other, scan.temp_dir.path().join("t.csv")).unwrap();
+    scan.set_time(time);
+    assert!(matches!(store_error(checked.again().await), StoreError::Changed { .. }));
 }
 
 #[tokio::test]
@@ -132,8 +132,8 @@ async fn remote_files_are_compared_after_the_plan_has_run() {
     let checked = check(&plan, &context.runtime_env()).unwrap();
     checked.again().await.unwrap();
     server.put_later("/t.csv", "n\n1\n3\n");
-    let text = cause(checked.again().await).to_string();
+    let text = store_error(checked.again().await).to_string();
     assert!(text.contains("t.csv of") && text.contains("written to or replaced"), "{text}");
     server.remove("/t.csv");
-    assert!(matches!(cause(checked.again().await), StoreError::Gone { .. }));
+    assert!(matches!(store_error(checked.again().await), StoreError::Gone { .. }));
 }

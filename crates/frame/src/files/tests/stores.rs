@@ -40,20 +40,20 @@ fn s3_environment(server: &Server) -> Vec<(&str, &str)> {
 
 /// A directory with the same table in three formats, written by DataFusion.
 async fn tables() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let context = SessionContext::new();
     for format in ["parquet", "csv", "json"] {
-        let path = folder.path().join(format!("t.{format}"));
+        let path = temp_dir.path().join(format!("t.{format}"));
         let query = format!(
             "COPY (SELECT value AS n, 'text ' || value AS s FROM generate_series(1, {ROWS})) TO '{}'",
             path.display()
         );
         context.sql(&query).await.unwrap().collect().await.unwrap();
     }
-    folder
+    temp_dir
 }
 
-/// Reads a table, and checks that no row is missing or doubled.
+/// Reads a table, and checks that no row is missing or duplicated.
 async fn check_table(context: &SessionContext, url: &str) {
     let format = url.rsplit('.').next().unwrap().trim_end_matches('/');
     let (name, options) =
@@ -74,20 +74,20 @@ pub(super) async fn numbers(context: &SessionContext, query: &str) -> Vec<i64> {
 
 #[tokio::test]
 async fn local_tables_are_read_whole() {
-    let folder = tables().await;
+    let temp_dir = tables().await;
     let context = session(&[]);
     for format in ["parquet", "csv", "json"] {
-        check_table(&context, folder.path().join(format!("t.{format}")).to_str().unwrap()).await;
+        check_table(&context, temp_dir.path().join(format!("t.{format}")).to_str().unwrap()).await;
     }
 }
 
 #[tokio::test]
 async fn tables_are_read_over_http() {
-    let folder = tables().await;
+    let temp_dir = tables().await;
     let server = Server::http();
     let context = session(&[]);
     for format in ["parquet", "csv", "json"] {
-        server.put(&format!("/some where/t.{format}"), fs::read(folder.path().join(format!("t.{format}"))).unwrap());
+        server.put(&format!("/some where/t.{format}"), fs::read(temp_dir.path().join(format!("t.{format}"))).unwrap());
         check_table(&context, &format!("{}/some%20where/t.{format}", server.url)).await;
     }
     // The file is read in ranges, and only these are requested.
@@ -97,13 +97,13 @@ async fn tables_are_read_over_http() {
 
 #[tokio::test]
 async fn tables_are_read_from_a_server_without_ranges() {
-    let folder = tables().await;
+    let temp_dir = tables().await;
     let server = Server::http();
     for is_endless in [false, true] {
         server.set_manner(Manner { is_whole: true, is_endless, tags: Tags::Weak, ..Manner::default() });
         let context = session(&[]);
         for format in ["parquet", "csv", "json"] {
-            server.put(&format!("/t.{format}"), fs::read(folder.path().join(format!("t.{format}"))).unwrap());
+            server.put(&format!("/t.{format}"), fs::read(temp_dir.path().join(format!("t.{format}"))).unwrap());
             check_table(&context, &format!("{}/t.{format}", server.url)).await;
         }
     }
@@ -120,11 +120,11 @@ async fn an_http_server_that_lists_nothing_is_explained() {
 
 #[tokio::test]
 async fn tables_are_read_from_s3_and_written_there() {
-    let folder = tables().await;
+    let temp_dir = tables().await;
     let server = Server::s3();
     let context = session(&s3_environment(&server));
     for format in ["parquet", "csv", "json"] {
-        server.put(&format!("/bucket/t.{format}"), fs::read(folder.path().join(format!("t.{format}"))).unwrap());
+        server.put(&format!("/bucket/t.{format}"), fs::read(temp_dir.path().join(format!("t.{format}"))).unwrap());
         check_table(&context, &format!("s3://bucket/t.{format}")).await;
     }
     // The server lists this directory in several pages.
@@ -160,14 +160,14 @@ async fn s3_that_is_not_set_up_says_what_to_set() {
     assert!(text.contains("set AWS_ALLOW_HTTP=true"), "{text}");
     let text = error(&without("AWS_SECRET_ACCESS_KEY")).await;
     assert!(text.contains("AWS_SECRET_ACCESS_KEY is not"), "{text}");
-    let mut wrong = without("AWS_ACCESS_KEY_ID");
-    wrong.push(("AWS_ACCESS_KEY_ID", "somebody"));
-    let text = error(&wrong).await;
+    let mut invalid = without("AWS_ACCESS_KEY_ID");
+    invalid.push(("AWS_ACCESS_KEY_ID", "somebody"));
+    let text = error(&invalid).await;
     assert!(text.contains(&server.url) && text.contains("AWS_ACCESS_KEY_ID is set"), "{text}");
     assert!(!text.contains("secret"), "{text}");
-    let mut wrong = without("AWS_ENDPOINT_URL");
-    wrong.push(("AWS_ENDPOINT_URL", "somewhere"));
-    let text = error(&wrong).await;
+    let mut invalid = without("AWS_ENDPOINT_URL");
+    invalid.push(("AWS_ENDPOINT_URL", "somewhere"));
+    let text = error(&invalid).await;
     assert!(text.contains("is not a URL"), "{text}");
 }
 
@@ -185,8 +185,8 @@ async fn urls_of_other_kinds_and_incomplete_ones_are_refused() {
 
 #[tokio::test]
 async fn an_hdfs_that_nobody_serves_is_explained() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let url = format!("hdfs://127.0.0.1:{free}/t.parquet");
+    let free_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let url = format!("hdfs://127.0.0.1:{free_port}/t.parquet");
     let error = session(&[]).read_parquet(url, Default::default()).await.unwrap_err().to_string();
     assert!(error.contains("must be reachable from every node") && error.contains("HADOOP_CONF_DIR"), "{error}");
 }
@@ -207,33 +207,33 @@ fn remote_stores_outlive_the_runtime_of_a_query() {
 
 #[tokio::test]
 async fn parts_of_local_files_are_read_in_place() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a b%.bin");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = temp_dir.path().join("a b%.bin");
     let bytes: Vec<u8> = (0..12_000_000_u32).map(|number| number as u8).collect();
     fs::write(&path, &bytes).unwrap();
     let store = LocalStore::new();
-    let at = Path::from_absolute_path(&path).unwrap();
+    let location = Path::from_absolute_path(&path).unwrap();
 
-    let meta = store.head(&at).await.unwrap();
-    let theirs = object_store::local::LocalFileSystem::new().head(&at).await.unwrap();
-    assert_eq!(meta, theirs);
-    let whole = store.get(&at).await.unwrap();
+    let meta = store.head(&location).await.unwrap();
+    let reference = object_store::local::LocalFileSystem::new().head(&location).await.unwrap();
+    assert_eq!(meta, reference);
+    let whole = store.get(&location).await.unwrap();
     assert!(matches!(whole.payload, GetResultPayload::File(..)));
-    assert_eq!(store.get_range(&at, 5..9).await.unwrap(), bytes[5..9]);
-    let ranges = store.get_ranges(&at, &[0..3, 11_999_990..12_000_000]).await.unwrap();
+    assert_eq!(store.get_range(&location, 5..9).await.unwrap(), bytes[5..9]);
+    let ranges = store.get_ranges(&location, &[0..3, 11_999_990..12_000_000]).await.unwrap();
     assert_eq!(ranges, [&bytes[..3], &bytes[11_999_990..]]);
     // The range is read in several pieces.
     let options = object_store::GetOptions { range: Some((7..11_500_000).into()), ..Default::default() };
-    let part = store.get_opts(&at, options).await.unwrap();
+    let part = store.get_opts(&location, options).await.unwrap();
     assert!(matches!(part.payload, GetResultPayload::Stream(_)));
     assert_eq!(part.bytes().await.unwrap(), bytes[7..11_500_000]);
 
-    let folder_at = Path::from_absolute_path(folder.path()).unwrap();
-    for absent in [&folder_at, &folder_at.clone().join("none"), &at.clone().join("below")] {
+    let directory = Path::from_absolute_path(temp_dir.path()).unwrap();
+    for absent in [&directory, &directory.clone().join("none"), &location.clone().join("below")] {
         for outcome in [store.head(absent).await.map(drop), store.get(absent).await.map(drop)] {
             assert!(matches!(outcome, Err(Error::NotFound { .. })), "{absent}: {outcome:?}");
         }
     }
-    let beyond = store.get_ranges(&at, &[0..1, 11_999_999..12_000_001]).await.unwrap_err().to_string();
-    assert!(beyond.contains("ends before byte 12000001: it has become shorter"), "{beyond}");
+    let error = store.get_ranges(&location, &[0..1, 11_999_999..12_000_001]).await.unwrap_err().to_string();
+    assert!(error.contains("ends before byte 12000001: it has become shorter"), "{error}");
 }

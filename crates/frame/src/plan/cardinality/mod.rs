@@ -57,9 +57,9 @@ impl ColumnEstimate {
     }
 
     fn of(statistics: &ColumnStatistics, rows: f64) -> ColumnEstimate {
-        let ends = statistics.min_value.get_value().zip(statistics.max_value.get_value());
-        let bounds = ends.and_then(|(low, high)| scalar_to_f64(low).zip(scalar_to_f64(high)));
-        let is_discrete = ends.is_some_and(|(low, _)| !low.data_type().is_floating());
+        let min_max = statistics.min_value.get_value().zip(statistics.max_value.get_value());
+        let bounds = min_max.and_then(|(low, high)| scalar_to_f64(low).zip(scalar_to_f64(high)));
+        let is_discrete = min_max.is_some_and(|(low, _)| !low.data_type().is_floating());
         let domain = bounds.filter(|_| is_discrete).map_or(rows, |(low, high)| (high - low + 1.0).clamp(1.0, rows));
         ColumnEstimate { table_rows: rows, domain, distinct: domain, bounds }
     }
@@ -68,9 +68,9 @@ impl ColumnEstimate {
     pub(crate) fn match_fraction(&self, other: &ColumnEstimate) -> f64 {
         /// A key's range may have gaps. A range that is this many times wider is assumed to contain other values too.
         const GAPS_MAX: f64 = 8.0;
-        let all = self.domain.min(other.domain);
-        let all = if other.bounds.is_some() { all.max(other.domain / GAPS_MAX) } else { all };
-        (self.distinct / all).min(1.0)
+        let domain = self.domain.min(other.domain);
+        let domain = if other.bounds.is_some() { domain.max(other.domain / GAPS_MAX) } else { domain };
+        (self.distinct / domain).min(1.0)
     }
 }
 
@@ -94,14 +94,16 @@ pub(crate) fn column_index(expr: &Arc<dyn PhysicalExpr>) -> Option<usize> {
 
 /// Maps an output column of a join to its input side and index. A mark column has no side.
 pub(crate) fn join_column_origin(join: &HashJoinExec, column: usize) -> (JoinSide, usize) {
-    let column = join.projection.as_ref().map_or(column, |kept| kept[column]);
-    let (lefts, rights) = (join.left().schema().fields().len(), join.right().schema().fields().len());
+    let column = join.projection.as_ref().map_or(column, |projected| projected[column]);
+    let (left_columns, right_columns) = (join.left().schema().fields().len(), join.right().schema().fields().len());
     match join.join_type() {
-        JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark if column < rights => (JoinSide::Right, column),
+        JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark if column < right_columns => {
+            (JoinSide::Right, column)
+        }
         JoinType::RightMark => (JoinSide::None, 0),
-        _ if column < lefts => (JoinSide::Left, column),
+        _ if column < left_columns => (JoinSide::Left, column),
         JoinType::LeftMark => (JoinSide::None, 0),
-        _ => (JoinSide::Right, column - lefts),
+        _ => (JoinSide::Right, column - left_columns),
     }
 }
 
@@ -133,8 +135,11 @@ impl PlanEstimate {
         if let Some(filter) = plan.downcast_ref::<FilterExec>() {
             let input = PlanEstimate::of(input)?;
             let rows = input.rows * selectivity::estimate_selectivity(filter.predicate(), &input.columns);
-            let kept = filter.projection().as_ref().map(|kept| kept.iter().map(|at| input.columns[*at]).collect());
-            return Some(PlanEstimate { rows, columns: kept.unwrap_or(input.columns) });
+            let projected = filter
+                .projection()
+                .as_ref()
+                .map(|projected| projected.iter().map(|index| input.columns[*index]).collect());
+            return Some(PlanEstimate { rows, columns: projected.unwrap_or(input.columns) });
         }
         if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
             let input = PlanEstimate::of(input)?;
@@ -161,24 +166,31 @@ impl PlanEstimate {
     fn of_table(plan: &Arc<dyn ExecutionPlan>) -> Option<PlanEstimate> {
         let statistics = StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new()).ok()?;
         let rows = (*statistics.num_rows.get_value()? as f64).max(1.0);
-        let mut columns: Vec<_> = statistics.column_statistics.iter().map(|of| ColumnEstimate::of(of, rows)).collect();
+        let mut columns: Vec<_> =
+            statistics.column_statistics.iter().map(|column| ColumnEstimate::of(column, rows)).collect();
         columns.resize(plan.schema().fields().len(), ColumnEstimate::unknown(rows));
         Some(PlanEstimate { rows, columns })
     }
 
     pub(crate) fn of_join(join: &HashJoinExec, left: &PlanEstimate, right: &PlanEstimate) -> PlanEstimate {
-        let keys: Vec<_> = join.on().iter().map(|(own, other)| (left.column(own), right.column(other))).collect();
-        let filtered = if join.filter().is_some() { DEFAULT_SELECTIVITY } else { 1.0 };
-        let pairs = left.rows * right.rows * join_selectivity(&keys) * filtered;
-        let (mut lefts, mut rights) = (left.columns.clone(), right.columns.clone());
-        let (mut of_left, mut of_right) = (1.0_f64, 1.0_f64);
-        for ((own, other), (left_key, right_key)) in join.on().iter().zip(&keys) {
-            (of_left, of_right) =
-                (of_left.min(right_key.match_fraction(left_key)), of_right.min(left_key.match_fraction(right_key)));
+        let keys: Vec<_> = join
+            .on()
+            .iter()
+            .map(|(left_expr, right_expr)| (left.column(left_expr), right.column(right_expr)))
+            .collect();
+        let filter_selectivity = if join.filter().is_some() { DEFAULT_SELECTIVITY } else { 1.0 };
+        let pairs = left.rows * right.rows * join_selectivity(&keys) * filter_selectivity;
+        let (mut left_columns, mut right_columns) = (left.columns.clone(), right.columns.clone());
+        let (mut left_match_fraction, mut right_match_fraction) = (1.0_f64, 1.0_f64);
+        for ((left_expr, right_expr), (left_key, right_key)) in join.on().iter().zip(&keys) {
+            (left_match_fraction, right_match_fraction) = (
+                left_match_fraction.min(right_key.match_fraction(left_key)),
+                right_match_fraction.min(left_key.match_fraction(right_key)),
+            );
             if matches!(join.join_type(), JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi) {
                 let common = (left_key.distinct * right_key.match_fraction(left_key)).clamp(1.0, right_key.distinct);
-                column_index(own).into_iter().for_each(|at| lefts[at].distinct = common);
-                column_index(other).into_iter().for_each(|at| rights[at].distinct = common);
+                column_index(left_expr).into_iter().for_each(|index| left_columns[index].distinct = common);
+                column_index(right_expr).into_iter().for_each(|index| right_columns[index].distinct = common);
             }
         }
         let rows = match join.join_type() {
@@ -186,16 +198,16 @@ impl PlanEstimate {
             JoinType::Left => pairs.max(left.rows),
             JoinType::Right => pairs.max(right.rows),
             JoinType::Full => pairs.max(left.rows).max(right.rows),
-            JoinType::LeftSemi => left.rows * of_left,
-            JoinType::RightSemi => right.rows * of_right,
-            JoinType::LeftAnti => left.rows * (1.0 - of_left).max(DEFAULT_SELECTIVITY),
-            JoinType::RightAnti => right.rows * (1.0 - of_right).max(DEFAULT_SELECTIVITY),
+            JoinType::LeftSemi => left.rows * left_match_fraction,
+            JoinType::RightSemi => right.rows * right_match_fraction,
+            JoinType::LeftAnti => left.rows * (1.0 - left_match_fraction).max(DEFAULT_SELECTIVITY),
+            JoinType::RightAnti => right.rows * (1.0 - right_match_fraction).max(DEFAULT_SELECTIVITY),
             JoinType::LeftMark => left.rows,
             JoinType::RightMark => right.rows,
         };
         let columns = (0..join.schema().fields().len()).map(|column| match join_column_origin(join, column) {
-            (JoinSide::Left, at) => lefts[at],
-            (JoinSide::Right, at) => rights[at],
+            (JoinSide::Left, index) => left_columns[index],
+            (JoinSide::Right, index) => right_columns[index],
             (JoinSide::None, _) => ColumnEstimate::unknown(2.0),
         });
         PlanEstimate { rows, columns: columns.collect() }.with_rows(rows)
@@ -204,7 +216,9 @@ impl PlanEstimate {
     /// The estimate for an expression over this plan's columns.
     pub(crate) fn column(&self, expr: &Arc<dyn PhysicalExpr>) -> ColumnEstimate {
         let uncast = expr.downcast_ref::<CastExpr>().map_or(expr, CastExpr::expr);
-        column_index(uncast).and_then(|at| self.columns.get(at).copied()).unwrap_or(ColumnEstimate::unknown(self.rows))
+        column_index(uncast)
+            .and_then(|index| self.columns.get(index).copied())
+            .unwrap_or(ColumnEstimate::unknown(self.rows))
     }
 
     fn with_rows(mut self, rows: f64) -> PlanEstimate {

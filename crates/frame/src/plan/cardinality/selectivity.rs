@@ -30,7 +30,8 @@ pub(super) fn estimate_selectivity(predicate: &Arc<dyn PhysicalExpr>, columns: &
             None => selectivity *= recursion::grow_stack(|| term_selectivity(term, columns)),
         }
     }
-    let ranges = exclusions.iter().map(|(at, (below, above))| (1.0 - below - above).max(1.0 / columns[*at].domain));
+    let ranges =
+        exclusions.iter().map(|(index, (below, above))| (1.0 - below - above).max(1.0 / columns[*index].domain));
     selectivity * ranges.product::<f64>()
 }
 
@@ -48,39 +49,39 @@ fn range_exclusion(term: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> 
 }
 
 fn term_selectivity(term: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> f64 {
-    let unless = |is_negated: bool, selectivity: f64| if is_negated { 1.0 - selectivity } else { selectivity };
-    if let Some(both) = term.downcast_ref::<BinaryExpr>() {
-        return match both.op() {
+    let negate_if = |is_negated: bool, selectivity: f64| if is_negated { 1.0 - selectivity } else { selectivity };
+    if let Some(binary) = term.downcast_ref::<BinaryExpr>() {
+        return match binary.op() {
             Operator::Or => {
-                1.0 - (1.0 - estimate_selectivity(both.left(), columns))
-                    * (1.0 - estimate_selectivity(both.right(), columns))
+                1.0 - (1.0 - estimate_selectivity(binary.left(), columns))
+                    * (1.0 - estimate_selectivity(binary.right(), columns))
             }
             Operator::Eq | Operator::NotEq => {
-                unless(*both.op() == Operator::NotEq, equality_selectivity(both.left(), columns))
+                negate_if(*binary.op() == Operator::NotEq, equality_selectivity(binary.left(), columns))
             }
             // A comparison of a computed value, such as a sum, with a threshold usually selects outliers.
-            _ if both.right().is::<Literal>() => MATCH_SELECTIVITY,
+            _ if binary.right().is::<Literal>() => MATCH_SELECTIVITY,
             _ => DEFAULT_SELECTIVITY,
         };
     }
     if let Some(list) = term.downcast_ref::<InListExpr>() {
-        return unless(
+        return negate_if(
             list.negated(),
             1.0 - (1.0 - equality_selectivity(list.expr(), columns)).powf(list.len() as f64),
         );
     }
     if let Some(like) = term.downcast_ref::<LikeExpr>() {
-        return unless(like.negated(), MATCH_SELECTIVITY);
+        return negate_if(like.negated(), MATCH_SELECTIVITY);
     }
     if let Some(not) = term.downcast_ref::<NotExpr>() {
         return 1.0 - estimate_selectivity(not.arg(), columns);
     }
-    unless(term.is::<IsNotNullExpr>(), MATCH_SELECTIVITY)
+    negate_if(term.is::<IsNotNullExpr>(), MATCH_SELECTIVITY)
 }
 
 /// The selectivity of comparing `expr` for equality with one value.
 fn equality_selectivity(expr: &Arc<dyn PhysicalExpr>, columns: &[ColumnEstimate]) -> f64 {
-    match column_index(expr).and_then(|at| columns.get(at)) {
+    match column_index(expr).and_then(|index| columns.get(index)) {
         Some(column) if column.bounds.is_some() => 1.0 / column.domain,
         Some(column) => MATCH_SELECTIVITY.max(1.0 / column.domain),
         None => MATCH_SELECTIVITY,

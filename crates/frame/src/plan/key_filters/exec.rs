@@ -57,12 +57,13 @@ impl KeySetExec {
 
 /// Collects a column's values into a set. Falls back to the match-all set if they are too many or memory is short.
 async fn collect_key_set(input: &Arc<dyn ExecutionPlan>, column: usize, context: &Arc<TaskContext>) -> Result<KeySet> {
-    let memory = MemoryConsumer::new("KeySetExec").register(context.memory_pool());
+    let reservation = MemoryConsumer::new("KeySetExec").register(context.memory_pool());
     let mut keys = Vec::new();
     for partition in 0..input.output_partitioning().partition_count() {
         let mut batches = input.execute(partition, Arc::clone(context))?;
         while let Some(batch) = batches.try_next().await? {
-            if keys.len() + batch.num_rows() > KEYS_MAX || memory.try_grow(batch.num_rows() * size_of::<i64>()).is_err()
+            if keys.len() + batch.num_rows() > KEYS_MAX
+                || reservation.try_grow(batch.num_rows() * size_of::<i64>()).is_err()
             {
                 return Ok(KeySet::full());
             }
@@ -182,10 +183,10 @@ impl ExecutionPlan for KeyFilterExec {
             let keys = KeySet::read(&keys, &context).await?;
             Result::<_>::Ok(input.map(move |batch| {
                 let (batch, _timer) = (batch?, metrics.elapsed_compute().timer());
-                let kept =
+                let filtered =
                     filter_record_batch(&batch, &BooleanArray::new(keys.contains_each(batch.column(column))?, None))?;
-                metrics.record_output(kept.num_rows());
-                Ok(kept)
+                metrics.record_output(filtered.num_rows());
+                Ok(filtered)
             }))
         });
         let batches = batches.try_flatten().try_filter(|batch| future::ready(batch.num_rows() > 0));

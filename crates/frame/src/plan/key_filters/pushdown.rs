@@ -49,12 +49,12 @@ pub(crate) fn choose_filter_keys(join: &HashJoinExec) -> Result<Vec<FilterKey>> 
         .on()
         .iter()
         .filter_map(|(left, right)| Some(FilterKey { left: column_index(left)?, right: column_index(right)? }));
-    let is_wanted = |key: &FilterKey| {
+    let is_worthwhile = |key: &FilterKey| {
         is_key_type(join.left().schema().field(key.left).data_type())
             && left.columns[key.left].match_fraction(&right.columns[key.right]) <= SELECTIVITY_MAX
             && reaches_scan(join.right(), key.right)
     };
-    Ok(keys.filter(is_wanted).collect())
+    Ok(keys.filter(is_worthwhile).collect())
 }
 
 /// Puts a key filter above each large scan from which `column` originates.
@@ -74,19 +74,19 @@ pub(crate) fn with_key_filter(
 }
 
 fn reaches_scan(plan: &Arc<dyn ExecutionPlan>, column: usize) -> bool {
-    let below = |(child, column)| recursion::grow_stack(|| reaches_scan(plan.children().swap_remove(child), column));
-    is_large_scan(plan) || pushdown_targets(plan, column).into_iter().any(below)
+    let child_reaches_scan =
+        |(child, column)| recursion::grow_stack(|| reaches_scan(plan.children().swap_remove(child), column));
+    is_large_scan(plan) || pushdown_targets(plan, column).into_iter().any(child_reaches_scan)
 }
 
 /// True for a scan of many rows, with or without a filter.
 fn is_large_scan(plan: &Arc<dyn ExecutionPlan>) -> bool {
     let scan = plan.downcast_ref::<FilterExec>().map_or(plan, FilterExec::input);
-    let is_whole = plan.fetch().is_none() && scan.fetch().is_none();
-    is_whole && scan.children().is_empty() && PlanEstimate::of(scan).is_some_and(|scan| scan.rows >= ROWS_MIN)
+    let has_no_limit = plan.fetch().is_none() && scan.fetch().is_none();
+    has_no_limit && scan.children().is_empty() && PlanEstimate::of(scan).is_some_and(|scan| scan.rows >= ROWS_MIN)
 }
 
-/// The (child, column) pairs to which a filter on an output column can be pushed: input rows with one value do not
-/// affect output rows with other values.
+/// The (child, column) pairs to which a filter on an output column can be pushed without changing the other rows.
 fn pushdown_targets(plan: &Arc<dyn ExecutionPlan>, column: usize) -> Vec<(usize, usize)> {
     if plan.fetch().is_some() {
         return Vec::new();
@@ -97,32 +97,32 @@ fn pushdown_targets(plan: &Arc<dyn ExecutionPlan>, column: usize) -> Vec<(usize,
     if plan.is::<KeyFilterExec>() {
         return vec![(1, column)];
     }
-    let below = if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+    let input_column = if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         column_index(&projection.expr()[column].expr)
     } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
-        Some(filter.projection().as_ref().map_or(column, |kept| kept[column]))
+        Some(filter.projection().as_ref().map_or(column, |projected| projected[column]))
     } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
-        let is_plain = aggregate.group_expr().is_single() && aggregate.limit_options().is_none();
-        aggregate.group_expr().expr().get(column).filter(|_| is_plain).and_then(|(key, _)| column_index(key))
+        let is_simple_grouping = aggregate.group_expr().is_single() && aggregate.limit_options().is_none();
+        aggregate.group_expr().expr().get(column).filter(|_| is_simple_grouping).and_then(|(key, _)| column_index(key))
     } else {
         (plan.is::<RepartitionExec>() || plan.is::<CoalescePartitionsExec>()).then_some(column)
     };
-    below.map(|column| (0, column)).into_iter().collect()
+    input_column.map(|column| (0, column)).into_iter().collect()
 }
 
 fn join_pushdown_targets(join: &HashJoinExec, column: usize) -> Vec<(usize, usize)> {
     use JoinType::{Inner, Left, LeftAnti, LeftSemi, Right, RightAnti, RightSemi};
     let (side, column) = join_column_origin(join, column);
-    let own = match (join.join_type(), side) {
+    let child = match (join.join_type(), side) {
         (Inner | Left | LeftSemi | LeftAnti, JoinSide::Left) => 0,
         (Inner | Right | RightSemi | RightAnti, JoinSide::Right) => 1,
         _ => return Vec::new(),
     };
-    let mut sources = vec![(own, column)];
+    let mut sources = vec![(child, column)];
     // Every output row has a match with an equal key, so the other side can be filtered too.
     if matches!(join.join_type(), Inner | LeftSemi | RightSemi) {
         let mut keys = join.on().iter().filter_map(|(left, right)| Some([column_index(left)?, column_index(right)?]));
-        sources.extend(keys.find(|key| key[own] == column).map(|key| (1 - own, key[1 - own])));
+        sources.extend(keys.find(|key| key[child] == column).map(|key| (1 - child, key[1 - child])));
     }
     sources
 }

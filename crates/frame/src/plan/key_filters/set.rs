@@ -78,11 +78,11 @@ impl KeySet {
         let values = cast(values, &DataType::Int64)?;
         let keys: &[i64] = values.as_primitive::<Int64Type>().values();
         let are_set = |(word, bits): (usize, u64)| self.words[word] & bits == bits;
-        let found = match self.is_exact {
-            true => BooleanBuffer::collect_bool(keys.len(), |at| are_set(self.exact_bit(keys[at]))),
-            false => BooleanBuffer::collect_bool(keys.len(), |at| are_set(self.bloom_bits(keys[at]))),
+        let matches = match self.is_exact {
+            true => BooleanBuffer::collect_bool(keys.len(), |row| are_set(self.exact_bit(keys[row]))),
+            false => BooleanBuffer::collect_bool(keys.len(), |row| are_set(self.bloom_bits(keys[row]))),
         };
-        Ok(values.nulls().map_or_else(|| found.clone(), |nulls| &found & nulls.inner()))
+        Ok(values.nulls().map_or_else(|| matches.clone(), |nulls| &matches & nulls.inner()))
     }
 
     /// Predicates that restrict a column of this type to the range of the keys.
@@ -112,20 +112,20 @@ impl KeySet {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let head = [self.min_key as u64, self.max_key as u64, self.is_exact.into()];
-        head.iter().chain(&self.words).map(|word| word.to_le_bytes()).collect::<Vec<_>>().into_flattened()
+        let header = [self.min_key as u64, self.max_key as u64, self.is_exact.into()];
+        header.iter().chain(&self.words).map(|word| word.to_le_bytes()).collect::<Vec<_>>().into_flattened()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<KeySet> {
-        let (head, words) = bytes.as_chunks().0.split_first_chunk().filter(|(_, words)| !words.is_empty())?;
-        let [min_key, max_key, is_exact] = head.map(i64::from_le_bytes);
+        let (header, words) = bytes.as_chunks().0.split_first_chunk().filter(|(_, words)| !words.is_empty())?;
+        let [min_key, max_key, is_exact] = header.map(i64::from_le_bytes);
         let words = words.iter().copied().map(u64::from_le_bytes).collect();
         Some(KeySet { min_key, max_key, is_exact: is_exact == 1, words })
     }
 
     /// Runs a plan whose one row is that of a [`KeySetExec`](super::KeySetExec).
     pub(crate) async fn read(plan: &Arc<dyn ExecutionPlan>, context: &Arc<TaskContext>) -> Result<KeySet> {
-        let missing = || DataFusionError::Internal("a stage lacks its set of keys".to_owned());
+        let missing = || DataFusionError::Internal("the key set of a key filter is missing".to_owned());
         let batch = plan.execute(0, Arc::clone(context))?.try_next().await?.ok_or_else(missing)?;
         as_binary_array(batch.column(0))?.iter().next().flatten().and_then(KeySet::decode).ok_or_else(missing)
     }
@@ -139,9 +139,9 @@ mod tests {
 
     use super::*;
 
-    fn found(set: &KeySet, keys: impl Into<Int64Array>) -> usize {
-        let sent = KeySet::decode(&set.encode()).unwrap();
-        sent.contains_each(&(Arc::new(keys.into()) as ArrayRef)).unwrap().count_set_bits()
+    fn count_members(set: &KeySet, keys: impl Into<Int64Array>) -> usize {
+        let decoded = KeySet::decode(&set.encode()).unwrap();
+        decoded.contains_each(&(Arc::new(keys.into()) as ArrayRef)).unwrap().count_set_bits()
     }
 
     #[test]
@@ -150,9 +150,9 @@ mod tests {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let keys: Vec<i64> = (0..500).map(|_| random.random::<i64>() >> seed & !1).collect();
             let set = KeySet::of(&keys);
-            assert_eq!(found(&set, keys.clone()), 500, "seed {seed}");
-            let others = found(&set, keys.iter().map(|key| key + 1).collect::<Vec<_>>());
-            assert!(others <= if set.is_exact { 0 } else { 15 }, "seed {seed}: {others}");
+            assert_eq!(count_members(&set, keys.clone()), 500, "seed {seed}");
+            let false_positives = count_members(&set, keys.iter().map(|key| key + 1).collect::<Vec<_>>());
+            assert!(false_positives <= if set.is_exact { 0 } else { 15 }, "seed {seed}: {false_positives}");
         }
     }
 
@@ -160,18 +160,18 @@ mod tests {
     fn values_outside_the_range_are_not_members() {
         for max_key in 60..70 {
             let set = KeySet::of(&[0, max_key]);
-            assert_eq!(found(&set, vec![i64::MIN, -1, max_key + 1, max_key + 64, i64::MAX]), 0);
+            assert_eq!(count_members(&set, vec![i64::MIN, -1, max_key + 1, max_key + 64, i64::MAX]), 0);
         }
     }
 
     #[test]
     fn extreme_integers_are_valid_keys() {
-        assert_eq!(found(&KeySet::of(&[i64::MIN, i64::MAX]), vec![i64::MIN, i64::MAX]), 2);
+        assert_eq!(count_members(&KeySet::of(&[i64::MIN, i64::MAX]), vec![i64::MIN, i64::MAX]), 2);
     }
 
     #[test]
     fn the_full_set_has_all_but_null_and_the_empty_one_nothing() {
         let values = vec![Some(-1), Some(0), None];
-        assert_eq!((found(&KeySet::full(), values.clone()), found(&KeySet::of(&[]), values)), (2, 0));
+        assert_eq!((count_members(&KeySet::full(), values.clone()), count_members(&KeySet::of(&[]), values)), (2, 0));
     }
 }

@@ -13,12 +13,12 @@ use datafusion::common::utils::memory::get_record_batch_memory_size;
 use starling_frame_common::batches::nbytes_of;
 
 /// Batches may hold this many more bytes than their rows need.
-const SPARE_BYTES: usize = 4096;
+const SLACK_BYTES: usize = 4096;
 
 /// True if the buffers of a batch are at most a quarter larger than its rows.
 pub(crate) fn is_compact(batch: &RecordBatch) -> bool {
     let needed = nbytes_of(batch) as usize;
-    get_record_batch_memory_size(batch) <= needed + needed / 4 + SPARE_BYTES
+    get_record_batch_memory_size(batch) <= needed + needed / 4 + SLACK_BYTES
 }
 
 /// Copies the batch into buffers of its own, unless it is [already compact](is_compact).
@@ -63,18 +63,18 @@ mod tests {
 
     #[test]
     fn a_slice_holds_only_its_own_rows_afterwards() {
-        let whole = large_batch();
-        let slice = whole.slice(5000, 100);
-        let own = compact_batch(slice.clone()).unwrap();
-        assert_eq!(own, slice);
-        let size = get_record_batch_memory_size(&own);
+        let batch = large_batch();
+        let slice = batch.slice(5000, 100);
+        let compacted = compact_batch(slice.clone()).unwrap();
+        assert_eq!(compacted, slice);
+        let size = get_record_batch_memory_size(&compacted);
         assert!(size < 100 * 200 && size * 20 < get_record_batch_memory_size(&slice), "{size}");
     }
 
     #[test]
     fn a_batch_with_its_own_buffers_is_not_copied() {
-        let whole = compact_batch(large_batch()).unwrap();
+        let batch = compact_batch(large_batch()).unwrap();
         let pointer = |batch: &RecordBatch| batch.column(0).to_data().buffers()[0].as_ptr();
-        assert_eq!(pointer(&compact_batch(whole.clone()).unwrap()), pointer(&whole));
+        assert_eq!(pointer(&compact_batch(batch.clone()).unwrap()), pointer(&batch));
     }
 }

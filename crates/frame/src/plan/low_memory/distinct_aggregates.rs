@@ -73,65 +73,71 @@ impl DistinctSplit {
                 None => arg.clone(),
                 Some(filter) => when((**filter).clone(), arg.clone()).end().ok()?,
             };
-            let known = split.values.iter().position(|known| *known == value);
-            let number = known.unwrap_or(split.values.len());
-            if known.is_none() {
+            let existing = split.values.iter().position(|existing| *existing == value);
+            let position = existing.unwrap_or(split.values.len());
+            if existing.is_none() {
                 split.values.push(value);
             }
-            split.functions.push(SplitFunction::Distinct { function, value: number });
+            split.functions.push(SplitFunction::Distinct { function, value: position });
         }
         let columns = split.values.len() + aggregate.group_expr.len();
         (!split.values.is_empty() && columns <= COLUMNS_MAX).then_some(split)
     }
 
     fn plan(&self, aggregate: &Aggregate) -> Result<LogicalPlan> {
-        let column = |kind: &str, number: usize| Expr::Column(Column::new_unqualified(format!("__{kind}_{number}")));
-        let name = |kind: &str, number: usize| format!("__{kind}_{number}");
-        let named = |exprs: &[Expr], kind: &str| -> Vec<Expr> {
-            exprs.iter().enumerate().map(|(number, expr)| expr.clone().unalias().alias(name(kind, number))).collect()
+        let column =
+            |kind: &str, position: usize| Expr::Column(Column::new_unqualified(format!("__{kind}_{position}")));
+        let name = |kind: &str, position: usize| format!("__{kind}_{position}");
+        let with_aliases = |exprs: &[Expr], kind: &str| -> Vec<Expr> {
+            exprs
+                .iter()
+                .enumerate()
+                .map(|(position, expr)| expr.clone().unalias().alias(name(kind, position)))
+                .collect()
         };
         let columns =
-            |count: usize, kind: &str| -> Vec<Expr> { (0..count).map(|number| column(kind, number)).collect() };
+            |count: usize, kind: &str| -> Vec<Expr> { (0..count).map(|position| column(kind, position)).collect() };
         let (groups, values) = (aggregate.group_expr.len(), self.values.len());
 
         // Alias every expression, so that names cannot collide.
-        let mut used = named(&aggregate.group_expr, "group");
-        used.extend(named(&self.values, "value"));
-        let mut whole = Vec::new();
-        for (number, function) in self.functions.iter().enumerate() {
+        let mut projection = with_aliases(&aggregate.group_expr, "group");
+        projection.extend(with_aliases(&self.values, "value"));
+        let mut plain_aggregates = Vec::new();
+        for (position, function) in self.functions.iter().enumerate() {
             let SplitFunction::AllRows(function) = function else { continue };
             let mut function = function.clone();
             for (index, arg) in function.params.args.iter_mut().enumerate() {
                 if !matches!(arg, Expr::Literal(..)) {
-                    let name = format!("__arg_{number}_{index}");
-                    used.push(std::mem::replace(arg, Expr::Column(Column::new_unqualified(&name))).alias(name));
+                    let name = format!("__arg_{position}_{index}");
+                    projection.push(std::mem::replace(arg, Expr::Column(Column::new_unqualified(&name))).alias(name));
                 }
             }
             if let Some(filter) = &mut function.params.filter {
-                let name = format!("__filter_{number}");
-                used.push(std::mem::replace(&mut **filter, Expr::Column(Column::new_unqualified(&name))).alias(name));
+                let name = format!("__filter_{position}");
+                projection
+                    .push(std::mem::replace(&mut **filter, Expr::Column(Column::new_unqualified(&name))).alias(name));
             }
-            whole.push(Expr::AggregateFunction(function).alias(name("whole", number)));
+            plain_aggregates.push(Expr::AggregateFunction(function).alias(name("whole", position)));
         }
 
         let set = |value: Option<usize>| -> Vec<Expr> {
             columns(groups, "group").into_iter().chain(value.map(|value| column("value", value))).collect()
         };
         let mut sets: Vec<Vec<Expr>> = (0..values).map(|value| set(Some(value))).collect();
-        sets.extend((!whole.is_empty()).then(|| set(None)));
+        sets.extend((!plain_aggregates.is_empty()).then(|| set(None)));
         let sets = Expr::GroupingSet(GroupingSet::GroupingSets(sets));
-        let input = LogicalPlanBuilder::from(Arc::clone(&aggregate.input)).project(used)?.build()?;
-        let grouped = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), vec![sets], whole)?);
+        let input = LogicalPlanBuilder::from(Arc::clone(&aggregate.input)).project(projection)?.build()?;
+        let grouped = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), vec![sets], plain_aggregates)?);
 
         // The id has a bit for each grouping column that a set leaves out. The last column has the lowest bit.
-        let all = (1_u64 << values) - 1;
+        let all_bits = (1_u64 << values) - 1;
         let id_type = Aggregate::grouping_id_type(groups + values, 0);
         let is_set = |value: Option<usize>| -> Result<Expr> {
-            let id = value.map_or(all, |value| all & !(1 << (values - 1 - value)));
+            let id = value.map_or(all_bits, |value| all_bits & !(1 << (values - 1 - value)));
             let id = ScalarValue::UInt64(Some(id)).cast_to(&id_type)?;
             Ok(Expr::Column(Column::new_unqualified(Aggregate::INTERNAL_GROUPING_ID)).eq(lit(id)))
         };
-        let outer = self.functions.iter().enumerate().map(|(number, function)| {
+        let outer = self.functions.iter().enumerate().map(|(position, function)| {
             let function = match function {
                 SplitFunction::Distinct { function, value } => {
                     let mut function = function.clone();
@@ -145,7 +151,7 @@ impl DistinctSplit {
                     let filter = Some(Box::new(is_set(None)?));
                     AggregateFunction::new_udf(
                         crate::semantics::corrected_aggregate(max_udaf()),
-                        vec![column("whole", number)],
+                        vec![column("whole", position)],
                         false,
                         filter,
                         Vec::new(),
@@ -153,15 +159,15 @@ impl DistinctSplit {
                     )
                 }
             };
-            Ok(Expr::AggregateFunction(function).alias(name("out", number)))
+            Ok(Expr::AggregateFunction(function).alias(name("out", position)))
         });
         let outer = outer.collect::<Result<Vec<_>>>()?;
         let outer = Aggregate::try_new(Arc::new(grouped), columns(groups, "group"), outer)?;
 
         // The output has the names and order of the original aggregate.
         let outputs = columns(groups, "group").into_iter().map(Ok).chain(self.functions.iter().enumerate().map(
-            |(number, function)| {
-                let output = column("out", number);
+            |(position, function)| {
+                let output = column("out", position);
                 match function {
                     // Without rows there is no group, and the count would be NULL. DataFusion recognizes that this form
                     // is never NULL, which the plans above rely on.

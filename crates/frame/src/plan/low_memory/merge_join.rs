@@ -39,12 +39,12 @@ fn replace_hash_joins(
     origins: &mut dyn Iterator<Item = u32>,
     is_replaced: &mut bool,
 ) -> Result<PlanSlice> {
-    let missing = || DataFusionError::Internal("a slice with too few origins".to_owned());
+    let missing = || DataFusionError::Internal("a plan slice has fewer origin indices than nodes".to_owned());
     let origin = origins.next().ok_or_else(missing)?;
     let children = plan.children().into_iter().map(|child| replace_hash_joins(child, origins, is_replaced));
     let mut children = children.collect::<Result<Vec<_>>>()?;
     let join = plan.downcast_ref::<HashJoinExec>();
-    if let Some(join) = join.filter(|join| can_be_merged(join))
+    if let Some(join) = join.filter(|join| supports_merge_join(join))
         && let (Some(right), Some(left)) = (children.pop(), children.pop())
     {
         *is_replaced = true;
@@ -52,14 +52,14 @@ fn replace_hash_joins(
     }
     let plans = children.iter().map(|child| Arc::clone(&child.plan)).collect();
     let plan = replace_children_if_necessary(Arc::clone(plan), plans)?;
-    let below = children.into_iter().flat_map(|child| child.origins);
-    Ok(PlanSlice { plan, origins: std::iter::once(origin).chain(below).collect() })
+    let child_origins = children.into_iter().flat_map(|child| child.origins);
+    Ok(PlanSlice { plan, origins: std::iter::once(origin).chain(child_origins).collect() })
 }
 
 /// `NOT IN` with NULLs needs the whole side at once, and DataFusion's merge join fails on full joins with a filter.
-fn can_be_merged(join: &HashJoinExec) -> bool {
-    let is_other = matches!(join.join_type(), JoinType::Full | JoinType::LeftMark | JoinType::RightMark);
-    !is_other && !join.null_aware && !join.on().is_empty()
+fn supports_merge_join(join: &HashJoinExec) -> bool {
+    let is_unsupported = matches!(join.join_type(), JoinType::Full | JoinType::LeftMark | JoinType::RightMark);
+    !is_unsupported && !join.null_aware && !join.on().is_empty()
 }
 
 /// Puts the left side's columns of a filter before the right side's. A merge join requires this order, but a hash join
@@ -68,10 +68,10 @@ fn put_left_columns_first(filter: &JoinFilter) -> Result<JoinFilter> {
     let columns = filter.column_indices();
     let mut order: Vec<usize> = (0..columns.len()).collect();
     order.sort_by_key(|position| columns[*position].side != JoinSide::Left);
-    let moved = |column: &Column| order.iter().position(|position| *position == column.index()).unwrap_or_default();
+    let new_index = |column: &Column| order.iter().position(|position| *position == column.index()).unwrap_or_default();
     let expression = Arc::clone(filter.expression()).transform(|expr| {
         Ok(match expr.downcast_ref::<Column>() {
-            Some(column) => Transformed::yes(Arc::new(Column::new(column.name(), moved(column))) as _),
+            Some(column) => Transformed::yes(Arc::new(Column::new(column.name(), new_index(column))) as _),
             None => Transformed::no(expr),
         })
     });

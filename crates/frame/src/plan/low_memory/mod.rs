@@ -40,7 +40,7 @@ pub(crate) struct LowMemoryConfig {
 }
 
 impl LowMemoryConfig {
-    /// The settings for a query with this plan; `None` if the plan can stay.
+    /// The settings for a query with this plan; `None` if it needs no replanning.
     pub(crate) fn of(
         plan: &Arc<dyn ExecutionPlan>,
         state: &SessionState,
@@ -53,8 +53,8 @@ impl LowMemoryConfig {
         if nbytes / partitions.max(1) as u64 <= partition_bytes {
             return None;
         }
-        let wanted = usize::try_from(nbytes.div_ceil(partition_bytes)).unwrap_or(PARTITIONS_MAX);
-        Some(LowMemoryConfig { partitions: wanted.min(PARTITIONS_MAX).max(partitions), partition_bytes })
+        let needed_partitions = usize::try_from(nbytes.div_ceil(partition_bytes)).unwrap_or(PARTITIONS_MAX);
+        Some(LowMemoryConfig { partitions: needed_partitions.min(PARTITIONS_MAX).max(partitions), partition_bytes })
     }
 
     /// The session and the logical plan for planning the query again.
@@ -71,7 +71,7 @@ impl LowMemoryConfig {
 /// The approximate number of bytes that a plan reads, as far as it is known.
 fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
     if let Some(distributed) = plan.downcast_ref::<MeshExec>() {
-        return bytes_read(distributed.whole());
+        return bytes_read(distributed.original_plan());
     }
     let children = plan.children();
     if !children.is_empty() {
@@ -86,10 +86,10 @@ fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
         let files = scan.file_groups.iter().flat_map(|group| group.iter());
         let nbytes: u64 = files.map(|file| file.effective_size()).sum();
         let columns = scan.file_schema().fields().len().max(1) as u64;
-        let read = (plan.schema().fields().len() as u64).min(columns);
+        let projected_columns = (plan.schema().fields().len() as u64).min(columns);
         let is_compressed = !matches!(scan.file_source().file_type(), "csv" | "json" | "arrow");
         let nbytes = if is_compressed { nbytes.saturating_mul(COMPRESSION_RATIO) } else { nbytes };
-        Some(nbytes / columns * read)
+        Some(nbytes / columns * projected_columns)
     });
     files.unwrap_or_else(|| match StatisticsContext::new().compute(plan.as_ref(), &StatisticsArgs::new()).as_deref() {
         Ok(Statistics { total_byte_size: Precision::Exact(nbytes) | Precision::Inexact(nbytes), .. }) => *nbytes as u64,

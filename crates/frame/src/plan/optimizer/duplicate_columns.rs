@@ -31,19 +31,19 @@ pub(super) struct WithBarriers(pub(super) Arc<dyn PhysicalOptimizerRule + Send +
 
 impl PhysicalOptimizerRule for WithBarriers {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let barred = plan.transform_up(|input| {
+        let with_barriers = plan.transform_up(|input| {
             Ok(match has_duplicate_names(&input) || has_volatile_column(&input) {
                 true => Transformed::yes(Arc::new(BarrierExec { input }) as _),
                 false => Transformed::no(input),
             })
         });
-        let open = self.0.optimize(barred.data()?, options)?.transform_up(|node| {
+        let without_barriers = self.0.optimize(with_barriers.data()?, options)?.transform_up(|node| {
             Ok(match node.downcast_ref::<BarrierExec>() {
                 Some(barrier) => Transformed::yes(Arc::clone(&barrier.input)),
                 None => Transformed::no(node),
             })
         });
-        open.data()
+        without_barriers.data()
     }
 
     fn name(&self) -> &str {
@@ -74,15 +74,16 @@ fn has_duplicate_names(plan: &Arc<dyn ExecutionPlan>) -> bool {
 /// A semi join pushes a filter on a key to the other side's column of the same name. True if that column is not the
 /// matching key.
 fn has_misnamed_key(join: &HashJoinExec) -> bool {
-    let sides = [join.left().schema(), join.right().schema()];
-    let (own, other) = match join.join_type() {
+    let schemas = [join.left().schema(), join.right().schema()];
+    let (output_side, other_side) = match join.join_type() {
         JoinType::LeftSemi => (0, 1),
         JoinType::RightSemi => (1, 0),
         _ => return false,
     };
     join.on().iter().map(|(left, right)| [column_index(left), column_index(right)]).any(|key| {
-        let same_name = key[own].and_then(|column| sides[other].index_of(sides[own].field(column).name()).ok());
-        same_name.is_some() && same_name != key[other]
+        let same_name = key[output_side]
+            .and_then(|column| schemas[other_side].index_of(schemas[output_side].field(column).name()).ok());
+        same_name.is_some() && same_name != key[other_side]
     })
 }
 

@@ -71,7 +71,7 @@ impl JoinGraph {
                         .fields()
                         .iter()
                         .enumerate()
-                        .map(|(at, of)| Arc::new(Column::new(of.name(), at)) as _)
+                        .map(|(position, field)| Arc::new(Column::new(field.name(), position)) as _)
                         .collect(),
                 )
             }
@@ -101,11 +101,11 @@ impl JoinGraph {
         if let Some(projection) =
             plan.downcast_ref::<ProjectionExec>().filter(|projection| is_trivial_projection(projection))
         {
-            let Some(below) = recursion::grow_stack(|| self.add(projection.input()))? else { return Ok(None) };
+            let Some(input_columns) = recursion::grow_stack(|| self.add(projection.input()))? else { return Ok(None) };
             return projection
                 .expr()
                 .iter()
-                .map(|kept| to_global_columns(&kept.expr, &below))
+                .map(|projected| to_global_columns(&projected.expr, &input_columns))
                 .collect::<Result<_>>()
                 .map(Some);
         }
@@ -120,16 +120,21 @@ impl JoinGraph {
         };
         let Some(left) = recursion::grow_stack(|| self.add(join.left()))? else { return Ok(None) };
         let Some(right) = recursion::grow_stack(|| self.add(join.right()))? else { return Ok(None) };
-        let column =
-            |(side, at): (JoinSide, usize)| Arc::clone(if side == JoinSide::Left { &left[at] } else { &right[at] });
-        for (own, other) in join.on() {
-            self.keys.push([to_global_columns(own, &left)?, to_global_columns(other, &right)?]);
+        let column = |(side, position): (JoinSide, usize)| {
+            Arc::clone(if side == JoinSide::Left { &left[position] } else { &right[position] })
+        };
+        for (left_key, right_key) in join.on() {
+            self.keys.push([to_global_columns(left_key, &left)?, to_global_columns(right_key, &right)?]);
         }
         if let Some(filter) = join.filter() {
-            let columns: Vec<_> = filter.column_indices().iter().map(|of| column((of.side, of.index))).collect();
+            let columns: Vec<_> = filter
+                .column_indices()
+                .iter()
+                .map(|column_index| column((column_index.side, column_index.index)))
+                .collect();
             self.filters.push(to_global_columns(filter.expression(), &columns)?);
         }
-        Ok(Some((0..plan.schema().fields().len()).map(|at| column(join_column_origin(join, at))).collect()))
+        Ok(Some((0..plan.schema().fields().len()).map(|position| column(join_column_origin(join, position))).collect()))
     }
 
     /// A reference to global column `number` at position `index`.
@@ -149,13 +154,14 @@ impl JoinGraph {
     /// The estimated row count for each set of inputs; `None` if all tables are small or statistics are missing.
     fn estimate_subsets(&self) -> Option<Vec<f64>> {
         let inputs = self.inputs.iter().map(PlanEstimate::of).collect::<Option<Vec<_>>>()?;
-        let all = PlanEstimate { rows: 1.0, columns: inputs.iter().flat_map(|input| input.columns.clone()).collect() };
-        if all.columns.iter().all(|column| column.table_rows < ROWS_MIN) {
+        let combined =
+            PlanEstimate { rows: 1.0, columns: inputs.iter().flat_map(|input| input.columns.clone()).collect() };
+        if combined.columns.iter().all(|column| column.table_rows < ROWS_MIN) {
             return None;
         }
         let mut pairs = BTreeMap::<InputSet, Vec<(ColumnEstimate, ColumnEstimate)>>::new();
         for key in &self.keys {
-            let mut ends = key.each_ref().map(|end| (self.inputs_of(end), all.column(end)));
+            let mut ends = key.each_ref().map(|end| (self.inputs_of(end), combined.column(end)));
             // A key without statistics may have few distinct values, so that a join on it alone explodes.
             if ends.iter().any(|(input, column)| !input.is_power_of_two() || column.bounds.is_none()) {
                 return None;
@@ -163,11 +169,13 @@ impl JoinGraph {
             ends.sort_by_key(|(input, _)| *input);
             pairs.entry(ends[0].0 | ends[1].0).or_default().push((ends[0].1, ends[1].1));
         }
-        let factors = inputs.iter().enumerate().map(|(at, input)| (1 << at, input.rows));
+        let factors = inputs.iter().enumerate().map(|(position, input)| (1 << position, input.rows));
         let factors = factors.chain(pairs.iter().map(|(pair, keys)| (*pair, join_selectivity(keys))));
         let factors: Vec<_> =
-            factors.chain(self.filters.iter().map(|of| (self.inputs_of(of), DEFAULT_SELECTIVITY))).collect();
-        let rows = |set: InputSet| factors.iter().filter(|(of, _)| of & !set == 0).map(|(_, by)| by).product::<f64>();
+            factors.chain(self.filters.iter().map(|term| (self.inputs_of(term), DEFAULT_SELECTIVITY))).collect();
+        let rows = |set: InputSet| {
+            factors.iter().filter(|(term, _)| term & !set == 0).map(|(_, factor)| factor).product::<f64>()
+        };
         Some((0..1 << inputs.len()).map(|set| rows(set).max(1.0)).collect())
     }
 
@@ -197,12 +205,12 @@ impl JoinGraph {
         input: impl Fn(&Plan) -> Result<Plan>,
         join: impl Fn(HashJoinExec) -> Result<Plan>,
     ) -> Result<Plan> {
-        let all = self.join_set(self.splits.len() - 1, &input, &join)?;
+        let joined = self.join_set(self.splits.len() - 1, &input, &join)?;
         let schema = self.original.schema();
         let outputs = self.outputs.iter().zip(schema.fields());
         let outputs =
-            outputs.map(|(expr, field)| Ok(ProjectionExpr::new(self.localize(expr, &all.columns)?, field.name())));
-        let plan: Plan = Arc::new(ProjectionExec::try_new(outputs.collect::<Result<Vec<_>>>()?, all.plan)?);
+            outputs.map(|(expr, field)| Ok(ProjectionExpr::new(self.localize(expr, &joined.columns)?, field.name())));
+        let plan: Plan = Arc::new(ProjectionExec::try_new(outputs.collect::<Result<Vec<_>>>()?, joined.plan)?);
         // A join merges the metadata of its sides, in which the order may matter.
         Ok(if plan.schema() == schema { plan } else { Arc::clone(&self.original) })
     }
@@ -225,26 +233,32 @@ impl JoinGraph {
                 on.push((self.localize(one, &left.columns)?, self.localize(other, &right.columns)?));
             }
         }
-        let both = [&left.columns[..], &right.columns[..]].concat();
+        let joined_columns = [&left.columns[..], &right.columns[..]].concat();
         let needed = self.needed_above(set);
-        let mut kept: Vec<usize> = (0..both.len()).filter(|at| needed.contains(&both[*at])).collect();
-        if kept.is_empty() {
-            kept.push(0);
+        let mut projected: Vec<usize> =
+            (0..joined_columns.len()).filter(|position| needed.contains(&joined_columns[*position])).collect();
+        if projected.is_empty() {
+            projected.push(0);
         }
-        let columns = kept.iter().map(|at| both[*at]).collect();
+        let columns = projected.iter().map(|position| joined_columns[*position]).collect();
         let filter = self.filter_between(part, rest, &left, &right)?;
-        let built = HashJoinExecBuilder::new(left.plan, right.plan, on, JoinType::Inner)
+        let builder = HashJoinExecBuilder::new(left.plan, right.plan, on, JoinType::Inner)
             .with_filter(filter)
-            .with_projection(Some(kept))
+            .with_projection(Some(projected))
             .with_partition_mode(PartitionMode::CollectLeft);
-        Ok(NumberedPlan { plan: join(built.build()?)?, columns })
+        Ok(NumberedPlan { plan: join(builder.build()?)?, columns })
     }
 
     /// The columns needed above the join of `set`: outputs, and columns of predicates that involve other inputs.
     fn needed_above(&self, set: InputSet) -> BTreeSet<usize> {
         let conditions = self.keys.iter().map(|key| &key[..]).chain(self.filters.chunks(1));
-        let open = conditions.filter(|exprs| exprs.iter().any(|expr| self.inputs_of(expr) & !set != 0));
-        open.flatten().chain(&self.outputs).flat_map(collect_columns).map(|column| column.index()).collect()
+        let pending_conditions = conditions.filter(|exprs| exprs.iter().any(|expr| self.inputs_of(expr) & !set != 0));
+        pending_conditions
+            .flatten()
+            .chain(&self.outputs)
+            .flat_map(collect_columns)
+            .map(|column| column.index())
+            .collect()
     }
 
     /// The predicates that first become applicable at the join of `part` and `rest`.
@@ -256,15 +270,19 @@ impl JoinGraph {
         right: &NumberedPlan,
     ) -> Result<Option<JoinFilter>> {
         let is_applied = |inputs: InputSet, set: InputSet| inputs & !set == 0 && !set.is_power_of_two();
-        let is_due = |inputs| is_applied(inputs, part | rest) && !is_applied(inputs, part) && !is_applied(inputs, rest);
-        let due = self.filters.iter().filter(|filter| is_due(self.inputs_of(filter)));
-        let Some(filter) = conjunction_opt(due.cloned()) else { return Ok(None) };
-        let named: BTreeSet<usize> = collect_columns(&filter).iter().map(Column::index).collect();
+        let becomes_applicable =
+            |inputs| is_applied(inputs, part | rest) && !is_applied(inputs, part) && !is_applied(inputs, rest);
+        let applicable = self.filters.iter().filter(|filter| becomes_applicable(self.inputs_of(filter)));
+        let Some(filter) = conjunction_opt(applicable.cloned()) else { return Ok(None) };
+        let referenced: BTreeSet<usize> = collect_columns(&filter).iter().map(Column::index).collect();
         let positions = |side: &NumberedPlan| -> Vec<usize> {
-            (0..side.columns.len()).filter(|at| named.contains(&side.columns[*at])).collect()
+            (0..side.columns.len()).filter(|position| referenced.contains(&side.columns[*position])).collect()
         };
         let (lefts, rights) = (positions(left), positions(right));
-        let columns = lefts.iter().map(|at| left.columns[*at]).chain(rights.iter().map(|at| right.columns[*at]));
+        let columns = lefts
+            .iter()
+            .map(|position| left.columns[*position])
+            .chain(rights.iter().map(|position| right.columns[*position]));
         let columns: Vec<usize> = columns.collect();
         let schema = Schema::new(columns.iter().map(|number| Arc::clone(&self.columns[*number].0)).collect::<Vec<_>>());
         let indices = JoinFilter::build_column_indices(lefts, rights);
@@ -275,9 +293,12 @@ impl JoinGraph {
 /// The plan as an inner join, if it may be reordered.
 fn inner_join(plan: &Plan) -> Option<&HashJoinExec> {
     plan.downcast_ref::<HashJoinExec>().filter(|join| {
-        let is_plain = *join.join_type() == JoinType::Inner && join.null_equality() == NullEquality::NullEqualsNothing;
+        let is_plain_inner =
+            *join.join_type() == JoinType::Inner && join.null_equality() == NullEquality::NullEqualsNothing;
         let keys = join.on().iter().flat_map(|(left, right)| [left, right]);
-        is_plain && plan.fetch().is_none() && keys.chain(join.filter().map(JoinFilter::expression)).all(is_movable)
+        is_plain_inner
+            && plan.fetch().is_none()
+            && keys.chain(join.filter().map(JoinFilter::expression)).all(is_movable)
     })
 }
 
@@ -285,15 +306,18 @@ fn inner_join(plan: &Plan) -> Option<&HashJoinExec> {
 fn is_trivial_projection(projection: &ProjectionExec) -> bool {
     let is_cast = |expr: &Expr| expr.downcast_ref::<CastExpr>().is_some_and(|cast| cast.expr().is::<Column>());
     let mut joins = projection.input();
-    while let Some(below) = joins.downcast_ref::<ProjectionExec>() {
-        joins = below.input();
+    while let Some(inner) = joins.downcast_ref::<ProjectionExec>() {
+        joins = inner.input();
     }
-    projection.expr().iter().all(|kept| kept.expr.is::<Column>() || is_cast(&kept.expr) && inner_join(joins).is_some())
+    projection
+        .expr()
+        .iter()
+        .all(|projected| projected.expr.is::<Column>() || is_cast(&projected.expr) && inner_join(joins).is_some())
 }
 
 /// Rewrites an expression over a plan's columns to global column numbers, given those of the plan's `columns`.
 fn to_global_columns(expr: &Expr, columns: &[Expr]) -> Result<Expr> {
-    map_columns(expr, |at| Ok(Arc::clone(&columns[at])))
+    map_columns(expr, |position| Ok(Arc::clone(&columns[position])))
 }
 
 fn position_of(number: usize, columns: &[usize]) -> Result<usize> {
@@ -305,7 +329,7 @@ fn position_of(number: usize, columns: &[usize]) -> Result<usize> {
 fn map_columns(expr: &Expr, column: impl Fn(usize) -> Result<Expr>) -> Result<Expr> {
     let replaced = Arc::clone(expr).transform_up(|expr| {
         Ok(match column_index(&expr) {
-            Some(at) => Transformed::yes(column(at)?),
+            Some(position) => Transformed::yes(column(position)?),
             None => Transformed::no(expr),
         })
     });

@@ -46,12 +46,13 @@ impl PhysicalOptimizerRule for JoinOrder {
 }
 
 fn reorder_joins(plan: &Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-    let below = |input: &Arc<dyn ExecutionPlan>| recursion::grow_stack(|| reorder_joins(input, options));
+    let reorder_input = |input: &Arc<dyn ExecutionPlan>| recursion::grow_stack(|| reorder_joins(input, options));
     if let Some(graph) = JoinGraph::of(plan)? {
-        return graph
-            .build_joins(below, |join| choose_build_side(&join, options)?.map_or_else(|| Ok(Arc::new(join) as _), Ok));
+        return graph.build_joins(reorder_input, |join| {
+            choose_build_side(&join, options)?.map_or_else(|| Ok(Arc::new(join) as _), Ok)
+        });
     }
-    let children = plan.children().into_iter().map(below).collect::<Result<Vec<_>>>()?;
+    let children = plan.children().into_iter().map(reorder_input).collect::<Result<Vec<_>>>()?;
     if children.is_empty() {
         return Ok(Arc::clone(plan));
     }
@@ -82,19 +83,19 @@ fn choose_build_side(join: &HashJoinExec, options: &ConfigOptions) -> Result<Opt
 /// Broadcasts the build side if it is small, and if a hash table in every task costs less than shuffling both sides.
 fn choose_partition_mode(
     build: &Arc<dyn ExecutionPlan>,
-    built: f64,
-    probed: f64,
-    joined: f64,
+    build_rows: f64,
+    probe_rows: f64,
+    output_rows: f64,
     options: &ConfigOptions,
 ) -> PartitionMode {
     let (optimizer, tasks) = (&options.optimizer, options.execution.target_partitions);
     let schema = build.schema();
     let width: usize =
         schema.fields().iter().map(|field| field.data_type().primitive_width().unwrap_or(VARIABLE_WIDTH_BYTES)).sum();
-    let is_small = built < optimizer.hash_join_single_partition_threshold_rows as f64
-        && built * (width as f64) < optimizer.hash_join_single_partition_threshold as f64;
-    let exchanged = built + joined.clamp(probed * PROBE_FRACTION_MIN, probed);
-    let is_cheaper = built <= CHEAP_BUILD_ROWS || built * (tasks as f64 - 1.0) <= 2.0 * exchanged;
-    let is_collected = is_small && is_cheaper || tasks == 1 || !optimizer.repartition_joins;
-    if is_collected { PartitionMode::CollectLeft } else { PartitionMode::Partitioned }
+    let is_small = build_rows < optimizer.hash_join_single_partition_threshold_rows as f64
+        && build_rows * (width as f64) < optimizer.hash_join_single_partition_threshold as f64;
+    let shuffled_rows = build_rows + output_rows.clamp(probe_rows * PROBE_FRACTION_MIN, probe_rows);
+    let is_cheaper = build_rows <= CHEAP_BUILD_ROWS || build_rows * (tasks as f64 - 1.0) <= 2.0 * shuffled_rows;
+    let is_broadcast = is_small && is_cheaper || tasks == 1 || !optimizer.repartition_joins;
+    if is_broadcast { PartitionMode::CollectLeft } else { PartitionMode::Partitioned }
 }

@@ -68,16 +68,16 @@ impl QueryPlanner for MeshPlanner {
         logical: &LogicalPlan,
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let levels = recursion::plan_depth(logical)?;
+        let depth = recursion::plan_depth(logical)?;
         let plan = match existing::check_target(logical, session).await? {
-            Some((copy, old)) => existing::with_replacement(
-                recursion::with_statement_stack(levels, plan_within_memory(&copy, session)).await?,
-                old,
+            Some((copy, replaced)) => existing::with_replacement(
+                recursion::with_statement_stack(depth, plan_within_memory(&copy, session)).await?,
+                replaced,
             )?,
             None => {
                 let explained = existing::strip_option_from_explain(logical)?;
                 recursion::with_statement_stack(
-                    levels,
+                    depth,
                     plan_within_memory(explained.as_ref().unwrap_or(logical), session),
                 )
                 .await?
@@ -264,8 +264,10 @@ fn runs_in_client(plan: &Arc<dyn ExecutionPlan>) -> bool {
     if plan.is::<SortPreservingMergeExec>() || plan.is::<CoalescePartitionsExec>() {
         return plan.children().iter().any(|child| child.output_partitioning().partition_count() > 1);
     }
-    let is_thin = plan.is::<GlobalLimitExec>() || plan.is::<ProjectionExec>();
-    is_thin && plan.output_partitioning().partition_count() == 1 && plan.children().into_iter().all(runs_in_client)
+    let is_limit_or_projection = plan.is::<GlobalLimitExec>() || plan.is::<ProjectionExec>();
+    is_limit_or_projection
+        && plan.output_partitioning().partition_count() == 1
+        && plan.children().into_iter().all(runs_in_client)
 }
 
 /// True if the plan reads a table, files or a table function. Workers are not needed for constants, for the work table
@@ -283,9 +285,7 @@ fn needs_workers(plan: &Arc<dyn ExecutionPlan>) -> bool {
 fn summarize_error(error: &DataFusionError) -> String {
     const CHARS_MAX: usize = 200;
     let text = match error {
-        DataFusionError::Context(summarize_error, _) | DataFusionError::NotImplemented(summarize_error) => {
-            summarize_error.clone()
-        }
+        DataFusionError::Context(message, _) | DataFusionError::NotImplemented(message) => message.clone(),
         error => error.strip_backtrace(),
     };
     text.lines().next().unwrap_or_default().chars().take(CHARS_MAX).collect()

@@ -41,20 +41,20 @@ impl PhysicalOptimizerRule for RowFilters {
     }
 }
 
-/// `keys` are the ids of the selective dynamic filters of joins above `plan` in the same stage.
-fn with_row_filters(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Arc<dyn ExecutionPlan>> {
-    if let Some(scan) = scan_with_row_filter(plan, keys)? {
+/// `filter_ids` are the ids of the selective dynamic filters of joins above `plan` in the same stage.
+fn with_row_filters(plan: &Arc<dyn ExecutionPlan>, filter_ids: &[u64]) -> Result<Arc<dyn ExecutionPlan>> {
+    if let Some(scan) = scan_with_row_filter(plan, filter_ids)? {
         return Ok(scan);
     }
-    let keys: &[u64] = if begins_stage(plan) { &[] } else { keys };
+    let filter_ids: &[u64] = if begins_stage(plan) { &[] } else { filter_ids };
     let children: Vec<_> = match plan.downcast_ref::<HashJoinExec>() {
         Some(join) if is_filtered(join.left()) => {
             let filters = plan.dynamic_expressions_produced();
-            let own = filters.iter().filter_map(|filter| filter.expression_id());
-            let probed: Vec<u64> = keys.iter().copied().chain(own).collect();
-            vec![with_row_filters(join.left(), keys)?, with_row_filters(join.right(), &probed)?]
+            let join_ids = filters.iter().filter_map(|filter| filter.expression_id());
+            let probe_ids: Vec<u64> = filter_ids.iter().copied().chain(join_ids).collect();
+            vec![with_row_filters(join.left(), filter_ids)?, with_row_filters(join.right(), &probe_ids)?]
         }
-        _ => plan.children().into_iter().map(|child| with_row_filters(child, keys)).collect::<Result<_>>()?,
+        _ => plan.children().into_iter().map(|child| with_row_filters(child, filter_ids)).collect::<Result<_>>()?,
     };
     if children.is_empty() {
         return Ok(Arc::clone(plan));
@@ -72,15 +72,15 @@ fn is_filtered(plan: &Arc<dyn ExecutionPlan>) -> bool {
 }
 
 /// Enables row-level filtering in a scan; `None` unless the plan is a scan with one of these dynamic filters.
-fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, filter_ids: &[u64]) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let scan = plan.downcast_ref::<DataSourceExec>();
     let scan = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>());
     let Some((config, source)) = scan else { return Ok(None) };
     // Virtual columns such as row numbers do not exist yet when rows are filtered, and a limit counts unfiltered rows.
-    let is_plain = source.table_schema().virtual_columns().is_empty() && config.limit.is_none();
-    let Some(filter) = source.filter().filter(|_| is_plain) else { return Ok(None) };
+    let is_eligible = source.table_schema().virtual_columns().is_empty() && config.limit.is_none();
+    let Some(filter) = source.filter().filter(|_| is_eligible) else { return Ok(None) };
     // The filter above the scan would evaluate a volatile predicate again, and drop more rows.
-    if !contains_filter_id(&filter, keys)? || is_volatile(&filter) {
+    if !contains_filter_id(&filter, filter_ids)? || is_volatile(&filter) {
         return Ok(None);
     }
     let source = source.clone().with_pushdown_filters(true);
@@ -88,13 +88,13 @@ fn scan_with_row_filter(plan: &Arc<dyn ExecutionPlan>, keys: &[u64]) -> Result<O
     Ok(Some(DataSourceExec::from_data_source(scan)))
 }
 
-fn contains_filter_id(filter: &Arc<dyn PhysicalExpr>, keys: &[u64]) -> Result<bool> {
-    let mut has = false;
+fn contains_filter_id(filter: &Arc<dyn PhysicalExpr>, filter_ids: &[u64]) -> Result<bool> {
+    let mut is_found = false;
     filter.apply(|expr| {
-        has |= expr.expression_id().is_some_and(|id| keys.contains(&id));
-        Ok(if has { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        is_found |= expr.expression_id().is_some_and(|id| filter_ids.contains(&id));
+        Ok(if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
-    Ok(has)
+    Ok(is_found)
 }
 
 #[cfg(test)]
@@ -108,24 +108,24 @@ mod tests {
     use crate::codec::encode;
 
     const FILTERED: &str = "SELECT sum(sold.price) FROM sold JOIN item ON sold.item = item.id WHERE item.kind = 3";
-    const WHOLE: &str = "SELECT sum(sold.price) FROM sold JOIN item ON sold.item = item.id";
+    const UNFILTERED: &str = "SELECT sum(sold.price) FROM sold JOIN item ON sold.item = item.id";
 
     /// A session with a large table `sold` and a small table `item`, both in Parquet files.
     async fn session() -> (SessionContext, TempDir) {
-        let folder = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
         let tables = [
             ("sold", "SELECT value % 500 AS item, value AS price FROM range(20000)"),
             ("item", "SELECT value AS id, value % 50 AS kind FROM range(500)"),
         ];
         for (name, rows) in tables {
-            let path = folder.path().join(format!("{name}.parquet"));
+            let path = temp_dir.path().join(format!("{name}.parquet"));
             let path = path.to_str().unwrap();
-            let written = context.sql(&format!("COPY ({rows}) TO '{path}' STORED AS PARQUET")).await.unwrap();
-            written.collect().await.unwrap();
+            let copy = context.sql(&format!("COPY ({rows}) TO '{path}' STORED AS PARQUET")).await.unwrap();
+            copy.collect().await.unwrap();
             context.register_parquet(name, path, Default::default()).await.unwrap();
         }
-        (context, folder)
+        (context, temp_dir)
     }
 
     async fn plan(context: &SessionContext, query: &str) -> Arc<dyn ExecutionPlan> {
@@ -157,19 +157,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_filtered_build_side_enables_row_filtering() {
-        let (context, _folder) = session().await;
+        let (context, _temp_dir) = session().await;
         assert_eq!(filtered_files(&optimized(plan(&context, FILTERED).await)), ["sold.parquet"]);
     }
 
     #[tokio::test]
     async fn an_unfiltered_build_side_does_not_enable_row_filtering() {
-        let (context, _folder) = session().await;
-        assert!(filtered_files(&optimized(plan(&context, WHOLE).await)).is_empty());
+        let (context, _temp_dir) = session().await;
+        assert!(filtered_files(&optimized(plan(&context, UNFILTERED).await)).is_empty());
     }
 
     #[tokio::test]
     async fn a_scan_in_another_stage_gets_no_row_filtering() {
-        let (context, _folder) = session().await;
+        let (context, _temp_dir) = session().await;
         let exchanged = plan(&context, FILTERED).await.transform_up(|node| {
             if scan_of(&node).is_none_or(|scan| scan.0 != "sold.parquet") {
                 return Ok(Transformed::no(node));
@@ -181,17 +181,17 @@ mod tests {
 
     #[tokio::test]
     async fn row_filtering_survives_encoding() {
-        let (context, _folder) = session().await;
+        let (context, _temp_dir) = session().await;
         let plan = optimized(plan(&context, FILTERED).await);
-        let sent = encode(&plan).unwrap().decode(&context.task_ctx()).unwrap();
-        assert_eq!(filtered_files(&sent), ["sold.parquet"]);
+        let decoded = encode(&plan).unwrap().decode(&context.task_ctx()).unwrap();
+        assert_eq!(filtered_files(&decoded), ["sold.parquet"]);
     }
 
     #[tokio::test]
     async fn the_answer_is_the_same() {
-        let (context, _folder) = session().await;
-        let chosen = optimized(plan(&context, FILTERED).await);
-        let answer = collect(chosen, context.task_ctx()).await.unwrap();
+        let (context, _temp_dir) = session().await;
+        let with_filters = optimized(plan(&context, FILTERED).await);
+        let answer = collect(with_filters, context.task_ctx()).await.unwrap();
         assert_eq!(answer, collect(plan(&context, FILTERED).await, context.task_ctx()).await.unwrap());
     }
 }

@@ -75,9 +75,9 @@ fn is_aggregate(plan: &LogicalPlan) -> bool {
 fn push_below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result<Option<LogicalPlan>> {
     match plan {
         LogicalPlan::Projection(projection) => {
-            let passes_on =
+            let is_projected =
                 |key: &Column| projection.expr.iter().any(|expr| matches!(expr, Expr::Column(column) if column == key));
-            if !keys.iter().all(|key| passes_on(key)) {
+            if !keys.iter().all(|key| is_projected(key)) {
                 return Ok(None);
             }
             let Some(input) = push_below_joins(&projection.input, semi, keys)? else { return Ok(None) };
@@ -101,8 +101,8 @@ fn push_below_joins(plan: &LogicalPlan, semi: &Join, keys: &[&Column]) -> Result
 
 /// Applies the semi join to `plan`, as far down as possible.
 fn apply_semi_join(plan: &Arc<LogicalPlan>, semi: &Join, keys: &[&Column]) -> Result<LogicalPlan> {
-    if let Some(below) = push_below_joins(plan, semi, keys)? {
-        return Ok(below);
+    if let Some(pushed_down) = push_below_joins(plan, semi, keys)? {
+        return Ok(pushed_down);
     }
     let join = Join::try_new(
         Arc::clone(plan),

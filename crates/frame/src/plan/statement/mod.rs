@@ -56,7 +56,7 @@ pub(crate) struct QueryStage {
     /// The stages that read its outputs.
     readers: Mutex<BTreeSet<u32>>,
     /// The number of the statement's plans that read its outputs.
-    plans: AtomicUsize,
+    consumer_plans: AtomicUsize,
 }
 
 impl QueryStage {
@@ -81,7 +81,7 @@ impl QueryStage {
     fn is_same(&self, encoded: &EncodedPlan, stored: Option<&Arc<Vec<Future<Parts>>>>) -> bool {
         match (&self.stored, stored) {
             (None, None) => self.encoded.is_same(encoded),
-            (Some(own), Some(others)) => Arc::ptr_eq(own, others),
+            (Some(left), Some(right)) => Arc::ptr_eq(left, right),
             _ => false,
         }
     }
@@ -94,10 +94,10 @@ pub(crate) struct Statement {
     stages: Mutex<Vec<Arc<QueryStage>>>,
     /// The outputs that other plans of the statement have yet to read. A plan holds the lock while it submits its
     /// stages, so that concurrent plans see each other's outputs.
-    pub(crate) kept: tokio::sync::Mutex<SharedOutputs>,
+    pub(crate) shared_outputs: tokio::sync::Mutex<SharedOutputs>,
     /// Filled as stages finish, if metrics are enabled.
     pub(crate) metrics: Arc<QueryMetrics>,
-    is_measured: AtomicBool,
+    has_metrics: AtomicBool,
 }
 
 impl Statement {
@@ -113,11 +113,11 @@ impl Statement {
             // Equal encodings imply equal plans only if the encoding is lossless.
             check_round_trip(&plan, &encoded, context)?;
         }
-        let same = self.stages.lock().iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
-        if let Some(same) = same
+        let identical = self.stages.lock().iter().find(|stage| stage.is_same(&encoded, stored.as_ref())).cloned();
+        if let Some(identical) = identical
             && is_repeatable(&plan)?
         {
-            return Ok(same.number);
+            return Ok(identical.number);
         }
         let mut inputs = BTreeSet::new();
         plan.apply(|node| {
@@ -125,10 +125,10 @@ impl Statement {
             Ok(TreeNodeRecursion::Continue)
         })?;
         let tasks = task_count(&plan);
-        let (readers, plans) = (Mutex::default(), AtomicUsize::new(0));
+        let (readers, consumer_plans) = (Mutex::default(), AtomicUsize::new(0));
         let mut stages = self.stages.lock();
         let number = stages.len() as u32;
-        stages.push(Arc::new(QueryStage { number, plan, encoded, tasks, stored, inputs, readers, plans }));
+        stages.push(Arc::new(QueryStage { number, plan, encoded, tasks, stored, inputs, readers, consumer_plans }));
         Ok(number)
     }
 
@@ -145,13 +145,13 @@ impl Statement {
             }
             needed.extend(&stage.inputs);
             plan.all.push(Arc::clone(stage));
-            if read.contains(&stage.number) && stage.plans.fetch_add(1, Ordering::Relaxed) == 0 {
+            if read.contains(&stage.number) && stage.consumer_plans.fetch_add(1, Ordering::Relaxed) == 0 {
                 read.extend(&stage.inputs);
-                plan.own.insert(stage.number);
+                plan.new_stages.insert(stage.number);
             }
         }
         plan.all.reverse();
-        for stage in plan.own() {
+        for stage in plan.new_stages() {
             for input in plan.all.iter().filter(|input| stage.inputs.contains(&input.number)) {
                 input.readers.lock().insert(stage.number);
             }
@@ -161,11 +161,11 @@ impl Statement {
 
     /// Makes the tasks of all stages report metrics.
     pub(crate) fn enable_metrics(&self) {
-        self.is_measured.store(true, Ordering::Relaxed);
+        self.has_metrics.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_measured(&self) -> bool {
-        self.is_measured.load(Ordering::Relaxed)
+    pub(crate) fn has_metrics(&self) -> bool {
+        self.has_metrics.load(Ordering::Relaxed)
     }
 }
 
@@ -175,13 +175,13 @@ pub(crate) struct PlanStages {
     /// In the order of their numbers. The outputs of the last one are the plan's partitions.
     all: Vec<Arc<QueryStage>>,
     /// The numbers of the stages that no earlier plan runs.
-    own: BTreeSet<u32>,
+    new_stages: BTreeSet<u32>,
 }
 
 impl PlanStages {
     /// The stages that no earlier plan of the statement runs.
-    pub(crate) fn own(&self) -> impl Iterator<Item = &Arc<QueryStage>> {
-        self.all.iter().filter(|stage| self.own.contains(&stage.number))
+    pub(crate) fn new_stages(&self) -> impl Iterator<Item = &Arc<QueryStage>> {
+        self.all.iter().filter(|stage| self.new_stages.contains(&stage.number))
     }
 
     pub(crate) fn last(&self) -> Option<&Arc<QueryStage>> {
@@ -195,15 +195,18 @@ impl PlanStages {
 
     /// Claims the shared outputs that this plan reads. Returns them with the stages that remain to be submitted, in
     /// dependency order.
-    pub(crate) fn claim_shared_outputs(&self, kept: &mut SharedOutputs) -> (StageOutputs, Vec<&Arc<QueryStage>>) {
+    pub(crate) fn claim_shared_outputs(
+        &self,
+        shared_outputs: &mut SharedOutputs,
+    ) -> (StageOutputs, Vec<&Arc<QueryStage>>) {
         let (mut outputs, mut missing) = (StageOutputs::new(), Vec::new());
         let mut read: BTreeSet<u32> = self.last().map(|last| last.number).into_iter().collect();
         for stage in self.all.iter().rev() {
             if !read.contains(&stage.number) {
                 continue;
             }
-            if let Some(given) = kept.take(stage) {
-                outputs.insert(stage.number, given);
+            if let Some(shared) = shared_outputs.take(stage) {
+                outputs.insert(stage.number, shared);
             } else {
                 read.extend(&stage.inputs);
                 missing.push(stage);
@@ -224,11 +227,11 @@ pub(crate) struct SharedOutputs {
 }
 
 impl SharedOutputs {
-    /// Keeps the outputs of a stage that was just submitted, if other plans read them.
-    pub(crate) fn keep(&mut self, stage: &QueryStage, outputs: &[Future<Parts>]) {
-        let others = stage.plans.load(Ordering::Relaxed).saturating_sub(1);
-        if others > 0 {
-            self.stages.entry(stage.number).or_insert_with(|| (outputs.to_vec(), others));
+    /// Stores the outputs of a newly submitted stage, if other plans read them.
+    pub(crate) fn share(&mut self, stage: &QueryStage, outputs: &[Future<Parts>]) {
+        let other_consumers = stage.consumer_plans.load(Ordering::Relaxed).saturating_sub(1);
+        if other_consumers > 0 {
+            self.stages.entry(stage.number).or_insert_with(|| (outputs.to_vec(), other_consumers));
         }
     }
 

@@ -32,13 +32,13 @@ async fn session(cluster: &Cluster) -> Frames {
     frames
 }
 
-async fn answer(frames: &Frames, query: &str) -> Vec<RecordBatch> {
+async fn query_rows(frames: &Frames, query: &str) -> Vec<RecordBatch> {
     Box::pin(frames.sql(query).await.unwrap().collect()).await.unwrap()
 }
 
 /// The first value of a query whose answer is a number.
-fn number(answer: &[RecordBatch]) -> i64 {
-    let batch = answer.iter().find(|batch| batch.num_rows() > 0).unwrap();
+fn number(query_rows: &[RecordBatch]) -> i64 {
+    let batch = query_rows.iter().find(|batch| batch.num_rows() > 0).unwrap();
     batch.column(0).as_primitive::<Int64Type>().value(0)
 }
 
@@ -53,7 +53,7 @@ async fn scans(cluster: &Cluster) -> u64 {
 async fn a_view_is_computed_once_for_a_query_and_its_subquery() {
     let cluster = Cluster::local(1).await.unwrap();
     let frames = session(&cluster).await;
-    answer(&frames, &format!("{VIEW} SELECT k FROM v WHERE s = (SELECT max(s) FROM v)")).await;
+    query_rows(&frames, &format!("{VIEW} SELECT k FROM v WHERE s = (SELECT max(s) FROM v)")).await;
     assert_eq!(scans(&cluster).await, 2);
 }
 
@@ -61,7 +61,7 @@ async fn a_view_is_computed_once_for_a_query_and_its_subquery() {
 async fn a_view_is_computed_once_for_a_join_with_itself() {
     let cluster = Cluster::local(1).await.unwrap();
     let frames = session(&cluster).await;
-    answer(&frames, &format!("{VIEW} SELECT count(*) FROM v a JOIN v b ON a.k = b.k + 1")).await;
+    query_rows(&frames, &format!("{VIEW} SELECT count(*) FROM v a JOIN v b ON a.k = b.k + 1")).await;
     assert_eq!(scans(&cluster).await, 2);
 }
 
@@ -81,7 +81,8 @@ async fn volatile_stages_are_not_shared() {
     let frames = session(&cluster).await;
     let numbers = "(SELECT k, random() AS n FROM t)";
     let same =
-        answer(&frames, &format!("SELECT count(*) FROM {numbers} a JOIN {numbers} b ON a.k = b.k AND a.n = b.n")).await;
+        query_rows(&frames, &format!("SELECT count(*) FROM {numbers} a JOIN {numbers} b ON a.k = b.k AND a.n = b.n"))
+            .await;
     assert_eq!(number(&same), 0);
 }
 

@@ -29,27 +29,27 @@ const BLOCK_BYTES_MAX: u64 = 4 << 20;
 const BLOCK_BYTES_MIN: u64 = 1 << 10;
 
 /// The number of blocks in a file, unless they would be too large or too small.
-const BLOCKS: u64 = 256;
+const TARGET_BLOCKS: u64 = 256;
 
 /// The number of simultaneous requests to a store.
-const REQUESTS: usize = 8;
+const REQUEST_CONCURRENCY: usize = 8;
 
 /// The offsets at which a file can be split.
 #[derive(Debug, Default)]
 pub(super) struct SplitPoints {
-    /// The ends of records, in order. Empty if the file must not be cut.
+    /// The end offsets of records, ascending. Empty if the file must not be split.
     ends: Vec<u64>,
-    /// The reason why the file is not cut, if that is unexpected.
+    /// The reason why the file is not split, if that is unexpected.
     pub(super) warning: Option<String>,
 }
 
 impl SplitPoints {
     /// The byte ranges of file number `file` of the table. Its header ends at `data_start`.
-    pub(super) fn pieces(&self, file: usize, data_start: u64, len: u64) -> impl Iterator<Item = FilePart> + Clone + '_ {
+    pub(super) fn ranges(&self, file: usize, data_start: u64, len: u64) -> impl Iterator<Item = FilePart> + Clone + '_ {
         // A range that began before the end of the header would read the header as a row.
-        let cuts = self.ends.iter().copied().filter(move |end| *end >= data_start);
-        let starts = std::iter::once(0).chain(cuts.clone());
-        let ends = cuts.chain(std::iter::once(len));
+        let offsets = self.ends.iter().copied().filter(move |end| *end >= data_start);
+        let starts = std::iter::once(0).chain(offsets.clone());
+        let ends = offsets.chain(std::iter::once(len));
         starts.zip(ends).map(move |(start, end)| FilePart { file, start, end }).filter(|part| part.start < part.end)
     }
 
@@ -76,12 +76,12 @@ impl SplitPointCache {
         self.0.lock().get(key).cloned()
     }
 
-    fn put(&self, key: (FileLocation, Marks, u64), cuts: &Arc<SplitPoints>) {
+    fn put(&self, key: (FileLocation, Marks, u64), split_points: &Arc<SplitPoints>) {
         let mut cache = self.0.lock();
         if cache.len() >= CACHED_FILES_MAX {
             cache.clear();
         }
-        cache.insert(key, Arc::clone(cuts));
+        cache.insert(key, Arc::clone(split_points));
     }
 }
 
@@ -93,35 +93,37 @@ pub(super) async fn find_split_points(
     bytes_min: u64,
     reuse: bool,
 ) -> Result<Arc<SplitPoints>, CsvTableError> {
-    let len = file.place.len();
-    let block_bytes = (len / BLOCKS).clamp(bytes_min.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX / 16), BLOCK_BYTES_MAX);
+    let len = file.location.len();
+    let block_bytes =
+        (len / TARGET_BLOCKS).clamp(bytes_min.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX / 16), BLOCK_BYTES_MAX);
     if !file.compression.is_none() || !file.dialect.is_cuttable() || len <= bytes_min.max(block_bytes) {
         return Ok(Arc::default());
     }
     let marks = file.dialect.marks;
     let cache = cluster.extension(SplitPointCache::default);
-    let key = (file.place.clone(), marks, block_bytes);
-    if reuse && let Some(cuts) = cache.get(&key) {
-        return Ok(cuts);
+    let key = (file.location.clone(), marks, block_bytes);
+    if reuse && let Some(split_points) = cache.get(&key) {
+        return Ok(split_points);
     }
     let blocks_per_task = (TASK_BYTES / block_bytes).max(1);
-    let firsts = (0..len.div_ceil(block_bytes)).step_by(blocks_per_task as usize);
-    let scans = match &file.place {
+    let first_blocks = (0..len.div_ceil(block_bytes)).step_by(blocks_per_task as usize);
+    let scans = match &file.location {
         FileLocation::Local(stamp) => {
-            let tasks: Vec<_> = firsts
+            let tasks: Vec<_> = first_blocks
                 .map(|first| scan_task::task(stamp.clone(), marks, block_bytes, first, blocks_per_task))
                 .map(|scan| cluster.submit(on_file_holders(cluster, scan, stamp)))
                 .collect();
             cluster.gather(&tasks).await?.concat()
         }
         FileLocation::Remote(object) => {
-            let scans = firsts.map(|first| scan_object(context, object, marks, block_bytes, first, blocks_per_task));
-            stream::iter(scans).buffered(REQUESTS).try_concat().await?
+            let scans =
+                first_blocks.map(|first| scan_object(context, object, marks, block_bytes, first, blocks_per_task));
+            stream::iter(scans).buffered(REQUEST_CONCURRENCY).try_concat().await?
         }
     };
-    let cuts = Arc::new(SplitPoints::of(&file.place.name(), marks, block_bytes, &scans));
-    cache.put(key, &cuts);
-    Ok(cuts)
+    let split_points = Arc::new(SplitPoints::of(&file.location.name(), marks, block_bytes, &scans));
+    cache.put(key, &split_points);
+    Ok(split_points)
 }
 
 /// Scans `count` blocks of an object, beginning with block `first`.
@@ -137,9 +139,9 @@ async fn scan_object(
     let start = first * block_bytes;
     let end = (start + count * block_bytes).min(object.len);
     let mut scanner = BlocksScanner::new(marks, block_bytes, start..end);
-    let mut pieces = source::read_object(context, object, Some(start..end)).await.map_err(to_error)?;
-    while let Some(piece) = pieces.try_next().await.map_err(to_error)? {
-        scanner.update(&piece);
+    let mut chunks = source::read_object(context, object, Some(start..end)).await.map_err(to_error)?;
+    while let Some(chunk) = chunks.try_next().await.map_err(to_error)? {
+        scanner.update(&chunk);
     }
     let changed = || CsvError::Changed { path: format!("{}{}", object.store, object.path) }.into();
     scanner.finish().ok_or_else(changed)

@@ -77,46 +77,46 @@ pub(crate) trait TextColumn: Send {
 /// Values of the type cannot be read from text.
 pub(crate) fn new_text_column(data_type: &DataType, rows: usize) -> Result<Box<dyn TextColumn>, ArrowError> {
     use DataType as T;
-    fn parsed<P: ArrowPrimitiveType + Parser>(data_type: &DataType, rows: usize) -> Box<dyn TextColumn> {
-        primitive::<P>(data_type, rows, |text| P::parse(std::str::from_utf8(text).ok()?))
+    fn parsed_column<P: ArrowPrimitiveType + Parser>(data_type: &DataType, rows: usize) -> Box<dyn TextColumn> {
+        primitive_column::<P>(data_type, rows, |text| P::parse(std::str::from_utf8(text).ok()?))
     }
     Ok(match data_type {
         T::Null => Box::new(NullColumn { rows: 0 }),
         T::Boolean => {
             Box::new(BooleanColumn { values: BooleanBufferBuilder::new(rows), nulls: NullBufferBuilder::new(rows) })
         }
-        T::Int8 => parsed::<Int8Type>(data_type, rows),
-        T::Int16 => parsed::<Int16Type>(data_type, rows),
-        T::Int32 => parsed::<Int32Type>(data_type, rows),
-        T::Int64 => primitive::<Int64Type>(data_type, rows, |text| {
-            short_integer(text).or_else(|| Int64Type::parse(std::str::from_utf8(text).ok()?))
+        T::Int8 => parsed_column::<Int8Type>(data_type, rows),
+        T::Int16 => parsed_column::<Int16Type>(data_type, rows),
+        T::Int32 => parsed_column::<Int32Type>(data_type, rows),
+        T::Int64 => primitive_column::<Int64Type>(data_type, rows, |text| {
+            parse_short_integer(text).or_else(|| Int64Type::parse(std::str::from_utf8(text).ok()?))
         }),
-        T::UInt8 => parsed::<UInt8Type>(data_type, rows),
-        T::UInt16 => parsed::<UInt16Type>(data_type, rows),
-        T::UInt32 => parsed::<UInt32Type>(data_type, rows),
-        T::UInt64 => parsed::<UInt64Type>(data_type, rows),
-        T::Float16 => parsed::<Float16Type>(data_type, rows),
-        T::Float32 => parsed::<Float32Type>(data_type, rows),
-        T::Float64 => parsed::<Float64Type>(data_type, rows),
-        T::Date32 => parsed::<Date32Type>(data_type, rows),
-        T::Date64 => parsed::<Date64Type>(data_type, rows),
-        T::Time32(TimeUnit::Second) => parsed::<Time32SecondType>(data_type, rows),
-        T::Time32(TimeUnit::Millisecond) => parsed::<Time32MillisecondType>(data_type, rows),
-        T::Time64(TimeUnit::Microsecond) => parsed::<Time64MicrosecondType>(data_type, rows),
-        T::Time64(TimeUnit::Nanosecond) => parsed::<Time64NanosecondType>(data_type, rows),
+        T::UInt8 => parsed_column::<UInt8Type>(data_type, rows),
+        T::UInt16 => parsed_column::<UInt16Type>(data_type, rows),
+        T::UInt32 => parsed_column::<UInt32Type>(data_type, rows),
+        T::UInt64 => parsed_column::<UInt64Type>(data_type, rows),
+        T::Float16 => parsed_column::<Float16Type>(data_type, rows),
+        T::Float32 => parsed_column::<Float32Type>(data_type, rows),
+        T::Float64 => parsed_column::<Float64Type>(data_type, rows),
+        T::Date32 => parsed_column::<Date32Type>(data_type, rows),
+        T::Date64 => parsed_column::<Date64Type>(data_type, rows),
+        T::Time32(TimeUnit::Second) => parsed_column::<Time32SecondType>(data_type, rows),
+        T::Time32(TimeUnit::Millisecond) => parsed_column::<Time32MillisecondType>(data_type, rows),
+        T::Time64(TimeUnit::Microsecond) => parsed_column::<Time64MicrosecondType>(data_type, rows),
+        T::Time64(TimeUnit::Nanosecond) => parsed_column::<Time64NanosecondType>(data_type, rows),
         T::Timestamp(unit, zone) => {
             let zone = zone.as_deref().unwrap_or("+00:00").parse::<Tz>()?;
             match unit {
-                TimeUnit::Second => timestamps::<TimestampSecondType>(data_type, rows, zone),
-                TimeUnit::Millisecond => timestamps::<TimestampMillisecondType>(data_type, rows, zone),
-                TimeUnit::Microsecond => timestamps::<TimestampMicrosecondType>(data_type, rows, zone),
-                TimeUnit::Nanosecond => timestamps::<TimestampNanosecondType>(data_type, rows, zone),
+                TimeUnit::Second => timestamp_column::<TimestampSecondType>(data_type, rows, zone),
+                TimeUnit::Millisecond => timestamp_column::<TimestampMillisecondType>(data_type, rows, zone),
+                TimeUnit::Microsecond => timestamp_column::<TimestampMicrosecondType>(data_type, rows, zone),
+                TimeUnit::Nanosecond => timestamp_column::<TimestampNanosecondType>(data_type, rows, zone),
             }
         }
-        T::Decimal32(precision, scale) => decimals::<Decimal32Type>(data_type, rows, *precision, *scale),
-        T::Decimal64(precision, scale) => decimals::<Decimal64Type>(data_type, rows, *precision, *scale),
-        T::Decimal128(precision, scale) => decimals::<Decimal128Type>(data_type, rows, *precision, *scale),
-        T::Decimal256(precision, scale) => decimals::<Decimal256Type>(data_type, rows, *precision, *scale),
+        T::Decimal32(precision, scale) => decimal_column::<Decimal32Type>(data_type, rows, *precision, *scale),
+        T::Decimal64(precision, scale) => decimal_column::<Decimal64Type>(data_type, rows, *precision, *scale),
+        T::Decimal128(precision, scale) => decimal_column::<Decimal128Type>(data_type, rows, *precision, *scale),
+        T::Decimal256(precision, scale) => decimal_column::<Decimal256Type>(data_type, rows, *precision, *scale),
         T::Utf8 => Box::new(StringColumn::new(rows, None)),
         T::LargeUtf8 | T::Utf8View => Box::new(StringColumn::new(rows, Some(data_type.clone()))),
         T::Dictionary(key, value) if key.is_dictionary_key_type() && **value == T::Utf8 => {
@@ -130,18 +130,18 @@ pub(crate) fn new_text_column(data_type: &DataType, rows: usize) -> Result<Box<d
 pub(crate) fn with_local_numbers(
     column: Box<dyn TextColumn>,
     data_type: &DataType,
-    has_commas: bool,
+    has_decimal_comma: bool,
     thousands: Option<u8>,
 ) -> Box<dyn TextColumn> {
-    if !data_type.is_numeric() || !has_commas && thousands.is_none() {
+    if !data_type.is_numeric() || !has_decimal_comma && thousands.is_none() {
         return column;
     }
-    Box::new(LocalizedNumberColumn { column, has_commas, thousands, text: Vec::new(), number: Vec::new() })
+    Box::new(LocalizedNumberColumn { column, has_decimal_comma, thousands, text: Vec::new(), number: Vec::new() })
 }
 
 struct LocalizedNumberColumn {
     column: Box<dyn TextColumn>,
-    has_commas: bool,
+    has_decimal_comma: bool,
     thousands: Option<u8>,
     text: Vec<u8>,
     number: Vec<u8>,
@@ -149,11 +149,11 @@ struct LocalizedNumberColumn {
 
 impl TextColumn for LocalizedNumberColumn {
     fn push(&mut self, text: &[u8]) -> Result<(), InvalidValue> {
-        let decimal = if self.has_commas { b',' } else { b'.' };
+        let decimal = if self.has_decimal_comma { b',' } else { b'.' };
         let has_thousands =
             self.thousands.is_some_and(|separator| without_thousands(text, separator, decimal, &mut self.text));
         let text = if has_thousands { self.text.as_slice() } else { text };
-        if !self.has_commas {
+        if !self.has_decimal_comma {
             return self.column.push(text);
         }
         if with_point(text, &mut self.number) { self.column.push(&self.number) } else { Err(InvalidValue) }
@@ -172,7 +172,7 @@ impl TextColumn for LocalizedNumberColumn {
     }
 }
 
-fn primitive<P: ArrowPrimitiveType>(
+fn primitive_column<P: ArrowPrimitiveType>(
     data_type: &DataType,
     rows: usize,
     parse: impl Fn(&[u8]) -> Option<P::Native> + Send + 'static,
@@ -186,8 +186,8 @@ fn primitive<P: ArrowPrimitiveType>(
     })
 }
 
-fn timestamps<P: ArrowTimestampType>(data_type: &DataType, rows: usize, zone: Tz) -> Box<dyn TextColumn> {
-    primitive::<P>(data_type, rows, move |text| {
+fn timestamp_column<P: ArrowTimestampType>(data_type: &DataType, rows: usize, zone: Tz) -> Box<dyn TextColumn> {
+    primitive_column::<P>(data_type, rows, move |text| {
         let time = string_to_datetime(&zone, std::str::from_utf8(text).ok()?).ok()?;
         match P::UNIT {
             TimeUnit::Second => Some(time.timestamp()),
@@ -198,26 +198,31 @@ fn timestamps<P: ArrowTimestampType>(data_type: &DataType, rows: usize, zone: Tz
     })
 }
 
-fn decimals<P: DecimalType>(data_type: &DataType, rows: usize, precision: u8, scale: i8) -> Box<dyn TextColumn> {
-    primitive::<P>(data_type, rows, move |text| {
-        let text = std::str::from_utf8(text).ok().filter(|text| has_few_digits(text, P::MAX_PRECISION.into()))?;
+fn decimal_column<P: DecimalType>(data_type: &DataType, rows: usize, precision: u8, scale: i8) -> Box<dyn TextColumn> {
+    primitive_column::<P>(data_type, rows, move |text| {
+        let text = std::str::from_utf8(text).ok().filter(|text| fits_decimal_parser(text, P::MAX_PRECISION.into()))?;
         parse_decimal::<P>(text, precision, scale).ok()
     })
 }
 
 /// False for a number whose digits or exponent would overflow in Arrow's parser, which reads `1e65536` as 1.
-fn has_few_digits(number: &str, digits_max: usize) -> bool {
+fn fits_decimal_parser(number: &str, digits_max: usize) -> bool {
     let digits = |part: &str| part.trim_start_matches(['+', '-', '0']).bytes().filter(u8::is_ascii_digit).count();
     match memchr::memchr2(b'e', b'E', number.as_bytes()) {
-        Some(at) => digits(&number[..at]) <= digits_max && digits(&number[at + 1..]) <= 4,
+        Some(exponent_start) => {
+            digits(&number[..exponent_start]) <= digits_max && digits(&number[exponent_start + 1..]) <= 4
+        }
         // Without an exponent, decimals beyond the scale are skipped.
-        None => number.len() <= digits_max || number.split('.').next().is_some_and(|whole| digits(whole) <= digits_max),
+        None => {
+            number.len() <= digits_max
+                || number.split('.').next().is_some_and(|integer_part| digits(integer_part) <= digits_max)
+        }
     }
 }
 
 /// Parses an integer of up to 18 digits, the most common case. Returns `None` for all other strings.
 #[inline]
-fn short_integer(text: &[u8]) -> Option<i64> {
+fn parse_short_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -398,7 +403,7 @@ impl TextColumn for StringColumn {
         let offsets = OffsetBuffer::new(ScalarBuffer::from(std::mem::replace(&mut self.offsets, offsets)));
         let bytes = Buffer::from_vec(bytes);
         let array = StringArray::try_new(offsets.clone(), bytes.clone(), self.nulls.finish())
-            .map_err(|_| TextColumnError::NotUtf8(broken_row(&offsets, &bytes)))?;
+            .map_err(|_| TextColumnError::NotUtf8(first_invalid_row(&offsets, &bytes)))?;
         Ok(match &self.cast_to {
             None => Arc::new(array),
             Some(data_type) => cast(&array, data_type)?,
@@ -407,12 +412,12 @@ impl TextColumn for StringColumn {
 }
 
 /// The first row whose text is not UTF-8.
-fn broken_row(offsets: &[i32], bytes: &[u8]) -> usize {
-    let is_broken = |pair: &[i32]| {
+fn first_invalid_row(offsets: &[i32], bytes: &[u8]) -> usize {
+    let is_invalid = |pair: &[i32]| {
         let text = bytes.get(pair[0] as usize..pair[1] as usize);
         text.is_none_or(|text| std::str::from_utf8(text).is_err())
     };
-    offsets.windows(2).position(is_broken).unwrap_or(0)
+    offsets.windows(2).position(is_invalid).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use super::source::{self, ScanMetrics};
 const FILE_NAME_COLUMN: &str = "__starling_input_file_name";
 
 /// The byte that follows the encoding of a strict scan.
-const STRICT_MARK: u8 = 1;
+const STRICT_FLAG: u8 = 1;
 
 /// Scans CSV files. Its partitions are lists of byte ranges that contain whole records.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl CsvScanExec {
         let mut schema = SchemaBuilder::from(self.table.schema.as_ref());
         schema.push(Field::new(FILE_NAME_COLUMN, DataType::Utf8, true));
         let files = self.table.files.iter().cloned().map(|mut file| {
-            file.partition_values.push(Some(file.place.location()));
+            file.partition_values.push(Some(file.location.store_path()));
             file
         });
         let table = TableSpec {
@@ -137,7 +137,7 @@ impl CsvScanExec {
     pub fn paths(&self, partition: usize) -> Vec<String> {
         let parts = self.partitions.get(partition).map_or(&[][..], Vec::as_slice);
         let mut paths: Vec<String> =
-            parts.iter().filter_map(|part| Some(self.table.files.get(part.file)?.place.name())).collect();
+            parts.iter().filter_map(|part| Some(self.table.files.get(part.file)?.location.name())).collect();
         paths.dedup();
         paths
     }
@@ -159,7 +159,7 @@ impl CsvScanExec {
     pub fn encode(&self) -> Result<Vec<u8>> {
         let mut schema = Vec::new();
         StreamWriter::try_new(&mut schema, &self.table.schema)?.finish()?;
-        let wire = EncodedScan {
+        let encoded = EncodedScan {
             format: self.table.format.clone(),
             schema,
             file_columns: self.table.file_columns,
@@ -168,8 +168,8 @@ impl CsvScanExec {
             projection: self.projection.clone(),
             fetch: self.fetch,
         };
-        let mut bytes = postcard::to_allocvec(&wire).map_err(|error| DataFusionError::External(Box::new(error)))?;
-        bytes.extend(wire.format.is_strict.then_some(STRICT_MARK));
+        let mut bytes = postcard::to_allocvec(&encoded).map_err(|error| DataFusionError::External(Box::new(error)))?;
+        bytes.extend(encoded.format.is_strict.then_some(STRICT_FLAG));
         Ok(bytes)
     }
 
@@ -178,28 +178,32 @@ impl CsvScanExec {
     /// # Errors
     /// The bytes do not come from [`encode`](CsvScanExec::encode).
     pub fn decode(bytes: &[u8], _context: &TaskContext) -> Result<Arc<dyn ExecutionPlan>> {
-        let (mut wire, rest) = postcard::take_from_bytes::<EncodedScan>(bytes)
+        let (mut encoded, rest) = postcard::take_from_bytes::<EncodedScan>(bytes)
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
-        wire.format.is_strict = rest == [STRICT_MARK];
-        let schema = Arc::new(try_schema_from_ipc_buffer(&wire.schema)?);
+        encoded.format.is_strict = rest == [STRICT_FLAG];
+        let schema = Arc::new(try_schema_from_ipc_buffer(&encoded.schema)?);
         let columns = schema.fields().len();
         let is_out_of_range = |number: &usize| *number >= columns;
         let has_invalid_parts =
-            wire.partitions.iter().flatten().any(|part| part.file >= wire.files.len() || part.start > part.end);
-        if wire.file_columns > columns || wire.projection.iter().flatten().any(is_out_of_range) || has_invalid_parts {
+            encoded.partitions.iter().flatten().any(|part| part.file >= encoded.files.len() || part.start > part.end);
+        if encoded.file_columns > columns
+            || encoded.projection.iter().flatten().any(is_out_of_range)
+            || has_invalid_parts
+        {
             return internal_err!("the encoding of a CSV scan is malformed");
         }
-        let table = TableSpec { format: wire.format, schema, file_columns: wire.file_columns, files: wire.files };
-        Ok(Arc::new(CsvScanExec::new(Arc::new(table), wire.partitions, wire.projection, wire.fetch)?))
+        let table =
+            TableSpec { format: encoded.format, schema, file_columns: encoded.file_columns, files: encoded.files };
+        Ok(Arc::new(CsvScanExec::new(Arc::new(table), encoded.partitions, encoded.projection, encoded.fetch)?))
     }
 }
 
 impl DisplayAs for CsvScanExec {
-    fn fmt_as(&self, t: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nbytes: u64 = (0..self.partitions.len()).map(|partition| self.nbytes(partition)).sum();
         let schema = self.properties.eq_properties.schema();
         let columns: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-        match t {
+        match format {
             DisplayFormatType::Default | DisplayFormatType::Verbose => {
                 write!(
                     f,

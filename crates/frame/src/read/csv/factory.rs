@@ -66,17 +66,20 @@ const EXTRA_OPTIONS: [&str; 8] =
     ["on_bad_row", "nulls", "null_values", "union_by_name", "encoding", "decimal", "thousands", "types"];
 
 /// Parses the options of a statement, for our reader and for DataFusion's writer.
-pub(crate) fn options(state: &dyn Session, given: &HashMap<String, String>) -> Result<(CsvReadOptions, CsvOptions)> {
-    let is_ours = |name: &str| EXTRA_OPTIONS.contains(&name.strip_prefix("format.").unwrap_or(name));
-    let (ours, datafusion_options): (HashMap<String, String>, HashMap<String, String>) =
-        given.clone().into_iter().partition(|(name, _)| is_ours(name));
+pub(crate) fn options(
+    state: &dyn Session,
+    statement_options: &HashMap<String, String>,
+) -> Result<(CsvReadOptions, CsvOptions)> {
+    let is_extra = |name: &str| EXTRA_OPTIONS.contains(&name.strip_prefix("format.").unwrap_or(name));
+    let (extra_options, datafusion_options): (HashMap<String, String>, HashMap<String, String>) =
+        statement_options.clone().into_iter().partition(|(name, _)| is_extra(name));
     let mut table_options = state.default_table_options();
     table_options.set_config_format(ConfigFileType::CSV);
     table_options.alter_with_string_hash_map(&datafusion_options)?;
     let mut options = CsvReadOptions::of(&table_options.csv, state.config_options().catalog.has_header)?;
     options.find_delimiter =
         !datafusion_options.contains_key("format.delimiter") && !datafusion_options.contains_key("delimiter");
-    for (name, value) in &ours {
+    for (name, value) in &extra_options {
         options.set(name, value)?;
     }
     let datafusion_options = CsvOptions { has_header: Some(options.has_header), ..table_options.csv };

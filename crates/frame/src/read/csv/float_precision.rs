@@ -3,7 +3,7 @@
 /// The number of digits that are enough to print any `Float64`.
 const PRINTED_DIGITS_MAX: usize = 17;
 
-/// With more decimals than this, a number is a result of arithmetic rather than an amount.
+/// A number with more decimals than this is assumed to be a computed value, not a monetary amount.
 const AMOUNT_DECIMALS_MAX: usize = 6;
 
 /// True if a `Float64` cannot keep all digits of a number, which may have a decimal point or comma.
@@ -11,14 +11,14 @@ pub(super) fn loses_digits(number: &str) -> bool {
     if number.len() <= f64::DIGITS as usize {
         return false;
     }
-    let written = significant_part(number);
-    let count = digits_of(written).count();
+    let significant = significant_part(number);
+    let count = digits_of(significant).count();
     // Printers of floats differ in the last digit, so it is not compared.
     if count <= f64::DIGITS as usize || count <= PRINTED_DIGITS_MAX && has_many_decimals(number) {
         return false;
     }
     let Ok(float) = number.replace(',', ".").parse::<f64>() else { return false };
-    let is_same = |printed: String| digits_of(significant_part(&printed)).eq(digits_of(written));
+    let is_same = |printed: String| digits_of(significant_part(&printed)).eq(digits_of(significant));
     // A float has fewer digits than this, and `format!` limits the precision.
     let precision = (count - 1).min(800);
     !is_same(format!("{float:.precision$e}")) && !is_same(format!("{float:e}"))
@@ -32,7 +32,7 @@ pub(super) fn has_many_decimals(number: &str) -> bool {
 /// The mantissa from its first to its last digit that is not zero.
 fn significant_part(number: &str) -> &str {
     let mantissa = number.split_once(['e', 'E']).map_or(number, |(mantissa, _)| mantissa);
-    mantissa.trim_matches(|letter| !matches!(letter, '1'..='9'))
+    mantissa.trim_matches(|character| !matches!(character, '1'..='9'))
 }
 
 fn digits_of(text: &str) -> impl Iterator<Item = u8> {

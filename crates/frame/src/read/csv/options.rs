@@ -19,8 +19,7 @@ pub struct CsvReadOptions {
     pub has_header: bool,
     /// The separator of fields.
     pub delimiter: u8,
-    /// If set, and `delimiter` is a comma that does not divide the files into columns, a semicolon, tab or bar is
-    /// tried.
+    /// If set, and `delimiter` is a comma that yields only one column, semicolon, tab and pipe are tried.
     pub find_delimiter: bool,
     /// The encoding of the files, such as `windows-1250`. By default it is inferred: UTF-8, UTF-16, or else
     /// Windows-1252 with a warning.
@@ -195,14 +194,17 @@ pub(super) enum Compression {
 impl Compression {
     /// The compression that a file's extension indicates.
     pub(super) fn of_name(path: &str) -> Compression {
-        let ends = [
+        let extensions = [
             (".gz", Compression::Gzip),
             (".bz2", Compression::Bzip2),
             (".xz", Compression::Xz),
             (".zst", Compression::Zstd),
         ];
         let path = path.to_ascii_lowercase();
-        ends.iter().find(|(end, _)| path.ends_with(end)).map_or(Compression::None, |(_, compression)| *compression)
+        extensions
+            .iter()
+            .find(|(extension, _)| path.ends_with(extension))
+            .map_or(Compression::None, |(_, compression)| *compression)
     }
 
     pub(super) fn of(file_type: FileCompressionType) -> Compression {

@@ -42,8 +42,8 @@ impl FileLocation {
         }
     }
 
-    /// DataFusion's name: the path in the file's store.
-    pub(super) fn location(&self) -> String {
+    /// The path in the file's object store, as DataFusion reports it.
+    pub(super) fn store_path(&self) -> String {
         match self {
             FileLocation::Local(stamp) => match Path::from_absolute_path(&stamp.path) {
                 Ok(path) => path.to_string(),
@@ -64,7 +64,8 @@ impl FileLocation {
 /// A file of a table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct TableFile {
-    pub(super) place: FileLocation,
+    #[serde(rename = "place")]
+    pub(super) location: FileLocation,
     pub(super) compression: Compression,
     /// The syntax of the file.
     pub(super) dialect: Dialect,
@@ -120,14 +121,14 @@ impl TableSpec {
             let field = self.schema.field(number);
             if let Some(partition) = number.checked_sub(self.file_columns) {
                 let value = file.partition_values.get(partition).cloned().flatten();
-                return partition_value(&file.place, field.name(), field.data_type(), value)
+                return partition_value(&file.location, field.name(), field.data_type(), value)
                     .map(ColumnOrigin::Constant);
             }
-            let place = match &file.mapping {
+            let file_index = match &file.mapping {
                 None => Some(number),
                 Some(mapping) => mapping.get(number).copied().flatten(),
             };
-            Ok(place.map_or(ColumnOrigin::Constant(ScalarValue::Null), ColumnOrigin::File))
+            Ok(file_index.map_or(ColumnOrigin::Constant(ScalarValue::Null), ColumnOrigin::File))
         };
         columns.iter().map(origin).collect()
     }
@@ -135,38 +136,37 @@ impl TableSpec {
 
 /// Converts a value from a path to its column's type.
 pub(super) fn partition_value(
-    place: &FileLocation,
+    location: &FileLocation,
     column: &str,
     data_type: &datafusion::arrow::datatypes::DataType,
     value: Option<String>,
 ) -> Result<ScalarValue, CsvTableError> {
     let Some(value) = value else { return Ok(ScalarValue::Null) };
     crate::read::hive::parse_value(Some(&value), data_type).map_err(|_| CsvTableError::PartitionValue {
-        path: place.name(),
+        path: location.name(),
         column: column.to_owned(),
         value,
         data_type: data_type.clone(),
     })
 }
 
-/// Distributes pieces to up to `count` partitions, in order and with about the same number of bytes. Adjacent pieces of
-/// a file become one part.
+/// Distributes byte ranges in order to up to `count` partitions of similar size. Adjacent ranges of a file are merged.
 pub(super) fn distribute_ranges(
-    pieces: impl IntoIterator<Item = FilePart> + Clone,
+    ranges: impl IntoIterator<Item = FilePart> + Clone,
     count: usize,
 ) -> Vec<Vec<FilePart>> {
-    let total: u128 = pieces.clone().into_iter().map(|piece| u128::from(piece.nbytes())).sum();
+    let total: u128 = ranges.clone().into_iter().map(|range| u128::from(range.nbytes())).sum();
     let mut partitions: Vec<Vec<FilePart>> = vec![Vec::new(); count.max(1)];
-    let mut before = 0_u128;
-    for piece in pieces {
-        let middle = before + u128::from(piece.nbytes()) / 2;
-        before += u128::from(piece.nbytes());
+    let mut bytes_before = 0_u128;
+    for range in ranges {
+        let middle = bytes_before + u128::from(range.nbytes()) / 2;
+        bytes_before += u128::from(range.nbytes());
         let number = (middle * count as u128).checked_div(total).unwrap_or(0) as usize;
         let last = partitions.len() - 1;
         let partition = &mut partitions[number.min(last)];
         match partition.last_mut() {
-            Some(part) if part.file == piece.file && part.end == piece.start => part.end = piece.end,
-            _ => partition.push(piece),
+            Some(part) if part.file == range.file && part.end == range.start => part.end = range.end,
+            _ => partition.push(range),
         }
     }
     partitions.retain(|partition| !partition.is_empty());

@@ -14,7 +14,7 @@ use memchr::{memchr_iter, memmem};
 
 use super::columns::{TextColumn, TextColumnError, new_text_column, with_local_numbers};
 use super::options::{Format, OnBadRow};
-use super::row_error::{RowFault, RowFaultKind};
+use super::row_error::{CsvRowError, CsvRowErrorKind};
 use super::strict::{StrictFields, is_blank_line};
 use starling_files::csv_parse::{
     Dialect, Form, Marks, NextRecord, RecordBuffer, fields_but_trailing, is_blank, respelled,
@@ -24,7 +24,7 @@ use starling_files::csv_parse::{
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// An error shows this many bytes of a value.
-const SHOWN_BYTES_MAX: usize = 200;
+const ERROR_VALUE_BYTES_MAX: usize = 200;
 
 /// The source of an output column.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub(super) enum ColumnOrigin {
 /// The result of polling for a batch.
 pub(super) enum BatchProgress {
     Batch(RecordBatch),
-    /// The buffer needs more bytes, or the call `filled(0)` at the end.
+    /// The buffer needs more bytes, or `filled(0)` to signal the end of input.
     More,
     Done,
 }
@@ -49,14 +49,14 @@ fn is_null_value(null_values: &[Vec<u8>], text: &[u8]) -> bool {
 }
 
 /// Retries a value that failed to parse, after normalizing its format. Returns false if it still fails.
-fn push_respelled(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
+fn push_normalized(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
     let Ok(text) = std::str::from_utf8(text) else { return false };
-    let spelled = respelled(text);
-    if spelled.is_empty() || is_null_value(null_values, spelled.as_bytes()) {
+    let normalized = respelled(text);
+    if normalized.is_empty() || is_null_value(null_values, normalized.as_bytes()) {
         column.push_null();
         return true;
     }
-    spelled != text && column.push(spelled.as_bytes()).is_ok()
+    normalized != text && column.push(normalized.as_bytes()).is_ok()
 }
 
 /// Reads the rows of one range.
@@ -113,7 +113,7 @@ impl BatchReader {
         let BatchReaderConfig { format, dialect, schema, origins, batch_size, offset, .. } = config;
         // A small limit needs little capacity.
         let rows = batch_size.min(config.limit).min(8192);
-        let (mut columns, mut outputs, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut columns, mut outputs, mut file_columns) = (Vec::new(), Vec::new(), Vec::new());
         for (number, origin) in origins.iter().enumerate() {
             if let ColumnOrigin::File(file_column) = origin {
                 let data_type = schema.field(number).data_type();
@@ -125,14 +125,14 @@ impl BatchReader {
                     format.thousands,
                 ));
                 outputs.push(number);
-                wanted.push(*file_column);
+                file_columns.push(*file_column);
             }
         }
         let types = outputs.iter().map(|output| schema.field(*output).data_type());
         let strict = format.is_strict.then(|| Box::new(StrictFields::new(&format.null_values, types)));
         Ok(BatchReader {
             strict,
-            records: RecordBuffer::new(dialect, format.has_header, &wanted, offset, buffer),
+            records: RecordBuffer::new(dialect, format.has_header, &file_columns, offset, buffer),
             null_values: format.null_values.iter().map(|text| text.clone().into_bytes()).collect(),
             skip_bad_rows: format.on_bad_row == OnBadRow::Skip,
             truncated_rows: format.truncated_rows,
@@ -178,7 +178,7 @@ impl BatchReader {
     }
 
     /// The next batch, as far as the buffer has the bytes for it.
-    pub(super) fn next(&mut self) -> Result<BatchProgress, RowFault> {
+    pub(super) fn next(&mut self) -> Result<BatchProgress, CsvRowError> {
         match (self.strict.is_some(), self.expected) {
             (true, _) => self.next_batch::<false, true>(),
             (false, 1) => self.next_batch::<true, false>(),
@@ -187,7 +187,7 @@ impl BatchReader {
     }
 
     /// In a file of one column an empty line is a NULL. The constants keep such checks out of the loop of other files.
-    fn next_batch<const IS_ONE_COLUMN: bool, const IS_STRICT: bool>(&mut self) -> Result<BatchProgress, RowFault> {
+    fn next_batch<const IS_ONE_COLUMN: bool, const IS_STRICT: bool>(&mut self) -> Result<BatchProgress, CsvRowError> {
         loop {
             let rows = self.row_offsets.len();
             if rows >= self.batch_size
@@ -201,7 +201,7 @@ impl BatchReader {
                 NextRecord::More => return Ok(BatchProgress::More),
                 NextRecord::Done if rows == 0 => return Ok(BatchProgress::Done),
                 NextRecord::Done => return Ok(BatchProgress::Batch(self.finish()?)),
-                NextRecord::Unclosed(at) => return Err(self.fault(at, RowFaultKind::Unclosed)),
+                NextRecord::Unclosed(offset) => return Err(self.error_at(offset, CsvRowErrorKind::Unclosed)),
             };
             if IS_STRICT && fields == 1 && is_blank_line(&self.records.text()[bytes.clone()]) {
                 continue;
@@ -223,7 +223,7 @@ impl BatchReader {
 
     /// Removes the appended fields of the record at `bytes`. Fails, unless bad rows are skipped.
     #[cold]
-    fn reject_row(&mut self, bytes: Range<usize>, kind: RowFaultKind) -> Result<(), RowFault> {
+    fn reject_row(&mut self, bytes: Range<usize>, kind: CsvRowErrorKind) -> Result<(), CsvRowError> {
         for column in &mut self.columns {
             column.truncate(self.row_offsets.len());
         }
@@ -231,26 +231,28 @@ impl BatchReader {
             self.bad_rows += 1;
             return Ok(());
         }
-        let late_quote = [self.marks.delimiter, b' ', self.marks.quote];
-        let has_late_quote = memmem::find(&self.records.text()[bytes.clone()], &late_quote).is_some();
+        let spaced_quote = [self.marks.delimiter, b' ', self.marks.quote];
+        let has_spaced_quote = memmem::find(&self.records.text()[bytes.clone()], &spaced_quote).is_some();
         let kind = match kind {
-            RowFaultKind::FieldCount { .. } if has_late_quote => RowFaultKind::SpaceBeforeQuote,
+            CsvRowErrorKind::FieldCount { .. } if has_spaced_quote => CsvRowErrorKind::SpaceBeforeQuote,
             kind => kind,
         };
-        Err(self.fault(bytes.start, kind))
+        Err(self.error_at(bytes.start, kind))
     }
 
     /// Appends the current record.
     #[inline(always)]
-    fn append(&mut self, fields: usize) -> Result<(), RowFaultKind> {
-        let short = fields < self.expected;
-        if fields != self.expected && !(short && self.truncated_rows) {
-            return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
+    fn append(&mut self, fields: usize) -> Result<(), CsvRowErrorKind> {
+        let is_truncated = fields < self.expected;
+        if fields != self.expected && !(is_truncated && self.truncated_rows) {
+            return Err(CsvRowErrorKind::FieldCount { expected: self.expected, found: fields });
         }
         let (spans, bytes) = self.records.fields();
         let splitter = self.records.splitter();
         for (index, (column, span)) in self.columns.iter_mut().zip(spans).enumerate() {
-            if short && matches!(self.origins[self.outputs[index]], ColumnOrigin::File(number) if number >= fields) {
+            if is_truncated
+                && matches!(self.origins[self.outputs[index]], ColumnOrigin::File(number) if number >= fields)
+            {
                 column.push_null();
                 continue;
             }
@@ -275,12 +277,12 @@ impl BatchReader {
             if pushed.is_err() {
                 self.scratch.clear();
                 splitter.unescape(field, span.form, &mut self.scratch);
-                if push_respelled(column.as_mut(), &self.scratch, &self.null_values) {
+                if push_normalized(column.as_mut(), &self.scratch, &self.null_values) {
                     continue;
                 }
-                self.scratch.truncate(SHOWN_BYTES_MAX);
+                self.scratch.truncate(ERROR_VALUE_BYTES_MAX);
                 let text = String::from_utf8_lossy(&self.scratch).into_owned();
-                return Err(RowFaultKind::Value { column: self.outputs[index], text });
+                return Err(CsvRowErrorKind::Value { column: self.outputs[index], text });
             }
         }
         Ok(())
@@ -288,9 +290,9 @@ impl BatchReader {
 
     /// As [`append`](BatchReader::append), without repairs.
     #[inline(always)]
-    fn append_strictly(&mut self, fields: usize) -> Result<(), RowFaultKind> {
+    fn append_strictly(&mut self, fields: usize) -> Result<(), CsvRowErrorKind> {
         let Some(strict) = self.strict.as_mut().filter(|_| fields == self.expected) else {
-            return Err(RowFaultKind::FieldCount { expected: self.expected, found: fields });
+            return Err(CsvRowErrorKind::FieldCount { expected: self.expected, found: fields });
         };
         let (spans, bytes) = self.records.fields();
         let splitter = self.records.splitter();
@@ -302,25 +304,25 @@ impl BatchReader {
                 text = &self.scratch;
             }
             if span.form == Form::Tailed || strict.push(index, column.as_mut(), text).is_err() {
-                let text = String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]).into_owned();
-                return Err(RowFaultKind::Value { column: self.outputs[index], text });
+                let text = String::from_utf8_lossy(&text[..text.len().min(ERROR_VALUE_BYTES_MAX)]).into_owned();
+                return Err(CsvRowErrorKind::Value { column: self.outputs[index], text });
             }
         }
         Ok(())
     }
 
     /// Returns the batch of the appended rows.
-    fn finish(&mut self) -> Result<RecordBatch, RowFault> {
-        let batch = self.batch().map_err(|(row, kind)| self.fault_of_row(row, kind))?;
+    fn finish(&mut self) -> Result<RecordBatch, CsvRowError> {
+        let batch = self.batch().map_err(|(row, kind)| self.error_in_row(row, kind))?;
         self.limit -= batch.num_rows().min(self.limit);
         self.row_offsets.clear();
         Ok(batch)
     }
 
-    /// Returns the batch, or a fault and its row.
-    fn batch(&mut self) -> Result<RecordBatch, (usize, RowFaultKind)> {
+    /// Builds the batch. An error comes with the index of its row.
+    fn batch(&mut self) -> Result<RecordBatch, (usize, CsvRowErrorKind)> {
         let rows = self.row_offsets.len();
-        let arrow = |error| (0, RowFaultKind::Arrow(error));
+        let arrow = |error| (0, CsvRowErrorKind::Arrow(error));
         let mut from_file = self.columns.iter_mut();
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.origins.len());
         for (number, origin) in self.origins.iter().enumerate() {
@@ -332,14 +334,14 @@ impl BatchReader {
                 }
                 ColumnOrigin::File(_) => match from_file.next().map(|column| column.finish()) {
                     Some(Ok(array)) => array,
-                    Some(Err(TextColumnError::NotUtf8(row))) => return Err((row, RowFaultKind::NotUtf8)),
+                    Some(Err(TextColumnError::NotUtf8(row))) => return Err((row, CsvRowErrorKind::NotUtf8)),
                     Some(Err(TextColumnError::Arrow(error))) => return Err(arrow(error)),
                     None => new_null_array(field.data_type(), rows),
                 },
             };
             if !field.is_nullable() && array.logical_null_count() > 0 {
                 let row = (0..rows).find(|row| array.is_null(*row)).unwrap_or(0);
-                return Err((row, RowFaultKind::Null { column: number }));
+                return Err((row, CsvRowErrorKind::Null { column: number }));
             }
             arrays.push(array);
         }
@@ -347,14 +349,14 @@ impl BatchReader {
         RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options).map_err(arrow)
     }
 
-    fn fault_of_row(&self, row: usize, kind: RowFaultKind) -> RowFault {
+    fn error_in_row(&self, row: usize, kind: CsvRowErrorKind) -> CsvRowError {
         let offset = self.row_offsets.get(row).copied().unwrap_or(self.offset);
-        RowFault { offset, line: self.lines_before(offset), kind }
+        CsvRowError { offset, line: self.lines_before(offset), kind }
     }
 
-    fn fault(&self, index: usize, kind: RowFaultKind) -> RowFault {
+    fn error_at(&self, index: usize, kind: CsvRowErrorKind) -> CsvRowError {
         let offset = self.offset + index as u64;
-        RowFault { offset, line: self.lines_before(offset), kind }
+        CsvRowError { offset, line: self.lines_before(offset), kind }
     }
 
     /// The number of lines before this offset in the file, if lines are counted. It is exact only while the offset is

@@ -5,19 +5,19 @@ use datafusion::arrow::error::ArrowError;
 use starling_bag::csv_files::CsvError;
 use starling_frame_common::CsvTableError;
 
-/// A fault, and its offset in the file in bytes.
+/// An invalid row, and its byte offset in the file.
 #[derive(Debug)]
-pub(super) struct RowFault {
+pub(super) struct CsvRowError {
     pub(super) offset: u64,
     /// The number of lines before it, as far as the reader has counted them. Needed for files that cannot be read
     /// again.
     pub(super) line: u64,
-    pub(super) kind: RowFaultKind,
+    pub(super) kind: CsvRowErrorKind,
 }
 
-/// The fault of a row.
+/// The reason why a row is invalid.
 #[derive(Debug)]
-pub(super) enum RowFaultKind {
+pub(super) enum CsvRowErrorKind {
     Unclosed,
     FieldCount {
         expected: usize,
@@ -37,8 +37,8 @@ pub(super) enum RowFaultKind {
     Arrow(ArrowError),
 }
 
-impl RowFault {
-    /// Converts the fault at line `line` of `path` to an error. `column` returns the name and type of an output column.
+impl CsvRowError {
+    /// Converts to a table error at line `line` of `path`. `column` returns the name and type of an output column.
     pub(super) fn into_error(
         self,
         path: String,
@@ -46,20 +46,22 @@ impl RowFault {
         column: impl Fn(usize) -> (String, DataType),
     ) -> CsvTableError {
         match self.kind {
-            RowFaultKind::Unclosed => CsvError::Unclosed { path, line }.into(),
-            RowFaultKind::FieldCount { expected, found } => CsvError::FieldCount { path, line, expected, found }.into(),
-            RowFaultKind::SpaceBeforeQuote => {
+            CsvRowErrorKind::Unclosed => CsvError::Unclosed { path, line }.into(),
+            CsvRowErrorKind::FieldCount { expected, found } => {
+                CsvError::FieldCount { path, line, expected, found }.into()
+            }
+            CsvRowErrorKind::SpaceBeforeQuote => {
                 let message = "a space is between a separator and a quote, so the field is not quoted; remove such \
                                spaces from the file";
                 CsvError::Row { path, line, message: message.to_owned() }.into()
             }
-            RowFaultKind::NotUtf8 => CsvError::NotUtf8 { path, line }.into(),
-            RowFaultKind::Value { column: number, text } => {
+            CsvRowErrorKind::NotUtf8 => CsvError::NotUtf8 { path, line }.into(),
+            CsvRowErrorKind::Value { column: number, text } => {
                 let (column, data_type) = column(number);
                 CsvTableError::Value { path, line, column, value: text, data_type }
             }
-            RowFaultKind::Null { column: number } => CsvTableError::Null { path, line, column: column(number).0 },
-            RowFaultKind::Arrow(source) => CsvTableError::Arrow { path, line, source },
+            CsvRowErrorKind::Null { column: number } => CsvTableError::Null { path, line, column: column(number).0 },
+            CsvRowErrorKind::Arrow(source) => CsvTableError::Arrow { path, line, source },
         }
     }
 }

@@ -33,10 +33,10 @@ pub(super) fn fingerprint_file(file: &FileStamp) -> Result<u64, CsvTableError> {
     Ok(hasher.finish())
 }
 
-/// Everything that a sample depends on. `place` includes the file's size and modification time.
+/// Everything that a sample depends on. `location` includes the file's size and modification time.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct SampleKey {
-    pub(super) place: FileLocation,
+    pub(super) location: FileLocation,
     /// The [`fingerprint_file`] of a local file. Copies and archives preserve timestamps, which so miss some changes.
     pub(super) fingerprint: Option<u64>,
     pub(super) format: Format,
@@ -60,7 +60,7 @@ impl SampleCache {
 
     pub(super) fn put(&self, key: SampleKey, sample: &Sample) {
         // A server's timestamps have one-second resolution or are missing, so only an ETag detects every change.
-        if matches!(&key.place, FileLocation::Remote(object) if object.etag.is_none()) {
+        if matches!(&key.location, FileLocation::Remote(object) if object.etag.is_none()) {
             return;
         }
         let mut cached = self.0.lock();

@@ -24,7 +24,7 @@ use super::CsvTableError;
 use super::options::Compression;
 use super::partitioning::{FileLocation, FilePart, RemoteObject, TableFile, TableSpec};
 use super::reader::{BatchProgress, BatchReader, BatchReaderConfig};
-use super::row_error::RowFault;
+use super::row_error::CsvRowError;
 use crate::read::decompress;
 use crate::read::utf8::transcode_to_utf8;
 use starling_bag::csv_files::{CsvError, FileStamp};
@@ -91,7 +91,7 @@ enum PartInput {
     /// The range of the file, and the same file for checking that it has not changed.
     Plain(Take<File>, File),
     /// The decompressed text in UTF-8.
-    Streamed(Compression, Box<dyn Read + Send>, File),
+    Decoded(Compression, Box<dyn Read + Send>, File),
     Remote(BoxStream<'static, Result<Bytes>>, Bytes),
 }
 
@@ -120,9 +120,9 @@ impl PartitionReader {
                     metrics.bytes_scanned.add(nbytes);
                 }
                 Ok(BatchProgress::Done) => self.close()?,
-                Err(fault) => {
+                Err(row_error) => {
                     let file = open.file;
-                    return Err(self.error(file, fault).await);
+                    return Err(self.error(file, row_error).await);
                 }
             }
         }
@@ -134,12 +134,12 @@ impl PartitionReader {
         self.next += 1;
         let table = &self.scan.table;
         let Some(file) = table.files.get(part.file) else { return Ok(false) };
-        let is_whole = !file.is_text();
-        let input = match &file.place {
+        let is_sequential = !file.is_text();
+        let input = match &file.location {
             FileLocation::Local(stamp) => open_local(stamp, file, part)?,
             FileLocation::Remote(object) => open_remote(&self.context, object, file, part).await?,
         };
-        let reading = BatchReaderConfig {
+        let config = BatchReaderConfig {
             format: &table.format,
             dialect: &file.dialect,
             columns: file.columns,
@@ -147,19 +147,19 @@ impl PartitionReader {
             origins: table.origins(file, &self.scan.columns)?,
             batch_size: self.scan.batch_size,
             limit: self.scan.limit,
-            offset: if is_whole { 0 } else { part.start },
+            offset: if is_sequential { 0 } else { part.start },
             commas: &file.commas,
-            counts_lines: is_whole,
+            counts_lines: is_sequential,
         };
-        let rows = BatchReader::new(reading, std::mem::take(&mut self.buffer))?;
+        let rows = BatchReader::new(config, std::mem::take(&mut self.buffer))?;
         self.open = Some(OpenPart { file: part.file, rows, input });
         Ok(true)
     }
 
     fn close(&mut self) -> Result<()> {
         let Some(open) = self.open.take() else { return Ok(()) };
-        if let Some(TableFile { place: FileLocation::Local(stamp), .. }) = self.scan.table.files.get(open.file)
-            && let PartInput::Plain(_, file) | PartInput::Streamed(_, _, file) = &open.input
+        if let Some(TableFile { location: FileLocation::Local(stamp), .. }) = self.scan.table.files.get(open.file)
+            && let PartInput::Plain(_, file) | PartInput::Decoded(_, _, file) = &open.input
         {
             stamp.check(file).map_err(CsvTableError::from)?;
         }
@@ -167,25 +167,27 @@ impl PartitionReader {
         Ok(())
     }
 
-    /// Converts a row fault to an error. A changed file is reported instead, since it can cause any fault.
-    async fn error(&mut self, file: usize, fault: RowFault) -> DataFusionError {
+    /// Converts a row error to a query error. If the file has changed, that is reported instead, as the likely cause.
+    async fn error(&mut self, file: usize, row_error: CsvRowError) -> DataFusionError {
         let Some(file) = self.scan.table.files.get(file) else {
             return DataFusionError::Internal("a CSV scan has no file with this index".to_owned());
         };
-        let line = match &file.place {
+        let line = match &file.location {
             FileLocation::Local(stamp) => match stamp.open(0, 0) {
                 Err(changed) => return CsvTableError::from(changed).into(),
-                Ok(_) if file.is_text() => stamp.line_at(fault.offset),
-                Ok(_) => fault.line + 1,
+                Ok(_) if file.is_text() => stamp.line_at(row_error.offset),
+                Ok(_) => row_error.line + 1,
             },
-            FileLocation::Remote(object) if file.is_text() => remote_line_at(&self.context, object, fault.offset).await,
-            FileLocation::Remote(_) => fault.line + 1,
+            FileLocation::Remote(object) if file.is_text() => {
+                remote_line_at(&self.context, object, row_error.offset).await
+            }
+            FileLocation::Remote(_) => row_error.line + 1,
         };
         let column = |number: usize| {
             let field = self.scan.schema.field(number);
             (field.name().clone(), field.data_type().clone())
         };
-        fault.into_error(file.place.name(), line, column).into()
+        row_error.into_error(file.location.name(), line, column).into()
     }
 }
 
@@ -194,28 +196,28 @@ impl OpenPart {
     async fn fill(&mut self, table: &TableSpec) -> Result<usize> {
         let nbytes = match &mut self.input {
             PartInput::Plain(input, _) => read_retrying(input, self.rows.buffer_space()),
-            PartInput::Streamed(compression, input, _) => match read_retrying(input, self.rows.buffer_space()) {
+            PartInput::Decoded(compression, input, _) => match read_retrying(input, self.rows.buffer_space()) {
                 Err(source) => {
-                    let path = table.files.get(self.file).map_or_else(String::new, |file| file.place.name());
+                    let path = table.files.get(self.file).map_or_else(String::new, |file| file.location.name());
                     return Err(decompress::decompression_error(compression.file_type(), &path, source));
                 }
                 nbytes => nbytes,
             },
-            PartInput::Remote(input, piece) => {
-                while piece.is_empty() {
+            PartInput::Remote(input, chunk) => {
+                while chunk.is_empty() {
                     match input.try_next().await? {
-                        Some(next) => *piece = next,
+                        Some(next) => *chunk = next,
                         None => break,
                     }
                 }
-                let buffer_space = self.rows.buffer_space();
-                let nbytes = piece.len().min(buffer_space.len());
-                piece.copy_to_slice(&mut buffer_space[..nbytes]);
+                let buffer = self.rows.buffer_space();
+                let nbytes = chunk.len().min(buffer.len());
+                chunk.copy_to_slice(&mut buffer[..nbytes]);
                 Ok(nbytes)
             }
         };
         let nbytes = nbytes.map_err(|source| {
-            let path = table.files.get(self.file).map_or_else(String::new, |file| file.place.name());
+            let path = table.files.get(self.file).map_or_else(String::new, |file| file.location.name());
             CsvTableError::from(CsvError::Io { path, source })
         })?;
         self.rows.filled(nbytes);
@@ -223,9 +225,9 @@ impl OpenPart {
     }
 }
 
-fn read_retrying(input: &mut impl Read, buffer_space: &mut [u8]) -> io::Result<usize> {
+fn read_retrying(input: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     loop {
-        match input.read(buffer_space) {
+        match input.read(buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             outcome => return outcome,
         }
@@ -240,8 +242,8 @@ fn open_local(stamp: &FileStamp, table_file: &TableFile, part: FilePart) -> Resu
         return Ok(PartInput::Plain(input, file));
     }
     let compression = table_file.compression;
-    let unpacked = decompress::decompress_reader(compression.file_type(), &stamp.path, input)?;
-    Ok(PartInput::Streamed(compression, table_file.dialect.encoding.text(unpacked), file))
+    let decompressed = decompress::decompress_reader(compression.file_type(), &stamp.path, input)?;
+    Ok(PartInput::Decoded(compression, table_file.dialect.encoding.text(decompressed), file))
 }
 
 async fn open_remote(
@@ -287,11 +289,11 @@ pub(super) async fn read_object_from(
     let path = Path::parse(&object.path).map_err(|error| to_error(error.into(), name.clone()))?;
     let options =
         GetOptions { range: range.map(GetRange::Bounded), if_match: object.etag.clone(), ..GetOptions::default() };
-    let got = store.get_opts(&path, options).await.map_err(|error| to_error(error, name.clone()))?;
-    if got.meta.size != object.len {
+    let response = store.get_opts(&path, options).await.map_err(|error| to_error(error, name.clone()))?;
+    if response.meta.size != object.len {
         return Err(CsvTableError::from(CsvError::Changed { path: name }).into());
     }
-    Ok(got.into_stream().map_err(move |error| to_error(error, name.clone())).boxed())
+    Ok(response.into_stream().map_err(move |error| to_error(error, name.clone())).boxed())
 }
 
 /// The physical line of the byte at `offset`, counted from 1. It reads the object up to there, so call it only for
@@ -299,10 +301,10 @@ pub(super) async fn read_object_from(
 async fn remote_line_at(context: &TaskContext, object: &RemoteObject, offset: u64) -> u64 {
     let mut lines = 1;
     if offset > 0
-        && let Ok(mut pieces) = read_object(context, object, Some(0..offset)).await
+        && let Ok(mut chunks) = read_object(context, object, Some(0..offset)).await
     {
-        while let Ok(Some(piece)) = pieces.try_next().await {
-            lines += memchr_iter(b'\n', &piece).count() as u64;
+        while let Ok(Some(chunk)) = chunks.try_next().await {
+            lines += memchr_iter(b'\n', &chunk).count() as u64;
         }
     }
     lines

@@ -68,22 +68,22 @@ impl<R> QuoteChecker<R> {
                 QuoteState::AfterEscape | QuoteState::AfterQuote => Some(0),
                 QuoteState::Stray => break,
             };
-            if let Some(at) = next {
-                self.state = self.state_after(rest[..at].last().copied().unwrap_or(self.last), rest[at]);
+            if let Some(index) = next {
+                self.state = self.state_after(rest[..index].last().copied().unwrap_or(self.last), rest[index]);
             }
-            let at = next.unwrap_or(rest.len() - 1);
-            self.last = rest[at];
-            rest = &rest[at + 1..];
+            let index = next.unwrap_or(rest.len() - 1);
+            self.last = rest[index];
+            rest = &rest[index + 1..];
         }
         self.line += memchr_iter(b'\n', &bytes[..bytes.len() - rest.len()]).count() as u64;
     }
 
     /// The state after a byte that has a meaning in the current one.
-    fn state_after(&self, before: u8, byte: u8) -> QuoteState {
+    fn state_after(&self, previous: u8, byte: u8) -> QuoteState {
         use QuoteState as S;
         match (self.state, byte == self.marks.quote) {
-            (S::Unquoted, true) if self.marks.is_edge(before) => S::Quoted,
-            (S::Unquoted, false) if matches!(before, b'\n' | b'\r') => S::Comment,
+            (S::Unquoted, true) if self.marks.is_edge(previous) => S::Quoted,
+            (S::Unquoted, false) if matches!(previous, b'\n' | b'\r') => S::Comment,
             (S::Unquoted, false) | (S::Comment, _) => S::Unquoted,
             (S::Quoted, true) => S::AfterQuote,
             (S::Quoted, false) => S::AfterEscape,
@@ -102,25 +102,25 @@ impl<R: Read> Read for QuoteChecker<R> {
     }
 }
 
-/// The meaning of newlines in the fields of a file. Two stray quotes can form a valid field of all rows between them.
+/// Classifies the newlines in a file's quoted fields. Two stray quotes can merge all rows between them into one field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum QuotedNewlines {
     Unseen,
-    /// All records with newlines look like several rows. The first is in this line.
-    JoinRows(u64),
-    AreText,
+    /// Every record with newlines looks like several merged rows. Holds the line of the first one.
+    MergedRows(u64),
+    InValues,
 }
 
 impl QuotedNewlines {
     /// Adds the record that begins in this line.
     pub(super) fn observe(&mut self, record: &ByteRecord, delimiter: u8, line: u64) {
-        if *self == QuotedNewlines::AreText || memchr(b'\n', record.as_slice()).is_none() {
+        if *self == QuotedNewlines::InValues || memchr(b'\n', record.as_slice()).is_none() {
             return;
         }
         if !looks_like_rows(record, delimiter) {
-            *self = QuotedNewlines::AreText;
+            *self = QuotedNewlines::InValues;
         } else if *self == QuotedNewlines::Unseen {
-            *self = QuotedNewlines::JoinRows(line);
+            *self = QuotedNewlines::MergedRows(line);
         }
     }
 }
@@ -151,7 +151,7 @@ mod tests {
             let text = format!("{valid}{last}");
             for size in 1..=text.len() {
                 let mut checker = QuoteChecker::new((), &dialect, 1);
-                text.as_bytes().chunks(size).for_each(|piece| checker.check(piece));
+                text.as_bytes().chunks(size).for_each(|chunk| checker.check(chunk));
                 assert_eq!(checker.stray_line(), expected, "{last:?} in pieces of {size}");
             }
         }

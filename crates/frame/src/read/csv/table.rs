@@ -49,7 +49,7 @@ use starling_files::MeshFile;
 use starling_files::paths::absolute;
 
 /// The number of files that are inspected concurrently.
-const FILES_AT_ONCE: usize = 64;
+const FILE_CONCURRENCY: usize = 64;
 
 /// With a limit of up to this many rows, a query reads the files from their start, unsplit and in one partition.
 const SMALL_LIMIT_ROWS: usize = 10_000;
@@ -68,10 +68,10 @@ pub struct CsvTable {
     records: usize,
     warnings: Mutex<Vec<String>>,
     /// True if rows may have been inserted since the files were last found.
-    is_written: AtomicBool,
+    has_inserts: AtomicBool,
     declaration: Declaration,
     /// The format and the columns of inserted rows, if a statement made the table.
-    inserted: Option<(Arc<dyn FileFormat>, SchemaRef)>,
+    insert_format: Option<(Arc<dyn FileFormat>, SchemaRef)>,
 }
 
 impl fmt::Debug for CsvTable {
@@ -132,14 +132,14 @@ impl CsvTable {
             ..CsvReadOptions::default()
         };
         let format = Format { is_strict: true, ..Format::of(&options)? };
-        let found: Vec<FoundCsvFile> = files.into_iter().map(FoundCsvFile::of_exact).collect();
-        let headers = sample_all(cluster, &found, &format, &options, 0).await?;
-        let (columns, mut files) = (schema.fields().len(), Vec::with_capacity(found.len()));
-        for (FoundCsvFile { place, .. }, header) in found.into_iter().zip(&headers) {
+        let listed_files: Vec<ListedCsvFile> = files.into_iter().map(ListedCsvFile::of_exact).collect();
+        let headers = sample_all(cluster, &listed_files, &format, &options, 0).await?;
+        let (columns, mut files) = (schema.fields().len(), Vec::with_capacity(listed_files.len()));
+        for (ListedCsvFile { location, .. }, header) in listed_files.into_iter().zip(&headers) {
             files.push(TableFile {
-                compression: compression(&place, &options),
-                dialect: strict::checked_dialect(place.name(), header, &headers[0], &format, columns)?,
-                place,
+                compression: compression(&location, &options),
+                dialect: strict::checked_dialect(location.name(), header, &headers[0], &format, columns)?,
+                location,
                 data_start: header.data_start,
                 columns,
                 commas: Vec::new(),
@@ -159,16 +159,16 @@ impl CsvTable {
             options,
             records: 0,
             warnings: Mutex::default(),
-            is_written: AtomicBool::new(false),
+            has_inserts: AtomicBool::new(false),
             declaration: Declaration::default(),
-            inserted: None,
+            insert_format: None,
         }
     }
 
     /// The table as this statement declares it.
     pub(super) fn with_declaration(self, command: &CreateExternalTable, format: Arc<dyn FileFormat>) -> CsvTable {
         let schema = Arc::new(Schema::new(as_declared(command, self.schema.fields())));
-        CsvTable { declaration: Declaration::of(command), inserted: Some((format, schema)), ..self }
+        CsvTable { declaration: Declaration::of(command), insert_format: Some((format, schema)), ..self }
     }
 
     /// Lists the current files, and samples `records` records of each. Also returns warnings.
@@ -179,29 +179,31 @@ impl CsvTable {
         records: usize,
     ) -> Result<(TableSpec, Vec<String>), CsvTableError> {
         let format = Format::of(options)?;
-        let mut found = Vec::new();
+        let mut listed_files = Vec::new();
         for path in paths {
-            found.extend(find(cluster, path, options).await?);
+            listed_files.extend(find(cluster, path, options).await?);
         }
-        let samples = sample_all(cluster, &found, &format, options, records).await?;
+        let samples = sample_all(cluster, &listed_files, &format, options, records).await?;
         // Empty files have no rows, and do not show their columns.
-        let first = found.first().map(|file| file.place.name());
-        let (found, samples): (Vec<FoundCsvFile>, Vec<Sample>) =
-            found.into_iter().zip(samples).filter(|(_, sample)| !sample.columns.is_empty()).unzip();
-        if let Some(path) = first.filter(|_| found.is_empty() && (options.schema.is_none() || options.has_header)) {
+        let first = listed_files.first().map(|file| file.location.name());
+        let (listed_files, samples): (Vec<ListedCsvFile>, Vec<Sample>) =
+            listed_files.into_iter().zip(samples).filter(|(_, sample)| !sample.columns.is_empty()).unzip();
+        if let Some(path) =
+            first.filter(|_| listed_files.is_empty() && (options.schema.is_none() || options.has_header))
+        {
             return Err(CsvError::Empty { path }.into());
         }
-        let is_given = |column: &String| options.types.iter().any(|(name, _)| name == column);
-        let notes = samples.iter().flat_map(|sample| &sample.notes).filter(|(column, _)| !is_given(column));
+        let is_explicit = |column: &String| options.types.iter().any(|(name, _)| name == column);
+        let notes = samples.iter().flat_map(|sample| &sample.notes).filter(|(column, _)| !is_explicit(column));
         let mut notes: Vec<String> = notes.map(|(_, note)| note.clone()).collect();
-        let columns = schema_merge::merge_columns(&found, &samples, options, &mut notes)?;
-        let mut partition_columns = partition_columns(&found, options)?;
-        let paths: Vec<PartitionPath> = found.iter().map(|file| file.partitions.clone()).collect();
-        let read = hive::resolve_stored(&columns.schema, &mut partition_columns, &paths);
-        let columns = columns.project(&read);
+        let columns = schema_merge::merge_columns(&listed_files, &samples, options, &mut notes)?;
+        let mut partition_columns = partition_columns(&listed_files, options)?;
+        let paths: Vec<PartitionPath> = listed_files.iter().map(|file| file.partitions.clone()).collect();
+        let file_columns = hive::resolve_stored(&columns.schema, &mut partition_columns, &paths);
+        let columns = columns.project(&file_columns);
         let mut fields: Vec<Arc<Field>> = columns.schema.fields().iter().cloned().collect();
         fields.extend(partition_columns.iter().map(|(name, kind)| Arc::new(Field::new(name, kind.clone(), true))));
-        let files = found
+        let files = listed_files
             .into_iter()
             .zip(samples)
             .zip(columns.mappings)
@@ -211,8 +213,8 @@ impl CsvTable {
                     .map(|(name, _)| file.partitions.get(name).flatten().map(str::to_owned))
                     .collect();
                 TableFile {
-                    compression: compression(&file.place, options),
-                    place: file.place,
+                    compression: compression(&file.location, options),
+                    location: file.location,
                     dialect: sample.dialect,
                     data_start: sample.data_start,
                     columns: sample.columns.len(),
@@ -230,7 +232,7 @@ impl CsvTable {
         };
         for file in &spec.files {
             for ((name, kind), value) in partition_columns.iter().zip(&file.partition_values) {
-                partition_value(&file.place, name, kind, value.clone())?;
+                partition_value(&file.location, name, kind, value.clone())?;
             }
         }
         Ok((spec, notes))
@@ -242,11 +244,11 @@ impl CsvTable {
 
     /// The table's files. They are searched again if rows may have been inserted.
     async fn current_spec(&self, cluster: &Cluster) -> Result<Arc<TableSpec>> {
-        if !self.is_written.load(Ordering::Relaxed) {
+        if !self.has_inserts.load(Ordering::Relaxed) {
             return Ok(self.spec());
         }
-        let (found, _) = CsvTable::find(cluster, &self.paths, &self.options, self.records).await?;
-        let spec = Arc::new(TableSpec { schema: Arc::clone(&self.schema), ..found });
+        let (refreshed, _) = CsvTable::find(cluster, &self.paths, &self.options, self.records).await?;
+        let spec = Arc::new(TableSpec { schema: Arc::clone(&self.schema), ..refreshed });
         *self.spec.lock() = Arc::clone(&spec);
         Ok(spec)
     }
@@ -260,11 +262,11 @@ impl CsvTable {
             return plan_err!("cannot insert into a table of the pattern {path}: use a table of one directory");
         }
         let local = path.strip_prefix("file://").unwrap_or(path);
-        let is_file = |place: &FileLocation| match place {
+        let is_file = |location: &FileLocation| match location {
             FileLocation::Local(stamp) => stamp.path == absolute(local),
-            FileLocation::Remote(_) => place.name() == *path,
+            FileLocation::Remote(_) => location.name() == *path,
         };
-        match self.spec().files.iter().any(|file| is_file(&file.place)) {
+        match self.spec().files.iter().any(|file| is_file(&file.location)) {
             true => ListingTableUrl::parse(path),
             false => ListingTableUrl::parse(format!("{}/", path.trim_end_matches('/'))),
         }
@@ -298,7 +300,7 @@ impl CsvTable {
 
     /// The paths or URLs of the files.
     pub fn paths(&self) -> Vec<String> {
-        self.spec().files.iter().map(|file| file.place.name()).collect()
+        self.spec().files.iter().map(|file| file.location.name()).collect()
     }
 
     /// The size of all files in bytes.
@@ -324,30 +326,34 @@ impl CsvTable {
         let spec = self.prune(state, self.current_spec(&cluster).await?, filters)?;
         let files = &spec.files;
         let bytes_min = self.options.partition_bytes_min;
-        let whole = Arc::<SplitPoints>::default();
-        let may_cut = partitions > 1 && state.config_options().optimizer.repartition_file_scans;
-        let cuts = if !may_cut || limit.is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
-            vec![whole; files.len()]
+        let unsplit = Arc::<SplitPoints>::default();
+        let may_split = partitions > 1 && state.config_options().optimizer.repartition_file_scans;
+        let split_points = if !may_split || limit.is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
+            vec![unsplit; files.len()]
         } else {
-            let mut found = Vec::with_capacity(files.len());
+            let mut lookups = Vec::with_capacity(files.len());
             for file in files {
-                found.push(find_split_points(&cluster, context, file, bytes_min, self.options.reuse_cuts).boxed());
+                lookups.push(find_split_points(&cluster, context, file, bytes_min, self.options.reuse_cuts).boxed());
             }
-            stream::iter(found).buffered(FILES_AT_ONCE).try_collect().await?
+            stream::iter(lookups).buffered(FILE_CONCURRENCY).try_collect().await?
         };
-        self.warn(&cuts);
-        let pieces = cuts.iter().zip(files).enumerate();
-        let pieces: Vec<FilePart> =
-            pieces.flat_map(|(number, (cuts, file))| cuts.pieces(number, file.data_start, file.place.len())).collect();
-        let most = usize::try_from(nbytes(&spec) / bytes_min.max(1)).unwrap_or(usize::MAX).max(1);
-        let partitions = if limit.is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) { 1 } else { partitions.min(most) };
-        let parts = split_by_placement(&cluster, &spec, distribute_ranges(pieces, partitions));
+        self.warn(&split_points);
+        let ranges = split_points.iter().zip(files).enumerate();
+        let ranges: Vec<FilePart> = ranges
+            .flat_map(|(number, (split_points, file))| {
+                split_points.ranges(number, file.data_start, file.location.len())
+            })
+            .collect();
+        let partitions_max = usize::try_from(nbytes(&spec) / bytes_min.max(1)).unwrap_or(usize::MAX).max(1);
+        let partitions =
+            if limit.is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) { 1 } else { partitions.min(partitions_max) };
+        let parts = split_by_placement(&cluster, &spec, distribute_ranges(ranges, partitions));
         CsvScanExec::new(spec, parts, projection.cloned(), limit)
     }
 
-    fn warn(&self, cuts: &[Arc<SplitPoints>]) {
+    fn warn(&self, split_points: &[Arc<SplitPoints>]) {
         let mut warnings = self.warnings.lock();
-        for warning in cuts.iter().filter_map(|cuts| cuts.warning.as_ref()) {
+        for warning in split_points.iter().filter_map(|split_points| split_points.warning.as_ref()) {
             if !warnings.contains(warning) {
                 warnings.push(warning.clone());
             }
@@ -357,13 +363,13 @@ impl CsvTable {
 
 /// The size of all files in bytes.
 fn nbytes(spec: &TableSpec) -> u64 {
-    spec.files.iter().map(|file| file.place.len()).sum()
+    spec.files.iter().map(|file| file.location.len()).sum()
 }
 
 /// Splits partitions whose files are on different nodes, so that one node has all files of each.
 fn split_by_placement(cluster: &Cluster, spec: &TableSpec, partitions: Vec<Vec<FilePart>>) -> Vec<Vec<FilePart>> {
     let frames = Frames::of(cluster);
-    let placement = |part: &FilePart| match &spec.files.get(part.file)?.place {
+    let placement = |part: &FilePart| match &spec.files.get(part.file)?.location {
         FileLocation::Local(stamp) => frames.files().placement(&stamp.path),
         FileLocation::Remote(_) => None,
     };
@@ -400,11 +406,11 @@ impl TableProvider for CsvTable {
         op: InsertOp,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let (format, schema) =
-            self.inserted.clone().unwrap_or_else(|| (Arc::new(self.options.format()), self.schema()));
+            self.insert_format.clone().unwrap_or_else(|| (Arc::new(self.options.format()), self.schema()));
         let (url, extension, partition_columns) = (self.url()?, self.extension(), self.partition_fields());
         let insertion = Insertion { url, format: &*format, extension, schema, partition_columns, order: None };
         let plan = insertion.plan(state, input, op).await?;
-        self.is_written.store(true, Ordering::Relaxed);
+        self.has_inserts.store(true, Ordering::Relaxed);
         Ok(plan)
     }
 
@@ -438,18 +444,18 @@ impl TableProvider for CsvTable {
 }
 
 /// A file of the table, with the columns from its path.
-pub(super) struct FoundCsvFile {
-    pub(super) place: FileLocation,
+pub(super) struct ListedCsvFile {
+    pub(super) location: FileLocation,
     partitions: PartitionPath,
 }
 
-impl FoundCsvFile {
-    fn of_exact(file: ExactFile) -> FoundCsvFile {
-        let place = match &file.on_disk {
+impl ListedCsvFile {
+    fn of_exact(file: ExactFile) -> ListedCsvFile {
+        let location = match &file.on_disk {
             Some(on_disk) => local_location(on_disk),
             None => remote_location(&file.url, file.meta),
         };
-        FoundCsvFile { place, partitions: PartitionPath::parse("") }
+        ListedCsvFile { location, partitions: PartitionPath::parse("") }
     }
 }
 
@@ -469,7 +475,7 @@ fn remote_location(url: &ListingTableUrl, object: object_store::ObjectMeta) -> F
     })
 }
 
-async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result<Vec<FoundCsvFile>, CsvTableError> {
+async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result<Vec<ListedCsvFile>, CsvTableError> {
     let local = match path.split_once("://") {
         Some(("file", path)) => path,
         Some(_) => return find_objects(cluster, path, options).await,
@@ -479,26 +485,26 @@ async fn find(cluster: &Cluster, path: &str, options: &CsvReadOptions) -> Result
     let listing = Frames::of(cluster).files().look_up(&path).await?;
     let is_pattern = path.contains(['*', '?', '[']) && listing.files.iter().all(|file| file.path != path);
     // The fixed part of a pattern ends at the last separator before the first wildcard.
-    let fixed = if is_pattern { path.find(['*', '?', '[']).unwrap_or(path.len()) } else { path.len() };
+    let literal_len = if is_pattern { path.find(['*', '?', '[']).unwrap_or(path.len()) } else { path.len() };
     let is_directory = listing.is_directory && !is_pattern;
-    let root = if is_directory { path.len() } else { path[..fixed].rfind('/').map_or(0, |place| place + 1) };
+    let root = if is_directory { path.len() } else { path[..literal_len].rfind('/').map_or(0, |index| index + 1) };
     let is_table_file = |file: &&MeshFile| {
-        let within = file.path.get(root..).unwrap_or_default();
+        let subpath = file.path.get(root..).unwrap_or_default();
         match is_directory {
-            true => !is_hidden(within, "") && tasks::has_extension(within, &options.file_extension),
-            false => !is_pattern || !is_hidden(within, &path[root..]),
+            true => !is_hidden(subpath, "") && tasks::has_extension(subpath, &options.file_extension),
+            false => !is_pattern || !is_hidden(subpath, &path[root..]),
         }
     };
-    let found = listing.files.iter().filter(is_table_file).map(|file| FoundCsvFile {
-        place: local_location(file),
+    let files = listing.files.iter().filter(is_table_file).map(|file| ListedCsvFile {
+        location: local_location(file),
         partitions: PartitionPath::parse(file.path.get(root..).unwrap_or_default()),
     });
-    let found: Vec<FoundCsvFile> = found.collect();
-    if found.is_empty() {
+    let files: Vec<ListedCsvFile> = files.collect();
+    if files.is_empty() {
         let path = path.trim_end_matches('/');
         return Err(CsvError::NotFound { pattern: format!("{path}/**/*{}", options.file_extension) }.into());
     }
-    Ok(found)
+    Ok(files)
 }
 
 /// Restricts a call to the nodes that have the file.
@@ -513,36 +519,37 @@ async fn find_objects(
     cluster: &Cluster,
     url: &str,
     options: &CsvReadOptions,
-) -> Result<Vec<FoundCsvFile>, CsvTableError> {
+) -> Result<Vec<ListedCsvFile>, CsvTableError> {
     let to_error = |source| CsvTableError::Store { url: url.to_owned(), source };
     // In an HTTP URL a `?` begins the query.
     let wildcards: &[char] = if url.starts_with("http") { &['*', '['] } else { &['*', '[', '?'] };
-    let listed = match url.find(wildcards).and_then(|place| url[..place].rfind('/')) {
+    let listing_url = match url.find(wildcards).and_then(|index| url[..index].rfind('/')) {
         None => ListingTableUrl::parse(url),
         Some(slash) => ListingTableUrl::parse(&url[..=slash]).and_then(|base| base.with_glob(&url[slash + 1..])),
     };
-    let listed = listed.map_err(to_error)?;
+    let listing_url = listing_url.map_err(to_error)?;
     let state = Frames::of(cluster).context().state();
-    let store = state.runtime_env().object_store(&listed).map_err(to_error)?;
-    let is_wanted = |name: &str| listed.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
-    let objects = list_location(&*store, &listed, None, &is_wanted).await.map_err(to_error)?.files;
+    let store = state.runtime_env().object_store(&listing_url).map_err(to_error)?;
+    let name_filter =
+        |name: &str| listing_url.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
+    let objects = list_location(&*store, &listing_url, None, &name_filter).await.map_err(to_error)?.files;
     if objects.is_empty() {
         return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
     }
-    let found = |object: object_store::ObjectMeta| {
-        let partitions = PartitionPath::parse(relative_path(&listed, &object));
-        FoundCsvFile { place: remote_location(&listed, object), partitions }
+    let to_file = |object: object_store::ObjectMeta| {
+        let partitions = PartitionPath::parse(relative_path(&listing_url, &object));
+        ListedCsvFile { location: remote_location(&listing_url, object), partitions }
     };
-    Ok(objects.into_iter().map(found).collect())
+    Ok(objects.into_iter().map(to_file).collect())
 }
 
-fn compression(place: &FileLocation, options: &CsvReadOptions) -> Compression {
-    options.compression.map_or_else(|| Compression::of_name(&place.name()), Compression::of)
+fn compression(location: &FileLocation, options: &CsvReadOptions) -> Compression {
+    options.compression.map_or_else(|| Compression::of_name(&location.name()), Compression::of)
 }
 
 async fn sample_all(
     cluster: &Cluster,
-    files: &[FoundCsvFile],
+    files: &[ListedCsvFile],
     format: &Format,
     options: &CsvReadOptions,
     records: usize,
@@ -552,35 +559,35 @@ async fn sample_all(
     for file in files {
         samples.push(sample_cached(cluster, &context, file, format, options, records).boxed());
     }
-    stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await
+    stream::iter(samples).buffered(FILE_CONCURRENCY).try_collect().await
 }
 
 async fn sample_cached(
     cluster: &Cluster,
     context: &TaskContext,
-    file: &FoundCsvFile,
+    file: &ListedCsvFile,
     format: &Format,
     options: &CsvReadOptions,
     records: usize,
 ) -> Result<Sample, CsvTableError> {
-    let compression = compression(&file.place, options);
-    if file.place.len() == 0 {
+    let compression = compression(&file.location, options);
+    if file.location.len() == 0 {
         return Ok(Sample::default());
     }
     let cache = cluster.extension(SampleCache::default);
-    let is_cached = options.reuse_cuts && file.place.len() >= CACHED_BYTES_MIN;
-    let fingerprint = match &file.place {
+    let is_cached = options.reuse_cuts && file.location.len() >= CACHED_BYTES_MIN;
+    let fingerprint = match &file.location {
         FileLocation::Local(stamp) if is_cached => {
             let task = fingerprint_file::task(stamp.clone());
             Some(cluster.submit(on_file_holders(cluster, task, stamp)).result().await?)
         }
         _ => None,
     };
-    let key = SampleKey { place: file.place.clone(), fingerprint, format: format.clone(), compression, records };
+    let key = SampleKey { location: file.location.clone(), fingerprint, format: format.clone(), compression, records };
     if is_cached && let Some(sample) = cache.get(&key) {
         return Ok(sample);
     }
-    let sample = match &file.place {
+    let sample = match &file.location {
         FileLocation::Local(stamp) => {
             let task = tasks::sample_file::task(stamp.clone(), format.clone(), compression, records);
             cluster.submit(on_file_holders(cluster, task, stamp)).result().await?
@@ -603,26 +610,26 @@ async fn sample_object(
 ) -> Result<Sample, CsvTableError> {
     let name = FileLocation::Remote(object.clone()).name();
     let to_error = |source| CsvTableError::Store { url: name.clone(), source };
-    let pieces = source::read_object(context, object, None).await.map_err(to_error)?;
-    let mut pieces = decompress::decompress_stream(compression.file_type(), name.clone(), pieces).map_err(to_error)?;
+    let chunks = source::read_object(context, object, None).await.map_err(to_error)?;
+    let mut chunks = decompress::decompress_stream(compression.file_type(), name.clone(), chunks).map_err(to_error)?;
     let mut bytes: Vec<u8> = Vec::new();
-    let mut enough = 1 << 20;
+    let mut target_bytes = 1 << 20;
     loop {
         let mut at_end = true;
-        while let Some(piece) = pieces.try_next().await.map_err(to_error)? {
-            bytes.extend_from_slice(&piece);
-            if bytes.len() >= enough {
+        while let Some(chunk) = chunks.try_next().await.map_err(to_error)? {
+            bytes.extend_from_slice(&chunk);
+            if bytes.len() >= target_bytes {
                 at_end = false;
                 break;
             }
         }
         // The last record may be cut off, so it is left out.
-        let whole = if at_end { bytes.as_slice() } else { whole_lines(&bytes) };
-        let sample = tasks::sample_stream(|| Ok(Box::new(whole)), &name, format, records, 0);
+        let complete_lines = if at_end { bytes.as_slice() } else { whole_lines(&bytes) };
+        let sample = tasks::sample_stream(|| Ok(Box::new(complete_lines)), &name, format, records, 0);
         match sample {
             Ok(sample) if at_end || !sample.is_whole => return Ok(sample),
             Err(error) if at_end => return Err(error),
-            _ => enough = bytes.len() * 2,
+            _ => target_bytes = bytes.len() * 2,
         }
     }
 }
@@ -636,18 +643,18 @@ fn whole_lines(bytes: &[u8]) -> &[u8] {
 
 /// The columns that come from the files' paths.
 fn partition_columns(
-    found: &[FoundCsvFile],
+    listed_files: &[ListedCsvFile],
     options: &CsvReadOptions,
 ) -> Result<Vec<(String, DataType)>, CsvTableError> {
-    let columns = match (&options.partition_columns, found.first()) {
+    let columns = match (&options.partition_columns, listed_files.first()) {
         (Some(columns), _) => columns.clone(),
         (None, Some(first)) => string_columns(first.partitions.keys()),
         (None, None) => Vec::new(),
     };
-    for file in found {
+    for file in listed_files {
         if columns.iter().any(|(name, _)| file.partitions.get(name).is_none()) {
             let expected = columns.iter().map(|(name, _)| name.clone()).collect();
-            return Err(CsvTableError::PartitionColumns { path: file.place.name(), expected });
+            return Err(CsvTableError::PartitionColumns { path: file.location.name(), expected });
         }
     }
     Ok(columns)

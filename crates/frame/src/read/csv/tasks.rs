@@ -77,21 +77,21 @@ pub(super) fn sample_file(
     Ok(sample)
 }
 
-/// Samples the first `records` records of the stream that `open` returns, and up to `late` more. It may call `open`
-/// twice.
+/// Samples the first `records` records of the stream that `open` returns, and up to `extra_records` more. It may call
+/// `open` twice.
 pub(super) fn sample_stream<'a>(
     open: impl Fn() -> Result<Box<dyn Read + Send + 'a>, CsvTableError>,
     path: &str,
     format: &Format,
     records: usize,
-    late: usize,
+    extra_records: usize,
 ) -> Result<Sample, CsvTableError> {
-    let mut given = format.given();
+    let mut explicit = format.given();
     loop {
-        match sample_records(open()?, path, format, &given, records, late)? {
+        match sample_records(open()?, path, format, &explicit, records, extra_records)? {
             SampleOutcome::Sample(sample) => return Ok(sample),
-            SampleOutcome::NotUtf8 { is_western: true, .. } if given.encoding.is_none() => {
-                given.encoding = Some(Encoding::western());
+            SampleOutcome::NotUtf8 { is_western: true, .. } if explicit.encoding.is_none() => {
+                explicit.encoding = Some(Encoding::western());
             }
             SampleOutcome::NotUtf8 { line, .. } => return Err(CsvError::NotUtf8 { path: path.to_owned(), line }.into()),
         }
@@ -100,7 +100,7 @@ pub(super) fn sample_stream<'a>(
 
 enum SampleOutcome {
     Sample(Sample),
-    /// A record is not UTF-8, although the file began as UTF-8. `is_western` is true if it could be Windows-1252.
+    /// A record is not UTF-8, although the file began as UTF-8. `is_western` means that it could be Windows-1252.
     NotUtf8 {
         line: u64,
         is_western: bool,
@@ -111,19 +111,19 @@ fn sample_records(
     mut input: Box<dyn Read + Send + '_>,
     path: &str,
     format: &Format,
-    given: &Given,
+    explicit: &Given,
     records: usize,
     late: usize,
 ) -> Result<SampleOutcome, CsvTableError> {
     let to_error = |source: io::Error| CsvTableError::Arrow { path: path.to_owned(), line: 1, source: source.into() };
     let mut first = Vec::new();
     input.by_ref().take(LOOK_BYTES).read_to_end(&mut first).map_err(to_error)?;
-    let (dialect, beginning) = Dialect::look(path, &first, (first.len() as u64) < LOOK_BYTES, given)?;
+    let (dialect, findings) = Dialect::look(path, &first, (first.len() as u64) < LOOK_BYTES, explicit)?;
     let is_crlf = memchr::memmem::find(&first, b"\r\n").is_some();
     let mut text = dialect.encoding.text(Box::new(io::Cursor::new(first).chain(input)));
-    let mark = if dialect.encoding == Encoding::Utf8 { dialect.mark } else { 0 };
+    let bom_bytes = if dialect.encoding == Encoding::Utf8 { dialect.mark } else { 0 };
     let mut head = Vec::new();
-    text.by_ref().take(mark + dialect.head).read_to_end(&mut head).map_err(to_error)?;
+    text.by_ref().take(bom_bytes + dialect.head).read_to_end(&mut head).map_err(to_error)?;
     let lines_above = memchr::memchr_iter(b'\n', &head).count() as u64;
     // With CRLF, the reader counts the line feed as part of the next line.
     let lines_before = lines_above + u64::from(is_crlf);
@@ -155,7 +155,7 @@ fn sample_records(
     };
 
     let number_format = format.number_format(dialect.marks.delimiter);
-    let (mut early, mut sampled) = (Vec::new(), vec![ColumnSample::default(); names.len()]);
+    let (mut first_samples, mut sampled) = (Vec::new(), vec![ColumnSample::default(); names.len()]);
     let mut count = 0;
     let mut has_valid_non_ascii = names.iter().any(|name| !name.is_ascii());
     // The first line of the empty records at the end, if there are any.
@@ -166,13 +166,13 @@ fn sample_records(
             stop_if_cancelled();
         }
         if count == records {
-            early = std::mem::replace(&mut sampled, vec![ColumnSample::default(); names.len()]);
+            first_samples = std::mem::replace(&mut sampled, vec![ColumnSample::default(); names.len()]);
         }
         let line = record.position().map_or(0, csv::Position::line) + lines_before;
         if let Err(field) = observe_record(&mut sampled, &record, format, number_format, line) {
             // If other non-ASCII characters are valid UTF-8, the file is UTF-8 and this character is corrupt.
             let is_western = dialect.encoding == Encoding::Utf8 && !has_valid_non_ascii && could_be_western(field);
-            if count < records || is_western && given.encoding.is_none() {
+            if count < records || is_western && explicit.encoding.is_none() {
                 return Ok(SampleOutcome::NotUtf8 { line, is_western });
             }
             // A broken later record is an error when it is read.
@@ -193,12 +193,12 @@ fn sample_records(
         };
     }
     let is_whole = count < records;
-    let late = if early.is_empty() { Vec::new() } else { std::mem::replace(&mut sampled, early) };
+    let late = if first_samples.is_empty() { Vec::new() } else { std::mem::replace(&mut sampled, first_samples) };
     let mut values = SampledColumns { first: sampled, late };
     values.reject_ambiguous_points();
     let kinds = values.kinds();
-    let known = if records == 0 { beginning.commas } else { Vec::new() };
-    let commas = values.commas(number_format.decimals, &known);
+    let detected_commas = if records == 0 { findings.commas } else { Vec::new() };
+    let commas = values.commas(number_format.decimals, &detected_commas);
 
     // Trailing delimiters in the header do not create columns.
     let is_column = |(name, kind): (&String, &InferredType)| {
@@ -207,21 +207,21 @@ fn sample_records(
     let last = names.iter().zip(&kinds).rposition(is_column);
     let are_names_spaced = names.len() > 1 && names.iter().skip(1).all(|name| name.starts_with(' '));
     let names = unique(names.iter().map(|name| trimmed(name).to_owned()).collect());
-    let beginning = warnings::SampledFile {
+    let findings = warnings::SampledFile {
         path,
         names: &names,
         sampled: &values.first,
         is_western: dialect.encoding.is_western() && format.encoding.is_none(),
-        has_given_delimiter: given.delimiter.is_some(),
+        has_given_delimiter: explicit.delimiter.is_some(),
         are_names_spaced,
         blank_rows_from: blank_rows_from.filter(|_| !has_record),
         stray_quote: reader.into_inner().find_stray(),
         newlines,
     };
-    let notes = beginning.notes();
+    let notes = findings.notes();
     let columns: Vec<(String, InferredType)> =
         names.into_iter().zip(kinds).take(last.map_or(1, |last| last + 1)).collect();
-    let data_start = mark + dialect.head + data_start;
+    let data_start = bom_bytes + dialect.head + data_start;
     Ok(SampleOutcome::Sample(Sample { dialect, data_start, columns, commas, is_whole, notes }))
 }
 
@@ -249,15 +249,15 @@ impl SampledColumns {
         self.first.iter().enumerate().map(kind).collect()
     }
 
-    /// The indices of the columns with decimal commas. `known` are those that dialect detection found.
-    fn commas(&self, decimals: DecimalSeparator, known: &[u32]) -> Vec<usize> {
+    /// The indices of the columns with decimal commas. `detected` are those that dialect detection found.
+    fn commas(&self, decimals: DecimalSeparator, detected: &[u32]) -> Vec<usize> {
         let has_commas = |number: &usize| match decimals {
             DecimalSeparator::Comma => true,
             DecimalSeparator::Point => false,
             DecimalSeparator::Inferred => {
                 let is_seen =
                     |sampled: &Vec<ColumnSample>| sampled.get(*number).is_some_and(ColumnSample::has_decimal_commas);
-                is_seen(&self.first) || is_seen(&self.late) || known.iter().any(|column| *column as usize == *number)
+                is_seen(&self.first) || is_seen(&self.late) || detected.iter().any(|column| *column as usize == *number)
             }
         };
         (0..self.first.len()).filter(has_commas).collect()
@@ -300,16 +300,16 @@ fn probe_file(file: &FileStamp, format: &Format, sample: &mut Sample) -> Result<
         let text = first.and_then(|first| bytes.get(first as usize..)).unwrap_or_default();
         let mut reader = sample.dialect.records(text);
         let mut sampled = vec![ColumnSample::default(); sample.columns.len()];
-        let (mut fitting, mut others) = (0, 0);
+        let (mut valid_records, mut invalid_records) = (0, 0);
         while reader.read_byte_record(&mut record).unwrap_or(false) && reader.position().byte() < text.len() as u64 {
             if record.len() == sampled.len() && observe_record(&mut sampled, &record, format, number_format, 0).is_ok()
             {
-                fitting += 1;
+                valid_records += 1;
             } else {
-                others += 1;
+                invalid_records += 1;
             }
         }
-        if others * 10 > fitting {
+        if invalid_records * 10 > valid_records {
             continue;
         }
         if !sample.commas.is_empty() || sampled.iter().any(ColumnSample::proves_decimal_commas) {

@@ -35,24 +35,24 @@ type LocatedText = (String, u64);
 pub(super) struct ColumnSample {
     kind: Option<InferredType>,
     /// The common type of all values that are not ordinary strings, including near misses. `count` is their number.
-    typed: Option<InferredType>,
+    value_type: Option<InferredType>,
     count: usize,
     /// The first number with a point.
-    point: Option<LocatedText>,
+    first_point: Option<LocatedText>,
     /// True if the point in some number is certainly a decimal point.
     has_decimal_points: bool,
     has_commas: bool,
     /// True if some number has a comma that could be a decimal or a thousands separator.
     has_ambiguous_commas: bool,
-    /// The first near miss. `near_miss_count` is their number.
+    /// The first [`NearMiss`]. `near_miss_count` counts all of them.
     near_miss: Option<LocatedText>,
     near_miss_count: usize,
-    /// The different strings that seem to mean NULL.
+    /// The distinct strings that look like NULL markers.
     markers: Vec<String>,
     /// The first ordinary string.
     text: Option<LocatedText>,
     /// True if there are several distinct ordinary strings.
-    has_texts: bool,
+    has_several_strings: bool,
     /// True if a field has only spaces.
     has_blanks: bool,
     /// True if a string begins with a space.
@@ -71,24 +71,24 @@ impl ColumnSample {
     /// Adds a non-empty field from line `line`.
     pub(super) fn observe(&mut self, raw: &str, number_format: NumberFormat, line: u64) {
         let decimals = number_format.decimals;
-        let plain = infer_value_type(raw);
-        let normalized = if plain == InferredType::Utf8 { respelled(raw) } else { Cow::Borrowed(raw) };
+        let raw_type = infer_value_type(raw);
+        let normalized = if raw_type == InferredType::Utf8 { respelled(raw) } else { Cow::Borrowed(raw) };
         if normalized.is_empty() {
             self.has_blanks = true;
             return;
         }
         let mut number = Vec::new();
-        let mut joins = |decimal: u8| match number_format.thousands {
+        let mut strip_thousands = |decimal: u8| match number_format.thousands {
             Some(separator) => without_thousands(normalized.as_bytes(), separator, decimal, &mut number),
             None => false,
         };
-        let is_joined = match decimals {
-            DecimalSeparator::Point => joins(b'.'),
-            DecimalSeparator::Comma => joins(b','),
-            DecimalSeparator::Inferred => joins(b'.') || joins(b','),
+        let had_thousands = match decimals {
+            DecimalSeparator::Point => strip_thousands(b'.'),
+            DecimalSeparator::Comma => strip_thousands(b','),
+            DecimalSeparator::Inferred => strip_thousands(b'.') || strip_thousands(b','),
         };
-        let text: &str = if is_joined { std::str::from_utf8(&number).unwrap_or(&normalized) } else { &normalized };
-        let mut kind = if text == raw { plain } else { infer_value_type(text) };
+        let text: &str = if had_thousands { std::str::from_utf8(&number).unwrap_or(&normalized) } else { &normalized };
+        let mut kind = if text == raw { raw_type } else { infer_value_type(text) };
         match kind {
             InferredType::Float64 if text.contains('.') && decimals == DecimalSeparator::Comma => {
                 kind = InferredType::Utf8
@@ -96,7 +96,7 @@ impl ColumnSample {
             InferredType::Float64 if text.contains('.') => {
                 self.has_decimal_points =
                     self.has_decimal_points || decimals == DecimalSeparator::Point || !may_have_thousands(text);
-                self.point.get_or_insert_with(|| (raw.to_owned(), line));
+                self.first_point.get_or_insert_with(|| (raw.to_owned(), line));
             }
             InferredType::Utf8 if decimals != DecimalSeparator::Point => match commas(text.as_bytes()) {
                 Some(Commas::Either) if decimals == DecimalSeparator::Inferred => {
@@ -118,11 +118,11 @@ impl ColumnSample {
             _ => self.observe_value(kind),
         }
         let kind = kind.keeping_digits(text);
-        self.kind = Some(self.kind.map_or(kind, |seen| seen.merge(kind)));
+        self.kind = Some(self.kind.map_or(kind, |previous| previous.merge(kind)));
     }
 
     fn observe_value(&mut self, kind: InferredType) {
-        self.typed = Some(self.typed.map_or(kind, |seen| seen.merge(kind)));
+        self.value_type = Some(self.value_type.map_or(kind, |previous| previous.merge(kind)));
         self.count += 1;
     }
 
@@ -132,8 +132,8 @@ impl ColumnSample {
             self.has_space_before_quote |= rest.trim_start().starts_with('"');
         }
         // Two ordinary strings, or very many near misses, settle the type.
-        let is_known = self.text.as_ref().is_some_and(|(first, _)| first == raw);
-        if self.has_texts || is_known || self.near_miss_count >= NEAR_MISSES_MAX {
+        let is_repeated = self.text.as_ref().is_some_and(|(first, _)| first == raw);
+        if self.has_several_strings || is_repeated || self.near_miss_count >= NEAR_MISSES_MAX {
             return;
         }
         match NearMiss::of(text) {
@@ -150,7 +150,7 @@ impl ColumnSample {
                 self.observe_value(InferredType::Float64)
             }
             None if self.text.is_some() || is_code(text) => {
-                self.has_texts = true;
+                self.has_several_strings = true;
                 return;
             }
             None => {
@@ -163,13 +163,13 @@ impl ColumnSample {
     }
 
     pub(super) fn kind(&self) -> InferredType {
-        let nothing = if self.has_blanks { InferredType::Utf8 } else { InferredType::Null };
-        let kind = self.kind.unwrap_or(nothing);
+        let empty_type = if self.has_blanks { InferredType::Utf8 } else { InferredType::Null };
+        let kind = self.kind.unwrap_or(empty_type);
         let is_number = kind.is_number() || self.kind.is_none();
         match (self.has_commas, self.has_ambiguous_commas) {
             (false, false) => kind,
             // With a point and a comma one of them separates thousands, but it is unknown which.
-            _ if self.point.is_some() || !is_number => InferredType::Utf8,
+            _ if self.first_point.is_some() || !is_number => InferredType::Utf8,
             (true, _) => kind.merge(InferredType::Float64),
             (false, true) => InferredType::Utf8,
         }
@@ -182,13 +182,13 @@ impl ColumnSample {
 
     /// True if the column proves that the file uses decimal commas.
     pub(super) fn proves_decimal_commas(&self) -> bool {
-        self.has_commas && !self.has_texts
+        self.has_commas && !self.has_several_strings
     }
 
     /// Makes the column a string column if all its points could be thousands separators, as in `1.200`. Call this if
     /// other columns have decimal commas.
     pub(super) fn reject_ambiguous_points(&mut self) {
-        if self.point.is_some() && !self.has_decimal_points {
+        if self.first_point.is_some() && !self.has_decimal_points {
             self.kind = Some(InferredType::Utf8);
         }
     }
@@ -197,14 +197,14 @@ impl ColumnSample {
     pub(super) fn blocking_value(&self) -> Option<(&str, u64, InferredType)> {
         let is_notable =
             |kind: &InferredType| !matches!(kind, InferredType::Null | InferredType::Boolean | InferredType::Utf8);
-        let kind = self.typed.filter(is_notable)?;
-        if self.has_texts || self.kind() != InferredType::Utf8 {
+        let kind = self.value_type.filter(is_notable)?;
+        if self.has_several_strings || self.kind() != InferredType::Utf8 {
             return None;
         }
         let (text, line) = match &self.text {
             Some(_) if self.count < VALUES_MIN => return None,
             Some(text) => text,
-            None => self.near_miss.as_ref().or(self.point.as_ref())?,
+            None => self.near_miss.as_ref().or(self.first_point.as_ref())?,
         };
         Some((text.as_str(), *line, kind))
     }
@@ -270,15 +270,16 @@ impl NearMiss {
         if is_date(text) {
             return Some(NearMiss::Date { has_time: text.contains(':') });
         }
-        let is_sign =
-            |letter: char| letter.is_whitespace() || matches!(letter, '(' | ')' | '-') || UNITS.contains(&letter);
+        let is_sign = |character: char| {
+            character.is_whitespace() || matches!(character, '(' | ')' | '-') || UNITS.contains(&character)
+        };
         let number = text.trim_matches(is_sign);
         if !matches!(infer_value_type(number), InferredType::Int64 | InferredType::Float64)
             && !has_number_separators(number)
         {
             return None;
         }
-        let unit = text.chars().find(|letter| UNITS.contains(letter));
+        let unit = text.chars().find(|character| UNITS.contains(character));
         Some(match unit {
             Some(unit) => NearMiss::Unit(unit),
             None if number.len() < text.len() => NearMiss::Negative,
@@ -293,12 +294,12 @@ fn is_date(text: &str) -> bool {
     let parts = text.split(['/', '.', '-', ' ', ',']).filter(|part| !part.is_empty());
     let parts: Vec<&str> = parts.take(3).collect();
     let &[first, second, year] = parts.as_slice() else { return false };
-    let within = |part: &str, most: u8| part.parse::<u8>().is_ok_and(|number| (1..=most).contains(&number));
+    let is_in_range = |part: &str, max: u8| part.parse::<u8>().is_ok_and(|number| (1..=max).contains(&number));
     let is_name =
         |part: &str| part.get(..3).is_some_and(|name| MONTHS.iter().any(|month| month.eq_ignore_ascii_case(name)));
-    let is_month = |part: &str| within(part, 12) || is_name(part);
+    let is_month = |part: &str| is_in_range(part, 12) || is_name(part);
     let is_year = year.len() == 4 && year.starts_with(['1', '2']) && year.bytes().all(|byte| byte.is_ascii_digit());
-    is_year && (within(first, 31) && is_month(second) || is_month(first) && within(second, 31))
+    is_year && (is_in_range(first, 31) && is_month(second) || is_month(first) && is_in_range(second, 31))
 }
 
 #[cfg(test)]
@@ -306,10 +307,10 @@ mod tests {
     use super::*;
 
     fn sample_of(texts: &[&str], decimals: DecimalSeparator) -> ColumnSample {
-        let mut seen = ColumnSample::default();
+        let mut previous = ColumnSample::default();
         let number_format = NumberFormat { decimals, thousands: None };
-        texts.iter().zip(2..).for_each(|(text, line)| seen.observe(text, number_format, line));
-        seen
+        texts.iter().zip(2..).for_each(|(text, line)| previous.observe(text, number_format, line));
+        previous
     }
 
     fn inferred_type(texts: &[&str]) -> InferredType {
@@ -357,14 +358,14 @@ mod tests {
 
     #[test]
     fn a_point_is_ambiguous_if_other_columns_have_decimal_commas() {
-        let doubted = |texts: &[&str]| {
-            let mut seen = sample_of(texts, DecimalSeparator::Inferred);
-            seen.reject_ambiguous_points();
-            (seen.kind(), seen.blocking_value().map(|(text, line, _)| (text.to_owned(), line)))
+        let after_rejection = |texts: &[&str]| {
+            let mut previous = sample_of(texts, DecimalSeparator::Inferred);
+            previous.reject_ambiguous_points();
+            (previous.kind(), previous.blocking_value().map(|(text, line, _)| (text.to_owned(), line)))
         };
-        assert_eq!(doubted(&["3", "1.200"]), (InferredType::Utf8, Some(("1.200".to_owned(), 3))));
-        assert_eq!(doubted(&["1.200", "2.5"]), (InferredType::Float64, None));
-        assert_eq!(doubted(&["3", "4"]), (InferredType::Int64, None));
+        assert_eq!(after_rejection(&["3", "1.200"]), (InferredType::Utf8, Some(("1.200".to_owned(), 3))));
+        assert_eq!(after_rejection(&["1.200", "2.5"]), (InferredType::Float64, None));
+        assert_eq!(after_rejection(&["3", "4"]), (InferredType::Int64, None));
         assert!(sample_of(&["1,5"], DecimalSeparator::Inferred).proves_decimal_commas());
         assert!(!sample_of(&["1,5", "x", "y"], DecimalSeparator::Inferred).proves_decimal_commas());
     }
@@ -372,9 +373,9 @@ mod tests {
     #[test]
     fn thousands_separators_need_an_option() {
         let kind = |text: &str, decimals, thousands| {
-            let mut seen = ColumnSample::default();
-            seen.observe(text, NumberFormat { decimals, thousands }, 2);
-            seen.kind()
+            let mut previous = ColumnSample::default();
+            previous.observe(text, NumberFormat { decimals, thousands }, 2);
+            previous.kind()
         };
         assert_eq!(kind("1,200.50", DecimalSeparator::Point, Some(b',')), InferredType::Float64);
         assert_eq!(kind("1,200", DecimalSeparator::Point, Some(b',')), InferredType::Int64);
@@ -387,8 +388,8 @@ mod tests {
     #[test]
     fn the_value_that_prevents_a_numeric_type_is_reported() {
         let near_miss = |texts: &[&str]| {
-            let seen = sample_of(texts, DecimalSeparator::Inferred);
-            seen.blocking_value().map(|(text, line, kind)| (text.to_owned(), line, kind))
+            let previous = sample_of(texts, DecimalSeparator::Inferred);
+            previous.blocking_value().map(|(text, line, kind)| (text.to_owned(), line, kind))
         };
         let expected = |text: &str, line, kind| Some((text.to_owned(), line, kind));
         assert_eq!(near_miss(&["34", "N/A", "-"]), expected("N/A", 3, InferredType::Int64));
@@ -423,8 +424,8 @@ mod tests {
             ("1 Feb 2024", NearMiss::Date { has_time: false }),
             ("March 3, 2024", NearMiss::Date { has_time: false }),
         ];
-        for (text, oddity) in known {
-            assert_eq!(NearMiss::of(text), Some(oddity), "{text}");
+        for (text, near_miss) in known {
+            assert_eq!(NearMiss::of(text), Some(near_miss), "{text}");
         }
         for text in ["x", "", "12a", "10-20", "978-3-16", "31/31/2024", "1.2.3", "+49 30 1234567", "08:30"] {
             assert_eq!(NearMiss::of(text), None, "{text}");

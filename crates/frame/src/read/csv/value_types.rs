@@ -89,7 +89,7 @@ impl InferredType {
     /// The type of a column with values of both types.
     pub(super) fn merge(self, other: InferredType) -> InferredType {
         match (self, other) {
-            (one, other) if one == other => one,
+            (this, other) if this == other => this,
             (InferredType::Null, kind) | (kind, InferredType::Null) => kind,
             (InferredType::Int64, InferredType::Float64) | (InferredType::Float64, InferredType::Int64) => {
                 InferredType::Float64
@@ -97,7 +97,7 @@ impl InferredType {
             (InferredType::Int64, InferredType::LongInt64) | (InferredType::LongInt64, InferredType::Int64) => {
                 InferredType::LongInt64
             }
-            (one, other) if one.is_number() && other.is_number() => match one.is_long() || other.is_long() {
+            (this, other) if this.is_number() && other.is_number() => match this.is_long() || other.is_long() {
                 true => InferredType::LongNumber,
                 false => InferredType::RoundedFloat64,
             },
@@ -105,8 +105,10 @@ impl InferredType {
             | (time_type @ InferredType::Timestamp { has_offset: false, .. }, InferredType::Date32) => time_type,
             (
                 InferredType::Timestamp { digits, has_offset },
-                InferredType::Timestamp { digits: others, has_offset: other_has_offset },
-            ) if has_offset == other_has_offset => InferredType::Timestamp { digits: digits.max(others), has_offset },
+                InferredType::Timestamp { digits: other_digits, has_offset: other_has_offset },
+            ) if has_offset == other_has_offset => {
+                InferredType::Timestamp { digits: digits.max(other_digits), has_offset }
+            }
             // The time zone of a time without an offset is unknown.
             _ => InferredType::Utf8,
         }
@@ -168,10 +170,10 @@ fn digits(bytes: &[u8]) -> usize {
 
 fn number_type(bytes: &[u8]) -> Option<InferredType> {
     let unsigned = bytes.strip_prefix(b"-").unwrap_or(bytes);
-    let whole = digits(unsigned);
-    let has_leading_zero = whole > 1 && unsigned.first() == Some(&b'0');
-    let mut rest = &unsigned[whole..];
-    if rest.is_empty() && whole > 0 {
+    let integer_digits = digits(unsigned);
+    let has_leading_zero = integer_digits > 1 && unsigned.first() == Some(&b'0');
+    let mut rest = &unsigned[integer_digits..];
+    if rest.is_empty() && integer_digits > 0 {
         let is_long = bytes.len() >= 19 && std::str::from_utf8(bytes).ok()?.parse::<i64>().is_err();
         return Some(if has_leading_zero || is_long { InferredType::Utf8 } else { InferredType::Int64 });
     }
@@ -180,7 +182,7 @@ fn number_type(bytes: &[u8]) -> Option<InferredType> {
         decimals = digits(after);
         rest = &after[decimals..];
     }
-    if whole + decimals == 0 {
+    if integer_digits + decimals == 0 {
         return None;
     }
     if let [b'e' | b'E', exponent @ ..] = rest {
@@ -201,16 +203,17 @@ fn number_type(bytes: &[u8]) -> Option<InferredType> {
 
 /// Parses a date, or a date and a time separated by `T` or a space.
 fn time_type(text: &str) -> Option<InferredType> {
-    let fits = |text: &[u8], form: &[u8]| {
-        let is_as = |(byte, form): (&u8, &u8)| if *form == b'0' { byte.is_ascii_digit() } else { byte == form };
-        text.len() == form.len() && text.iter().zip(form).all(is_as)
+    let matches_pattern = |text: &[u8], pattern: &[u8]| {
+        let matches_byte =
+            |(byte, pattern): (&u8, &u8)| if *pattern == b'0' { byte.is_ascii_digit() } else { byte == pattern };
+        text.len() == pattern.len() && text.iter().zip(pattern).all(matches_byte)
     };
     let bytes = text.as_bytes();
-    if !fits(bytes.get(..10)?, b"0000-00-00") {
+    if !matches_pattern(bytes.get(..10)?, b"0000-00-00") {
         return None;
     }
     let Some(separator) = bytes.get(10) else { return Some(InferredType::Date32) };
-    if !matches!(separator, b'T' | b' ') || !fits(bytes.get(11..19)?, b"00:00:00") {
+    if !matches!(separator, b'T' | b' ') || !matches_pattern(bytes.get(11..19)?, b"00:00:00") {
         return None;
     }
     let mut zone = text.get(19..)?;
@@ -248,8 +251,8 @@ mod tests {
             prop_assume!(!text.is_empty() && !has_leading_zero);
             let file = format!("a,b\n\"{text}\",x\n");
             let (schema, _) = Format::default().with_header(true).infer_schema(file.as_bytes(), None).unwrap();
-            let theirs = schema.field(0).data_type();
-            prop_assert_eq!(&infer_value_type(&text).data_type(), theirs, "{}", text);
+            let arrow_type = schema.field(0).data_type();
+            prop_assert_eq!(&infer_value_type(&text).data_type(), arrow_type, "{}", text);
         }
     }
 }

@@ -13,13 +13,13 @@ pub(super) struct SampledFile<'a> {
     /// The names of the columns. `sampled` has their values.
     pub(super) names: &'a [String],
     pub(super) sampled: &'a [ColumnSample],
-    /// True if the encoding was guessed.
+    /// True if the encoding was guessed to be Windows-1252.
     pub(super) is_western: bool,
     /// True if the user gave the separator.
     pub(super) has_given_delimiter: bool,
     /// True if each name but the first begins with a space.
     pub(super) are_names_spaced: bool,
-    /// The line from which on all records are empty.
+    /// The line where the trailing empty records begin.
     pub(super) blank_rows_from: Option<u64>,
     /// The line of the first quote that neither begins nor ends a field.
     pub(super) stray_quote: Option<u64>,
@@ -30,9 +30,16 @@ impl SampledFile<'_> {
     /// The warnings, each with the name of its column, or an empty name.
     pub(super) fn notes(&self) -> Vec<(String, String)> {
         let columns = self.names.iter().zip(self.sampled);
-        let of_columns = columns.filter_map(|(name, sampled)| Some((name.clone(), self.text_column(name, sampled)?)));
-        let of_file = [self.guessed_encoding(), self.single_column(), self.spaces(), self.quotes(), self.empty_end()];
-        of_file.into_iter().flatten().map(|note| (String::new(), note)).chain(of_columns).collect()
+        let column_warnings =
+            columns.filter_map(|(name, sampled)| Some((name.clone(), self.text_column(name, sampled)?)));
+        let file_warnings = [
+            self.guessed_encoding(),
+            self.single_column(),
+            self.leading_spaces(),
+            self.stray_quotes(),
+            self.trailing_blank_rows(),
+        ];
+        file_warnings.into_iter().flatten().map(|note| (String::new(), note)).chain(column_warnings).collect()
     }
 
     fn guessed_encoding(&self) -> Option<String> {
@@ -42,18 +49,18 @@ impl SampledFile<'_> {
     /// There is only one column, but its name contains another separator than the given one.
     fn single_column(&self) -> Option<String> {
         let [name] = self.names else { return None };
-        let separator = name.chars().find(|letter| matches!(letter, ',' | ';' | '\t' | '|'))?;
-        let shown = if separator == '\t' { "tab".to_owned() } else { format!("'{separator}'") };
+        let separator = name.chars().find(|character| matches!(character, ',' | ';' | '\t' | '|'))?;
+        let delimiter = if separator == '\t' { "tab".to_owned() } else { format!("'{separator}'") };
         self.has_given_delimiter.then(|| {
             format!(
-                "{} has one column, {name:?}; if these are several, name their separator: option delimiter={shown}",
+                "{} has one column, {name:?}; if these are several, name their separator: option delimiter={delimiter}",
                 self.path
             )
         })
     }
 
     /// Strings begin with the space that follows each separator.
-    fn spaces(&self) -> Option<String> {
+    fn leading_spaces(&self) -> Option<String> {
         let path = self.path;
         let column = |has: fn(&ColumnSample) -> bool| {
             let mut columns = self.names.iter().zip(self.sampled);
@@ -73,11 +80,11 @@ impl SampledFile<'_> {
     }
 
     /// A quote probably moves text into other fields or rows.
-    fn quotes(&self) -> Option<String> {
+    fn stray_quotes(&self) -> Option<String> {
         // Quotes after spaces have a warning of their own.
         let stray = self.stray_quote.filter(|_| !self.sampled.iter().any(ColumnSample::has_space_before_quote));
         let (line, problem) = match (self.newlines, stray) {
-            (QuotedNewlines::JoinRows(line), _) => (line, "a quote joins lines that look like rows into one field"),
+            (QuotedNewlines::MergedRows(line), _) => (line, "a quote joins lines that look like rows into one field"),
             (_, line) => (line?, "a stray quote, so fields may be shifted or lose their quotes"),
         };
         Some(format!(
@@ -88,7 +95,7 @@ impl SampledFile<'_> {
     }
 
     /// The last rows are empty, as in a sheet that is longer than its table.
-    fn empty_end(&self) -> Option<String> {
+    fn trailing_blank_rows(&self) -> Option<String> {
         let (line, name) = self.blank_rows_from.zip(self.names.first())?;
         Some(format!(
             "{} ends in rows of nothing but separators, from line {line} on, which are rows of NULLs; leave them out \
@@ -108,7 +115,7 @@ impl SampledFile<'_> {
             _ => ("numbers", "double"),
         };
         let name = quote_identifier(column);
-        let remedy = match NearMiss::of(&respelled(text)) {
+        let advice = match NearMiss::of(&respelled(text)) {
             Some(NearMiss::Separators) => {
                 "set its thousands separator (option thousands) or decimal separator (option decimal)".to_owned()
             }
@@ -120,14 +127,14 @@ impl SampledFile<'_> {
             }
             Some(NearMiss::Negative) => "write negative numbers with a leading minus sign".to_owned(),
             Some(NearMiss::Date { has_time: false }) => {
-                let form = date_format(text);
-                format!("convert it to dates in the query, with their format: to_date({name}, '{form}')")
+                let format = date_format(text);
+                format!("convert it to dates in the query, with their format: to_date({name}, '{format}')")
             }
             Some(NearMiss::Date { has_time: true }) => {
-                let form = date_format(text);
+                let format = date_format(text);
                 let time = if text.matches(':').count() > 1 { "%H:%M:%S" } else { "%H:%M" };
                 format!(
-                    "convert it to timestamps in the query, with their format: to_timestamp({name}, '{form} {time}')"
+                    "convert it to timestamps in the query, with their format: to_timestamp({name}, '{format} {time}')"
                 )
             }
             None => format!(
@@ -137,7 +144,7 @@ impl SampledFile<'_> {
             ),
         };
         Some(format!(
-            "column {column} is text, not {what}, because of {text:?} in {}, line {line}; {remedy}",
+            "column {column} is text, not {what}, because of {text:?} in {}, line {line}; {advice}",
             self.path
         ))
     }
@@ -145,17 +152,17 @@ impl SampledFile<'_> {
 
 /// The warning about a column whose numbers do not fit a double.
 pub(super) fn long_numbers_note(column: &str, kind: InferredType, path: &str) -> String {
-    let (state, aim) = if kind.is_long() { ("text", "compute with them") } else { ("rounded", "choose") };
+    let (state, purpose) = if kind.is_long() { ("text", "compute with them") } else { ("rounded", "choose") };
     format!(
-        "column {column} is {state}, since {path} has numbers with more digits than a double keeps; to {aim}, \
+        "column {column} is {state}, since {path} has numbers with more digits than a double keeps; to {purpose}, \
          give it a type: option types={column} decimal(38,9) with as many decimals as it needs, or types={column} double"
     )
 }
 
 /// The format of dates that are written like `text`, with the day first.
 fn date_format(text: &str) -> String {
-    match text.chars().find(|letter| matches!(letter, '/' | '.' | '-')) {
-        Some(between) => format!("%d{between}%m{between}%Y"),
+    match text.chars().find(|character| matches!(character, '/' | '.' | '-')) {
+        Some(separator) => format!("%d{separator}%m{separator}%Y"),
         None => "%d %b %Y".to_owned(),
     }
 }

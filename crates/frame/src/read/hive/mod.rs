@@ -21,7 +21,7 @@ use percent_encoding::percent_decode_str;
 /// The value in a directory's name that means NULL.
 pub(crate) const NULL_NAME: &str = "__HIVE_DEFAULT_PARTITION__";
 /// The characters that are percent-encoded in names, besides control characters.
-const ENCODED: &str = "\"#%'*/:<=>?[\\]^`{|}~";
+const ESCAPED_CHARACTERS: &str = "\"#%'*/:<=>?[\\]^`{|}~";
 /// The number of files for which filters are evaluated at once.
 const FILES_PER_BATCH: usize = 8192;
 
@@ -78,15 +78,19 @@ fn without_dictionary(data_type: &DataType) -> &DataType {
 /// Resolves partition columns that are also stored in the files. Such a column gets its type from the files, and its
 /// values from the directories. If the values do not parse as that type, it is not a partition column. Returns the
 /// indices of the columns that are read from the files.
-pub(crate) fn resolve_stored(stored: &Schema, columns: &mut PartitionColumns, paths: &[PartitionPath]) -> Vec<usize> {
+pub(crate) fn resolve_stored(
+    file_schema: &Schema,
+    columns: &mut PartitionColumns,
+    paths: &[PartitionPath],
+) -> Vec<usize> {
     columns.retain_mut(|(name, data_type)| {
-        let field = stored.field_with_name(name).ok().filter(|field| !field.data_type().is_null());
+        let field = file_schema.field_with_name(name).ok().filter(|field| !field.data_type().is_null());
         let Some(field) = field else { return true };
         *data_type = without_dictionary(field.data_type()).clone();
         paths.iter().all(|path| parse_value(path.get(name).flatten(), data_type).is_ok())
     });
-    let is_read = |index: &usize| columns.iter().all(|(name, _)| name != stored.field(*index).name());
-    (0..stored.fields().len()).filter(is_read).collect()
+    let is_read = |index: &usize| columns.iter().all(|(name, _)| name != file_schema.field(*index).name());
+    (0..file_schema.fields().len()).filter(is_read).collect()
 }
 
 /// True if the values of these columns decide the filter.
@@ -136,11 +140,11 @@ pub(crate) fn format_value(value: &ScalarValue) -> Result<Option<String>> {
 pub(crate) fn directory_name(column: &str, value: Option<&str>) -> String {
     let encode = |text: &str, is_reserved: bool| {
         let mut encoded = String::with_capacity(text.len());
-        for (index, letter) in text.char_indices() {
-            if letter.is_ascii_control() || ENCODED.contains(letter) || is_reserved && index == 0 {
-                let _ = write!(encoded, "%{:02X}", letter as u8);
+        for (index, character) in text.char_indices() {
+            if character.is_ascii_control() || ESCAPED_CHARACTERS.contains(character) || is_reserved && index == 0 {
+                let _ = write!(encoded, "%{:02X}", character as u8);
             } else {
-                encoded.push(letter);
+                encoded.push(character);
             }
         }
         encoded

@@ -50,10 +50,10 @@ impl ArrowColumn {
         }
     }
 
-    pub(super) fn finish(&mut self, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
+    pub(super) fn finish(&mut self, late_mismatches: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         let array = match self.array(&self.texts, self.ends.len()) {
             Ok(array) => Ok(array),
-            Err(error) => self.decode_one_by_one(error, late),
+            Err(error) => self.decode_one_by_one(error, late_mismatches),
         };
         self.texts.clear();
         self.ends.clear();
@@ -61,24 +61,28 @@ impl ArrowColumn {
     }
 
     /// Decodes the values one by one, with NULL for each mismatch. `error` is the error of the bulk decode.
-    fn decode_one_by_one(&self, error: ArrowError, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
-        let mut fitting = ArrowColumn::new(&self.data_type);
+    fn decode_one_by_one(
+        &self,
+        error: ArrowError,
+        late_mismatches: &mut LateMismatches,
+    ) -> Result<ArrayRef, JsonColumnError> {
+        let mut valid_values = ArrowColumn::new(&self.data_type);
         let (mut start, mut mismatches) = (0, 0);
         for (row, end) in self.ends.iter().enumerate() {
             let text = String::from_utf8_lossy(self.texts.get(start..*end).unwrap_or_default());
             start = *end;
             let value = JsonValue::new(&text);
             if self.array(text.as_bytes(), 1).is_ok() {
-                fitting.push(value.raw());
+                valid_values.push(value.raw());
                 continue;
             }
-            late.mismatch(row, JsonMismatch::of(value, &self.data_type))?;
-            fitting.push("null");
+            late_mismatches.mismatch(row, JsonMismatch::of(value, &self.data_type))?;
+            valid_values.push("null");
             mismatches += 1;
         }
         if mismatches == 0 {
             return Err(JsonColumnError::Arrow(error));
         }
-        Ok(fitting.array(&fitting.texts, fitting.ends.len())?)
+        Ok(valid_values.array(&valid_values.texts, valid_values.ends.len())?)
     }
 }

@@ -46,8 +46,8 @@ impl JsonColumn {
                 nulls: NullBufferBuilder::new(rows),
             }),
             T::Struct(fields) => {
-                let wanted = (0..fields.len()).collect::<Vec<_>>();
-                JsonColumn::Object(ObjectColumn::new(fields, &wanted, type_origin, rows)?)
+                let projection_indices = (0..fields.len()).collect::<Vec<_>>();
+                JsonColumn::Object(ObjectColumn::new(fields, &projection_indices, type_origin, rows)?)
             }
             T::Null | T::Boolean | T::Float16 | T::Float32 | T::Float64 | T::Utf8 | T::LargeUtf8 | T::Utf8View => {
                 JsonColumn::Scalar(ScalarColumn::new(data_type, type_origin, rows)?)
@@ -79,7 +79,7 @@ impl JsonColumn {
     pub(super) fn push_null(&mut self) {
         match self {
             JsonColumn::Scalar(column) => {
-                column.texts.push_null();
+                column.builder.push_null();
                 column.rows += 1;
             }
             JsonColumn::List(column) => {
@@ -112,7 +112,7 @@ impl JsonColumn {
         }
         match self {
             JsonColumn::Scalar(column) => {
-                column.texts.truncate(rows);
+                column.builder.truncate(rows);
                 column.rows = rows;
             }
             JsonColumn::List(column) => {
@@ -140,12 +140,12 @@ impl JsonColumn {
     }
 
     /// Returns the array of all values. The column is empty afterwards and can be reused.
-    pub(super) fn finish(&mut self, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
+    pub(super) fn finish(&mut self, late_mismatches: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         match self {
             JsonColumn::Scalar(column) => column.finish(),
-            JsonColumn::List(column) => column.finish(late),
-            JsonColumn::Object(column) => Ok(Arc::new(column.finish(late)?)),
-            JsonColumn::Arrow(column) => column.finish(late),
+            JsonColumn::List(column) => column.finish(late_mismatches),
+            JsonColumn::Object(column) => Ok(Arc::new(column.finish(late_mismatches)?)),
+            JsonColumn::Arrow(column) => column.finish(late_mismatches),
         }
     }
 }
@@ -154,23 +154,23 @@ impl JsonColumn {
 pub(super) struct ScalarColumn {
     data_type: DataType,
     type_origin: TypeOrigin,
-    texts: Box<dyn TextColumn>,
+    builder: Box<dyn TextColumn>,
     rows: usize,
 }
 
 impl ScalarColumn {
     fn new(data_type: &DataType, type_origin: TypeOrigin, rows: usize) -> Result<ScalarColumn, ArrowError> {
-        Ok(ScalarColumn { data_type: data_type.clone(), type_origin, texts: text_column(data_type, rows)?, rows: 0 })
+        Ok(ScalarColumn { data_type: data_type.clone(), type_origin, builder: text_column(data_type, rows)?, rows: 0 })
     }
 
     fn push(&mut self, value: JsonValue<'_>) -> Result<(), JsonMismatch> {
         let pushed = match (value.kind(), &self.data_type) {
             (JsonKind::Text, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => match value.text() {
-                Some(text) => self.texts.push(text.as_bytes()),
+                Some(text) => self.builder.push(text.as_bytes()),
                 None => Err(InvalidValue),
             },
-            (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => self.texts.push(value.raw().as_bytes()),
-            (JsonKind::Boolean, DataType::Boolean) => self.texts.push(value.raw().as_bytes()),
+            (_, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => self.builder.push(value.raw().as_bytes()),
+            (JsonKind::Boolean, DataType::Boolean) => self.builder.push(value.raw().as_bytes()),
             (_, DataType::Boolean | DataType::Null) => Err(InvalidValue),
             (JsonKind::Number, data_type) => {
                 let raw = as_integer_text(value.raw(), data_type);
@@ -180,13 +180,13 @@ impl ScalarColumn {
                     DataType::Float64 => is_digits(&raw) && !is_exact(&raw),
                     data_type => data_type.is_decimal() && !is_digits(&raw),
                 };
-                if is_lossy { Err(InvalidValue) } else { self.texts.push(raw.as_bytes()) }
+                if is_lossy { Err(InvalidValue) } else { self.builder.push(raw.as_bytes()) }
             }
             (JsonKind::Text, data_type) if data_type.is_floating() && is_non_finite(value) => {
-                self.texts.push(value.raw().trim_matches('"').as_bytes())
+                self.builder.push(value.raw().trim_matches('"').as_bytes())
             }
             (JsonKind::Text, _) if self.type_origin == TypeOrigin::Given => match value.text() {
-                Some(text) if !text.is_empty() => self.texts.push(text.as_bytes()),
+                Some(text) if !text.is_empty() => self.builder.push(text.as_bytes()),
                 _ => Err(InvalidValue),
             },
             _ => Err(InvalidValue),
@@ -198,7 +198,7 @@ impl ScalarColumn {
 
     fn finish(&mut self) -> Result<ArrayRef, JsonColumnError> {
         self.rows = 0;
-        self.texts.finish().map_err(|fault| match fault {
+        self.builder.finish().map_err(|error| match error {
             TextColumnError::Arrow(error) => JsonColumnError::Arrow(error),
             // All pushed values were valid UTF-8.
             TextColumnError::NotUtf8(row) => {
@@ -257,16 +257,16 @@ impl ListColumn {
         Ok(())
     }
 
-    fn finish(&mut self, late: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
+    fn finish(&mut self, late_mismatches: &mut LateMismatches) -> Result<ArrayRef, JsonColumnError> {
         let ends = self.offsets.get(1..).unwrap_or_default();
         // The row of the list that an item belongs to.
         let row_of = |item: usize| ends.partition_point(|end| *end as usize <= item);
-        let mut item_mismatches = LateMismatches { is_collecting: late.is_collecting, rows: Vec::new() };
-        let items = self.items.finish(&mut item_mismatches).map_err(|fault| match fault {
+        let mut item_mismatches = LateMismatches { is_collecting: late_mismatches.is_collecting, rows: Vec::new() };
+        let items = self.items.finish(&mut item_mismatches).map_err(|error| match error {
             JsonColumnError::Mismatch(item, mismatch) => JsonColumnError::Mismatch(row_of(item), mismatch),
-            fault => fault,
+            error => error,
         })?;
-        late.rows.extend(item_mismatches.rows.into_iter().map(|(item, mismatch)| (row_of(item), mismatch)));
+        late_mismatches.rows.extend(item_mismatches.rows.into_iter().map(|(item, mismatch)| (row_of(item), mismatch)));
         let offsets = OffsetBuffer::new(ScalarBuffer::from(std::mem::replace(&mut self.offsets, vec![0])));
         Ok(Arc::new(ListArray::try_new(Arc::clone(&self.field), offsets, items, self.nulls.finish())?))
     }
@@ -285,16 +285,16 @@ pub(super) struct ObjectColumn {
 }
 
 impl ObjectColumn {
-    /// Creates a column for objects with these fields. `wanted` are the indices of the projected fields.
+    /// Creates a column for objects with these fields. `projection_indices` are the indices of the projected fields.
     pub(super) fn new(
         fields: &Fields,
-        wanted: &[usize],
+        projection_indices: &[usize],
         type_origin: TypeOrigin,
         rows: usize,
     ) -> Result<ObjectColumn, ArrowError> {
         let mut keys: Vec<_> = fields.iter().map(|field| (field.name().clone(), None)).collect();
-        let mut columns = Vec::with_capacity(wanted.len());
-        for (index, number) in wanted.iter().enumerate() {
+        let mut columns = Vec::with_capacity(projection_indices.len());
+        for (index, number) in projection_indices.iter().enumerate() {
             let field: &FieldRef = &fields[*number];
             keys[*number].1 = Some(index);
             columns.push((Arc::clone(field), JsonColumn::new(field.data_type(), type_origin, rows)?));
@@ -324,7 +324,7 @@ impl ObjectColumn {
         }
         for (number, (key, value)) in value.fields().enumerate() {
             let index = match self.keys.get(number) {
-                Some((usual, _)) if *usual == key => Some(number),
+                Some((expected_key, _)) if *expected_key == key => Some(number),
                 _ => self.key_indices.get(&*key).copied(),
             };
             let Some(index) = index else {
@@ -348,31 +348,35 @@ impl ObjectColumn {
         Ok(())
     }
 
-    pub(super) fn finish_columns(&mut self, late: &mut LateMismatches) -> Result<Vec<ArrayRef>, JsonColumnError> {
+    pub(super) fn finish_columns(
+        &mut self,
+        late_mismatches: &mut LateMismatches,
+    ) -> Result<Vec<ArrayRef>, JsonColumnError> {
         self.rows = 0;
         self.nulls = NullBufferBuilder::new(0);
-        let arrays = self.arrays(late)?;
+        let arrays = self.arrays(late_mismatches)?;
         for (field, array) in self.fields.iter().zip(&arrays) {
             if !field.is_nullable() && array.null_count() > 0 {
                 for row in (0..array.len()).filter(|row| array.is_null(*row)) {
-                    late.mismatch(row, JsonMismatch { column: field.name().clone(), reason: MismatchReason::Null })?;
+                    late_mismatches
+                        .mismatch(row, JsonMismatch { column: field.name().clone(), reason: MismatchReason::Null })?;
                 }
             }
         }
         Ok(arrays)
     }
 
-    fn arrays(&mut self, late: &mut LateMismatches) -> Result<Vec<ArrayRef>, JsonColumnError> {
+    fn arrays(&mut self, late_mismatches: &mut LateMismatches) -> Result<Vec<ArrayRef>, JsonColumnError> {
         let mut arrays = Vec::with_capacity(self.columns.len());
         for (field, column) in &mut self.columns {
-            let listed = late.rows.len();
-            let array = column.finish(late).map_err(|fault| match fault {
+            let earlier_mismatches = late_mismatches.rows.len();
+            let array = column.finish(late_mismatches).map_err(|error| match error {
                 JsonColumnError::Mismatch(row, mismatch) => {
                     JsonColumnError::Mismatch(row, mismatch.under_key(field.name()))
                 }
-                fault => fault,
+                error => error,
             })?;
-            for (_, mismatch) in late.rows.iter_mut().skip(listed) {
+            for (_, mismatch) in late_mismatches.rows.iter_mut().skip(earlier_mismatches) {
                 *mismatch = mismatch.clone().under_key(field.name());
             }
             arrays.push(array);
@@ -380,12 +384,12 @@ impl ObjectColumn {
         Ok(arrays)
     }
 
-    fn finish(&mut self, late: &mut LateMismatches) -> Result<StructArray, JsonColumnError> {
+    fn finish(&mut self, late_mismatches: &mut LateMismatches) -> Result<StructArray, JsonColumnError> {
         let (rows, nulls) = (std::mem::take(&mut self.rows), self.nulls.finish());
         if self.columns.is_empty() {
             return Ok(StructArray::new_empty_fields(rows, nulls));
         }
-        Ok(StructArray::try_new(self.fields.clone(), self.arrays(late)?, nulls)?)
+        Ok(StructArray::try_new(self.fields.clone(), self.arrays(late_mismatches)?, nulls)?)
     }
 }
 
@@ -397,13 +401,13 @@ mod tests {
 
     use super::*;
 
-    /// The strings of a column's values, or the misfit.
-    fn new_text_column(data_type: DataType, type_origin: TypeOrigin, values: &[&str]) -> Result<Vec<String>, String> {
+    /// The column's values as strings, or the mismatch.
+    fn column_strings(data_type: DataType, type_origin: TypeOrigin, values: &[&str]) -> Result<Vec<String>, String> {
         let mut column = JsonColumn::new(&data_type, type_origin, 8).unwrap();
         for value in values {
             column.push(JsonValue::new(value)).map_err(|mismatch| format!("{mismatch:?}"))?;
         }
-        let array = column.finish(&mut LateMismatches::default()).map_err(|fault| format!("{fault:?}"))?;
+        let array = column.finish(&mut LateMismatches::default()).map_err(|error| format!("{error:?}"))?;
         assert_eq!(array.data_type(), &data_type);
         Ok((0..array.len()).map(|row| array_value_to_string(&array, row).unwrap()).collect())
     }
@@ -411,25 +415,25 @@ mod tests {
     #[test]
     fn a_value_of_another_type_is_reported() {
         for type_origin in [TypeOrigin::Inferred, TypeOrigin::Given] {
-            assert!(new_text_column(DataType::Int64, type_origin, &["1", "2.75"]).unwrap_err().contains("2.75"));
-            assert!(new_text_column(DataType::Int8, type_origin, &["300"]).is_err());
-            assert!(new_text_column(DataType::Boolean, type_origin, &["1"]).is_err());
-            assert!(new_text_column(DataType::Null, type_origin, &["0"]).is_err());
+            assert!(column_strings(DataType::Int64, type_origin, &["1", "2.75"]).unwrap_err().contains("2.75"));
+            assert!(column_strings(DataType::Int8, type_origin, &["300"]).is_err());
+            assert!(column_strings(DataType::Boolean, type_origin, &["1"]).is_err());
+            assert!(column_strings(DataType::Null, type_origin, &["0"]).is_err());
             assert_eq!(
-                new_text_column(DataType::Int64, type_origin, &["1.0", "1e3", "null"]).unwrap(),
+                column_strings(DataType::Int64, type_origin, &["1.0", "1e3", "null"]).unwrap(),
                 ["1", "1000", ""]
             );
         }
         // If the sample had held a string, the column would be one of strings.
-        assert!(new_text_column(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
-        assert_eq!(new_text_column(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
-        assert!(new_text_column(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());
+        assert!(column_strings(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
+        assert_eq!(column_strings(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
+        assert!(column_strings(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());
         assert!(
-            new_text_column(DataType::Decimal128(38, 0), TypeOrigin::Inferred, &["12345678901234567890", "2.5"])
+            column_strings(DataType::Decimal128(38, 0), TypeOrigin::Inferred, &["12345678901234567890", "2.5"])
                 .is_err()
         );
         assert_eq!(
-            new_text_column(DataType::Decimal128(9, 2), TypeOrigin::Given, &["2.5", "\"1.25\""]).unwrap(),
+            column_strings(DataType::Decimal128(9, 2), TypeOrigin::Given, &["2.5", "\"1.25\""]).unwrap(),
             ["2.50", "1.25"]
         );
     }
@@ -438,7 +442,7 @@ mod tests {
     fn a_string_column_keeps_the_source_text_of_other_values() {
         let raw = ["\"a\\n\"", "1.10", "true", "[1, {\"a\": null}]", "\"\""];
         assert_eq!(
-            new_text_column(DataType::Utf8, TypeOrigin::Inferred, &raw).unwrap(),
+            column_strings(DataType::Utf8, TypeOrigin::Inferred, &raw).unwrap(),
             ["a\n", "1.10", "true", "[1, {\"a\": null}]", ""]
         );
     }
@@ -447,15 +451,15 @@ mod tests {
     fn times_are_read_as_arrow_reads_them_and_the_wrong_one_is_found() {
         let times = DataType::Timestamp(TimeUnit::Second, None);
         assert_eq!(
-            new_text_column(times.clone(), TypeOrigin::Given, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
+            column_strings(times.clone(), TypeOrigin::Given, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
             ["2024-02-01T10:00:00", ""]
         );
-        let error = new_text_column(
+        let error = column_strings(
             DataType::new_list(times, true),
             TypeOrigin::Given,
             &["[\"2024-02-01\"]", "[null, \"soon\"]"],
         );
-        assert!(error.unwrap_err().starts_with("Misfit(1, "));
+        assert!(error.unwrap_err().starts_with("Mismatch(1, "));
     }
 
     #[test]
@@ -467,17 +471,19 @@ mod tests {
             Field::new("c", DataType::Struct(vec![number("d"), number("e")].into()), true),
         ]);
         let mut rows = ObjectColumn::new(&fields, &[0, 1, 2], TypeOrigin::Inferred, 4).unwrap();
-        let fits = |n: usize| format!(r#"{{"a": {n}, "b": [{n}], "c": {{"d": {n}, "e": {n}}}}}"#);
-        rows.push(JsonValue::new(&fits(1))).unwrap();
-        for wrong in [r#"{"a": 7, "b": [7, 7, "x"]}"#, r#"{"b": [7], "c": {"d": 7, "e": "x"}}"#, r#"{"a": 7, "f": 7}"#]
+        let valid_record = |n: usize| format!(r#"{{"a": {n}, "b": [{n}], "c": {{"d": {n}, "e": {n}}}}}"#);
+        rows.push(JsonValue::new(&valid_record(1))).unwrap();
+        for mismatched in
+            [r#"{"a": 7, "b": [7, 7, "x"]}"#, r#"{"b": [7], "c": {"d": 7, "e": "x"}}"#, r#"{"a": 7, "f": 7}"#]
         {
-            rows.push(JsonValue::new(wrong)).unwrap_err();
+            rows.push(JsonValue::new(mismatched)).unwrap_err();
         }
-        rows.push(JsonValue::new(&fits(2))).unwrap();
+        rows.push(JsonValue::new(&valid_record(2))).unwrap();
         let columns = rows.finish_columns(&mut LateMismatches::default()).unwrap();
-        let shown = |row| columns.iter().map(|column| array_value_to_string(column, row).unwrap()).collect::<Vec<_>>();
-        assert_eq!(shown(0), ["1", "[1]", "{d: 1, e: 1}"]);
-        assert_eq!(shown(1), ["2", "[2]", "{d: 2, e: 2}"]);
+        let display_row =
+            |row| columns.iter().map(|column| array_value_to_string(column, row).unwrap()).collect::<Vec<_>>();
+        assert_eq!(display_row(0), ["1", "[1]", "{d: 1, e: 1}"]);
+        assert_eq!(display_row(1), ["2", "[2]", "{d: 2, e: 2}"]);
         assert!(columns.iter().all(|column| column.len() == 2));
     }
 
@@ -492,12 +498,16 @@ mod tests {
         for record in [r#"{"n": 1}"#, r#"{"n": 2, "at": ["2024-02-01", "soon"]}"#, "{}", r#"{"n": 3, "at": []}"#] {
             rows.push(JsonValue::new(record)).unwrap();
         }
-        let mut late = LateMismatches { is_collecting: true, rows: Vec::new() };
-        let columns = rows.finish_columns(&mut late).unwrap();
+        let mut late_mismatches = LateMismatches { is_collecting: true, rows: Vec::new() };
+        let columns = rows.finish_columns(&mut late_mismatches).unwrap();
         assert_eq!(columns[0].len(), 4);
-        let listed: Vec<_> = late.rows.iter().map(|(row, mismatch)| (*row, mismatch.column.as_str())).collect();
+        let listed: Vec<_> =
+            late_mismatches.rows.iter().map(|(row, mismatch)| (*row, mismatch.column.as_str())).collect();
         assert_eq!(listed, [(1, "at"), (2, "n")]);
-        assert!(late.rows[0].1.to_string().starts_with("\"soon\" in column at is not of type Timestamp"), "{late:?}");
+        assert!(
+            late_mismatches.rows[0].1.to_string().starts_with("\"soon\" in column at is not of type Timestamp"),
+            "{late_mismatches:?}"
+        );
     }
 
     #[test]

@@ -19,15 +19,15 @@ pub(super) fn utf_16_name(text: &[u8]) -> Option<&'static str> {
 }
 
 /// Converts a stream of a whole JSON text to UTF-8.
-pub(super) fn json_in_utf8(mut pieces: BoxStream<'static, Result<Bytes>>) -> BoxStream<'static, Result<Bytes>> {
+pub(super) fn json_in_utf8(mut chunks: BoxStream<'static, Result<Bytes>>) -> BoxStream<'static, Result<Bytes>> {
     let text = async move {
         let mut first = Bytes::new();
         while first.len() < 2 {
-            let Some(next) = pieces.try_next().await? else { break };
+            let Some(next) = chunks.try_next().await? else { break };
             first = if first.is_empty() { next } else { [&first[..], &next[..]].concat().into() };
         }
         let encoding = utf_16_name(&first).and_then(Encoding::of_name);
-        let all = stream::iter([Ok(first)]).chain(pieces).boxed();
+        let all = stream::iter([Ok(first)]).chain(chunks).boxed();
         Ok::<_, DataFusionError>(transcode_to_utf8(encoding.and_then(|encoding| encoding.transcoder()), all))
     };
     stream::once(text).try_flatten().boxed()
@@ -41,13 +41,14 @@ mod tests {
     async fn utf_16_does_not_depend_on_chunk_size() {
         let text = "{\"town\": \"Łódź\"}\n{\"town\": \"東京\"}\n";
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-            for mark in ["", "\u{feff}"] {
-                let bytes: Vec<u8> = format!("{mark}{text}").encode_utf16().flat_map(to_bytes).collect();
-                for step in [1, 3, 1000] {
-                    let pieces: Vec<_> = bytes.chunks(step).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
-                    let found = json_in_utf8(stream::iter(pieces).boxed()).map_ok(|piece| piece.to_vec());
-                    let found: Vec<Vec<u8>> = found.try_collect().await.unwrap();
-                    assert_eq!(String::from_utf8(found.concat()).unwrap(), text, "{mark:?} by {step}");
+            for bom in ["", "\u{feff}"] {
+                let bytes: Vec<u8> = format!("{bom}{text}").encode_utf16().flat_map(to_bytes).collect();
+                for chunk_size in [1, 3, 1000] {
+                    let chunks: Vec<_> =
+                        bytes.chunks(chunk_size).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
+                    let converted = json_in_utf8(stream::iter(chunks).boxed()).map_ok(|chunk| chunk.to_vec());
+                    let converted: Vec<Vec<u8>> = converted.try_collect().await.unwrap();
+                    assert_eq!(String::from_utf8(converted.concat()).unwrap(), text, "{bom:?} by {chunk_size}");
                 }
             }
         }
@@ -56,10 +57,10 @@ mod tests {
     #[tokio::test]
     async fn text_in_utf_8_stays_as_it_is() {
         for text in ["", "7", "{\"town\": \"Łódź\"}\n", "\u{feff}{}"] {
-            let pieces: Vec<_> = text.as_bytes().chunks(1).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
-            let found = json_in_utf8(stream::iter(pieces).boxed()).map_ok(|piece| piece.to_vec());
-            let found: Vec<Vec<u8>> = found.try_collect().await.unwrap();
-            assert_eq!(String::from_utf8(found.concat()).unwrap(), text);
+            let chunks: Vec<_> = text.as_bytes().chunks(1).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
+            let converted = json_in_utf8(stream::iter(chunks).boxed()).map_ok(|chunk| chunk.to_vec());
+            let converted: Vec<Vec<u8>> = converted.try_collect().await.unwrap();
+            assert_eq!(String::from_utf8(converted.concat()).unwrap(), text);
         }
     }
 }

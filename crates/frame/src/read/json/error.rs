@@ -104,7 +104,7 @@ impl JsonTableError {
 impl JsonTableError {
     /// Converts the error of a schema inference task.
     pub(super) fn of_inference(error: DataFusionError) -> JsonTableError {
-        let message = if let DataFusionError::External(own) = &error { own.to_string() } else { error.to_string() };
+        let message = if let DataFusionError::External(cause) = &error { cause.to_string() } else { error.to_string() };
         JsonTableError::Look { message }
     }
 

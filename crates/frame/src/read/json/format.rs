@@ -65,14 +65,14 @@ impl JsonFileFormat {
         let mut table = state.default_table_options();
         table.set_config_format(ConfigFileType::JSON);
         table.alter_with_string_hash_map(&datafusion_options)?;
-        let is_on_lines = table.json.newline_delimited;
-        let tables = JsonFileFormat::new(JsonFormat::default().with_options(table.json));
+        let is_newline_delimited = table.json.newline_delimited;
+        let format = JsonFileFormat::new(JsonFormat::default().with_options(table.json));
         let layout = match datafusion_options.contains_key(NEWLINE_DELIMITED) {
-            true if is_on_lines => OnceLock::from(RecordLayout::Lines),
+            true if is_newline_delimited => OnceLock::from(RecordLayout::Lines),
             true => OnceLock::from(RecordLayout::Array),
             false => OnceLock::new(),
         };
-        Ok(JsonFileFormat { layout, on_bad_row, ..tables })
+        Ok(JsonFileFormat { layout, on_bad_row, ..format })
     }
 
     /// Sets the extension of the table's files. Written files get it too, since the table finds its files by it.

@@ -29,17 +29,17 @@ fn json_file(bytes: &[u8]) {
 
 /// The records of a file that comes in pieces of this size. Broken ones are skipped.
 fn split(bytes: &[u8], piece_nbytes: usize) -> Vec<String> {
-    let (mut splitter, mut pieces) = (RecordSplitter::new(RecordLayout::Either, 0), bytes.chunks(piece_nbytes));
+    let (mut splitter, mut chunks) = (RecordSplitter::new(RecordLayout::Either, 0), bytes.chunks(piece_nbytes));
     let mut records = Vec::new();
     for _ in 0..3 * bytes.len() + 3 {
         match splitter.next().map(|record| record.map(|record| record.value.raw().to_owned())) {
             Ok(Some(record)) => records.push(record),
             Ok(None) if splitter.is_at_end() => return records,
-            Ok(None) => match pieces.next() {
-                Some(piece) => splitter.fill(piece),
+            Ok(None) => match chunks.next() {
+                Some(chunk) => splitter.fill(chunk),
                 None => splitter.end(),
             },
-            Err(broken) if splitter.skip_broken(&broken) => {}
+            Err(malformed) if splitter.skip_malformed(&malformed) => {}
             Err(_) => return records,
         }
     }

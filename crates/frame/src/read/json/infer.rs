@@ -37,12 +37,12 @@ const RECORD_BYTES: u64 = 1024;
 /// span several lines.
 const PART_BYTES_MIN: u64 = 10 << 20;
 /// The approximate number of parts of large files.
-const PARTS: u64 = 1024;
+const TARGET_PARTS: u64 = 1024;
 /// The minimum number of bytes sampled from each part.
 const SAMPLE_BYTES_MIN: u64 = 64 << 10;
 
 /// The number of simultaneous requests to a store.
-const REQUESTS: usize = 8;
+const REQUEST_CONCURRENCY: usize = 8;
 
 /// A byte range to sample, up to `bytes_max` bytes of text. The type's name is part of the id of [`fn@look_at`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,16 +72,16 @@ fn split_for_sampling(
     layout: RecordLayout,
     on_bad_row: OnBadRow,
     rows: usize,
-    usual: u64,
+    default_budget: u64,
 ) -> Vec<Part> {
     let total: u64 = files.iter().map(|file| file.size).sum();
-    let budget = usual.max((rows as u64).saturating_mul(RECORD_BYTES));
-    let is_cut = layout == RecordLayout::Lines && !compression.is_compressed();
-    let step = if is_cut { PART_BYTES_MIN.max(total / PARTS) } else { u64::MAX };
+    let budget = default_budget.max((rows as u64).saturating_mul(RECORD_BYTES));
+    let is_splittable = layout == RecordLayout::Lines && !compression.is_compressed();
+    let step = if is_splittable { PART_BYTES_MIN.max(total / TARGET_PARTS) } else { u64::MAX };
     let starts = |file: &ObjectMeta| (0..file.size).step_by(usize::try_from(step).unwrap_or(usize::MAX));
     let count = files.iter().map(|file| starts(file).count() as u64).sum::<u64>().max(1);
-    let is_all = total <= budget && !compression.is_compressed();
-    let bytes_max = if is_all { u64::MAX } else { (budget / count).max(SAMPLE_BYTES_MIN) };
+    let fits_budget = total <= budget && !compression.is_compressed();
+    let bytes_max = if fits_budget { u64::MAX } else { (budget / count).max(SAMPLE_BYTES_MIN) };
     let part = |file: &ObjectMeta, start: u64| Part {
         location: file.location.to_string(),
         size: file.size,
@@ -105,13 +105,13 @@ async fn infer_part(store: Arc<dyn ObjectStore>, root: String, part: &Part) -> R
     };
     let mut reader = RecordReader::open(file, part.start..part.end, part.layout, part.on_bad_row)?;
     let mut sampled = Seen::default();
-    let mut left = part.bytes_max;
+    let mut bytes_left = part.bytes_max;
     let cancellation = Cancellation::current();
     let observe_record = |record: super::records::JsonRecord<'_>| {
         sampled.records.observe(record.value);
-        left = left.saturating_sub(record.value.raw().len() as u64);
-        let is_enough = left == 0 || cancellation.is_cancelled() || sampled.records.keys() > KEYS_MAX;
-        Ok(if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        bytes_left = bytes_left.saturating_sub(record.value.raw().len() as u64);
+        let is_done = bytes_left == 0 || cancellation.is_cancelled() || sampled.records.keys() > KEYS_MAX;
+        Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     };
     sampled.is_all = !reader.read(TypeOrigin::Inferred, observe_record).await?;
     Ok(sampled)
@@ -162,7 +162,7 @@ pub(super) async fn infer_schema(
             let parts = split_for_sampling(files, compression, layout, on_bad_row, rows, REMOTE_BYTES);
             let samples: Vec<_> =
                 parts.iter().map(|part| infer_part(Arc::clone(store), root.clone(), part).boxed()).collect();
-            stream::iter(samples).buffered(REQUESTS).try_collect().await?
+            stream::iter(samples).buffered(REQUEST_CONCURRENCY).try_collect().await?
         }
     };
     let is_all = sampled.iter().all(|sampled| sampled.is_all);
@@ -210,17 +210,17 @@ mod tests {
             split_for_sampling(&files(sizes), compression, RecordLayout::Lines, OnBadRow::Fail, rows, LOCAL_BYTES)
         };
         let plain = |sizes: &[u64], rows| sampled(sizes, FileCompressionType::UNCOMPRESSED, rows);
-        let whole = plain(&[1, LOCAL_BYTES - 1], 1000);
-        assert!(whole.iter().all(|part| part.bytes_max == u64::MAX));
-        assert!(whole.iter().skip(1).map(|part| part.end - part.start).sum::<u64>() == LOCAL_BYTES - 1);
+        let complete = plain(&[1, LOCAL_BYTES - 1], 1000);
+        assert!(complete.iter().all(|part| part.bytes_max == u64::MAX));
+        assert!(complete.iter().skip(1).map(|part| part.end - part.start).sum::<u64>() == LOCAL_BYTES - 1);
         let large = plain(&[10 << 40, 5], 1000);
-        assert!(large.len() <= PARTS as usize + 2, "{}", large.len());
+        assert!(large.len() <= TARGET_PARTS as usize + 2, "{}", large.len());
         assert_eq!((large[0].start, large[large.len() - 2].end), (0, 10 << 40));
-        let looked: u64 = large.iter().map(|part| part.bytes_max).sum();
-        assert!(looked <= LOCAL_BYTES, "{looked}");
+        let sampled_bytes: u64 = large.iter().map(|part| part.bytes_max).sum();
+        assert!(sampled_bytes <= LOCAL_BYTES, "{sampled_bytes}");
         // A larger `rows` reads more.
         assert!(plain(&[10 << 40], usize::MAX).iter().all(|part| part.bytes_max == u64::MAX));
-        let packed = sampled(&[1 << 40], FileCompressionType::GZIP, 1000);
-        assert_eq!((packed.len(), packed[0].bytes_max), (1, LOCAL_BYTES));
+        let compressed = sampled(&[1 << 40], FileCompressionType::GZIP, 1000);
+        assert_eq!((compressed.len(), compressed[0].bytes_max), (1, LOCAL_BYTES));
     }
 }

@@ -85,9 +85,9 @@ impl JsonShape {
         match (&mut *self, other) {
             (_, JsonShape::Nothing) | (JsonShape::Text, _) => {}
             (JsonShape::Nothing, other) => *self = other,
-            (JsonShape::List(one), JsonShape::List(other)) => one.widen_within(*other),
-            (JsonShape::Object(one), JsonShape::Object(other)) => one.widen(other),
-            (one, other) if *one == other => {}
+            (JsonShape::List(current), JsonShape::List(other)) => current.widen_within(*other),
+            (JsonShape::Object(current), JsonShape::Object(other)) => current.widen(other),
+            (current, other) if *current == other => {}
             (JsonShape::Short, other @ (JsonShape::Integer | JsonShape::Long | JsonShape::Float)) => *self = other,
             (JsonShape::Integer | JsonShape::Long | JsonShape::Float, JsonShape::Short)
             | (JsonShape::Long, JsonShape::Integer) => {}
@@ -112,23 +112,23 @@ impl JsonShape {
     }
 
     /// The columns of a table whose records have this shape.
-    pub(super) fn fields(&self, is_all: bool) -> Fields {
-        if let JsonShape::Object(keys) = self { keys.fields(is_all) } else { Fields::empty() }
+    pub(super) fn fields(&self, is_fully_sampled: bool) -> Fields {
+        if let JsonShape::Object(keys) = self { keys.fields(is_fully_sampled) } else { Fields::empty() }
     }
 
-    /// The Arrow type. A column without values is `Null` if all records were sampled (`is_all`), and otherwise a
-    /// string, which can hold any later value.
-    pub(super) fn data_type(&self, is_all: bool) -> DataType {
+    /// The Arrow type. A column without values is `Null` if all records were sampled (`is_fully_sampled`), and
+    /// otherwise a string, which can hold any later value.
+    pub(super) fn data_type(&self, is_fully_sampled: bool) -> DataType {
         match self {
-            JsonShape::Nothing if is_all => DataType::Null,
-            JsonShape::NonFinite if is_all => DataType::Float64,
+            JsonShape::Nothing if is_fully_sampled => DataType::Null,
+            JsonShape::NonFinite if is_fully_sampled => DataType::Float64,
             JsonShape::Nothing | JsonShape::NonFinite | JsonShape::Text => DataType::Utf8,
             JsonShape::Boolean => DataType::Boolean,
             JsonShape::Short | JsonShape::Integer => DataType::Int64,
             JsonShape::Long => DataType::Decimal128(38, 0),
             JsonShape::Float => DataType::Float64,
-            JsonShape::List(items) => DataType::new_list(items.data_type(is_all), true),
-            JsonShape::Object(keys) => DataType::Struct(keys.fields(is_all)),
+            JsonShape::List(items) => DataType::new_list(items.data_type(is_fully_sampled), true),
+            JsonShape::Object(keys) => DataType::Struct(keys.fields(is_fully_sampled)),
         }
     }
 }
@@ -167,8 +167,8 @@ impl ObjectShape {
         self.shapes.len()
     }
 
-    fn fields(&self, is_all: bool) -> Fields {
-        self.shapes.iter().map(|(key, shape)| Field::new(key, shape.data_type(is_all), true)).collect()
+    fn fields(&self, is_fully_sampled: bool) -> Fields {
+        self.shapes.iter().map(|(key, shape)| Field::new(key, shape.data_type(is_fully_sampled), true)).collect()
     }
 
     fn observe(&mut self, object: JsonValue<'_>, depth: usize) {
@@ -186,7 +186,7 @@ impl ObjectShape {
     /// The shape of a key's values. `index_hint` is the key's index in most objects.
     fn shape_of(&mut self, key: &str, index_hint: usize) -> &mut JsonShape {
         let index = match self.shapes.get(index_hint) {
-            Some((known, _)) if known == key => index_hint,
+            Some((name, _)) if name == key => index_hint,
             _ => self.index_of(key),
         };
         &mut self.shapes[index].1
@@ -218,9 +218,9 @@ mod tests {
     fn type_of(values: &[&str]) -> String {
         let all = shape_of_values(values).data_type(true).to_string();
         // The order of the values, and their division among workers, do not matter.
-        let mut apart = JsonShape::default();
-        values.iter().rev().for_each(|value| apart.widen(shape_of_values(&[value])));
-        assert_eq!(all, apart.data_type(true).to_string(), "{values:?}");
+        let mut merged = JsonShape::default();
+        values.iter().rev().for_each(|value| merged.widen(shape_of_values(&[value])));
+        assert_eq!(all, merged.data_type(true).to_string(), "{values:?}");
         all
     }
 

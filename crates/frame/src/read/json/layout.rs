@@ -15,7 +15,7 @@ use starling_bag::csv_files::BYTE_ORDER_MARK;
 
 /// The number of files that are sampled. If another file has a different layout, reading it fails.
 const FILES_MAX: usize = 16;
-const FILES_AT_ONCE: usize = 8;
+const FILE_CONCURRENCY: usize = 8;
 
 /// The number of bytes sampled from an uncompressed and a compressed file. Most lines are shorter, and so are the
 /// blocks of all compression formats.
@@ -31,10 +31,10 @@ pub(super) async fn layout_of(
     let files = files.iter().filter(|file| file.size > 0).take(FILES_MAX);
     let samples: Vec<_> =
         files.map(|file| detect_layout(Arc::clone(store), file.clone(), compression).boxed()).collect();
-    let found: Vec<Option<RecordLayout>> = stream::iter(samples).buffered(FILES_AT_ONCE).try_collect().await?;
-    let mut found = found.into_iter().flatten();
-    let first = found.next().unwrap_or(RecordLayout::Lines);
-    Ok(if found.all(|layout| layout == first) { first } else { RecordLayout::Either })
+    let layouts: Vec<Option<RecordLayout>> = stream::iter(samples).buffered(FILE_CONCURRENCY).try_collect().await?;
+    let mut layouts = layouts.into_iter().flatten();
+    let first = layouts.next().unwrap_or(RecordLayout::Lines);
+    Ok(if layouts.all(|layout| layout == first) { first } else { RecordLayout::Either })
 }
 
 async fn detect_layout(
@@ -43,14 +43,14 @@ async fn detect_layout(
     compression: FileCompressionType,
 ) -> Result<Option<RecordLayout>> {
     let nbytes = if compression.is_compressed() { COMPRESSED_SAMPLE_BYTES } else { SAMPLE_BYTES };
-    let beginning = 0..file.size.min(nbytes);
-    let bytes = store.get_ranges(&file.location, std::slice::from_ref(&beginning)).await?;
+    let prefix_range = 0..file.size.min(nbytes);
+    let bytes = store.get_ranges(&file.location, std::slice::from_ref(&prefix_range)).await?;
     let bytes = stream::iter(bytes.into_iter().map(Ok::<_, DataFusionError>)).boxed();
-    let mut pieces = decompress_stream(compression, file.location.to_string(), bytes)?;
+    let mut chunks = decompress_stream(compression, file.location.to_string(), bytes)?;
     let mut text = Vec::new();
     // The sample is truncated, so ignore errors. The scan will report a corrupt file.
-    while let Ok(Some(piece)) = pieces.try_next().await {
-        text.extend_from_slice(&piece);
+    while let Ok(Some(chunk)) = chunks.try_next().await {
+        text.extend_from_slice(&chunk);
     }
     Ok(layout_of_prefix(&text))
 }

@@ -52,11 +52,11 @@ impl JsonFile {
     fn bytes(&self, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
         let (store, location) = (Arc::clone(&self.store), self.location.clone());
         let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
-        let got = async move {
-            let got = store.get_opts(&location, options).await?;
-            Ok::<_, DataFusionError>(got.into_stream().map_err(DataFusionError::from))
+        let response = async move {
+            let response = store.get_opts(&location, options).await?;
+            Ok::<_, DataFusionError>(response.into_stream().map_err(DataFusionError::from))
         };
-        stream::once(got).try_flatten().boxed()
+        stream::once(response).try_flatten().boxed()
     }
 
     /// Streams a range, and then the bytes after it for as long as the caller polls. A whole file in UTF-16 is
@@ -84,14 +84,14 @@ impl JsonFile {
     /// The physical line, counted from 1, that follows `lines` lines of the text that begins at byte `offset`. It reads
     /// the file up to `offset`, so call it only for errors.
     async fn line(&self, offset: u64, lines: u64) -> u64 {
-        let mut before = 0;
+        let mut lines_before = 0;
         if offset > 0 {
-            let mut pieces = self.bytes(0..offset);
-            while let Some(Ok(piece)) = pieces.next().await {
-                before += memchr_iter(b'\n', &piece).count() as u64;
+            let mut chunks = self.bytes(0..offset);
+            while let Some(Ok(chunk)) = chunks.next().await {
+                lines_before += memchr_iter(b'\n', &chunk).count() as u64;
             }
         }
-        before + lines + 1
+        lines_before + lines + 1
     }
 }
 
@@ -185,19 +185,19 @@ impl RecordReader {
                     }
                     continue;
                 }
-                Err(broken) if skips && broken.resume != ResumeAt::Never && broken.line_start >= self.end => {
+                Err(malformed) if skips && malformed.resume != ResumeAt::Never && malformed.line_start >= self.end => {
                     self.records.close();
                     return Ok(false);
                 }
-                Err(broken) => {
-                    let can_skip = self.records.skip_broken(&broken);
+                Err(malformed) => {
+                    let can_skip = self.records.skip_malformed(&malformed);
                     if skips && can_skip {
-                        self.skip(broken.lines, broken.line_start, broken.message);
+                        self.skip(malformed.lines, malformed.line_start, malformed.message);
                         continue;
                     }
-                    let line = self.file.line(self.offset, broken.lines).await;
-                    let remedy = if can_skip { SKIP_ADVICE } else { "" };
-                    let message = format!("{}{remedy}", broken.message);
+                    let line = self.file.line(self.offset, malformed.lines).await;
+                    let advice = if can_skip { SKIP_ADVICE } else { "" };
+                    let message = format!("{}{advice}", malformed.message);
                     return Err(JsonTableError::Broken { path: self.file.path(), line, message }.into());
                 }
             };

@@ -35,7 +35,7 @@ pub(super) struct JsonRecord<'a> {
 
 /// Text that is not a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct BrokenRecord {
+pub(super) struct MalformedRecord {
     /// The number of lines before it in the text that was read.
     pub(super) lines: u64,
     /// The offset in the file of the line on which the text begins.
@@ -48,7 +48,7 @@ pub(super) struct BrokenRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResumeAt {
     /// The cursor is at the start of the malformed text, whose length is unknown.
-    BrokenText,
+    MalformedText,
     /// The cursor is already past the malformed text.
     NextText,
     /// Reading cannot resume, since the next record cannot be found.
@@ -61,8 +61,8 @@ pub(super) struct RecordSplitter {
     buffer: Vec<u8>,
     /// The last record with the missing escapes added, if it needed any.
     repaired: Vec<u8>,
-    /// The index in the buffer up to which it was read.
-    at: usize,
+    /// The read position in the buffer.
+    cursor: usize,
     /// The offset of the buffer's first byte in the file.
     offset: u64,
     /// The offset in the file of the current line.
@@ -76,7 +76,7 @@ pub(super) struct RecordSplitter {
     /// Set after a malformed object: the next record is a line that is indented by at most this much.
     indent_max: Option<u64>,
     /// The broken item of an array that is being skipped, and its error.
-    broken_item: Option<(ItemScan, BrokenRecord)>,
+    malformed_item: Option<(ItemScan, MalformedRecord)>,
     /// True between the brackets of the array.
     is_in_array: bool,
     /// True after the end of the array, where only whitespace may follow.
@@ -94,14 +94,14 @@ impl RecordSplitter {
             layout,
             buffer: Vec::new(),
             repaired: Vec::new(),
-            at: 0,
+            cursor: 0,
             offset,
             line_start: offset,
             retry_at_bytes: 0,
             lines: 0,
             skips_line: start > 0,
             indent_max: None,
-            broken_item: None,
+            malformed_item: None,
             is_in_array: false,
             is_closed: false,
             at_end: false,
@@ -110,9 +110,9 @@ impl RecordSplitter {
 
     /// Adds the next bytes of the text.
     pub(super) fn fill(&mut self, bytes: &[u8]) {
-        self.buffer.drain(..self.at);
-        self.offset += self.at as u64;
-        self.at = 0;
+        self.buffer.drain(..self.cursor);
+        self.offset += self.cursor as u64;
+        self.cursor = 0;
         self.buffer.extend_from_slice(bytes);
     }
 
@@ -123,7 +123,7 @@ impl RecordSplitter {
 
     /// Stops reading, and discards the buffered input.
     pub(super) fn close(&mut self) {
-        self.at = self.buffer.len();
+        self.cursor = self.buffer.len();
         self.at_end = true;
         self.layout = RecordLayout::Lines;
     }
@@ -134,26 +134,30 @@ impl RecordSplitter {
     }
 
     /// The next record; `None` if it needs more bytes, or there are no more records.
-    pub(super) fn next(&mut self) -> Result<Option<JsonRecord<'_>>, BrokenRecord> {
+    pub(super) fn next(&mut self) -> Result<Option<JsonRecord<'_>>, MalformedRecord> {
         if !self.find_record()? {
             return Ok(None);
         }
-        let start = self.at;
+        let start = self.cursor;
         let (lines, line_start) = (self.lines, self.line_start);
         if self.buffer.len() - start < self.retry_at_bytes && !self.at_end {
             return Ok(None);
         }
-        let broken =
-            |lines: u64, message: String| BrokenRecord { lines, line_start, message, resume: ResumeAt::BrokenText };
+        let malformed = |lines: u64, message: String| MalformedRecord {
+            lines,
+            line_start,
+            message,
+            resume: ResumeAt::MalformedText,
+        };
         let bytes = &self.buffer[start..];
         if utf_16_name(bytes).is_some() {
             let message = "the text is in UTF-16, which is read only in whole files: convert the file to UTF-8";
-            return Err(broken(lines, message.to_owned()));
+            return Err(malformed(lines, message.to_owned()));
         }
         if bytes.first() != Some(&b'{') {
             let is_array = bytes.first() == Some(&b'[');
             let what = if is_array { "an array" } else { "something else" };
-            return Err(broken(lines, format!("Not valid JSON records: expected an object, found {what}")));
+            return Err(malformed(lines, format!("Not valid JSON records: expected an object, found {what}")));
         }
         let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
         let mut is_repaired = false;
@@ -178,7 +182,7 @@ impl RecordSplitter {
                     let text = error.to_string();
                     let text = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
                     let message = format!("Not valid JSON: {text} (character {column})");
-                    return Err(broken(lines + line.saturating_sub(1), message));
+                    return Err(malformed(lines + line.saturating_sub(1), message));
                 }
             },
         };
@@ -189,34 +193,34 @@ impl RecordSplitter {
             Ok(text) => Ok(Some(JsonRecord { value: JsonValue::new(text), lines, line_start })),
             Err(_) => {
                 let message = "the text is not UTF-8; convert the file".to_owned();
-                Err(BrokenRecord { lines, line_start, message, resume: ResumeAt::NextText })
+                Err(MalformedRecord { lines, line_start, message, resume: ResumeAt::NextText })
             }
         }
     }
 
     /// Moves to the beginning of the next record; false if there is none in the buffer.
-    fn find_record(&mut self) -> Result<bool, BrokenRecord> {
+    fn find_record(&mut self) -> Result<bool, MalformedRecord> {
         if self.skips_line && !self.skip_line() {
             return Ok(false);
         }
-        if !self.skip_broken_item()? {
+        if !self.skip_malformed_item()? {
             return Ok(false);
         }
-        if self.offset == 0 && self.at == 0 {
+        if self.offset == 0 && self.cursor == 0 {
             // The file may begin with a byte-order mark.
             let has_enough_bytes = self.buffer.len() >= BYTE_ORDER_MARK.len() || self.at_end;
             if !has_enough_bytes && BYTE_ORDER_MARK.starts_with(&self.buffer) {
                 return Ok(false);
             }
             if self.buffer.starts_with(BYTE_ORDER_MARK) {
-                self.at = BYTE_ORDER_MARK.len();
+                self.cursor = BYTE_ORDER_MARK.len();
             }
         }
         loop {
-            let rest = &self.buffer[self.at..];
+            let rest = &self.buffer[self.cursor..];
             let space = rest.iter().position(|byte| !byte.is_ascii_whitespace()).unwrap_or(rest.len());
             let next = rest.get(space).copied();
-            self.advance(self.at..self.at + space);
+            self.advance(self.cursor..self.cursor + space);
             let Some(next) = next else {
                 if self.at_end && self.is_in_array && !self.is_closed {
                     return Err(self.array_error("Not valid JSON: the array is not closed".to_owned()));
@@ -229,7 +233,7 @@ impl RecordSplitter {
                     self.layout = if next == b'[' { RecordLayout::Array } else { RecordLayout::Lines };
                     continue;
                 }
-                (RecordLayout::Lines, _) if self.is_within_broken(next) => {
+                (RecordLayout::Lines, _) if self.is_inside_malformed(next) => {
                     if !self.skip_line() {
                         return Ok(false);
                     }
@@ -249,27 +253,27 @@ impl RecordSplitter {
                     );
                 }
             }
-            self.at += 1;
+            self.cursor += 1;
         }
     }
 
     /// The error for a malformed array, after which reading cannot resume.
-    fn array_error(&self, message: String) -> BrokenRecord {
-        BrokenRecord { lines: self.lines, line_start: self.line_start, message, resume: ResumeAt::Never }
+    fn array_error(&self, message: String) -> MalformedRecord {
+        MalformedRecord { lines: self.lines, line_start: self.line_start, message, resume: ResumeAt::Never }
     }
 
     /// Skips a malformed record: to the next line that may begin a record, or to the array's next item. Returns false
     /// if reading cannot resume.
-    pub(super) fn skip_broken(&mut self, broken: &BrokenRecord) -> bool {
+    pub(super) fn skip_malformed(&mut self, malformed: &MalformedRecord) -> bool {
         self.retry_at_bytes = 0;
-        match (self.layout, broken.resume) {
+        match (self.layout, malformed.resume) {
             (_, ResumeAt::Never) => return false,
             (RecordLayout::Lines, _) => {
                 // An object can span several lines. Nested objects on them are not records.
-                self.indent_max = (self.buffer.get(self.at) == Some(&b'{')).then(|| self.column());
+                self.indent_max = (self.buffer.get(self.cursor) == Some(&b'{')).then(|| self.column());
                 self.skips_line = true;
             }
-            (_, ResumeAt::BrokenText) => self.broken_item = Some((ItemScan::default(), broken.clone())),
+            (_, ResumeAt::MalformedText) => self.malformed_item = Some((ItemScan::default(), malformed.clone())),
             (_, ResumeAt::NextText) => {}
         }
         true
@@ -279,46 +283,46 @@ impl RecordSplitter {
     ///
     /// # Errors
     /// The end of the item cannot be found.
-    fn skip_broken_item(&mut self) -> Result<bool, BrokenRecord> {
-        let Some((scan, broken)) = &mut self.broken_item else { return Ok(true) };
-        let why = match scan.end(&self.buffer[self.at..]) {
+    fn skip_malformed_item(&mut self) -> Result<bool, MalformedRecord> {
+        let Some((scan, malformed)) = &mut self.malformed_item else { return Ok(true) };
+        let reason = match scan.end(&self.buffer[self.cursor..]) {
             ItemEnd::At(end) => {
-                self.broken_item = None;
-                self.advance(self.at..self.at + end);
+                self.malformed_item = None;
+                self.advance(self.cursor..self.cursor + end);
                 return Ok(true);
             }
             ItemEnd::ToCome if !self.at_end => {
-                self.advance(self.at..self.buffer.len());
+                self.advance(self.cursor..self.buffer.len());
                 return Ok(false);
             }
             ItemEnd::ToCome => "the file ends in it",
-            ItemEnd::Lost(why) => why,
+            ItemEnd::Lost(reason) => reason,
         };
-        let message = format!("{}; the array's next item cannot be found, since {why}", broken.message);
-        Err(BrokenRecord { message, resume: ResumeAt::Never, ..broken.clone() })
+        let message = format!("{}; the array's next item cannot be found, since {reason}", malformed.message);
+        Err(MalformedRecord { message, resume: ResumeAt::Never, ..malformed.clone() })
     }
 
     /// The number of bytes of the current line that were read.
     fn column(&self) -> u64 {
-        (self.offset + self.at as u64).saturating_sub(self.line_start)
+        (self.offset + self.cursor as u64).saturating_sub(self.line_start)
     }
 
-    fn is_within_broken(&self, next: u8) -> bool {
+    fn is_inside_malformed(&self, next: u8) -> bool {
         self.indent_max.is_some_and(|indent_max| next != b'{' || self.column() > indent_max)
     }
 
     /// Moves to the next line; false if it does not begin in the buffer.
     fn skip_line(&mut self) -> bool {
-        let newline = memchr::memchr(b'\n', &self.buffer[self.at..]);
-        let end = newline.map_or(self.buffer.len(), |newline| self.at + newline + 1);
-        self.advance(self.at..end);
+        let newline = memchr::memchr(b'\n', &self.buffer[self.cursor..]);
+        let end = newline.map_or(self.buffer.len(), |newline| self.cursor + newline + 1);
+        self.advance(self.cursor..end);
         self.skips_line = newline.is_none();
         newline.is_some()
     }
 
     /// Advances past these bytes, and counts their lines.
     fn advance(&mut self, range: Range<usize>) {
-        self.at = range.end;
+        self.cursor = range.end;
         let bytes = &self.buffer[range.clone()];
         if let Some(newline) = memrchr(b'\n', bytes) {
             self.lines += memchr_iter(b'\n', bytes).count() as u64;
@@ -342,13 +346,13 @@ mod tests {
     use super::*;
     use crate::read::json::value::JsonKind;
 
-    /// The records of a text that arrives in pieces of `step` bytes, each with its line, counted from 0.
-    fn records(layout: RecordLayout, text: &str, step: usize) -> Result<Vec<(u64, String)>, BrokenRecord> {
+    /// The records of a text that arrives in pieces of `chunk_size` bytes, each with its line, counted from 0.
+    fn records(layout: RecordLayout, text: &str, chunk_size: usize) -> Result<Vec<(u64, String)>, MalformedRecord> {
         let mut records = RecordSplitter::new(layout, 0);
         let mut found = Vec::new();
-        for piece in text.as_bytes().chunks(step.max(1)).map(Some).chain([None]) {
-            match piece {
-                Some(piece) => records.fill(piece),
+        for chunk in text.as_bytes().chunks(chunk_size.max(1)).map(Some).chain([None]) {
+            match chunk {
+                Some(chunk) => records.fill(chunk),
                 None => records.end(),
             }
             while let Some(record) = records.next()? {
@@ -365,31 +369,31 @@ mod tests {
         let expected: Vec<_> = expected.map(|(line, text)| (line, text.to_owned())).to_vec();
         let lines = "\u{feff}{\"a\":\"}\\n\"}\n\n{\"a\": {\n}} {\"n\": [-1.5e-3, true]}\r\n\n{}";
         let array = "\u{feff}[{\"a\":\"}\\n\"}\n,\n{\"a\": {\n}}, {\"n\": [-1.5e-3, true]}\r\n,\n{}]\n";
-        for step in [1, 2, 3, 7, 1000] {
+        for chunk_size in [1, 2, 3, 7, 1000] {
             for layout in [RecordLayout::Lines, RecordLayout::Either] {
-                assert_eq!(records(layout, lines, step).unwrap(), expected, "{step}");
+                assert_eq!(records(layout, lines, chunk_size).unwrap(), expected, "{chunk_size}");
             }
             for layout in [RecordLayout::Array, RecordLayout::Either] {
-                assert_eq!(records(layout, array, step).unwrap(), expected, "{step}");
+                assert_eq!(records(layout, array, chunk_size).unwrap(), expected, "{chunk_size}");
             }
-            assert!(records(RecordLayout::Either, " \n", step).unwrap().is_empty());
-            assert!(records(RecordLayout::Either, "[]", step).unwrap().is_empty());
+            assert!(records(RecordLayout::Either, " \n", chunk_size).unwrap().is_empty());
+            assert!(records(RecordLayout::Either, "[]", chunk_size).unwrap().is_empty());
         }
     }
 
     #[test]
     fn tabs_in_strings_need_no_escape() {
         let text = "{\"a\\\"\": \"x\ty\", \"b\": [\"\t}\"]}\n{}\n";
-        for step in [1, 3, 1000] {
-            let found = records(RecordLayout::Lines, text, step).unwrap();
+        for chunk_size in [1, 3, 1000] {
+            let found = records(RecordLayout::Lines, text, chunk_size).unwrap();
             let expected = r#"{"a\"": "x\u0009y", "b": ["\u0009}"]}"#;
-            assert_eq!(found, [(0, expected.to_owned()), (1, "{}".to_owned())], "{step}");
+            assert_eq!(found, [(0, expected.to_owned()), (1, "{}".to_owned())], "{chunk_size}");
         }
     }
 
     #[test]
     fn a_broken_record_is_reported_with_its_line() {
-        let wrong = [
+        let cases = [
             (RecordLayout::Lines, "{}\n{\"a\": 1,}\n{}", 1),
             (RecordLayout::Lines, "{}\n\n{\"a\": \n 1 2}\n", 3),
             (RecordLayout::Lines, "{}\n[1]\n", 1),
@@ -400,9 +404,9 @@ mod tests {
             (RecordLayout::Lines, "{}\n{\"a\": \"open\t}\n{\"a\": \"\"}", 1),
             (RecordLayout::Lines, "{\"a\": \"\t\" 7}\n{}", 0),
         ];
-        for (layout, text, line) in wrong {
-            for step in [1, 1000] {
-                assert_eq!(records(layout, text, step).unwrap_err().lines, line, "{text}");
+        for (layout, text, line) in cases {
+            for chunk_size in [1, 1000] {
+                assert_eq!(records(layout, text, chunk_size).unwrap_err().lines, line, "{text}");
             }
         }
     }
@@ -423,13 +427,13 @@ mod tests {
     fn read_skipping_errors(
         layout: RecordLayout,
         text: &str,
-        step: usize,
-    ) -> (Vec<String>, Vec<String>, Option<BrokenRecord>) {
+        chunk_size: usize,
+    ) -> (Vec<String>, Vec<String>, Option<MalformedRecord>) {
         let mut records = RecordSplitter::new(layout, 0);
-        let (mut found, mut passed) = (Vec::new(), Vec::new());
-        for piece in text.as_bytes().chunks(step).map(Some).chain([None]) {
-            match piece {
-                Some(piece) => records.fill(piece),
+        let (mut found, mut skipped) = (Vec::new(), Vec::new());
+        for chunk in text.as_bytes().chunks(chunk_size).map(Some).chain([None]) {
+            match chunk {
+                Some(chunk) => records.fill(chunk),
                 None => records.end(),
             }
             loop {
@@ -437,14 +441,14 @@ mod tests {
                 match next {
                     Ok(Some(record)) => found.push(record.replace(['\n', ' '], "")),
                     Ok(None) => break,
-                    Err(broken) if records.skip_broken(&broken) => {
-                        passed.push(format!("{}: {}", broken.lines, broken.message));
+                    Err(malformed) if records.skip_malformed(&malformed) => {
+                        skipped.push(format!("{}: {}", malformed.lines, malformed.message));
                     }
-                    Err(broken) => return (found, passed, Some(broken)),
+                    Err(malformed) => return (found, skipped, Some(malformed)),
                 }
             }
         }
-        (found, passed, None)
+        (found, skipped, None)
     }
 
     #[test]
@@ -455,18 +459,18 @@ mod tests {
             ("[{\"n\": 1}, {\"n\": \"],{}\\\"\" 2}, {\"n\": 3}, {\"n\": }]", 2),
         ];
         for (text, count) in arrays {
-            for step in [1, 3, 1000] {
-                let (found, passed, end) = read_skipping_errors(RecordLayout::Either, text, step);
+            for chunk_size in [1, 3, 1000] {
+                let (found, skipped, end) = read_skipping_errors(RecordLayout::Either, text, chunk_size);
                 assert_eq!(
                     (found, end),
                     (vec!["{\"n\":1}".to_owned(), "{\"n\":3}".to_owned()], None),
-                    "{text} by {step}"
+                    "{text} by {chunk_size}"
                 );
-                assert_eq!(passed.len(), count, "{passed:?}");
+                assert_eq!(skipped.len(), count, "{skipped:?}");
             }
         }
-        let (_, passed, _) = read_skipping_errors(RecordLayout::Array, "[{},\n{\n1 2}\n, {}]", 2);
-        assert_eq!(passed, ["2: Not valid JSON: key must be a string (character 1)"]);
+        let (_, skipped, _) = read_skipping_errors(RecordLayout::Array, "[{},\n{\n1 2}\n, {}]", 2);
+        assert_eq!(skipped, ["2: Not valid JSON: key must be a string (character 1)"]);
     }
 
     #[test]
@@ -476,15 +480,15 @@ mod tests {
             ("[{\"n\": 1},\n{\"n\": \"2},\n{\"n\": 3}]", "a string in it is not closed"),
             ("[{\"n\": 1},\n{\"n\": 2", "the file ends in it"),
         ];
-        for (text, why) in arrays {
-            for step in [1, 1000] {
-                let (found, passed, end) = read_skipping_errors(RecordLayout::Array, text, step);
-                assert_eq!((found.len(), passed.len()), (1, 1), "{text} by {step}");
+        for (text, reason) in arrays {
+            for chunk_size in [1, 1000] {
+                let (found, skipped, end) = read_skipping_errors(RecordLayout::Array, text, chunk_size);
+                assert_eq!((found.len(), skipped.len()), (1, 1), "{text} by {chunk_size}");
                 let end = end.unwrap();
-                assert_eq!(end.lines, 1, "{text} by {step}");
+                assert_eq!(end.lines, 1, "{text} by {chunk_size}");
                 assert!(end.message.starts_with("Not valid JSON: "), "{end:?}");
                 assert!(
-                    end.message.ends_with(&format!("the array's next item cannot be found, since {why}")),
+                    end.message.ends_with(&format!("the array's next item cannot be found, since {reason}")),
                     "{end:?}"
                 );
             }
@@ -493,22 +497,22 @@ mod tests {
 
     #[test]
     fn reading_resumes_after_a_broken_record() {
-        let broken = [
+        let malformed = [
             ("{\"n\": 1}\n{\"n\": 2,}\n{\"n\": 3}\n", 1),
             ("{\"n\": 1}\n--\n\n[]\n{\"n\": 3}\n{\"n\": \"2", 3),
             ("{\"n\": 1}\n{\"n\": 2, \"open\n{\"n\": 3}", 1),
             ("{\n  \"n\": 1\n}\n{\n  \"n\": 2,,\n  \"a\": [\n    {\"n\": 0}\n  ]\n}\n{\n  \"n\": 3\n}\n", 1),
             ("  {\"n\": 1}\n  {\"n\" 2}\n  {\"n\": 3}\n", 1),
         ];
-        for (text, count) in broken {
-            for step in [1, 3, 1000] {
-                let (found, passed, end) = read_skipping_errors(RecordLayout::Lines, text, step);
+        for (text, count) in malformed {
+            for chunk_size in [1, 3, 1000] {
+                let (found, skipped, end) = read_skipping_errors(RecordLayout::Lines, text, chunk_size);
                 assert_eq!(
                     (found, end),
                     (vec!["{\"n\":1}".to_owned(), "{\"n\":3}".to_owned()], None),
-                    "{text} by {step}"
+                    "{text} by {chunk_size}"
                 );
-                assert_eq!(passed.len(), count, "{passed:?}");
+                assert_eq!(skipped.len(), count, "{skipped:?}");
             }
         }
     }

@@ -28,7 +28,7 @@ use super::non_finite::json_writer;
 #[derive(Debug)]
 pub(crate) struct JsonRowsSink(pub(crate) JsonSink);
 
-/// The settings of a sink of JSON files, be it DataFusion's or ours.
+/// The `JsonSink` of a sink, whether or not it is wrapped in a [`JsonRowsSink`].
 pub(crate) fn as_json_sink(sink: &dyn DataSink) -> Option<&JsonSink> {
     sink.downcast_ref::<JsonRowsSink>().map(|ours| &ours.0).or_else(|| sink.downcast_ref())
 }

@@ -59,7 +59,7 @@ impl JsonFileSource {
     /// the layout is detected from the files.
     pub(crate) fn options_of(source: &dyn FileSource) -> Option<JsonScanOptions> {
         match source.downcast_ref::<JsonFileSource>() {
-            Some(rows) => Some(rows.options),
+            Some(json_source) => Some(json_source.options),
             None if source.is::<JsonSource>() => Some(JsonScanOptions {
                 layout: RecordLayout::Either,
                 type_origin: TypeOrigin::Given,
@@ -76,11 +76,11 @@ impl JsonFileSource {
 
     /// The same source with other options.
     pub(crate) fn of(source: &dyn FileSource, options: JsonScanOptions) -> JsonFileSource {
-        let mut rows = JsonFileSource::new(source.table_schema().clone(), options);
+        let mut json_source = JsonFileSource::new(source.table_schema().clone(), options);
         if let Some(projection) = source.projection() {
-            rows.project(projection);
+            json_source.project(projection);
         }
-        rows
+        json_source
     }
 
     /// The equivalent DataFusion source, which can be serialized.
@@ -107,7 +107,7 @@ impl FileSource for JsonFileSource {
             store,
             compression: config.file_compression_type,
             projected: Arc::new(schema.project(&self.projection.file_indices)?),
-            wanted: self.projection.file_indices.clone(),
+            projection_indices: self.projection.file_indices.clone(),
             // Records may repeat the partition columns, which are not unknown keys.
             schema: Arc::clone(self.schema.table_schema()),
             options: self.options,
@@ -162,7 +162,7 @@ struct JsonOpener {
     compression: FileCompressionType,
     /// The schema of the projected columns.
     projected: SchemaRef,
-    wanted: Vec<usize>,
+    projection_indices: Vec<usize>,
     /// The schema of all columns.
     schema: SchemaRef,
     options: JsonScanOptions,
@@ -185,18 +185,23 @@ impl FileOpener for JsonOpener {
             size,
             compression: self.compression,
         };
-        let rows = JsonBatchReader {
+        let reader = JsonBatchReader {
             path: file.path(),
             reader: RecordReader::open(file, range, self.options.layout, self.options.on_bad_row)?,
-            columns: ObjectColumn::new(self.schema.fields(), &self.wanted, self.options.type_origin, self.batch_size)?,
+            columns: ObjectColumn::new(
+                self.schema.fields(),
+                &self.projection_indices,
+                self.options.type_origin,
+                self.batch_size,
+            )?,
             schema: Arc::clone(&self.projected),
             batch_size: self.batch_size,
             options: self.options,
             skip_counter: self.skip_counter.clone(),
         };
-        let batches = stream::try_unfold(rows, |mut rows| async move {
-            let batch = rows.next().await?;
-            Ok(batch.map(|batch| (batch, rows)))
+        let batches = stream::try_unfold(reader, |mut reader| async move {
+            let batch = reader.next().await?;
+            Ok(batch.map(|batch| (batch, reader)))
         });
         Ok(Box::pin(async move { Ok(batches.boxed()) }))
     }
@@ -232,8 +237,8 @@ impl JsonBatchReader {
             return Ok(None);
         }
         let position_of = |row: usize| positions.get(row).copied().unwrap_or_default();
-        let mut late = LateMismatches { is_collecting: on_bad_row == OnBadRow::Skip, rows: Vec::new() };
-        let mut columns = match columns.finish_columns(&mut late) {
+        let mut late_mismatches = LateMismatches { is_collecting: on_bad_row == OnBadRow::Skip, rows: Vec::new() };
+        let mut columns = match columns.finish_columns(&mut late_mismatches) {
             Ok(columns) => columns,
             Err(JsonColumnError::Arrow(error)) => return Err(error.into()),
             Err(JsonColumnError::Mismatch(row, mismatch)) => {
@@ -241,18 +246,18 @@ impl JsonBatchReader {
             }
         };
         let mut rows = positions.len();
-        if !late.rows.is_empty() {
-            let mut fits = vec![true; rows];
-            for (row, mismatch) in late.rows {
+        if !late_mismatches.rows.is_empty() {
+            let mut is_valid = vec![true; rows];
+            for (row, mismatch) in late_mismatches.rows {
                 // A row is counted once, even if it does not fit in several columns.
-                if fits.get_mut(row).is_some_and(std::mem::take) {
+                if is_valid.get_mut(row).is_some_and(std::mem::take) {
                     let (lines, line_start) = position_of(row);
                     reader.skip(lines, line_start, mismatch);
                 }
             }
-            rows = fits.iter().filter(|fits| **fits).count();
-            let fits = BooleanArray::from(fits);
-            columns = columns.iter().map(|column| filter(column, &fits)).collect::<Result<_, _>>()?;
+            rows = is_valid.iter().filter(|is_valid| **is_valid).count();
+            let is_valid = BooleanArray::from(is_valid);
+            columns = columns.iter().map(|column| filter(column, &is_valid)).collect::<Result<_, _>>()?;
         }
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         Ok(Some(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns, &options)?))

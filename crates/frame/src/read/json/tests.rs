@@ -12,19 +12,19 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::{FrameError, Frames, TableSource};
 
-struct Folder {
-    folder: TempDir,
+struct Fixture {
+    temp_dir: TempDir,
     frames: Frames,
 }
 
-impl Folder {
-    async fn new() -> Folder {
+impl Fixture {
+    async fn new() -> Fixture {
         let cluster = Cluster::local(2).await.unwrap();
-        Folder { folder: tempfile::tempdir().unwrap(), frames: Frames::of(&cluster) }
+        Fixture { temp_dir: tempfile::tempdir().unwrap(), frames: Frames::of(&cluster) }
     }
 
     fn file(&self, name: &str, text: impl AsRef<[u8]>) -> String {
-        let path = self.folder.path().join(name);
+        let path = self.temp_dir.path().join(name);
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     }
@@ -38,7 +38,7 @@ impl Folder {
     }
 
     /// The same sum without the broken records.
-    async fn sum_of_good(&self, path: &str) -> Result<u64, FrameError> {
+    async fn sum_skipping_bad_rows(&self, path: &str) -> Result<u64, FrameError> {
         self.sum(TableSource::new(path).option("on_bad_row", "skip")).await
     }
 }
@@ -102,46 +102,46 @@ impl Visit for Message {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_logs_the_records_that_workers_skip() {
     let warnings = Warnings::installed();
-    let folder = Folder::new().await;
-    let lines = folder.file("log.jsonl", "{\"n\": 1}\n{\"n\": 2,}\n{\"n\": 4}\nrestarted\n");
-    assert_eq!(folder.sum_of_good(&lines).await.unwrap(), 52);
-    let found = warnings.of(&lines);
+    let fixture = Fixture::new().await;
+    let lines = fixture.file("log.jsonl", "{\"n\": 1}\n{\"n\": 2,}\n{\"n\": 4}\nrestarted\n");
+    assert_eq!(fixture.sum_skipping_bad_rows(&lines).await.unwrap(), 52);
+    let logged = warnings.of(&lines);
     let expected =
         format!("records left out of {lines}: 2; the first is in line 2: Not valid JSON: key must be a string");
-    assert!(found.len() == 1 && found[0].starts_with(&expected), "{found:?}");
+    assert!(logged.len() == 1 && logged[0].starts_with(&expected), "{logged:?}");
 
-    let whole = folder.file("whole.jsonl", "{\"n\": 1}\n{\"n\": 4}\n");
-    assert_eq!(folder.sum_of_good(&whole).await.unwrap(), 52);
-    assert!(warnings.of(&whole).is_empty());
+    let valid = fixture.file("whole.jsonl", "{\"n\": 1}\n{\"n\": 4}\n");
+    assert_eq!(fixture.sum_skipping_bad_rows(&valid).await.unwrap(), 52);
+    assert!(warnings.of(&valid).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_without_records_give_a_warning_with_advice() {
     let warnings = Warnings::installed();
-    let folder = Folder::new().await;
+    let fixture = Fixture::new().await;
     for (name, text) in [("empty.jsonl", ""), ("blank.jsonl", " \n"), ("array.json", "[]")] {
-        let path = folder.file(name, text);
-        folder.frames.register("t", TableSource::new(&path)).await.unwrap();
-        let found = warnings.of(&path);
+        let path = fixture.file(name, text);
+        fixture.frames.register("t", TableSource::new(&path)).await.unwrap();
+        let logged = warnings.of(&path);
         let expected = format!("{path}, so the table has no columns: give a schema");
-        assert!(matches!(&found[..], [one] if one.ends_with(&expected)), "{found:?}");
+        assert!(matches!(&logged[..], [one] if one.ends_with(&expected)), "{logged:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_broken_element_of_an_array_is_skipped() {
     let warnings = Warnings::installed();
-    let folder = Folder::new().await;
-    let path = folder.file("array.json", "[\n  {\"n\": 1},\n  {bro ken},\n  {\"n\": 4}\n]\n");
-    let error = folder.sum(TableSource::new(&path)).await.unwrap_err().to_string();
+    let fixture = Fixture::new().await;
+    let path = fixture.file("array.json", "[\n  {\"n\": 1},\n  {bro ken},\n  {\"n\": 4}\n]\n");
+    let error = fixture.sum(TableSource::new(&path)).await.unwrap_err().to_string();
     assert!(error.contains("array.json, line 3: Not valid JSON: key must be a string"), "{error}");
     assert!(error.contains("or leave such records out"), "{error}");
-    assert_eq!(folder.sum_of_good(&path).await.unwrap(), 52);
-    let found = warnings.of(&path);
-    assert!(found.len() == 1 && found[0].contains(": 1; the first is in line 3: Not valid JSON"), "{found:?}");
+    assert_eq!(fixture.sum_skipping_bad_rows(&path).await.unwrap(), 52);
+    let logged = warnings.of(&path);
+    assert!(logged.len() == 1 && logged[0].contains(": 1; the first is in line 3: Not valid JSON"), "{logged:?}");
 
-    let lost = folder.file("lost.json", "[{\"n\": 1},\n{\"n\": 2, {\"n\": 4}]\n");
-    let error = folder.sum_of_good(&lost).await.unwrap_err().to_string();
+    let unbalanced = fixture.file("lost.json", "[{\"n\": 1},\n{\"n\": 2, {\"n\": 4}]\n");
+    let error = fixture.sum_skipping_bad_rows(&unbalanced).await.unwrap_err().to_string();
     assert!(error.contains("lost.json, line 2: Not valid JSON: key must be a string"), "{error}");
     assert!(error.contains("the array's next item cannot be found, since its brackets do not match"), "{error}");
 }

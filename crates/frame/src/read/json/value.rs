@@ -20,7 +20,7 @@ pub(super) enum JsonKind {
 }
 
 impl<'a> JsonValue<'a> {
-    /// Takes the text of a value, which must be valid JSON.
+    /// Wraps the text of a value, which must be valid JSON.
     pub(super) fn new(text: &'a str) -> JsonValue<'a> {
         JsonValue(text.trim_ascii())
     }
@@ -52,13 +52,13 @@ impl<'a> JsonValue<'a> {
 
     /// The items of a list.
     pub(super) fn items(self) -> impl Iterator<Item = JsonValue<'a>> {
-        let mut rest = InnerValues::within(self.0);
+        let mut rest = InnerValues::of_container(self.0);
         std::iter::from_fn(move || rest.value())
     }
 
     /// The keys and values of an object, in order. A key with a lone surrogate is returned still escaped.
     pub(super) fn fields(self) -> impl Iterator<Item = (Cow<'a, str>, JsonValue<'a>)> {
-        let mut rest = InnerValues::within(self.0);
+        let mut rest = InnerValues::of_container(self.0);
         std::iter::from_fn(move || {
             let key = rest.value()?;
             Some((key.text().unwrap_or(Cow::Borrowed(key.0)), rest.value()?))
@@ -69,47 +69,47 @@ impl<'a> JsonValue<'a> {
 /// The text between the brackets of a list or an object, and the position in it.
 struct InnerValues<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> InnerValues<'a> {
-    fn within(text: &'a str) -> InnerValues<'a> {
-        InnerValues { text: text.get(1..text.len().saturating_sub(1)).unwrap_or_default(), at: 0 }
+    fn of_container(text: &'a str) -> InnerValues<'a> {
+        InnerValues { text: text.get(1..text.len().saturating_sub(1)).unwrap_or_default(), offset: 0 }
     }
 
     /// The next key or value.
     fn value(&mut self) -> Option<JsonValue<'a>> {
         let bytes = self.text.as_bytes();
-        let is_between = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b',' | b':');
-        let start = self.at + bytes.get(self.at..)?.iter().position(|byte| !is_between(byte))?;
-        self.at = end_of(bytes, start);
-        self.text.get(start..self.at).map(JsonValue)
+        let is_separator = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b',' | b':');
+        let start = self.offset + bytes.get(self.offset..)?.iter().position(|byte| !is_separator(byte))?;
+        self.offset = end_of(bytes, start);
+        self.text.get(start..self.offset).map(JsonValue)
     }
 }
 
 /// The end of the value that begins at `start`.
 fn end_of(text: &[u8], start: usize) -> usize {
-    let mut at = start;
+    let mut offset = start;
     match text.get(start) {
-        Some(b'"') => end_of_text(text, start),
+        Some(b'"') => end_of_string(text, start),
         Some(b'[' | b'{') => {
             let mut depth = 0;
-            while let Some(byte) = text.get(at) {
+            while let Some(byte) = text.get(offset) {
                 match byte {
                     b'"' => {
-                        at = end_of_text(text, at);
+                        offset = end_of_string(text, offset);
                         continue;
                     }
                     b'[' | b'{' => depth += 1,
                     b']' | b'}' => depth -= 1,
                     _ => {}
                 }
-                at += 1;
+                offset += 1;
                 if depth == 0 {
                     break;
                 }
             }
-            at
+            offset
         }
         _ => {
             let is_end = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | b',' | b':' | b']' | b'}');
@@ -120,15 +120,15 @@ fn end_of(text: &[u8], start: usize) -> usize {
 }
 
 /// The end of the string whose opening quote is at `start`.
-fn end_of_text(text: &[u8], start: usize) -> usize {
-    let mut at = start + 1;
-    while let Some(found) = text.get(at..).and_then(|rest| memchr2(b'"', b'\\', rest)) {
-        at += found + 1;
-        if text.get(at - 1) == Some(&b'"') {
-            return at;
+fn end_of_string(text: &[u8], start: usize) -> usize {
+    let mut offset = start + 1;
+    while let Some(found) = text.get(offset..).and_then(|rest| memchr2(b'"', b'\\', rest)) {
+        offset += found + 1;
+        if text.get(offset - 1) == Some(&b'"') {
+            return offset;
         }
         // Skips the escaped character, which may be a quote.
-        at += 1;
+        offset += 1;
     }
     text.len()
 }

@@ -27,14 +27,14 @@ pub(super) const INTERVAL_BYTES: i32 = 12;
 const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 pub(super) fn has_interval(data_type: &DataType) -> bool {
-    has_part(data_type, |part| *part == INTERVAL)
+    contains_type(data_type, |nested_type| *nested_type == INTERVAL)
 }
 
-fn has_part(data_type: &DataType, is_match: fn(&DataType) -> bool) -> bool {
+fn contains_type(data_type: &DataType, is_match: fn(&DataType) -> bool) -> bool {
     is_match(data_type)
         || match data_type {
-            DataType::Struct(fields) => fields.iter().any(|field| has_part(field.data_type(), is_match)),
-            DataType::List(inner) | DataType::Map(inner, _) => has_part(inner.data_type(), is_match),
+            DataType::Struct(fields) => fields.iter().any(|field| contains_type(field.data_type(), is_match)),
+            DataType::List(inner) | DataType::Map(inner, _) => contains_type(inner.data_type(), is_match),
             _ => false,
         }
 }
@@ -52,28 +52,30 @@ fn nesting_of<'a>(columns: &'a [ColumnMapping], name: &str) -> &'a Nesting {
 impl PhysicalExprAdapterFactory for ConversionFactory {
     fn create(&self, table: SchemaRef, file: SchemaRef) -> Result<Arc<dyn PhysicalExprAdapter>> {
         let (mut fields, mut converted) = (file.fields().to_vec(), HashMap::new());
-        let needs_conversion = |part: &DataType| *part == INTERVAL || matches!(part, DataType::Map(..));
-        for wanted in
+        let needs_conversion =
+            |nested_type: &DataType| *nested_type == INTERVAL || matches!(nested_type, DataType::Map(..));
+        for target in
             table.fields().iter().filter(|field| field.data_type().is_nested() || needs_conversion(field.data_type()))
         {
-            let nesting = nesting_of(&self.mapping, wanted.name());
-            if let Some((index, stored)) = file.fields().find(wanted.name())
-                && stored.data_type() != wanted.data_type()
-                && (has_part(wanted.data_type(), needs_conversion)
+            let nesting = nesting_of(&self.mapping, target.name());
+            if let Some((index, file_field)) = file.fields().find(target.name())
+                && file_field.data_type() != target.data_type()
+                && (contains_type(target.data_type(), needs_conversion)
                     || nesting.has_default()
-                    || validate_data_type_compatibility(wanted.name(), stored.data_type(), wanted.data_type()).is_err())
+                    || validate_data_type_compatibility(target.name(), file_field.data_type(), target.data_type())
+                        .is_err())
             {
-                fields[index] = Arc::clone(wanted);
-                converted.insert(index, (Arc::clone(wanted), nesting.clone()));
+                fields[index] = Arc::clone(target);
+                converted.insert(index, (Arc::clone(target), nesting.clone()));
             }
         }
         let mut defaults = HashMap::new();
         for column in self.mapping.iter() {
             if let Nesting::WithDefault(value) = &column.nesting
-                && let Ok(wanted) = table.field_with_name(&column.name)
+                && let Ok(target) = table.field_with_name(&column.name)
                 && file.fields().find(&column.name).is_none()
             {
-                let value = ScalarValue::try_from_array(&value.to_array(wanted.data_type())?, 0)?;
+                let value = ScalarValue::try_from_array(&value.to_array(target.data_type())?, 0)?;
                 defaults.insert(column.name.clone(), value);
             }
         }
@@ -101,18 +103,18 @@ impl PhysicalExprAdapter for FileConversions {
         let rewritten = self.casts.rewrite(expr.data()?)?.transform_up(|expr| {
             let field = expr.downcast_ref::<Column>().and_then(|column| self.converted.get(&column.index()));
             let Some((field, nesting)) = field else { return Ok(Transformed::no(expr)) };
-            let (wanted, nesting) = (field.data_type().clone(), nesting.clone());
+            let (target, nesting) = (field.data_type().clone(), nesting.clone());
             Ok(Transformed::yes(map_array("convert", expr, Arc::clone(field), move |array| {
-                convert(array, &wanted, &nesting)
+                convert(array, &target, &nesting)
             })))
         });
         rewritten.data()
     }
 }
 
-fn convert(array: &ArrayRef, wanted: &DataType, nesting: &Nesting) -> Result<ArrayRef> {
+fn convert(array: &ArrayRef, target: &DataType, nesting: &Nesting) -> Result<ArrayRef> {
     let nulls = array.nulls().cloned();
-    Ok(match (array.data_type(), wanted) {
+    Ok(match (array.data_type(), target) {
         (DataType::FixedSizeBinary(INTERVAL_BYTES), DataType::Interval(IntervalUnit::MonthDayNano)) => {
             Arc::new(IntervalMonthDayNanoArray::from_unary(array.as_fixed_size_binary(), decode_interval))
         }
@@ -146,7 +148,7 @@ fn convert(array: &ArrayRef, wanted: &DataType, nesting: &Nesting) -> Result<Arr
                 *is_sorted,
             )?)
         }
-        _ => cast_with_options(array, wanted, &DEFAULT_CAST_OPTIONS)?,
+        _ => cast_with_options(array, target, &DEFAULT_CAST_OPTIONS)?,
     })
 }
 

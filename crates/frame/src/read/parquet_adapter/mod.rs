@@ -71,15 +71,15 @@ pub(crate) fn is_lake(scan: &FileScanConfig) -> bool {
 }
 
 /// True if DataFusion's own readers would misread the files of this scan.
-pub(crate) fn needs_readers(scan: &FileScanConfig) -> bool {
+pub(crate) fn needs_custom_readers(scan: &FileScanConfig) -> bool {
     let has_intervals = || scan.file_schema().fields().iter().any(|field| has_interval(field.data_type()));
     scan.file_source.is::<ParquetSource>() && (is_lake(scan) || has_intervals())
 }
 
-/// Gives a scan the readers that it needs.
+/// Installs the footer rewriter and type conversions in a scan that needs them.
 pub(crate) fn with_readers(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let Some(scan) = file_scan_config(&plan).filter(|scan| needs_readers(scan)) else { return Ok(plan) };
-    let no_readers = || internal_datafusion_err!("a scan of Parquet files without readers");
+    let Some(scan) = file_scan_config(&plan).filter(|scan| needs_custom_readers(scan)) else { return Ok(plan) };
+    let no_readers = || internal_datafusion_err!("a Parquet scan has no reader factory");
     let source = scan.file_source.downcast_ref::<ParquetSource>().ok_or_else(no_readers)?;
     let readers = Arc::clone(source.parquet_file_reader_factory().ok_or_else(no_readers)?);
     let source =

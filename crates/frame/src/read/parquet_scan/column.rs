@@ -52,14 +52,14 @@ impl WindowValues {
 /// Reads windows of rows in ascending order.
 pub(super) struct ColumnReader {
     pages: Box<dyn PageReader>,
-    stored: PhysicalLayout,
+    layout: PhysicalLayout,
     data_type: DataType,
     /// True if the pages have definition levels.
     is_optional: bool,
     dictionary: Option<ArrayRef>,
-    /// The partly read page that contains row `at`, if any.
+    /// The partly read page that contains row `position`, if any.
     page: Option<DataPage>,
-    at: usize,
+    position: usize,
 }
 
 /// The rows of a page that were not read yet.
@@ -78,45 +78,50 @@ enum PageValues {
 impl ColumnReader {
     pub(super) fn new(
         pages: Box<dyn PageReader>,
-        stored: PhysicalLayout,
+        layout: PhysicalLayout,
         data_type: DataType,
         is_optional: bool,
     ) -> Self {
-        ColumnReader { pages, stored, data_type, is_optional, dictionary: None, page: None, at: 0 }
+        ColumnReader { pages, layout, data_type, is_optional, dictionary: None, page: None, position: 0 }
     }
 
     pub(super) fn read(&mut self, rows: Range<usize>) -> Result<WindowValues> {
         self.skip_to(rows.start)?;
         let mut nulls = NullBufferBuilder::new(rows.len());
         let (mut keys, mut plain) = (Vec::new(), Vec::new());
-        while self.at < rows.end {
+        while self.position < rows.end {
             let mut page = self.page()?;
-            let count = page.rows.min(rows.end - self.at);
-            let present = page.read_levels(count, &mut nulls)?;
+            let count = page.rows.min(rows.end - self.position);
+            let non_null_count = page.read_levels(count, &mut nulls)?;
             match &mut page.values {
                 PageValues::Keys(_) if !plain.is_empty() => {
                     return Err(unsupported_error("dictionary indices after plain values"));
                 }
-                PageValues::Keys(runs) => {
+                PageValues::Keys(decoder) => {
                     let before = keys.len();
                     keys.reserve_exact(rows.len() - before);
-                    keys.resize(before + present, 0);
-                    runs.read(&mut keys[before..])?;
+                    keys.resize(before + non_null_count, 0);
+                    decoder.read(&mut keys[before..])?;
                 }
-                PageValues::Plain(values) => plain.push(values.read(&self.stored, present)?),
+                PageValues::Plain(values) => plain.push(values.read(&self.layout, non_null_count)?),
             }
             self.advance(page, count);
         }
-        self.cells(keys, plain, nulls.finish())
+        self.window_values(keys, plain, nulls.finish())
     }
 
     /// Assembles a window from dictionary keys, followed by plain values if the writer fell back to plain encoding.
-    fn cells(&self, keys: Vec<u32>, mut plain: Vec<ArrayRef>, nulls: Option<NullBuffer>) -> Result<WindowValues> {
+    fn window_values(
+        &self,
+        keys: Vec<u32>,
+        mut plain: Vec<ArrayRef>,
+        nulls: Option<NullBuffer>,
+    ) -> Result<WindowValues> {
         let data_type = self.data_type.clone();
         let dictionary = self.dictionary.clone().unwrap_or_else(|| new_empty_array(&data_type));
         let size = u32::try_from(dictionary.len()).unwrap_or(u32::MAX);
         // Branch-free, so that it is vectorized.
-        if keys.iter().fold(false, |is_beyond, key| is_beyond | (*key >= size)) {
+        if keys.iter().fold(false, |is_out_of_range, key| is_out_of_range | (*key >= size)) {
             return Err(unsupported_error("an index that the dictionary does not have"));
         }
         if plain.is_empty() {
@@ -136,33 +141,33 @@ impl ColumnReader {
     }
 
     fn skip_to(&mut self, row: usize) -> Result<()> {
-        while self.at < row {
+        while self.position < row {
             if self.page.is_none()
                 && let Some(rows) = self.pages.peek_next_page()?.and_then(|page| page.num_rows.or(page.num_levels))
-                && rows <= row - self.at
+                && rows <= row - self.position
             {
                 self.pages.skip_next_page()?;
-                self.at += rows;
+                self.position += rows;
                 continue;
             }
             let Some(mut page) = self.next_page()? else { continue };
-            let count = page.rows.min(row - self.at);
+            let count = page.rows.min(row - self.position);
             if count < page.rows {
-                let present = page.read_levels(count, &mut NullBufferBuilder::new(count))?;
+                let non_null_count = page.read_levels(count, &mut NullBufferBuilder::new(count))?;
                 match &mut page.values {
-                    PageValues::Keys(runs) => runs.skip(present)?,
-                    PageValues::Plain(values) => values.skip(&self.stored, present)?,
+                    PageValues::Keys(decoder) => decoder.skip(non_null_count)?,
+                    PageValues::Plain(values) => values.skip(&self.layout, non_null_count)?,
                 }
                 self.page = Some(page);
             }
-            self.at += count;
+            self.position += count;
         }
         Ok(())
     }
 
     /// Advances by `count` rows, and keeps the page if it has more.
     fn advance(&mut self, page: DataPage, count: usize) {
-        self.at += count;
+        self.position += count;
         self.page = Some(page).filter(|page| page.rows > 0);
     }
 
@@ -183,7 +188,7 @@ impl ColumnReader {
             Page::DictionaryPage {
                 buf, num_values, encoding: Encoding::PLAIN | Encoding::PLAIN_DICTIONARY, ..
             } if self.dictionary.is_none() => {
-                self.dictionary = Some(PlainValues::new(buf).read(&self.stored, num_values as usize)?);
+                self.dictionary = Some(PlainValues::new(buf).read(&self.layout, num_values as usize)?);
                 Ok(None)
             }
             Page::DataPage { buf, num_values, encoding, .. } if !self.is_optional => {
@@ -199,7 +204,7 @@ impl ColumnReader {
                 let levels = split_prefix(&mut buf, def_levels_byte_len)?;
                 DataPage::new(num_values, self.is_optional.then_some(levels), buf, encoding).map(Some)
             }
-            _ => Err(unsupported_error("a page of another kind")),
+            _ => Err(unsupported_error("this page type")),
         }
     }
 }
@@ -224,11 +229,11 @@ impl DataPage {
     /// Consumes the definition levels of `count` rows, and returns the number of non-null rows.
     fn read_levels(&mut self, count: usize, nulls: &mut NullBufferBuilder) -> Result<usize> {
         self.rows -= count;
-        if let Some(runs) = self.definition_levels.as_mut().filter(|_| count > 0)
-            && !runs.skip_run_of(1, count)?
+        if let Some(decoder) = self.definition_levels.as_mut().filter(|_| count > 0)
+            && !decoder.skip_run_of(1, count)?
         {
             let mut levels = vec![0; count];
-            runs.read(&mut levels)?;
+            decoder.read(&mut levels)?;
             if levels.iter().fold(0, |all, level| all | level) > 1 {
                 return Err(unsupported_error("a definition level of more than one bit"));
             }
@@ -247,12 +252,12 @@ fn split_prefix(bytes: &mut Bytes, count: u32) -> Result<Bytes> {
     if count <= bytes.len() { Ok(bytes.split_to(count)) } else { Err(unsupported_error("a truncated page")) }
 }
 
-/// Scatters `numbers` to the non-null rows, in order.
-fn insert_nulls(numbers: Vec<u32>, nulls: Option<NullBuffer>) -> UInt32Array {
-    let Some(nulls) = nulls else { return numbers.into() };
-    let mut spread = vec![0; nulls.len()];
-    for (row, number) in nulls.valid_indices().zip(numbers) {
-        spread[row] = number;
+/// Scatters `values` to the non-null rows, in order.
+fn insert_nulls(values: Vec<u32>, nulls: Option<NullBuffer>) -> UInt32Array {
+    let Some(nulls) = nulls else { return values.into() };
+    let mut scattered = vec![0; nulls.len()];
+    for (row, number) in nulls.valid_indices().zip(values) {
+        scattered[row] = number;
     }
-    UInt32Array::new(spread.into(), Some(nulls))
+    UInt32Array::new(scattered.into(), Some(nulls))
 }

@@ -38,7 +38,7 @@ pub(super) struct FilteredFile {
     /// All columns of the file.
     schema: Schema,
     /// The columns that the scan uses, as the table has them.
-    used: SchemaRef,
+    used_schema: SchemaRef,
     columns: Vec<FileColumn>,
     /// The row groups that are still to be read, the current one included.
     groups: ParquetAccessPlan,
@@ -51,49 +51,52 @@ pub(super) struct FilteredFile {
 struct FileColumn {
     /// The index among the file's leaf columns.
     leaf: usize,
-    stored: PhysicalLayout,
+    layout: PhysicalLayout,
     /// Made when a window of the current row group first needs the column.
     reader: Option<ColumnReader>,
     /// The decoded values of the current window, once they were needed.
-    cells: Option<WindowValues>,
+    window_values: Option<WindowValues>,
 }
 
 impl FilteredFile {
     /// # Errors
-    /// The file lacks a column of `used`, or has it with another type, or in an unsupported representation.
+    /// The file lacks a column of `used_schema`, or has it with another type, or in an unsupported representation.
     pub(super) fn new(
         file: File,
-        listed: &PartitionedFile,
+        partitioned_file: &PartitionedFile,
         metadata: Arc<ParquetMetaData>,
-        used: SchemaRef,
+        used_schema: SchemaRef,
         metrics: ParquetFileMetrics,
     ) -> Result<FilteredFile> {
         let leaves = metadata.file_metadata().schema_descr();
         let schema = parquet_to_arrow_schema(leaves, metadata.file_metadata().key_value_metadata())?;
-        let schema = apply_file_schema_type_coercions(&used, &schema).unwrap_or(schema);
-        let columns = used.fields().iter().map(|wanted| {
-            let (leaf, field) = parquet_column(leaves, &schema, wanted.name())?;
+        let schema = apply_file_schema_type_coercions(&used_schema, &schema).unwrap_or(schema);
+        let columns = used_schema.fields().iter().map(|target| {
+            let (leaf, field) = parquet_column(leaves, &schema, target.name())?;
             let column = leaves.column(leaf);
             let is_flat = column.max_rep_level() == 0 && column.max_def_level() <= 1;
-            let stored = PhysicalLayout::of(&column, wanted.data_type())?;
-            let is_same = is_flat && field.data_type() == wanted.data_type();
-            is_same.then_some(FileColumn { leaf, stored, reader: None, cells: None })
+            let layout = PhysicalLayout::of(&column, target.data_type())?;
+            let is_same = is_flat && field.data_type() == target.data_type();
+            is_same.then_some(FileColumn { leaf, layout, reader: None, window_values: None })
         });
-        let columns = columns.collect::<Option<_>>().ok_or_else(|| unsupported_error("a column of another kind"))?;
+        let columns = columns.collect::<Option<_>>().ok_or_else(|| unsupported_error("this column type"))?;
         let mut groups = RowGroupAccessPlanFilter::new(ParquetAccessPlan::new_all(metadata.num_row_groups()));
-        if let Some(range) = &listed.range {
+        if let Some(range) = &partitioned_file.range {
             groups.prune_by_range(metadata.row_groups(), range);
         }
-        let bytes =
-            FileBytes { file: Arc::new(file), len: listed.object_meta.size, read: metrics.bytes_scanned.clone() };
+        let bytes = FileBytes {
+            file: Arc::new(file),
+            len: partitioned_file.object_meta.size,
+            read: metrics.bytes_scanned.clone(),
+        };
         let (bytes, groups) = (Arc::new(bytes), groups.build());
-        Ok(FilteredFile { bytes, metadata, schema, used, columns, groups, group: 0, window: 0..0, metrics })
+        Ok(FilteredFile { bytes, metadata, schema, used_schema, columns, groups, group: 0, window: 0..0, metrics })
     }
 
     /// True if the file has a Bloom filter of one of these columns.
     pub(super) fn has_bloom_filter(&self, names: &[String]) -> bool {
         let first = self.metadata.row_groups().first();
-        let mut columns = names.iter().filter_map(|name| self.columns.get(self.used.index_of(name).ok()?));
+        let mut columns = names.iter().filter_map(|name| self.columns.get(self.used_schema.index_of(name).ok()?));
         columns.any(|column| first.is_some_and(|group| group.column(column.leaf).bloom_filter_offset().is_some()))
     }
 
@@ -127,7 +130,7 @@ impl FilteredFile {
 
     /// Moves the window to the next rows, and returns their number; `None` at the end of the file.
     pub(super) fn next_window(&mut self, rows_max: usize) -> Option<usize> {
-        self.columns.iter_mut().for_each(|column| column.cells = None);
+        self.columns.iter_mut().for_each(|column| column.window_values = None);
         while self.group < self.groups.len() {
             if self.groups.should_scan(self.group) && self.window.end < self.group_rows() {
                 self.window = self.window.end..self.group_rows().min(self.window.end + rows_max);
@@ -141,37 +144,38 @@ impl FilteredFile {
     }
 
     /// The values of the current window in used column `index`. They are decoded on first use.
-    pub(super) fn cells(&mut self, index: usize) -> Result<&WindowValues> {
+    pub(super) fn window_values(&mut self, index: usize) -> Result<&WindowValues> {
         let rows = self.group_rows();
-        let FileColumn { leaf, stored, reader, cells } = &mut self.columns[index];
+        let FileColumn { leaf, layout, reader, window_values } = &mut self.columns[index];
         let reader = match reader {
             Some(reader) => reader,
             None => {
                 let chunk = self.metadata.row_group(self.group).column(*leaf);
                 let pages = SerializedPageReader::new(Arc::clone(&self.bytes), chunk, rows, None)?;
-                let data_type = self.used.field(index).data_type().clone();
+                let data_type = self.used_schema.field(index).data_type().clone();
                 let is_optional = chunk.column_descr().max_def_level() == 1;
-                reader.insert(ColumnReader::new(Box::new(pages), stored.clone(), data_type, is_optional))
+                reader.insert(ColumnReader::new(Box::new(pages), layout.clone(), data_type, is_optional))
             }
         };
-        match cells {
-            Some(cells) => Ok(cells),
-            None => Ok(cells.insert(reader.read(self.window.clone())?)),
+        match window_values {
+            Some(window_values) => Ok(window_values),
+            None => Ok(window_values.insert(reader.read(self.window.clone())?)),
         }
     }
 
     /// Materializes `columns` for the selected rows of the window, or for all of them.
     pub(super) fn batch(&mut self, columns: &ColumnSubset, rows: Option<&UInt32Array>) -> Result<RecordBatch> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.map_or(self.window.len(), UInt32Array::len)));
-        let values = columns.indices.iter().map(|index| self.cells(*index)?.of(rows)).collect::<Result<_>>()?;
+        let values = columns.indices.iter().map(|index| self.window_values(*index)?.of(rows)).collect::<Result<_>>()?;
         Ok(RecordBatch::try_new_with_options(Arc::clone(&columns.schema), values, &options)?)
     }
 
     /// An access plan for the remaining rows, starting with the current window, for DataFusion's reader.
-    pub(super) fn into_rest(mut self) -> ParquetAccessPlan {
+    pub(super) fn into_remaining_plan(mut self) -> ParquetAccessPlan {
         if self.window.start > 0 {
-            let (done, left) = (self.window.start, self.group_rows() - self.window.start);
-            self.groups.scan_selection(self.group, vec![RowSelector::skip(done), RowSelector::select(left)].into());
+            let (rows_read, rows_left) = (self.window.start, self.group_rows() - self.window.start);
+            self.groups
+                .scan_selection(self.group, vec![RowSelector::skip(rows_read), RowSelector::select(rows_left)].into());
         }
         self.groups
     }
@@ -194,13 +198,13 @@ struct FileBytes {
 /// Reads a file from an offset on.
 struct FileCursor {
     file: Arc<File>,
-    at: u64,
+    position: u64,
 }
 
 impl Read for FileCursor {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read_at(bytes, self.at)?;
-        self.at += count as u64;
+        let count = self.file.read_at(bytes, self.position)?;
+        self.position += count as u64;
         Ok(count)
     }
 }
@@ -214,16 +218,16 @@ impl Length for FileBytes {
 impl ChunkReader for FileBytes {
     type T = BufReader<FileCursor>;
 
-    fn get_read(&self, at: u64) -> Result<Self::T, ParquetError> {
-        Ok(BufReader::with_capacity(HEADER_BYTES, FileCursor { file: Arc::clone(&self.file), at }))
+    fn get_read(&self, position: u64) -> Result<Self::T, ParquetError> {
+        Ok(BufReader::with_capacity(HEADER_BYTES, FileCursor { file: Arc::clone(&self.file), position }))
     }
 
-    fn get_bytes(&self, at: u64, length: usize) -> Result<Bytes, ParquetError> {
-        if length as u64 > self.len.saturating_sub(at) {
+    fn get_bytes(&self, position: u64, length: usize) -> Result<Bytes, ParquetError> {
+        if length as u64 > self.len.saturating_sub(position) {
             return Err(ParquetError::EOF("a page ends beyond its file".to_owned()));
         }
         let mut bytes = vec![0; length];
-        self.file.read_exact_at(&mut bytes, at)?;
+        self.file.read_exact_at(&mut bytes, position)?;
         self.read.add(length);
         Ok(bytes.into())
     }

@@ -118,11 +118,11 @@ decoder!(parquet_pages, "tables", written_pages().expect("the samples can be wri
 /// The first byte chooses the column's type, and whether it has NULLs.
 fn parquet_pages(bytes: &[u8]) {
     let Some((first, pages)) = bytes.split_first() else { return };
-    let (data_type, stored) = COLUMNS[usize::from(first / 2) % COLUMNS.len()].clone();
+    let (data_type, layout) = COLUMNS[usize::from(first / 2) % COLUMNS.len()].clone();
     let pages = Pages(sequence(pages).map(InputPage::into_page).collect());
-    let mut reader = ColumnReader::new(Box::new(pages), stored, data_type.clone(), first % 2 == 1);
+    let mut reader = ColumnReader::new(Box::new(pages), layout, data_type.clone(), first % 2 == 1);
     for rows in [3..45, 45..50, 85..ROWS] {
-        let Ok(Ok(values)) = reader.read(rows.clone()).map(|cells| cells.of(None)) else { return };
+        let Ok(Ok(values)) = reader.read(rows.clone()).map(|window_values| window_values.of(None)) else { return };
         assert_eq!((values.len(), values.data_type()), (rows.len(), &data_type));
         values.to_data().validate_full().expect("the array is valid");
     }

@@ -55,7 +55,7 @@ pub(crate) fn with_filtered_scans(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dy
     let replaced = plan.transform_down(|node| {
         Ok(match FilteredScan::of(&node)? {
             Some(spec) => {
-                let exec = FilteredScanExec { spec: Arc::new(spec), top: node };
+                let exec = FilteredScanExec { spec: Arc::new(spec), replaced: node };
                 Transformed::new(Arc::new(exec) as _, true, TreeNodeRecursion::Jump)
             }
             None => Transformed::no(node),
@@ -79,60 +79,62 @@ struct FilteredScan {
     /// The terms that hold for every row of the output.
     terms: Vec<Arc<dyn PhysicalExpr>>,
     /// The dynamic filters that the task's joins, sorts and aggregates update while it runs.
-    dynamic: Vec<Arc<dyn PhysicalExpr>>,
+    dynamic_filters: Vec<Arc<dyn PhysicalExpr>>,
     /// The key filters: a column, and the plan that produces its key set.
-    keyed: Vec<(Arc<dyn PhysicalExpr>, Arc<dyn ExecutionPlan>)>,
+    key_sets: Vec<(Arc<dyn PhysicalExpr>, Arc<dyn ExecutionPlan>)>,
     metrics: ExecutionPlanMetricsSet,
 }
 
 impl FilteredScan {
     /// `None` if the plan is not a scan with filters, or one that is left to DataFusion.
     fn of(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<FilteredScan>> {
-        let (mut below, mut key_filters) = (plan, Vec::new());
-        while let Some(filter) = below.downcast_ref::<KeyFilterExec>() {
+        let (mut input, mut key_filters) = (plan, Vec::new());
+        while let Some(filter) = input.downcast_ref::<KeyFilterExec>() {
             key_filters.push(filter);
-            below = filter.input();
+            input = filter.input();
         }
-        let filter = below.downcast_ref::<FilterExec>();
-        let scan = filter.map_or(below, FilterExec::input).downcast_ref::<DataSourceExec>();
+        let filter = input.downcast_ref::<FilterExec>();
+        let scan = filter.map_or(input, FilterExec::input).downcast_ref::<DataSourceExec>();
         let Some((config, source)) = scan.and_then(|scan| scan.downcast_to_file_source::<ParquetSource>()) else {
             return Ok(None);
         };
         // DataFusion is better for remote stores, where it coalesces requests, and under a limit, where it stops early.
         let is_local = config.object_store_url == ObjectStoreUrl::local_filesystem();
-        let is_whole = config.limit.is_none() && below.fetch().is_none();
-        let Some(projection) = source.projection().filter(|_| is_local && is_whole) else { return Ok(None) };
+        let has_no_limit = config.limit.is_none() && input.fetch().is_none();
+        let Some(projection) = source.projection().filter(|_| is_local && has_no_limit) else { return Ok(None) };
 
         let mut outputs: Vec<_> = projection.expr_iter().collect();
         let mut terms = Vec::new();
         if let Some(filter) = filter {
             terms.extend(split_conjunction(&projection.unproject_expr(filter.predicate())?).into_iter().cloned());
-            if let Some(kept) = filter.projection() {
-                outputs = kept.iter().map(|index| Arc::clone(&outputs[*index])).collect();
+            if let Some(selected) = filter.projection() {
+                outputs = selected.iter().map(|index| Arc::clone(&outputs[*index])).collect();
             }
         }
-        let keyed = key_filters.iter().map(|filter| (Arc::clone(&outputs[filter.column()]), Arc::clone(filter.keys())));
-        let keyed: Vec<_> = keyed.collect();
-        if keyed.iter().any(|(key, _)| !key.children().is_empty() || collect_columns(key).is_empty()) {
+        let key_sets =
+            key_filters.iter().map(|filter| (Arc::clone(&outputs[filter.column()]), Arc::clone(filter.keys())));
+        let key_sets: Vec<_> = key_sets.collect();
+        if key_sets.iter().any(|(key, _)| !key.children().is_empty() || collect_columns(key).is_empty()) {
             return Ok(None);
         }
-        let (predicate, mut dynamic) = (source.filter(), Vec::new());
+        let (predicate, mut dynamic_filters) = (source.filter(), Vec::new());
         for term in predicate.iter().flat_map(split_conjunction) {
             if term.is::<DynamicFilterPhysicalExpr>() {
-                dynamic.push(Arc::clone(term));
+                dynamic_filters.push(Arc::clone(term));
             } else if source.table_parquet_options().global.pushdown_filters && !terms.contains(term) {
                 // With this option the scan alone may have to apply the term.
                 terms.push(Arc::clone(term));
             }
         }
-        let stored = config.file_schema().fields().len();
-        let is_plain = |expr| is_movable(expr) && collect_columns(expr).iter().all(|column| column.index() < stored);
-        if !outputs.iter().chain(&terms).chain(&predicate).all(is_plain) {
+        let file_columns = config.file_schema().fields().len();
+        let is_supported =
+            |expr| is_movable(expr) && collect_columns(expr).iter().all(|column| column.index() < file_columns);
+        if !outputs.iter().chain(&terms).chain(&predicate).all(is_supported) {
             return Ok(None);
         }
-        let (config, source, filter) = (config.clone(), source.clone(), filter.map(|_| Arc::clone(below)));
+        let (config, source, filter) = (config.clone(), source.clone(), filter.map(|_| Arc::clone(input)));
         let metrics = ExecutionPlanMetricsSet::new();
-        Ok(Some(FilteredScan { config, source, filter, outputs, terms, dynamic, keyed, metrics }))
+        Ok(Some(FilteredScan { config, source, filter, outputs, terms, dynamic_filters, key_sets, metrics }))
     }
 }
 
@@ -141,39 +143,43 @@ impl FilteredScan {
 #[derive(Debug)]
 struct FilteredScanExec {
     spec: Arc<FilteredScan>,
-    top: Arc<dyn ExecutionPlan>,
+    replaced: Arc<dyn ExecutionPlan>,
 }
 
 impl DisplayAs for FilteredScanExec {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.top.fmt_as(format, f)
+        self.replaced.fmt_as(format, f)
     }
 }
 
 impl ExecutionPlan for FilteredScanExec {
     fn name(&self) -> &str {
-        self.top.name()
+        self.replaced.name()
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.top.properties()
+        self.replaced.properties()
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        self.top.children()
+        self.replaced.children()
     }
 
     fixed_node_methods!();
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let begun = ScanRun::begin(Arc::clone(&self.spec), self.schema(), partition, context);
-        let batches = stream::once(begun).map_ok(|scan| {
+        let started = ScanRun::begin(Arc::clone(&self.spec), self.schema(), partition, context);
+        let batches = stream::once(started).map_ok(|scan| {
             stream::try_unfold(scan, |mut scan| async { Ok(scan.next().await?.map(|batch| (batch, scan))) })
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten())))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        if self.top.is::<DataSourceExec>() { self.top.metrics() } else { Some(self.spec.metrics.clone_inner()) }
+        if self.replaced.is::<DataSourceExec>() {
+            self.replaced.metrics()
+        } else {
+            Some(self.spec.metrics.clone_inner())
+        }
     }
 }

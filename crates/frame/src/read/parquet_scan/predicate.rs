@@ -30,8 +30,8 @@ pub(super) struct RowPredicate {
     /// A bitmap of the results for the row group's dictionary values, once they were computed.
     results: Option<Buffer>,
     /// The total evaluation time, and the number of rows dropped.
-    spent: Duration,
-    dropped: usize,
+    elapsed: Duration,
+    dropped_rows: usize,
 }
 
 enum PredicateKind {
@@ -41,44 +41,56 @@ enum PredicateKind {
     InKeySet(Arc<KeySet>),
 }
 
-/// The columns of `all` that expressions name.
+/// The columns of `schema` that expressions name.
 pub(super) fn columns_of<'a>(
     exprs: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>,
-    all: &Schema,
+    schema: &Schema,
 ) -> Result<ColumnSubset> {
-    let named = exprs.into_iter().flat_map(collect_columns).map(|column| all.index_of(column.name()));
-    let indices: Vec<usize> = named.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
-    Ok(ColumnSubset { schema: Arc::new(all.project(&indices)?), indices })
+    let column_indices = exprs.into_iter().flat_map(collect_columns).map(|column| schema.index_of(column.name()));
+    let indices: Vec<usize> = column_indices.collect::<Result<BTreeSet<_>, _>>()?.into_iter().collect();
+    Ok(ColumnSubset { schema: Arc::new(schema.project(&indices)?), indices })
 }
 
 impl RowPredicate {
     /// Converts the terms of a conjunction to predicates. Terms on the same columns are combined.
-    pub(super) fn all(terms: &[Arc<dyn PhysicalExpr>], used: &Schema) -> Result<Vec<RowPredicate>> {
+    pub(super) fn all(terms: &[Arc<dyn PhysicalExpr>], used_schema: &Schema) -> Result<Vec<RowPredicate>> {
         let mut grouped = BTreeMap::<_, Vec<_>>::new();
         for term in terms {
-            grouped.entry(columns_of([term], used)?.indices).or_default().push(Arc::clone(term));
+            grouped.entry(columns_of([term], used_schema)?.indices).or_default().push(Arc::clone(term));
         }
-        grouped.into_values().map(|terms| RowPredicate::of(conjunction(terms), used, false)).collect()
+        grouped.into_values().map(|terms| RowPredicate::of(conjunction(terms), used_schema, false)).collect()
     }
 
-    pub(super) fn of(expr: Arc<dyn PhysicalExpr>, used: &Schema, is_optional: bool) -> Result<RowPredicate> {
-        let columns = columns_of([&expr], used)?;
+    pub(super) fn of(expr: Arc<dyn PhysicalExpr>, used_schema: &Schema, is_optional: bool) -> Result<RowPredicate> {
+        let columns = columns_of([&expr], used_schema)?;
         let kind = PredicateKind::Expr(reassign_expr_columns(expr, &columns.schema)?);
         Ok(RowPredicate::new(columns, kind, is_optional))
     }
 
     /// An optional predicate that a column's value is in `keys`.
-    pub(super) fn is_in(column: &Arc<dyn PhysicalExpr>, keys: Arc<KeySet>, used: &Schema) -> Result<RowPredicate> {
-        Ok(RowPredicate::new(columns_of([column], used)?, PredicateKind::InKeySet(keys), true))
+    pub(super) fn is_in(
+        column: &Arc<dyn PhysicalExpr>,
+        keys: Arc<KeySet>,
+        used_schema: &Schema,
+    ) -> Result<RowPredicate> {
+        Ok(RowPredicate::new(columns_of([column], used_schema)?, PredicateKind::InKeySet(keys), true))
     }
 
     fn new(columns: ColumnSubset, kind: PredicateKind, is_optional: bool) -> RowPredicate {
-        RowPredicate { columns, kind, is_optional, skip_windows: 0, results: None, spent: Duration::ZERO, dropped: 0 }
+        RowPredicate {
+            columns,
+            kind,
+            is_optional,
+            skip_windows: 0,
+            results: None,
+            elapsed: Duration::ZERO,
+            dropped_rows: 0,
+        }
     }
 
     /// Nanoseconds per dropped row. Cheaper predicates are evaluated first.
     pub(super) fn cost(&self) -> f64 {
-        self.spent.as_nanos() as f64 / (self.dropped + 1) as f64
+        self.elapsed.as_nanos() as f64 / (self.dropped_rows + 1) as f64
     }
 
     /// Clears the cached dictionary results.
@@ -99,26 +111,26 @@ impl RowPredicate {
         }
         // Decode before the timer starts: most columns would be decoded anyway.
         for index in &self.columns.indices {
-            file.cells(*index)?;
+            file.window_values(*index)?;
         }
-        let (started, before) = (Instant::now(), rows.as_ref().map_or(window, UInt32Array::len));
-        let kept = match self.select_by_dictionary(file, window, rows.as_ref())? {
-            Some(kept) => kept,
+        let (started, input_rows) = (Instant::now(), rows.as_ref().map_or(window, UInt32Array::len));
+        let selected = match self.select_by_dictionary(file, window, rows.as_ref())? {
+            Some(selected) => selected,
             None => {
                 let results = self.evaluate_batch(&file.batch(&self.columns, rows.as_ref())?)?;
                 match rows {
-                    Some(rows) => results.set_indices().map(|at| rows.value(at)).collect(),
+                    Some(rows) => results.set_indices().map(|position| rows.value(position)).collect(),
                     None => results.set_indices_u32().collect(),
                 }
             }
         };
-        self.spent += started.elapsed();
-        self.dropped += before - kept.len();
-        if self.is_optional && kept.len() as f64 > BACKOFF_SELECTIVITY * before as f64 {
+        self.elapsed += started.elapsed();
+        self.dropped_rows += input_rows - selected.len();
+        if self.is_optional && selected.len() as f64 > BACKOFF_SELECTIVITY * input_rows as f64 {
             self.skip_windows = BACKOFF_WINDOWS;
         }
-        if kept.len() < before {
-            *rows = Some(kept.into());
+        if selected.len() < input_rows {
+            *rows = Some(selected.into());
         }
         Ok(())
     }
@@ -132,10 +144,10 @@ impl RowPredicate {
     ) -> Result<Option<Vec<u32>>> {
         let [index] = self.columns.indices[..] else { return Ok(None) };
         let expected = file.group_rows() / window * rows.map_or(window, UInt32Array::len);
-        let cells = file.cells(index)?;
-        let Some((keys, size)) = cells.keys() else { return Ok(None) };
+        let window_values = file.window_values(index)?;
+        let Some((keys, size)) = window_values.keys() else { return Ok(None) };
         if self.results.is_none() && size <= expected / 2 {
-            self.results = Some(self.evaluate_values(cells.dictionary())?.sliced());
+            self.results = Some(self.evaluate_values(window_values.dictionary())?.sliced());
         }
         let Some(results) = self.results.as_deref() else { return Ok(None) };
         let numbers: &[u32] = keys.values();
@@ -167,16 +179,16 @@ impl RowPredicate {
 
 /// The selected rows for which `passes` is true.
 fn select_rows(window: usize, rows: Option<&UInt32Array>, passes: impl Fn(u32) -> bool) -> Vec<u32> {
-    let (mut kept, mut count) = (vec![0; rows.map_or(window, UInt32Array::len)], 0);
+    let (mut selected, mut count) = (vec![0; rows.map_or(window, UInt32Array::len)], 0);
     // Write unconditionally, because a branch here would be unpredictable.
     let test_row = |row| {
-        kept[count] = row;
+        selected[count] = row;
         count += usize::from(passes(row));
     };
     match rows {
         Some(rows) => rows.values().iter().copied().for_each(test_row),
         None => (0..window as u32).for_each(test_row),
     }
-    kept.truncate(count);
-    kept
+    selected.truncate(count);
+    selected
 }

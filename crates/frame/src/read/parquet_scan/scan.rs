@@ -28,18 +28,18 @@ use super::{FALLBACK_METRIC, FilteredScan, unsupported_error};
 use crate::plan::key_filters::KeySet;
 use crate::read::parquet_adapter::deleted_rows;
 
-/// The state of a run.
+/// The state of a filtered scan over one partition.
 pub(super) struct ScanRun {
     spec: Arc<FilteredScan>,
     context: Arc<TaskContext>,
     partition: usize,
     files: VecDeque<PartitionedFile>,
-    reading: Option<FileReader>,
+    current_file: Option<FileReader>,
     /// The table's columns that any expression names.
-    used: SchemaRef,
+    used_schema: SchemaRef,
     predicates: Vec<RowPredicate>,
     /// The conditions of the dynamic filters, as they were at `generation`.
-    dynamic: Vec<RowPredicate>,
+    dynamic_filters: Vec<RowPredicate>,
     generation: Option<u64>,
     /// Range predicates derived from the key sets.
     ranges: Vec<Arc<dyn PhysicalExpr>>,
@@ -50,15 +50,15 @@ pub(super) struct ScanRun {
     output_columns: ColumnSubset,
     batches: BatchCoalescer,
     /// The metrics of the scan, and of the topmost filter.
-    scanned: BaselineMetrics,
-    filtered: BaselineMetrics,
+    scan_metrics: BaselineMetrics,
+    filter_metrics: BaselineMetrics,
 }
 
 /// The file that is being read.
 enum FileReader {
-    /// By the filtered scan. Its row groups were pruned at this generation of the dynamic filters.
+    /// Read by the filtered scan. `pruned_at` is the dynamic filter generation at which row groups were last pruned.
     Filtered { listed: Box<PartitionedFile>, file: Box<FilteredFile>, pruned_at: Option<u64> },
-    /// By DataFusion's operators.
+    /// Read by DataFusion's operators.
     Fallback(SendableRecordBatchStream),
 }
 
@@ -70,35 +70,35 @@ impl ScanRun {
         context: Arc<TaskContext>,
     ) -> Result<ScanRun> {
         let predicate = spec.source.filter();
-        let named = spec.outputs.iter().chain(&spec.terms).chain(&predicate);
-        let used = columns_of(named, spec.config.file_schema())?.schema;
+        let exprs = spec.outputs.iter().chain(&spec.terms).chain(&predicate);
+        let used_schema = columns_of(exprs, spec.config.file_schema())?.schema;
         let mut files: VecDeque<_> = spec.config.file_groups[partition].iter().cloned().collect();
-        let (mut predicates, mut ranges) = (RowPredicate::all(&spec.terms, &used)?, Vec::new());
-        for (column, keys) in &spec.keyed {
+        let (mut predicates, mut ranges) = (RowPredicate::all(&spec.terms, &used_schema)?, Vec::new());
+        for (column, keys) in &spec.key_sets {
             let keys = Arc::new(KeySet::read(keys, &context).await?);
             if keys.is_empty() {
                 files.clear();
             }
             ranges.extend(keys.range_predicates(column, &column.data_type(spec.config.file_schema())?));
-            predicates.push(RowPredicate::is_in(column, keys, &used)?);
+            predicates.push(RowPredicate::is_in(column, keys, &used_schema)?);
         }
-        let output_columns = columns_of(&spec.outputs, &used)?;
+        let output_columns = columns_of(&spec.outputs, &used_schema)?;
         let outputs = spec.outputs.iter().map(|expr| reassign_expr_columns(Arc::clone(expr), &output_columns.schema));
         let rows = context.session_config().batch_size();
         Ok(ScanRun {
             outputs: outputs.collect::<Result<_>>()?,
             output_columns,
             batches: BatchCoalescer::new(schema, rows).with_biggest_coalesce_batch_size(Some(rows / 2)),
-            scanned: BaselineMetrics::new(spec.source.metrics(), partition),
-            filtered: BaselineMetrics::new(&spec.metrics, partition),
+            scan_metrics: BaselineMetrics::new(spec.source.metrics(), partition),
+            filter_metrics: BaselineMetrics::new(&spec.metrics, partition),
             spec,
             context,
             partition,
             files,
-            reading: None,
-            used,
+            current_file: None,
+            used_schema,
             predicates,
-            dynamic: Vec::new(),
+            dynamic_filters: Vec::new(),
             generation: None,
             ranges,
             pruning: None,
@@ -110,14 +110,16 @@ impl ScanRun {
         while !self.batches.has_completed_batch() {
             // Yield regularly, so that cancellation works even if no row passes for a long time.
             tokio::task::coop::consume_budget().await;
-            self.reading = match self.reading.take() {
-                Some(reading) => self.read(reading).await?,
+            self.current_file = match self.current_file.take() {
+                Some(current_file) => self.read(current_file).await?,
                 None => match self.files.pop_front() {
-                    Some(listed) => Some(match self.open(&listed).await {
-                        Ok(file) => {
-                            FileReader::Filtered { listed: Box::new(listed), file: Box::new(file), pruned_at: None }
-                        }
-                        Err(reason) => self.fall_back(listed, &reason)?,
+                    Some(partitioned_file) => Some(match self.open(&partitioned_file).await {
+                        Ok(file) => FileReader::Filtered {
+                            listed: Box::new(partitioned_file),
+                            file: Box::new(file),
+                            pruned_at: None,
+                        },
+                        Err(reason) => self.fall_back(partitioned_file, &reason)?,
                     }),
                     None => {
                         self.batches.finish_buffered_batch()?;
@@ -126,26 +128,26 @@ impl ScanRun {
                 },
             };
         }
-        Ok(self.batches.next_completed_batch().inspect(|batch| self.filtered.record_output(batch.num_rows())))
+        Ok(self.batches.next_completed_batch().inspect(|batch| self.filter_metrics.record_output(batch.num_rows())))
     }
 
-    async fn open(&mut self, listed: &PartitionedFile) -> Result<FilteredFile> {
-        if deleted_rows(listed).is_some() {
+    async fn open(&mut self, partitioned_file: &PartitionedFile) -> Result<FilteredFile> {
+        if deleted_rows(partitioned_file).is_some() {
             return Err(unsupported_error("a file with deleted rows"));
         }
         let FilteredScan { config, source, .. } = &*self.spec;
         let readers =
             source.parquet_file_reader_factory().ok_or_else(|| unsupported_error("a scan without readers"))?;
         let hint = source.table_parquet_options().global.metadata_size_hint;
-        let mut reader = readers.create_reader(self.partition, listed.clone(), hint, source.metrics())?;
+        let mut reader = readers.create_reader(self.partition, partitioned_file.clone(), hint, source.metrics())?;
         let metadata = reader.get_metadata(Some(&ArrowReaderOptions::new())).await?;
-        let location = &listed.object_meta.location;
+        let location = &partitioned_file.object_meta.location;
         let store = self.context.runtime_env().object_store(&config.object_store_url)?;
         let GetResultPayload::File(file, _) = store.get(location).await?.payload else {
             return Err(unsupported_error("a file of another node"));
         };
         let metrics = ParquetFileMetrics::new(self.partition, location.as_ref(), source.metrics());
-        let file = FilteredFile::new(file, listed, metadata, Arc::clone(&self.used), metrics)?;
+        let file = FilteredFile::new(file, partitioned_file, metadata, Arc::clone(&self.used_schema), metrics)?;
         // DataFusion probes Bloom filters with the compared values, and may then skip the file entirely.
         if self.pruning().is_some_and(|pruning| file.has_bloom_filter(&pruning.literal_columns())) {
             return Err(unsupported_error("Bloom filters"));
@@ -153,15 +155,15 @@ impl ScanRun {
         Ok(file)
     }
 
-    /// Reads some rows, and returns what is left of the file.
-    async fn read(&mut self, reading: FileReader) -> Result<Option<FileReader>> {
-        let (batch, rest) = match reading {
+    /// Reads some rows. Returns the reader, or `None` at the end of the file.
+    async fn read(&mut self, current_file: FileReader) -> Result<Option<FileReader>> {
+        let (batch, rest) = match current_file {
             FileReader::Fallback(mut batches) => match batches.try_next().await? {
                 Some(batch) => (Some(batch), FileReader::Fallback(batches)),
                 None => return Ok(None),
             },
-            FileReader::Filtered { listed, mut file, mut pruned_at } => {
-                let time = self.scanned.elapsed_compute().clone();
+            FileReader::Filtered { listed: partitioned_file, mut file, mut pruned_at } => {
+                let time = self.scan_metrics.elapsed_compute().clone();
                 let _timer = time.timer();
                 if file.is_between_groups() {
                     self.begin_group(&mut file, &mut pruned_at);
@@ -170,8 +172,10 @@ impl ScanRun {
                     return Ok(None);
                 };
                 match self.filter_window(&mut file, window) {
-                    Ok(batch) => (batch, FileReader::Filtered { listed, file, pruned_at }),
-                    Err(reason) => (None, self.fall_back(listed.with_extension(file.into_rest()), &reason)?),
+                    Ok(batch) => (batch, FileReader::Filtered { listed: partitioned_file, file, pruned_at }),
+                    Err(reason) => {
+                        (None, self.fall_back(partitioned_file.with_extension(file.into_remaining_plan()), &reason)?)
+                    }
                 }
             }
         };
@@ -182,8 +186,8 @@ impl ScanRun {
     }
 
     fn begin_group(&mut self, file: &mut FilteredFile, pruned_at: &mut Option<u64>) {
-        self.predicates.iter_mut().chain(&mut self.dynamic).for_each(RowPredicate::begin_group);
-        let generation = self.generation_now();
+        self.predicates.iter_mut().chain(&mut self.dynamic_filters).for_each(RowPredicate::begin_group);
+        let generation = self.current_generation();
         if pruned_at.replace(generation) != Some(generation)
             && let Some(pruning) = self.pruning()
         {
@@ -193,13 +197,13 @@ impl ScanRun {
 
     /// The rows of the window that meet all conditions; `None` if there are none.
     fn filter_window(&mut self, file: &mut FilteredFile, window: usize) -> Result<Option<RecordBatch>> {
-        self.follow_dynamic_filters()?;
-        self.predicates.sort_by(|one, other| one.cost().total_cmp(&other.cost()));
+        self.refresh_dynamic_filters()?;
+        self.predicates.sort_by(|left, right| left.cost().total_cmp(&right.cost()));
         let mut rows = None;
-        for predicate in self.predicates.iter_mut().chain(&mut self.dynamic) {
+        for predicate in self.predicates.iter_mut().chain(&mut self.dynamic_filters) {
             predicate.apply(file, window, &mut rows)?;
             if rows.as_ref().is_some_and(|rows| rows.is_empty()) {
-                self.scanned.record_output(window);
+                self.scan_metrics.record_output(window);
                 return Ok(None);
             }
         }
@@ -209,35 +213,35 @@ impl ScanRun {
             self.outputs.iter().map(|expr| expr.evaluate(&columns)?.into_array(count)).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(count));
         let batch = RecordBatch::try_new_with_options(self.batches.schema(), outputs, &options)?;
-        self.scanned.record_output(window);
+        self.scan_metrics.record_output(window);
         Ok(Some(batch))
     }
 
     /// A number that changes when a dynamic filter does.
-    fn generation_now(&self) -> u64 {
-        self.spec.dynamic.iter().map(snapshot_generation).fold(0, u64::wrapping_add)
+    fn current_generation(&self) -> u64 {
+        self.spec.dynamic_filters.iter().map(snapshot_generation).fold(0, u64::wrapping_add)
     }
 
-    fn follow_dynamic_filters(&mut self) -> Result<()> {
-        let generation = self.generation_now();
+    fn refresh_dynamic_filters(&mut self) -> Result<()> {
+        let generation = self.current_generation();
         if self.generation.replace(generation) == Some(generation) {
             return Ok(());
         }
         // A key set subsumes the dynamic filter of its join, and is faster.
-        let keyed: Vec<_> = self.spec.keyed.iter().flat_map(|(column, _)| collect_columns(column)).collect();
-        self.dynamic.clear();
-        for filter in &self.spec.dynamic {
-            let now = snapshot_physical_expr(Arc::clone(filter))?;
-            if collect_columns(&now).iter().any(|column| !keyed.contains(column)) {
-                self.dynamic.push(RowPredicate::of(now, &self.used, true)?);
+        let key_sets: Vec<_> = self.spec.key_sets.iter().flat_map(|(column, _)| collect_columns(column)).collect();
+        self.dynamic_filters.clear();
+        for filter in &self.spec.dynamic_filters {
+            let snapshot = snapshot_physical_expr(Arc::clone(filter))?;
+            if collect_columns(&snapshot).iter().any(|column| !key_sets.contains(column)) {
+                self.dynamic_filters.push(RowPredicate::of(snapshot, &self.used_schema, true)?);
             }
         }
         Ok(())
     }
 
     fn pruning(&mut self) -> Option<Arc<PruningPredicate>> {
-        let generation = self.generation_now();
-        if self.pruning.as_ref().is_none_or(|(made_at, _)| *made_at != generation) {
+        let generation = self.current_generation();
+        if self.pruning.as_ref().is_none_or(|(built_at, _)| *built_at != generation) {
             let FilteredScan { config, source, .. } = &*self.spec;
             let terms = conjunction_opt(source.filter().into_iter().chain(self.ranges.iter().cloned()));
             let terms = terms.filter(|_| source.table_parquet_options().global.pruning);
@@ -248,11 +252,11 @@ impl ScanRun {
     }
 
     /// Falls back to DataFusion's scan and filter for a file, or for the rest of it.
-    fn fall_back(&self, listed: PartitionedFile, reason: &DataFusionError) -> Result<FileReader> {
-        tracing::debug!(file = %listed.object_meta.location, %reason, "DataFusion reads the rest of a file");
+    fn fall_back(&self, partitioned_file: PartitionedFile, reason: &DataFusionError) -> Result<FileReader> {
+        tracing::debug!(file = %partitioned_file.object_meta.location, %reason, "DataFusion reads the rest of a file");
         MetricBuilder::new(self.spec.source.metrics()).counter(FALLBACK_METRIC, self.partition).add(1);
         let scan = FileScanConfigBuilder::from(self.spec.config.clone());
-        let scan = scan.with_file_groups(vec![FileGroup::new(vec![listed])]).with_output_partitioning(None);
+        let scan = scan.with_file_groups(vec![FileGroup::new(vec![partitioned_file])]).with_output_partitioning(None);
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(scan.build());
         if let Some(filter) = &self.spec.filter {
             plan = replace_children_if_necessary(Arc::clone(filter), vec![plan])?;

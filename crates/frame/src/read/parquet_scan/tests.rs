@@ -40,7 +40,7 @@ const TERMS: [&str; 14] = [
 fn rows(random: &mut ChaCha8Rng, nulls: f64) -> RecordBatch {
     let numbers: Vec<i64> =
         (0..ROWS).map(|row| if row / 200 % 3 == 0 { 5 } else { random.random_range(-99..99) }).collect();
-    let of = |data_type: DataType| cast(&Int64Array::from(numbers.clone()), &data_type).unwrap();
+    let cast_to = |data_type: DataType| cast(&Int64Array::from(numbers.clone()), &data_type).unwrap();
     let decimals = |factor: i128, digits: u8| {
         let units = Decimal128Array::from_iter_values(numbers.iter().map(|number| i128::from(*number) * factor));
         Arc::new(units.with_precision_and_scale(digits, 2).unwrap()) as ArrayRef
@@ -48,15 +48,15 @@ fn rows(random: &mut ChaCha8Rng, nulls: f64) -> RecordBatch {
     let words = StringArray::from_iter_values(numbers.iter().map(|number| format!("ä{}", number % 5)));
     let texts = StringArray::from_iter_values((0..ROWS).map(|row| format!("{row}€").repeat(row as usize % 23)));
     let columns = [
-        ("small", of(DataType::Int16)),
-        ("byte", of(DataType::UInt8)),
-        ("day", of(DataType::Date32)),
-        ("time", of(DataType::Timestamp(TimeUnit::Microsecond, Some("+01:00".into())))),
-        ("real", of(DataType::Float32)),
+        ("small", cast_to(DataType::Int16)),
+        ("byte", cast_to(DataType::UInt8)),
+        ("day", cast_to(DataType::Date32)),
+        ("time", cast_to(DataType::Timestamp(TimeUnit::Microsecond, Some("+01:00".into())))),
+        ("real", cast_to(DataType::Float32)),
         ("cents", decimals(1, 5)),
         ("price", decimals(1 << 33, 15)),
         ("wide", decimals(-1 << 70, 30)),
-        ("flag", of(DataType::Boolean)),
+        ("flag", cast_to(DataType::Boolean)),
         ("word", Arc::new(words)),
         ("bytes", cast(&texts, &DataType::Binary).unwrap()),
         ("text", Arc::new(texts)),
@@ -73,22 +73,22 @@ fn rows(random: &mut ChaCha8Rng, nulls: f64) -> RecordBatch {
 /// A session with the table `t`, which is read in windows of 256 rows.
 struct Table {
     context: SessionContext,
-    folder: TempDir,
+    temp_dir: TempDir,
 }
 
 impl Table {
     async fn of(files: &[RecordBatch], properties: WriterPropertiesBuilder) -> Table {
-        let (folder, properties) = (tempfile::tempdir().unwrap(), properties.build());
+        let (temp_dir, properties) = (tempfile::tempdir().unwrap(), properties.build());
         for (number, rows) in files.iter().enumerate() {
-            let file = File::create(folder.path().join(format!("{number}.parquet"))).unwrap();
+            let file = File::create(temp_dir.path().join(format!("{number}.parquet"))).unwrap();
             let mut writer = ArrowWriter::try_new(file, rows.schema(), Some(properties.clone())).unwrap();
             writer.write(rows).unwrap();
             writer.close().unwrap();
         }
         let context =
             SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1).with_batch_size(256));
-        context.register_parquet("t", folder.path().to_str().unwrap(), Default::default()).await.unwrap();
-        Table { context, folder }
+        context.register_parquet("t", temp_dir.path().to_str().unwrap(), Default::default()).await.unwrap();
+        Table { context, temp_dir }
     }
 
     async fn plan(&self, query: &str) -> Arc<dyn ExecutionPlan> {
@@ -141,7 +141,7 @@ async fn files_of_every_layout_give_the_rows_that_datafusion_reads() {
     }
 }
 
-fn usual_rows() -> RecordBatch {
+fn default_rows() -> RecordBatch {
     rows(&mut ChaCha8Rng::seed_from_u64(0), 0.1)
 }
 
@@ -153,33 +153,33 @@ fn small_pages() -> WriterPropertiesBuilder {
 async fn the_scan_falls_back_at_the_first_page_in_another_encoding() {
     // When the dictionary is full, this writer falls back to delta encoding.
     let properties = small_pages().set_writer_version(WriterVersion::PARQUET_2_0).set_dictionary_page_size_limit(8_000);
-    let table = Table::of(&[usual_rows()], properties.set_max_row_group_row_count(Some(2_000))).await;
+    let table = Table::of(&[default_rows()], properties.set_max_row_group_row_count(Some(2_000))).await;
     assert_eq!(metric_value(&table.compare("SELECT id FROM t WHERE small > 0").await, FALLBACK_METRIC), 1);
 }
 
 #[tokio::test]
 async fn datafusion_reads_a_file_that_lacks_a_column() {
-    let table = Table::of(&[usual_rows(), usual_rows().project(&[0, 12]).unwrap()], small_pages()).await;
+    let table = Table::of(&[default_rows(), default_rows().project(&[0, 12]).unwrap()], small_pages()).await;
     assert_eq!(metric_value(&table.compare("SELECT id, word FROM t WHERE small > 0").await, FALLBACK_METRIC), 1);
 }
 
 #[tokio::test]
 async fn a_term_that_fails_has_the_error_of_datafusion() {
-    let table = Table::of(&[usual_rows()], small_pages()).await;
+    let table = Table::of(&[default_rows()], small_pages()).await;
     let filtered = with_filtered_scans(table.plan("SELECT id FROM t WHERE 5 / (id - 2000) > 1").await).unwrap();
     assert!(table.rows(&filtered).await.unwrap_err().to_string().contains("Divide by zero"));
 }
 
 #[tokio::test]
 async fn a_scan_that_filters_alone_keeps_its_terms() {
-    let table = Table::of(&[usual_rows()], small_pages()).await;
+    let table = Table::of(&[default_rows()], small_pages()).await;
     table.context.sql("SET datafusion.execution.parquet.pushdown_filters = true").await.unwrap();
     table.compare("SELECT id FROM t WHERE word = 'ä3'").await;
 }
 
 #[tokio::test]
 async fn pages_without_a_wanted_row_are_not_read() {
-    let table = Table::of(&[usual_rows()], small_pages().set_dictionary_enabled(false)).await;
+    let table = Table::of(&[default_rows()], small_pages().set_dictionary_enabled(false)).await;
     let read =
         async |term| metric_value(&table.compare(&format!("SELECT text FROM t WHERE {term}")).await, "bytes_scanned");
     assert!(read("id % 3000 = 2000").await * 3 < read("id % 30 = 20").await);
@@ -187,7 +187,7 @@ async fn pages_without_a_wanted_row_are_not_read() {
 
 #[tokio::test]
 async fn row_groups_are_dropped_by_their_statistics_and_by_the_filter_of_a_sort() {
-    let table = Table::of(&[usual_rows()], small_pages().set_max_row_group_row_count(Some(500))).await;
+    let table = Table::of(&[default_rows()], small_pages().set_max_row_group_row_count(Some(500))).await;
     for query in ["SELECT text FROM t WHERE id = 1700", "SELECT text FROM t ORDER BY id LIMIT 3"] {
         assert_eq!(table.compare(query).await.output_rows(), Some(500), "{query}");
     }
@@ -196,16 +196,16 @@ async fn row_groups_are_dropped_by_their_statistics_and_by_the_filter_of_a_sort(
 #[tokio::test]
 async fn corrupt_pages_give_the_same_result_as_datafusion() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
-    let table = Table::of(&[usual_rows().project(&[9, 11]).unwrap()], small_pages()).await;
-    let path = table.folder.path().join("0.parquet");
-    let whole = std::fs::read(&path).unwrap();
+    let table = Table::of(&[default_rows().project(&[9, 11]).unwrap()], small_pages()).await;
+    let path = table.temp_dir.path().join("0.parquet");
+    let original = std::fs::read(&path).unwrap();
     for _ in 0..40 {
-        let (mut bytes, at) = (whole.clone(), random.random_range(4..4_000));
-        bytes[at] = random.random();
+        let (mut bytes, offset) = (original.clone(), random.random_range(4..4_000));
+        bytes[offset] = random.random();
         std::fs::write(&path, bytes).unwrap();
         let filtered = table.rows(&with_filtered_scans(table.plan("SELECT * FROM t").await).unwrap()).await;
-        if let Ok(theirs) = table.rows(&table.plan("SELECT * FROM t").await).await {
-            assert_eq!(filtered.unwrap(), theirs, "byte {at}");
+        if let Ok(reference) = table.rows(&table.plan("SELECT * FROM t").await).await {
+            assert_eq!(filtered.unwrap(), reference, "byte {offset}");
         }
     }
 }

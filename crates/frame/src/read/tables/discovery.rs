@@ -39,7 +39,7 @@ impl ResolvedSource {
         let mut files = TableFiles::new(state, urls.iter().flatten())?;
         let (mut kind, mut is_uniform) = (None::<FileKind>, true);
         // A file that is named explicitly is read even inside a lake table.
-        let (mut searched, mut csv_locations) = (Vec::new(), Vec::new());
+        let (mut searched_urls, mut csv_locations) = (Vec::new(), Vec::new());
         for (location, urls) in source.locations.iter().zip(urls) {
             let is_glob = is_local_glob(location);
             match is_glob && urls.iter().any(|url| url.is_collection() && url.get_glob().is_none()) {
@@ -47,29 +47,29 @@ impl ResolvedSource {
                 false => csv_locations.push(location.clone()),
             }
             for url in urls {
-                let listed = list_nonempty(&*files.store, &url, location, source.format).await?;
-                for file in &listed.files {
+                let listing = list_nonempty(&*files.store, &url, location, source.format).await?;
+                for file in &listing.files {
                     let path = || if is_glob { display_location(&url, &file.location) } else { location.clone() };
-                    let of_file = kind_of(file.location.filename().unwrap_or_default(), source.format);
-                    let of_file = of_file.ok_or_else(|| unknown_format(path()))?;
-                    check_file_kind(&url, file, location, &of_file, kind.as_ref())?;
-                    is_uniform &= kind.is_none_or(|kind| kind.extension.eq_ignore_ascii_case(&of_file.extension));
-                    kind = Some(of_file);
+                    let file_kind = kind_of(file.location.filename().unwrap_or_default(), source.format);
+                    let file_kind = file_kind.ok_or_else(|| unknown_format(path()))?;
+                    check_file_kind(&url, file, location, &file_kind, kind.as_ref())?;
+                    is_uniform &= kind.is_none_or(|kind| kind.extension.eq_ignore_ascii_case(&file_kind.extension));
+                    kind = Some(file_kind);
                 }
-                if is_glob || !listed.is_file {
-                    searched.push(url.clone());
+                if is_glob || !listing.is_file {
+                    searched_urls.push(url.clone());
                 }
                 let by_name = kind.as_ref().filter(|_| source.format.is_none());
                 files.add(
                     url,
                     by_name.map_or(FileNames::All, |kind| FileNames::Extension(kind.format, kind.compression)),
-                    listed,
+                    listing,
                 )?;
             }
         }
         let kind = kind.ok_or(TableError::NoLocation)?;
         if kind.format == TableFormat::Parquet {
-            lake::refuse_enclosing(&*files.store, &searched).await?;
+            lake::reject_if_inside_lake(&*files.store, &searched_urls).await?;
         }
         let keys = files.partition_keys()?.into_iter();
         let partitions = keys.map(|key| (key.clone(), hive::infer_type(&key, &files.paths))).collect();
@@ -92,17 +92,17 @@ impl ResolvedSource {
         Ok(Some(match format {
             TableFormat::Csv | TableFormat::Tsv => return Ok(None),
             TableFormat::Json => {
-                let mut given = FormatOptions::from([
+                let mut format_options = FormatOptions::from([
                     ("format.schema_infer_max_rec".to_owned(), infer_rows.to_string()),
                     ("format.compression".to_owned(), self.kind.compression.get_variant().to_string()),
                 ]);
                 if on_bad_row == OnBadRow::Skip {
-                    given.insert("format.on_bad_row".to_owned(), "skip".to_owned());
+                    format_options.insert("format.on_bad_row".to_owned(), "skip".to_owned());
                 }
-                given.extend(settings.clone());
-                let tables =
-                    JsonFileFormat::of_options(state, &given).map_err(|error| explain_option_error(error, format))?;
-                Arc::new(tables.with_extension(&self.extension))
+                format_options.extend(settings.clone());
+                let json_format = JsonFileFormat::of_options(state, &format_options)
+                    .map_err(|error| explain_option_error(error, format))?;
+                Arc::new(json_format.with_extension(&self.extension))
             }
             TableFormat::Parquet if settings.is_empty() => Arc::new(ParquetFormat::default()),
             TableFormat::Parquet => ParquetFormatFactory::new()
@@ -132,9 +132,9 @@ impl ResolvedSource {
     pub(super) fn csv_options(&self, state: &dyn Session, source: &TableSource) -> Result<CsvReadOptions, TableError> {
         let TableOptions { has_header, delimiter, quote, schema, infer_rows, on_bad_row } = source.options.clone();
         let default = TableOptions::default();
-        let mut given = FormatOptions::new();
+        let mut format_options = FormatOptions::new();
         let mut set = |name: &str, value: String| {
-            given.insert(format!("format.{name}"), value);
+            format_options.insert(format!("format.{name}"), value);
         };
         if let Some(delimiter) = delimiter.or((self.kind.format == TableFormat::Tsv).then_some(b'\t')) {
             set("delimiter", byte_option_value(delimiter));
@@ -151,9 +151,9 @@ impl ResolvedSource {
         if on_bad_row == OnBadRow::Skip {
             set("on_bad_row", "skip".to_owned());
         }
-        given.extend(source.settings.clone());
+        format_options.extend(source.settings.clone());
         let (options, _) =
-            csv::options_of(state, &given).map_err(|error| explain_option_error(error, self.kind.format))?;
+            csv::options_of(state, &format_options).map_err(|error| explain_option_error(error, self.kind.format))?;
         Ok(CsvReadOptions {
             schema,
             compression: options.compression.or(Some(self.kind.compression)),
@@ -175,16 +175,16 @@ fn check_file_kind(
     file: &ObjectMeta,
     location: &str,
     kind: &FileKind,
-    before: Option<&FileKind>,
+    previous: Option<&FileKind>,
 ) -> Result<(), TableError> {
     if kind.compression.is_compressed() && !kind.format.may_be_compressed() {
         return Err(TableError::Compressed { path: display_location(url, &file.location), format: kind.format });
     }
-    let is_other = |before: &&FileKind| before.format != kind.format || before.compression != kind.compression;
-    match before.filter(is_other) {
-        Some(before) => Err(TableError::Mixed {
+    let differs = |previous: &&FileKind| previous.format != kind.format || previous.compression != kind.compression;
+    match previous.filter(differs) {
+        Some(previous) => Err(TableError::Mixed {
             location: location.to_owned(),
-            first: before.extension.trim_start_matches('.').to_owned(),
+            first: previous.extension.trim_start_matches('.').to_owned(),
             second: kind.extension.trim_start_matches('.').to_owned(),
         }),
         None => Ok(()),
@@ -202,20 +202,20 @@ async fn list_nonempty(
     location: &str,
     format: Option<TableFormat>,
 ) -> Result<FileListing, TableError> {
-    let listed = match list_location(store, url, None, &|name| kind_of(name, format).is_some()).await {
+    let listing = match list_location(store, url, None, &|name| kind_of(name, format).is_some()).await {
         Err(error) if is_missing_on_all_nodes(&error) => FileListing::default(),
-        listed => listed?,
+        listing => listing?,
     };
     let location = location.to_owned();
-    match (listed.files.is_empty(), listed.skipped.is_empty()) {
+    match (listing.files.is_empty(), listing.skipped.is_empty()) {
         (true, true) if exists_locally(url) => Err(TableError::OnlyHere { location }),
         (true, true) => Err(TableError::NoFiles { location }),
-        (true, false) => Err(unknown_files_error(location, &listed.skipped)),
-        (false, true) => Ok(listed),
+        (true, false) => Err(unknown_files_error(location, &listing.skipped)),
+        (false, true) => Ok(listing),
         (false, false) => {
-            let files = abbreviate_names(&listed.skipped);
+            let files = abbreviate_names(&listing.skipped);
             tracing::warn!("{location} has files without a known extension, which are skipped: {files}");
-            Ok(listed)
+            Ok(listing)
         }
     }
 }

@@ -5,13 +5,13 @@ use starling_files::FilesError;
 use starling_frame_common::TableError;
 
 /// The largest number of files that an error names.
-const NAMED_MAX: usize = 5;
+const LISTED_NAMES_MAX: usize = 5;
 
 /// The error for a file without a known extension.
 pub(super) fn unknown_format(path: String) -> TableError {
     const ARCHIVES: [&str; 6] = [".zip", ".tar", ".tar.gz", ".tgz", ".7z", ".rar"];
     let name = path.to_ascii_lowercase();
-    match ARCHIVES.iter().any(|end| name.ends_with(end)) {
+    match ARCHIVES.iter().any(|extension| name.ends_with(extension)) {
         true => TableError::Archive { path },
         false => TableError::UnknownFormat { path },
     }
@@ -19,14 +19,17 @@ pub(super) fn unknown_format(path: String) -> TableError {
 
 /// The first few names, and the number of others.
 pub(super) fn abbreviate_names(names: &[String]) -> String {
-    let (first, others) = names.split_at(names.len().min(NAMED_MAX));
+    let (first, remaining) = names.split_at(names.len().min(LISTED_NAMES_MAX));
     let first = first.join(", ");
-    if others.is_empty() { first } else { format!("{first} and {} more", others.len()) }
+    if remaining.is_empty() { first } else { format!("{first} and {} more", remaining.len()) }
 }
 
 /// The error for a directory in which no file has a known extension. ORC files and spreadsheets get their own advice.
 pub(super) fn unknown_files_error(location: String, names: &[String]) -> TableError {
-    match names.iter().find(|name| [".orc", ".xlsx"].iter().any(|end| name.to_ascii_lowercase().ends_with(end))) {
+    match names
+        .iter()
+        .find(|name| [".orc", ".xlsx"].iter().any(|extension| name.to_ascii_lowercase().ends_with(extension)))
+    {
         Some(name) => TableError::UnknownFormat { path: name.clone() },
         None => TableError::OtherFiles { location, files: abbreviate_names(names) },
     }

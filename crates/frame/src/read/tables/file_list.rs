@@ -16,14 +16,14 @@ use starling_files::MeshFile;
 
 use super::listing::{FileListing, FileNames};
 use super::locations::literal_url;
-use super::schema_inference::{FILES_AT_ONCE, TableFiles};
+use super::schema_inference::{FILE_CONCURRENCY, TableFiles};
 use super::{FileTable, TableError, TableFormat};
 use crate::files::MeshFiles;
 
 /// Unlike `input_file_name()`, which works only in a scan, a column can be used anywhere in a query.
 const FILE_NUMBER_COLUMN: &str = "__starling_file";
 
-/// A file as it was found.
+/// An explicitly named file, with its metadata.
 pub(crate) struct ExactFile {
     pub(crate) url: ListingTableUrl,
     pub(crate) meta: ObjectMeta,
@@ -34,14 +34,14 @@ pub(crate) struct ExactFile {
 /// Looks up paths or URLs of files in one store. There must be at least one.
 pub(crate) async fn find_exact(
     state: &dyn Session,
-    disks: &MeshFiles,
+    mesh_files: &MeshFiles,
     paths: &[String],
 ) -> Result<Vec<ExactFile>, TableError> {
     let urls = paths.iter().map(|path| literal_url(path)).collect::<Result<Vec<_>, _>>()?;
     let store = TableFiles::new(state, urls.iter())?.store;
     if urls[0].scheme() == "file" {
         let locations = urls.iter().map(|url| url.prefix().clone()).collect();
-        let found = disks.find_each(locations).await.map_err(DataFusionError::from)?;
+        let found = mesh_files.find_each(locations).await.map_err(DataFusionError::from)?;
         let found = urls.into_iter().zip(found);
         return Ok(found.map(|(url, (meta, file))| ExactFile { url, meta, on_disk: Some(file) }).collect());
     }
@@ -54,7 +54,7 @@ pub(crate) async fn find_exact(
         };
         lookups.push(lookup.boxed());
     }
-    stream::iter(lookups).buffered(FILES_AT_ONCE).try_collect().await
+    stream::iter(lookups).buffered(FILE_CONCURRENCY).try_collect().await
 }
 
 /// The table of these Parquet files, whatever their names are. With `first_number` it also has the column

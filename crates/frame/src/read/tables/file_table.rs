@@ -87,14 +87,16 @@ impl FileTable {
     }
 
     async fn list_files(&self, store: &dyn ObjectStore, filters: &[Expr]) -> Result<Vec<PartitionedFile>> {
-        let within = &self.directory_for(filters);
+        let subdirectory = &self.directory_for(filters);
         let mut listings = Vec::with_capacity(self.locations.len());
         for (url, names) in &self.locations {
-            listings.push(async move { list_location(store, url, within.as_ref(), &|name| names.matches(name)).await });
+            listings.push(async move {
+                list_location(store, url, subdirectory.as_ref(), &|name| names.matches(name)).await
+            });
         }
         let (mut files, mut seen) = (Vec::new(), HashSet::new());
-        for (listed, (url, _)) in try_join_all(listings).await?.into_iter().zip(&self.locations) {
-            for file in listed.files.into_iter().filter(|file| file.size > 0 && seen.insert(file.location.clone())) {
+        for (listing, (url, _)) in try_join_all(listings).await?.into_iter().zip(&self.locations) {
+            for file in listing.files.into_iter().filter(|file| file.size > 0 && seen.insert(file.location.clone())) {
                 let values = self.partition_values(url, &file)?;
                 files.push(PartitionedFile::from(file).with_partition_values(values));
             }
@@ -190,10 +192,10 @@ impl TableProvider for FileTable {
             return Ok(Arc::new(EmptyExec::new(project_schema(&self.schema(), projection)?)));
         }
         let keeps_all_rows = filters.iter().all(|filter| hive::is_partition_filter(self.partition_columns(), filter));
-        let listed = files.len();
+        let listed_count = files.len();
         let reader = StatisticsReader::new(state, &store, &*self.format, self.schema.file_schema());
         let files = reader.read_all(files, limit.filter(|_| keeps_all_rows)).await?;
-        let is_partial = files.len() < listed;
+        let is_partial = files.len() < listed_count;
 
         let mut orderings = self.declared_orderings(state)?;
         if orderings.is_empty() {

@@ -23,13 +23,13 @@ use super::{FileKind, TableFormat};
 #[derive(Default)]
 pub(crate) struct FileListing {
     pub(crate) files: Vec<ObjectMeta>,
-    /// The names of the files that were not wanted.
+    /// The names of the files that the name filter rejected.
     pub(crate) skipped: Vec<String>,
     /// True if the location is the only file.
     pub(crate) is_file: bool,
 }
 
-/// The names of a table's files in its directories.
+/// The filter on file names in a table's directories.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FileNames {
     All,
@@ -53,15 +53,15 @@ impl FileNames {
     }
 }
 
-/// Lists a location, or only its subdirectory `within`. `is_wanted` chooses by name, unless the location is a file.
+/// Lists a location, or only its `subdirectory`. `name_filter` applies unless the location is a single file.
 ///
 /// # Errors
 /// The store fails, or Parquet files belong to a table with a log.
 pub(crate) async fn list_location(
     store: &dyn ObjectStore,
     url: &ListingTableUrl,
-    within: Option<&Path>,
-    is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    subdirectory: Option<&Path>,
+    name_filter: &(dyn Fn(&str) -> bool + Sync),
 ) -> Result<FileListing> {
     if !url.is_collection() {
         match store.head(url.prefix()).await {
@@ -70,12 +70,13 @@ pub(crate) async fn list_location(
             Err(error) => return Err(error.into()),
         }
     }
-    let prefix = Path::from_iter(url.prefix().parts().chain(within.iter().flat_map(|within| within.parts())));
-    let mut all: Vec<ObjectMeta> = store.list(Some(&prefix)).try_collect().await?;
-    all.sort_by(|one, other| one.location.cmp(&other.location));
-    let lakes: BTreeSet<_> = all.iter().filter_map(|file| LakeFormat::of_log_file(&file.location)).collect();
-    let mut listed = FileListing::default();
-    for file in all {
+    let prefix =
+        Path::from_iter(url.prefix().parts().chain(subdirectory.iter().flat_map(|subdirectory| subdirectory.parts())));
+    let mut objects: Vec<ObjectMeta> = store.list(Some(&prefix)).try_collect().await?;
+    objects.sort_by(|left, right| left.location.cmp(&right.location));
+    let lakes: BTreeSet<_> = objects.iter().filter_map(|file| LakeFormat::of_log_file(&file.location)).collect();
+    let mut listing = FileListing::default();
+    for file in objects {
         let (path, name) = (relative_path(url, &file), file.location.filename().unwrap_or_default());
         let format = FileKind::of(name).map(|kind| kind.format);
         // Some tools create empty objects as directory markers.
@@ -87,8 +88,8 @@ pub(crate) async fn list_location(
         {
             continue;
         }
-        if !is_wanted(name) {
-            listed.skipped.push(name.to_owned());
+        if !name_filter(name) {
+            listing.skipped.push(name.to_owned());
             continue;
         }
         if format == Some(TableFormat::Parquet)
@@ -96,9 +97,9 @@ pub(crate) async fn list_location(
         {
             return Err(inside_lake_error(url, *lake, folder));
         }
-        listed.files.push(file);
+        listing.files.push(file);
     }
-    Ok(listed)
+    Ok(listing)
 }
 
 /// The path of a file below its location; empty if the location is the file.
@@ -109,12 +110,12 @@ pub(crate) fn relative_path<'a>(url: &ListingTableUrl, file: &'a ObjectMeta) -> 
 /// True if a relative path has a hidden component, such as `.part.csv` or `_temporary`, that `glob` does not match
 /// explicitly. `_year=2024` is a partition directory, and not hidden.
 pub(crate) fn is_hidden(path: &str, glob: &str) -> bool {
-    let hides = |name: &&str| name.starts_with('.') || name.starts_with('_') && !name.contains('=');
-    let is_asked_for = |name: &str| {
-        let mut parts = glob.split('/').filter(hides);
+    let is_hidden_name = |name: &&str| name.starts_with('.') || name.starts_with('_') && !name.contains('=');
+    let is_explicit = |name: &str| {
+        let mut parts = glob.split('/').filter(is_hidden_name);
         parts.any(|part| Pattern::new(part).is_ok_and(|part| part.matches(name)))
     };
-    path.split('/').filter(hides).any(|name| !is_asked_for(name))
+    path.split('/').filter(is_hidden_name).any(|name| !is_explicit(name))
 }
 
 /// True if a glob matches a relative path or one of its directories. The glob may leave out partition directories.

@@ -24,12 +24,11 @@ pub(super) fn url_of(location: &str) -> Result<ListingTableUrl, TableError> {
     let Some(wildcard) = location.find(GLOB).filter(|_| is_local_glob(location)) else {
         return local_url(location, location);
     };
-    let (folder, glob) = location.split_at(location[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
-    with_glob(local_url(if folder.is_empty() { "./" } else { folder }, location)?.as_str(), glob, location)
+    let (directory, glob) = location.split_at(location[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+    with_glob(local_url(if directory.is_empty() { "./" } else { directory }, location)?.as_str(), glob, location)
 }
 
-/// The URLs of a location, at least one. A glob is matched on this machine, which is quicker than a listing of all that
-/// is below it.
+/// The URLs of a location, at least one. A glob is expanded locally, which is faster than a recursive listing.
 pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError> {
     if !is_local_glob(location) {
         return Ok(vec![url_of(location)?]);
@@ -69,7 +68,7 @@ fn local_url(path: &str, location: &str) -> Result<ListingTableUrl, TableError> 
     let mut absolute = std::path::absolute(path).map_err(|error| problem(&error.to_string()))?;
     if absolute.components().any(|part| part == Component::ParentDir) {
         // Object stores reject `..`, and only the file system can resolve it after a symbolic link.
-        let last = absolute.ancestors().find(|above| above.ends_with("..")).unwrap_or(&absolute);
+        let last = absolute.ancestors().find(|ancestor| ancestor.ends_with("..")).unwrap_or(&absolute);
         let resolved = last.canonicalize().map_err(|_| TableError::NoFiles { location: location.to_owned() })?;
         absolute = resolved.join(absolute.strip_prefix(last).unwrap_or(&absolute));
     }
@@ -87,7 +86,7 @@ fn local_url(path: &str, location: &str) -> Result<ListingTableUrl, TableError> 
 fn partition_glob_url(location: &str) -> Result<Option<ListingTableUrl>, TableError> {
     let parts: Vec<&str> = location.split('/').collect();
     let first = parts.iter().position(|part| part.contains(GLOB)).unwrap_or(parts.len());
-    let (folder, rest) = parts.split_at(first);
+    let (directory, rest) = parts.split_at(first);
     let Some((name, keys)) = rest.split_last().filter(|(_, keys)| keys.iter().any(|key| key.contains('='))) else {
         return Ok(None);
     };
@@ -95,11 +94,11 @@ fn partition_glob_url(location: &str) -> Result<Option<ListingTableUrl>, TableEr
         let key = key.split('=').next().unwrap_or_default().to_owned();
         return Err(TableError::PartitionGlob { location: location.to_owned(), key });
     }
-    let folder = match folder {
+    let directory = match directory {
         [] => "./".to_owned(),
-        folder => folder.join("/") + "/",
+        directory => directory.join("/") + "/",
     };
-    let base = local_url(&folder, location)?;
+    let base = local_url(&directory, location)?;
     with_glob(base.as_str(), name, location).map(Some)
 }
 
@@ -113,9 +112,9 @@ fn remote_url(location: &str) -> Result<ListingTableUrl, TableError> {
     }
 }
 
-fn with_glob(folder: &str, name: &str, location: &str) -> Result<ListingTableUrl, TableError> {
+fn with_glob(directory: &str, name: &str, location: &str) -> Result<ListingTableUrl, TableError> {
     let problem = |problem: String| TableError::Location { location: location.to_owned(), problem };
-    let url = Url::parse(folder).map_err(|error| problem(error.to_string()))?;
+    let url = Url::parse(directory).map_err(|error| problem(error.to_string()))?;
     let glob = glob::Pattern::new(name.trim_end_matches('/')).map_err(|error| problem(error.to_string()))?;
     Ok(ListingTableUrl::try_new(url, Some(glob))?)
 }

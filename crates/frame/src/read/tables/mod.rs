@@ -182,12 +182,12 @@ async fn open_table(
         let table = table.and_then(|table| table.into_provider(source.options.schema.as_ref(), None));
         return Ok(table.map_err(TableError::Read)?);
     }
-    let found = ResolvedSource::find(state, source).await?;
-    match found.format(state, source)? {
-        Some(format) => Ok(found.into_table(state, format, source).await?),
+    let resolved = ResolvedSource::find(state, source).await?;
+    match resolved.format(state, source)? {
+        Some(format) => Ok(resolved.into_table(state, format, source).await?),
         None => {
-            let options = found.csv_options(state, source)?;
-            Ok(CsvTable::open(cluster, found.csv_locations, options).await?)
+            let options = resolved.csv_options(state, source)?;
+            Ok(CsvTable::open(cluster, resolved.csv_locations, options).await?)
         }
     }
 }

@@ -54,11 +54,11 @@ fn common_options(format: TableFormat) -> &'static [&'static str] {
 /// The error for an option that the format does not have.
 pub(super) fn unknown_option_error(name: &str, format: TableFormat) -> TableError {
     let name = name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
-    let known = match common_options(format) {
+    let known_options = match common_options(format) {
         [] => "there are none".to_owned(),
         names => format!("there are {}", names.join(", ")),
     };
-    TableError::Option { name, format, known }
+    TableError::Option { name, format, known: known_options }
 }
 
 /// Converts a reader's error about its options. An unknown option becomes an error that lists the known ones.
@@ -105,7 +105,7 @@ mod tests {
         );
         let wrong = options.alter_with_string_hash_map(&set("format.has_header", "perhaps")).unwrap_err();
         assert!(matches!(explain_option_error(wrong, TableFormat::Csv), TableError::Read(_)));
-        let none = super::unknown_option_error("format.delimiter", TableFormat::Avro).to_string();
-        assert_eq!(none, "avro files have no option delimiter: there are none");
+        let message = super::unknown_option_error("format.delimiter", TableFormat::Avro).to_string();
+        assert_eq!(message, "avro files have no option delimiter: there are none");
     }
 }

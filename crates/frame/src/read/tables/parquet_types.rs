@@ -42,7 +42,7 @@ pub(super) async fn with_int96_unit(
 }
 
 /// Widens a file's interval columns to a type that includes months.
-pub(super) async fn with_whole_intervals(
+pub(super) async fn with_month_intervals(
     state: &dyn Session,
     store: &dyn ObjectStore,
     file: &ObjectMeta,

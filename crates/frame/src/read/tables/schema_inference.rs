@@ -19,7 +19,7 @@ use super::{TableError, TableFormat, parquet_types, schema_merge};
 use crate::read::hive::{self, PartitionColumns, PartitionPath};
 
 /// The number of files that are inspected concurrently.
-pub(super) const FILES_AT_ONCE: usize = 32;
+pub(super) const FILE_CONCURRENCY: usize = 32;
 
 /// The files that a table has when it is made.
 pub(super) struct TableFiles {
@@ -52,9 +52,9 @@ impl TableFiles {
         })
     }
 
-    pub(super) fn add(&mut self, url: ListingTableUrl, names: FileNames, listed: FileListing) -> Result<()> {
-        let url = if listed.is_file || listed.files.is_empty() { url } else { as_directory(url)? };
-        for file in listed.files {
+    pub(super) fn add(&mut self, url: ListingTableUrl, names: FileNames, listing: FileListing) -> Result<()> {
+        let url = if listing.is_file || listing.files.is_empty() { url } else { as_directory(url)? };
+        for file in listing.files {
             self.paths.push(PartitionPath::parse(relative_path(&url, &file)));
             self.relative_paths.push(relative_path(&url, &file).to_owned());
             self.files.push(file);
@@ -79,13 +79,13 @@ impl TableFiles {
         }
     }
 
-    /// Makes the table. Without `given` the columns in the files are inferred.
+    /// Makes the table. Without `declared_schema` the columns in the files are inferred.
     pub(super) async fn into_table(
         self,
         state: &dyn Session,
         kind: TableFormat,
         format: Arc<dyn FileFormat>,
-        given: Option<SchemaRef>,
+        declared_schema: Option<SchemaRef>,
         mut partitions: PartitionColumns,
     ) -> Result<FileTable, TableError> {
         // An empty file has no columns, and would be an error in some formats. JSON gets all files, so that its warning
@@ -93,16 +93,17 @@ impl TableFiles {
         let files: Vec<_> =
             self.files.iter().filter(|file| file.size > 0 || kind == TableFormat::Json).cloned().collect();
         let format = parquet_types::with_int96_unit(state, &*self.store, &files, format).await;
-        let stored = match given {
+        let file_schema = match declared_schema {
             Some(schema) => schema,
             None => self.infer_schema(state, kind, &*format, &files).await?,
         };
         if kind == TableFormat::Arrow {
             // The Arrow reader matches columns by position, and cannot omit one.
-            partitions.retain(|(name, _)| stored.fields().find(name).is_none());
+            partitions.retain(|(name, _)| file_schema.fields().find(name).is_none());
         }
-        let file_columns = hive::resolve_stored(&stored, &mut partitions, &self.paths);
-        let file_columns = Arc::new(stored.project(&file_columns).map_err(|error| TableError::Read(error.into()))?);
+        let file_columns = hive::resolve_stored(&file_schema, &mut partitions, &self.paths);
+        let file_columns =
+            Arc::new(file_schema.project(&file_columns).map_err(|error| TableError::Read(error.into()))?);
         let has_canonical_paths = self.are_canonical(&partitions);
         let partitions: Vec<Field> = partitions.into_iter().map(|(name, kind)| Field::new(name, kind, true)).collect();
         let schema = TableSchema::builder(file_columns).with_table_partition_cols(partitions).build();
@@ -141,7 +142,7 @@ impl TableFiles {
             return Ok(format.infer_schema(state, &self.store, files).await?);
         }
         let reads = stream::iter(files).map(|file| self.schema_of(state, kind, format, file).boxed());
-        let mut schemas = reads.buffered(FILES_AT_ONCE).boxed();
+        let mut schemas = reads.buffered(FILE_CONCURRENCY).boxed();
         let mut merged = schemas.try_next().await?.map_or_else(Schema::empty, Arc::unwrap_or_clone);
         for file in files.iter().skip(1) {
             let Some(schema) = schemas.try_next().await?.filter(|schema| **schema != merged) else { continue };
@@ -167,20 +168,20 @@ impl TableFiles {
     ) -> Result<SchemaRef> {
         let schema = format.infer_schema(state, &self.store, std::slice::from_ref(file)).await?;
         match kind {
-            TableFormat::Parquet => parquet_types::with_whole_intervals(state, &*self.store, file, schema).await,
+            TableFormat::Parquet => parquet_types::with_month_intervals(state, &*self.store, file, schema).await,
             _ => Ok(schema),
         }
     }
 }
 
-fn merge_schemas(kind: TableFormat, before: Schema, file: &Schema) -> Result<Schema, ArrowError> {
-    let mut pairs = before.fields().iter().zip(file.fields());
+fn merge_schemas(kind: TableFormat, merged: Schema, file: &Schema) -> Result<Schema, ArrowError> {
+    let mut pairs = merged.fields().iter().zip(file.fields());
     match kind {
         // Only this reader converts a file's types to the table's.
-        TableFormat::Parquet => schema_merge::merge_by_name(&before, file),
+        TableFormat::Parquet => schema_merge::merge_by_name(&merged, file),
         TableFormat::Arrow if pairs.any(|(one, other)| one.name() != other.name()) => {
             Err(ArrowError::SchemaError("Arrow files must have the same columns in the same order".to_owned()))
         }
-        _ => Schema::try_merge([before.clone(), file.clone()]),
+        _ => Schema::try_merge([merged.clone(), file.clone()]),
     }
 }

@@ -11,16 +11,16 @@ use datafusion::logical_expr::binary::binary_numeric_coercion;
 ///
 /// # Errors
 /// No type can hold the values of a column in both.
-pub(super) fn merge_by_name(before: &Schema, file: &Schema) -> Result<Schema, ArrowError> {
-    let mut fields: Vec<FieldRef> = Vec::with_capacity(before.fields().len());
-    for field in before.fields() {
+pub(super) fn merge_by_name(merged_schema: &Schema, file: &Schema) -> Result<Schema, ArrowError> {
+    let mut fields: Vec<FieldRef> = Vec::with_capacity(merged_schema.fields().len());
+    for field in merged_schema.fields() {
         let merged = match file.fields().find(field.name()) {
             None => field.as_ref().clone().with_nullable(true),
             Some((_, other)) => {
-                let (name, one, two) = (field.name(), field.data_type(), other.data_type());
+                let (name, left, right) = (field.name(), field.data_type(), other.data_type());
                 let mismatch =
-                    || ArrowError::SchemaError(format!("{name} is {two} in the first file and {one} in the second"));
-                let data_type = widest_type(one, two).ok_or_else(mismatch)?;
+                    || ArrowError::SchemaError(format!("{name} is {right} in the first file and {left} in the second"));
+                let data_type = widest_type(left, right).ok_or_else(mismatch)?;
                 let is_nullable = field.is_nullable() || other.is_nullable();
                 field.as_ref().clone().with_data_type(data_type).with_nullable(is_nullable)
             }
@@ -28,11 +28,11 @@ pub(super) fn merge_by_name(before: &Schema, file: &Schema) -> Result<Schema, Ar
         fields.push(Arc::new(merged));
     }
     for field in file.fields() {
-        if before.fields().find(field.name()).is_none() {
+        if merged_schema.fields().find(field.name()).is_none() {
             fields.push(Arc::new(field.as_ref().clone().with_nullable(true)));
         }
     }
-    Ok(Schema::new_with_metadata(fields, before.metadata().clone()))
+    Ok(Schema::new_with_metadata(fields, merged_schema.metadata().clone()))
 }
 
 /// Widens dictionary keys to 32 bits. pandas picks the narrowest type for each file, which may not fit all files.
@@ -47,10 +47,10 @@ pub(super) fn with_wide_keys(schema: Schema) -> Schema {
 }
 
 /// The type that holds the values of both types, if there is one.
-fn widest_type(one: &DataType, other: &DataType) -> Option<DataType> {
-    match (one, other) {
-        _ if one == other => Some(one.clone()),
-        (DataType::Null, wide) | (wide, DataType::Null) => Some(wide.clone()),
+fn widest_type(left: &DataType, right: &DataType) -> Option<DataType> {
+    match (left, right) {
+        _ if left == right => Some(left.clone()),
+        (DataType::Null, widest) | (widest, DataType::Null) => Some(widest.clone()),
         (DataType::Timestamp(unit, zone), DataType::Timestamp(other_unit, other_zone)) if zone == other_zone => {
             Some(DataType::Timestamp(*unit.max(other_unit), zone.clone()))
         }
@@ -62,33 +62,33 @@ fn widest_type(one: &DataType, other: &DataType) -> Option<DataType> {
         (DataType::Dictionary(_, values), plain) | (plain, DataType::Dictionary(_, values)) => {
             widest_type(values, plain)
         }
-        _ if one.is_string() && other.is_string() => Some(DataType::Utf8View),
-        _ if one.is_binary() && other.is_binary() => Some(DataType::BinaryView),
+        _ if left.is_string() && right.is_string() => Some(DataType::Utf8View),
+        _ if left.is_binary() && right.is_binary() => Some(DataType::BinaryView),
         (DataType::Struct(fields), DataType::Struct(others)) => Some(DataType::Struct(
             merge_by_name(&Schema::new(fields.clone()), &Schema::new(others.clone())).ok()?.fields,
         )),
-        (DataType::List(element), DataType::List(other)) => Some(DataType::List(widest_element(element, other)?)),
-        (DataType::LargeList(element), DataType::LargeList(other)) => {
-            Some(DataType::LargeList(widest_element(element, other)?))
+        (DataType::List(element), DataType::List(right)) => Some(DataType::List(widest_element(element, right)?)),
+        (DataType::LargeList(element), DataType::LargeList(right)) => {
+            Some(DataType::LargeList(widest_element(element, right)?))
         }
         // Between these two the cast would match the fields of structs by position.
-        (DataType::List(element), DataType::LargeList(other))
-        | (DataType::LargeList(other), DataType::List(element))
-            if !element.data_type().is_nested() || element.data_type() == other.data_type() =>
+        (DataType::List(element), DataType::LargeList(right))
+        | (DataType::LargeList(right), DataType::List(element))
+            if !element.data_type().is_nested() || element.data_type() == right.data_type() =>
         {
-            Some(DataType::LargeList(widest_element(element, other)?))
+            Some(DataType::LargeList(widest_element(element, right)?))
         }
         // A decimal type would round floats.
-        _ if one.is_numeric() && other.is_numeric() && (one.is_floating() || other.is_floating()) => {
+        _ if left.is_numeric() && right.is_numeric() && (left.is_floating() || right.is_floating()) => {
             Some(DataType::Float64)
         }
-        _ => binary_numeric_coercion(one, other),
+        _ => binary_numeric_coercion(left, right),
     }
 }
 
-fn widest_element(one: &FieldRef, other: &FieldRef) -> Option<FieldRef> {
-    let data_type = widest_type(one.data_type(), other.data_type())?;
-    Some(Arc::new(one.as_ref().clone().with_data_type(data_type).with_nullable(true)))
+fn widest_element(left: &FieldRef, right: &FieldRef) -> Option<FieldRef> {
+    let data_type = widest_type(left.data_type(), right.data_type())?;
+    Some(Arc::new(left.as_ref().clone().with_data_type(data_type).with_nullable(true)))
 }
 
 #[cfg(test)]
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn the_widest_type_holds_the_values_of_both() {
         let times = |unit| DataType::Timestamp(unit, None);
-        let wide = [
+        let widest = [
             (DataType::Int32, DataType::Int64, Some(DataType::Int64)),
             (DataType::Null, DataType::Utf8, Some(DataType::Utf8)),
             (DataType::Int64, DataType::Float64, Some(DataType::Float64)),
@@ -109,9 +109,9 @@ mod tests {
             (DataType::Int64, DataType::Utf8, None),
             (DataType::Boolean, DataType::Int64, None),
         ];
-        for (one, other, expected) in wide {
-            assert_eq!(widest_type(&one, &other), expected);
-            assert_eq!(widest_type(&other, &one), expected);
+        for (left, right, expected) in widest {
+            assert_eq!(widest_type(&left, &right), expected);
+            assert_eq!(widest_type(&right, &left), expected);
         }
     }
 
@@ -120,8 +120,9 @@ mod tests {
         let schema = |names: &[&str]| {
             Schema::new(names.iter().map(|name| Field::new(*name, DataType::Int64, false)).collect::<Vec<_>>())
         };
-        let both = merge_by_name(&schema(&["a", "b"]), &schema(&["c", "a"])).unwrap();
-        let columns: Vec<_> = both.fields().iter().map(|field| (field.name().as_str(), field.is_nullable())).collect();
+        let merged = merge_by_name(&schema(&["a", "b"]), &schema(&["c", "a"])).unwrap();
+        let columns: Vec<_> =
+            merged.fields().iter().map(|field| (field.name().as_str(), field.is_nullable())).collect();
         assert_eq!(columns, [("a", false), ("b", true), ("c", true)]);
     }
 }

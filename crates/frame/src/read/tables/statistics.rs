@@ -44,8 +44,8 @@ impl<'a> StatisticsReader<'a> {
         files: Vec<PartitionedFile>,
         limit: Option<usize>,
     ) -> Result<Vec<PartitionedFile>> {
-        let at_once = self.state.config_options().execution.meta_fetch_concurrency.get();
-        let mut reads = stream::iter(files).map(|file| self.read(file).boxed()).buffered(at_once).boxed();
+        let concurrency = self.state.config_options().execution.meta_fetch_concurrency.get();
+        let mut reads = stream::iter(files).map(|file| self.read(file).boxed()).buffered(concurrency).boxed();
         let (mut files, mut rows) = (Vec::new(), 0);
         while limit.is_none_or(|limit| rows <= limit)
             && let Some(file) = reads.try_next().await?
@@ -115,7 +115,7 @@ pub(super) fn with_statistics(file: PartitionedFile, statistics: Arc<Statistics>
     let (stored, rows) = (statistics.column_statistics.len(), statistics.num_rows);
     let mut file = file.with_statistics(statistics);
     for (index, value) in file.partition_values.iter().enumerate() {
-        // The value of a file without rows is not among the table's.
+        // An empty file contributes no rows, so its partition value must not become a bound.
         let is_bound = !value.is_null() && matches!(rows, Precision::Exact(1..));
         if let Some(statistics) = file.statistics.as_mut().filter(|_| !is_bound) {
             let nulls = if value.is_null() { rows } else { Precision::Exact(0) };
@@ -130,7 +130,7 @@ pub(super) fn with_statistics(file: PartitionedFile, statistics: Arc<Statistics>
 pub(super) fn common_ordering(files: &[PartitionedFile]) -> Option<LexOrdering> {
     let mut common = files.first()?.ordering.as_ref()?.to_vec();
     for file in files {
-        let equal = file.ordering.as_ref()?.iter().zip(&common).take_while(|(own, common)| own == common).count();
+        let equal = file.ordering.as_ref()?.iter().zip(&common).take_while(|(key, common)| key == common).count();
         common.truncate(equal);
     }
     LexOrdering::new(common)

@@ -14,8 +14,8 @@ pub(crate) struct WorkingDirectory(String);
 impl WorkingDirectory {
     /// `None` for the directory of this process.
     pub(crate) fn new(path: &str) -> Option<WorkingDirectory> {
-        let is_own = std::env::current_dir().is_ok_and(|own| own == Path::new(path));
-        (!is_own).then(|| WorkingDirectory(path.trim_end_matches('/').to_owned()))
+        let is_current = std::env::current_dir().is_ok_and(|current| current == Path::new(path));
+        (!is_current).then(|| WorkingDirectory(path.trim_end_matches('/').to_owned()))
     }
 
     /// Resolves the locations of `CREATE EXTERNAL TABLE` and the target of `COPY`.

@@ -82,8 +82,9 @@ where
 
     fn convert_to_state(&self, columns: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
         let values = columns[0].as_primitive::<T>();
-        let kept = filter.and_then(|filter| NullBuffer::union(Some(&filter.values().clone().into()), filter.nulls()));
-        let nulls = NullBuffer::union(values.nulls(), kept.as_ref());
+        let filter_mask =
+            filter.and_then(|filter| NullBuffer::union(Some(&filter.values().clone().into()), filter.nulls()));
+        let nulls = NullBuffer::union(values.nulls(), filter_mask.as_ref());
         Ok(vec![Arc::new(
             PrimitiveArray::<T>::new(values.values().clone(), nulls).with_data_type(self.data_type.clone()),
         )])

@@ -40,26 +40,26 @@ pub(super) struct IntegerSum<T: ArrowPrimitiveType> {
     /// The number of values, without NULLs.
     count: i64,
     /// For `DISTINCT`, how often each value occurs.
-    copies: Option<HashMap<T::Native, i64>>,
+    value_counts: Option<HashMap<T::Native, i64>>,
 }
 
 impl<T: ArrowPrimitiveType<Native: Into<i128> + Hash + Eq>> IntegerSum<T> {
     pub(super) fn new(data_type: DataType, is_distinct: bool) -> IntegerSum<T> {
-        IntegerSum { data_type, total: 0, count: 0, copies: is_distinct.then(HashMap::default) }
+        IntegerSum { data_type, total: 0, count: 0, value_counts: is_distinct.then(HashMap::default) }
     }
 
     /// Adds the values if `sign` is 1, and removes them if it is -1.
     fn add(&mut self, values: &ArrayRef, sign: i64) -> Result<()> {
         let values = values.as_primitive::<T>();
         let numbers = values.values();
-        let sum = match (&mut self.copies, values.nulls()) {
+        let sum = match (&mut self.value_counts, values.nulls()) {
             (None, None) => checked_sum(numbers.iter().copied()),
             (None, Some(nulls)) => checked_sum(nulls.valid_indices().map(|row| numbers[row])),
-            (Some(copies), _) => {
+            (Some(value_counts), _) => {
                 let is_first_or_last = |value: &T::Native| {
-                    let count = copies.entry(*value).or_default();
+                    let count = value_counts.entry(*value).or_default();
                     *count += sign;
-                    *count == sign || (*count == 0 && copies.remove(value).is_some())
+                    *count == sign || (*count == 0 && value_counts.remove(value).is_some())
                 };
                 checked_sum(values.iter().flatten().filter(is_first_or_last))
             }
@@ -85,16 +85,16 @@ impl<T: ArrowPrimitiveType<Native: Into<i128> + TryFrom<i128> + Hash + Eq> + Deb
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        match self.copies {
+        match self.value_counts {
             Some(_) => states[0].as_list::<i32>().iter().flatten().try_for_each(|values| self.add(&values, 1)),
             None => self.add(&states[0], 1),
         }
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let Some(copies) = &self.copies else { return Ok(vec![self.evaluate()?]) };
+        let Some(value_counts) = &self.value_counts else { return Ok(vec![self.evaluate()?]) };
         let values =
-            PrimitiveArray::<T>::from_iter_values(copies.keys().copied()).with_data_type(self.data_type.clone());
+            PrimitiveArray::<T>::from_iter_values(value_counts.keys().copied()).with_data_type(self.data_type.clone());
         Ok(vec![SingleRowListArrayBuilder::new(Arc::new(values)).build_list_scalar()])
     }
 
@@ -105,6 +105,10 @@ impl<T: ArrowPrimitiveType<Native: Into<i128> + TryFrom<i128> + Hash + Eq> + Deb
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.copies.as_ref().map_or(0, |copies| copies.capacity() * size_of::<(T::Native, i64)>())
+        size_of_val(self)
+            + self
+                .value_counts
+                .as_ref()
+                .map_or(0, |value_counts| value_counts.capacity() * size_of::<(T::Native, i64)>())
     }
 }

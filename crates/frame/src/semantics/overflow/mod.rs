@@ -79,7 +79,7 @@ struct IntegerBounds {
 impl IntegerBounds {
     /// `None` for other types than integers. The operators in the expression must be free of overflow.
     fn of(expr: &Expr, schema: &DFSchema) -> Result<Option<IntegerBounds>> {
-        let below = |operand: &Expr| recursion::grow_stack(|| IntegerBounds::of(operand, schema));
+        let bounds_of = |operand: &Expr| recursion::grow_stack(|| IntegerBounds::of(operand, schema));
         match expr {
             Expr::Literal(value, _) if value.data_type().is_integer() => {
                 let number = i128::try_from(value.cast_to(&DataType::Decimal128(38, 0))?).unwrap_or_default();
@@ -87,11 +87,11 @@ impl IntegerBounds {
             }
             Expr::Cast(cast) => {
                 let Some(limits) = IntegerBounds::of_type(cast.field.data_type()) else { return Ok(None) };
-                let input = below(&cast.expr)?.unwrap_or(limits);
+                let input = bounds_of(&cast.expr)?.unwrap_or(limits);
                 Ok(Some(IntegerBounds { min: input.min.max(limits.min), max: input.max.min(limits.max) }))
             }
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Plus | Minus | Multiply), right }) => {
-                match below(left)?.zip(below(right)?) {
+                match bounds_of(left)?.zip(bounds_of(right)?) {
                     Some((left, right)) => Ok(Some(left.apply(*op, right))),
                     // The difference of two dates is an integer too.
                     None => Ok(IntegerBounds::of_type(&expr.get_type(schema)?)),

@@ -115,8 +115,7 @@ fn unmark(expr: &mut ast::Expr) {
     }
 }
 
-/// The keys of a statement's joins that were planned so far. Each is a list of columns, of which the first has the
-/// value.
+/// The keys of the `USING` joins planned so far. Each lists its same-named columns; the first holds the merged value.
 #[derive(Debug, Default)]
 pub(super) struct BareKeys(Mutex<HashSet<Vec<Column>>>);
 

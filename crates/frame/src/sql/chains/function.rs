@@ -129,16 +129,16 @@ fn fold_terms(mut args: impl ExactSizeIterator<Item = Result<ColumnarValue>>, ro
     let (Some(Ok(ColumnarValue::Scalar(symbols))), Some(first)) = (args.next(), args.next()) else {
         return Err(wrong_arguments());
     };
-    let (mut steps, mut total) = (StepCache::default(), first?);
+    let (mut steps, mut accumulator) = (StepCache::default(), first?);
     for (symbol, term) in split_symbols(&symbols, args.len())?.into_iter().zip(args) {
         let term = term?;
-        check_value(symbol, &total, rows)?;
+        check_value(symbol, &accumulator, rows)?;
         check_value(symbol, &term, rows)?;
-        let step = steps.get(total.data_type(), symbol, term.data_type())?;
-        let operands = vec![total.into_array(rows)?, term.into_array(rows)?];
-        total = step.expr.evaluate(&RecordBatch::try_new(Arc::clone(&step.operands), operands)?)?;
+        let step = steps.get(accumulator.data_type(), symbol, term.data_type())?;
+        let operands = vec![accumulator.into_array(rows)?, term.into_array(rows)?];
+        accumulator = step.expr.evaluate(&RecordBatch::try_new(Arc::clone(&step.operands), operands)?)?;
     }
-    Ok(total)
+    Ok(accumulator)
 }
 
 /// The steps of a chain, each planned once for its operator and the types of its operands.
@@ -148,7 +148,7 @@ struct StepCache<'a>(HashMap<(DataType, &'a str, DataType), ChainStep>);
 impl<'a> StepCache<'a> {
     fn get(&mut self, left: DataType, symbol: &'a str, right: DataType) -> Result<&ChainStep> {
         Ok(match self.0.entry((left, symbol, right)) {
-            Entry::Occupied(known) => known.into_mut(),
+            Entry::Occupied(existing) => existing.into_mut(),
             Entry::Vacant(new) => {
                 let step = ChainStep::plan(&new.key().0, symbol, &new.key().2)?;
                 new.insert(step)
@@ -168,13 +168,13 @@ impl ChainStep {
     fn plan(left: &DataType, symbol: &str, right: &DataType) -> Result<ChainStep> {
         let (is_checked, symbol) = (symbol.ends_with(CHECKED), symbol.trim_end_matches(CHECKED));
         let (_, parsed, operator) =
-            OPERATORS.iter().find(|(known, ..)| *known == symbol).ok_or_else(wrong_arguments)?;
+            OPERATORS.iter().find(|(existing, ..)| *existing == symbol).ok_or_else(wrong_arguments)?;
         let fields = vec![Field::new("a", left.clone(), true), Field::new("b", right.clone(), true)];
         let operands = Arc::new(Schema::new(fields));
         let schema = DFSchema::try_from(Arc::clone(&operands))?;
         let raw = RawBinaryExpr { op: parsed.clone(), left: col("a"), right: col("b") };
         let expr = match NestedFunctionPlanner.plan_binary_op(raw, &schema)? {
-            PlannerResult::Planned(of_lists) => of_lists,
+            PlannerResult::Planned(list_expr) => list_expr,
             PlannerResult::Original(raw) => binary_expr(raw.left, *operator, raw.right),
         };
         let expr = expr.rewrite(&mut TypeCoercionRewriter::new(&schema))?.data;

@@ -92,12 +92,12 @@ impl Rewriter for Flattener {
 }
 
 fn flatten_arithmetic(expr: &mut Expr) -> bool {
-    let links = std::iter::successors(Some(&*expr), |expr| match expr {
+    let left_spine = std::iter::successors(Some(&*expr), |expr| match expr {
         Expr::BinaryOp { left, op, .. } if symbol_of(op).is_some() => Some(&**left),
         Expr::Nested(inner) => Some(&**inner),
         _ => None,
     });
-    if links.take(SHORT_TERMS_MAX + 1).count() <= SHORT_TERMS_MAX {
+    if left_spine.take(SHORT_TERMS_MAX + 1).count() <= SHORT_TERMS_MAX {
         return false;
     }
     // Both lists are filled from the last term to the first.
@@ -157,18 +157,18 @@ fn balance_condition(expr: &mut Expr, connective: &BinaryOperator) -> bool {
 /// equalities that prune files.
 fn group_conjuncts(terms: Vec<Expr>) -> Vec<Expr> {
     let group_len = terms.len().div_ceil(GROUPS);
-    let (mut grouped, mut open, mut equalities) = (Vec::new(), Vec::new(), 0);
+    let (mut grouped, mut current_group, mut equalities) = (Vec::new(), Vec::new(), 0);
     for mut term in terms {
         let is_equality = matches!(term, Expr::BinaryOp { op: BinaryOperator::Eq, .. });
         equalities += usize::from(is_equality);
-        let stands_alone =
+        let is_ungrouped =
             (is_equality && equalities <= GROUPS) || is_join_key(&term) || contains(&mut term, is_subquery);
-        if stands_alone || open.len() == group_len {
-            grouped.extend(connect_terms(std::mem::take(&mut open), &BinaryOperator::And).map(opaque_group));
+        if is_ungrouped || current_group.len() == group_len {
+            grouped.extend(connect_terms(std::mem::take(&mut current_group), &BinaryOperator::And).map(opaque_group));
         }
-        if stands_alone { grouped.push(term) } else { open.push(term) }
+        if is_ungrouped { grouped.push(term) } else { current_group.push(term) }
     }
-    grouped.extend(connect_terms(open, &BinaryOperator::And).map(opaque_group));
+    grouped.extend(connect_terms(current_group, &BinaryOperator::And).map(opaque_group));
     grouped
 }
 

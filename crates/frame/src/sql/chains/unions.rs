@@ -17,13 +17,13 @@ pub(super) fn balance_union(body: &mut SetExpr) -> bool {
     else {
         return false;
     };
-    let links = std::iter::successors(Some(&*body), |body| match body {
+    let left_spine = std::iter::successors(Some(&*body), |body| match body {
         SetExpr::SetOperation { op: SetOperator::Union, set_quantifier, left, .. } if *set_quantifier == quantifier => {
             Some(&**left)
         }
         _ => None,
     });
-    if links.count() <= SHORT_TERMS_MAX {
+    if left_spine.count() <= SHORT_TERMS_MAX {
         return false;
     }
     let mut rest = std::mem::replace(body, SetExpr::Table(Box::new(Table { table_name: None, schema_name: None })));

@@ -26,10 +26,10 @@ const PLAIN: &str = "id,name,sum\n1,\"Müller, A\n\",2.5\n2,Åse,\n";
 #[tokio::test(flavor = "multi_thread")]
 async fn every_form_of_a_table_is_the_same_table() {
     let fixture = Fixture::new().await;
-    let expected = read_with_datafusion(&fixture.write("plain.csv", PLAIN), TheirOptions::new()).await;
+    let expected = read_with_datafusion(&fixture.write("plain.csv", PLAIN), DataFusionCsvOptions::new()).await;
     let with_semicolons = "id;name;sum\n1;\"Müller, A\n\";2,5\n2;Åse;\n";
     let utf_16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-    let latin_1 = |text: &str| text.chars().map(|letter| letter as u8).collect::<Vec<u8>>();
+    let latin_1 = |text: &str| text.chars().map(|character| character as u8).collect::<Vec<u8>>();
     let forms: Vec<(&str, Vec<u8>)> = vec![
         ("semicolons", with_semicolons.into()),
         ("tabs", "id\tname\tsum\n1\t\"Müller, A\n\"\t2.5\n2\tÅse\t\n".into()),
@@ -44,10 +44,10 @@ async fn every_form_of_a_table_is_the_same_table() {
         ("utf-16be", utf_16(&format!("\u{feff}{with_semicolons}"), u16::to_be_bytes)),
         ("windows-1252", latin_1(PLAIN)),
     ];
-    for (what, bytes) in forms {
-        let table = fixture.open(&fixture.write(&format!("{what}.csv"), bytes), finest_splits()).await;
-        assert_same(&fixture.read(&table, 3).await.unwrap(), &expected, what);
-        assert_eq!(table.warnings().len(), usize::from(what == "windows-1252"), "{what}: {:?}", table.warnings());
+    for (case, bytes) in forms {
+        let table = fixture.open(&fixture.write(&format!("{case}.csv"), bytes), finest_splits()).await;
+        assert_same(&fixture.read(&table, 3).await.unwrap(), &expected, case);
+        assert_eq!(table.warnings().len(), usize::from(case == "windows-1252"), "{case}: {:?}", table.warnings());
     }
 }
 
@@ -193,11 +193,11 @@ async fn probable_misreadings_warn_with_advice() {
         ("id, name\n1, Ann\n", "begin with the space after each separator", "ltrim(name)"),
         ("a,b\n1, \"x\"\n", "the quotes in column b of ", "remove the spaces after separators from the file"),
     ];
-    for (text, cause, remedy) in files {
+    for (text, cause, advice) in files {
         let table = fixture.open(&fixture.write("a.csv", text), finest_splits()).await;
         let warnings = table.warnings();
         assert!(
-            matches!(&warnings[..], [one] if one.contains(cause) && one.contains(remedy)),
+            matches!(&warnings[..], [warning] if warning.contains(cause) && warning.contains(advice)),
             "{text:?}: {warnings:?}"
         );
     }
@@ -272,8 +272,8 @@ async fn one_broken_letter_changes_no_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unreadable_file_names_the_cause() {
     let fixture = Fixture::new().await;
-    let packed = super::files::compressed(FileCompressionType::GZIP, PLAIN).await;
-    let path = fixture.write("a.csv", packed);
+    let compressed = super::files::compressed(FileCompressionType::GZIP, PLAIN).await;
+    let path = fixture.write("a.csv", compressed);
     let error = fixture.open_error(&[&path], finest_splits()).await;
     assert!(error.contains("the file is compressed") && error.contains("option compression=gzip"), "{error}");
     let table =

@@ -164,7 +164,7 @@ async fn stray_quotes_make_one_range_and_a_warning_and_give_datafusions_answer()
     let fixture = Fixture::new().await;
     for (number, stray) in ["3,a\"b\n", "3,5\"\n4,6\"\n"].iter().enumerate() {
         let path = fixture.write(&format!("{number}.csv"), format!("id,body\n{}{stray}{}", filler(500), filler(500)));
-        let expected = read_with_datafusion(&path, TheirOptions::new()).await;
+        let expected = read_with_datafusion(&path, DataFusionCsvOptions::new()).await;
         let table = fixture.open(&path, finest_splits()).await;
         let context = context(4);
         let plan = table.scan(&context.state(), None, &[], None).await.unwrap();

@@ -60,8 +60,8 @@ fn utf_16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 /// Encodes a string as Latin-1, which is a part of Windows-1252.
-fn western(text: &str) -> Vec<u8> {
-    text.chars().map(|letter| letter as u8).collect()
+fn latin_1(text: &str) -> Vec<u8> {
+    text.chars().map(|character| character as u8).collect()
 }
 
 fn fail(path: &str, error: &dyn std::error::Error) -> ! {
@@ -69,7 +69,7 @@ fn fail(path: &str, error: &dyn std::error::Error) -> ! {
 }
 
 /// The rows of a file as strings.
-async fn answer(frames: &Frames, path: &str) -> Vec<Vec<String>> {
+async fn query_rows(frames: &Frames, path: &str) -> Vec<Vec<String>> {
     frames.register("t", TableSource::new(path)).await.unwrap_or_else(|error| fail(path, &error));
     let query = "SELECT id, name, amount, day, seen, note FROM t ORDER BY id";
     let frame = frames.sql(query).await.unwrap_or_else(|error| fail(path, &error));
@@ -84,10 +84,10 @@ async fn answer(frames: &Frames, path: &str) -> Vec<Vec<String>> {
     rows
 }
 
-/// The expected rows. `between` separates dates from times.
-fn expected(between: &str) -> Vec<Vec<String>> {
+/// The expected rows. `separator` separates dates from times.
+fn expected(separator: &str) -> Vec<Vec<String>> {
     let field =
-        |(column, field): (usize, &&str)| if column == 4 { field.replace(' ', between) } else { (*field).to_owned() };
+        |(column, field): (usize, &&str)| if column == 4 { field.replace(' ', separator) } else { (*field).to_owned() };
     ROWS.iter().map(|row| row.iter().enumerate().map(field).collect()).collect()
 }
 
@@ -98,7 +98,7 @@ async fn csv_gives_the_same_answer_in_every_form() {
     let commas = plain(",", "\n");
     let semicolons = european("\n");
     let tabs = plain("\t", "\r\n");
-    let of_excel = european("\r\n");
+    let excel_csv = european("\r\n");
     let forms: Vec<(&str, Vec<u8>)> = vec![
         ("plain", commas.clone().into()),
         ("crlf", plain(",", "\r\n").into()),
@@ -129,17 +129,17 @@ async fn csv_gives_the_same_answer_in_every_form() {
         ("utf-16be", utf_16(&format!("\u{feff}{semicolons}"), u16::to_be_bytes)),
         ("utf-16 without a mark", utf_16(&commas, u16::to_le_bytes)),
         ("unicode text of excel", utf_16(&format!("\u{feff}{tabs}"), u16::to_le_bytes)),
-        ("windows-1252", western(&commas)),
-        ("csv of excel", western(&of_excel)),
+        ("windows-1252", latin_1(&commas)),
+        ("csv of excel", latin_1(&excel_csv)),
     ];
-    for (what, bytes) in forms {
-        let path = fixture.write(&format!("{what}.csv"), bytes);
-        assert_eq!(answer(&frames, &path).await, expected("T"), "{what}");
+    for (case, bytes) in forms {
+        let path = fixture.write(&format!("{case}.csv"), bytes);
+        assert_eq!(query_rows(&frames, &path).await, expected("T"), "{case}");
     }
-    assert_eq!(answer(&frames, &fixture.write("REPORT.CSV", &semicolons)).await, expected("T"));
+    assert_eq!(query_rows(&frames, &fixture.write("REPORT.CSV", &semicolons)).await, expected("T"));
     for (kind, end) in [(FileCompressionType::GZIP, "gz"), (FileCompressionType::ZSTD, "zst")] {
-        let path = fixture.write(&format!("packed.csv.{end}"), compressed(kind, &of_excel).await);
-        assert_eq!(answer(&frames, &path).await, expected("T"), "{end}");
+        let path = fixture.write(&format!("packed.csv.{end}"), compressed(kind, &excel_csv).await);
+        assert_eq!(query_rows(&frames, &path).await, expected("T"), "{end}");
     }
 }
 
@@ -157,11 +157,11 @@ async fn tsv_gives_the_same_answer_in_every_form() {
         ("trailing separators", plain("\t", "\t\n").into()),
         ("mark", format!("\u{feff}{tabs}").into()),
         ("utf-16", utf_16(&format!("\u{feff}{tabs}"), u16::to_le_bytes)),
-        ("windows-1252", western(&tabs)),
+        ("windows-1252", latin_1(&tabs)),
     ];
-    for (what, bytes) in forms {
-        let path = fixture.write(&format!("{what}.tsv"), bytes);
-        assert_eq!(answer(&frames, &path).await, expected("T"), "{what}");
+    for (case, bytes) in forms {
+        let path = fixture.write(&format!("{case}.tsv"), bytes);
+        assert_eq!(query_rows(&frames, &path).await, expected("T"), "{case}");
     }
 }
 
@@ -176,9 +176,9 @@ async fn json_lines_give_the_same_answer_in_every_form() {
     };
     let objects = ROWS.map(object);
     let lines = objects.join("\n") + "\n";
-    let escape = |letter: char| match letter.is_ascii() {
-        true => letter.to_string(),
-        false => format!("\\u{:04x}", u32::from(letter)),
+    let escape = |character: char| match character.is_ascii() {
+        true => character.to_string(),
+        false => format!("\\u{:04x}", u32::from(character)),
     };
     let forms: [(&str, String); 7] = [
         ("plain.jsonl", lines.clone()),
@@ -190,8 +190,8 @@ async fn json_lines_give_the_same_answer_in_every_form() {
         ("array.json", format!("[\n{}\n]\n", objects.join(",\n"))),
     ];
     for (name, text) in forms {
-        assert_eq!(answer(&frames, &fixture.write(name, text)).await, expected(" "), "{name}");
+        assert_eq!(query_rows(&frames, &fixture.write(name, text)).await, expected(" "), "{name}");
     }
     let path = fixture.write("packed.jsonl.gz", compressed(FileCompressionType::GZIP, &lines).await);
-    assert_eq!(answer(&frames, &path).await, expected(" "));
+    assert_eq!(query_rows(&frames, &path).await, expected(" "));
 }

@@ -14,12 +14,11 @@ pub(super) async fn compressed(kind: FileCompressionType, text: &str) -> Vec<u8>
     pieces.concat()
 }
 
-async fn total(fixture: &Fixture, table: &Arc<CsvTable>, query: &str) -> Vec<String> {
+async fn query_rows(table: &Arc<CsvTable>, query: &str) -> Vec<String> {
     let context = context(3);
     let table = Arc::clone(table) as Arc<dyn TableProvider>;
     context.register_table("t", table).unwrap();
     let batches = context.sql(query).await.unwrap().collect().await.unwrap();
-    let _ = fixture;
     let text = datafusion::arrow::util::pretty::pretty_format_batches(&batches).unwrap().to_string();
     text.lines().skip(3).filter(|line| !line.starts_with('+')).map(|line| line.replace(' ', "")).collect()
 }
@@ -100,15 +99,15 @@ async fn directories_names_are_columns() {
     let text = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(DataType::Utf8));
     assert_eq!(table.schema().field(1).data_type(), &text);
     let query = "select year, sum(v) from t group by year order by year";
-    assert_eq!(total(&fixture, &table, query).await, ["|2023|3|", "|2024|12|"]);
+    assert_eq!(query_rows(&table, query).await, ["|2023|3|", "|2024|12|"]);
     let query = "select kind, count(*) from t group by kind order by kind nulls last";
-    assert_eq!(total(&fixture, &table, query).await, ["|a|2|", "|b|1|", "||1|"]);
-    assert_eq!(total(&fixture, &table, "select count(*) from t where year = '2024'").await, ["|2|"]);
+    assert_eq!(query_rows(&table, query).await, ["|a|2|", "|b|1|", "||1|"]);
+    assert_eq!(query_rows(&table, "select count(*) from t where year = '2024'").await, ["|2|"]);
 
     let partition_columns = Some(vec![("year".to_owned(), DataType::Int32)]);
     let table =
         fixture.open(&fixture.path("h/*/*/*.csv"), CsvReadOptions { partition_columns, ..finest_splits() }).await;
-    assert_eq!(total(&fixture, &table, "select max(year) + 1, sum(v) from t").await, ["|2025|15|"]);
+    assert_eq!(query_rows(&table, "select max(year) + 1, sum(v) from t").await, ["|2025|15|"]);
     let partition_columns = Some(vec![("kind".to_owned(), DataType::Int32)]);
     let error =
         fixture.open_error(&[&fixture.path("h")], CsvReadOptions { partition_columns, ..finest_splits() }).await;
@@ -127,6 +126,6 @@ async fn files_with_other_columns_are_put_together_by_name() {
     let table = CsvTable::open(&fixture.cluster, vec![one, two], options).await.unwrap();
     let read = fixture.read(&table, 2).await.unwrap();
     let same = fixture.write("3.csv", "a,b,c\n1,x,\n2,,2.5\n");
-    assert_same(&read, &read_with_datafusion(&same, TheirOptions::new()).await, "union");
-    assert_eq!(total(&fixture, &table, "select sum(c), count(b), sum(a) from t").await, ["|2.5|1|3|"]);
+    assert_same(&read, &read_with_datafusion(&same, DataFusionCsvOptions::new()).await, "union");
+    assert_eq!(query_rows(&table, "select sum(c), count(b), sum(a) from t").await, ["|2.5|1|3|"]);
 }

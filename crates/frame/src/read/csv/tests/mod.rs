@@ -9,7 +9,7 @@ use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::physical_plan::{ExecutionPlan, collect_partitioned};
-use datafusion::prelude::{CsvReadOptions as TheirOptions, SessionConfig, SessionContext};
+use datafusion::prelude::{CsvReadOptions as DataFusionCsvOptions, SessionConfig, SessionContext};
 use starling_client::Cluster;
 use tempfile::TempDir;
 
@@ -27,21 +27,21 @@ mod values;
 
 /// A folder of files, and a cluster that reads them.
 struct Fixture {
-    folder: TempDir,
+    temp_dir: TempDir,
     cluster: Cluster,
 }
 
 impl Fixture {
     async fn new() -> Fixture {
-        Fixture { folder: tempfile::tempdir().unwrap(), cluster: Cluster::local(2).await.unwrap() }
+        Fixture { temp_dir: tempfile::tempdir().unwrap(), cluster: Cluster::local(2).await.unwrap() }
     }
 
     fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
+        self.temp_dir.path().join(name).display().to_string()
     }
 
     fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> String {
-        let path: PathBuf = self.folder.path().join(name);
+        let path: PathBuf = self.temp_dir.path().join(name);
         fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).unwrap();
         fs::write(&path, bytes).unwrap();
         self.path(name)
@@ -93,27 +93,27 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 async fn rows(context: &SessionContext, plan: Arc<dyn ExecutionPlan>) -> Result<RecordBatch, String> {
     let schema = plan.schema();
     let partitions = collect_partitioned(plan, context.task_ctx()).await.map_err(|error| error_chain(&error))?;
-    Ok(joined(&schema, &partitions.concat()))
+    Ok(concat_rows(&schema, &partitions.concat()))
 }
 
-fn joined(schema: &SchemaRef, batches: &[RecordBatch]) -> RecordBatch {
+fn concat_rows(schema: &SchemaRef, batches: &[RecordBatch]) -> RecordBatch {
     concat_batches(schema, batches).unwrap()
 }
 
 /// Reads a file with DataFusion's own reader.
-async fn read_with_datafusion(path: &str, options: TheirOptions<'_>) -> RecordBatch {
+async fn read_with_datafusion(path: &str, options: DataFusionCsvOptions<'_>) -> RecordBatch {
     let context = context(1);
     let extension = path.rsplit_once('.').map_or(String::new(), |(_, extension)| format!(".{extension}"));
     let options = options.newlines_in_values(true).file_extension(&extension);
     let frame = context.read_csv(path, options).await.unwrap();
     let schema = Arc::new(frame.schema().as_arrow().clone());
-    joined(&schema, &frame.collect().await.unwrap())
+    concat_rows(&schema, &frame.collect().await.unwrap())
 }
 
 /// Reads a file with DataFusion's own reader and the schema that Arrow infers. DataFusion 55 infers the schema from
 /// pieces that it cuts at newlines, even within quotes, and fails on files such as Stack Overflow's.
 async fn read_with_arrow_schema(path: &str) -> RecordBatch {
-    read_with_datafusion(path, TheirOptions::new().schema(&schema_of(path))).await
+    read_with_datafusion(path, DataFusionCsvOptions::new().schema(&schema_of(path))).await
 }
 
 fn schema_of(path: &str) -> Schema {
@@ -122,13 +122,13 @@ fn schema_of(path: &str) -> Schema {
 }
 
 #[track_caller]
-fn assert_same(ours: &RecordBatch, theirs: &RecordBatch, what: &str) {
-    for (our, their) in ours.schema().fields().iter().zip(theirs.schema().fields()) {
-        assert_eq!(our, their, "{what}");
+fn assert_same(actual: &RecordBatch, reference: &RecordBatch, case: &str) {
+    for (actual_item, reference_item) in actual.schema().fields().iter().zip(reference.schema().fields()) {
+        assert_eq!(actual_item, reference_item, "{case}");
     }
-    assert_eq!(ours.num_columns(), theirs.num_columns(), "{what}");
-    for (number, (our, their)) in ours.columns().iter().zip(theirs.columns()).enumerate() {
-        assert_eq!(our, their, "{what}: column {number}");
+    assert_eq!(actual.num_columns(), reference.num_columns(), "{case}");
+    for (number, (actual_item, reference_item)) in actual.columns().iter().zip(reference.columns()).enumerate() {
+        assert_eq!(actual_item, reference_item, "{case}: column {number}");
     }
 }
 

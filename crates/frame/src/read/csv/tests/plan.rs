@@ -38,12 +38,15 @@ async fn only_wanted_columns_are_built_in_the_order_they_are_wanted_in() {
 async fn sql_gives_datafusions_answers() {
     let fixture = Fixture::new().await;
     let path = posts(&fixture);
-    let ours = context(4);
+    let starling = context(4);
     let table = fixture.open(&path, finest_splits()).await;
-    ours.register_table("posts", table).unwrap();
-    let theirs = context(1);
+    starling.register_table("posts", table).unwrap();
+    let reference = context(1);
     let schema = schema_of(&path);
-    theirs.register_csv("posts", &path, TheirOptions::new().newlines_in_values(true).schema(&schema)).await.unwrap();
+    reference
+        .register_csv("posts", &path, DataFusionCsvOptions::new().newlines_in_values(true).schema(&schema))
+        .await
+        .unwrap();
     for query in [
         r#"select count(*) from posts"#,
         r#"select "PostTypeId", count(*), avg("Score") from posts group by 1 order by 1"#,
@@ -55,7 +58,7 @@ async fn sql_gives_datafusions_answers() {
             let batches = context.sql(query).await.unwrap().collect().await.unwrap();
             datafusion::arrow::util::pretty::pretty_format_batches(&batches).unwrap().to_string()
         };
-        assert_eq!(format(&ours).await, format(&theirs).await, "{query}");
+        assert_eq!(format(&starling).await, format(&reference).await, "{query}");
     }
 }
 
@@ -82,10 +85,10 @@ async fn encoded_slices_together_give_all_rows() {
         assert_eq!(decoded.schema(), plan.schema());
         batches.push(rows(&context, decoded).await.unwrap());
     }
-    let whole = CsvScanExec::decode(&scan.encode().unwrap(), &context.task_ctx()).unwrap();
+    let unsliced = CsvScanExec::decode(&scan.encode().unwrap(), &context.task_ctx()).unwrap();
     let expected = rows(&context, Arc::clone(&plan)).await.unwrap();
-    assert_same(&joined(&plan.schema(), &batches), &expected, "slices");
-    assert_same(&rows(&context, whole).await.unwrap(), &expected, "the whole");
+    assert_same(&concat_rows(&plan.schema(), &batches), &expected, "slices");
+    assert_same(&rows(&context, unsliced).await.unwrap(), &expected, "the whole");
     assert!(scan.slice(5).is_err());
     assert!(CsvScanExec::decode(b"no plan", &context.task_ctx()).is_err());
 }
@@ -151,12 +154,12 @@ async fn small_files_make_few_partitions_and_sizes_are_known() {
 #[test]
 fn ranges_are_distributed_in_order_and_evenly() {
     let sizes = [5_u64, 1, 1, 1, 20, 3, 9, 9, 9, 2];
-    let mut at = 0;
+    let mut offset = 0;
     let mut pieces: Vec<FilePart> = sizes
         .iter()
         .map(|size| {
-            at += size;
-            FilePart { file: 0, start: at - size, end: at }
+            offset += size;
+            FilePart { file: 0, start: offset - size, end: offset }
         })
         .collect();
     pieces.push(FilePart { file: 1, start: 0, end: 10 });
@@ -181,7 +184,7 @@ async fn sql_makes_tables() {
     let fixture = Fixture::new().await;
     fixture.write("d/y=1/a.csv", "id;body\n1;'x;\n'\n2\n3;-\n");
     fixture.write("d/y=2/a.csv", "id;body\n4;y\n");
-    let folder = fixture.path("d/");
+    let temp_dir = fixture.path("d/");
     let factory = CsvTableFactory::new(&fixture.cluster);
     let mut state = context(2).state();
     state.table_factories_mut().insert("CSV".to_owned(), Arc::new(factory));
@@ -193,7 +196,7 @@ async fn sql_makes_tables() {
     };
     let create = |name: &str, columns: &str, options: &str| {
         format!(
-            "create external table {name} {columns} stored as csv partitioned by (y) location '{folder}' \
+            "create external table {name} {columns} stored as csv partitioned by (y) location '{temp_dir}' \
              options ('format.delimiter' ';', 'format.quote' '''', {options} 'format.has_header' 'true')"
         )
     };

@@ -8,7 +8,7 @@ use super::*;
 use crate::read::csv::boundaries::SplitPoints;
 use crate::read::csv::options::Format;
 use crate::read::csv::reader::{BatchProgress, BatchReader, BatchReaderConfig, ColumnOrigin};
-use crate::read::csv::row_error::RowFaultKind;
+use crate::read::csv::row_error::CsvRowErrorKind;
 use starling_bag::csv_files::{BlockScan, KnownPosts, known_posts, written};
 use starling_bag::stackexchange::{GenerateOptions, generate};
 use starling_files::csv_parse::{Dialect, Marks};
@@ -19,10 +19,16 @@ fn format() -> Format {
     Format { has_header: false, truncated_rows: true, ..Format::of(&CsvReadOptions::default()).unwrap() }
 }
 
-/// Parses bytes that begin at `offset` in their file, and arrive in pieces of `piece` bytes.
-fn read(format: &Format, bytes: &[u8], offset: u64, columns: usize, piece: usize) -> Result<Rows, RowFaultKind> {
+/// Parses bytes that begin at `offset` in their file, and arrive in pieces of `chunk_size` bytes.
+fn read(
+    format: &Format,
+    bytes: &[u8],
+    offset: u64,
+    columns: usize,
+    chunk_size: usize,
+) -> Result<Rows, CsvRowErrorKind> {
     let fields: Vec<Field> = (0..columns).map(|n| Field::new(format!("c{n}"), DataType::Utf8, true)).collect();
-    let reading = BatchReaderConfig {
+    let config = BatchReaderConfig {
         format,
         dialect: &Dialect { escape: format.escape, comment: format.comment, ..Dialect::default() },
         columns,
@@ -36,7 +42,7 @@ fn read(format: &Format, bytes: &[u8], offset: u64, columns: usize, piece: usize
     };
     // The buffer is reused, since a fresh one for each of the many runs would take most of the time.
     thread_local!(static BUFFER: std::cell::Cell<Vec<u8>> = const { std::cell::Cell::new(Vec::new()) });
-    let mut reader = BatchReader::new(reading, BUFFER.take()).unwrap();
+    let mut reader = BatchReader::new(config, BUFFER.take()).unwrap();
     let mut rest = bytes;
     let mut rows = Rows::new();
     loop {
@@ -46,9 +52,9 @@ fn read(format: &Format, bytes: &[u8], offset: u64, columns: usize, piece: usize
                 return Ok(rows);
             }
             BatchProgress::More => {
-                let room = reader.buffer_space();
-                let nbytes = piece.min(rest.len()).min(room.len());
-                room[..nbytes].copy_from_slice(&rest[..nbytes]);
+                let buffer = reader.buffer_space();
+                let nbytes = chunk_size.min(rest.len()).min(buffer.len());
+                buffer[..nbytes].copy_from_slice(&rest[..nbytes]);
                 rest = &rest[nbytes..];
                 reader.filled(nbytes);
             }
@@ -76,14 +82,14 @@ fn oracle(bytes: &[u8], columns: usize) -> Rows {
     records.collect()
 }
 
-fn cut(bytes: &[u8], block_bytes: usize, piece: usize) -> SplitPoints {
+fn cut(bytes: &[u8], block_bytes: usize, chunk_size: usize) -> SplitPoints {
     let marks = Marks::default();
     let scans: Vec<BlockScan> = bytes
         .chunks(block_bytes)
         .map(|block| {
             let mut scan = BlockScan::default();
-            for (number, piece_bytes) in block.chunks(piece).enumerate() {
-                scan.update(marks, (number * piece) as u64, piece_bytes);
+            for (number, chunk) in block.chunks(chunk_size).enumerate() {
+                scan.update(marks, (number * chunk_size) as u64, chunk);
             }
             scan
         })
@@ -92,23 +98,23 @@ fn cut(bytes: &[u8], block_bytes: usize, piece: usize) -> SplitPoints {
 }
 
 /// The number of pieces that a file was cut into, and the rows of all pieces.
-fn read_in_pieces(
+fn read_in_ranges(
     bytes: &[u8],
     block_bytes: usize,
-    piece: usize,
+    chunk_size: usize,
     columns: usize,
-) -> (usize, Result<Rows, RowFaultKind>) {
-    let cuts = cut(bytes, block_bytes, piece);
-    let pieces: Vec<_> = cuts.pieces(0, 0, bytes.len() as u64).collect();
+) -> (usize, Result<Rows, CsvRowErrorKind>) {
+    let split_points = cut(bytes, block_bytes, chunk_size);
+    let ranges: Vec<_> = split_points.ranges(0, 0, bytes.len() as u64).collect();
     let mut rows = Rows::new();
-    for part in &pieces {
+    for part in &ranges {
         let bytes = &bytes[part.start as usize..part.end as usize];
-        match read(&format(), bytes, part.start, columns, piece) {
+        match read(&format(), bytes, part.start, columns, chunk_size) {
             Ok(more) => rows.extend(more),
-            Err(kind) => return (pieces.len(), Err(kind)),
+            Err(kind) => return (ranges.len(), Err(kind)),
         }
     }
-    (pieces.len(), Ok(rows))
+    (ranges.len(), Ok(rows))
 }
 
 proptest! {
@@ -119,44 +125,44 @@ proptest! {
         rows in prop::collection::vec(prop::collection::vec("[a\"\n\r,é]{0,9}", 3), 1..12),
         crlf in any::<bool>(),
         last_newline in any::<bool>(),
-        piece in 1_usize..40,
+        chunk_size in 1_usize..40,
     ) {
         let bytes = written(&rows, crlf, last_newline);
         let expected = oracle(&bytes, 3);
         prop_assert_eq!(expected.len(), rows.len());
         for block_bytes in 1..=bytes.len() + 1 {
-            let (_, found) = read_in_pieces(&bytes, block_bytes, piece, 3);
+            let (_, found) = read_in_ranges(&bytes, block_bytes, chunk_size, 3);
             let found = found.map_err(|kind| TestCaseError::fail(format!("blocks of {block_bytes}: {kind:?}")))?;
             prop_assert_eq!(&found, &expected, "blocks of {}", block_bytes);
         }
-        prop_assert!(cut(&bytes, 4, piece).warning.is_none(), "a well-formed file is cut");
+        prop_assert!(cut(&bytes, 4, chunk_size).warning.is_none(), "a well-formed file is cut");
     }
 
     #[test]
     fn any_bytes_give_the_csv_crates_rows_or_an_unclosed_quote_wherever_they_are_cut(
         text in "[ab\"\n\r,]{1,32}",
-        piece in 1_usize..9,
+        chunk_size in 1_usize..9,
     ) {
         let bytes = text.as_bytes();
         let columns = 40;
         let expected = oracle(bytes, columns);
-        let whole = read(&format(), bytes, 0, columns, 1024);
-        match &whole {
+        let unsplit = read(&format(), bytes, 0, columns, 1024);
+        match &unsplit {
             Ok(rows) => prop_assert_eq!(rows, &expected),
-            Err(kind) => prop_assert!(matches!(kind, RowFaultKind::Unclosed), "{:?}", kind),
+            Err(kind) => prop_assert!(matches!(kind, CsvRowErrorKind::Unclosed), "{:?}", kind),
         }
         for block_bytes in 1..=bytes.len() {
-            let (pieces, found) = read_in_pieces(bytes, block_bytes, piece, columns);
-            match (&whole, &found) {
+            let (ranges, found) = read_in_ranges(bytes, block_bytes, chunk_size, columns);
+            match (&unsplit, &found) {
                 (Ok(expected), Ok(found)) => prop_assert_eq!(found, expected, "blocks of {}", block_bytes),
-                (Err(_), Err(_)) => prop_assert_eq!(pieces, 1),
+                (Err(_), Err(_)) => prop_assert_eq!(ranges, 1),
                 other => prop_assert!(false, "blocks of {}: {:?}", block_bytes, other),
             }
         }
     }
 
     #[test]
-    fn escapes_give_the_csv_crates_rows(text in "[a\\\\\"\n,]{1,24}", piece in 1_usize..9) {
+    fn escapes_give_the_csv_crates_rows(text in "[a\\\\\"\n,]{1,24}", chunk_size in 1_usize..9) {
         let bytes = text.as_bytes();
         let format = Format { escape: Some(b'\\'), ..format() };
         let mut reader =
@@ -168,9 +174,9 @@ proptest! {
             Some(String::from_utf8(record.get(n)?.to_vec()).unwrap()).filter(|text| !text.is_empty())
         };
         let expected: Rows = records.iter().map(|record| (0..columns).map(|n| text(record, n)).collect()).collect();
-        match read(&format, bytes, 0, columns, piece) {
+        match read(&format, bytes, 0, columns, chunk_size) {
             Ok(rows) => prop_assert_eq!(rows, expected),
-            Err(kind) => prop_assert!(matches!(kind, RowFaultKind::Unclosed), "{:?}", kind),
+            Err(kind) => prop_assert!(matches!(kind, CsvRowErrorKind::Unclosed), "{:?}", kind),
         }
     }
 }
@@ -181,7 +187,7 @@ fn a_line_end_that_arrives_in_pieces_is_no_empty_line() {
     for end in ["\n", "\r", "\r\n", "\r\r\n"] {
         let text = "\na\n\n\n\"b\"\n\n".replace('\n', end);
         for size in 1..=text.len() {
-            assert_eq!(read_in_pieces(text.as_bytes(), size, 1 + size % 3, 1).1.unwrap(), expected, "{text:?}");
+            assert_eq!(read_in_ranges(text.as_bytes(), size, 1 + size % 3, 1).1.unwrap(), expected, "{text:?}");
         }
     }
 }
@@ -190,7 +196,7 @@ fn a_line_end_that_arrives_in_pieces_is_no_empty_line() {
 fn a_record_longer_than_the_buffer_is_read() {
     let body = "y\"\"\n".repeat(300_000);
     let bytes = format!("1,\"{body}\"\n2,b\n");
-    let (_, rows) = read_in_pieces(bytes.as_bytes(), 1 << 20, 1 << 16, 2);
+    let (_, rows) = read_in_ranges(bytes.as_bytes(), 1 << 20, 1 << 16, 2);
     let rows = rows.unwrap();
     assert_eq!(rows[0][1].as_ref().map(String::len), Some(900_000));
     assert_eq!(rows[1], [Some("2".to_owned()), Some("b".to_owned())]);
@@ -199,20 +205,23 @@ fn a_record_longer_than_the_buffer_is_read() {
 #[test]
 fn stray_quotes_and_only_they_keep_a_file_in_one_piece() {
     let filler = "1,\"a \"\"b\"\" c,\n\"\n".repeat(20);
-    let is_cut = |middle: &str| {
+    let is_split = |middle: &str| {
         let text = format!("{filler}{middle}{filler}");
         // With blocks of different sizes the quote is within a block or at its edge.
-        let cuts: Vec<bool> =
+        let split_points: Vec<bool> =
             (1..80).map(|block_bytes| cut(text.as_bytes(), block_bytes, 7).warning.is_none()).collect();
-        assert!(cuts.iter().all(|cut| *cut == cuts[0]), "{middle}: it does not depend on where blocks begin");
-        cuts[0]
+        assert!(
+            split_points.iter().all(|cut| *cut == split_points[0]),
+            "{middle}: it does not depend on where blocks begin"
+        );
+        split_points[0]
     };
-    for fine in ["", "\"\",\"\"\n", "\"\"\"\",x\n", "x,\"\"\"\"\"\"\r\n", "\"a\"\"\n\",\"\"\"\"\n", "\n\n"] {
-        assert!(is_cut(fine), "{fine}");
+    for valid in ["", "\"\",\"\"\n", "\"\"\"\",x\n", "x,\"\"\"\"\"\"\r\n", "\"a\"\"\n\",\"\"\"\"\n", "\n\n"] {
+        assert!(is_split(valid), "{valid}");
     }
     // The quotes come in pairs, so their number does not show the error.
     for stray in ["a\"b,c\"d\n", "\"a\"b,\"c\"d\n", "5\",6\"\n", "\"\"a,\"b\"\n", "\"a\\\"b\\\"\",c\n", " \"a\",b\n"] {
-        assert!(!is_cut(stray), "{stray}");
+        assert!(!is_split(stray), "{stray}");
     }
 }
 

@@ -93,14 +93,14 @@ async fn compressed_objects_are_streamed_with_all_of_their_parts() {
     let fixture = Fixture::new().await;
     let context = context(3);
     let store = store(&fixture, &[&context]).await;
-    let packed = |compression: Compression, text: &str| {
-        let mut packer = compression.pack().unwrap();
-        packer.write_all(text.as_bytes()).unwrap();
-        packer.finish().unwrap()
+    let compress = |compression: Compression, text: &str| {
+        let mut encoder = compression.pack().unwrap();
+        encoder.write_all(text.as_bytes()).unwrap();
+        encoder.finish().unwrap()
     };
     for compression in [Compression::Gzip, Compression::Zstd, Compression::Bzip2, Compression::Xz] {
-        let part = packed(compression, &"1,\"x\n\"\n".repeat(2000));
-        let mut bytes = [packed(compression, "a,b\n"), part.clone(), part].concat();
+        let part = compress(compression, &"1,\"x\n\"\n".repeat(2000));
+        let mut bytes = [compress(compression, "a,b\n"), part.clone(), part].concat();
         if compression == Compression::Gzip {
             bytes.extend([0; 5000]);
         }
@@ -115,10 +115,11 @@ async fn compressed_objects_are_streamed_with_all_of_their_parts() {
         let plan = table.scan(&context.state(), None, &[], None).await.unwrap();
         assert_eq!(rows(&context, plan).await.unwrap().num_rows(), 4000, "{name}");
 
-        let half = packed(compression, &format!("a,b\n{}", (0..9000).map(|n| format!("{n},x\n")).collect::<String>()));
-        let half = &half[..half.len() - 20];
-        put(&store, &name, half.to_vec()).await;
-        for path in [url, fixture.write(&name, half)] {
+        let truncated =
+            compress(compression, &format!("a,b\n{}", (0..9000).map(|n| format!("{n},x\n")).collect::<String>()));
+        let truncated = &truncated[..truncated.len() - 20];
+        put(&store, &name, truncated.to_vec()).await;
+        for path in [url, fixture.write(&name, truncated)] {
             // The error comes when the table is opened, if the sample reaches the broken part.
             let error = match CsvTable::open(&fixture.cluster, vec![path], finest_splits()).await {
                 Ok(table) => fixture.read(&table, 1).await.unwrap_err(),

@@ -43,12 +43,12 @@ const TEXTS: &[(&str, &str)] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn inferred_types_and_values_are_datafusions() {
     let fixture = Fixture::new().await;
-    for (number, (what, text)) in TEXTS.iter().enumerate() {
+    for (number, (case, text)) in TEXTS.iter().enumerate() {
         let path = fixture.write(&format!("{number}.csv"), text);
-        let expected = read_with_datafusion(&path, TheirOptions::new()).await;
+        let expected = read_with_datafusion(&path, DataFusionCsvOptions::new()).await;
         let table = fixture.open(&path, finest_splits()).await;
         for partitions in [1, 3] {
-            assert_same(&fixture.read(&table, partitions).await.unwrap(), &expected, what);
+            assert_same(&fixture.read(&table, partitions).await.unwrap(), &expected, case);
         }
     }
 }
@@ -57,8 +57,11 @@ async fn inferred_types_and_values_are_datafusions() {
 async fn dialects_are_datafusions() {
     let fixture = Fixture::new().await;
     let path = fixture.write("a.csv", "# one\na;b\n'x;\n''y''';1\n# two, with a ' quote\n'z\\'';2\n;3\n");
-    let expected =
-        read_with_datafusion(&path, TheirOptions::new().delimiter(b';').quote(b'\'').escape(b'\\').comment(b'#')).await;
+    let expected = read_with_datafusion(
+        &path,
+        DataFusionCsvOptions::new().delimiter(b';').quote(b'\'').escape(b'\\').comment(b'#'),
+    )
+    .await;
     let options =
         CsvReadOptions { delimiter: b';', quote: b'\'', escape: Some(b'\\'), comment: Some(b'#'), ..finest_splits() };
     let table = fixture.open(&path, options).await;
@@ -66,13 +69,13 @@ async fn dialects_are_datafusions() {
     assert_eq!(table.warnings(), Vec::<String>::new(), "this was asked for");
 
     let path = fixture.write("b.csv", "1,x\n2,\"y\n\"\n");
-    let expected = read_with_datafusion(&path, TheirOptions::new().has_header(false)).await;
+    let expected = read_with_datafusion(&path, DataFusionCsvOptions::new().has_header(false)).await;
     let table = fixture.open(&path, CsvReadOptions { has_header: false, ..finest_splits() }).await;
     assert_same(&fixture.read(&table, 4).await.unwrap(), &expected, "no header");
 
     let path = fixture.write("c.csv", "a,b\n1\n2,x\n");
     let schema = Schema::new(vec![Field::new("a", DataType::Int64, true), Field::new("b", DataType::Utf8, true)]);
-    let expected = read_with_datafusion(&path, TheirOptions::new().truncated_rows(true).schema(&schema)).await;
+    let expected = read_with_datafusion(&path, DataFusionCsvOptions::new().truncated_rows(true).schema(&schema)).await;
     let table = fixture.open(&path, CsvReadOptions { truncated_rows: true, ..finest_splits() }).await;
     assert_same(&fixture.read(&table, 4).await.unwrap(), &expected, "truncated rows");
 }
@@ -115,7 +118,7 @@ async fn given_types_are_parsed_as_datafusion_parses_them() {
         text += &(columns.iter().map(|(_, values)| values[row]).collect::<Vec<_>>().join(",") + "\n");
     }
     let path = fixture.write("a.csv", text);
-    let expected = read_with_datafusion(&path, TheirOptions::new().schema(&schema)).await;
+    let expected = read_with_datafusion(&path, DataFusionCsvOptions::new().schema(&schema)).await;
     let table = fixture.open(&path, CsvReadOptions { schema: Some(schema), ..finest_splits() }).await;
     assert_same(&fixture.read(&table, 2).await.unwrap(), &expected, "given types");
 }
@@ -128,7 +131,7 @@ async fn null_values_are_null_beside_the_empty_one_in_every_column() {
     let table = fixture.open(&path, CsvReadOptions { null_values, ..finest_splits() }).await;
     let read = fixture.read(&table, 2).await.unwrap();
     let plain = fixture.write("b.csv", "a,b,c\n1,,x\n,,\n,2,\n");
-    assert_same(&read, &read_with_datafusion(&plain, TheirOptions::new()).await, "nulls");
+    assert_same(&read, &read_with_datafusion(&plain, DataFusionCsvOptions::new()).await, "nulls");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -46,9 +46,9 @@ async fn detect_in(store: &dyn ObjectStore, folder: &Path) -> Option<LakeFormat>
     let data = folder.clone().join("data");
     let (by_log, by_data) = futures::join!(LakeFormat::detect(store, folder), find_iceberg_file(store, &data));
     // A file further down may be in the `data/` of another table.
-    let is_own =
+    let is_in_this_table =
         |file: &Path| file.prefix_match(&data).is_some_and(|mut parts| parts.all(|part| part.as_ref() != "data"));
-    by_log.or(by_data.filter(is_own).map(|_| LakeFormat::Iceberg))
+    by_log.or(by_data.filter(is_in_this_table).map(|_| LakeFormat::Iceberg))
 }
 
 /// A file below this folder that has the name and the field ids of an Iceberg data file. Only one footer is read.
@@ -66,7 +66,10 @@ async fn find_iceberg_file(store: &dyn ObjectStore, folder: &Path) -> Option<Pat
 }
 
 /// Fails if a location is inside a table: a partition directory, `data/` of Iceberg, or a match of a glob there.
-pub(in crate::read::tables) async fn refuse_enclosing(store: &dyn ObjectStore, urls: &[ListingTableUrl]) -> Result<()> {
+pub(in crate::read::tables) async fn reject_if_inside_lake(
+    store: &dyn ObjectStore,
+    urls: &[ListingTableUrl],
+) -> Result<()> {
     if let Some((format, folder)) = find_enclosing(store, urls).await {
         return Err(inside_lake_error(&urls[0], format, &folder));
     }

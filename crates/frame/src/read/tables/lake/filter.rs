@@ -6,10 +6,10 @@ use datafusion::logical_expr::{BinaryExpr, Expr, Operator, lit};
 use starling_lake::{Comparison, Filter, Value};
 
 /// The maximum number of expression nodes to convert. The formats' libraries recurse over them.
-const PARTS_MAX: usize = 100;
+const NODES_MAX: usize = 100;
 
 pub(super) fn convert_all(filters: &[Expr], schema: &Schema) -> Filter {
-    let mut converter = FilterConverter { schema, parts_left: PARTS_MAX };
+    let mut converter = FilterConverter { schema, nodes_left: NODES_MAX };
     filters.iter().filter_map(|filter| converter.convert(filter)).reduce(and).unwrap_or(Filter::Any)
 }
 
@@ -23,20 +23,20 @@ fn or(left: Filter, right: Filter) -> Filter {
 
 struct FilterConverter<'a> {
     schema: &'a Schema,
-    parts_left: usize,
+    nodes_left: usize,
 }
 
 impl FilterConverter<'_> {
     /// `None` if the expression can skip no file.
     fn convert(&mut self, expr: &Expr) -> Option<Filter> {
-        self.parts_left = self.parts_left.checked_sub(1)?;
+        self.nodes_left = self.nodes_left.checked_sub(1)?;
         match expr {
             Expr::Column(_) => self.compare(expr, Operator::Eq, &lit(true)),
             Expr::Not(inner) => self.compare(inner, Operator::Eq, &lit(false)),
             Expr::IsNull(inner) => Some(Filter::IsNull(self.column(inner)?)),
             Expr::IsNotNull(inner) => Some(Filter::IsNotNull(self.column(inner)?)),
             Expr::InList(test) if !test.negated => {
-                self.parts_left = self.parts_left.checked_sub(test.list.len())?;
+                self.nodes_left = self.nodes_left.checked_sub(test.list.len())?;
                 let terms = test.list.iter().map(|value| self.compare(&test.expr, Operator::Eq, value));
                 terms.collect::<Option<Vec<_>>>()?.into_iter().reduce(or)
             }

@@ -25,7 +25,7 @@ use futures::StreamExt;
 use starling_lake::{AsOf, ColumnMapping, LakeError, LakeFormat, Snapshot, TableFolder};
 
 pub(crate) use self::detect::enclosing_lake_format;
-pub(super) use self::detect::{detect, inside_lake_error, refuse_enclosing};
+pub(super) use self::detect::{detect, inside_lake_error, reject_if_inside_lake};
 use super::error::into_query_error;
 use super::locations::{as_directory, display_location, url_of};
 use super::options::{FormatOptions, unknown_name};
@@ -109,8 +109,8 @@ impl LakeTable {
 
 /// Removes the options that choose a snapshot.
 fn take_as_of(settings: &mut FormatOptions) -> Result<AsOf> {
-    let given = ["format.version", "format.timestamp"].map(|name| settings.remove(name));
-    Ok(match given {
+    let values = ["format.version", "format.timestamp"].map(|name| settings.remove(name));
+    Ok(match values {
         [None, None] => AsOf::Latest,
         [Some(version), None] => AsOf::Version(version),
         [None, Some(text)] => {
@@ -167,21 +167,21 @@ impl TableProvider for LakeTable {
         _limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         if self.url.scheme() == "file" {
-            // After one listing, the store does not ask the workers for each manifest and file of deletes.
+            // One listing fills the store's cache, which saves a request to the workers per manifest and delete file.
             state.runtime_env().object_store(&self.url)?.list(Some(self.url.prefix())).next().await;
         }
         let files = self.snapshot.files(&filter::convert_all(filters, &self.schema)).await;
         let mut files = files.map_err(|cause| lake_error(self.format, &self.url, cause))?;
-        let wanted = project_schema(&self.schema(), projection)?;
-        let names: Vec<&str> = wanted.fields().iter().map(|field| field.name().as_str()).collect();
+        let projected = project_schema(&self.schema(), projection)?;
+        let names: Vec<&str> = projected.fields().iter().map(|field| field.name().as_str()).collect();
         if files.data.is_empty() {
-            return Ok(Arc::new(EmptyExec::new(wanted)));
+            return Ok(Arc::new(EmptyExec::new(projected)));
         }
         self.check_sizes(state, &mut files).await?;
         let rows = self.plan_scan(state, files, &names).await?;
-        let read = rows.schema();
-        let columns = wanted.fields().iter().map(|field| {
-            Ok((cast(col(field.name(), &read)?, &read, field.data_type().clone())?, field.name().clone()))
+        let scan_schema = rows.schema();
+        let columns = projected.fields().iter().map(|field| {
+            Ok((cast(col(field.name(), &scan_schema)?, &scan_schema, field.data_type().clone())?, field.name().clone()))
         });
         Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, rows)?))
     }

@@ -18,7 +18,7 @@ const FILES_MAX: usize = 8;
     "column {column} is declared as {declared}, but {path} holds {found}, in this order, and Arrow files are read without conversion: leave the \
      columns out of the statement, and cast in queries"
 )]
-pub(super) struct NotAsDeclared {
+pub(super) struct DeclaredColumnMismatch {
     column: String,
     declared: DataType,
     path: String,
@@ -33,23 +33,23 @@ pub(super) async fn check_declared_columns(
     kind: TableFormat,
     format: &dyn FileFormat,
     files: &TableFiles,
-) -> Result<(), NotAsDeclared> {
-    let mut found = Vec::new();
+) -> Result<(), DeclaredColumnMismatch> {
+    let mut schemas = Vec::new();
     for file in files.files.iter().take(FILES_MAX) {
         // A broken file is an error when it is read.
         if file.size > 0
             && let Ok(schema) = format.infer_schema(state, &files.store, std::slice::from_ref(file)).await
         {
-            found.push((files.display_path(file), schema));
+            schemas.push((files.display_path(file), schema));
         }
     }
-    let Some((path, first)) = found.first() else { return Ok(()) };
+    let Some((path, first)) = schemas.first() else { return Ok(()) };
     let declared: Vec<&FieldRef> = declared.fields().iter().collect();
     if kind == TableFormat::Arrow {
-        return found.iter().try_for_each(|(path, schema)| compare(&declared, path, schema));
+        return schemas.iter().try_for_each(|(path, schema)| check_arrow_columns(&declared, path, schema));
     }
     for field in declared {
-        if found.iter().all(|(_, schema)| schema.fields().find(field.name()).is_none()) {
+        if schemas.iter().all(|(_, schema)| schema.fields().find(field.name()).is_none()) {
             let names: Vec<&str> = first.fields().iter().map(|field| field.name().as_str()).collect();
             tracing::warn!(
                 "{table} has a column {}, which is NULL since the files lack it: {path} has {}; names with capitals need double quotes",
@@ -61,18 +61,18 @@ pub(super) async fn check_declared_columns(
     Ok(())
 }
 
-fn compare(declared: &[&FieldRef], path: &str, schema: &SchemaRef) -> Result<(), NotAsDeclared> {
-    let is_read = |index: usize, field: &FieldRef| {
+fn check_arrow_columns(declared: &[&FieldRef], path: &str, schema: &SchemaRef) -> Result<(), DeclaredColumnMismatch> {
+    let is_compatible = |index: usize, field: &FieldRef| {
         // A different name in the same position does not matter.
-        let is_elsewhere = schema.fields().find(field.name()).is_some_and(|(at, _)| at != index);
+        let is_elsewhere = schema.fields().find(field.name()).is_some_and(|(position, _)| position != index);
         let stored = schema.fields().get(index).map(|stored| stored.data_type());
         !is_elsewhere && stored.is_some_and(|stored| stored.equals_datatype(field.data_type()))
     };
-    let other = declared.iter().enumerate().find(|(index, field)| !is_read(*index, field));
+    let other = declared.iter().enumerate().find(|(index, field)| !is_compatible(*index, field));
     let Some((_, field)) = other else { return Ok(()) };
     let found: Vec<String> =
         schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())).collect();
-    Err(NotAsDeclared {
+    Err(DeclaredColumnMismatch {
         column: field.name().clone(),
         declared: field.data_type().clone(),
         path: path.to_owned(),

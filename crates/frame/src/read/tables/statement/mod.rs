@@ -28,18 +28,18 @@ use super::schema_inference::TableFiles;
 use super::{TableError, TableFormat};
 use crate::read::hive::PartitionColumns;
 
-/// The factory for `CREATE EXTERNAL TABLE`. It delegates CSV and unbounded tables to `others`.
+/// The factory for `CREATE EXTERNAL TABLE`. It delegates CSV and unbounded tables to `fallback`.
 #[derive(Debug)]
 pub(crate) struct ExternalTableFactory {
-    others: Arc<dyn TableProviderFactory>,
+    fallback: Arc<dyn TableProviderFactory>,
 }
 
 impl ExternalTableFactory {
-    /// Takes over the statements of a session, also `STORED AS DELTA` and `STORED AS ICEBERG`.
+    /// Wraps the session's table factories, and adds `STORED AS DELTA` and `STORED AS ICEBERG`.
     pub(crate) fn install(state: &mut SessionState) {
         let factories = state.table_factories_mut();
         for factory in factories.values_mut() {
-            *factory = Arc::new(ExternalTableFactory { others: Arc::clone(factory) });
+            *factory = Arc::new(ExternalTableFactory { fallback: Arc::clone(factory) });
         }
         factories.insert("DELTA".to_owned(), Arc::new(LakeTableFactory(LakeFormat::Delta)));
         factories.insert("ICEBERG".to_owned(), Arc::new(LakeTableFactory(LakeFormat::Iceberg)));
@@ -57,7 +57,7 @@ impl TableProviderFactory for ExternalTableFactory {
         let options = std::mem::take(&mut command.options);
         command.options = options.into_iter().map(|(name, value)| (resolve_alias(name), value)).collect();
         let Some(kind) = TableFormat::of_extension(&command.file_type) else {
-            return self.others.create(state, &command).await;
+            return self.fallback.create(state, &command).await;
         };
         let explain = |error| into_query_error(explain_option_error(error, kind));
         if kind == TableFormat::Parquet
@@ -71,7 +71,7 @@ impl TableProviderFactory for ExternalTableFactory {
                 create_file_table(state, &command, kind, factory.create(state, &command.options).map_err(explain)?)
                     .await
             }
-            _ => self.others.create(state, &command).await.map_err(explain),
+            _ => self.fallback.create(state, &command).await.map_err(explain),
         }
     }
 }
@@ -97,13 +97,15 @@ pub(crate) fn is_unbounded(command: &CreateExternalTable) -> bool {
 
 /// The columns in the files and the partition columns, as far as the statement declares them.
 pub(crate) fn declared_columns(command: &CreateExternalTable) -> Result<(Option<SchemaRef>, Option<PartitionColumns>)> {
-    let (all, named) = (command.schema.as_arrow(), &command.table_partition_cols);
+    let (all, partition_names) = (command.schema.as_arrow(), &command.table_partition_cols);
     if all.fields().is_empty() {
-        return Ok((None, (!named.is_empty()).then(|| string_columns(named.clone()))));
+        return Ok((None, (!partition_names.is_empty()).then(|| string_columns(partition_names.clone()))));
     }
-    let stored: Vec<FieldRef> = all.fields().iter().filter(|field| !named.contains(field.name())).cloned().collect();
-    let partitions = named.iter().map(|name| Ok((name.clone(), all.field_with_name(name)?.data_type().clone())));
-    Ok((Some(Arc::new(Schema::new(stored))), Some(partitions.collect::<Result<_>>()?)))
+    let file_schema: Vec<FieldRef> =
+        all.fields().iter().filter(|field| !partition_names.contains(field.name())).cloned().collect();
+    let partitions =
+        partition_names.iter().map(|name| Ok((name.clone(), all.field_with_name(name)?.data_type().clone())));
+    Ok((Some(Arc::new(Schema::new(file_schema))), Some(partitions.collect::<Result<_>>()?)))
 }
 
 /// Replaces columns by their declarations, in which a partition column may be NOT NULL.
@@ -125,29 +127,29 @@ pub(crate) async fn create_file_table(
     kind: TableFormat,
     format: Arc<dyn FileFormat>,
 ) -> Result<Arc<dyn TableProvider>> {
-    let (stored, partitions) = declared_columns(command)?;
+    let (file_schema, partitions) = declared_columns(command)?;
     let compression = format.compression_type().unwrap_or(FileCompressionType::UNCOMPRESSED);
-    let found = find_files(state, command, kind, compression).await.map_err(into_query_error)?;
-    let keys = || found.partition_keys().map_err(into_query_error);
+    let files = find_files(state, command, kind, compression).await.map_err(into_query_error)?;
+    let keys = || files.partition_keys().map_err(into_query_error);
     let partitions = match partitions {
         Some(partitions) => partitions,
         None if state.config_options().execution.listing_table_factory_infer_partitions => string_columns(keys()?),
         None => Vec::new(),
     };
-    if let Some(path) = found.paths.first()
+    if let Some(path) = files.paths.first()
         && let Some((name, _)) = partitions.iter().find(|(name, _)| path.get(name).is_none())
     {
         return plan_err!("{name} is not among the partition columns: {:?}", keys()?);
     }
-    if let Some(stored) = &stored
+    if let Some(file_schema) = &file_schema
         && matches!(kind, TableFormat::Parquet | TableFormat::Avro | TableFormat::Arrow)
     {
-        let checked = declared::check_declared_columns(state, &command.name, stored, kind, &*format, &found).await;
+        let checked = declared::check_declared_columns(state, &command.name, file_schema, kind, &*format, &files).await;
         checked.map_err(|error| DataFusionError::External(Box::new(error)))?;
     }
-    let mut table = found.into_table(state, kind, format, stored, partitions).await.map_err(into_query_error)?;
-    let mut sorted = command.order_exprs.iter().flatten().flat_map(|sort| sort.expr.column_refs());
-    if let Some(column) = sorted.find(|column| table.schema().fields().find(&column.name).is_none()) {
+    let mut table = files.into_table(state, kind, format, file_schema, partitions).await.map_err(into_query_error)?;
+    let mut sort_columns = command.order_exprs.iter().flatten().flat_map(|sort| sort.expr.column_refs());
+    if let Some(column) = sort_columns.find(|column| table.schema().fields().find(&column.name).is_none()) {
         return plan_err!("Column {column} is not in schema");
     }
     let partitions = as_declared(command, table.partition_columns());
@@ -165,39 +167,39 @@ async fn find_files(
 ) -> Result<TableFiles, TableError> {
     let is_declared = !command.schema.fields().is_empty();
     let urls = command.locations.iter().map(|location| url_of(location)).collect::<Result<Vec<_>, _>>()?;
-    let mut found = TableFiles::new(state, urls.iter())?;
+    let mut files = TableFiles::new(state, urls.iter())?;
     for (location, url) in command.locations.iter().zip(urls) {
         let mut names = FileNames::ExtensionOrPart(kind, compression);
         if is_declared || url.get_glob().is_some() {
             names = FileNames::All;
         }
-        let mut listed = match list_location(&*found.store, &url, None, &|name| names.matches(name)).await {
+        let mut listing = match list_location(&*files.store, &url, None, &|name| names.matches(name)).await {
             Err(error) if is_declared && is_missing_on_all_nodes(&error) => FileListing::default(),
-            listed => listed?,
+            listing => listing?,
         };
-        if listed.files.is_empty() && !listed.skipped.is_empty() {
+        if listing.files.is_empty() && !listing.skipped.is_empty() {
             // No file has a matching extension, so trust the statement's format.
             names = FileNames::All;
-            listed = list_location(&*found.store, &url, None, &|_| true).await?;
+            listing = list_location(&*files.store, &url, None, &|_| true).await?;
         }
-        if !listed.skipped.is_empty() {
+        if !listing.skipped.is_empty() {
             tracing::warn!(
                 "{location} has files with other extensions, which are skipped: {}",
-                abbreviate_names(&listed.skipped)
+                abbreviate_names(&listing.skipped)
             );
         }
-        let is_file = listed.is_file || listed.files.is_empty() && !url.is_collection();
+        let is_file = listing.is_file || listing.files.is_empty() && !url.is_collection();
         if is_file && !command.table_partition_cols.is_empty() {
             let what = "a partitioned table cannot be backed by a single file";
             return Err(plan_datafusion_err!("{what}: name a directory, with a / at its end").into());
         }
-        if listed.files.is_empty() && !is_declared {
+        if listing.files.is_empty() && !is_declared {
             return Err(plan_datafusion_err!("No files found at {url}: add some, or declare the columns").into());
         }
         if kind == TableFormat::Parquet && !is_file {
-            lake::refuse_enclosing(&*found.store, std::slice::from_ref(&url)).await?;
+            lake::reject_if_inside_lake(&*files.store, std::slice::from_ref(&url)).await?;
         }
-        found.add(url, names, listed)?;
+        files.add(url, names, listing)?;
     }
-    Ok(found)
+    Ok(files)
 }
