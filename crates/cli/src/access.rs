@@ -9,7 +9,7 @@ use starling_runtime::command::command_name;
 use starling_runtime::mesh::{DEFAULT_PORT, MeshError};
 use starling_runtime::secret::{ClusterSecret, Ticket, TicketError, TicketId, TicketRole};
 
-use super::ask::resolve_connection;
+use super::connect::resolve_connection;
 use super::connection::{ConnectionOptions, secret};
 use super::parse::{parse_addrs, parse_duration};
 use super::run_loop::is_loopback;
@@ -108,7 +108,7 @@ pub(super) fn ticket(options: &TicketOptions) -> Result<(), CliError> {
     let id = ticket.id();
     eprint_line(format_args!(
         "this {role} ticket has the id {id}, and expires in {}; to end it sooner: {} ticket revoke {id}",
-        units::span(options.expires),
+        units::long_duration(options.expires),
         command_name()
     ));
     Ok(())
@@ -163,15 +163,15 @@ fn with_cluster<T>(
     // Each member is queried over a separate connection.
     raise_open_files();
     block_on(async {
-        let (addrs, connect) = match resolve_connection(connection, scheduler_file::WAIT_TIMEOUT).await {
+        let (addrs, connect_options) = match resolve_connection(connection, scheduler_file::WAIT_TIMEOUT).await {
             Err(CliError::NoCluster) => {
                 let secret = secret(connection, &connection.config_file()?, false)?;
                 (vec![format!("127.0.0.1:{DEFAULT_PORT}")], ConnectOptions { secret, ..ConnectOptions::default() })
             }
-            named => named?,
+            resolved => resolved?,
         };
-        require_secret(connect.secret.as_ref(), what)?;
-        let access = AccessControl::connect(&parse_addrs(&addrs)?, connect).await?;
+        require_secret(connect_options.secret.as_ref(), what)?;
+        let access = AccessControl::connect(&parse_addrs(&addrs)?, connect_options).await?;
         let outcome = work(&access).await;
         access.shutdown().await;
         outcome
@@ -195,9 +195,9 @@ fn check_confirmed(confirmation: &Confirmation, remedy: &'static str) -> Result<
     }
 }
 
-fn warn_about_members(members: &[MemberProblem], what: &str) {
+fn warn_about_members(members: &[MemberProblem], remedy: &str) {
     if !members.is_empty() {
-        warn(&format!("{what}: {}", sanitize(&MemberProblem::list(members))));
+        warn(&format!("{remedy}: {}", sanitize(&MemberProblem::list(members))));
     }
 }
 

@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use starling_actors::{ActorState, ActorStatus};
 
-use super::ask::connect;
+use super::connect::connect;
 use super::connection::ConnectionOptions;
 use super::table_format::{Align, ListFormat, table};
 use super::{CliError, block_on, print_text};
@@ -37,23 +37,23 @@ struct ActorJson<'a> {
 pub(super) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
-        let listed = cluster.actors_list().await;
+        let actors = cluster.actors_list().await;
         cluster.shutdown().await;
-        print_text(&show(&listed?, options.output)?)
+        print_text(&format_actors(&actors?, options.output)?)
     })
 }
 
 /// Formats the list, with a trailing newline.
-fn show(actors: &[ActorStatus], output: ListFormat) -> Result<String, CliError> {
+fn format_actors(actors: &[ActorStatus], output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => actors.iter().map(|actor| Ok(json(actor)? + "\n")).collect(),
         ListFormat::Table if actors.is_empty() => Ok("no actor holds a name\n".to_owned()),
-        ListFormat::Table => Ok(table_of(actors)),
+        ListFormat::Table => Ok(format_table(actors)),
     }
 }
 
 fn json(actor: &ActorStatus) -> Result<String, CliError> {
-    let shown = ActorJson {
+    let record = ActorJson {
         name: &actor.name,
         type_name: &actor.type_name,
         node: actor.node.map(|node| node.hex()),
@@ -62,10 +62,10 @@ fn json(actor: &ActorStatus) -> Result<String, CliError> {
         restarts: actor.restarts,
         problem: actor.problem.as_deref(),
     };
-    serde_json::to_string(&shown).map_err(|error| CliError::Print(error.into()))
+    serde_json::to_string(&record).map_err(|error| CliError::Print(error.into()))
 }
 
-fn table_of(actors: &[ActorStatus]) -> String {
+fn format_table(actors: &[ActorStatus]) -> String {
     use Align::{Left, Right};
     let columns =
         [("NAME", Left), ("TYPE", Left), ("NODE", Left), ("STATE", Left), ("RESTARTS", Right), ("PROBLEM", Left)];
@@ -125,8 +125,8 @@ NAME  TYPE         NODE     STATE    RESTARTS  PROBLEM
 hits  my::Counter  rack1-a  running         0
 b     my::Counter           waiting        12  it\u{fffd}panicked
 ";
-        assert_eq!(show(&actors, ListFormat::Table).unwrap(), expected);
-        let lines = show(&actors, ListFormat::Json).unwrap();
+        assert_eq!(format_actors(&actors, ListFormat::Table).unwrap(), expected);
+        let lines = format_actors(&actors, ListFormat::Json).unwrap();
         let lines: Vec<serde_json::Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let expected = serde_json::json!({
             "name": "hits", "type": "my::Counter", "node": "ab".repeat(32), "node_name": "rack1-a", "state": "running",
@@ -138,7 +138,7 @@ b     my::Counter           waiting        12  it\u{fffd}panicked
 
     #[test]
     fn an_empty_actor_list_prints_a_message_or_no_json() {
-        assert_eq!(show(&[], ListFormat::Table).unwrap(), "no actor holds a name\n");
-        assert_eq!(show(&[], ListFormat::Json).unwrap(), "");
+        assert_eq!(format_actors(&[], ListFormat::Table).unwrap(), "no actor holds a name\n");
+        assert_eq!(format_actors(&[], ListFormat::Json).unwrap(), "");
     }
 }

@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::ask::connect_as;
+use super::connect::connect_as;
 use super::connection::ConnectionOptions;
 use super::parse::parse_duration;
 use super::signals::StopSignals;
@@ -81,9 +81,9 @@ pub(super) struct AutoscaleOptions {
 }
 
 fn parse_prefix(text: &str) -> Result<String, String> {
-    let is_plain =
+    let is_valid =
         text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    is_plain.then(|| text.to_owned()).ok_or_else(|| "use letters, digits and hyphens, such as gpu-pool".to_owned())
+    is_valid.then(|| text.to_owned()).ok_or_else(|| "use letters, digits and hyphens, such as gpu-pool".to_owned())
 }
 
 /// Scales the cluster until a signal arrives. Workers that have joined keep running, and the next run adopts them.
@@ -94,16 +94,16 @@ pub(super) fn autoscale(options: &AutoscaleOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect_as(&options.connection, Some("autoscale".to_owned())).await?;
         cluster.mesh().access().require(Access::Client, "scaling a cluster")?;
-        let mut interrupts = StopSignals::listen()?;
+        let mut stop_signals = StopSignals::listen()?;
         let mut launcher = Launcher::new(options, InheritedSecret::of(cluster.mesh()));
         eprint_line(format_args!("keeping {} to {} groups of workers", options.minimum, options.maximum));
         let outcome = tokio::select! {
             outcome = launcher.run(&cluster) => outcome,
-            () = interrupts.next() => Ok(()),
+            () = stop_signals.next() => Ok(()),
         };
         tokio::select! {
             () = launcher.finish(&cluster) => {}
-            () = interrupts.next() => {}
+            () = stop_signals.next() => {}
         }
         cluster.shutdown().await;
         outcome
@@ -241,8 +241,8 @@ impl Launcher<'_> {
 }
 
 async fn run_down(command: &str, group: &str, secret: &InheritedSecret) {
-    for pause in DOWN_RETRY_DELAYS {
-        sleep(Duration::from_secs(pause)).await;
+    for delay in DOWN_RETRY_DELAYS {
+        sleep(Duration::from_secs(delay)).await;
         match async { check_status(wait_or_terminate(spawn(command, group, secret)?, DOWN_TIMEOUT).await?) }.await {
             Ok(()) => return,
             Err(error) => eprint_line(format_args!("warning: --down has failed for {group}: {error}")),

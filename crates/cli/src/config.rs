@@ -66,32 +66,32 @@ pub(super) enum ConfigError {
 
 impl ConfigFile {
     /// Reads the specified file, or else the user's default file. If there is neither, the configuration is empty.
-    pub(super) fn load(named: Option<&Path>) -> Result<ConfigFile, ConfigError> {
-        ConfigFile::load_or(named, default_path(), None)
+    pub(super) fn load(explicit_path: Option<&Path>) -> Result<ConfigFile, ConfigError> {
+        ConfigFile::load_or(explicit_path, default_path(), None)
     }
 
     /// Like [`load`](ConfigFile::load), but falls back to the system-wide file, which specifies the default cluster for
     /// this machine's users. For commands that need a cluster and were not given one.
-    pub(super) fn load_or_system(named: Option<&Path>) -> Result<ConfigFile, ConfigError> {
-        ConfigFile::load_or(named, default_path(), Some(Path::new(SYSTEM_CONFIG_DIR)))
+    pub(super) fn load_or_system(explicit_path: Option<&Path>) -> Result<ConfigFile, ConfigError> {
+        ConfigFile::load_or(explicit_path, default_path(), Some(Path::new(SYSTEM_CONFIG_DIR)))
     }
 
     fn load_or(
-        named: Option<&Path>,
-        own: Option<PathBuf>,
-        read_system_config: Option<&Path>,
+        explicit_path: Option<&Path>,
+        user_path: Option<PathBuf>,
+        system_dir: Option<&Path>,
     ) -> Result<ConfigFile, ConfigError> {
-        match (named.map(Path::to_owned).or(own.filter(|path| path.exists())), read_system_config) {
+        match (explicit_path.map(Path::to_owned).or(user_path.filter(|path| path.exists())), system_dir) {
             (Some(path), _) => ConfigFile::read(path),
-            (None, Some(folder)) => ConfigFile::read_system_config(folder),
+            (None, Some(dir)) => ConfigFile::read_system_config(dir),
             (None, None) => Ok(ConfigFile::default()),
         }
     }
 
     /// Reads the system-wide configuration in this directory, if there is one. Unless it specifies another secret, the
     /// secret file next to it is used, even for users who have their own.
-    fn read_system_config(folder: &Path) -> Result<ConfigFile, ConfigError> {
-        let (path, secret) = (folder.join("node.toml"), folder.join("secret"));
+    fn read_system_config(dir: &Path) -> Result<ConfigFile, ConfigError> {
+        let (path, secret) = (dir.join("node.toml"), dir.join("secret"));
         if !path.exists() {
             return Ok(ConfigFile::default());
         }
@@ -105,9 +105,9 @@ impl ConfigFile {
     fn read(path: PathBuf) -> Result<ConfigFile, ConfigError> {
         let text = std::fs::read_to_string(&path).map_err(|source| ConfigError::Read { path: path.clone(), source })?;
         let file = ConfigFile::parse(&text, &path)?;
-        let is_open = |metadata| matches!(exposure(&path, &metadata), Exposure::Open { .. });
+        let is_exposed = |metadata| matches!(exposure(&path, &metadata), Exposure::Open { .. });
         let is_confidential = file.secret.is_some() || file.join.iter().any(|text| Ticket::is_meant(text));
-        if is_confidential && std::fs::metadata(&path).is_ok_and(is_open) {
+        if is_confidential && std::fs::metadata(&path).is_ok_and(is_exposed) {
             return Err(ConfigError::Exposed { path });
         }
         Ok(file)
@@ -116,8 +116,8 @@ impl ConfigFile {
     /// Parses the text of the file at `path`.
     pub(super) fn parse(text: &str, path: &Path) -> Result<ConfigFile, ConfigError> {
         toml::from_str(text).map_err(|error| {
-            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            let line = before.matches('\n').count() + 1;
+            let prefix = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            let line = prefix.matches('\n').count() + 1;
             ConfigError::Parse { path: path.to_owned(), line, message: error.message().replace('\n', " ") }
         })
     }
@@ -152,11 +152,11 @@ const SYSTEM_CONFIG_DIR: &str = "/etc/starling";
 
 /// The path of `starling/node.toml` in the user's configuration directory.
 fn default_path() -> Option<PathBuf> {
-    let folder = std::env::var_os("XDG_CONFIG_HOME")
-        .filter(|folder| !folder.is_empty())
+    let dir = std::env::var_os("XDG_CONFIG_HOME")
+        .filter(|dir| !dir.is_empty())
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")))?;
-    Some(folder.join("starling").join("node.toml"))
+    Some(dir.join("starling").join("node.toml"))
 }
 
 #[cfg(test)]
@@ -164,36 +164,36 @@ mod tests {
     use super::*;
 
     /// A folder with the configurations `own/node.toml` and `machine/node.toml`. Each has its own address.
-    fn folder() -> tempfile::TempDir {
-        let folder = tempfile::tempdir().unwrap();
+    fn dir() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
         for name in ["own", "machine"] {
-            std::fs::create_dir(folder.path().join(name)).unwrap();
-            std::fs::write(folder.path().join(name).join("node.toml"), format!("join = ['{name}']")).unwrap();
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+            std::fs::write(dir.path().join(name).join("node.toml"), format!("join = ['{name}']")).unwrap();
         }
-        folder
+        dir
     }
 
     #[test]
     fn the_system_configuration_is_the_fallback() {
-        let folder = folder();
-        let file = ConfigFile::load_or(None, Some(folder.path().join("none")), Some(&folder.path().join("machine")));
+        let dir = dir();
+        let file = ConfigFile::load_or(None, Some(dir.path().join("none")), Some(&dir.path().join("machine")));
         assert_eq!(file.unwrap().join, ["machine"]);
     }
 
     #[test]
     fn the_user_configuration_overrides_the_system_one() {
-        let folder = folder();
-        let own = folder.path().join("own/node.toml");
-        let file = ConfigFile::load_or(None, Some(own), Some(&folder.path().join("machine")));
+        let dir = dir();
+        let user_path = dir.path().join("own/node.toml");
+        let file = ConfigFile::load_or(None, Some(user_path), Some(&dir.path().join("machine")));
         assert_eq!(file.unwrap().join, ["own"]);
     }
 
     #[test]
     fn the_system_configuration_uses_the_secret_next_to_it() {
-        let folder = folder();
-        let secret = folder.path().join("machine/secret");
+        let dir = dir();
+        let secret = dir.path().join("machine/secret");
         std::fs::write(&secret, "").unwrap();
-        let file = ConfigFile::read_system_config(&folder.path().join("machine")).unwrap();
+        let file = ConfigFile::read_system_config(&dir.path().join("machine")).unwrap();
         assert_eq!(file.secret_file, Some(secret));
     }
 }

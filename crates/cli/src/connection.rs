@@ -10,7 +10,7 @@ use starling_runtime::secret::{
 };
 
 use super::config::{ConfigError, ConfigFile};
-use super::ticket_text::{addresses, addresses_of, ticket_among};
+use super::ticket_text::{addresses, find_ticket, ticket_addresses};
 use super::{CliError, eprint_line, local_secret};
 
 /// The options of every command that joins or queries a cluster.
@@ -55,7 +55,7 @@ pub(super) enum JoinTarget<'a> {
 pub(super) fn secret(
     options: &ConnectionOptions,
     file: &ConfigFile,
-    is_first: bool,
+    is_first_node: bool,
 ) -> Result<Option<ClusterSecret>, CliError> {
     if let Some(ticket) = options.ticket_in_join(file)? {
         return Ok(Some(ticket.to_secret()));
@@ -63,7 +63,7 @@ pub(super) fn secret(
     if options.is_insecure(file) {
         return Ok(None);
     }
-    if !is_first {
+    if !is_first_node {
         let mut published = options.join.iter().filter_map(|addr| local_secret::find(addr));
         if options.secret_file.is_none()
             && !has_ticket_for(&options.join)
@@ -73,8 +73,8 @@ pub(super) fn secret(
         }
         return Ok(Some(find_secret(options.secret_file.as_deref(), file)?));
     }
-    let (secret, made) = find_or_create_secret(options.secret_file.as_deref(), file)?;
-    if let Some(path) = made {
+    let (secret, created_path) = find_or_create_secret(options.secret_file.as_deref(), file)?;
+    if let Some(path) = created_path {
         eprint_line(format_args!(
             "made a secret for this cluster in {}; copy it to every other machine:\n\n    \
              ssh USER@MACHINE 'umask 077; mkdir -p ~/.config/starling && cd ~/.config/starling && rm -f secret && cat > secret' \
@@ -89,21 +89,26 @@ pub(super) fn secret(
 /// Finds the secret for a new cluster, or creates one in the user's default file and also returns its path. The
 /// system-wide secret is ignored, since anyone who can read it could then run code as this user.
 pub(super) fn find_or_create_secret(
-    named: Option<&Path>,
+    secret_path: Option<&Path>,
     file: &ConfigFile,
 ) -> Result<(ClusterSecret, Option<PathBuf>), CliError> {
-    let (secret, made) = if is_secret_given(named) || file.secret_file.is_some() || file.secret.is_some() {
-        (find_secret(named, file)?, None)
+    let (secret, created_path) = if is_secret_given(secret_path) || file.secret_file.is_some() || file.secret.is_some()
+    {
+        (find_secret(secret_path, file)?, None)
     } else {
-        let (secret, path, is_made) = ClusterSecret::create_default()?;
-        (secret, is_made.then_some(path))
+        let (secret, path, is_created) = ClusterSecret::create_default()?;
+        (secret, is_created.then_some(path))
     };
-    if secret.ticket().is_some() { Err(CliError::NeedsSecret("leading a cluster")) } else { Ok((secret, made)) }
+    if secret.ticket().is_some() { Err(CliError::NeedsSecret("leading a cluster")) } else { Ok((secret, created_path)) }
 }
 
 /// True if these options have only a viewer ticket, which runs no tasks.
-pub(super) fn is_viewer(connect: &ConnectOptions) -> bool {
-    connect.secret.as_ref().and_then(ClusterSecret::ticket).is_some_and(|ticket| ticket.role() == TicketRole::Viewer)
+pub(super) fn is_viewer(connect_options: &ConnectOptions) -> bool {
+    connect_options
+        .secret
+        .as_ref()
+        .and_then(ClusterSecret::ticket)
+        .is_some_and(|ticket| ticket.role() == TicketRole::Viewer)
 }
 
 /// True if the environment has a ticket that names one of these addresses.
@@ -113,71 +118,71 @@ fn has_ticket_for(join: &[String]) -> bool {
         .is_some_and(|ticket| join.iter().any(|addr| parse_addr(addr).is_ok_and(|addr| ticket.addrs().contains(&addr))))
 }
 
-fn find_secret(named: Option<&Path>, file: &ConfigFile) -> Result<ClusterSecret, SecretError> {
-    let (secret, from) = locate_secret(named, file)?;
+fn find_secret(secret_path: Option<&Path>, file: &ConfigFile) -> Result<ClusterSecret, SecretError> {
+    let (secret, from) = locate_secret(secret_path, file)?;
     tracing::info!(%from, "found the cluster's secret");
     Ok(secret)
 }
 
-fn locate_secret(named: Option<&Path>, file: &ConfigFile) -> Result<(ClusterSecret, SecretSource), SecretError> {
-    let from_file = file.secret_file.as_deref().filter(|_| !is_secret_given(named));
-    ClusterSecret::find(named.or(from_file), file.secret.as_deref())
+fn locate_secret(secret_path: Option<&Path>, file: &ConfigFile) -> Result<(ClusterSecret, SecretSource), SecretError> {
+    let from_file = file.secret_file.as_deref().filter(|_| !is_secret_given(secret_path));
+    ClusterSecret::find(secret_path.or(from_file), file.secret.as_deref())
 }
 
 /// True if the command line or the environment gives a secret. Both take precedence over the configuration file.
-fn is_secret_given(named: Option<&Path>) -> bool {
-    named.is_some() || in_environment().is_some()
+fn is_secret_given(secret_path: Option<&Path>) -> bool {
+    secret_path.is_some() || in_environment().is_some()
 }
 
 impl ConnectionOptions {
     /// The addresses or ticket to join: from `--join`, or else from the configuration file. The file's are ignored if
     /// `--scheduler-file` is given, since that starts a different cluster.
     pub(super) fn join_or<'a>(&'a self, file: &'a ConfigFile) -> &'a [String] {
-        if self.names_cluster() { &self.join } else { &file.join }
+        if self.has_join_target() { &self.join } else { &file.join }
     }
 
     /// True if the command line names a cluster.
-    fn names_cluster(&self) -> bool {
+    fn has_join_target(&self) -> bool {
         !self.join.is_empty() || self.scheduler_file.is_some()
     }
 
     /// The configuration file of a client command. The system-wide file is used if nothing else specifies a cluster.
     pub(super) fn config_file(&self) -> Result<ConfigFile, ConfigError> {
-        let load = if self.names_cluster() { ConfigFile::load } else { ConfigFile::load_or_system };
+        let load = if self.has_join_target() { ConfigFile::load } else { ConfigFile::load_or_system };
         load(self.config.as_deref())
     }
 
     /// How to locate the cluster, for every role but a scheduler. `None` if no option specifies one. A ticket used as
     /// the secret also specifies a cluster.
-    pub(super) fn entry<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<JoinTarget<'a>>, CliError> {
-        let scheduler_file = if self.names_cluster() { &self.scheduler_file } else { &file.scheduler_file };
+    pub(super) fn join_target<'a>(&'a self, file: &'a ConfigFile) -> Result<Option<JoinTarget<'a>>, CliError> {
+        let scheduler_file = if self.has_join_target() { &self.scheduler_file } else { &file.scheduler_file };
         Ok(match (self.join_or(file), scheduler_file) {
-            ([_, ..], Some(_)) if self.names_cluster() => return Err(CliError::TwoEntries),
+            ([_, ..], Some(_)) if self.has_join_target() => return Err(CliError::ConflictingJoinTargets),
             (join @ [_, ..], _) => Some(JoinTarget::Addresses(addresses(join)?)),
             ([], Some(path)) => Some(JoinTarget::SchedulerFile(path)),
-            ([], None) => self.ticket_for_secret(file).map(|ticket| JoinTarget::Addresses(addresses_of(&ticket))),
+            ([], None) => self.ticket_for_secret(file).map(|ticket| JoinTarget::Addresses(ticket_addresses(&ticket))),
         })
     }
 
     /// The ticket in `--join`, or else the ticket in the configuration's `join` unless a secret takes precedence.
     pub(super) fn ticket_in_join(&self, file: &ConfigFile) -> Result<Option<Ticket>, CliError> {
-        match ticket_among(&self.join)? {
-            Some(_) if self.insecure => Err(CliError::TwoCredentials("--insecure")),
-            Some(_) if self.secret_file.is_some() => Err(CliError::TwoCredentials("--secret-file")),
+        match find_ticket(&self.join)? {
+            Some(_) if self.insecure => Err(CliError::ConflictingCredentials("--insecure")),
+            Some(_) if self.secret_file.is_some() => Err(CliError::ConflictingCredentials("--secret-file")),
             None if self.insecure || is_secret_given(self.secret_file.as_deref()) => Ok(None),
-            None => ticket_among(self.join_or(file)),
+            None => find_ticket(self.join_or(file)),
             ticket => Ok(ticket),
         }
     }
 
     /// The ticket that this user has instead of a secret. Errors are reported later, by the secret lookup.
     fn ticket_for_secret(&self, file: &ConfigFile) -> Option<Ticket> {
-        let named = self.secret_file.as_deref();
+        let secret_path = self.secret_file.as_deref();
         // A pipe can be read only once.
-        if self.is_insecure(file) || named.is_some_and(|path| !path.is_file()) {
+        if self.is_insecure(file) || secret_path.is_some_and(|path| !path.is_file()) {
             return None;
         }
-        let (secret, from) = locate_secret(named, file).ok()?;
+        let (secret, from) = locate_secret(secret_path, file).ok()?;
         secret.ticket().filter(|_| from != SecretSource::Default(MACHINE_PATH.into()))
     }
 
@@ -211,18 +216,18 @@ mod tests {
     #[test]
     fn a_scheduler_file_option_overrides_configured_addresses() {
         let (options, file) = (options(&[], Some("here")), file(&["10.12.0.10"], None));
-        assert_eq!(options.entry(&file).unwrap(), Some(JoinTarget::SchedulerFile(Path::new("here"))));
+        assert_eq!(options.join_target(&file).unwrap(), Some(JoinTarget::SchedulerFile(Path::new("here"))));
     }
 
     #[test]
     fn a_join_option_overrides_a_configured_scheduler_file() {
         let (options, file) = (options(&["10.12.0.10"], None), file(&[], Some("there")));
-        assert_eq!(options.entry(&file).unwrap(), Some(JoinTarget::Addresses(vec!["10.12.0.10".to_owned()])));
+        assert_eq!(options.join_target(&file).unwrap(), Some(JoinTarget::Addresses(vec!["10.12.0.10".to_owned()])));
     }
 
     #[test]
     fn join_with_a_scheduler_file_is_a_usage_error() {
-        let refused = options(&["10.12.0.10"], Some("here")).entry(&ConfigFile::default()).unwrap_err();
+        let refused = options(&["10.12.0.10"], Some("here")).join_target(&ConfigFile::default()).unwrap_err();
         assert_eq!(refused.exit_code(), super::super::USAGE);
     }
 
@@ -234,6 +239,6 @@ mod tests {
 
     #[test]
     fn without_options_there_is_no_join_target() {
-        assert_eq!(options(&[], None).entry(&ConfigFile::default()).unwrap(), None);
+        assert_eq!(options(&[], None).join_target(&ConfigFile::default()).unwrap(), None);
     }
 }

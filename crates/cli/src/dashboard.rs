@@ -9,11 +9,11 @@ use starling_observe::{Dashboard, DashboardConfig, PORT_DEFAULT, Token};
 use starling_runtime::mesh::{Multiaddr, Protocol};
 use starling_runtime::secret::ClusterSecret;
 
-use super::ask::resolve_connection;
 use super::config::{ConfigError, ConfigFile};
+use super::connect::resolve_connection;
 use super::connection::ConnectionOptions;
 use super::parse::parse_addrs;
-use super::status::{StatusView, ask_first};
+use super::status::{StatusView, query_first_node};
 use super::{CliError, block_on, eprint_line, print, scheduler_file};
 
 /// The options of a node's dashboard.
@@ -71,20 +71,20 @@ pub(super) struct DashboardPlan {
 impl DashboardOptions {
     /// The options for a dashboard at this address, or for none.
     pub(super) fn at(address: Option<&str>) -> Result<DashboardOptions, CliError> {
-        let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
-        let dashboard_address = address.map(parse_address).transpose().map_err(wrong)?;
+        let invalid = |problem| ConfigError::Value { option: "dashboard-address", problem };
+        let dashboard_address = address.map(parse_address).transpose().map_err(invalid)?;
         Ok(DashboardOptions { dashboard_address, no_dashboard: address.is_none() })
     }
 
     /// Resolves the dashboard configuration. A node that opens no port gets a dashboard only on explicit request.
     pub(super) fn plan(&self, file: &ConfigFile, node: &NodeConfig) -> Result<DashboardPlan, CliError> {
-        let wrong = |problem| ConfigError::Value { option: "dashboard-address", problem };
-        let in_file = file.dashboard_address.as_deref().map(parse_address).transpose().map_err(wrong)?;
+        let invalid = |problem| ConfigError::Value { option: "dashboard-address", problem };
+        let in_file = file.dashboard_address.as_deref().map(parse_address).transpose().map_err(invalid)?;
         let requested = self.dashboard_address.or(in_file);
-        let is_off = self.no_dashboard || (file.no_dashboard && self.dashboard_address.is_none());
-        let own = node.listen.iter().find_map(ip_of);
-        let ip = requested.and_then(|requested| requested.ip).or(own);
-        let ip = ip.or(requested.map(|_| IpAddr::V4(Ipv4Addr::LOCALHOST))).filter(|_| !is_off);
+        let is_disabled = self.no_dashboard || (file.no_dashboard && self.dashboard_address.is_none());
+        let node_ip = node.listen.iter().find_map(ip_of);
+        let ip = requested.and_then(|requested| requested.ip).or(node_ip);
+        let ip = ip.or(requested.map(|_| IpAddr::V4(Ipv4Addr::LOCALHOST))).filter(|_| !is_disabled);
         let port = requested.map_or(PORT_DEFAULT, |requested| requested.port);
         Ok(DashboardPlan { listen: ip.map(|ip| SocketAddr::new(ip, port)), secret: node.secret.clone() })
     }
@@ -130,13 +130,13 @@ impl DashboardPlan {
 /// Prints the URL of the leader's dashboard, including the access token.
 pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
     block_on(async {
-        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
-        let status = ask_first(&addrs, &connect).await?;
+        let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
+        let status = query_first_node(&addrs, &connect_options).await?;
         let leader = status.members.iter().find(|member| Some(member.node) == status.leader);
         let ip = leader.ok_or(CliError::NoLeader).map(reachable_ip)?;
         let host = ip.map_or_else(|| "localhost".to_owned(), url_host);
-        let token = match &connect.secret {
-            Some(secret) if secret.ticket().is_some() => token_of_ticket(&addrs, connect).await?,
+        let token = match &connect_options.secret {
+            Some(secret) if secret.ticket().is_some() => ticket_token(&addrs, connect_options).await?,
             secret => secret.as_ref().map(|secret| Token::of(secret).to_string()),
         };
         let token = token.map(|token| format!("#token={token}")).unwrap_or_default();
@@ -145,8 +145,8 @@ pub(super) fn link(options: &LinkOptions) -> Result<(), CliError> {
 }
 
 /// Requests a dashboard token that expires with this command's ticket.
-async fn token_of_ticket(addrs: &[String], connect: ConnectOptions) -> Result<Option<String>, CliError> {
-    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
+async fn ticket_token(addrs: &[String], connect_options: ConnectOptions) -> Result<Option<String>, CliError> {
+    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect_options).await?;
     let found = DashboardAddress::find(cluster.mesh()).await;
     cluster.shutdown().await;
     Ok(found.ok_or(CliError::NoDashboard)?.1.token)

@@ -26,18 +26,18 @@ fn majority(voters: &[Voter]) -> usize {
 fn describe_voter_risk(voters: &[Voter]) -> String {
     let all = names(voters, |_| true);
     let live = voters.iter().filter(|voter| voter.is_live).count();
-    let spare = live.checked_sub(majority(voters));
-    match (voters, spare) {
+    let tolerance = live.checked_sub(majority(voters));
+    match (voters, tolerance) {
         ([], _) => "there is no voter: no task is scheduled until a scheduler is started".to_owned(),
         (_, None) => {
             let (answer, missing) = (if live == 1 { "answers" } else { "answer" }, majority(voters) - live);
             let down = voters.len() - live;
-            let back = match (missing, down) {
+            let condition = match (missing, down) {
                 (1, 1) => format!("{} is back", names(voters, |voter| !voter.is_live)),
                 (1, _) => format!("one of {} is back", names(voters, |voter| !voter.is_live)),
                 _ => format!("{} of {} are back", number_word(missing), names(voters, |voter| !voter.is_live)),
             };
-            format!("{live} of {} voters {answer}: no task is scheduled until {back}", voters.len())
+            format!("{live} of {} voters {answer}: no task is scheduled until {condition}", voters.len())
         }
         ([only], Some(_)) if only.has_data => {
             format!("if {all} is lost, the cluster stops until {all} is started again with its data directory")
@@ -46,25 +46,25 @@ fn describe_voter_risk(voters: &[Voter]) -> String {
             "if {all} is lost, jobs of connected clients continue once a scheduler is started again; detached jobs and data \
              sets are lost"
         ),
-        (_, Some(spare)) if live == voters.len() => match spare {
+        (_, Some(tolerance)) if live == voters.len() => match tolerance {
             0 => format!("the loss of any one of {all} stops the cluster until it is back"),
             _ => format!(
                 "survives the loss of any {} of {all}; not of {} at a time",
-                number_word(spare),
-                number_word(spare + 1)
+                number_word(tolerance),
+                number_word(tolerance + 1)
             ),
         },
-        (_, Some(spare)) => {
+        (_, Some(tolerance)) => {
             let down = voters.len() - live;
             let (is, down) = (if down == 1 { "is" } else { "are" }, number_word(down));
             let down = format!("{} {is} down, {down} of the voters {all}", names(voters, |voter| !voter.is_live));
-            match spare {
+            match tolerance {
                 0 => format!("{down}: the loss of another one stops the cluster until one is back"),
                 1 => format!("{down}: survives the loss of another one; not of two at a time"),
                 _ => format!(
                     "{down}: survives the loss of {} others; not of {}",
-                    number_word(spare),
-                    number_word(spare + 1)
+                    number_word(tolerance),
+                    number_word(tolerance + 1)
                 ),
             }
         }
@@ -77,10 +77,10 @@ fn describe_volatile_voters(voters: &[Voter]) -> Option<String> {
     // Permanently losing this many voters makes a majority impossible.
     let fatal = voters.len() - majority(voters).min(voters.len()) + 1;
     (voters.len() > 1 && in_memory >= fatal).then(|| {
-        let without = names(voters, |voter| !voter.has_data);
-        let which = if in_memory == fatal { without } else { format!("{} of {without}", number_word(fatal)) };
+        let volatile = names(voters, |voter| !voter.has_data);
+        let selection = if in_memory == fatal { volatile } else { format!("{} of {volatile}", number_word(fatal)) };
         format!(
-            "a voter without a data directory does not come back once it is stopped: if {which} {}, detached jobs and data \
+            "a voter without a data directory does not come back once it is stopped: if {selection} {}, detached jobs and data \
              sets are lost",
             if fatal == 1 { "is" } else { "are" }
         )
@@ -95,8 +95,8 @@ fn describe_worker_risk(workers: &[String]) -> Option<String> {
     }
 }
 
-fn names(voters: &[Voter], which: impl Fn(&Voter) -> bool) -> String {
-    voters.iter().filter(|voter| which(voter)).map(|voter| voter.name.as_str()).collect::<Vec<_>>().join(", ")
+fn names(voters: &[Voter], selection: impl Fn(&Voter) -> bool) -> String {
+    voters.iter().filter(|voter| selection(voter)).map(|voter| voter.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
 fn number_word(number: usize) -> String {
@@ -187,9 +187,9 @@ mod tests {
         let describe_volatile_voters = |text| describe(text).get(1).cloned();
         assert_eq!(describe_volatile_voters("A B c"), None);
         assert_eq!(describe_volatile_voters("A B C d e"), None);
-        let lost = |which| {
+        let lost = |selection| {
             Some(format!(
-                "a voter without a data directory does not come back once it is stopped: if {which}, detached jobs and data \
+                "a voter without a data directory does not come back once it is stopped: if {selection}, detached jobs and data \
                  sets are lost"
             ))
         };

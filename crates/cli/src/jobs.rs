@@ -13,7 +13,7 @@ use starling_runtime::task::{Call, ClientError, Future, Tasks};
 use starling_runtime::value::Value;
 use tokio::task::JoinSet;
 
-use super::ask::connect;
+use super::connect::connect;
 use super::connection::ConnectionOptions;
 use super::parse::parse_job;
 use super::table_format::{Align, ListFormat, table};
@@ -112,9 +112,9 @@ pub(super) trait JobsClient {
 pub(super) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
-        let shown = show_jobs(&cluster, options.output).await;
+        let formatted = format_jobs(&cluster, options.output).await;
         cluster.shutdown().await;
-        print_text(&shown?)
+        print_text(&formatted?)
     })
 }
 
@@ -122,9 +122,9 @@ pub(super) fn jobs(options: &JobsOptions) -> Result<(), CliError> {
 pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
-        let shown = show_results(&cluster, options.job, options.wait, options.output).await;
+        let formatted = format_results(&cluster, options.job, options.wait, options.output).await;
         cluster.shutdown().await;
-        print_text(&shown?)
+        print_text(&formatted?)
     })
 }
 
@@ -213,23 +213,23 @@ async fn wait_for_all(futures: &[Future<Value>]) -> Result<(), ClientError> {
         let future = future.clone();
         waiting.spawn(async move { future.wait().await });
     }
-    while let Some(ended) = waiting.join_next().await {
-        ended.map_err(|_| ClientError::SchedulerLost("the client's runtime has ended".to_owned()))??;
+    while let Some(joined) = waiting.join_next().await {
+        joined.map_err(|_| ClientError::SchedulerLost("the client's runtime has ended".to_owned()))??;
     }
     Ok(())
 }
 
 /// Formats the list of jobs, with a trailing newline.
-async fn show_jobs(cluster: &impl JobsClient, output: ListFormat) -> Result<String, CliError> {
+async fn format_jobs(cluster: &impl JobsClient, output: ListFormat) -> Result<String, CliError> {
     let jobs = cluster.jobs().await?;
     match output {
         ListFormat::Json => jobs.iter().map(|job| Ok(json(job)? + "\n")).collect(),
         ListFormat::Table if jobs.is_empty() => Ok("there are no jobs\n".to_owned()),
-        ListFormat::Table => Ok(table_of(&jobs)),
+        ListFormat::Table => Ok(format_table(&jobs)),
     }
 }
 
-fn table_of(jobs: &[JobSummary]) -> String {
+fn format_table(jobs: &[JobSummary]) -> String {
     use Align::{Left, Right};
     let columns = [
         ("JOB", Right),
@@ -268,7 +268,7 @@ fn state(job: &JobSummary) -> String {
 }
 
 /// Formats the results of a detached job, with a trailing newline.
-async fn show_results(
+async fn format_results(
     cluster: &impl JobsClient,
     job: JobId,
     wait: bool,
@@ -279,14 +279,15 @@ async fn show_results(
         JobResults::Unfinished { done, of } => return Err(CliError::Unfinished { job, done, of }),
         JobResults::All(results) => results,
     };
-    let shown = results.iter().map(|(task, value)| Ok((task.as_str(), Tasks::linked().find(task)?.show(value)?)));
-    let shown = shown.collect::<Result<Vec<_>, CliError>>()?;
+    let formatted = results.iter().map(|(task, value)| Ok((task.as_str(), Tasks::linked().find(task)?.show(value)?)));
+    let formatted = formatted.collect::<Result<Vec<_>, CliError>>()?;
     match output {
-        ResultOutput::Lines => Ok(shown.into_iter().map(|(_, result)| result + "\n").collect()),
+        ResultOutput::Lines => Ok(formatted.into_iter().map(|(_, result)| result + "\n").collect()),
         ResultOutput::Json => {
             // The results are JSON strings already.
-            let results =
-                shown.into_iter().map(|(task, result)| Ok(format!("{{\"task\":{},\"result\":{result}}}", json(task)?)));
+            let results = formatted
+                .into_iter()
+                .map(|(task, result)| Ok(format!("{{\"task\":{},\"result\":{result}}}", json(task)?)));
             let results = results.collect::<Result<Vec<_>, CliError>>()?;
             Ok(format!("{{\"job\":{},\"results\":[{}]}}\n", job.0, results.join(",")))
         }
@@ -335,12 +336,12 @@ mod tests {
     struct FakeCluster {
         jobs: Vec<JobSummary>,
         done: usize,
-        asked: RefCell<Vec<String>>,
+        submitted: RefCell<Vec<String>>,
     }
 
     impl JobsClient for FakeCluster {
         async fn detach(&self, call: Call<Value>) -> Result<JobId, CliError> {
-            self.asked.borrow_mut().push(call.def().name.to_owned());
+            self.submitted.borrow_mut().push(call.def().name.to_owned());
             Ok(JobId(7))
         }
 
@@ -378,15 +379,17 @@ mod tests {
     fn jobs_are_named_by_their_numbers() {
         let parse = |args: &[&str]| Commands::try_parse_from(["node"].iter().chain(args));
         let Ok(Commands::Result(options)) = parse(&["result", "4294967295", "--wait", "--output", "json"]) else {
-            panic!("not understood")
+            panic!("the arguments did not parse")
         };
         assert_eq!((options.job, options.wait, options.output), (JobId(u32::MAX), true, ResultOutput::Json));
-        let Ok(Commands::Forget(options)) = parse(&["forget", "7", "--join", "a:1"]) else { panic!("not understood") };
+        let Ok(Commands::Forget(options)) = parse(&["forget", "7", "--join", "a:1"]) else {
+            panic!("the arguments did not parse")
+        };
         assert_eq!((options.job, options.connection.join), (JobId(7), vec!["a:1".to_owned()]));
-        let Ok(Commands::Jobs(options)) = parse(&["jobs"]) else { panic!("not understood") };
+        let Ok(Commands::Jobs(options)) = parse(&["jobs"]) else { panic!("the arguments did not parse") };
         assert_eq!((options.output, options.connection.insecure), (ListFormat::Table, false));
-        for wrong in [&["result"][..], &["result", "4294967296"], &["forget", "7.1"], &["jobs", "--output", "csv"]] {
-            assert!(parse(wrong).is_err(), "{wrong:?}");
+        for invalid in [&["result"][..], &["result", "4294967296"], &["forget", "7.1"], &["jobs", "--output", "csv"]] {
+            assert!(parse(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -411,8 +414,8 @@ mod tests {
 3141592653  a\u{fffd}b      detached           0       0          4        0     0       1
          9           client gone        0       0          0        0     0       0  x, y
 ";
-        assert_eq!(show_jobs(&cluster, ListFormat::Table).await.unwrap(), expected);
-        let lines = show_jobs(&cluster, ListFormat::Json).await.unwrap();
+        assert_eq!(format_jobs(&cluster, ListFormat::Table).await.unwrap(), expected);
+        let lines = format_jobs(&cluster, ListFormat::Json).await.unwrap();
         let lines: Vec<serde_json::Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert_eq!((&lines[1]["job"], &lines[1]["name"]), (&3_141_592_653_u32.into(), &"a\nb".into()));
         assert_eq!((&lines[0]["memory"], &lines[2]["data_sets"][1]), (&1000.into(), &"y".into()));
@@ -420,16 +423,16 @@ mod tests {
 
     #[tokio::test]
     async fn an_empty_job_list_prints_a_message_or_no_json() {
-        assert_eq!(show_jobs(&FakeCluster::default(), ListFormat::Table).await.unwrap(), "there are no jobs\n");
-        assert_eq!(show_jobs(&FakeCluster::default(), ListFormat::Json).await.unwrap(), "");
+        assert_eq!(format_jobs(&FakeCluster::default(), ListFormat::Table).await.unwrap(), "there are no jobs\n");
+        assert_eq!(format_jobs(&FakeCluster::default(), ListFormat::Json).await.unwrap(), "");
     }
 
     #[tokio::test]
     async fn results_are_shown_by_the_program_that_has_their_tasks() {
         let cluster = FakeCluster { done: 2, ..FakeCluster::default() };
-        let lines = show_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap();
+        let lines = format_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap();
         assert_eq!(lines, "4\n6\n");
-        let object = show_results(&cluster, JobId(7), false, ResultOutput::Json).await.unwrap();
+        let object = format_results(&cluster, JobId(7), false, ResultOutput::Json).await.unwrap();
         let object: serde_json::Value = serde_json::from_str(&object).unwrap();
         let expected = serde_json::json!({
             "job": 7, "results": [{"task": DOUBLED, "result": 4}, {"task": DOUBLED, "result": 6}]
@@ -440,12 +443,12 @@ mod tests {
     #[tokio::test]
     async fn unfinished_and_unknown_jobs_give_distinct_errors() {
         let cluster = FakeCluster { done: 1, ..FakeCluster::default() };
-        let error = show_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap_err();
+        let error = format_results(&cluster, JobId(7), false, ResultOutput::Lines).await.unwrap_err();
         assert_eq!(error.to_string(), "job 7 has 1 of its 2 results: give --wait to wait for the others");
         assert_eq!(error.exit_code(), FAILURE);
-        assert_eq!(show_results(&cluster, JobId(7), true, ResultOutput::Lines).await.unwrap(), "4\n6\n");
+        assert_eq!(format_results(&cluster, JobId(7), true, ResultOutput::Lines).await.unwrap(), "4\n6\n");
         for error in [
-            show_results(&cluster, JobId(8), true, ResultOutput::Json).await.unwrap_err(),
+            format_results(&cluster, JobId(8), true, ResultOutput::Json).await.unwrap_err(),
             forget_job(&cluster, JobId(8)).await.unwrap_err(),
         ] {
             assert_eq!(error.to_string(), "there is no detached job 8: `node jobs` lists the jobs");
@@ -458,7 +461,7 @@ mod tests {
         let (printed, message) = detach(&cluster, Call::from_json("tests::doubled", "[2]").unwrap()).await.unwrap();
         assert_eq!(printed, "7");
         assert_eq!(message, "job 7 continues without this client; its result: node result 7 --wait");
-        assert_eq!(*cluster.asked.borrow(), [DOUBLED]);
+        assert_eq!(*cluster.submitted.borrow(), [DOUBLED]);
         assert_eq!(forget_job(&cluster, JobId(7)).await.unwrap(), "job 7 is forgotten");
     }
 }

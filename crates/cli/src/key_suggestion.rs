@@ -7,15 +7,15 @@ use super::config::ConfigError;
 /// Formats a configuration error. An unknown key is followed by the closest known key, or else by all known keys.
 pub(super) fn describe_error(error: &ConfigError) -> String {
     let ConfigError::Parse { path, line, message } = error else { return error.to_string() };
-    let Some((key, near)) = find_misspelled_key(message) else { return error.to_string() };
+    let Some((key, suggestion)) = find_misspelled_key(message) else { return error.to_string() };
     let path = path.display();
-    format!("the configuration file {path} is wrong in line {line}: unknown field `{key}`: did you mean {near}?")
+    format!("the configuration file {path} is wrong in line {line}: unknown field `{key}`: did you mean {suggestion}?")
 }
 
 /// Extracts the unknown key from serde's message, and picks the closest of the expected keys listed after it.
 fn find_misspelled_key(message: &str) -> Option<(&str, &str)> {
-    let (key, known) = message.strip_prefix("unknown field `")?.split_once('`')?;
-    Some((key, nearest(key, known.split('`').skip(1).step_by(2))?))
+    let (key, expected_keys) = message.strip_prefix("unknown field `")?.split_once('`')?;
+    Some((key, nearest(key, expected_keys.split('`').skip(1).step_by(2))?))
 }
 
 #[cfg(test)]
@@ -24,8 +24,8 @@ mod tests {
     use super::*;
 
     fn error(text: &str) -> String {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.toml");
         std::fs::write(&path, text).unwrap();
         describe_error(&ConfigFile::load(Some(&path)).unwrap_err())
     }

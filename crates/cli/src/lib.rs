@@ -22,10 +22,10 @@ use starling_runtime::task::{ClientError, JsonCallError, JsonResultError};
 
 mod access;
 mod actors;
-mod ask;
 mod autoscale;
 mod client;
 mod config;
+mod connect;
 mod connection;
 #[cfg_attr(not(feature = "dashboard"), path = "no_dashboard.rs")]
 mod dashboard;
@@ -38,7 +38,6 @@ mod help;
 mod jobs;
 mod key_suggestion;
 mod launch;
-mod lifeline;
 mod local_secret;
 mod log;
 #[cfg(feature = "manual")]
@@ -72,9 +71,10 @@ mod top;
 #[cfg_attr(not(feature = "traces"), path = "no_traces.rs")]
 mod traces;
 mod units;
+mod watchdog;
 
 use config::ConfigError;
-use ticket_text::hide_tickets;
+use ticket_text::redact_tickets;
 
 /// The exit code for usage errors. Nothing was started.
 const USAGE: u8 = 2;
@@ -104,10 +104,10 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
     /// Show a task's state and the reason for it: what it waits for, where it runs, or how it failed.
-    Explain(ask::ExplainOptions),
+    Explain(connect::ExplainOptions),
     /// Retire workers gracefully, once their tasks have finished and other workers hold all of their outputs.
     #[command(visible_alias = "drain")]
-    Retire(ask::RetireOptions),
+    Retire(connect::RetireOptions),
     /// Start and stop workers with your own commands, as the load of a running cluster changes.
     Autoscale(Box<autoscale::AutoscaleOptions>),
     /// Run one of this program's tasks on a running cluster, and print its result as JSON.
@@ -168,7 +168,7 @@ enum NodeCommand {
 
 /// A node's default log filter, which `STARLING_LOG` overrides. openraft is off because it reports an unreachable voter
 /// several times a second, and the quorum already reports it once. delta_kernel logs errors that it also returns.
-const LOG_OF_NODE: &str = "warn,delta_kernel=off,openraft=off,starling_runtime=info,starling_actors=info";
+const NODE_LOG_FILTER: &str = "warn,delta_kernel=off,openraft=off,starling_runtime=info,starling_actors=info";
 
 impl NodeCommand {
     fn log(&self) -> &'static str {
@@ -179,7 +179,7 @@ impl NodeCommand {
             // Log lines would corrupt the display.
             #[cfg(feature = "dashboard")]
             NodeCommand::Top(_) => "off",
-            _ => LOG_OF_NODE,
+            _ => NODE_LOG_FILTER,
         }
     }
 }
@@ -198,7 +198,7 @@ enum CliError {
     #[error("no cluster is named: give --join ADDRESS, such as --join 10.12.0.10:8786")]
     NoCluster,
     #[error("--join and --scheduler-file both name the cluster: give one of them")]
-    TwoEntries,
+    ConflictingJoinTargets,
     #[error("a scheduler that opens no port has no address for --scheduler-file: leave out --no-listen")]
     SchedulerFileWithoutPort,
     #[error("the scheduler file {} cannot be written: {source}", .path.display())]
@@ -209,7 +209,7 @@ enum CliError {
         .path.display(),
         command = command_name()
     )]
-    NotFoundByFile { path: PathBuf, problem: String },
+    SchedulerFileTimeout { path: PathBuf, problem: String },
     #[error("no node answers at {0}: start one there, or check the addresses")]
     NoAnswer(String),
     #[error(
@@ -217,7 +217,7 @@ enum CliError {
          --timeout SECONDS",
         command = command_name()
     )]
-    StillMissing { seconds: u64, missing: String },
+    WaitTimeout { seconds: u64, missing: String },
     #[error(transparent)]
     Ssh(#[from] ssh::SshError),
     #[cfg(feature = "manual")]
@@ -228,7 +228,7 @@ enum CliError {
     #[error("--minimum is above --maximum: raise --maximum")]
     MinimumAboveMaximum,
     #[error("{option} is for a {role}: give it to a node of that role")]
-    OfOtherRole { option: &'static str, role: &'static str },
+    WrongRole { option: &'static str, role: &'static str },
     #[error(transparent)]
     Memory(#[from] MemoryConfigError),
     #[error(transparent)]
@@ -236,14 +236,14 @@ enum CliError {
     #[error(transparent)]
     Ticket(#[from] TicketError),
     #[error("--join has a ticket, which replaces {0}: leave out one of them")]
-    TwoCredentials(&'static str),
+    ConflictingCredentials(&'static str),
     #[error("{0} needs the cluster's secret, and this command has only a ticket")]
     NeedsSecret(&'static str),
     #[error("{}", table_format::sanitize(&.0.to_string()))]
     Access(#[from] AccessError),
     #[cfg(feature = "dashboard")]
     #[error(transparent)]
-    Dismissed(starling_runtime::mesh::Refusal),
+    AccessRevoked(starling_runtime::mesh::Refusal),
     #[cfg(feature = "dashboard")]
     #[error("no node of this cluster serves a dashboard: start one without --no-dashboard")]
     NoDashboard,
@@ -276,7 +276,7 @@ enum CliError {
     #[error("nobody leads this cluster: it makes no progress until more than half of its voters answer")]
     NoLeader,
     #[error("some checks have failed: each finding says what to do")]
-    Unwell,
+    ChecksFailed,
     #[error("interrupted: the task was cancelled")]
     Interrupted,
     #[error(transparent)]
@@ -304,7 +304,7 @@ enum CliError {
         "--python together with --insecure lets anybody who can reach this node run any code on it: use a secret, or \
          listen only on this machine, by --listen /ip4/127.0.0.1/tcp/8786"
     )]
-    PythonForAll,
+    InsecurePython,
     #[cfg(feature = "frame")]
     #[error(transparent)]
     Sql(#[from] sql::SqlError),
@@ -317,23 +317,23 @@ impl CliError {
             | CliError::Address(_)
             | CliError::WorkerWithoutJoin
             | CliError::NoCluster
-            | CliError::TwoEntries
+            | CliError::ConflictingJoinTargets
             | CliError::Ticket(_)
-            | CliError::TwoCredentials(_)
+            | CliError::ConflictingCredentials(_)
             | CliError::NeedsSecret(_)
             | CliError::SchedulerFileWithoutPort
             | CliError::NoThreads
             | CliError::MinimumAboveMaximum
             | CliError::Call(_)
             | CliError::Memory(_)
-            | CliError::PythonForAll
-            | CliError::OfOtherRole { .. } => USAGE,
+            | CliError::InsecurePython
+            | CliError::WrongRole { .. } => USAGE,
             #[cfg(feature = "frame")]
             CliError::Sql(error) if error.is_usage() => USAGE,
             #[cfg(feature = "frame")]
             CliError::Sql(_) => FAILURE,
             #[cfg(feature = "dashboard")]
-            CliError::Dismissed(_) | CliError::NoDashboard => FAILURE,
+            CliError::AccessRevoked(_) | CliError::NoDashboard => FAILURE,
             CliError::Ssh(error) if error.is_usage() => USAGE,
             CliError::Launch(error) if error.is_usage() => USAGE,
             #[cfg(feature = "manual")]
@@ -342,8 +342,8 @@ impl CliError {
             | CliError::Access(_)
             | CliError::Unconfirmed { .. }
             | CliError::WriteSchedulerFile { .. }
-            | CliError::NotFoundByFile { .. }
-            | CliError::StillMissing { .. }
+            | CliError::SchedulerFileTimeout { .. }
+            | CliError::WaitTimeout { .. }
             | CliError::NoAnswer(_)
             | CliError::Ssh(_)
             | CliError::Launch(_)
@@ -360,7 +360,7 @@ impl CliError {
             | CliError::NoJobToCancel(_)
             | CliError::Unfinished { .. }
             | CliError::NoLeader
-            | CliError::Unwell
+            | CliError::ChecksFailed
             | CliError::Print(_)
             | CliError::Profile(_)
             | CliError::WriteProfile { .. }
@@ -399,7 +399,7 @@ pub fn check(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Res
 }
 
 /// Parses arguments, and also returns clap's raw matches.
-fn read_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<(Cli, ArgMatches), clap::Error> {
+fn parse_args(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<(Cli, ArgMatches), clap::Error> {
     let mut command = help::command_named(command_name());
     let matches = command.try_get_matches_from_mut(args)?;
     let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
@@ -417,29 +417,31 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     small_pages::use_until_heap_is_large();
     let args: Vec<OsString> = args.into_iter().collect();
     if let Some(program) = args.first().map(Path::new) {
-        set_command_name(ssh::starter_of_copy(program).as_deref().unwrap_or(program));
+        set_command_name(ssh::parent_command_name(program).as_deref().unwrap_or(program));
     }
-    let (cli, matches) = match read_args(&args) {
-        Ok(read) => read,
+    let (cli, matches) = match parse_args(&args) {
+        Ok(parsed) => parsed,
         Err(error) => {
             // clap reports `--help` and `--version` as errors too. Printing fails only if the output is closed.
-            let (text, hidden) = (error.to_string(), hide_tickets(&error.to_string()));
-            if text == hidden {
+            let (text, redacted) = (error.to_string(), redact_tickets(&error.to_string()));
+            if text == redacted {
                 let _ = error.print();
             } else {
-                eprint_line(format_args!("{}", hidden.trim_end()));
+                eprint_line(format_args!("{}", redacted.trim_end()));
             }
             let is_success = matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
             return if is_success { ExitCode::SUCCESS } else { ExitCode::from(USAGE) };
         }
     };
-    log::init(cli.command.as_ref().map_or(LOG_OF_NODE, NodeCommand::log), cli.launch.log_format);
+    log::init(cli.command.as_ref().map_or(NODE_LOG_FILTER, NodeCommand::log), cli.launch.log_format);
     let outcome = match cli.command {
         None => launch::launch(&cli.launch, &cli.node, &matches, &args),
-        Some(NodeCommand::Explain(options)) => ask::explain(&options),
-        Some(NodeCommand::Retire(options)) => ask::retire(&options),
+        Some(NodeCommand::Explain(options)) => connect::explain(&options),
+        Some(NodeCommand::Retire(options)) => connect::retire(&options),
         Some(NodeCommand::Autoscale(options)) => autoscale::autoscale(&options),
-        Some(NodeCommand::Submit(options)) => progress::during("waiting for the result", || submit::submit(&options)),
+        Some(NodeCommand::Submit(options)) => {
+            progress::with_spinner("waiting for the result", || submit::submit(&options))
+        }
         Some(NodeCommand::Jobs(options)) => jobs::jobs(&options),
         Some(NodeCommand::Actors(options)) => actors::actors(&options),
         Some(NodeCommand::Result(options)) => progress::result(&options),
@@ -447,7 +449,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some(NodeCommand::Forget(options)) => jobs::forget(&options),
         Some(NodeCommand::Status(options)) => status::status(&options),
         Some(NodeCommand::Config(options)) => {
-            settings::settings(&options, matches.subcommand().map_or(&matches, |(_, given)| given))
+            settings::settings(&options, matches.subcommand().map_or(&matches, |(_, sub_matches)| sub_matches))
         }
         Some(NodeCommand::Ticket(options)) => access::ticket(&options),
         Some(NodeCommand::Secret(command)) => access::secret_command(&command),
@@ -456,9 +458,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some(NodeCommand::Dashboard(options)) => dashboard::link(&options),
         #[cfg(feature = "dashboard")]
         Some(NodeCommand::Top(options)) => top::top(&options),
-        Some(NodeCommand::Profile(options)) => progress::during("sampling", || profile::profile(&options)),
-        Some(NodeCommand::Put(options)) => progress::during("copying", || data::put(&options)),
-        Some(NodeCommand::Get(options)) => progress::during("copying", || data::get(&options)),
+        Some(NodeCommand::Profile(options)) => progress::with_spinner("sampling", || profile::profile(&options)),
+        Some(NodeCommand::Put(options)) => progress::with_spinner("copying", || data::put(&options)),
+        Some(NodeCommand::Get(options)) => progress::with_spinner("copying", || data::get(&options)),
         Some(NodeCommand::Data(options)) => data::data(&options),
         Some(NodeCommand::Replay(options)) => replay::replay(&options),
         Some(NodeCommand::Client(options)) => client::client(&options),
@@ -473,7 +475,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprint_line(format_args!("error: {}", hide_tickets(&error.to_string())));
+            eprint_line(format_args!("error: {}", redact_tickets(&error.to_string())));
             ExitCode::from(error.exit_code())
         }
     }
@@ -481,7 +483,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Prints a line to standard error. A closed terminal is no reason to stop a node.
 fn eprint_line(text: std::fmt::Arguments<'_>) {
-    log::say(text);
+    log::print_message(text);
 }
 
 /// Prints a line to standard output.
@@ -499,9 +501,9 @@ fn print_text(text: &str) -> Result<(), CliError> {
 /// The number of threads that read and write the mesh's streams: one for every 4 cores, from 1 to 8. One thread
 /// encrypts about 0.6 GB/s. More threads would take cores from the tasks, and be woken for single messages.
 fn io_threads() -> usize {
-    const CORES_EACH: usize = 4;
+    const CORES_PER_THREAD: usize = 4;
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    (cores / CORES_EACH).clamp(1, 8)
+    (cores / CORES_PER_THREAD).clamp(1, 8)
 }
 
 fn start_runtime(threads: usize) -> Result<tokio::runtime::Runtime, CliError> {

@@ -18,9 +18,9 @@ use starling_runtime::secret::ClusterSecret;
 use starling_runtime::whole_file;
 
 /// The extension of the lock file.
-const LOCK: &str = "lock";
+const LOCK_EXTENSION: &str = "lock";
 
-/// The files with a cluster's secret, one for each address. Empty once they are withdrawn.
+/// The files that publish a cluster's secret, one for each address. Empty after `unpublish`.
 pub(super) struct PublishedSecret(Mutex<Vec<PublishedFile>>);
 
 struct PublishedFile {
@@ -31,8 +31,8 @@ struct PublishedFile {
 
 impl PublishedSecret {
     pub(super) fn publish(secret: &ClusterSecret, addrs: &[Multiaddr]) -> io::Result<PublishedSecret> {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder())?;
-        check_private(&folder())?;
+        DirBuilder::new().recursive(true).mode(0o700).create(secrets_dir())?;
+        check_private(&secrets_dir())?;
         let lock = |path: &Path| -> io::Result<File> {
             let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
             // A cluster in another network namespace may have the same address.
@@ -40,28 +40,28 @@ impl PublishedSecret {
             Ok(file)
         };
         let write = |path: PathBuf| {
-            let (beside, mut file) = (lock(&path.with_added_extension(LOCK))?, lock(&path)?);
+            let (lock_file, mut file) = (lock(&path.with_added_extension(LOCK_EXTENSION))?, lock(&path)?);
             file.set_len(0)?;
             writeln!(file, "{}", secret.to_text())?;
-            Ok(PublishedFile { path, _locked: [file, beside] })
+            Ok(PublishedFile { path, _locked: [file, lock_file] })
         };
         let files = addrs.iter().filter_map(path_of).map(write).collect::<io::Result<_>>()?;
         Ok(PublishedSecret(Mutex::new(files)))
     }
 
     /// Publishes each rotated secret of this mesh, until the future is dropped.
-    pub(super) async fn follow(self: Arc<Self>, mesh: Mesh) {
+    pub(super) async fn track_rotations(self: Arc<Self>, mesh: Mesh) {
         let mut report = mesh.access_report();
         loop {
-            let before = report.authority;
+            let old_authority = report.authority;
             report = mesh.access_changed(&report).await;
-            let Some(secret) = mesh.secret().filter(|_| report.authority != before) else { continue };
+            let Some(secret) = mesh.secret().filter(|_| report.authority != old_authority) else { continue };
             for PublishedFile { path, .. } in self.files().iter() {
                 // `write_private` replaces the last extension for its temporary file, and that would otherwise be the
                 // port.
-                let draft = path.with_added_extension("draft");
-                let written = whole_file::write_private(&draft, secret.to_text().as_bytes());
-                if let Err(error) = written.and_then(|()| fs::rename(&draft, path)) {
+                let temp_path = path.with_added_extension("draft");
+                let written = whole_file::write_private(&temp_path, secret.to_text().as_bytes());
+                if let Err(error) = written.and_then(|()| fs::rename(&temp_path, path)) {
                     tracing::error!(%error, "other programs will not find this cluster's new secret");
                 }
             }
@@ -73,9 +73,9 @@ impl PublishedSecret {
     }
 
     /// Removes the files. A leftover file loses its lock when this process exits.
-    pub(super) fn withdraw(&self) {
+    pub(super) fn unpublish(&self) {
         for PublishedFile { path, .. } in self.files().drain(..) {
-            for path in [path.with_added_extension("previous"), path.with_added_extension(LOCK), path] {
+            for path in [path.with_added_extension("previous"), path.with_added_extension(LOCK_EXTENSION), path] {
                 drop(fs::remove_file(path));
             }
         }
@@ -88,27 +88,28 @@ impl PublishedSecret {
 
 /// The secret of the running cluster at this address, if this user has published one.
 pub(super) fn find(addr: &str) -> Option<ClusterSecret> {
-    check_private(&folder()).ok()?;
+    check_private(&secrets_dir()).ok()?;
     let path = path_of(&parse_addr(&addr.replace("localhost", "127.0.0.1")).ok()?)?;
-    let is_held = |path: &Path| {
+    let is_locked = |path: &Path| {
         File::open(path).is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     };
-    (is_held(&path) || is_held(&path.with_added_extension(LOCK))).then(|| ClusterSecret::read(&path).ok())?
+    (is_locked(&path) || is_locked(&path.with_added_extension(LOCK_EXTENSION)))
+        .then(|| ClusterSecret::read(&path).ok())?
 }
 
-/// Ignores `TMPDIR`, which may differ between a program, its tasks and a terminal.
-fn folder() -> PathBuf {
+/// The per-user directory. Ignores `TMPDIR`, which may differ between a program, its tasks and a terminal.
+fn secrets_dir() -> PathBuf {
     format!("/tmp/starling-clusters-{}", geteuid().as_raw()).into()
 }
 
 fn path_of(addr: &Multiaddr) -> Option<PathBuf> {
-    socket_addr(addr).map(|addr| folder().join(addr.to_string()))
+    socket_addr(addr).map(|addr| secrets_dir().join(addr.to_string()))
 }
 
-fn check_private(folder: &Path) -> io::Result<()> {
-    let metadata = fs::symlink_metadata(folder)?;
+fn check_private(dir: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(dir)?;
     if metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o077 == 0 {
         return Ok(());
     }
-    Err(io::Error::other(format!("{} is not a private folder of this user: remove it", folder.display())))
+    Err(io::Error::other(format!("{} is not a private directory of this user: remove it", dir.display())))
 }

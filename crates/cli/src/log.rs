@@ -31,13 +31,13 @@ pub(super) enum LogFormat {
 
 impl LogFormat {
     /// Parses the environment variable's value. Unknown values select text.
-    fn named(value: Option<&str>) -> LogFormat {
+    fn parse_env(value: Option<&str>) -> LogFormat {
         if value.is_some_and(|value| value.eq_ignore_ascii_case("json")) { LogFormat::Json } else { LogFormat::Text }
     }
 }
 
 /// Enables the command's own messages in a JSON log, regardless of `STARLING_LOG`. As text they are always printed.
-const OWN_MESSAGES: &str = "starling_cli::log=info";
+const USER_MESSAGES_DIRECTIVE: &str = "starling_cli::log=info";
 
 /// The level of a message, derived from its first word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,11 +65,11 @@ fn expand_aliases(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (path, part) in TARGET_ALIASES {
+        for (path, alias) in TARGET_ALIASES {
             if let Some(module) = target.strip_prefix(path) {
-                directives.push(format!("{part}{module}{level}"));
-            } else if path.split_once("::").is_some_and(|(whole, _)| whole == target) {
-                directives.push(format!("{part}{level}"));
+                directives.push(format!("{alias}{module}{level}"));
+            } else if path.split_once("::").is_some_and(|(crate_name, _)| crate_name == target) {
+                directives.push(format!("{alias}{level}"));
             }
         }
     }
@@ -77,28 +77,32 @@ fn expand_aliases(filter: &str) -> String {
     directives.join(",")
 }
 
-/// Initializes logging to standard error, in the `given` format or the environment's. `STARLING_LOG` sets the filter,
-/// with the syntax of `RUST_LOG`.
-pub(super) fn init(default: &str, given: Option<LogFormat>) {
-    if let Some(format) = given {
+/// Initializes logging to standard error, in the `requested` format or the environment's. `STARLING_LOG` sets the
+/// filter, with the syntax of `RUST_LOG`.
+pub(super) fn init(default: &str, requested: Option<LogFormat>) {
+    if let Some(format) = requested {
         // A program that runs several commands keeps the first format, just as it keeps the first subscriber.
         let _ = FORMAT.set(format);
     }
-    let chosen = std::env::var("STARLING_LOG").ok().and_then(|chosen| EnvFilter::try_new(expand_aliases(&chosen)).ok());
-    let filter = chosen.unwrap_or_else(|| EnvFilter::new(expand_aliases(default)));
+    let env_filter = std::env::var("STARLING_LOG").ok().and_then(|text| EnvFilter::try_new(expand_aliases(&text)).ok());
+    let filter = env_filter.unwrap_or_else(|| EnvFilter::new(expand_aliases(default)));
     // Otherwise a failed write (full disk, closed terminal) would be reported on standard error too, and panic.
     let log = tracing_subscriber::fmt().log_internal_errors(false).with_writer(|| SuspendingStderr).with_target(false);
     // The program may have set up a logger of its own.
     let _ = if is_json() {
-        let filter = match OWN_MESSAGES.parse() {
-            Ok(own) => filter.add_directive(own),
+        let filter = match USER_MESSAGES_DIRECTIVE.parse() {
+            Ok(directive) => filter.add_directive(directive),
             Err(_) => filter,
         };
         let log = log.with_writer(|| EscapingWriter::new(SuspendingStderr));
-        log.json().with_env_filter(filter).finish().with(KeepWarnings).try_init()
+        log.json().with_env_filter(filter).finish().with(WarningBufferLayer).try_init()
     } else {
         let log = log.fmt_fields(EscapedFields);
-        log.with_env_filter(filter).with_ansi(std::io::stderr().is_terminal()).finish().with(KeepWarnings).try_init()
+        log.with_env_filter(filter)
+            .with_ansi(std::io::stderr().is_terminal())
+            .finish()
+            .with(WarningBufferLayer)
+            .try_init()
     };
 }
 
@@ -115,9 +119,9 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 }
 
 /// A layer that retains warnings and errors for the dashboard.
-struct KeepWarnings;
+struct WarningBufferLayer;
 
-impl<S: Subscriber> Layer<S> for KeepWarnings {
+impl<S: Subscriber> Layer<S> for WarningBufferLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let level = *event.metadata().level();
         if level <= Level::WARN {
@@ -147,22 +151,22 @@ impl Visit for EventText {
 }
 
 fn is_json() -> bool {
-    *FORMAT.get_or_init(|| LogFormat::named(std::env::var(FORMAT_ENV).ok().as_deref())) == LogFormat::Json
+    *FORMAT.get_or_init(|| LogFormat::parse_env(std::env::var(FORMAT_ENV).ok().as_deref())) == LogFormat::Json
 }
 
 /// Prints a user-facing message, as text or as a JSON log event.
-pub(super) fn say(text: std::fmt::Arguments<'_>) {
-    let whole = text.to_string();
-    let (importance, text) = split_level(&whole);
+pub(super) fn print_message(text: std::fmt::Arguments<'_>) {
+    let message = text.to_string();
+    let (severity, text) = split_level(&message);
     if !is_json() {
-        if importance != MessageLevel::Info {
-            NodeLog::keep(importance == MessageLevel::Error, text);
+        if severity != MessageLevel::Info {
+            NodeLog::keep(severity == MessageLevel::Error, text);
         }
         // A closed terminal is no reason to stop a node.
-        let _ = suspend_bar(|| writeln!(std::io::stderr(), "{}", escape_controls(&whole)));
+        let _ = suspend_bar(|| writeln!(std::io::stderr(), "{}", escape_controls(&message)));
         return;
     }
-    match importance {
+    match severity {
         MessageLevel::Error => tracing::error!("{text}"),
         MessageLevel::Warning => tracing::warn!("{text}"),
         MessageLevel::Info => tracing::info!("{text}"),
@@ -171,9 +175,9 @@ pub(super) fn say(text: std::fmt::Arguments<'_>) {
 
 /// Splits a message into its level and the remaining text.
 fn split_level(text: &str) -> (MessageLevel, &str) {
-    let marks = [("error: ", MessageLevel::Error), ("warning: ", MessageLevel::Warning)];
-    let marked = marks.into_iter().find_map(|(mark, importance)| Some((importance, text.strip_prefix(mark)?)));
-    marked.unwrap_or((MessageLevel::Info, text))
+    let prefixes = [("error: ", MessageLevel::Error), ("warning: ", MessageLevel::Warning)];
+    let matched = prefixes.into_iter().find_map(|(prefix, severity)| Some((severity, text.strip_prefix(prefix)?)));
+    matched.unwrap_or((MessageLevel::Info, text))
 }
 
 #[cfg(test)]
@@ -187,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_log_format_variable_is_case_insensitive() {
-        assert_eq!(LogFormat::named(Some("JSON")), LogFormat::Json);
+        assert_eq!(LogFormat::parse_env(Some("JSON")), LogFormat::Json);
     }
 
     #[test]
@@ -200,12 +204,12 @@ mod tests {
         let filter = expand_aliases("warn,starling_actors=debug,starling_link=off");
         assert_eq!(filter, "starling_client=debug,starling_link=debug,warn,starling_actors=debug,starling_link=off");
         assert!(expand_aliases("starling::cli::serve=debug").starts_with("starling_cli::serve=debug,"));
-        let read = EnvFilter::try_new(filter).unwrap().to_string();
-        assert!(read.contains("starling_link=off") && !read.contains("starling_link=debug"), "{read}");
+        let parsed = EnvFilter::try_new(filter).unwrap().to_string();
+        assert!(parsed.contains("starling_link=off") && !parsed.contains("starling_link=debug"), "{parsed}");
     }
 
     #[test]
     fn the_filter_for_own_messages_parses() {
-        assert!(OWN_MESSAGES.parse::<tracing_subscriber::filter::Directive>().is_ok());
+        assert!(USER_MESSAGES_DIRECTIVE.parse::<tracing_subscriber::filter::Directive>().is_ok());
     }
 }

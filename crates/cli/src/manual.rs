@@ -80,8 +80,8 @@ mod tests {
 
     #[test]
     fn each_subcommand_has_a_page() {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path().join("man1");
+        let dir = tempfile::tempdir().unwrap();
+        let directory = dir.path().join("man1");
         man(&ManOptions { directory: directory.clone(), name: NameOption { name: Some("starling".to_owned()) } })
             .unwrap();
         assert!(directory.join("starling-status.1").exists());

@@ -64,14 +64,14 @@ impl fmt::Display for WorkerMemory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let size = units::bytes(self.config.limit);
         match self.system {
-            Some((bytes, by)) if bytes < self.config.limit => {
+            Some((bytes, source)) if bytes < self.config.limit => {
                 write!(
                     f,
-                    "warning: memory limit {size}, which is more than {by} ({}): the node is killed if it uses more",
+                    "warning: memory limit {size}, which is more than {source} ({}): the node is killed if it uses more",
                     units::bytes(bytes)
                 )
             }
-            Some((_, by)) => write!(f, "memory limit {size}, by {by}; --memory-limit sets another"),
+            Some((_, source)) => write!(f, "memory limit {size}, by {source}; --memory-limit sets another"),
             None if self.config.limit == 0 => f.write_str("no memory limit: nothing goes to disk"),
             None => write!(f, "memory limit {size}"),
         }
@@ -88,14 +88,14 @@ impl MemoryOptions {
         system: &SystemLimits,
     ) -> Result<WorkerMemory, CliError> {
         let defaults = MemoryConfig::default();
-        let given = self.memory_limit.or(file.memory_limit_bytes()?);
+        let configured = self.memory_limit.or(file.memory_limit_bytes()?);
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let system = match given {
+        let system = match configured {
             None => system.of_worker(nthreads, cores),
-            Some(given) => system.of_each(1).filter(|(bytes, _)| *bytes < given),
+            Some(configured) => system.of_each(1).filter(|(bytes, _)| *bytes < configured),
         };
         let config = MemoryConfig {
-            limit: given.or(system.map(|(bytes, _)| bytes)).unwrap_or(defaults.limit),
+            limit: configured.or(system.map(|(bytes, _)| bytes)).unwrap_or(defaults.limit),
             target: self.memory_target.or(file.memory_target).unwrap_or(defaults.target),
             spill: self.memory_spill.or(file.memory_spill).unwrap_or(defaults.spill),
             pause: self.memory_pause.or(file.memory_pause).unwrap_or(defaults.pause),

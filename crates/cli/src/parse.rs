@@ -175,7 +175,7 @@ mod tests {
         let resources = parse_resources("gpu=1, disk = 0.5").unwrap();
         let expected = [("disk".to_owned(), Amount(500)), ("gpu".to_owned(), Amount::whole(1))];
         assert_eq!(resources, Resources::from(expected));
-        for (text, named) in [
+        for (text, expected_text) in [
             ("", "has no amount"),
             ("gpu", "\"gpu\" has no amount"),
             ("gpu=1,", "has no amount"),
@@ -186,7 +186,7 @@ mod tests {
             ("gpu=1,gpu=2", "gpu is given twice"),
         ] {
             let error = parse_resources(text).unwrap_err();
-            assert!(error.contains(named), "{text}: {error}");
+            assert!(error.contains(expected_text), "{text}: {error}");
         }
         assert!(parse_resources(&format!("{}=1", "x".repeat(NAME_BYTES_MAX + 1))).is_err());
         let many: Vec<String> = (0..=REQUIREMENTS_MAX).map(|number| format!("r{number}=1")).collect();

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use starling_actors::{Cluster, Profile, ProfileStack};
 
-use super::ask::connect;
+use super::connect::connect;
 use super::connection::ConnectionOptions;
 use super::table_format::{Align, sanitize, table};
 use super::{CliError, block_on, print, print_text};
@@ -95,10 +95,10 @@ fn summary(profile: &Profile) -> String {
     for (name, function) in functions.iter().take(FUNCTIONS_SHOWN) {
         let mut first = [percent(function.samples, profile.samples), (*name).to_owned()];
         let frames = sort_by_samples(function.frames.clone(), |samples| *samples);
-        let shown =
+        let top_frames =
             frames.iter().take(FRAMES_SHOWN).map(|(frame, samples)| (percent(*samples, function.samples), *frame));
-        let shown = shown.chain(frames.is_empty().then(|| (String::new(), "")));
-        rows.extend(shown.map(|(share, frame)| {
+        let top_frames = top_frames.chain(frames.is_empty().then(|| (String::new(), "")));
+        rows.extend(top_frames.map(|(share, frame)| {
             let [time, name] = std::mem::take(&mut first);
             [time, name, share, frame.to_owned()]
         }));
@@ -120,8 +120,8 @@ fn sort_by_samples<T>(entries: BTreeMap<&str, T>, samples: impl Fn(&T) -> u64) -
     entries
 }
 
-fn percent(part: u64, whole: u64) -> String {
-    format!("{:.0}%", part as f64 * 100.0 / whole.max(1) as f64)
+fn percent(part: u64, total: u64) -> String {
+    format!("{:.0}%", part as f64 * 100.0 / total.max(1) as f64)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 use tokio::task::JoinSet;
 
-use super::ask::connect;
+use super::connect::connect;
 use super::jobs::{self, ResultOptions};
 use super::{CliError, block_on, eprint_line, units};
 
@@ -61,14 +61,14 @@ fn set_template(bar: &ProgressBar, template: &str) {
 
 /// Writes the progress as plain lines until the returned value is dropped.
 fn write_lines(bar: ProgressBar) -> SyncSender<()> {
-    let (lines, ended) = sync_channel(1);
-    let writing = std::thread::Builder::new().name("progress".to_owned()).spawn(move || {
-        while ended.recv_timeout(LINE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+    let (lines, stop_rx) = sync_channel(1);
+    let writer_thread = std::thread::Builder::new().name("progress".to_owned()).spawn(move || {
+        while stop_rx.recv_timeout(LINE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             eprint_line(format_args!("{}", line(&bar)));
         }
     });
     // The command works without these lines, too.
-    drop(writing);
+    drop(writer_thread);
     lines
 }
 
@@ -77,21 +77,21 @@ fn line(bar: &ProgressBar) -> String {
     format!("{}, {:#}", bar.message(), HumanDuration(bar.elapsed()))
 }
 
-/// Runs a command while showing `what` and the elapsed time.
-pub(super) fn during<T>(what: &'static str, command: impl FnOnce() -> T) -> T {
-    let _shown = ActiveBar::new(ProgressBar::new_spinner().with_message(what), TEMPLATES[0]);
+/// Runs a command while showing `message` and the elapsed time.
+pub(super) fn with_spinner<T>(message: &'static str, command: impl FnOnce() -> T) -> T {
+    let _bar = ActiveBar::new(ProgressBar::new_spinner().with_message(message), TEMPLATES[0]);
     command()
 }
 
 /// Awaits a file copy, and shows its progress in the active bar.
-pub(super) async fn copying<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
+pub(super) async fn track_copy<T>(progress: &CopyProgress, copy: impl std::future::Future<Output = T>) -> T {
     let mut copy = Box::pin(copy);
     let Some(bar) = active_bar() else { return copy.await };
-    let mut drawings = tokio::time::interval(REDRAW_INTERVAL);
+    let mut redraws = tokio::time::interval(REDRAW_INTERVAL);
     loop {
         tokio::select! {
             copied = &mut copy => return copied,
-            _ = drawings.tick() => show_bytes(&bar, progress.copied(), progress.size()),
+            _ = redraws.tick() => show_bytes(&bar, progress.copied(), progress.size()),
         }
     }
 }
@@ -141,8 +141,8 @@ pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
             let cluster = connect(&options.connection).await?;
             // A job that does not exist is an error of the command itself.
             if let Ok(futures) = cluster.detached::<Value>(options.job).await {
-                let shown = ActiveBar::new(ProgressBar::new(futures.len() as u64), TEMPLATES[1]);
-                count(&futures, &shown.bar).await;
+                let active = ActiveBar::new(ProgressBar::new(futures.len() as u64), TEMPLATES[1]);
+                count_results(&futures, &active.bar).await;
             }
             cluster.shutdown().await;
             Ok(())
@@ -152,7 +152,7 @@ pub(super) fn result(options: &ResultOptions) -> Result<(), CliError> {
 }
 
 /// Counts results until all have finished or one has failed.
-async fn count(futures: &[Future<Value>], bar: &ProgressBar) {
+async fn count_results(futures: &[Future<Value>], bar: &ProgressBar) {
     let show = || bar.set_message(format!("{} of {} results", bar.position(), futures.len()));
     show();
     let mut waiting = JoinSet::new();
@@ -175,7 +175,7 @@ mod tests {
 
     #[starling_macros::task(crate = starling_runtime)]
     fn counted(is_good: bool) -> Result<(), String> {
-        if is_good { Ok(()) } else { Err("it is not good".to_owned()) }
+        if is_good { Ok(()) } else { Err("the task failed".to_owned()) }
     }
 
     #[test]
@@ -202,7 +202,7 @@ mod tests {
         let cluster = Cluster::local(1).await.unwrap();
         let futures = [0; 3].map(|_| cluster.submit(Call::from_json("counted", "[true]").unwrap()));
         let bar = ProgressBar::hidden();
-        count(&futures, &bar).await;
+        count_results(&futures, &bar).await;
         cluster.shutdown().await;
         assert_eq!(bar.position(), 3);
     }
@@ -211,7 +211,7 @@ mod tests {
     async fn a_failure_ends_the_wait() {
         let cluster = Cluster::local(1).await.unwrap();
         let bar = ProgressBar::hidden();
-        count(&[cluster.submit(Call::from_json("counted", "[false]").unwrap())], &bar).await;
+        count_results(&[cluster.submit(Call::from_json("counted", "[false]").unwrap())], &bar).await;
         cluster.shutdown().await;
         assert_eq!(bar.position(), 0);
     }

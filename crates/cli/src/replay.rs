@@ -42,9 +42,9 @@ enum RecordEnd {
 
 /// Runs `node replay`.
 pub(super) fn replay(options: &ReplayOptions) -> Result<(), CliError> {
-    let failed = |error| CliError::Record { file: options.file.clone(), error };
-    let file = File::open(&options.file).map_err(|error| failed(error.into()))?;
-    let reader = Reader::open(BufReader::new(file)).map_err(failed)?;
+    let record_error = |error| CliError::Record { file: options.file.clone(), error };
+    let file = File::open(&options.file).map_err(|error| record_error(error.into()))?;
+    let reader = Reader::open(BufReader::new(file)).map_err(record_error)?;
     let mut out = io::BufWriter::new(EscapingWriter::new(io::stdout().lock()));
     let end = match options.task {
         None => print_summary(reader, &mut out),
@@ -54,7 +54,7 @@ pub(super) fn replay(options: &ReplayOptions) -> Result<(), CliError> {
         // A killed scheduler leaves a record that ends in the middle of an event. Reading such records is a purpose of
         // this command.
         Ok(RecordEnd::Recorded(_) | RecordEnd::Open | RecordEnd::Error(ReadError::Cut { .. })) => Ok(()),
-        Ok(RecordEnd::Error(error)) => Err(failed(error)),
+        Ok(RecordEnd::Error(error)) => Err(record_error(error)),
         // The reader of the output has closed it.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) => Err(CliError::Print(error)),
@@ -81,7 +81,7 @@ fn print_task_history(
     let mut replay = Replay::new(reader.header()).watching(task);
     let mut is_known = false;
     let end = for_each_event(reader, |now, event| {
-        let Some(moment) = replay.step_input(now, event) else { return Ok(()) };
+        let Some(transition) = replay.step_input(now, event) else { return Ok(()) };
         if !is_known {
             is_known = true;
             match replay.kind_name() {
@@ -89,7 +89,7 @@ fn print_task_history(
                 name => writeln!(out, "task {name} ({task})")?,
             }
         }
-        writeln!(out, "{moment}")
+        writeln!(out, "{transition}")
     });
     if !is_known && end.is_ok() {
         return Err(CliError::NotRecorded(task));
@@ -153,8 +153,8 @@ fn write_summary(out: &mut impl Write, header: &Header, replay: &mut Replay, end
         }
     }
     writeln!(out, "{forgotten} forgotten")?;
-    let (given, finished, failed) = summary.attempts;
-    writeln!(out, "attempts: {given} given to workers, {finished} finished, {failed} failed")?;
+    let (assigned, finished, record_error) = summary.attempts;
+    writeln!(out, "attempts: {assigned} given to workers, {finished} finished, {record_error} failed")?;
     writeln!(out, "lost:     {} results that a client held, and that were computed again", summary.results_lost)?;
     writeln!(out, "failures: {} tasks", summary.failures.len() as u64 + summary.failures_more)?;
     for (failure, results) in summary.failures.values().take(LISTED_MAX) {

@@ -8,7 +8,7 @@ use starling_core::wire::KeptName;
 /// The maximum number of names of each kind in the message.
 const NAMES_MAX: usize = 3;
 /// The prefix of the names that the Python package uses internally.
-const INTERNAL: &str = "starling.";
+const INTERNAL_PREFIX: &str = "starling.";
 
 /// Describes what was restored.
 pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
@@ -17,26 +17,27 @@ pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
         KeptName::DataSet(name) => Some(name.clone()),
         KeptName::Job(_) => None,
     });
-    let (internal, data_sets): (Vec<String>, Vec<String>) = data_sets.partition(|name| name.starts_with(INTERNAL));
+    let (internal, data_sets): (Vec<String>, Vec<String>) =
+        data_sets.partition(|name| name.starts_with(INTERNAL_PREFIX));
     let jobs = ledger.kept.keys().filter_map(|name| match name {
         KeptName::Job(job) => Some(job.0.to_string()),
         KeptName::DataSet(_) => None,
     });
     let python_actors = internal.iter().filter_map(|name| name.strip_prefix("starling.actor/")).map(str::to_owned);
-    let fired = ledger.restored().into_iter().filter_map(|input| match input {
-        Input::RestoredFired(fired) => Some(fired.job.0.to_string()),
+    let fire_and_forget = ledger.restored().into_iter().filter_map(|input| match input {
+        Input::RestoredFired(fire_and_forget) => Some(fire_and_forget.job.0.to_string()),
         _ => None,
     });
     let kinds = [
-        list("uploaded files and plugins", starling_pyhost::stored_plugin_names(state)),
-        list("data sets", data_sets),
-        list("detached jobs", jobs),
-        list("fire-and-forget tasks of jobs", fired),
-        list("actors", ledger.actors.keys().cloned().chain(python_actors)),
-        list("events that are set", state.set_events().cloned()),
-        list("queues", state.filled_queues().cloned()),
-        list("variables", state.variables().keys().cloned()),
-        list("topics", state.topic_names()),
+        format_names("uploaded files and plugins", starling_pyhost::stored_plugin_names(state)),
+        format_names("data sets", data_sets),
+        format_names("detached jobs", jobs),
+        format_names("fire-and-forget tasks of jobs", fire_and_forget),
+        format_names("actors", ledger.actors.keys().cloned().chain(python_actors)),
+        format_names("events that are set", state.set_events().cloned()),
+        format_names("queues", state.filled_queues().cloned()),
+        format_names("variables", state.variables().keys().cloned()),
+        format_names("topics", state.topic_names()),
         state.has_metadata().then(|| "metadata".to_owned()),
     ];
     let restored: Vec<String> = kinds.into_iter().flatten().collect();
@@ -51,9 +52,9 @@ pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
 }
 
 /// The first names of one kind; `None` if there are none.
-fn list(kind: &str, names: impl IntoIterator<Item = String>) -> Option<String> {
-    let names: Vec<String> = names.into_iter().filter(|name| !name.starts_with(INTERNAL)).collect();
-    let shown: Vec<String> = names.iter().take(NAMES_MAX).map(|name| format!("{name:?}")).collect();
+fn format_names(kind: &str, names: impl IntoIterator<Item = String>) -> Option<String> {
+    let names: Vec<String> = names.into_iter().filter(|name| !name.starts_with(INTERNAL_PREFIX)).collect();
+    let listed: Vec<String> = names.iter().take(NAMES_MAX).map(|name| format!("{name:?}")).collect();
     let more = if names.len() > NAMES_MAX { format!(" and {} more", names.len() - NAMES_MAX) } else { String::new() };
-    (!names.is_empty()).then(|| format!("{kind} ({}{more})", shown.join(", ")))
+    (!names.is_empty()).then(|| format!("{kind} ({}{more})", listed.join(", ")))
 }

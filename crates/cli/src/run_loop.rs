@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::dashboard::DashboardPlan;
-use super::lifeline::Lifeline;
 use super::parse::parse_addrs;
-use super::scheduler_file::{self, WrittenFile, find_cluster};
+use super::scheduler_file::{self, SchedulerFileGuard, find_cluster};
 use super::service_manager::ServiceManager;
 use super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
-use super::ssh::mark_own_copy;
+use super::ssh::touch_cached_copy;
 use super::status::StatusView;
+use super::watchdog::StdinWatchdog;
 use super::{CliError, eprint_line, resume_message};
 
 /// How long a stopping worker waits for the scheduler to move its outputs and retire it.
@@ -35,7 +35,7 @@ pub(super) const LISTENING: &str = "listening on ";
 /// The marker in the line that reports readiness.
 pub(super) const IS_READY: &str = " is ready";
 /// The message printed when a node's lifetime expires, even if it has not joined yet.
-const LIFETIME_OVER: &str = "the lifetime of this node is over";
+const LIFETIME_EXPIRED: &str = "the lifetime of this node is over";
 
 /// Whether a node writes or reads the scheduler file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,10 +56,10 @@ impl SchedulerFileUse {
 /// The timeouts after which a node exits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeLimits {
-    /// The longest time until the node has joined a cluster that has a leader.
+    /// The timeout for joining a cluster that has a leader.
     pub(super) death_timeout: Option<Duration>,
     pub(super) lifetime: Option<Duration>,
-    /// The longest time without a leader, once the node has started.
+    /// How long the running node tolerates having no leader.
     pub(super) scheduler_timeout: Option<Duration>,
 }
 
@@ -101,21 +101,21 @@ pub(super) async fn serve_until_stopped(
             None => std::future::pending().await,
         }
     });
-    let mut interrupts = StopSignals::listen()?;
-    let mut lifeline = Lifeline::new(is_attached);
+    let mut stop_signals = StopSignals::listen()?;
+    let mut watchdog = StdinWatchdog::new(is_attached);
     if is_attached {
-        tokio::spawn(mark_own_copy());
+        tokio::spawn(touch_cached_copy());
     }
     let manager = ServiceManager::of_process();
     let listens = !config.listen.is_empty();
     let node = tokio::select! {
         node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout) => node?,
-        () = interrupts.next() => return Ok(ExitReason::Requested),
+        () = stop_signals.next() => return Ok(ExitReason::Requested),
         () = lifetime.as_mut() => {
-            eprint_line(format_args!("{LIFETIME_OVER}"));
+            eprint_line(format_args!("{LIFETIME_EXPIRED}"));
             return Ok(ExitReason::LifetimeExpired(None));
         }
-        () = lifeline.ends() => return Ok(ExitReason::Requested),
+        () = watchdog.expired() => return Ok(ExitReason::Requested),
     };
     let addrs = node.listen_addrs();
     for addr in &addrs {
@@ -123,7 +123,9 @@ pub(super) async fn serve_until_stopped(
     }
     // The file is removed when this function returns.
     let written = match &scheduler_file {
-        Some(SchedulerFileUse::Write(path)) => WrittenFile::write(path, node.id(), advertised_addrs(&addrs)).map(Some),
+        Some(SchedulerFileUse::Write(path)) => {
+            SchedulerFileGuard::write(path, node.id(), advertised_addrs(&addrs)).map(Some)
+        }
         _ => Ok(None),
     };
     let _written = match written {
@@ -133,8 +135,8 @@ pub(super) async fn serve_until_stopped(
             return Err(error);
         }
     };
-    let (role, is_led) = (node.role(), node.has_leader());
-    if is_led {
+    let (role, has_leader) = (node.role(), node.has_leader());
+    if has_leader {
         report_resumed(&node);
     }
     let ready = ready_line(&node, listens);
@@ -150,19 +152,19 @@ pub(super) async fn serve_until_stopped(
     }
     #[cfg(target_os = "linux")]
     super::startup_pages::release();
-    let end = tokio::select! {
+    let trigger = tokio::select! {
         stopped = node.stopped() => ShutdownTrigger::Stopped(stopped),
-        signal = next_stop_signal(&mut interrupts, role) => ShutdownTrigger::Signal(signal),
+        signal = next_stop_signal(&mut stop_signals, role) => ShutdownTrigger::Signal(signal),
         () = lifetime => ShutdownTrigger::LifetimeExpired,
-        () = lifeline.ends() => ShutdownTrigger::InputClosed,
+        () = watchdog.expired() => ShutdownTrigger::InputClosed,
         () = wait_until_leaderless(&node, limits.scheduler_timeout) => ShutdownTrigger::Leaderless,
-        never = report_resumed_later(&node), if !is_led => match never {},
+        never = report_resumed_later(&node), if !has_leader => match never {},
     };
     manager.notify_stopping();
     let mesh = node.mesh().clone();
-    let (is_old, is_alone) =
-        (matches!(end, ShutdownTrigger::LifetimeExpired), matches!(end, ShutdownTrigger::InputClosed));
-    let (asked, is_asked) = watch::channel(match end {
+    let (is_lifetime_expired, is_input_closed) =
+        (matches!(trigger, ShutdownTrigger::LifetimeExpired), matches!(trigger, ShutdownTrigger::InputClosed));
+    let (signal_tx, signal_rx) = watch::channel(match trigger {
         ShutdownTrigger::Signal(signal) => Some(signal),
         ShutdownTrigger::Stopped(_)
         | ShutdownTrigger::LifetimeExpired
@@ -170,14 +172,14 @@ pub(super) async fn serve_until_stopped(
         | ShutdownTrigger::Leaderless => None,
     });
     // For an attached node, Ctrl-C goes to the parent command instead.
-    let hint = || if is_attached { String::new() } else { format!("; {}", force_stop_hint(*asked.borrow())) };
-    let leaving = async {
-        match end {
+    let hint = || if is_attached { String::new() } else { format!("; {}", force_stop_hint(*signal_tx.borrow())) };
+    let shutdown = async {
+        match trigger {
             ShutdownTrigger::Stopped(stopped) => return exit_status(stopped),
-            ShutdownTrigger::Signal(_) => leave(node, &manager, is_asked, hint()).await,
+            ShutdownTrigger::Signal(_) => leave(node, &manager, signal_rx, hint()).await,
             ShutdownTrigger::LifetimeExpired => {
-                eprint_line(format_args!("{LIFETIME_OVER}"));
-                leave(node, &manager, is_asked, hint()).await;
+                eprint_line(format_args!("{LIFETIME_EXPIRED}"));
+                leave(node, &manager, signal_rx, hint()).await;
             }
             ShutdownTrigger::Leaderless => {
                 eprint_line(format_args!("there was no scheduler within --scheduler-timeout: leaving"));
@@ -192,35 +194,35 @@ pub(super) async fn serve_until_stopped(
         }
         Ok(())
     };
-    let hastened = async {
+    let forced_stop = async {
         loop {
-            let (signal, mut strongest) = (interrupts.next_signal().await, *asked.borrow());
+            let (signal, mut strongest) = (stop_signals.next_signal().await, *signal_tx.borrow());
             if forces_stop(&mut strongest, signal) {
                 return;
             }
             // SIGXCPU comes every second.
-            if asked.send_replace(strongest).is_none() || signal > StopSignal::Warning {
+            if signal_tx.send_replace(strongest).is_none() || signal > StopSignal::Warning {
                 eprint_line(format_args!("leaving already{}", hint()));
             }
         }
     };
     let has_left = tokio::select! {
-        outcome = leaving => outcome.map(|()| true)?,
-        () = hastened => false,
-        () = lifeline.ends(), if !is_alone => false,
+        outcome = shutdown => outcome.map(|()| true)?,
+        () = forced_stop => false,
+        () = watchdog.expired(), if !is_input_closed => false,
     };
     if !has_left {
         eprint_line(format_args!("stopping at once"));
     }
-    let may_restart = is_old && has_left && asked.borrow().is_none();
+    let may_restart = is_lifetime_expired && has_left && signal_tx.borrow().is_none();
     Ok(if may_restart { ExitReason::LifetimeExpired(mesh.secret()) } else { ExitReason::Requested })
 }
 
 /// Waits for a signal that stops a node of this role. A scheduler ignores warning signals, since the workers of its
 /// batch job need it to hand over their outputs.
-async fn next_stop_signal(interrupts: &mut StopSignals, role: NodeRole) -> StopSignal {
+async fn next_stop_signal(stop_signals: &mut StopSignals, role: NodeRole) -> StopSignal {
     loop {
-        let signal = interrupts.next_signal().await;
+        let signal = stop_signals.next_signal().await;
         if signal > StopSignal::Warning || role.runs_tasks() {
             return signal;
         }
@@ -249,11 +251,11 @@ async fn report_resumed_later(node: &Node) -> Infallible {
 /// Waits until the node has known no leader for this long. Without a timeout it never returns.
 async fn wait_until_leaderless(node: &Node, timeout: Option<Duration>) {
     let Some(timeout) = timeout else { return std::future::pending().await };
-    let mut led_at = Instant::now();
-    while led_at.elapsed() < timeout {
+    let mut leader_seen_at = Instant::now();
+    while leader_seen_at.elapsed() < timeout {
         sleep(LEADER_CHECK_INTERVAL).await;
         if node.has_leader() {
-            led_at = Instant::now();
+            leader_seen_at = Instant::now();
         }
     }
 }
@@ -266,19 +268,19 @@ async fn start(
     scheduler_file: Option<&SchedulerFileUse>,
     death_timeout: Option<Duration>,
 ) -> Result<Node, CliError> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
         let secret = config.secret.clone();
-        let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
+        let connect_options = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
         let file_timeout = death_timeout.unwrap_or(scheduler_file::WAIT_TIMEOUT);
-        config.join = parse_addrs(&find_cluster(path, &connect, file_timeout).await?)?;
+        config.join = parse_addrs(&find_cluster(path, &connect_options, file_timeout).await?)?;
         mesh = mesh.joined_by_file(path.clone(), scheduler_file::is_written_by_member);
     }
     let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
-    let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(begun.elapsed()))).await?;
+    let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(started_at.elapsed()))).await?;
     // A worker has registered by now. A node that may lead starts without a leader, too.
     while node.role().may_lead() && !node.has_leader() {
-        if begun.elapsed() >= timeout {
+        if started_at.elapsed() >= timeout {
             node.shutdown().await;
             return Err(CliError::NoLeader);
         }
@@ -318,9 +320,9 @@ fn exit_status(stopped: Stopped) -> Result<(), CliError> {
 }
 
 /// Stops the node gracefully. A worker first finishes its tasks, and moves outputs that only it holds to other workers.
-/// Its tasks have no time limit until `asked` holds a signal stronger than a warning. `hint` tells the user how to
+/// Its tasks have no time limit until `signal_rx` holds a signal stronger than a warning. `hint` tells the user how to
 /// force an immediate stop.
-async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<Option<StopSignal>>, hint: String) {
+async fn leave(node: Node, manager: &ServiceManager, mut signal_rx: watch::Receiver<Option<StopSignal>>, hint: String) {
     match node.role() {
         NodeRole::Scheduler | NodeRole::Service => eprint_line(format_args!("leaving{hint}")),
         NodeRole::Auto | NodeRole::Joining | NodeRole::Worker => {
@@ -328,8 +330,8 @@ async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<
             let retire = async {
                 tokio::select! {
                     biased;
-                    _ = asked.wait_for(|signal| *signal > Some(StopSignal::Warning)) => {}
-                    is_let_go = node.retire_after_tasks(RETIRE_TIMEOUT, has_seceded_work) => return is_let_go,
+                    _ = signal_rx.wait_for(|signal| *signal > Some(StopSignal::Warning)) => {}
+                    is_retired = node.retire_after_tasks(RETIRE_TIMEOUT, has_seceded_work) => return is_retired,
                 }
                 node.retire(RETIRE_TIMEOUT).await
             };
@@ -347,13 +349,13 @@ async fn leave(node: Node, manager: &ServiceManager, mut asked: watch::Receiver<
 
 /// The addresses to advertise: the non-loopback ones, or all if there are none.
 pub(super) fn advertised_addrs(addrs: &[Multiaddr]) -> Vec<&Multiaddr> {
-    let others: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr)).collect();
-    if others.is_empty() { addrs.iter().collect() } else { others }
+    let external: Vec<&Multiaddr> = addrs.iter().filter(|addr| !is_loopback(addr)).collect();
+    if external.is_empty() { addrs.iter().collect() } else { external }
 }
 
 /// True for a loopback address.
 pub(super) fn is_loopback(addr: &Multiaddr) -> bool {
-    ["/ip4/127.", "/ip6/::1/"].iter().any(|own| addr.to_string().starts_with(own))
+    ["/ip4/127.", "/ip6/::1/"].iter().any(|prefix| addr.to_string().starts_with(prefix))
 }
 
 #[cfg(test)]

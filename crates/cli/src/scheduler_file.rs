@@ -21,7 +21,7 @@ use super::{CliError, eprint_line};
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for the file's addresses to answer, before the file is reread. It grows with the total wait, since
 /// abandoned requests only add load to a scheduler that many nodes are joining.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between polls of the file.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The largest file that is read, in bytes.
@@ -36,28 +36,28 @@ struct FileContent {
 
 /// The file of a running scheduler. It is removed on drop, unless another scheduler has replaced it.
 #[derive(Debug)]
-pub(super) struct WrittenFile {
+pub(super) struct SchedulerFileGuard {
     path: PathBuf,
     text: String,
 }
 
-impl WrittenFile {
+impl SchedulerFileGuard {
     /// Writes the addresses of a scheduler, where they replace those of an earlier one.
     pub(super) fn write<'a>(
         path: &Path,
         node: NodeId,
         addrs: impl IntoIterator<Item = &'a Multiaddr>,
-    ) -> Result<WrittenFile, CliError> {
+    ) -> Result<SchedulerFileGuard, CliError> {
         let content =
             FileContent { addresses: addrs.into_iter().map(ToString::to_string).collect(), node: Some(node.hex()) };
-        let failed = |source| CliError::WriteSchedulerFile { path: path.to_owned(), source };
-        let text = serde_json::to_string(&content).map_err(|error| failed(error.into()))? + "\n";
-        whole_file::write(path, text.as_bytes()).map_err(failed)?;
-        Ok(WrittenFile { path: path.to_owned(), text })
+        let write_error = |source| CliError::WriteSchedulerFile { path: path.to_owned(), source };
+        let text = serde_json::to_string(&content).map_err(|error| write_error(error.into()))? + "\n";
+        whole_file::write(path, text.as_bytes()).map_err(write_error)?;
+        Ok(SchedulerFileGuard { path: path.to_owned(), text })
     }
 }
 
-impl Drop for WrittenFile {
+impl Drop for SchedulerFileGuard {
     fn drop(&mut self) {
         if std::fs::read_to_string(&self.path).is_ok_and(|text| text == self.text) {
             // Readers detect a stale file by its addresses not answering.
@@ -71,10 +71,8 @@ impl Drop for WrittenFile {
 pub(super) fn cluster_label(path: &Path) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     // Writing replaces the file itself, so only symlinks among its parent directories are resolved.
-    let resolved = path
-        .ancestors()
-        .skip(1)
-        .find_map(|folder| Some(folder.canonicalize().ok()?.join(path.strip_prefix(folder).ok()?)));
+    let resolved =
+        path.ancestors().skip(1).find_map(|dir| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?)));
     let hash = Sha256::digest(resolved.as_ref().unwrap_or(&path).as_os_str().as_encoded_bytes());
     let hash: String = hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
@@ -86,27 +84,29 @@ pub(super) fn cluster_label(path: &Path) -> String {
 /// message while waiting.
 pub(super) async fn find_cluster(
     path: &Path,
-    connect: &ConnectOptions,
+    connect_options: &ConnectOptions,
     time_limit: Duration,
 ) -> Result<Vec<String>, CliError> {
-    let begun = Instant::now();
-    let deadline = begun + time_limit;
-    let mut has_said = false;
+    let started_at = Instant::now();
+    let deadline = started_at + time_limit;
+    let mut has_printed = false;
     loop {
-        let within = begun.elapsed().min(deadline.saturating_duration_since(Instant::now()));
+        let probe_timeout = started_at.elapsed().min(deadline.saturating_duration_since(Instant::now()));
         let problem = match read(path) {
-            Ok(addrs) => match find_responsive(addrs, connect, within.clamp(ANSWER_TIMEOUT, WAIT_TIMEOUT)).await {
-                Ok(addrs) => return Ok(addrs),
-                Err(problem) => problem,
-            },
+            Ok(addrs) => {
+                match find_responsive(addrs, connect_options, probe_timeout.clamp(PROBE_TIMEOUT, WAIT_TIMEOUT)).await {
+                    Ok(addrs) => return Ok(addrs),
+                    Err(problem) => problem,
+                }
+            }
             Err(problem) => problem,
         };
         if Instant::now() >= deadline {
-            return Err(CliError::NotFoundByFile { path: path.to_owned(), problem });
+            return Err(CliError::SchedulerFileTimeout { path: path.to_owned(), problem });
         }
-        if !has_said {
+        if !has_printed {
             eprint_line(format_args!("waiting for the scheduler that writes {}: {problem}", path.display()));
-            has_said = true;
+            has_printed = true;
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -145,19 +145,19 @@ pub(super) fn parse_content(text: &str) -> Result<Vec<String>, String> {
 /// Probes all addresses concurrently, and moves the first that answers to the front.
 async fn find_responsive(
     mut addrs: Vec<String>,
-    connect: &ConnectOptions,
-    within: Duration,
+    connect_options: &ConnectOptions,
+    probe_timeout: Duration,
 ) -> Result<Vec<String>, String> {
-    let mut asked = JoinSet::new();
-    for (at, addr) in addrs.iter().cloned().enumerate() {
-        let connect = connect.clone();
-        asked.spawn(async move { Cluster::status_of(&addr, connect).await.map(|_| at) });
+    let mut probes = JoinSet::new();
+    for (index, addr) in addrs.iter().cloned().enumerate() {
+        let connect_options = connect_options.clone();
+        probes.spawn(async move { Cluster::status_of(&addr, connect_options).await.map(|_| index) });
     }
     let mut problem = "no node answers at its addresses".to_owned();
     let first = async {
-        while let Some(answer) = asked.join_next().await {
-            match answer {
-                Ok(Ok(at)) => return Some(at),
+        while let Some(joined) = probes.join_next().await {
+            match joined {
+                Ok(Ok(index)) => return Some(index),
                 Ok(Err(error)) => problem = error.to_string(),
                 // The runtime is shutting down.
                 Err(_) => {}
@@ -165,10 +165,10 @@ async fn find_responsive(
         }
         None
     };
-    let first = timeout(within, first).await.ok().flatten();
+    let first = timeout(probe_timeout, first).await.ok().flatten();
     match first {
-        Some(at) => {
-            addrs[..=at].rotate_right(1);
+        Some(index) => {
+            addrs[..=index].rotate_right(1);
             Ok(addrs)
         }
         None => Err(problem),
@@ -205,35 +205,35 @@ mod tests {
 
     #[test]
     fn the_file_is_json_with_addresses() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("scheduler.json");
-        let _written = WrittenFile::write(&path, NodeId::default(), [&addr(8786)]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("scheduler.json");
+        let _written = SchedulerFileGuard::write(&path, NodeId::default(), [&addr(8786)]).unwrap();
         let expected = format!("{{\"addresses\":[\"/ip4/127.0.0.1/tcp/8786\"],\"node\":\"{}\"}}\n", "00".repeat(32));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), expected);
     }
 
     #[test]
     fn the_file_is_removed_with_its_scheduler() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("scheduler.json");
-        drop(WrittenFile::write(&path, NodeId::default(), [&addr(8786)]).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("scheduler.json");
+        drop(SchedulerFileGuard::write(&path, NodeId::default(), [&addr(8786)]).unwrap());
         assert!(!path.exists());
     }
 
     #[test]
     fn the_file_of_the_next_scheduler_stays() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("scheduler.json");
-        let first = WrittenFile::write(&path, NodeId::default(), [&addr(1)]).unwrap();
-        let _second = WrittenFile::write(&path, NodeId::default(), [&addr(2)]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("scheduler.json");
+        let first = SchedulerFileGuard::write(&path, NodeId::default(), [&addr(1)]).unwrap();
+        let _second = SchedulerFileGuard::write(&path, NodeId::default(), [&addr(2)]).unwrap();
         drop(first);
         assert_eq!(read(&path), Ok(vec![addr(2).to_string()]));
     }
 
     #[test]
-    fn a_file_without_addresses_says_so() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("scheduler.json");
+    fn a_file_without_addresses_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("scheduler.json");
         std::fs::write(&path, "{\"addresses\":[]}").unwrap();
         assert_eq!(read(&path), Err("it has no addresses".to_owned()));
     }
@@ -241,23 +241,24 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_address_that_answers_comes_first() {
         let node = scheduler().await;
-        let (stranger, live) = (unrelated_server().to_string(), node.listen_addrs()[0].to_string());
-        let found = find_responsive(vec![stranger.clone(), live.clone()], &insecure(), ANSWER_TIMEOUT).await.unwrap();
-        assert_eq!(found, [live, stranger]);
+        let (unrelated, live) = (unrelated_server().to_string(), node.listen_addrs()[0].to_string());
+        let found = find_responsive(vec![unrelated.clone(), live.clone()], &insecure(), PROBE_TIMEOUT).await.unwrap();
+        assert_eq!(found, [live, unrelated]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_stale_file_is_read_again_until_the_next_scheduler_has_written_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("scheduler.json");
-        let _stale = WrittenFile::write(&path, NodeId::default(), [&unrelated_server()]).unwrap();
-        let begin = async {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("scheduler.json");
+        let _stale = SchedulerFileGuard::write(&path, NodeId::default(), [&unrelated_server()]).unwrap();
+        let start_scheduler = async {
             let node = scheduler().await;
-            let written = WrittenFile::write(&path, NodeId::default(), &node.listen_addrs()).unwrap();
+            let written = SchedulerFileGuard::write(&path, NodeId::default(), &node.listen_addrs()).unwrap();
             (node, written)
         };
-        let connect = insecure();
-        let (found, (node, _written)) = tokio::join!(find_cluster(&path, &connect, WAIT_TIMEOUT), begin);
+        let connect_options = insecure();
+        let (found, (node, _written)) =
+            tokio::join!(find_cluster(&path, &connect_options, WAIT_TIMEOUT), start_scheduler);
         assert_eq!(found.unwrap(), [node.listen_addrs()[0].to_string()]);
     }
 

@@ -172,7 +172,7 @@ fn scheduler_file(
     config: &NodeConfig,
 ) -> Result<Option<SchedulerFileUse>, CliError> {
     if config.role != NodeRole::Scheduler {
-        return Ok(match options.connection.entry(file)? {
+        return Ok(match options.connection.join_target(file)? {
             Some(JoinTarget::SchedulerFile(path)) => Some(SchedulerFileUse::Join(path.to_owned())),
             _ => None,
         });
@@ -185,22 +185,22 @@ fn scheduler_file(
 
 /// The interpreter for Python tasks. Python clients can run arbitrary code, so they must be authenticated members.
 fn python(options: &NodeOptions, file: &ConfigFile, config: &NodeConfig) -> Result<Option<PathBuf>, CliError> {
-    let is_open = config.secret.is_none() && !config.listen.iter().chain(&config.join).all(is_loopback);
+    let is_exposed = config.secret.is_none() && !config.listen.iter().chain(&config.join).all(is_loopback);
     match options.python.as_ref().or(file.python.as_ref()) {
-        Some(_) if is_open => Err(CliError::PythonForAll),
+        Some(_) if is_exposed => Err(CliError::InsecurePython),
         Some(python) => Ok(Some(python.clone())),
-        None => Ok(starling_pyhost::beside_program().filter(|_| !is_open)),
+        None => Ok(starling_pyhost::beside_program().filter(|_| !is_exposed)),
     }
 }
 
 fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, CliError> {
     let role = options.role.or(file.role);
-    let entry = match role {
+    let join_target = match role {
         // A scheduler writes the scheduler file, and joins others only by their addresses.
         Some(RoleOption::Scheduler) => Some(JoinTarget::Addresses(addresses(options.connection.join_or(file))?)),
-        _ => options.connection.entry(file)?,
+        _ => options.connection.join_target(file)?,
     };
-    let (join, is_first) = match entry {
+    let (join, is_first_node) = match join_target {
         Some(JoinTarget::Addresses(addrs)) => (parse_addrs(&addrs)?, addrs.is_empty()),
         // The addresses are read when the node starts.
         Some(JoinTarget::SchedulerFile(_)) => (Vec::new(), false),
@@ -208,20 +208,20 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     };
     let role = match role {
         Some(RoleOption::Scheduler) => NodeRole::Scheduler,
-        Some(RoleOption::Worker) if is_first => return Err(CliError::WorkerWithoutJoin),
+        Some(RoleOption::Worker) if is_first_node => return Err(CliError::WorkerWithoutJoin),
         Some(RoleOption::Worker) => NodeRole::Worker,
         Some(RoleOption::Auto) => NodeRole::Auto,
-        None if is_first => NodeRole::Auto,
+        None if is_first_node => NodeRole::Auto,
         None => NodeRole::Joining,
     };
     options.check_role(role)?;
-    let listen_texts = if options.listen.is_empty() { &file.listen } else { &options.listen };
+    let listen_args = if options.listen.is_empty() { &file.listen } else { &options.listen };
     let listen =
-        match (options.no_listen || (file.no_listen && options.listen.is_empty()), listen_texts.is_empty(), role) {
+        match (options.no_listen || (file.no_listen && options.listen.is_empty()), listen_args.is_empty(), role) {
             (true, _, _) => Vec::new(),
-            (false, false, _) => parse_addrs(listen_texts)?,
+            (false, false, _) => parse_addrs(listen_args)?,
             (false, true, NodeRole::Scheduler) => parse_addrs(&[DEFAULT_LISTEN])?,
-            (false, true, NodeRole::Auto) if is_first => parse_addrs(&[DEFAULT_LISTEN])?,
+            (false, true, NodeRole::Auto) if is_first_node => parse_addrs(&[DEFAULT_LISTEN])?,
             (false, true, _) => parse_addrs(&["/ip4/0.0.0.0/tcp/0"])?,
         };
     let defaults = NodeConfig::new(role);
@@ -229,10 +229,10 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     if nthreads == 0 {
         return Err(CliError::NoThreads);
     }
-    let works = role.runs_tasks();
-    let system = if works { SystemLimits::read() } else { SystemLimits::default() };
+    let runs_tasks = role.runs_tasks();
+    let system = if runs_tasks { SystemLimits::read() } else { SystemLimits::default() };
     let memory = options.memory.memory(file, nthreads, &system)?;
-    if works {
+    if runs_tasks {
         eprint_line(format_args!("{memory}"));
     }
     let resources = options.resources.clone().or(file.resources()?).unwrap_or_default();
@@ -244,11 +244,11 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     let data_dir = if options.no_data_dir || !role.may_lead() {
         None
     } else {
-        let own = options.data_dir.clone().or_else(|| file.data_dir.clone());
-        own.map(DataDir::At).or_else(|| default_data_dir(&listen))
+        let explicit = options.data_dir.clone().or_else(|| file.data_dir.clone());
+        explicit.map(DataDir::At).or_else(|| default_data_dir(&listen))
     };
     let voters = options.voters.or(file.voters).unwrap_or(defaults.voters);
-    let secret = secret(&options.connection, file, is_first)?;
+    let secret = secret(&options.connection, file, is_first_node)?;
     let has_ticket = secret.as_ref().is_some_and(|secret| secret.ticket().is_some());
     if has_ticket && matches!(role, NodeRole::Scheduler | NodeRole::Auto) {
         return Err(CliError::NeedsSecret("leading a cluster"));
@@ -297,14 +297,14 @@ fn default_data_dir(listen: &[Multiaddr]) -> Option<DataDir> {
         Protocol::Tcp(port) if port > 0 => Some(port),
         _ => None,
     });
-    let folder = std::env::var_os("XDG_STATE_HOME")
-        .filter(|folder| !folder.is_empty())
+    let dir = std::env::var_os("XDG_STATE_HOME")
+        .filter(|dir| !dir.is_empty())
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
-    let folder = folder.join("starling");
+    let dir = dir.join("starling");
     Some(match port {
-        Some(port) => DataDir::At(folder.join(format!("node-{port}"))),
-        None => DataDir::FirstFree(folder.join("joined")),
+        Some(port) => DataDir::At(dir.join(format!("node-{port}"))),
+        None => DataDir::FirstFree(dir.join("joined")),
     })
 }
 
@@ -339,7 +339,7 @@ impl NodeOptions {
             ],
         };
         match misplaced.into_iter().find(|(is_given, ..)| *is_given) {
-            Some((_, option, role)) => Err(CliError::OfOtherRole { option, role }),
+            Some((_, option, role)) => Err(CliError::WrongRole { option, role }),
             None => Ok(()),
         }
     }
@@ -364,8 +364,8 @@ mod tests {
     }
 
     fn file(text: &str) -> ConfigFile {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.toml");
         std::fs::write(&path, text).unwrap();
         ConfigFile::load(Some(&path)).unwrap()
     }
@@ -373,9 +373,9 @@ mod tests {
     #[test]
     fn the_two_bare_commands_have_the_roles_and_ports_that_the_readme_says() {
         let config = |args: &[&str]| {
-            let mut all = vec!["node", "--insecure"];
-            all.extend(args);
-            node_config(&options(all), &ConfigFile::default()).unwrap()
+            let mut argv = vec!["node", "--insecure"];
+            argv.extend(args);
+            node_config(&options(argv), &ConfigFile::default()).unwrap()
         };
         let scheduler = config(&["--role", "scheduler"]);
         assert_eq!(scheduler.role, NodeRole::Scheduler);
@@ -390,12 +390,12 @@ mod tests {
     #[test]
     fn memory_options_are_validated_and_override_the_file() {
         let memory = |args: &[&'static str], text: &str| {
-            let all = ["node", "--insecure", "--join", "10.12.0.10"].into_iter().chain(args.iter().copied());
-            node_config(&options(all), &file(text)).map(|config| config.memory)
+            let argv = ["node", "--insecure", "--join", "10.12.0.10"].into_iter().chain(args.iter().copied());
+            node_config(&options(argv), &file(text)).map(|config| config.memory)
         };
-        let plain = memory(&["--memory-limit", "none"], "memory-limit = '4GiB'").unwrap();
-        assert_eq!(plain, MemoryConfig { counts_process: true, ..MemoryConfig::default() });
-        assert_eq!(memory(&[], "memory-limit = 'none'").unwrap(), plain);
+        let unlimited = memory(&["--memory-limit", "none"], "memory-limit = '4GiB'").unwrap();
+        assert_eq!(unlimited, MemoryConfig { counts_process: true, ..MemoryConfig::default() });
+        assert_eq!(memory(&[], "memory-limit = 'none'").unwrap(), unlimited);
         assert!(memory(&[], "").unwrap().limit > 0, "the system's");
         let text = "memory-limit = '4GiB'\nmemory-target = 0.5\nmemory-pause = 0.0\nspill-limit = '1GB'\n\
                     spill-directory = '/scratch'";
@@ -407,14 +407,14 @@ mod tests {
             refuse: 0.9,
             spill_directory: Some("/other".into()),
             spill_limit: Some(1_000_000_000),
-            ..plain
+            ..unlimited
         };
         assert_eq!(memory(&args, text).unwrap(), expected);
-        let wrong = memory(&["--memory-target", "60"], "").unwrap_err();
-        assert!(wrong.to_string().contains("--memory-target 60 is not a fraction"), "{wrong}");
-        assert_eq!(wrong.exit_code(), USAGE);
-        let wrong = memory(&[], "spill-limit = 'much'").unwrap_err();
-        assert!(wrong.to_string().starts_with("spill-limit in the configuration file"), "{wrong}");
+        let error = memory(&["--memory-target", "60"], "").unwrap_err();
+        assert!(error.to_string().contains("--memory-target 60 is not a fraction"), "{error}");
+        assert_eq!(error.exit_code(), USAGE);
+        let error = memory(&[], "spill-limit = 'much'").unwrap_err();
+        assert!(error.to_string().starts_with("spill-limit in the configuration file"), "{error}");
     }
 
     #[test]
@@ -427,9 +427,9 @@ mod tests {
     #[test]
     fn every_role_but_scheduler_joins_through_the_scheduler_file() {
         let role = |args: &[&'static str]| {
-            let all =
+            let argv =
                 ["node", "--insecure", "--scheduler-file", "cluster.json"].into_iter().chain(args.iter().copied());
-            let (options, file) = (options(all), ConfigFile::default());
+            let (options, file) = (options(argv), ConfigFile::default());
             scheduler_file(&options, &file, &node_config(&options, &file).unwrap()).unwrap().unwrap()
         };
         let path = || PathBuf::from("cluster.json");
@@ -451,24 +451,24 @@ mod tests {
     #[test]
     fn options_of_another_role_are_rejected_as_arguments_but_ignored_in_the_file() {
         let error = |args: &[&str]| {
-            let mut all = vec!["node", "--insecure"];
-            all.extend(args);
-            node_config(&options(all), &ConfigFile::default()).unwrap_err()
+            let mut argv = vec!["node", "--insecure"];
+            argv.extend(args);
+            node_config(&options(argv), &ConfigFile::default()).unwrap_err()
         };
         let refused = error(&["--role", "scheduler", "--resources", "gpu=1"]);
         assert_eq!(refused.to_string(), "--resources is for a worker: give it to a node of that role");
         assert_eq!(refused.exit_code(), USAGE);
-        let of_scheduler = [
+        let scheduler_only = [
             ["--allowed-failures", "1"],
             ["--record", "file"],
             ["--record-limit", "1GiB"],
             ["--saturation-ms", "20"],
             ["--tasks-max", "1000"],
         ];
-        for args in of_scheduler {
-            let mut all = vec!["--role", "worker", "--join", "10.12.0.10:8786"];
-            all.extend(args);
-            assert!(matches!(error(&all), CliError::OfOtherRole { option, .. } if option == args[0]));
+        for args in scheduler_only {
+            let mut argv = vec!["--role", "worker", "--join", "10.12.0.10:8786"];
+            argv.extend(args);
+            assert!(matches!(error(&argv), CliError::WrongRole { option, .. } if option == args[0]));
         }
 
         let file = file(
@@ -488,7 +488,7 @@ mod tests {
             let config = node_config(&options, &ConfigFile::default()).unwrap();
             super::python(&options, &ConfigFile::default(), &config)
         };
-        assert!(matches!(python("/ip4/0.0.0.0/tcp/8786"), Err(CliError::PythonForAll)));
+        assert!(matches!(python("/ip4/0.0.0.0/tcp/8786"), Err(CliError::InsecurePython)));
         assert_eq!(python("/ip4/127.0.0.1/tcp/8786").unwrap(), Some("/usr/bin/python3".into()));
     }
 

@@ -106,8 +106,8 @@ mod tests {
 
     #[test]
     fn readiness_is_sent_to_a_socket_path() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         ServiceManager::at(path.as_os_str()).unwrap().notify_ready("one\ntwo");
         assert_eq!(receive(&socket), "READY=1\nSTATUS=one two");
@@ -124,8 +124,8 @@ mod tests {
 
     #[tokio::test]
     async fn long_work_extends_the_timeout() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("notify");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
         ServiceManager::at(path.as_os_str()).unwrap().extend(async {}).await;
         assert_eq!(receive(&socket), EXTEND);

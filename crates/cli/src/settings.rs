@@ -15,7 +15,7 @@ use super::connection::ConnectionOptions;
 use super::memory::MemoryOptions;
 use super::serve::NodeOptions;
 use super::table_format::{Align, ListFormat, table};
-use super::ticket_text::hide_tickets;
+use super::ticket_text::redact_tickets;
 use super::{CliError, print_text, units};
 
 /// The options of `node config`: those of a node, which it does not start.
@@ -44,14 +44,14 @@ const OVERRIDDEN_OPTIONS: [(&str, &str); 9] = [
 ];
 
 /// The options that an environment variable can give, too.
-const VARIABLES: [(&str, &str); 1] = [("otlp-endpoint", "OTEL_EXPORTER_OTLP_ENDPOINT")];
+const ENV_OVERRIDES: [(&str, &str); 1] = [("otlp-endpoint", "OTEL_EXPORTER_OTLP_ENDPOINT")];
 
-const BY_DEFAULT: &str = "default";
+const DEFAULT_SOURCE: &str = "default";
 const ENVIRONMENT: &str = "environment";
 
 /// The environment variable for an option and its value, if it is set.
-pub(super) fn variable_of(option: &str) -> Option<(&'static str, String)> {
-    let (_, name) = VARIABLES.into_iter().find(|(with_variable, _)| *with_variable == option)?;
+pub(super) fn env_override(option: &str) -> Option<(&'static str, String)> {
+    let (_, name) = ENV_OVERRIDES.into_iter().find(|(with_variable, _)| *with_variable == option)?;
     std::env::var(name).ok().filter(|value| !value.is_empty()).map(|value| (name, value))
 }
 
@@ -63,19 +63,19 @@ struct Setting {
     value: String,
 }
 
-/// Prints the settings of a node that is started with the `given` options.
-pub(super) fn settings(options: &SettingsOptions, given: &ArgMatches) -> Result<(), CliError> {
-    let named = given.get_one::<PathBuf>("config").cloned();
-    let file = ConfigFile::load(named.as_deref())?;
-    let path = named.or_else(own_path).filter(|path| path.exists());
+/// Prints the settings that a node started with these arguments would have.
+pub(super) fn settings(options: &SettingsOptions, arg_matches: &ArgMatches) -> Result<(), CliError> {
+    let explicit_path = arg_matches.get_one::<PathBuf>("config").cloned();
+    let file = ConfigFile::load(explicit_path.as_deref())?;
+    let path = explicit_path.or_else(user_config_path).filter(|path| path.exists());
     // The file was just validated. It is read again for the text of its values.
     let text = path.as_ref().and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
     let in_file = FileSettings {
         values: toml::from_str(&text).unwrap_or_default(),
         name: path.map(|path| path.display().to_string()).unwrap_or_default(),
     };
-    let mut settings = node_settings(given, &file, &in_file)?;
-    settings.push(secret(given, &file));
+    let mut settings = node_settings(arg_matches, &file, &in_file)?;
+    settings.push(secret(arg_matches, &file));
     settings.extend(["STARLING_LOG", "STARLING_LOG_FORMAT", "OTEL_SDK_DISABLED"].into_iter().filter_map(|name| {
         let value = std::env::var(name).ok()?;
         Some(Setting { option: name.to_owned(), from: ENVIRONMENT.to_owned(), value })
@@ -94,10 +94,10 @@ fn format_settings(settings: &[Setting], output: ListFormat) -> Result<String, C
 }
 
 /// The configuration file that a node reads unless `--config` names another.
-fn own_path() -> Option<PathBuf> {
-    let folder = std::env::var_os("XDG_CONFIG_HOME").filter(|folder| !folder.is_empty()).map(PathBuf::from);
-    let folder = folder.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")))?;
-    Some(folder.join("starling/node.toml"))
+fn user_config_path() -> Option<PathBuf> {
+    let dir = std::env::var_os("XDG_CONFIG_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let dir = dir.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".config")))?;
+    Some(dir.join("starling/node.toml"))
 }
 
 /// The values in a configuration file, and the file's name.
@@ -107,28 +107,32 @@ struct FileSettings {
 }
 
 /// The settings that have an option.
-fn node_settings(given: &ArgMatches, file: &ConfigFile, in_file: &FileSettings) -> Result<Vec<Setting>, CliError> {
+fn node_settings(
+    arg_matches: &ArgMatches,
+    file: &ConfigFile,
+    in_file: &FileSettings,
+) -> Result<Vec<Setting>, CliError> {
     let command = NodeOptions::augment_args(Command::new("node"));
-    let is_given = |id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
+    let is_given = |id: &str| arg_matches.value_source(id) == Some(ValueSource::CommandLine);
     let mut settings = Vec::new();
     for arg in command.get_arguments() {
         let (id, Some(name)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
         let is_replaced = OVERRIDDEN_OPTIONS.iter().any(|(replaced, by)| *replaced == name && is_given(by));
-        let written = in_file.values.get(name).filter(|_| !is_replaced);
+        let file_value = in_file.values.get(name).filter(|_| !is_replaced);
         let (from, value) = if is_given(id) {
-            let values = given.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy());
+            let values = arg_matches.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy());
             ("command line", values.collect::<Vec<_>>().join(", "))
-        } else if let Some((_, value)) = variable_of(name) {
+        } else if let Some((_, value)) = env_override(name) {
             (ENVIRONMENT, value)
-        } else if let Some(value) = written {
-            (in_file.name.as_str(), text_of(value))
+        } else if let Some(value) = file_value {
+            (in_file.name.as_str(), format_value(value))
         } else {
-            (BY_DEFAULT, default_of(arg, given, file)?)
+            (DEFAULT_SOURCE, default_value(arg, arg_matches, file)?)
         };
         settings.push(Setting {
             option: name.to_owned(),
             from: from.to_owned(),
-            value: hide_tickets(&without_password(value)),
+            value: redact_tickets(&without_password(value)),
         });
     }
     Ok(settings)
@@ -145,72 +149,73 @@ fn without_password(value: String) -> String {
     }
 }
 
-fn text_of(value: &toml::Value) -> String {
+fn format_value(value: &toml::Value) -> String {
     match value {
         toml::Value::String(text) => text.clone(),
         toml::Value::Integer(number) => number.to_string(),
         toml::Value::Float(number) => number.to_string(),
         toml::Value::Boolean(is_set) => is_set.to_string(),
-        toml::Value::Array(values) => values.iter().map(text_of).collect::<Vec<_>>().join(", "),
+        toml::Value::Array(values) => values.iter().map(format_value).collect::<Vec<_>>().join(", "),
         // No option has such a value.
         toml::Value::Datetime(_) | toml::Value::Table(_) => String::new(),
     }
 }
 
 /// The default of an option: its value on this machine, or else the description in its help text.
-fn default_of(arg: &Arg, given: &ArgMatches, file: &ConfigFile) -> Result<String, CliError> {
+fn default_value(arg: &Arg, arg_matches: &ArgMatches, file: &ConfigFile) -> Result<String, CliError> {
     let nthreads_default = NodeConfig::new(NodeRole::Auto).nthreads;
     match arg.get_long() {
         Some("threads") => return Ok(nthreads_default.to_string()),
         Some("peers-max") => return Ok(MeshLimits::default().peers_max.to_string()),
         Some("memory-limit") => {
-            let nthreads = given.get_one::<u32>("threads").copied().or(file.threads).unwrap_or(nthreads_default);
+            let nthreads = arg_matches.get_one::<u32>("threads").copied().or(file.threads).unwrap_or(nthreads_default);
             // The options were parsed once already, so this fails only on a bug.
-            let Ok(memory) = MemoryOptions::from_arg_matches(given) else { return Ok(String::new()) };
+            let Ok(memory) = MemoryOptions::from_arg_matches(arg_matches) else { return Ok(String::new()) };
             return Ok(units::bytes(memory.memory(file, nthreads, &SystemLimits::read())?.config.limit));
         }
         _ => {}
     }
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     Ok(match help.split_once("The default is ") {
-        Some((_, words)) => words.split(". ").next().unwrap_or_default().trim_end_matches('.').to_owned(),
+        Some((_, description)) => description.split(". ").next().unwrap_or_default().trim_end_matches('.').to_owned(),
         None if matches!(arg.get_action(), ArgAction::SetTrue) => "false".to_owned(),
         None => "none".to_owned(),
     })
 }
 
 /// The source of the cluster's secret. The secret itself is not shown.
-fn secret(given: &ArgMatches, file: &ConfigFile) -> Setting {
-    let setting = |from: String, value: &str| Setting { option: "secret".to_owned(), from, value: hide_tickets(value) };
-    let hidden = |secret: &ClusterSecret| match secret.ticket() {
+fn secret(arg_matches: &ArgMatches, file: &ConfigFile) -> Setting {
+    let setting =
+        |from: String, value: &str| Setting { option: "secret".to_owned(), from, value: redact_tickets(value) };
+    let redacted = |secret: &ClusterSecret| match secret.ticket() {
         Some(ticket) => format!("{} ticket {} (not shown)", ticket.role(), ticket.id()),
         None => "(not shown)".to_owned(),
     };
-    match ConnectionOptions::from_arg_matches(given).map(|connection| connection.ticket_in_join(file)) {
-        Ok(Ok(Some(ticket))) => return setting("join".to_owned(), &hidden(&ticket.to_secret())),
+    match ConnectionOptions::from_arg_matches(arg_matches).map(|connection| connection.ticket_in_join(file)) {
+        Ok(Ok(Some(ticket))) => return setting("join".to_owned(), &redacted(&ticket.to_secret())),
         Ok(Err(error)) => return setting("join".to_owned(), &error.to_string()),
         Ok(Ok(None)) | Err(_) => {}
     }
     let is_in_environment = in_environment().is_some();
-    let named = given.get_one::<PathBuf>("secret_file");
-    if given.get_flag("insecure") || (file.insecure && named.is_none() && !is_in_environment) {
+    let explicit_path = arg_matches.get_one::<PathBuf>("secret_file");
+    if arg_matches.get_flag("insecure") || (file.insecure && explicit_path.is_none() && !is_in_environment) {
         return setting("insecure".to_owned(), "none");
     }
     let in_file = file.secret_file.as_ref().filter(|_| !is_in_environment);
-    match ClusterSecret::find(named.or(in_file).map(PathBuf::as_path), file.secret.as_deref()) {
-        Ok((secret, from)) => setting(from.to_string(), &hidden(&secret)),
-        Err(error) => setting(BY_DEFAULT.to_owned(), &error.to_string()),
+    match ClusterSecret::find(explicit_path.or(in_file).map(PathBuf::as_path), file.secret.as_deref()) {
+        Ok((secret, from)) => setting(from.to_string(), &redacted(&secret)),
+        Err(error) => setting(DEFAULT_SOURCE.to_owned(), &error.to_string()),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::read_args;
+    use super::super::parse_args;
     use super::*;
 
     /// The value of an option and its source, for a node with these options and this configuration file.
     fn setting(args: &[&str], text: &str, option: &str) -> (String, String) {
-        let (_, matches) = read_args(["node", "config"].iter().chain(args)).unwrap();
+        let (_, matches) = parse_args(["node", "config"].iter().chain(args)).unwrap();
         let in_file = FileSettings { values: toml::from_str(text).unwrap(), name: "node.toml".to_owned() };
         let file: ConfigFile = toml::from_str(text).unwrap();
         let settings = node_settings(matches.subcommand().unwrap().1, &file, &in_file).unwrap();
@@ -256,12 +261,12 @@ mod tests {
 
     #[test]
     fn the_secret_is_not_shown() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("secret");
-        let (made, _) = ClusterSecret::create(&path).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret");
+        let (created, _) = ClusterSecret::create(&path).unwrap();
         let args = ["node", "config", "--secret-file", path.to_str().unwrap()];
-        let (_, matches) = read_args(args).unwrap();
+        let (_, matches) = parse_args(args).unwrap();
         let shown = secret(matches.subcommand().unwrap().1, &ConfigFile::default());
-        assert!(!format!("{shown:?}").contains(made.to_text()), "{shown:?}");
+        assert!(!format!("{shown:?}").contains(created.to_text()), "{shown:?}");
     }
 }

@@ -30,12 +30,12 @@ impl StopSignals {
     /// Installs the handlers, which replace the signals' default action of terminating the process.
     pub(super) fn listen() -> Result<StopSignals, CliError> {
         let interrupt = if is_unattended_lsf_job() { StopSignal::Terminate } else { StopSignal::CtrlC };
-        let others = WARNINGS.map(|signal| (signal, StopSignal::Warning)).into_iter();
-        let others = others.chain([(Signal::HUP, StopSignal::Terminate)]).filter(|(signal, _)| !is_ignored(*signal));
-        let all = [(Signal::INT, interrupt), (Signal::TERM, StopSignal::Terminate)].into_iter().chain(others);
-        let listening =
-            all.map(|(signal, meaning)| Ok((unix::signal(SignalKind::from_raw(signal.as_raw()))?, meaning)));
-        listening.collect::<Result<_, _>>().map(StopSignals).map_err(CliError::Signals)
+        let optional = WARNINGS.map(|signal| (signal, StopSignal::Warning)).into_iter();
+        let optional =
+            optional.chain([(Signal::HUP, StopSignal::Terminate)]).filter(|(signal, _)| !is_ignored(*signal));
+        let all = [(Signal::INT, interrupt), (Signal::TERM, StopSignal::Terminate)].into_iter().chain(optional);
+        let handlers = all.map(|(signal, kind)| Ok((unix::signal(SignalKind::from_raw(signal.as_raw()))?, kind)));
+        handlers.collect::<Result<_, _>>().map(StopSignals).map_err(CliError::Signals)
     }
 
     pub(super) async fn next(&mut self) {
@@ -45,8 +45,7 @@ impl StopSignals {
     pub(super) async fn next_signal(&mut self) -> StopSignal {
         poll_fn(|context| {
             let mut signals = self.0.iter_mut();
-            let received =
-                signals.find_map(|(signal, meaning)| signal.poll_recv(context).is_ready().then_some(*meaning));
+            let received = signals.find_map(|(signal, kind)| signal.poll_recv(context).is_ready().then_some(*kind));
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -59,21 +58,21 @@ fn is_unattended_lsf_job() -> bool {
 }
 
 /// Ignores interrupts and warnings sent to the whole job. For a process that exits with its parent.
-pub(super) fn leave_to_parent() {
+pub(super) fn ignore_group_signals() {
     WARNINGS.into_iter().chain([Signal::INT, Signal::HUP]).for_each(survive);
 }
 
 /// True if a signal turns a graceful shutdown into an immediate stop. Only a second Ctrl-C does: the sender of a first
-/// one, or of SIGTERM, may not know that the node is already stopping. `asked` is the strongest earlier signal.
-pub(super) fn forces_stop(asked: &mut Option<StopSignal>, signal: StopSignal) -> bool {
-    let was_pressed = *asked == Some(StopSignal::CtrlC);
-    *asked = (*asked).max(Some(signal));
+/// one, or of SIGTERM, may not know that the node is already stopping. `strongest` tracks the strongest signal so far.
+pub(super) fn forces_stop(strongest: &mut Option<StopSignal>, signal: StopSignal) -> bool {
+    let was_pressed = *strongest == Some(StopSignal::CtrlC);
+    *strongest = (*strongest).max(Some(signal));
     was_pressed && signal == StopSignal::CtrlC
 }
 
-/// The hint that tells the user how to force an immediate stop. `asked` is the strongest earlier signal.
-pub(super) fn force_stop_hint(asked: Option<StopSignal>) -> &'static str {
-    if asked == Some(StopSignal::CtrlC) {
+/// The hint that tells the user how to force an immediate stop, given the strongest signal so far.
+pub(super) fn force_stop_hint(strongest: Option<StopSignal>) -> &'static str {
+    if strongest == Some(StopSignal::CtrlC) {
         "press Ctrl-C again to stop at once"
     } else {
         "press Ctrl-C twice to stop at once"
@@ -87,8 +86,8 @@ mod tests {
     #[test]
     fn only_a_second_ctrl_c_forces_a_stop() {
         use StopSignal::{CtrlC, Terminate, Warning};
-        let mut asked = None;
-        let hastened = [Terminate, Terminate, CtrlC, Warning, CtrlC].map(|signal| forces_stop(&mut asked, signal));
-        assert_eq!(hastened, [false, false, false, false, true]);
+        let mut strongest = None;
+        let forced = [Terminate, Terminate, CtrlC, Warning, CtrlC].map(|signal| forces_stop(&mut strongest, signal));
+        assert_eq!(forced, [false, false, false, false, true]);
     }
 }

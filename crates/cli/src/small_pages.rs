@@ -27,12 +27,12 @@ pub(super) fn use_until_heap_is_large() {
         return;
     }
     pages.advise(Advice::LinuxNoHugepage);
-    let at_start = heap_kib().unwrap_or_default();
+    let initial_kib = heap_kib().unwrap_or_default();
     let watch = move || {
-        let mut before = 0;
-        while let Some(kib) = heap_kib().filter(|kib| *kib < at_start + LARGE_KIB) {
-            std::thread::sleep(if kib == before { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
-            before = kib;
+        let mut previous_kib = 0;
+        while let Some(kib) = heap_kib().filter(|kib| *kib < initial_kib + LARGE_KIB) {
+            std::thread::sleep(if kib == previous_kib { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
+            previous_kib = kib;
         }
         drop(pages);
     };
@@ -45,10 +45,10 @@ struct SmallPages(Vec<Range<usize>>);
 
 impl SmallPages {
     #[allow(unsafe_code)]
-    fn advise(&self, size: Advice) {
+    fn advise(&self, advice: Advice) {
         for range in &self.0 {
             // SAFETY: advice on the size of pages changes no byte, and fails if the addresses are not mapped any more.
-            let _ = unsafe { madvise(std::ptr::without_provenance_mut(range.start), range.len(), size) };
+            let _ = unsafe { madvise(std::ptr::without_provenance_mut(range.start), range.len(), advice) };
         }
     }
 }
@@ -63,17 +63,17 @@ impl Drop for SmallPages {
 fn huge_page_mappings(smaps: impl BufRead) -> Vec<Range<usize>> {
     let address = |text: &str| usize::from_str_radix(text, 16).ok();
     let mut mapping = None;
-    let mut asked = Vec::new();
+    let mut mappings = Vec::new();
     for line in smaps.lines().map_while(Result::ok) {
         let mut words = line.split_whitespace();
         let first = words.next().unwrap_or_default();
         if let Some((start, end)) = first.split_once('-') {
             mapping = address(start).zip(address(end)).map(|(start, end)| start..end);
         } else if first == "VmFlags:" && words.any(|flag| flag == "hg") {
-            asked.extend(mapping.take());
+            mappings.extend(mapping.take());
         }
     }
-    asked
+    mappings
 }
 
 /// The anonymous resident memory, in KiB.

@@ -8,7 +8,7 @@ use starling_actors::Cluster;
 use starling_runtime::task::Call;
 use starling_runtime::value::Value;
 
-use super::ask::connect_as;
+use super::connect::connect_as;
 use super::connection::ConnectionOptions;
 use super::parse::parse_job_name;
 use super::{CliError, block_on, eprint_line, jobs, print};
@@ -53,9 +53,9 @@ pub(super) fn submit(options: &SubmitOptions) -> Result<(), CliError> {
             eprint_line(format_args!("{message}"));
             return print(format_args!("{job}"));
         }
-        let shown = run(&cluster, call, interrupt()).await;
+        let result_json = run(&cluster, call, interrupt()).await;
         cluster.shutdown().await;
-        print(format_args!("{}", shown?))
+        print(format_args!("{}", result_json?))
     })
 }
 
@@ -99,18 +99,18 @@ mod tests {
     #[starling_macros::task(crate = starling_runtime)]
     fn lengths(texts: &[String], times: usize) -> Result<Vec<usize>, String> {
         if times == 0 {
-            return Err("no times are none".to_owned());
+            return Err("times must be positive".to_owned());
         }
         Ok(texts.iter().map(|text| text.len() * times).collect())
     }
 
-    static BEGUN: Notify = Notify::const_new();
+    static STARTED: Notify = Notify::const_new();
     static MAY_END: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());
 
     /// Notifies the test when it starts, and runs until the test lets it end.
     #[starling_macros::task(crate = starling_runtime)]
     fn long() {
-        BEGUN.notify_one();
+        STARTED.notify_one();
         let may_end = MAY_END.0.lock().unwrap();
         drop(MAY_END.1.wait_while(may_end, |may_end| !*may_end).unwrap());
     }
@@ -125,15 +125,15 @@ mod tests {
 
     #[test]
     fn arguments_are_optional() {
-        let alone = options(&["my::count"]);
-        assert_eq!((alone.task.as_str(), alone.args.as_str(), alone.name), ("my::count", "[]", None));
-        assert!(!alone.detach);
+        let minimal = options(&["my::count"]);
+        assert_eq!((minimal.task.as_str(), minimal.args.as_str(), minimal.name), ("my::count", "[]", None));
+        assert!(!minimal.detach);
         let full = options(&["count", "[-1]", "--name", "nightly", "--detach", "--join", "10.12.0.10"]);
         assert_eq!((full.args.as_str(), full.name.as_deref(), full.detach), ("[-1]", Some("nightly"), true));
         assert_eq!(full.connection.join, ["10.12.0.10"]);
         let long = "x".repeat(257);
-        for wrong in [&["node", "submit"][..], &["node", "submit", "a", "--name", &long]] {
-            assert!(Cli::try_parse_from(wrong).is_err(), "{wrong:?}");
+        for invalid in [&["node", "submit"][..], &["node", "submit", "a", "--name", &long]] {
+            assert!(Cli::try_parse_from(invalid).is_err(), "{invalid:?}");
         }
     }
 
@@ -157,13 +157,13 @@ mod tests {
     async fn a_result_is_one_line_of_json_and_an_error_the_tasks_own() {
         let cluster = Cluster::local(1).await.unwrap();
         let call = |args| Call::from_json("lengths", args).unwrap();
-        let shown = run(&cluster, call(r#"[["a", "bcd"], 2]"#), pending()).await;
-        assert_eq!(shown.unwrap(), "[2,6]");
+        let result_json = run(&cluster, call(r#"[["a", "bcd"], 2]"#), pending()).await;
+        assert_eq!(result_json.unwrap(), "[2,6]");
         match run(&cluster, call("[[], 0]"), pending()).await {
             Err(CliError::Client(error)) => {
                 let ClientError::Failed(failure) = *error else { panic!("not a failure: {error}") };
                 assert_eq!(failure.name, "starling_cli::submit::tests::lengths");
-                let cause = FailureCause::Error { message: "no times are none".to_owned(), sources: Vec::new() };
+                let cause = FailureCause::Error { message: "times must be positive".to_owned(), sources: Vec::new() };
                 assert_eq!(failure.cause, cause);
             }
             other => panic!("not the task's error: {other:?}"),
@@ -174,7 +174,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn ctrl_c_cancels_the_task_and_reports_it() {
         let cluster = Cluster::local(1).await.unwrap();
-        let outcome = run(&cluster, Call::from_json("long", "[]").unwrap(), BEGUN.notified()).await;
+        let outcome = run(&cluster, Call::from_json("long", "[]").unwrap(), STARTED.notified()).await;
         assert!(matches!(outcome, Err(CliError::Interrupted)), "{outcome:?}");
         *MAY_END.0.lock().unwrap() = true;
         MAY_END.1.notify_all();

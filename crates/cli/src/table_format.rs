@@ -22,10 +22,10 @@ pub(super) enum Align {
 /// A table with one line for the column names and one for each row. Each column is as wide as its longest cell.
 pub(super) fn table<const N: usize>(columns: [(&str, Align); N], rows: &[[String; N]]) -> String {
     let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(|cell| sanitize(cell))).collect();
-    let head = columns.map(|(name, _)| name.to_owned());
-    let lines = || std::iter::once(&head).chain(&rows);
+    let header = columns.map(|(name, _)| name.to_owned());
+    let lines = || std::iter::once(&header).chain(&rows);
     let widths: [usize; N] =
-        std::array::from_fn(|at| lines().map(|row| row[at].chars().count()).max().unwrap_or_default());
+        std::array::from_fn(|column| lines().map(|row| row[column].chars().count()).max().unwrap_or_default());
     let mut text = String::new();
     for row in lines() {
         let mut line = String::new();

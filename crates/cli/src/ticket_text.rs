@@ -9,55 +9,55 @@ use super::CliError;
 const SCHEME: &str = "starling://";
 
 /// The ticket among the values of `join`, if there is one.
-pub(super) fn ticket_among(join: &[String]) -> Result<Option<Ticket>, CliError> {
+pub(super) fn find_ticket(join: &[String]) -> Result<Option<Ticket>, CliError> {
     let mut tickets = join.iter().filter(|text| Ticket::is_meant(text));
     match (tickets.next(), tickets.next()) {
-        (_, Some(_)) => Err(CliError::TwoCredentials("another ticket")),
+        (_, Some(_)) => Err(CliError::ConflictingCredentials("another ticket")),
         (ticket, None) => Ok(ticket.map(|text| text.parse()).transpose()?),
     }
 }
 
 /// A ticket's addresses as values of `--join`.
-pub(super) fn addresses_of(ticket: &Ticket) -> Vec<String> {
+pub(super) fn ticket_addresses(ticket: &Ticket) -> Vec<String> {
     ticket.addrs().iter().map(ToString::to_string).collect()
 }
 
 /// The values of `join`, with a ticket replaced by its addresses.
 pub(super) fn addresses(join: &[String]) -> Result<Vec<String>, CliError> {
-    let of_ticket = ticket_among(join)?.as_ref().map(addresses_of).unwrap_or_default();
+    let ticket_addrs = find_ticket(join)?.as_ref().map(ticket_addresses).unwrap_or_default();
     Ok(join
         .iter()
-        .flat_map(|text| if Ticket::is_meant(text) { of_ticket.clone() } else { vec![text.clone()] })
+        .flat_map(|text| if Ticket::is_meant(text) { ticket_addrs.clone() } else { vec![text.clone()] })
         .collect())
 }
 
 /// Replaces the ticket of `--join` by its addresses, for a process that gets the ticket in its environment.
-pub(super) fn take_from_args(args: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Option<Ticket>) {
-    let (mut plain, mut found) = (Vec::<OsString>::new(), None);
+pub(super) fn extract_ticket(args: impl IntoIterator<Item = OsString>) -> (Vec<OsString>, Option<Ticket>) {
+    let (mut remaining, mut found) = (Vec::<OsString>::new(), None);
     for arg in args {
         let text = arg.to_string_lossy();
-        let joined = text.strip_prefix("--join=");
-        let value = joined.or(plain.last().is_some_and(|option| option == "--join").then_some(&*text));
+        let inline_value = text.strip_prefix("--join=");
+        let value = inline_value.or(remaining.last().is_some_and(|option| option == "--join").then_some(&*text));
         let Some(ticket) = value.and_then(|value| value.parse::<Ticket>().ok()) else {
-            plain.push(arg);
+            remaining.push(arg);
             continue;
         };
-        if joined.is_none() {
-            plain.pop();
+        if inline_value.is_none() {
+            remaining.pop();
         }
-        plain.extend(addresses_of(&ticket).into_iter().map(|addr| format!("--join={addr}").into()));
+        remaining.extend(ticket_addresses(&ticket).into_iter().map(|addr| format!("--join={addr}").into()));
         found = Some(ticket);
     }
-    (plain, found)
+    (remaining, found)
 }
 
 /// Redacts the credentials of tickets, including malformed ones.
-pub(super) fn hide_tickets(text: &str) -> String {
-    let mut pieces = text.split(SCHEME);
-    let first = pieces.next().unwrap_or_default().to_owned();
-    pieces.fold(first, |shown, piece| {
-        let rest = piece.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_:.".contains(c));
-        format!("{shown}{SCHEME}...{rest}")
+pub(super) fn redact_tickets(text: &str) -> String {
+    let mut segments = text.split(SCHEME);
+    let first = segments.next().unwrap_or_default().to_owned();
+    segments.fold(first, |redacted, segment| {
+        let rest = segment.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_:.".contains(c));
+        format!("{redacted}{SCHEME}...{rest}")
     })
 }
 
@@ -79,8 +79,9 @@ mod tests {
     fn arguments_keep_only_the_addresses_of_a_ticket() {
         let ticket = ticket();
         for join in [vec!["--join".to_owned(), ticket.to_text()], vec![format!("--join={}", ticket.to_text())]] {
-            let (plain, found) = take_from_args(join.into_iter().chain(["--attached".to_owned()]).map(OsString::from));
-            assert_eq!(plain, ["--join=/ip4/10.0.0.1/tcp/1", "--join=/dns4/head/tcp/2", "--attached"]);
+            let (remaining, found) =
+                extract_ticket(join.into_iter().chain(["--attached".to_owned()]).map(OsString::from));
+            assert_eq!(remaining, ["--join=/ip4/10.0.0.1/tcp/1", "--join=/dns4/head/tcp/2", "--attached"]);
             assert_eq!(found.as_ref(), Some(&ticket));
         }
     }
@@ -88,7 +89,7 @@ mod tests {
     #[test]
     fn ticket_credentials_are_redacted_from_messages() {
         let text = ticket().to_text();
-        let hidden = hide_tickets(&format!("'{text}' and {} are wrong", &text[..60]));
-        assert_eq!(hidden, "'starling://...@10.0.0.1:1,head:2' and starling://... are wrong");
+        let message = redact_tickets(&format!("'{text}' and {} are wrong", &text[..60]));
+        assert_eq!(message, "'starling://...@10.0.0.1:1,head:2' and starling://... are wrong");
     }
 }

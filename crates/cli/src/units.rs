@@ -20,8 +20,8 @@ pub(super) fn duration(us: u64) -> String {
     }
 }
 
-/// A time of seconds to years, such as `90 days`.
-pub(super) fn span(time: std::time::Duration) -> String {
+/// Formats a duration of seconds to years, such as `90 days`.
+pub(super) fn long_duration(time: std::time::Duration) -> String {
     const DAY_SECS: u64 = 24 * 3_600;
     match time.as_secs() {
         secs if secs >= 2 * DAY_SECS => format!("{} days", secs / DAY_SECS),

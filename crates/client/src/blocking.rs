@@ -84,7 +84,7 @@ impl Drop for ClientRuntime {
         let (Some(runtime), cluster) = (self.runtime.take(), self.cluster.take()) else { return };
         match cluster {
             Some(cluster) if !is_inside_runtime() => {
-                // After a timeout the client has left as well. Nodes that did not answer notice the closed links.
+                // A timeout is harmless: unresponsive nodes notice the closed links.
                 let _ = runtime.block_on(async { tokio::time::timeout(SHUTDOWN_TIMEOUT, cluster.shutdown()).await });
             }
             cluster => {
@@ -133,15 +133,15 @@ impl Cluster {
         Cluster::start(AsyncCluster::connect_with(addr, options))
     }
 
-    fn start(starting: impl StdFuture<Output = Result<AsyncCluster, ClusterError>>) -> Result<Cluster, BlockingError> {
+    fn start(connect: impl StdFuture<Output = Result<AsyncCluster, ClusterError>>) -> Result<Cluster, BlockingError> {
         if is_inside_runtime() {
             return Err(BlockingError::InsideRuntime);
         }
         let runtime = Builder::new_multi_thread().thread_name("starling-client").enable_all().build()?;
-        let started = runtime.block_on(Box::pin(starting));
+        let connected = runtime.block_on(Box::pin(connect));
         // `inner` owns the runtime from here on, so the runtime is shut down properly even if connecting fails.
         let mut inner = ClientRuntime { cluster: None, runtime: Some(runtime) };
-        inner.cluster = Some(started?);
+        inner.cluster = Some(connected?);
         Ok(Cluster { inner: Arc::new(inner) })
     }
 
@@ -161,12 +161,12 @@ impl Cluster {
         }
         match (&self.inner.runtime, &self.inner.cluster) {
             (Some(runtime), Some(cluster)) => {
-                let working = Box::pin(work(cluster.clone()));
+                let future = Box::pin(work(cluster.clone()));
                 let mut output = None;
-                wait_for(runtime, Box::pin(async { output = Some(working.await) }));
-                output.ok_or_else(|| lost().into())
+                wait_for(runtime, Box::pin(async { output = Some(future.await) }));
+                output.ok_or_else(|| disconnected_error().into())
             }
-            _ => Err(lost().into()),
+            _ => Err(disconnected_error().into()),
         }
     }
 
@@ -191,7 +191,7 @@ impl Cluster {
     /// # Errors
     /// Fails only while the client is shutting down.
     pub fn submit<R>(&self, call: impl IntoCall<R>) -> Result<Future<R>, BlockingError> {
-        Ok(self.client().ok_or_else(lost)?.submit(call))
+        Ok(self.client().ok_or_else(disconnected_error)?.submit(call))
     }
 
     /// Submits many calls without waiting. The futures are in the order of the calls.
@@ -210,7 +210,7 @@ impl Cluster {
         graph: Graph,
         wanted: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Vec<Future<T>>, BlockingError> {
-        Ok(self.client().ok_or_else(lost)?.submit_graph(graph, wanted)?)
+        Ok(self.client().ok_or_else(disconnected_error)?.submit_graph(graph, wanted)?)
     }
 
     /// Computes a delayed call, and returns its output.
@@ -221,9 +221,9 @@ impl Cluster {
     /// Computes delayed calls, and returns their outputs in order. Calls that they share are computed once.
     pub fn compute_all<'a, R: Data>(
         &self,
-        all: impl IntoIterator<Item = &'a Delayed<R>>,
+        calls: impl IntoIterator<Item = &'a Delayed<R>>,
     ) -> Result<Vec<R>, BlockingError> {
-        self.run_fallible(|cluster| async move { delayed::compute_all(&cluster, all).await })
+        self.run_fallible(|cluster| async move { delayed::compute_all(&cluster, calls).await })
     }
 
     /// Waits for a future's output, and fetches it.
@@ -265,10 +265,10 @@ impl Cluster {
     /// # }
     /// ```
     pub fn as_completed<T: Data>(&self, futures: impl IntoIterator<Item = Future<T>>) -> Completed<T> {
-        let waits = futures.into_iter().enumerate().map(|(number, future)| -> BoxFuture<'static, _> {
-            Box::pin(async move { (number, future.result().await) })
+        let waits = futures.into_iter().enumerate().map(|(index, future)| -> BoxFuture<'static, _> {
+            Box::pin(async move { (index, future.result().await) })
         });
-        Completed { cluster: self.clone(), waiting: waits.collect() }
+        Completed { cluster: self.clone(), pending: waits.collect() }
     }
 
     /// Sends a value to one worker, chosen round-robin. The returned future can be an argument of tasks.
@@ -375,7 +375,7 @@ impl Cluster {
 /// Results in the order in which they finish: see [`Cluster::as_completed`].
 pub struct Completed<T> {
     cluster: Cluster,
-    waiting: FuturesUnordered<BoxFuture<'static, (usize, Result<T, ClientError>)>>,
+    pending: FuturesUnordered<BoxFuture<'static, (usize, Result<T, ClientError>)>>,
 }
 
 impl<T: Data> Iterator for Completed<T> {
@@ -384,18 +384,18 @@ impl<T: Data> Iterator for Completed<T> {
     /// Waits for the next result. Inside a runtime it returns the error once, with the number of remaining futures,
     /// and then ends.
     fn next(&mut self) -> Option<Self::Item> {
-        let waiting = &mut self.waiting;
-        match self.cluster.run(|_| waiting.next()) {
-            Ok(next) => next.map(|(number, result)| (number, result.map_err(BlockingError::from))),
+        let pending = &mut self.pending;
+        match self.cluster.run(|_| pending.next()) {
+            Ok(next) => next.map(|(index, result)| (index, result.map_err(BlockingError::from))),
             Err(error) => {
-                let left = self.waiting.len();
-                self.waiting.clear();
-                (left > 0).then_some((left, Err(error)))
+                let remaining = self.pending.len();
+                self.pending.clear();
+                (remaining > 0).then_some((remaining, Err(error)))
             }
         }
     }
 }
 
-fn lost() -> ClientError {
+fn disconnected_error() -> ClientError {
     ClientError::SchedulerLost("the client has left".to_owned())
 }

@@ -7,7 +7,7 @@ use starling_runtime::task::ClientError;
 use crate::node_error::NodeError;
 use starling_link::LinkRefusal;
 
-/// The reasons why a cluster could not be started or connected to. Nothing of the attempt is left running.
+/// An error starting or connecting to a cluster. A failed attempt leaves nothing running.
 #[derive(Debug, thiserror::Error)]
 #[allow(clippy::exhaustive_enums)]
 pub enum ClusterError {

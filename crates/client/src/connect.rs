@@ -37,84 +37,85 @@ pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Who owns the client's mesh.
 pub(crate) enum MeshOwnership {
     /// The client owns the mesh. The mesh and any embedded nodes shut down with the client.
-    Own { events: mpsc::Receiver<MeshEvent>, nodes: Option<Box<dyn EmbeddedNodes>> },
+    Owned { events: mpsc::Receiver<MeshEvent>, nodes: Option<Box<dyn EmbeddedNodes>> },
     /// The mesh belongs to the node that the client runs on.
-    Nodes,
+    Shared,
 }
 
 /// Joins the first of these addresses that answers, and opens a job at the scheduler.
 pub(crate) async fn connect(
     mesh: &Mesh,
-    hold: MeshOwnership,
+    ownership: MeshOwnership,
     addrs: &[Multiaddr],
     name: String,
     search_timeout: Duration,
 ) -> Result<Arc<JobClient>, ClusterError> {
-    let mut error = None;
+    let mut first_error = None;
     for addr in addrs {
         match mesh.join(addr).await {
             Ok(_) => {
-                error = None;
+                first_error = None;
                 break;
             }
-            Err(failed) => error = error.or(Some(failed)),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    if let Some(error) = error {
+    if let Some(error) = first_error {
         return Err(error.into());
     }
-    let at = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let joined_addrs = addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let (leaders, actors) = (Leaders::new(), remote_actors(mesh)?);
     let info = NodeInfo { name: name.clone(), ..NodeInfo::default() };
     actors.set_directory(Arc::new(DirectoryLink::new(mesh, &leaders, info, None)));
-    open(mesh, &leaders, &actors, hold, at, name, search_timeout).await
+    open_client(mesh, &leaders, &actors, ownership, joined_addrs, name, search_timeout).await
 }
 
-/// Opens a job at the scheduler of a mesh that was joined at `at`, which is empty on a node.
-pub(super) async fn open(
+/// Opens a job at the scheduler and returns its client. `joined_addrs` is for error messages, and empty on a node.
+pub(super) async fn open_client(
     mesh: &Mesh,
     leaders: &Leaders,
     actors: &Actors,
-    hold: MeshOwnership,
-    at: String,
+    ownership: MeshOwnership,
+    joined_addrs: String,
     name: String,
     search_timeout: Duration,
 ) -> Result<Arc<JobClient>, ClusterError> {
     let hello = Hello::Client { name: name.clone() };
-    let (connected, kinds) = match leaders.open(mesh, &hello, SCHEDULER_TIMEOUT).await {
+    let (scheduler_link, kinds) = match leaders.open(mesh, &hello, SCHEDULER_TIMEOUT).await {
         Ok(Some((link, Welcome::Client { kinds, term, .. }))) => (SchedulerLink::new(link, term), kinds),
         Ok(Some((_, Welcome::Refused(refusal)))) => return Err(refusal.into()),
         Ok(Some((_, Welcome::Worker { .. } | Welcome::Session { .. } | Welcome::Directory { .. }))) => {
             return Err(LinkRefusal::BadHello.into());
         }
-        not_found => return Err(no_scheduler_error(mesh, &at, not_found.err()).await),
+        not_found => return Err(no_scheduler_error(mesh, &joined_addrs, not_found.err()).await),
     };
     let lost = |reason: String| ClientError::SchedulerLost(reason);
-    let mut connected = connected;
-    let for_tasks = matches!(hold, MeshOwnership::Nodes);
+    let mut scheduler_link = scheduler_link;
+    let for_tasks = matches!(ownership, MeshOwnership::Shared);
     if for_tasks {
-        connected.send(FromClient::ForTasks).await.map_err(lost)?;
+        scheduler_link.send(FromClient::ForTasks).await.map_err(lost)?;
     }
     let open = FromClient::OpenJob { name: name.clone(), token: 0 };
-    let (job, early) = connected.open_job(mesh, open).await.map_err(lost)?;
+    let (job, early_messages) = scheduler_link.open_job(mesh, open).await.map_err(lost)?;
 
     let kinds = kinds.into_iter().map(|kind| kind.kind).collect();
-    let client = JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(hold, MeshOwnership::Own { .. }));
-    client.set_protocol(connected.protocol);
-    client.handle(early);
+    let client =
+        JobClient::new(job, mesh.clone(), actors.clone(), kinds, matches!(ownership, MeshOwnership::Owned { .. }));
+    client.set_protocol(scheduler_link.protocol);
+    client.handle(early_messages);
     let route =
         LeaderRoute { mesh: mesh.clone(), leaders: leaders.clone(), search_timeout, runtime: Handle::current() };
     let job_link = JobLink { client: Arc::downgrade(&client), route: route.clone(), job, name, for_tasks };
-    let mut tasks = vec![spawn(fail_on_panic(Arc::downgrade(&client), job_link.keep(connected).boxed()))];
-    let nodes = match hold {
-        MeshOwnership::Own { events, nodes } => {
+    let mut tasks = vec![spawn(fail_on_panic(Arc::downgrade(&client), job_link.run(scheduler_link).boxed()))];
+    let nodes = match ownership {
+        MeshOwnership::Owned { events, nodes } => {
             tasks.push(spawn(fail_on_invalid_ticket(Arc::downgrade(&client), mesh.clone())));
             tasks.push(spawn(handle_mesh_events(mesh.clone(), events, leaders.clone())));
             nodes
         }
-        MeshOwnership::Nodes => None,
+        MeshOwnership::Shared => None,
     };
-    client.keep(Connection { tasks, nodes, route });
+    client.set_connection(Connection { tasks, nodes, route });
     Ok(client)
 }
 
@@ -123,7 +124,7 @@ async fn fail_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
     if AssertUnwindSafe(work).catch_unwind().await.is_err()
         && let Some(client) = client.upgrade()
     {
-        client.lose("the client's link to it ended in a panic, which is a bug");
+        client.lose("the client's connection task panicked, which is a bug");
     }
 }
 
@@ -136,13 +137,17 @@ async fn fail_on_invalid_ticket(client: Weak<JobClient>, mesh: Mesh) {
 }
 
 /// The error of a client that has found no scheduler. `error` is the error of its search, if there was one.
-async fn no_scheduler_error(mesh: &Mesh, at: &str, error: Option<MeshError>) -> ClusterError {
+async fn no_scheduler_error(mesh: &Mesh, joined_addrs: &str, error: Option<MeshError>) -> ClusterError {
     let reason = match (why_nobody_leads(mesh).await, error) {
         (Some(reason), _) => reason,
         (None, Some(error)) => return error.into(),
         (None, None) => format!("its mesh has no scheduler: start one with `{} --role scheduler`", command_name()),
     };
-    ClusterError::NoScheduler(if at.is_empty() { reason } else { format!("connected to {at}, but {reason}") })
+    ClusterError::NoScheduler(if joined_addrs.is_empty() {
+        reason
+    } else {
+        format!("connected to {joined_addrs}, but {reason}")
+    })
 }
 
 /// A link to the scheduler.
@@ -168,8 +173,8 @@ impl SchedulerLink {
         self.tx.send(frame).await.map_err(|error| error.to_string())
     }
 
-    /// Opens or resumes a job. Returns the job's id, and the messages about workers that came before the answer.
-    /// A viewer has no job, and triggers those messages with an empty request.
+    /// Opens or resumes a job. Returns the job id, and the worker updates that arrived before the reply. A viewer has
+    /// no job, so it sends an empty request to trigger these updates.
     async fn open_job(&mut self, mesh: &Mesh, message: FromClient) -> Result<(JobId, Vec<ClientReply>), String> {
         let is_viewer = mesh.access() == Access::Viewer;
         self.send(if is_viewer { FromClient::WhoHas { token: 0, tasks: Vec::new() } } else { message }).await?;
@@ -190,28 +195,28 @@ struct JobLink {
 
 impl JobLink {
     /// Serves the link and reconnects, until the client is dropped or no scheduler is found.
-    async fn keep(self, mut connected: SchedulerLink) {
+    async fn run(self, mut scheduler_link: SchedulerLink) {
         loop {
-            let Some(reason) = self.serve(connected).await else { return };
+            let Some(reason) = self.serve(scheduler_link).await else { return };
             tracing::warn!(reason, "the link to the scheduler is lost; looking for another");
-            connected = match self.reconnect().await {
-                Ok(Some(connected)) => connected,
+            scheduler_link = match self.reconnect().await {
+                Ok(Some(scheduler_link)) => scheduler_link,
                 Ok(None) => return,
-                Err(why) => {
+                Err(cause) => {
                     if let Some(client) = self.client.upgrade() {
-                        client.lose(&format!("{reason}, and {why}"));
+                        client.lose(&format!("{reason}, and {cause}"));
                     }
                     return;
                 }
             };
-            tracing::info!(scheduler = %connected.peer, term = connected.term.number(), "the job continues");
+            tracing::info!(scheduler = %scheduler_link.peer, term = scheduler_link.term.number(), "the job continues");
         }
     }
 
     /// Serves both directions of a link until it is closed. Returns the reason, or `None` if the client is gone.
-    async fn serve(&self, connected: SchedulerLink) -> Option<String> {
-        let SchedulerLink { peer, term, protocol, tx, mut messages } = connected;
-        let closing = tx.clone();
+    async fn serve(&self, scheduler_link: SchedulerLink) -> Option<String> {
+        let SchedulerLink { peer, term, protocol, tx, mut messages } = scheduler_link;
+        let sender = tx.clone();
         let sending = JobClient::send_queued(Weak::clone(&self.client), tx, term, protocol);
         let sending = spawn(fail_on_panic(Weak::clone(&self.client), sending.boxed()));
         let reading = async {
@@ -230,8 +235,8 @@ impl JobLink {
         // Dropping the receiver closes the link. The next link must not begin before the sender has recorded everything
         // that it took from the queue.
         drop(messages);
-        closing.closed().await;
-        drop(closing);
+        sender.closed().await;
+        drop(sender);
         let _ = sending.await;
         let client = self.client.upgrade()?;
         if client.is_lost() { None } else { reason }
@@ -242,17 +247,17 @@ impl JobLink {
         let hello = Hello::Client { name: self.name.clone() };
         let mut search = self.route.search();
         loop {
-            let answered = search.ask(&hello).await;
+            let welcome = search.ask(&hello).await;
             if self.client.strong_count() == 0 {
                 return Ok(None);
             }
-            match answered {
+            match welcome {
                 Some((link, Welcome::Client { term, kinds, .. })) => {
                     if let Some(client) = self.client.upgrade() {
                         client.set_kinds(kinds.into_iter().map(|kind| kind.kind).collect());
                     }
                     match self.resume(SchedulerLink::new(link, term)).await {
-                        Ok(connected) => return Ok(connected),
+                        Ok(scheduler_link) => return Ok(scheduler_link),
                         Err(error) => search.has_failed(error),
                     }
                 }
@@ -263,42 +268,41 @@ impl JobLink {
         }
     }
 
-    async fn resume(&self, mut connected: SchedulerLink) -> Result<Option<SchedulerLink>, String> {
+    async fn resume(&self, mut scheduler_link: SchedulerLink) -> Result<Option<SchedulerLink>, String> {
         if self.for_tasks {
-            connected.send(FromClient::ForTasks).await?;
+            scheduler_link.send(FromClient::ForTasks).await?;
         }
         if let Some(offer) = self.client.upgrade().and_then(|client| client.offer_to_resend()) {
-            connected.send(offer).await?;
+            scheduler_link.send(offer).await?;
         }
         let resume = FromClient::Resume { token: 0, job: self.job, name: self.name.clone() };
-        let (_, early) = connected.open_job(&self.route.mesh, resume).await?;
+        let (_, early_messages) = scheduler_link.open_job(&self.route.mesh, resume).await?;
         let Some(client) = self.client.upgrade() else { return Ok(None) };
-        client.set_protocol(connected.protocol);
-        for message in client.resume(early) {
-            connected.send(message).await?;
+        client.set_protocol(scheduler_link.protocol);
+        for message in client.resume(early_messages) {
+            scheduler_link.send(message).await?;
         }
-        Ok(Some(connected))
+        Ok(Some(scheduler_link))
     }
 }
 
-/// Waits for the answer to the request for a job. Returns the job's id, and the messages about workers that came
-/// before.
+/// Waits for the reply that opens the job. Returns the job id, and the worker updates that arrived before it.
 async fn wait_for_job_opened(
     messages: &mut MessageReceiver<ClientReply>,
     peer: NodeId,
 ) -> Option<(JobId, Vec<ClientReply>)> {
-    let mut early = Vec::new();
+    let mut early_messages = Vec::new();
     loop {
         let mut opened = None;
         for message in messages.recv(peer).await.ok()?? {
             match message {
                 ClientReply::Base(ToClient::JobOpened { job, .. }) => opened = Some(job),
                 ClientReply::Base(ToClient::WhoHas { token: 0, .. }) => opened = Some(NO_JOB),
-                other => early.push(other),
+                other => early_messages.push(other),
             }
         }
         if let Some(job) = opened {
-            return Some((job, early));
+            return Some((job, early_messages));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The client's side of embedded clusters, whose nodes run in this process or in its children.
 //!
-//! Nodes have clients, so this crate cannot name the type of a node. `starling-actors` implements [`Embed`] for its
-//! `Node`. That is the only implementation, so the compiler infers `N`, and callers write `Cluster::local(2)`.
+//! Nodes depend on this crate, so it cannot name the node type. `starling-actors` implements [`Embed`] for its `Node`.
+//! That is the only implementation, so the compiler infers `N`, and callers write `Cluster::local(2)`.
 
 use std::process::ExitStatus;
 
@@ -23,13 +23,13 @@ pub const TASKS_MAX: u64 = 20_000_000;
 /// Starts embedded clusters of nodes of type `N`. The futures are boxed, so that the crate that awaits them need not
 /// compile them.
 pub trait Embed<N> {
-    /// Does the work of [`Cluster::local_with`].
+    /// Implements [`Cluster::local_with`].
     fn start_in_process(options: LocalOptions) -> BoxFuture<'static, Result<Cluster, ClusterError>>;
 
-    /// Does the work of [`Cluster::local_processes`].
+    /// Implements [`Cluster::local_processes`].
     fn start_processes(workers: usize) -> BoxFuture<'static, Result<Cluster, ProcessesError>>;
 
-    /// Does the work of [`Cluster::nodes`].
+    /// Implements [`Cluster::nodes`].
     fn embedded_nodes(&self) -> &[N];
 }
 

@@ -1,11 +1,11 @@
-//! The client of a cluster. [`Cluster`] is its handle, and [`blocking::Cluster`] the same without async.
+//! The cluster client. [`Cluster`] is the async handle, and [`blocking::Cluster`] its synchronous counterpart.
 //!
 //! - `cluster`: the handle. `coordination`, `embed`, `report` and `spawning` add methods to it.
 //! - `job`: the submitted tasks with their outcomes. `connect`: the link to the scheduler.
 //! - `access`: tickets and the secret of a running cluster. `visit`: joining a mesh without opening a job.
 //! - `node_client`: the client that the tasks and actors of a node share.
 //!
-//! Nodes have clients, but clients know nothing of nodes. Hidden items are for Starling's own crates.
+//! Nodes depend on this crate, never the reverse. Hidden items are for Starling's own crates.
 
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]

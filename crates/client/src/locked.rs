@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 pub(crate) struct Notifications {
     /// Waiters that need a wake-up but no value.
     waiters: Vec<oneshot::Sender<()>>,
-    others: Vec<Box<dyn FnOnce() + Send>>,
+    callbacks: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 impl Notifications {
@@ -22,7 +22,7 @@ impl Notifications {
 
     /// Sends an answer later.
     pub(crate) fn answer<T: Send + 'static>(&mut self, waiter: oneshot::Sender<T>, answer: T) {
-        // An error means that the receiver waits no longer.
+        // An error means that the receiver was dropped.
         self.run_later(move || drop(waiter.send(answer)));
     }
 
@@ -33,17 +33,17 @@ impl Notifications {
 
     /// Runs some work later.
     pub(crate) fn run_later(&mut self, work: impl FnOnce() + Send + 'static) {
-        self.others.push(Box::new(work));
+        self.callbacks.push(Box::new(work));
     }
 }
 
 impl Drop for Notifications {
     fn drop(&mut self) {
         for waiter in self.waiters.drain(..) {
-            // An error means that the task waits no longer.
+            // An error means that the receiver was dropped.
             let _ = waiter.send(());
         }
-        self.others.drain(..).for_each(|work| work());
+        self.callbacks.drain(..).for_each(|work| work());
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 
 use super::cluster::Cluster;
 use super::cluster_error::ClusterError;
-use super::connect::{MeshOwnership, RECONNECT_TIMEOUT, open};
+use super::connect::{MeshOwnership, RECONNECT_TIMEOUT, open_client};
 use super::job::JobClient;
 use super::pinning::PinListener;
 use starling_link::background::spawn_on;
@@ -80,14 +80,15 @@ impl NodeClient {
         spawn_on(&self.runtime, async move {
             // The caller waits for this message.
             let _ = sender.send(
-                open(&mesh, &leaders, &actors, MeshOwnership::Nodes, String::new(), name, RECONNECT_TIMEOUT).await,
+                open_client(&mesh, &leaders, &actors, MeshOwnership::Shared, String::new(), name, RECONNECT_TIMEOUT)
+                    .await,
             );
         });
         let client = receiver.recv().map_err(|_| ClusterError::Mesh(MeshError::Closed))??;
-        let lost = connected.replace(Arc::clone(&client));
+        let previous = connected.replace(Arc::clone(&client));
         drop(connected);
         // This may be the last handle on the lost client. Dropping it may run code that asks for the node's client.
-        drop(lost);
+        drop(previous);
         Ok(client)
     }
 
@@ -156,9 +157,16 @@ impl CurrentNode {
     pub fn connect_apart(&self) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
         Box::pin(async move {
             let NodeClient { mesh, leaders, actors, .. } = &*self.0;
-            let client =
-                open(mesh, leaders, actors, MeshOwnership::Nodes, String::new(), self.0.label(), RECONNECT_TIMEOUT)
-                    .await?;
+            let client = open_client(
+                mesh,
+                leaders,
+                actors,
+                MeshOwnership::Shared,
+                String::new(),
+                self.0.label(),
+                RECONNECT_TIMEOUT,
+            )
+            .await?;
             Ok(Cluster::of_node(client, self.0.label(), 0))
         })
     }
@@ -213,8 +221,8 @@ impl Cluster {
     /// later ones are cheap. Calls without a priority get the current task's priority plus one, so that work that has
     /// begun goes before new work.
     ///
-    /// An `async` task awaits the futures. Any other task waits by `starling::block_on`, which lends the task's slot to
-    /// the tasks that it waits for. Any other way to wait may leave no slot for them.
+    /// An `async` task awaits the futures. A synchronous task must wait with `starling::block_on`, which releases its
+    /// slot while it waits. Blocking in any other way may leave no slot for the awaited tasks, and deadlock.
     ///
     /// ```
     /// use starling_client::{Cluster, ClusterError};

@@ -22,8 +22,8 @@ impl PythonAnswerer {
     /// Serves the request on this link. If the program has no Python host, the link is closed.
     pub async fn serve(mut link: Link, node: &Weak<NodeClient>) {
         let Some(request) = receive_long(&mut link.rx).await else { return };
-        let answerer = inventory::iter::<PythonAnswerer>.into_iter().next();
-        let Some((PythonAnswerer(answer), node)) = answerer.zip(node.upgrade()) else { return };
+        let handler = inventory::iter::<PythonAnswerer>.into_iter().next();
+        let Some((PythonAnswerer(answer), node)) = handler.zip(node.upgrade()) else { return };
         let answer = answer(CurrentNode(node), request).await;
         // An error means that the peer has gone.
         if send_long(&link.tx, answer).await.is_ok() {

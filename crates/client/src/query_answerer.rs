@@ -11,12 +11,12 @@ use starling_runtime::value::Value;
 use crate::Cluster;
 
 /// An error is the message of the exception that the client raises.
-type Answer<'a, T> = BoxFuture<'a, Result<T, String>>;
+type QueryFuture<'a, T> = BoxFuture<'a, Result<T, String>>;
 
-/// Answers a query, which the Python package writes in JSON. The futures are the partitions of its tables.
+/// The handler of a JSON-encoded query from the Python package. The futures are the partitions of the query's tables.
 #[derive(Debug)]
 #[allow(clippy::exhaustive_structs)]
-pub struct QueryAnswerer(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> Answer<'static, QueryRows>);
+pub struct QueryAnswerer(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> QueryFuture<'static, QueryRows>);
 
 inventory::collect!(QueryAnswerer);
 
@@ -42,10 +42,10 @@ pub trait StoredRows: Send + Sync {
     fn schema(&self) -> &[u8];
 
     /// The rows in Arrow's stream format.
-    fn fetch(&self) -> Answer<'_, Bytes>;
+    fn fetch(&self) -> QueryFuture<'_, Bytes>;
 
     /// The rows as outputs that Python tasks can take. There is at least one.
-    fn partitions(&self, layout: PartitionLayout) -> Answer<'_, Vec<Future<Value>>>;
+    fn partitions(&self, layout: PartitionLayout) -> QueryFuture<'_, Vec<Future<Value>>>;
 }
 
 /// The partitioning that a client requests for a result.

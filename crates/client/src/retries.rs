@@ -3,27 +3,27 @@
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_runtime::task::ClientError;
 
-/// The number of times that a failed computation starts over.
+/// The maximum number of retries of a failed computation.
 const RETRIES_MAX: u32 = 3;
 
-/// Counts how often a computation has started over.
+/// Counts the retries of a computation.
 ///
-/// Starting over helps only if data that the client has scattered is lost with a worker. The cluster cannot recompute
-/// it, but the client still has it and sends it again.
+/// A retry helps only if scattered data was lost with a worker. The cluster cannot recompute such data, but the client
+/// still has it and scatters it again.
 #[derive(Debug, Default)]
 pub struct Retries {
-    used: u32,
+    count: u32,
 }
 
 impl Retries {
-    /// Returns true if the computation should start over after `error`, and counts that.
+    /// Returns true if the computation should be retried after `error`, and counts the retry.
     pub fn should_retry(&mut self, error: &ClientError) -> bool {
         let is_lost = matches!(error, ClientError::Failed(TaskFailure { cause: FailureCause::DataLost { .. }, .. }));
-        if !is_lost || self.used == RETRIES_MAX {
+        if !is_lost || self.count == RETRIES_MAX {
             return false;
         }
-        self.used += 1;
-        let left = RETRIES_MAX - self.used;
+        self.count += 1;
+        let left = RETRIES_MAX - self.count;
         tracing::warn!(%error, left, "a collection is computed again because part of its input was lost");
         true
     }

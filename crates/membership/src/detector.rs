@@ -1,5 +1,5 @@
 //! The failure detector: when a silent member is probed, when it is suspected, and when a suspect is declared down. All
-//! times are in the node's own time, which excludes stalls (see `health`).
+//! times are in the node's active time, which excludes stalls. "Slowness" is Lifeguard's multiplier (see `health`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,14 +31,14 @@ const ACCUSERS_MAX: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct FailureDetector {
-    watches: BTreeMap<NodeId, MonitoredMember>,
+    monitored: BTreeMap<NodeId, MonitoredMember>,
     /// Suspicions of live members only, valid for their current versions.
     suspicions: BTreeMap<NodeId, Suspicion>,
 }
 
 /// A member that this node monitors.
 struct MonitoredMember {
-    heard_at: Duration,
+    last_message_at: Duration,
     probed_at: Duration,
     /// The slowness in the member's last heartbeat.
     slowness: u8,
@@ -48,11 +48,11 @@ struct MonitoredMember {
 
 impl MonitoredMember {
     fn new(now: Duration) -> MonitoredMember {
-        MonitoredMember { heard_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
+        MonitoredMember { last_message_at: now, probed_at: now, slowness: 0, grace: Duration::ZERO }
     }
 
     fn silent_since(&self) -> Duration {
-        self.heard_at + self.grace
+        self.last_message_at + self.grace
     }
 }
 
@@ -67,7 +67,7 @@ struct Suspicion {
     is_conclusive: bool,
 }
 
-/// The watched members that have been silent for too long.
+/// The monitored members that have been silent for too long.
 #[derive(Default)]
 pub(crate) struct OverdueMembers {
     pub(crate) to_probe: Vec<NodeId>,
@@ -78,24 +78,24 @@ pub(crate) struct OverdueMembers {
 
 impl FailureDetector {
     /// Replaces the set of monitored members, each with its grace period.
-    pub(crate) fn watch(&mut self, now: Duration, nodes: Vec<(NodeId, Duration)>) {
-        let mut before = std::mem::take(&mut self.watches);
+    pub(crate) fn set_monitored(&mut self, now: Duration, nodes: Vec<(NodeId, Duration)>) {
+        let mut previous = std::mem::take(&mut self.monitored);
         for (node, grace) in nodes {
-            self.watches
+            self.monitored
                 .entry(node)
-                .or_insert_with(|| before.remove(&node).unwrap_or(MonitoredMember::new(now)))
+                .or_insert_with(|| previous.remove(&node).unwrap_or(MonitoredMember::new(now)))
                 .grace = grace;
         }
     }
 
-    pub(crate) fn watches(&self, node: NodeId) -> bool {
-        self.watches.contains_key(&node)
+    pub(crate) fn is_monitoring(&self, node: NodeId) -> bool {
+        self.monitored.contains_key(&node)
     }
 
     /// Records a message from a member. This restarts the timeout of a suspicion, but does not refute it.
     pub(crate) fn record_message(&mut self, now: Duration, node: NodeId) {
-        if let Some(watch) = self.watches.get_mut(&node) {
-            watch.heard_at = now;
+        if let Some(member) = self.monitored.get_mut(&node) {
+            member.last_message_at = now;
         }
         if let Some(suspicion) = self.suspicions.get_mut(&node) {
             (suspicion.since, suspicion.hung_up, suspicion.is_conclusive) = (now, false, false);
@@ -103,12 +103,12 @@ impl FailureDetector {
     }
 
     pub(crate) fn slowness_of(&self, node: NodeId) -> u8 {
-        self.watches.get(&node).map_or(0, |watch| watch.slowness)
+        self.monitored.get(&node).map_or(0, |member| member.slowness)
     }
 
     /// Records a peer's slowness, and starts monitoring the peer if necessary.
     pub(crate) fn set_slowness(&mut self, now: Duration, node: NodeId, slowness: u8) {
-        self.watches.entry(node).or_insert(MonitoredMember::new(now)).slowness = slowness;
+        self.monitored.entry(node).or_insert(MonitoredMember::new(now)).slowness = slowness;
     }
 
     /// Starts or confirms a suspicion. Returns true if the change should be gossiped.
@@ -117,11 +117,11 @@ impl FailureDetector {
         let suspicion = self.suspicions.entry(node).or_insert(new);
         suspicion.hung_up |= hung_up;
         suspicion.slowness = suspicion.slowness.max(slowness);
-        let is_news = suspicion.accusers.len() < ACCUSERS_MAX && !suspicion.accusers.contains(&accuser);
-        if is_news {
+        let is_new_info = suspicion.accusers.len() < ACCUSERS_MAX && !suspicion.accusers.contains(&accuser);
+        if is_new_info {
             suspicion.accusers.push(accuser);
         }
-        is_news
+        is_new_info
     }
 
     /// Marks a suspicion as needing no further accusers.
@@ -138,25 +138,28 @@ impl FailureDetector {
     /// The state of a live member.
     pub(crate) fn state(&self, node: NodeId) -> State {
         let suspicion = self.suspicions.get(&node);
-        suspicion.map_or(State::Alive, |it| State::Suspect {
-            accuser: it.accusers[0],
-            hung_up: it.hung_up,
-            slowness: it.slowness,
+        suspicion.map_or(State::Alive, |suspicion| State::Suspect {
+            accuser: suspicion.accusers[0],
+            hung_up: suspicion.hung_up,
+            slowness: suspicion.slowness,
         })
     }
 
     pub(crate) fn overdue(&mut self, now: Duration, slowness: u8, is_peer: impl Fn(NodeId) -> bool) -> OverdueMembers {
         let mut overdue = OverdueMembers::default();
-        for (&node, watch) in self.watches.iter_mut().filter(|(_, watch)| now >= watch.silent_since() + PROBE_AFTER) {
-            overdue.late_peers +=
-                usize::from(is_peer(node) && now >= watch.silent_since() + scale_timeout(PROBE_AFTER, watch.slowness));
+        for (&node, member) in
+            self.monitored.iter_mut().filter(|(_, member)| now >= member.silent_since() + PROBE_AFTER)
+        {
+            overdue.late_peers += usize::from(
+                is_peer(node) && now >= member.silent_since() + scale_timeout(PROBE_AFTER, member.slowness),
+            );
             let factor = if is_peer(node) { 1 } else { UNCONNECTED_FACTOR };
-            let slowness = slowness.max(watch.slowness);
-            if now >= watch.silent_since().max(watch.probed_at) + scale_timeout(PROBE_AFTER * factor, slowness) {
-                watch.probed_at = now;
+            let slowness = slowness.max(member.slowness);
+            if now >= member.silent_since().max(member.probed_at) + scale_timeout(PROBE_AFTER * factor, slowness) {
+                member.probed_at = now;
                 overdue.to_probe.push(node);
             }
-            if now >= watch.silent_since() + scale_timeout(SUSPECT_AFTER * factor, slowness) {
+            if now >= member.silent_since() + scale_timeout(SUSPECT_AFTER * factor, slowness) {
                 overdue.to_suspect.push(node);
             }
         }
@@ -167,19 +170,19 @@ impl FailureDetector {
     pub(crate) fn expired(&self, now: Duration, slowness: u8, nodes: usize) -> Vec<(NodeId, Departure)> {
         let size_factor = (nodes as f64).log10().max(1.0);
         let accusers_expected = ACCUSERS_MAX.min(nodes.saturating_sub(1));
-        let verdict = |(&node, suspicion): (&NodeId, &Suspicion)| {
+        let if_expired = |(&node, suspicion): (&NodeId, &Suspicion)| {
             let (timeout, departure) = if suspicion.hung_up {
                 (scale_timeout(HANG_UP_TIMEOUT, slowness), Departure::Ended)
             } else {
-                let theirs = self.slowness_of(node).max(suspicion.slowness);
-                (scale_timeout(SUSPICION_TIMEOUT, slowness.max(theirs)), Departure::Silent)
+                let suspect_slowness = self.slowness_of(node).max(suspicion.slowness);
+                (scale_timeout(SUSPICION_TIMEOUT, slowness.max(suspect_slowness)), Departure::Silent)
             };
-            let lacking =
+            let missing_accusers =
                 if suspicion.is_conclusive { 0 } else { accusers_expected.saturating_sub(suspicion.accusers.len()) };
-            let watch = self.watches.get(&node).filter(|watch| !suspicion.hung_up && !watch.grace.is_zero());
-            let since = watch.map_or(suspicion.since, |watch| watch.silent_since().max(suspicion.since));
-            (now >= since + timeout.mul_f64(size_factor * (1 + lacking) as f64)).then_some((node, departure))
+            let member = self.monitored.get(&node).filter(|member| !suspicion.hung_up && !member.grace.is_zero());
+            let since = member.map_or(suspicion.since, |member| member.silent_since().max(suspicion.since));
+            (now >= since + timeout.mul_f64(size_factor * (1 + missing_accusers) as f64)).then_some((node, departure))
         };
-        self.suspicions.iter().filter_map(verdict).collect()
+        self.suspicions.iter().filter_map(if_expired).collect()
     }
 }

@@ -10,6 +10,6 @@ pub(crate) fn hash_node(node: NodeId) -> u64 {
 }
 
 /// A symmetric pseudorandom distance, for rendezvous hashing.
-pub(crate) fn distance(one: NodeId, other: NodeId) -> u64 {
-    mix(hash_node(one) ^ hash_node(other))
+pub(crate) fn distance(left: NodeId, right: NodeId) -> u64 {
+    mix(hash_node(left) ^ hash_node(right))
 }

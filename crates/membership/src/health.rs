@@ -9,7 +9,7 @@ const LATENESS_MAX: Duration = Duration::from_millis(50);
 /// The length of a stall that raises the slowness.
 const LONG_STALL: Duration = Duration::from_millis(250);
 
-/// The time without trouble that lowers the slowness by one.
+/// The time without a stall or suspicion after which the slowness drops by one.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 const SLOWNESS_MAX: u8 = 6;
@@ -27,27 +27,27 @@ pub(crate) struct LocalHealth {
 }
 
 impl LocalHealth {
-    /// The node's own time: real time minus stalls. All timeouts use it. It stops while the timer that was `due` is
+    /// The node's active time: real time minus stalls. All timeouts use it. It stops while the timer that was `due` is
     /// overdue.
-    pub(crate) fn own_time(&mut self, real_time: Duration, due: Duration) -> Duration {
+    pub(crate) fn active_time(&mut self, real_time: Duration, due: Duration) -> Duration {
         let stall = real_time.saturating_sub(self.real_time(due) + LATENESS_MAX);
         self.stalled += stall;
         let now = real_time.saturating_sub(self.stalled);
         if stall >= LONG_STALL {
-            self.record_trouble(now);
+            self.raise_slowness(now);
         } else if now >= self.changed_at + RECOVERY_INTERVAL {
             (self.slowness, self.changed_at) = (self.slowness.saturating_sub(1), now);
         }
         now
     }
 
-    /// Converts own time to real time, assuming no further stall.
-    pub(crate) fn real_time(&self, own_time: Duration) -> Duration {
-        own_time + self.stalled
+    /// Converts active time to real time, assuming no further stall.
+    pub(crate) fn real_time(&self, active_time: Duration) -> Duration {
+        active_time + self.stalled
     }
 
     /// Records that the node has stalled or was suspected.
-    pub(crate) fn record_trouble(&mut self, now: Duration) {
+    pub(crate) fn raise_slowness(&mut self, now: Duration) {
         (self.slowness, self.changed_at) = ((self.slowness + 1).min(SLOWNESS_MAX), now);
     }
 

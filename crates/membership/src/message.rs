@@ -33,7 +33,7 @@ pub enum Message<P> {
         /// The node that is probed.
         to: NodeId,
     },
-    /// The answer to `Ping`, which takes the same way back.
+    /// The reply to `Ping`, relayed by the same peer.
     Ack {
         /// The node that is probed.
         from: NodeId,
@@ -78,7 +78,7 @@ pub enum State {
     Suspect {
         /// The hash of that node's id.
         accuser: u64,
-        /// True if the member's side has closed their connection, as at the end of a process.
+        /// True if the member closed its connection to the accuser, as happens when a process exits.
         hung_up: bool,
         /// The slowness in the member's last heartbeat.
         slowness: u8,

@@ -8,15 +8,15 @@ use crate::message::REPORTS_MAX;
 use crate::{Effect, Message, Profile, Report};
 
 /// The reports that wait for the next batch, each with the node that it came from.
-pub(crate) struct NewsQueue<P> {
+pub(crate) struct GossipQueue<P> {
     reports: Vec<(NodeId, Report<P>)>,
     /// The earliest time of the next batch.
     pub(crate) due: Duration,
 }
 
-impl<P: Profile> NewsQueue<P> {
-    pub(crate) fn new() -> NewsQueue<P> {
-        NewsQueue { reports: Vec::new(), due: Duration::ZERO }
+impl<P: Profile> GossipQueue<P> {
+    pub(crate) fn new() -> GossipQueue<P> {
+        GossipQueue { reports: Vec::new(), due: Duration::ZERO }
     }
 
     pub(crate) fn push(&mut self, source: NodeId, report: Report<P>) {
@@ -40,7 +40,7 @@ impl<P: Profile> NewsQueue<P> {
         let mut reports = std::mem::take(&mut self.reports);
         let hub_of = |source: &NodeId| hubs.iter().position(|hub| hub == source);
         reports.sort_by_key(|(source, _)| hub_of(source));
-        let groups = reports.chunk_by(|(one, _), (other, _)| hub_of(one) == hub_of(other));
+        let groups = reports.chunk_by(|(left, _), (right, _)| hub_of(left) == hub_of(right));
         for batch in groups.flat_map(|group| group.chunks(REPORTS_MAX)) {
             let to = peers.iter().copied().filter(|peer| batch.iter().any(|(source, _)| source != peer)).collect();
             let message = Message::News(batch.iter().map(|(_, report)| report.clone()).collect());

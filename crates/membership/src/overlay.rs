@@ -25,18 +25,18 @@ pub struct Overlay {
 
 impl Overlay {
     pub(crate) fn choose<'a, P: Profile + 'a>(me: &Ident<P>, members: impl Iterator<Item = &'a Ident<P>>) -> Overlay {
-        let (mut oldest, mut nearest, mut others) = (Vec::new(), Vec::new(), 0);
+        let (mut oldest, mut nearest, mut candidate_count) = (Vec::new(), Vec::new(), 0);
         for member in members.filter(|member| member.profile().is_dialable() && !member.is_client()) {
             let node = member.node();
             keep_smallest(&mut oldest, HUBS_MAX, (member.profile().kind(), member.incarnation(), node));
             if node != me.node() {
-                others += 1;
+                candidate_count += 1;
                 keep_smallest(&mut nearest, GOSSIP_PEERS, (distance(me.node(), node), node));
             }
         }
         let may_lead = oldest.iter().filter(|(kind, ..)| *kind < MemberKind::Follower).count();
         oldest.truncate(may_lead.max(1));
-        if me.is_client() && others > GOSSIP_PEERS {
+        if me.is_client() && candidate_count > GOSSIP_PEERS {
             nearest.clear();
         }
         Overlay {
@@ -52,9 +52,9 @@ impl Overlay {
 }
 
 /// Inserts an item into a sorted list that keeps the `count` smallest items.
-pub(crate) fn keep_smallest<T: Ord>(least: &mut Vec<T>, count: usize, item: T) {
-    if least.len() < count || least.last().is_some_and(|last| item < *last) {
-        least.insert(least.partition_point(|other| *other < item), item);
-        least.truncate(count);
+pub(crate) fn keep_smallest<T: Ord>(smallest: &mut Vec<T>, count: usize, item: T) {
+    if smallest.len() < count || smallest.last().is_some_and(|last| item < *last) {
+        smallest.insert(smallest.partition_point(|other| *other < item), item);
+        smallest.truncate(count);
     }
 }

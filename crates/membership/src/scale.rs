@@ -23,20 +23,20 @@ impl MeshSize {
     /// The grace period for a connected hub or client, which may be busy with all nodes at once. TCP still detects a
     /// dead host, and elections do not wait for gossip.
     pub(crate) fn grace(self) -> Duration {
-        (Duration::from_millis(200) * self.beyond_small()).min(Duration::from_secs(60))
+        (Duration::from_millis(200) * self.excess_nodes()).min(Duration::from_secs(60))
     }
 
     /// The interval between gossip batches, unless the node is slow.
-    pub(crate) fn news_interval(self) -> Duration {
+    pub(crate) fn gossip_interval(self) -> Duration {
         (Duration::from_millis(2) * self.0 as u32).min(Duration::from_millis(500))
     }
 
     /// The time without changes or syncs after which a checksum mismatch means that an update was lost.
     pub(crate) fn settled_after(self) -> Duration {
-        (Duration::from_secs(1) + Duration::from_millis(40) * self.beyond_small()).min(Duration::from_secs(10))
+        (Duration::from_secs(1) + Duration::from_millis(40) * self.excess_nodes()).min(Duration::from_secs(10))
     }
 
-    fn beyond_small(self) -> u32 {
+    fn excess_nodes(self) -> u32 {
         self.0.saturating_sub(SMALL_MESH) as u32
     }
 }

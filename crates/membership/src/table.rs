@@ -24,7 +24,7 @@ const CLIENT_RETENTION: Duration = Duration::from_secs(5);
 
 pub(crate) struct MemberTable<P> {
     entries: BTreeMap<NodeId, MemberEntry<P>>,
-    /// All and only the members that are down.
+    /// The eviction time of each member that is down.
     forget_at: BTreeMap<NodeId, Duration>,
     /// The XOR of the hashes of each bucket's live nodes.
     buckets: [u64; BUCKETS],
@@ -74,31 +74,31 @@ impl<P: Profile> MemberTable<P> {
     }
 
     pub(crate) fn has_capacity_for(&self, ident: &Ident<P>) -> bool {
-        let alike = if ident.is_client() { self.clients } else { self.entries.len() - self.clients };
-        alike < MEMBERS_MAX
+        let same_kind_count = if ident.is_client() { self.clients } else { self.entries.len() - self.clients };
+        same_kind_count < MEMBERS_MAX
     }
 
     pub(crate) fn insert(&mut self, now: Duration, entry: MemberEntry<P>) {
         let node = entry.ident.node();
-        let remembered = if entry.ident.is_client() { CLIENT_RETENTION } else { NODE_RETENTION };
+        let retention = if entry.ident.is_client() { CLIENT_RETENTION } else { NODE_RETENTION };
         match entry.departure {
-            Some(_) => self.forget_at.insert(node, now + remembered),
+            Some(_) => self.forget_at.insert(node, now + retention),
             None => self.forget_at.remove(&node),
         };
-        self.count(&entry, 1);
-        if let Some(before) = self.entries.insert(node, entry) {
-            self.count(&before, -1);
+        self.update_counts(&entry, 1);
+        if let Some(previous) = self.entries.insert(node, entry) {
+            self.update_counts(&previous, -1);
         }
     }
 
     pub(crate) fn remove(&mut self, node: NodeId) {
         self.forget_at.remove(&node);
         if let Some(entry) = self.entries.remove(&node) {
-            self.count(&entry, -1);
+            self.update_counts(&entry, -1);
         }
     }
 
-    fn count(&mut self, entry: &MemberEntry<P>, change: isize) {
+    fn update_counts(&mut self, entry: &MemberEntry<P>, change: isize) {
         if entry.ident.is_client() {
             self.clients = self.clients.saturating_add_signed(change);
         } else if entry.departure.is_none() {
@@ -117,7 +117,7 @@ impl<P: Profile> MemberTable<P> {
     }
 
     pub(crate) fn checksum(&self) -> u64 {
-        self.buckets.iter().fold(0, |all, bucket| all ^ bucket)
+        self.buckets.iter().fold(0, |checksum, bucket| checksum ^ bucket)
     }
 
     pub(crate) fn digest(&self) -> Digest {

@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 /// The delay before a wrong token is rejected.
 const WRONG_TOKEN_DELAY: Duration = Duration::from_secs(1);
 /// The number of wrong tokens that are rejected per delay. Further ones are queued.
-const WRONG_TOKENS_AT_ONCE: usize = 16;
+const CONCURRENT_REJECTIONS_MAX: usize = 16;
 
 /// The length of a [`Token`] as text.
 const TOKEN_DIGITS: usize = 64;
@@ -66,15 +66,15 @@ pub(crate) enum TokenSource {
     /// A secret that never changes.
     Fixed(ClusterSecret),
     /// The current secret of a mesh, which also knows the revoked tickets.
-    OfMesh(Mesh),
+    Rotating(Mesh),
 }
 
 impl TokenSource {
     /// The token for a ticket holder, or else for holders of the secret. `None` if the ticket is no longer valid.
-    pub(crate) fn text_for(&self, ticket: Option<TicketId>) -> Option<String> {
+    pub(crate) fn token_text(&self, ticket: Option<TicketId>) -> Option<String> {
         let secret = match self {
             TokenSource::Fixed(secret) => ticket.is_none().then(|| secret.clone()),
-            TokenSource::OfMesh(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
+            TokenSource::Rotating(mesh) => mesh.secret().filter(|_| ticket.is_none_or(|ticket| mesh.honours(ticket))),
         }?;
         Some(match ticket {
             Some(id) => format!("{id}{}", Token::derive(&secret, &format!("starling dashboard token of ticket {id}"))),
@@ -85,8 +85,9 @@ impl TokenSource {
     /// True if `text` is a valid token. The comparison takes constant time.
     fn accept(&self, text: &str) -> bool {
         let ticket = text.len().checked_sub(TOKEN_DIGITS).and_then(|end| text.get(..end)?.parse().ok());
-        self.text_for(ticket).is_some_and(|own| {
-            own.len() == text.len() && own.bytes().zip(text.bytes()).fold(0, |wrong, (a, b)| wrong | (a ^ b)) == 0
+        self.token_text(ticket).is_some_and(|expected| {
+            expected.len() == text.len()
+                && expected.bytes().zip(text.bytes()).fold(0, |diff, (a, b)| diff | (a ^ b)) == 0
         })
     }
 }
@@ -94,7 +95,7 @@ impl TokenSource {
 /// The authorization decision for a protected route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccessDecision {
-    Admitted,
+    Allowed,
     /// There is no token.
     NoToken,
     WrongToken,
@@ -115,51 +116,52 @@ pub(crate) struct Access {
     names: Vec<String>,
     /// True if local requests need the token too.
     is_private: bool,
-    refusing: Semaphore,
+    rejection_permits: Semaphore,
 }
 
 impl Access {
     pub(crate) fn new(tokens: Option<TokenSource>, port: u16, names: Vec<String>, is_private: bool) -> Access {
         let cookie = format!("starling-{port}");
-        Access { tokens, cookie, names, is_private, refusing: Semaphore::new(WRONG_TOKENS_AT_ONCE) }
+        Access { tokens, cookie, names, is_private, rejection_permits: Semaphore::new(CONCURRENT_REJECTIONS_MAX) }
     }
 
     pub(crate) fn authorize(&self, peer: IpAddr, headers: &HeaderMap) -> AccessDecision {
-        if text_of(headers, "sec-fetch-site") == Some("cross-site") {
+        if header_text(headers, "sec-fetch-site") == Some("cross-site") {
             return AccessDecision::CrossSite;
         }
         let Some(tokens) = &self.tokens else {
-            return if self.is_own_host(&host_of(headers)) {
-                AccessDecision::Admitted
+            return if self.is_local_host(&host_of(headers)) {
+                AccessDecision::Allowed
             } else {
                 AccessDecision::UnknownHost
             };
         };
-        match self.given(headers) {
-            Some(given) if tokens.accept(given) => AccessDecision::Admitted,
-            _ if !self.is_private && is_local(peer, headers) => AccessDecision::Admitted,
+        match self.request_token(headers) {
+            Some(token) if tokens.accept(token) => AccessDecision::Allowed,
+            _ if !self.is_private && is_local(peer, headers) => AccessDecision::Allowed,
             Some(_) => AccessDecision::WrongToken,
             None => AccessDecision::NoToken,
         }
     }
 
     /// True for host names that are safe from DNS rebinding.
-    fn is_own_host(&self, host: &str) -> bool {
+    fn is_local_host(&self, host: &str) -> bool {
         is_loopback_name(host) || host.parse::<IpAddr>().is_ok() || self.names.iter().any(|name| name == host)
     }
 
-    fn given<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        let bearer = text_of(headers, AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "));
-        let cookies = text_of(headers, COOKIE.as_str()).unwrap_or_default().split(';');
-        let mut named = cookies.filter_map(|cookie| cookie.trim().strip_prefix(&self.cookie)?.strip_prefix('='));
-        bearer.map(str::trim).or_else(|| named.next())
+    fn request_token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        let bearer = header_text(headers, AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer "));
+        let cookies = header_text(headers, COOKIE.as_str()).unwrap_or_default().split(';');
+        let mut cookie_values =
+            cookies.filter_map(|cookie| cookie.trim().strip_prefix(&self.cookie)?.strip_prefix('='));
+        bearer.map(str::trim).or_else(|| cookie_values.next())
     }
 
     /// The session cookie for a browser. `None` for a request without the token: local requests are allowed without it,
     /// but must not learn it.
     pub(crate) fn cookie(&self, headers: &HeaderMap) -> Option<String> {
         let tokens = self.tokens.as_ref()?;
-        let token = self.given(headers).filter(|given| tokens.accept(given))?;
+        let token = self.request_token(headers).filter(|request_token| tokens.accept(request_token))?;
         // A proxy such as JupyterHub's serves other users' servers under other paths, which must not receive the token.
         // Without a path, the cookie applies to the request's directory as the browser sees it: `PREFIX/api`.
         let path = if is_forwarded(headers) { "" } else { "; Path=/" };
@@ -168,18 +170,18 @@ impl Access {
 
     /// Delays the rejection of a wrong token, to slow down guessing.
     pub(crate) async fn delay_rejection(&self) {
-        let _turn = self.refusing.acquire().await;
+        let _permit = self.rejection_permits.acquire().await;
         tokio::time::sleep(WRONG_TOKEN_DELAY).await;
     }
 }
 
-fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
 /// The request's host, in lower case and without the port. Empty if there is none.
 fn host_of(headers: &HeaderMap) -> String {
-    let host = text_of(headers, HOST.as_str()).unwrap_or_default();
+    let host = header_text(headers, HOST.as_str()).unwrap_or_default();
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
         None => host.split(':').next(),
@@ -201,9 +203,9 @@ fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
 
 /// True if the request has proxy headers.
 fn is_forwarded(headers: &HeaderMap) -> bool {
-    let tells_proxy =
+    let is_proxy_header =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");
-    headers.keys().any(|name| tells_proxy(name.as_str()))
+    headers.keys().any(|name| is_proxy_header(name.as_str()))
 }
 
 #[cfg(test)]
@@ -213,22 +215,22 @@ mod tests {
 
     use super::*;
 
-    const HERE: &str = "127.0.0.1";
-    const ELSEWHERE: &str = "10.12.0.11";
+    const LOCAL_IP: &str = "127.0.0.1";
+    const REMOTE_IP: &str = "10.12.0.11";
 
     fn secret() -> ClusterSecret {
         ClusterSecret::from_text("a secret of more than thirty-two characters", SecretSource::Environment).unwrap()
     }
 
     fn authorize(peer: &str, headers: &[(&'static str, &str)]) -> AccessDecision {
-        access(Some(&secret())).authorize(peer.parse().unwrap(), &map_of(headers))
+        access(Some(&secret())).authorize(peer.parse().unwrap(), &header_map(headers))
     }
 
     fn access(secret: Option<&ClusterSecret>) -> Access {
         Access::new(secret.cloned().map(TokenSource::Fixed), 8787, vec!["alpha".to_owned()], false)
     }
 
-    fn map_of(headers: &[(&'static str, &str)]) -> HeaderMap {
+    fn header_map(headers: &[(&'static str, &str)]) -> HeaderMap {
         let headers =
             headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_str(value).unwrap()));
         headers.collect()
@@ -236,25 +238,25 @@ mod tests {
 
     /// The decision on a request for this host, in a cluster without a secret.
     fn authorize_insecure(host: &str) -> AccessDecision {
-        access(None).authorize(ELSEWHERE.parse().unwrap(), &map_of(&[("host", host)]))
+        access(None).authorize(REMOTE_IP.parse().unwrap(), &header_map(&[("host", host)]))
     }
 
     #[test]
     fn local_requests_are_allowed() {
-        assert_eq!(authorize(HERE, &[("host", "localhost:8787")]), AccessDecision::Admitted);
+        assert_eq!(authorize(LOCAL_IP, &[("host", "localhost:8787")]), AccessDecision::Allowed);
     }
 
     #[test]
     fn remote_requests_need_a_token() {
-        assert_eq!(authorize(ELSEWHERE, &[("host", "10.12.0.10:8787")]), AccessDecision::NoToken);
+        assert_eq!(authorize(REMOTE_IP, &[("host", "10.12.0.10:8787")]), AccessDecision::NoToken);
     }
 
     #[test]
     fn a_token_in_a_header_is_accepted() {
         let token = format!("Bearer {}", Token::of(&secret()));
         assert_eq!(
-            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
-            AccessDecision::Admitted
+            authorize(REMOTE_IP, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            AccessDecision::Allowed
         );
     }
 
@@ -265,8 +267,8 @@ mod tests {
         let cookie = access(Some(&secret())).cookie(&headers).unwrap();
         let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
         assert_eq!(
-            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
-            AccessDecision::Admitted
+            authorize(REMOTE_IP, &[("host", "10.12.0.10:8787"), ("cookie", sent.as_str())]),
+            AccessDecision::Allowed
         );
     }
 
@@ -278,45 +280,48 @@ mod tests {
     #[test]
     fn a_wrong_token_is_noticed() {
         let headers = [("host", "10.12.0.10:8787"), ("authorization", "Bearer 0123")];
-        assert_eq!(authorize(ELSEWHERE, &headers), AccessDecision::WrongToken);
+        assert_eq!(authorize(REMOTE_IP, &headers), AccessDecision::WrongToken);
     }
 
     #[test]
     fn the_secret_is_not_accepted_as_a_token() {
         let token = format!("Bearer {}", secret().to_text());
         assert_eq!(
-            authorize(ELSEWHERE, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
+            authorize(REMOTE_IP, &[("host", "10.12.0.10:8787"), ("authorization", token.as_str())]),
             AccessDecision::WrongToken
         );
     }
 
     #[test]
     fn a_rebound_host_name_needs_a_token() {
-        assert_eq!(authorize(HERE, &[("host", "other.example:8787")]), AccessDecision::NoToken);
+        assert_eq!(authorize(LOCAL_IP, &[("host", "other.example:8787")]), AccessDecision::NoToken);
     }
 
     #[test]
     fn a_proxy_on_this_machine_does_not_admit_others() {
-        assert_eq!(authorize(HERE, &[("host", "localhost"), ("x-forwarded-for", ELSEWHERE)]), AccessDecision::NoToken);
+        assert_eq!(
+            authorize(LOCAL_IP, &[("host", "localhost"), ("x-forwarded-for", REMOTE_IP)]),
+            AccessDecision::NoToken
+        );
     }
 
     #[test]
     fn cross_site_requests_are_rejected() {
         assert_eq!(
-            authorize(HERE, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]),
+            authorize(LOCAL_IP, &[("host", "localhost:8787"), ("sec-fetch-site", "cross-site")]),
             AccessDecision::CrossSite
         );
     }
 
     #[test]
     fn any_proxy_header_requires_the_token() {
-        assert_eq!(authorize(HERE, &[("host", "localhost"), ("via", "1.1 gate")]), AccessDecision::NoToken);
+        assert_eq!(authorize(LOCAL_IP, &[("host", "localhost"), ("via", "1.1 gate")]), AccessDecision::NoToken);
     }
 
     #[test]
     fn an_insecure_cluster_accepts_addresses_and_own_host_names() {
         let hosts = ["10.12.0.10:8787", "[fd00::10]:8787", "localhost:8787", "Alpha:8787", "alpha."];
-        assert_eq!(hosts.map(authorize_insecure), [AccessDecision::Admitted; 5]);
+        assert_eq!(hosts.map(authorize_insecure), [AccessDecision::Allowed; 5]);
     }
 
     #[test]

@@ -62,52 +62,62 @@ impl Connected<IncomingStream<'_, LimitedListener>> for PeerAddr {
 /// A connection that holds a permit. It times out if nothing is written to it for too long.
 pub(crate) struct LimitedStream {
     stream: TcpStream,
-    quiet_max: Duration,
+    idle_timeout: Duration,
     /// The deadline of the current request.
     deadline: Pin<Box<Sleep>>,
     /// True between a response and the next request, which resets the deadline.
-    has_answered: bool,
+    has_responded: bool,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl LimitedStream {
-    fn new(stream: TcpStream, permit: Option<OwnedSemaphorePermit>, quiet_max: Duration) -> LimitedStream {
-        LimitedStream { stream, quiet_max, deadline: Box::pin(sleep(quiet_max)), has_answered: false, _permit: permit }
+    fn new(stream: TcpStream, permit: Option<OwnedSemaphorePermit>, idle_timeout: Duration) -> LimitedStream {
+        LimitedStream {
+            stream,
+            idle_timeout,
+            deadline: Box::pin(sleep(idle_timeout)),
+            has_responded: false,
+            _permit: permit,
+        }
     }
 
     fn reset_deadline(&mut self) {
-        let deadline = Instant::now() + self.quiet_max;
+        let deadline = Instant::now() + self.idle_timeout;
         self.deadline.as_mut().reset(deadline);
     }
 
     /// Turns `Pending` into a timeout error once the deadline has passed.
-    fn check_deadline<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if done.is_pending() && self.deadline.as_mut().poll(context).is_ready() {
+    fn check_deadline<T>(&mut self, context: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if result.is_pending() && self.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        done
+        result
     }
 }
 
 impl AsyncRead for LimitedStream {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let done = Pin::new(&mut self.stream).poll_read(context, into);
-        if done.is_ready() && self.has_answered {
-            self.has_answered = false;
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if result.is_ready() && self.has_responded {
+            self.has_responded = false;
             self.reset_deadline();
         }
-        self.check_deadline(context, done)
+        self.check_deadline(context, result)
     }
 }
 
 impl AsyncWrite for LimitedStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let done = Pin::new(&mut self.stream).poll_write(context, bytes);
-        if done.is_ready() {
-            self.has_answered = true;
+        let result = Pin::new(&mut self.stream).poll_write(context, bytes);
+        if result.is_ready() {
+            self.has_responded = true;
             self.reset_deadline();
         }
-        self.check_deadline(context, done)
+        self.check_deadline(context, result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -128,8 +138,8 @@ mod tests {
     #[tokio::test]
     async fn an_incomplete_request_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut caller = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        caller.write_all(b"GET / HT").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        client.write_all(b"GET / HT").await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = LimitedStream::new(stream, None, Duration::from_millis(10));
         let error = stream.read_to_end(&mut Vec::new()).await.unwrap_err();

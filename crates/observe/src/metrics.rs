@@ -79,52 +79,52 @@ fn vitals_metrics(overview: &Overview, out: &mut MetricsWriter) {
             "starling_worker_process_memory_bytes",
             "gauge",
             "The resident memory of the worker's process and of those that it has started",
-            |own| Some(own.process as f64),
+            |vitals| Some(vitals.process as f64),
         ),
-        ("starling_worker_cpu_cores", "gauge", "The number of CPU cores that these processes keep busy", |own| {
-            Some(f64::from(own.cpu_percent) / 100.0)
+        ("starling_worker_cpu_cores", "gauge", "The number of CPU cores that these processes keep busy", |vitals| {
+            Some(f64::from(vitals.cpu_percent) / 100.0)
         }),
         (
             "starling_worker_spill_threshold_bytes",
             "gauge",
             "The memory of the worker's processes above which outputs go to disk; 0 for none",
-            |own| Some(own.spill_at as f64),
+            |vitals| Some(vitals.spill_at as f64),
         ),
         (
             "starling_worker_pause_threshold_bytes",
             "gauge",
             "The memory above which the worker begins no task; 0 for none",
-            |own| Some(own.pause_at as f64),
+            |vitals| Some(vitals.pause_at as f64),
         ),
-        ("starling_worker_disk_free_bytes", "gauge", "The free disk space for outputs", |own| {
-            own.disk_free.map(|bytes| bytes as f64)
+        ("starling_worker_disk_free_bytes", "gauge", "The free disk space for outputs", |vitals| {
+            vitals.disk_free.map(|bytes| bytes as f64)
         }),
         (
             "starling_worker_received_bytes_total",
             "counter",
             "The size of the outputs that the worker has fetched from others",
-            |own| Some(own.received as f64),
+            |vitals| Some(vitals.received as f64),
         ),
         (
             "starling_worker_sent_bytes_total",
             "counter",
             "The size of the outputs that others have fetched from the worker",
-            |own| Some(own.sent as f64),
+            |vitals| Some(vitals.sent as f64),
         ),
         (
             "starling_worker_spill_freed_bytes_total",
             "counter",
             "The memory that the worker has freed by writing outputs to disk",
-            |own| Some(own.spilled as f64),
+            |vitals| Some(vitals.spilled as f64),
         ),
-        ("starling_worker_tasks_finished_total", "counter", "The number of tasks that have succeeded", |own| {
-            Some(own.finished as f64)
+        ("starling_worker_tasks_finished_total", "counter", "The number of tasks that have succeeded", |vitals| {
+            Some(vitals.finished as f64)
         }),
-        ("starling_worker_tasks_failed_total", "counter", "The number of attempts that have failed", |own| {
-            Some(own.failed as f64)
+        ("starling_worker_tasks_failed_total", "counter", "The number of attempts that have failed", |vitals| {
+            Some(vitals.failed as f64)
         }),
-        ("starling_worker_run_seconds_total", "counter", "The run time of the attempts that have ended", |own| {
-            Some(own.run_us as f64 / 1e6)
+        ("starling_worker_run_seconds_total", "counter", "The run time of the attempts that have ended", |vitals| {
+            Some(vitals.run_us as f64 / 1e6)
         }),
     ];
     for (name, kind, help, metric) in families {

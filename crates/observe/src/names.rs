@@ -4,7 +4,7 @@ use std::fs;
 
 /// This machine's host names in lower case: the configured name, its short form, and the short form with each of the
 /// resolver's search domains.
-pub(crate) fn own_names() -> Vec<String> {
+pub(crate) fn local_host_names() -> Vec<String> {
     names_of(&starling_runtime::os::host_name(), &fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 

@@ -92,15 +92,15 @@ pub(crate) enum ClusterHandle {
     Client(Cluster, Arc<RwLock<NodeStatus>>),
 }
 
-/// A real cluster.
+/// The data source backed by a real cluster.
 pub(crate) struct ClusterSource {
-    pub(crate) asked: ClusterHandle,
+    pub(crate) handle: ClusterHandle,
     pub(crate) losses: Losses,
 }
 
 impl ClusterSource {
     async fn cluster(&self) -> Result<Cluster, SourceError> {
-        match &self.asked {
+        match &self.handle {
             ClusterHandle::Node(node) => Ok(node.cluster().await?),
             ClusterHandle::Client(cluster, _) => Ok(cluster.clone()),
         }
@@ -110,7 +110,7 @@ impl ClusterSource {
 #[async_trait]
 impl DashboardSource for ClusterSource {
     fn status(&self) -> NodeStatus {
-        match &self.asked {
+        match &self.handle {
             ClusterHandle::Node(node) => node.status(),
             ClusterHandle::Client(_, status) => status.read().clone(),
         }
@@ -178,7 +178,7 @@ impl DashboardSource for ClusterSource {
     }
 
     async fn logs(&self, nodes: &[NodeId], lines_max: u32) -> Vec<NodeLog> {
-        match &self.asked {
+        match &self.handle {
             ClusterHandle::Node(node) => node.logs(nodes, lines_max).await,
             // Only nodes ask each other for their logs.
             ClusterHandle::Client(..) => Vec::new(),

@@ -193,10 +193,10 @@ impl DashboardSource for FakeCluster {
 }
 
 async fn dashboard() -> Dashboard {
-    started(FakeCluster { has_leader: true }).await
+    start_dashboard(FakeCluster { has_leader: true }).await
 }
 
-async fn started(cluster: FakeCluster) -> Dashboard {
+async fn start_dashboard(cluster: FakeCluster) -> Dashboard {
     Dashboard::of_source(Box::new(cluster), SocketAddr::from(([127, 0, 0, 1], 0)), None, false).await.unwrap()
 }
 
@@ -209,9 +209,9 @@ async fn request(addr: SocketAddr, path: &str) -> TcpStream {
 
 /// The status and body of a response.
 async fn get(dashboard: &Dashboard, path: &str) -> (u16, String) {
-    let mut answer = String::new();
-    request(dashboard.addr(), path).await.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    request(dashboard.addr(), path).await.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
@@ -228,10 +228,10 @@ async fn next_message(lines: &mut (impl AsyncBufReadExt + Unpin), event: &str) -
 }
 
 /// The first difference between a value and its schema.
-fn difference(document: &Value, schema: &Value, value: &Value, at: &str) -> Option<String> {
+fn schema_mismatch(document: &Value, schema: &Value, value: &Value, json_path: &str) -> Option<String> {
     if let Some(name) = schema["$ref"].as_str() {
         let schema = document.pointer(name.trim_start_matches('#')).unwrap();
-        return difference(document, schema, value, at);
+        return schema_mismatch(document, schema, value, json_path);
     }
     let kind = match value {
         Value::Null => "null",
@@ -243,24 +243,27 @@ fn difference(document: &Value, schema: &Value, value: &Value, at: &str) -> Opti
         Value::Object(_) => "object",
     };
     let types = schema["type"].as_array().cloned().unwrap_or_else(|| vec![schema["type"].clone()]);
-    let fits = types.iter().any(|one| one == kind || (one == "number" && kind == "integer"));
-    let is_listed = schema["enum"].as_array().is_none_or(|all| all.contains(value));
-    if !fits || !is_listed {
-        return Some(format!("{at} is {value}, and not {schema}"));
+    let has_valid_type =
+        types.iter().any(|schema_type| schema_type == kind || (schema_type == "number" && kind == "integer"));
+    let is_listed = schema["enum"].as_array().is_none_or(|variants| variants.contains(value));
+    if !has_valid_type || !is_listed {
+        return Some(format!("{json_path} is {value}, and not {schema}"));
     }
     let items = value.as_array().into_iter().flatten();
-    let in_items = items.filter_map(|item| difference(document, &schema["items"], item, &format!("{at}[]")));
+    let in_items =
+        items.filter_map(|item| schema_mismatch(document, &schema["items"], item, &format!("{json_path}[]")));
     let fields = value.as_object().into_iter().flatten();
     let in_fields = fields.filter_map(|(name, field)| {
-        let known = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
-        if known.is_object() {
-            difference(document, known, field, &format!("{at}.{name}"))
+        let field_schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+        if field_schema.is_object() {
+            schema_mismatch(document, field_schema, field, &format!("{json_path}.{name}"))
         } else {
-            Some(format!("{at}.{name} is not in the document"))
+            Some(format!("{json_path}.{name} is not in the document"))
         }
     });
     let required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    let missing = required.filter(|name| value.get(name).is_none()).map(|name| format!("{at}.{name} is missing"));
+    let missing =
+        required.filter(|name| value.get(name).is_none()).map(|name| format!("{json_path}.{name} is missing"));
     in_items.chain(in_fields).chain(missing).next()
 }
 
@@ -277,7 +280,7 @@ async fn responses_match_the_openapi_document() {
         let path = if path.ends_with("/tasks") { path + "?state=erred" } else { path };
         let (status, text) = get(&dashboard, &path).await;
         let value = serde_json::from_str(&text).unwrap();
-        assert_eq!((status, difference(&document, schema, &value, "")), (200, None), "{path}");
+        assert_eq!((status, schema_mismatch(&document, schema, &value, "")), (200, None), "{path}");
     }
 }
 
@@ -287,7 +290,7 @@ async fn live_updates_match_the_openapi_document() {
     let document: Value = serde_json::from_str(&get(&dashboard, "/api/openapi.json").await.1).unwrap();
     let mut lines = BufReader::new(request(dashboard.addr(), "/api/v1/stream").await);
     let update = next_message(&mut lines, "update").await;
-    assert_eq!(difference(&document, &document["components"]["schemas"]["Update"], &update, ""), None);
+    assert_eq!(schema_mismatch(&document, &document["components"]["schemas"]["Update"], &update, ""), None);
 }
 
 #[tokio::test]
@@ -310,7 +313,7 @@ async fn earlier_tasks_have_bars_and_do_not_count_for_the_rate() {
 
 #[tokio::test]
 async fn a_cluster_without_a_leader_is_not_ready() {
-    let dashboard = started(FakeCluster { has_leader: false }).await;
+    let dashboard = start_dashboard(FakeCluster { has_leader: false }).await;
     assert_eq!(get(&dashboard, "/ready").await.0, 503);
 }
 
@@ -323,7 +326,7 @@ async fn prometheus_metrics_include_process_memory() {
 
 #[tokio::test]
 async fn logs_are_read_without_a_leader() {
-    let text = get(&started(FakeCluster { has_leader: false }).await, "/api/v1/logs").await.1;
+    let text = get(&start_dashboard(FakeCluster { has_leader: false }).await, "/api/v1/logs").await.1;
     assert_eq!(text, r#"{"lines":[{"node":"alpha","at_ms":5,"level":"error","text":"the disk is full"}],"silent":[]}"#);
 }
 
@@ -336,7 +339,7 @@ async fn a_large_output_has_its_function_and_its_holder() {
 #[tokio::test]
 async fn tasks_are_recorded_from_the_first_poll_while_there_is_a_leader() {
     for (has_leader, expected) in [(true, [true, false]), (false, [true, true])] {
-        let dashboard = started(FakeCluster { has_leader }).await;
+        let dashboard = start_dashboard(FakeCluster { has_leader }).await;
         let mut lines = BufReader::new(request(dashboard.addr(), "/api/v1/stream").await);
         for is_after_gap in expected {
             assert_eq!(next_message(&mut lines, "update").await["sample"]["is_after_gap"], is_after_gap);
@@ -354,16 +357,16 @@ async fn through_a_proxy_only_the_token_is_admitted_and_a_wrong_one_waits() {
         let mut stream = TcpStream::connect(dashboard.addr()).await.unwrap();
         let head = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nVia: 1.1 proxy\r\nConnection: close\r\n";
         stream.write_all(format!("{head}{header}\r\n").as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer.split(' ').nth(1).unwrap().to_owned()
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response.split(' ').nth(1).unwrap().to_owned()
     };
     let bearer = |secret: &ClusterSecret| format!("Authorization: Bearer {}\r\n", Token::of(secret));
     assert_eq!(status_with(String::new()).await, "401");
     assert_eq!(status_with(bearer(&secret)).await, "200");
-    let asked_at = Instant::now();
+    let requested_at = Instant::now();
     assert_eq!(status_with(bearer(&ClusterSecret::generate())).await, "401");
-    assert!(asked_at.elapsed() >= Duration::from_secs(1));
+    assert!(requested_at.elapsed() >= Duration::from_secs(1));
 }
 
 #[tokio::test]

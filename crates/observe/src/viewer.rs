@@ -23,34 +23,34 @@ pub struct Viewer {
     /// The watcher polls only while it has a receiver.
     _messages: broadcast::Receiver<Message>,
     /// Dropping this sender stops the watcher.
-    _open: watch::Sender<()>,
+    _shutdown_tx: watch::Sender<()>,
 }
 
 impl Viewer {
     /// Starts polling a client's cluster on the current tokio runtime. `status` comes from one of its nodes, and
     /// `losses` describes the failures that a cluster with a given status would not survive.
     pub async fn start(cluster: Cluster, status: NodeStatus, losses: Losses) -> Viewer {
-        Viewer::begin(status, |status| {
-            Box::new(ClusterSource { asked: ClusterHandle::Client(cluster, status), losses })
+        Viewer::start_with(status, |status| {
+            Box::new(ClusterSource { handle: ClusterHandle::Client(cluster, status), losses })
         })
         .await
     }
 
     #[cfg(test)]
     pub(crate) async fn of_source(source: Box<dyn DashboardSource>, status: NodeStatus) -> Viewer {
-        Viewer::begin(status, |_| source).await
+        Viewer::start_with(status, |_| source).await
     }
 
-    async fn begin(
+    async fn start_with(
         status: NodeStatus,
         source: impl FnOnce(Arc<RwLock<NodeStatus>>) -> Box<dyn DashboardSource>,
     ) -> Viewer {
         let status = Arc::new(RwLock::new(status));
         let watcher = Arc::new(Watcher::new(source(Arc::clone(&status))));
-        let (open, closed) = watch::channel(());
-        let (_, messages) = watcher.follow().await;
+        let (shutdown_tx, closed) = watch::channel(());
+        let (_, messages) = watcher.subscribe_with_snapshot().await;
         tokio::spawn(Arc::clone(&watcher).run(closed));
-        Viewer { watcher, status, _messages: messages, _open: open }
+        Viewer { watcher, status, _messages: messages, _shutdown_tx: shutdown_tx }
     }
 
     /// Updates the node status, which a client must request separately.

@@ -16,11 +16,11 @@ pub struct Overview {
     pub at_ms: u64,
     /// The nodes and the leader.
     pub cluster: ClusterView,
-    /// The workers by numbers that this node gave them. A worker keeps its number when another node leads.
+    /// The workers, keyed by a number that this node assigns and that is stable across failovers.
     pub workers: BTreeMap<u32, WorkerView>,
     /// The jobs by their ids.
     pub jobs: BTreeMap<u32, JobView>,
-    /// The functions of the recorded tasks, by numbers that this node gave them.
+    /// The functions of the recorded tasks, keyed by an index that this node assigns.
     pub functions: BTreeMap<u32, FunctionView>,
     /// Earlier metrics, oldest first.
     pub history: Vec<Sample>,
@@ -172,9 +172,9 @@ pub struct WorkerView {
     pub threads_abandoned: u32,
     /// The memory limit; 0 for none.
     pub memory_limit: u64,
-    /// The outputs in memory.
+    /// The size of the outputs in memory.
     pub memory: u64,
-    /// The outputs on disk.
+    /// The size of the outputs on disk.
     pub on_disk: u64,
     /// The number of outputs.
     pub outputs: u64,
@@ -343,9 +343,9 @@ pub struct Sample {
     pub threads: u32,
     /// The number of tasks that are not finished.
     pub unfinished: u64,
-    /// The outputs in memory.
+    /// The size of the outputs in memory.
     pub memory: u64,
-    /// The outputs on disk.
+    /// The size of the outputs on disk.
     pub on_disk: u64,
     /// The total process memory of the workers that responded.
     pub process: u64,
@@ -390,7 +390,7 @@ pub struct Bars {
     pub forgotten: u64,
 }
 
-/// A bar of the task stream: one task, or several short ones of the same thread. It is written as a list.
+/// A bar of the task stream: one task, or several short ones of the same thread. Serialized as a JSON array.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Bar(
     /// The worker's number.

@@ -9,39 +9,40 @@ use crate::api::{EventView, Level, NodeView, Overview};
 
 /// The events that describe the difference between two states, timestamped with the later one.
 pub fn between(old: &Overview, new: &Overview) -> Vec<EventView> {
-    let mut events = Events { at_ms: new.at_ms, all: Vec::new() };
-    let (was, is) = (&old.cluster, &new.cluster);
-    if was.leader != is.leader {
-        match &is.leader {
-            Some(leader) => events.add(Level::Info, format!("{leader} leads, in term {}", is.term)),
+    let mut events = EventList { at_ms: new.at_ms, views: Vec::new() };
+    let (old_cluster, new_cluster) = (&old.cluster, &new.cluster);
+    if old_cluster.leader != new_cluster.leader {
+        match &new_cluster.leader {
+            Some(leader) => events.add(Level::Info, format!("{leader} leads, in term {}", new_cluster.term)),
             None => events.add(Level::Error, "nobody leads: tasks wait until the voters elect a leader".to_owned()),
         }
     }
-    for problem in is.problems.iter().filter(|problem| !was.problems.contains(problem)) {
+    for problem in new_cluster.problems.iter().filter(|problem| !old_cluster.problems.contains(problem)) {
         events.add(Level::Warning, problem.clone());
     }
-    let is_up_in = |nodes: &[NodeView], node: &NodeView| nodes.iter().any(|one| one.node == node.node && one.is_up);
-    for node in is.nodes.iter().filter(|node| node.is_up && !is_up_in(&was.nodes, node)) {
+    let is_up_in =
+        |nodes: &[NodeView], node: &NodeView| nodes.iter().any(|other| other.node == node.node && other.is_up);
+    for node in new_cluster.nodes.iter().filter(|node| node.is_up && !is_up_in(&old_cluster.nodes, node)) {
         events.add(Level::Info, format!("node {} is up", node.name));
     }
-    for node in was.nodes.iter().filter(|node| node.is_up && !is_up_in(&is.nodes, node)) {
+    for node in old_cluster.nodes.iter().filter(|node| node.is_up && !is_up_in(&new_cluster.nodes, node)) {
         events.add(Level::Warning, format!("node {} is down or has left", node.name));
     }
     for (id, worker) in &new.workers {
         let was_paused = old.workers.get(id).is_some_and(|worker| worker.is_paused);
         match (was_paused, worker.is_paused) {
-            (false, true) => events.all.push(WorkerEvent::Paused.view(new.at_ms, &worker.name)),
-            (true, false) => events.all.push(WorkerEvent::Resumed.view(new.at_ms, &worker.name)),
+            (false, true) => events.views.push(WorkerEvent::Paused.view(new.at_ms, &worker.name)),
+            (true, false) => events.views.push(WorkerEvent::Resumed.view(new.at_ms, &worker.name)),
             _ => {}
         }
     }
     for (id, job) in new.jobs.iter().filter(|(id, _)| !old.jobs.contains_key(id)) {
-        events.add(Level::Info, format!("job {id} has begun: {}", named(&job.name)));
+        events.add(Level::Info, format!("job {id} has begun: {}", name_or_placeholder(&job.name)));
     }
     for (id, job) in old.jobs.iter().filter(|(id, _)| !new.jobs.contains_key(id)) {
-        events.add(Level::Info, format!("job {id} is closed: {}", named(&job.name)));
+        events.add(Level::Info, format!("job {id} is closed: {}", name_or_placeholder(&job.name)));
     }
-    events.all
+    events.views
 }
 
 /// A task failure event. It includes the task's id, so that the page can request details.
@@ -63,7 +64,7 @@ pub(crate) enum WorkerEvent {
 impl WorkerEvent {
     /// This event as the page shows it, for the worker with this name.
     pub(crate) fn view(self, at_ms: u64, name: &str) -> EventView {
-        let (level, what) = match self {
+        let (level, description) = match self {
             WorkerEvent::Joined => (Level::Info, "is up"),
             WorkerEvent::Unresponsive => (Level::Warning, "has left or does not answer"),
             WorkerEvent::Responsive => (Level::Info, "answers again"),
@@ -71,22 +72,22 @@ impl WorkerEvent {
             WorkerEvent::Paused => (Level::Warning, "pauses, because its memory is low"),
             WorkerEvent::Resumed => (Level::Info, "resumes"),
         };
-        EventView { at_ms, level, text: format!("worker {name} {what}"), task: None }
+        EventView { at_ms, level, text: format!("worker {name} {description}"), task: None }
     }
 }
 
-fn named(name: &str) -> &str {
+fn name_or_placeholder(name: &str) -> &str {
     if name.is_empty() { "it has no name" } else { name }
 }
 
-struct Events {
+struct EventList {
     at_ms: u64,
-    all: Vec<EventView>,
+    views: Vec<EventView>,
 }
 
-impl Events {
+impl EventList {
     fn add(&mut self, level: Level, text: String) {
-        self.all.push(EventView { at_ms: self.at_ms, level, text, task: None });
+        self.views.push(EventView { at_ms: self.at_ms, level, text, task: None });
     }
 }
 

@@ -26,18 +26,18 @@ pub const SCRIPT: &str = include_str!("../dist/app.js");
 pub const STYLE: &str = include_str!("../dist/app.css");
 
 /// The elements of [`INDEX`] that load the other files.
-const LOADS_SCRIPT: &str = r#"<script type="module" crossorigin src="./app.js"></script>"#;
-const LOADS_STYLE: &str = r#"<link rel="stylesheet" crossorigin href="./app.css">"#;
+const SCRIPT_TAG: &str = r#"<script type="module" crossorigin src="./app.js"></script>"#;
+const STYLE_TAG: &str = r#"<link rel="stylesheet" crossorigin href="./app.css">"#;
 /// A content security policy that stops the page from loading anything, whatever its data contains.
-const POLICY: &str = r#"<meta http-equiv="Content-Security-Policy" content="default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:">"#;
+const CSP_TAG: &str = r#"<meta http-equiv="Content-Security-Policy" content="default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:">"#;
 
 /// The page with this data inside, as one file that loads nothing.
 ///
 /// # Errors
 /// The data cannot be written as JSON.
 pub fn with_data(data: &api::Recorded) -> serde_json::Result<String> {
-    let json = text_in_script(data)?;
-    let page = INDEX.replace(LOADS_SCRIPT, "").replace(LOADS_STYLE, &format!("{POLICY}\n<style>{STYLE}</style>"));
+    let json = json_for_script(data)?;
+    let page = INDEX.replace(SCRIPT_TAG, "").replace(STYLE_TAG, &format!("{CSP_TAG}\n<style>{STYLE}</style>"));
     let (page, end) = page.split_once("</body>").unwrap_or((page.as_str(), ""));
     Ok(format!(
         "{page}<script id=\"data\" type=\"application/json\">{json}</script>\n\
@@ -47,7 +47,7 @@ pub fn with_data(data: &api::Recorded) -> serde_json::Result<String> {
 
 /// Serializes JSON for embedding in a `script` element. It escapes `<`, which occurs only in strings, and could close
 /// the element.
-fn text_in_script(data: &impl Serialize) -> serde_json::Result<String> {
+fn json_for_script(data: &impl Serialize) -> serde_json::Result<String> {
     Ok(serde_json::to_string(data)?.replace('<', "\\u003c"))
 }
 
@@ -70,6 +70,6 @@ mod tests {
 
     #[test]
     fn text_does_not_end_its_element() {
-        assert_eq!(text_in_script(&"</script><b>").unwrap(), r#""\u003c/script>\u003cb>""#);
+        assert_eq!(json_for_script(&"</script><b>").unwrap(), r#""\u003c/script>\u003cb>""#);
     }
 }

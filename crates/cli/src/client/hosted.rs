@@ -20,8 +20,8 @@ use crate::local_secret::PublishedSecret;
 pub(super) struct HostedCluster {
     /// The scheduler's addresses.
     pub(super) addrs: Vec<Multiaddr>,
-    /// `None` if it could not be written. Then only the companion's own client can use the cluster.
-    pub(super) published: Option<Arc<PublishedSecret>>,
+    /// `None` if the secret file could not be written. In that case only the companion's client can use the cluster.
+    pub(super) published_secret: Option<Arc<PublishedSecret>>,
     /// The scheduler's mesh, which has the current secret.
     mesh: Mesh,
     /// The scheduler's node and its dashboard, until they have left.
@@ -48,16 +48,16 @@ impl HostedCluster {
         let scheduler = Node::start(config).await?;
         let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_private(&scheduler).await);
         let addrs = scheduler.listen_addrs();
-        let published = PublishedSecret::publish(&secret, &addrs)
+        let published_secret = PublishedSecret::publish(&secret, &addrs)
             .inspect_err(|error| tracing::error!(%error, "other programs will not find this cluster's secret"));
-        let (published, mesh) = (published.ok().map(Arc::new), scheduler.mesh().clone());
-        if let Some(published) = &published {
-            tokio::spawn(Arc::clone(published).follow(mesh.clone()));
+        let (published_secret, mesh) = (published_secret.ok().map(Arc::new), scheduler.mesh().clone());
+        if let Some(published_secret) = &published_secret {
+            tokio::spawn(Arc::clone(published_secret).track_rotations(mesh.clone()));
         }
         Ok(HostedCluster {
             worker: NodeConfig { join: addrs.clone(), ..worker },
             addrs,
-            published,
+            published_secret,
             mesh,
             scheduler: Mutex::new(Some((scheduler, dashboard))),
             workers: Mutex::default(),
@@ -92,7 +92,7 @@ impl HostedCluster {
     }
 
     async fn leave(&self) {
-        self.published.iter().for_each(|published| published.withdraw());
+        self.published_secret.iter().for_each(|published_secret| published_secret.unpublish());
         // The workers leave first, so that they do not look for another scheduler.
         self.is_closing.send_replace(true);
         while self.workers.lock().await.join_next().await.is_some() {}

@@ -22,8 +22,8 @@ use super::dashboard::DashboardOptions;
 use super::launch::interface;
 use super::parse::{parse_addrs, parse_memory_limit, parse_resources};
 use super::run_loop::is_loopback;
-use super::ticket_text::hide_tickets;
-use super::{CliError, ask, io_threads, start_runtime};
+use super::ticket_text::redact_tickets;
+use super::{CliError, connect, io_threads, start_runtime};
 
 /// The options of `starling client`.
 #[derive(Debug, Args)]
@@ -95,22 +95,22 @@ pub(super) struct ClientOptions {
 
 /// Serves the Python program's requests until it exits.
 pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
-    super::signals::leave_to_parent();
+    super::signals::ignore_group_signals();
     let companion = Companion::open(options.fd).map_err(HostError::from)?;
     let runtime = start_runtime(io_threads())?;
     let (cluster, hosted, hosting) = match runtime.block_on(cluster(options)) {
         Ok(started) => started,
         Err(error) => {
             // The program raises it as an exception, so it is not printed as well.
-            companion.refuse(&hide_tickets(&error.to_string()));
+            companion.refuse(&redact_tickets(&error.to_string()));
             return Ok(());
         }
     };
-    let served = companion.serve(cluster.clone(), hosted, runtime.handle().clone());
+    let result = companion.serve(cluster.clone(), hosted, runtime.handle().clone());
     drop(hosting);
     runtime.block_on(cluster.shutdown());
     runtime.shutdown_background();
-    Ok(served?)
+    Ok(result?)
 }
 
 /// The cluster, and the Python processes of its workers if these are in this process.
@@ -120,9 +120,9 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
         if options.join_from_stdin {
             connection.join.push(std::io::read_to_string(std::io::stdin()).map_err(HostError::from)?);
         }
-        return Ok((ask::connect_as(&connection, options.name.clone()).await?, None, None));
+        return Ok((connect::connect_as(&connection, options.name.clone()).await?, None, None));
     };
-    let mut local = options.worker_config(workers)?;
+    let mut worker_config = options.worker_config(workers)?;
     let interpreter = options.python.clone().map(|path| match options.python_version.clone() {
         Some(version) => Ok(Interpreter::of_version(path, version)),
         None => Interpreter::probe(path),
@@ -132,7 +132,7 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
         (interpreter, _) => interpreter,
     };
     let hosting = interpreter.map(|interpreter| {
-        interpreter.add_to(&mut local.resources);
+        interpreter.add_to(&mut worker_config.resources);
         starling_pyhost::host(interpreter, 0)
     });
     let secret = match &options.connection.secret_file {
@@ -140,15 +140,16 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
         None => ClusterSecret::generate(),
     };
     let dashboard = DashboardOptions::at(options.dashboard_address.as_deref())?;
-    let (threads, memory_limit) = (local.nthreads, local.memory.limit);
-    let hosted = Arc::new(HostedCluster::start(options.listen_addrs(options.port)?, secret, &dashboard, local).await?);
+    let (threads, memory_limit) = (worker_config.nthreads, worker_config.memory.limit);
+    let hosted =
+        Arc::new(HostedCluster::start(options.listen_addrs(options.port)?, secret, &dashboard, worker_config).await?);
     for number in 0..workers {
         hosted.start_worker(format!("worker-{number}")).await?;
     }
     let cluster = hosted.connect().await?;
     cluster.wait_for_workers(workers).await?;
     let info = HostedInfo {
-        secret_file: hosted.published.as_ref().and_then(|published| published.path()),
+        secret_file: hosted.published_secret.as_ref().and_then(|secret| secret.path()),
         threads,
         memory_limit,
         is_local: options.python.is_some() && hosted.addrs.iter().all(is_loopback),
@@ -167,10 +168,10 @@ impl ClientOptions {
     /// The configuration of each worker. The given number of workers share the machine; 0 derives it from the core
     /// count.
     fn worker_config(&self, workers: usize) -> Result<NodeConfig, CliError> {
-        let fitting = (LocalOptions::new(1).nthreads / self.threads.max(1)).max(1) as usize;
-        let share = LocalOptions::new(if workers == 0 { fitting } else { workers });
-        let of_fraction = |fraction: f64| (MemoryConfig::of_each(1).limit as f64 * fraction) as u64;
-        let limit = self.memory_limit.or(self.memory_fraction.map(of_fraction));
+        let default_workers = (LocalOptions::new(1).nthreads / self.threads.max(1)).max(1) as usize;
+        let share = LocalOptions::new(if workers == 0 { default_workers } else { workers });
+        let fraction_bytes = |fraction: f64| (MemoryConfig::of_each(1).limit as f64 * fraction) as u64;
+        let limit = self.memory_limit.or(self.memory_fraction.map(fraction_bytes));
         Ok(NodeConfig {
             listen: self.listen_addrs(0)?,
             nthreads: if self.threads == 0 { share.nthreads } else { self.threads },

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use starling_files::{self, CopyProgress, Listing, MeshFile, Targets};
 
-use super::ask::{connect, resolve_connection};
+use super::connect::{connect, resolve_connection};
 use super::connection::{ConnectionOptions, is_viewer};
 use super::parse::{parse_addrs, parse_targets};
 use super::table_format::ListFormat;
@@ -91,9 +91,9 @@ pub(super) fn put(options: &PutFileOptions) -> Result<(), CliError> {
             force: options.force,
             make_directories: options.make_directories,
         };
-        let copied = CopyProgress::default();
-        let copying = starling_files::put_counted(&cluster, &options.file, &options.to, &put, &copied);
-        let put = progress::copying(&copied, copying).await;
+        let copy_progress = CopyProgress::default();
+        let copying = starling_files::put_counted(&cluster, &options.file, &options.to, &put, &copy_progress);
+        let put = progress::track_copy(&copy_progress, copying).await;
         cluster.shutdown().await;
         let put = put?;
         let mut parts = Vec::new();
@@ -114,11 +114,13 @@ pub(super) fn get(options: &GetFileOptions) -> Result<(), CliError> {
         let (node, path) = split_node(&options.from);
         let get =
             starling_files::GetOptions { node: node.map(str::to_owned), to: options.to.clone(), force: options.force };
-        let copied = CopyProgress::default();
-        let got = progress::copying(&copied, starling_files::get_counted(&cluster, path, &get, &copied)).await;
+        let copy_progress = CopyProgress::default();
+        let download =
+            progress::track_copy(&copy_progress, starling_files::get_counted(&cluster, path, &get, &copy_progress))
+                .await;
         cluster.shutdown().await;
-        let got = got?;
-        print(format_args!("{} ({} bytes): copied from {}", got.path.display(), got.size, got.from))
+        let download = download?;
+        print(format_args!("{} ({} bytes): copied from {}", download.path.display(), download.size, download.from))
     })
 }
 
@@ -136,10 +138,10 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
         if let Some(pattern) = &options.pattern {
             return files(options, pattern, false).await;
         }
-        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
+        let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
         // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
-        let report = sets::ask_first(&addrs, &connect).await?;
+        let report = sets::query_first_node(&addrs, &connect_options).await?;
         if options.sets {
             return print_text(&sets::partitions(&report, options.output)?);
         }
@@ -148,11 +150,11 @@ pub(super) fn data(options: &DataOptions) -> Result<(), CliError> {
             // Scripts read the list of files on standard output.
             eprint_line(format_args!("{}", sets::summary(&report)));
         }
-        if is_viewer(&connect) {
+        if is_viewer(&connect_options) {
             eprint_line(format_args!("files are not listed for a viewer ticket, since that runs tasks"));
             return Ok(());
         }
-        if !status::has_leader(&addrs, &connect).await? {
+        if !status::has_leader(&addrs, &connect_options).await? {
             eprint_line(format_args!("files are not listed while nobody leads"));
             return Ok(());
         }
@@ -169,10 +171,10 @@ async fn files(options: &DataOptions, pattern: &str, allow_empty: bool) -> Resul
     if listing.is_nothing() && !allow_empty {
         listing.check(false)?;
     }
-    let paths = listing.files.iter().map(|file| file.path.chars().count()).max().unwrap_or(0);
+    let path_width = listing.files.iter().map(|file| file.path.chars().count()).max().unwrap_or(0);
     for file in &listing.files {
         let size = if file.differs() { "?".to_owned() } else { file.size().to_string() };
-        print(format_args!("{:paths$}  {size:>14}  {}", file.path, holders(&listing, file)))?;
+        print(format_args!("{:path_width$}  {size:>14}  {}", file.path, holders(&listing, file)))?;
     }
     print(format_args!("{} files on {} nodes", listing.files.len(), listing.asked.len()))
 }

@@ -12,10 +12,13 @@ use crate::CliError;
 use crate::table_format::{Align, ListFormat, sanitize, table};
 
 /// The report of the first node that answers. If none does, the error is that of the first address.
-pub(super) async fn ask_first(addrs: &[String], connect: &ConnectOptions) -> Result<DataReport, CliError> {
+pub(super) async fn query_first_node(
+    addrs: &[String],
+    connect_options: &ConnectOptions,
+) -> Result<DataReport, CliError> {
     let mut first_error: Option<ClusterError> = None;
     for addr in addrs {
-        match Cluster::data_of(addr, connect.clone()).await {
+        match Cluster::data_of(addr, connect_options.clone()).await {
             Ok(report) => return Ok(report),
             Err(error) => drop(first_error.get_or_insert(error)),
         }
@@ -35,9 +38,10 @@ pub(super) fn summary(report: &DataReport) -> String {
             let mut partitions_by_node: BTreeMap<NodeId, usize> = BTreeMap::new();
             set.partitions
                 .values()
-                .flat_map(|it| &it.holders)
+                .flat_map(|partition| &partition.holders)
                 .for_each(|node| *partitions_by_node.entry(*node).or_default() += 1);
-            let nodes = partitions_by_node.iter().map(|(node, count)| format!("{} ({count})", name_of(report, *node)));
+            let nodes =
+                partitions_by_node.iter().map(|(node, count)| format!("{} ({count})", node_name(report, *node)));
             [title(&set.name), partitions, set.nbytes().to_string(), nodes.collect::<Vec<_>>().join(", ")]
         })
         .collect();
@@ -50,25 +54,25 @@ pub(super) fn partitions(report: &DataReport, output: ListFormat) -> Result<Stri
     match output {
         ListFormat::Json => report.sets.iter().map(|set| Ok(json(report, set)? + "\n")).collect(),
         ListFormat::Table if report.sets.is_empty() => Ok("there are no data sets\n".to_owned()),
-        ListFormat::Table => Ok(table_of(report)),
+        ListFormat::Table => Ok(format_table(report)),
     }
 }
 
-fn table_of(report: &DataReport) -> String {
+fn format_table(report: &DataReport) -> String {
     use Align::{Left, Right};
     let columns = [("DATA SET", Left), ("PARTITION", Right), ("TASK", Left), ("BYTES", Right), ("NODES", Left)];
     let rows = report.sets.iter().flat_map(|set| {
         set.partitions.iter().map(|(number, partition)| {
-            let nodes: Vec<String> = partition.holders.iter().map(|node| name_of(report, *node)).collect();
+            let nodes: Vec<String> = partition.holders.iter().map(|node| node_name(report, *node)).collect();
             let [number, task, nbytes] = [number.to_string(), partition.task.to_string(), partition.nbytes.to_string()];
             [title(&set.name), number, task, nbytes, nodes.join(", ")]
         })
     });
     let mut text = table(columns, &rows.collect::<Vec<_>>());
     for set in &report.sets {
-        let lacking = (set.len as usize).saturating_sub(set.partitions.len());
-        if lacking > 0 {
-            text += &format!("{}: no node lists {lacking} of {} partitions\n", sanitize(&title(&set.name)), set.len);
+        let missing = (set.len as usize).saturating_sub(set.partitions.len());
+        if missing > 0 {
+            text += &format!("{}: no node lists {missing} of {} partitions\n", sanitize(&title(&set.name)), set.len);
         }
     }
     text + &omitted_output_lines(report)
@@ -77,12 +81,12 @@ fn table_of(report: &DataReport) -> String {
 /// A line for each node that holds more outputs than it reports.
 fn omitted_output_lines(report: &DataReport) -> String {
     let line = |(node, count): (&NodeId, &u64)| {
-        format!("{} holds {count} more small outputs that are not listed\n", sanitize(&name_of(report, *node)))
+        format!("{} holds {count} more small outputs that are not listed\n", sanitize(&node_name(report, *node)))
     };
     report.left_out.iter().map(line).collect()
 }
 
-fn name_of(report: &DataReport, node: NodeId) -> String {
+fn node_name(report: &DataReport, node: NodeId) -> String {
     report.names.get(&node).filter(|name| !name.is_empty()).cloned().unwrap_or_else(|| node.to_string())
 }
 
@@ -134,12 +138,12 @@ fn json(report: &DataReport, set: &DataSet) -> Result<String, CliError> {
         nodes: partition
             .holders
             .iter()
-            .map(|node| HolderJson { node: node.hex(), name: name_of(report, *node) })
+            .map(|node| HolderJson { node: node.hex(), name: node_name(report, *node) })
             .collect(),
     });
     let (len, nbytes) = (set.len, set.nbytes());
-    let shown = DataSetJson { data_set, job, is_detached, len, nbytes, partitions: partitions.collect() };
-    serde_json::to_string(&shown).map_err(|error| CliError::Print(error.into()))
+    let record = DataSetJson { data_set, job, is_detached, len, nbytes, partitions: partitions.collect() };
+    serde_json::to_string(&record).map_err(|error| CliError::Print(error.into()))
 }
 
 #[cfg(test)]

@@ -3,51 +3,55 @@
 use super::super::table_format::{Align, table};
 
 /// The maximum number of nodes that a finding names for one value.
-const NAMED_MAX: usize = 8;
+const LISTED_NODES_MAX: usize = 8;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Severity {
-    Good,
+    Ok,
     /// It works, but could work better.
     Note,
-    Wrong,
+    Error,
 }
 
 /// The result of one check. Unless the check passed, the text includes a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     severity: Severity,
-    pub(super) about: &'static str,
+    pub(super) subject: &'static str,
     pub(super) text: String,
 }
 
 impl Finding {
-    pub(super) fn good(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { severity: Severity::Good, about, text: text.into() }
+    pub(super) fn ok(subject: &'static str, text: impl Into<String>) -> Finding {
+        Finding { severity: Severity::Ok, subject, text: text.into() }
     }
 
-    pub(super) fn note(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { severity: Severity::Note, about, text: text.into() }
+    pub(super) fn note(subject: &'static str, text: impl Into<String>) -> Finding {
+        Finding { severity: Severity::Note, subject, text: text.into() }
     }
 
-    pub(super) fn wrong(about: &'static str, text: impl Into<String>) -> Finding {
-        Finding { severity: Severity::Wrong, about, text: text.into() }
+    pub(super) fn error(subject: &'static str, text: impl Into<String>) -> Finding {
+        Finding { severity: Severity::Error, subject, text: text.into() }
     }
 
-    pub(super) fn is_good(&self) -> bool {
-        self.severity == Severity::Good
+    pub(super) fn is_ok(&self) -> bool {
+        self.severity == Severity::Ok
     }
 
-    pub(super) fn is_wrong(&self) -> bool {
-        self.severity == Severity::Wrong
+    pub(super) fn is_error(&self) -> bool {
+        self.severity == Severity::Error
     }
 }
 
 /// Lists the first few names, followed by the count of the rest.
-pub(super) fn some_names(names: &[&str]) -> String {
-    let more = if names.len() > NAMED_MAX { format!(" and {} more", names.len() - NAMED_MAX) } else { String::new() };
-    names[..names.len().min(NAMED_MAX)].join(", ") + &more
+pub(super) fn abbreviate_names(names: &[&str]) -> String {
+    let more = if names.len() > LISTED_NODES_MAX {
+        format!(" and {} more", names.len() - LISTED_NODES_MAX)
+    } else {
+        String::new()
+    };
+    names[..names.len().min(LISTED_NODES_MAX)].join(", ") + &more
 }
 
 /// Formats all findings, with a trailing newline.
@@ -56,11 +60,11 @@ pub(super) fn text(findings: &[Finding]) -> String {
         .iter()
         .map(|finding| {
             let severity = match finding.severity {
-                Severity::Good => "ok",
+                Severity::Ok => "ok",
                 Severity::Note => "note",
-                Severity::Wrong => "WRONG",
+                Severity::Error => "WRONG",
             };
-            [severity.to_owned(), finding.about.to_owned(), finding.text.clone()]
+            [severity.to_owned(), finding.subject.to_owned(), finding.text.clone()]
         })
         .collect();
     table([("RESULT", Align::Left), ("SUBJECT", Align::Left), ("FINDING", Align::Left)], &rows)
@@ -72,7 +76,7 @@ mod tests {
 
     #[test]
     fn failed_checks_are_highlighted() {
-        let text = text(&[Finding::good("disk", "1 GiB"), Finding::wrong("clock", "beta is late")]);
+        let text = text(&[Finding::ok("disk", "1 GiB"), Finding::error("clock", "beta is late")]);
         let expected = "RESULT  SUBJECT  FINDING\nok      disk     1 GiB\nWRONG   clock    beta is late\n";
         assert_eq!(text, expected);
     }

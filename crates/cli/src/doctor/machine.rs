@@ -11,7 +11,7 @@ use super::super::units;
 use super::finding::Finding;
 
 /// The file descriptors that a node of a large cluster may need: one per connection, plus those that its tasks open.
-const FILES_MIN: u64 = 4_096;
+const OPEN_FILES_MIN: u64 = 4_096;
 /// The memory below which a worker spills nearly everything.
 const MEMORY_MIN: u64 = 512 << 20;
 /// The free disk space below which spilling and the cluster's log soon fail.
@@ -30,7 +30,7 @@ pub(super) struct Machine {
     pub(super) open_files: Option<u64>,
     /// The memory that a process may use; `None` if nothing is known.
     pub(super) memory: Option<u64>,
-    /// The free space for these directories.
+    /// The free bytes for each directory.
     pub(super) disks: Vec<(String, u64)>,
 }
 
@@ -52,35 +52,35 @@ impl Machine {
     }
 
     /// Checks the limits of this machine, which is called `name` in the findings.
-    pub(super) fn verdicts(&self, name: &str) -> Vec<Finding> {
+    pub(super) fn check(&self, name: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         findings.push(match self.open_files {
-            Some(files) if files < FILES_MIN => Finding::wrong(
+            Some(files) if files < OPEN_FILES_MIN => Finding::error(
                 "open files",
                 format!(
                     "a node on {name} may open only {files} files: raise the limit by `ulimit -Hn`, LimitNOFILE of the \
                      service or --ulimit nofile of the container"
                 ),
             ),
-            Some(files) => Finding::good("open files", format!("a node on {name} may open {files}")),
-            None => Finding::good("open files", format!("{name} sets no limit")),
+            Some(files) => Finding::ok("open files", format!("a node on {name} may open {files}")),
+            None => Finding::ok("open files", format!("{name} sets no limit")),
         });
         findings.extend(self.memory.map(|memory| {
             let size = units::bytes(memory);
             if memory < MEMORY_MIN {
                 let remedy = "raise the limit of the container or the service, or run no worker there";
-                Finding::wrong("memory", format!("a worker on {name} may use only {size}: {remedy}"))
+                Finding::error("memory", format!("a worker on {name} may use only {size}: {remedy}"))
             } else {
-                Finding::good("memory", format!("a worker on {name} may use {size}"))
+                Finding::ok("memory", format!("a worker on {name} may use {size}"))
             }
         }));
         findings.extend(self.disks.iter().map(|(directory, free)| {
             let size = units::bytes(*free);
             if *free < DISK_MIN {
                 let remedy = "free some disk space, or give another --spill-directory or --data-dir";
-                Finding::wrong("disk", format!("{name} has only {size} left for {directory}: {remedy}"))
+                Finding::error("disk", format!("{name} has only {size} left for {directory}: {remedy}"))
             } else {
-                Finding::good("disk", format!("{name} has {size} left for {directory}"))
+                Finding::ok("disk", format!("{name} has {size} left for {directory}"))
             }
         }));
         findings
@@ -102,36 +102,36 @@ pub(super) mod tests {
             version: "1.0.0".to_owned(),
             tasks: 7,
             unix_us: 0,
-            open_files: Some(FILES_MIN),
+            open_files: Some(OPEN_FILES_MIN),
             memory: Some(MEMORY_MIN),
             disks: vec![("/tmp".to_owned(), DISK_MIN)],
         }
     }
 
-    fn wrong(machine: &Machine) -> Vec<&'static str> {
-        machine.verdicts("beta").into_iter().filter(Finding::is_wrong).map(|finding| finding.about).collect()
+    fn errors(machine: &Machine) -> Vec<&'static str> {
+        machine.check("beta").into_iter().filter(Finding::is_error).map(|finding| finding.subject).collect()
     }
 
     #[test]
     fn a_machine_with_sufficient_limits_passes() {
-        assert_eq!(wrong(&healthy()), [""; 0]);
+        assert_eq!(errors(&healthy()), [""; 0]);
     }
 
     #[test]
     fn each_limit_that_is_too_low_is_named() {
-        let poor = Machine {
+        let constrained = Machine {
             open_files: Some(1_024),
             memory: Some(1 << 20),
             disks: vec![("/tmp".to_owned(), 0)],
             ..healthy()
         };
-        assert_eq!(wrong(&poor), ["open files", "memory", "disk"]);
+        assert_eq!(errors(&constrained), ["open files", "memory", "disk"]);
     }
 
     #[test]
     fn a_missing_directory_uses_the_free_space_of_its_ancestor() {
-        let folder = tempfile::tempdir().unwrap();
-        let machine = Machine::read(&[folder.path().join("not/there")]);
+        let dir = tempfile::tempdir().unwrap();
+        let machine = Machine::read(&[dir.path().join("not/there")]);
         assert_eq!(machine.disks.len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! `node doctor`, which looks for whatever keeps this machine and a cluster from working together.
+//! `node doctor`: diagnoses configuration and connectivity problems between this machine and a cluster.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -19,12 +19,12 @@ use tokio::time::timeout;
 
 use self::finding::Finding;
 use self::machine::{Machine, unix_us};
-use super::ask::resolve_connection;
 use super::config::ConfigFile;
+use super::connect::resolve_connection;
 use super::connection::{ConnectionOptions, is_viewer};
 use super::parse::parse_addrs;
-use super::status::ask_first;
-use super::ticket_text::hide_tickets;
+use super::status::query_first_node;
+use super::ticket_text::redact_tickets;
 use super::{CliError, block_on, print_text, units};
 
 mod finding;
@@ -34,13 +34,13 @@ mod packages;
 mod protocols;
 mod python;
 
-/// The longest wait for a scheduler file.
+/// The timeout for a scheduler file to appear.
 const FILE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest wait for the answers of the workers.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// The largest number of workers that are asked.
-const WORKERS_ASKED_MAX: usize = 32;
-/// The difference between two clocks that does no harm, in microseconds.
+/// The timeout for probing the workers.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The maximum number of workers to probe.
+const PROBED_WORKERS_MAX: usize = 32;
+/// The tolerated clock skew, in microseconds.
 const CLOCK_TOLERANCE_US: u64 = 1_000_000;
 
 /// The options of `node doctor`.
@@ -59,18 +59,18 @@ pub(super) struct DoctorOptions {
     connection: ConnectionOptions,
 }
 
-/// Prints the findings. Fails if something is wrong.
+/// Prints the findings. Fails if any of them is an error.
 pub(super) fn doctor(options: &DoctorOptions) -> Result<(), CliError> {
     let file = ConfigFile::load(options.connection.config.as_deref())?;
-    let here = Machine::read(&directories(&file));
-    let mut findings = here.verdicts("this machine");
-    findings.extend(memory_limit(file.memory_limit_bytes()?, here.memory));
+    let local_machine = Machine::read(&directories(&file));
+    let mut findings = local_machine.check("this machine");
+    findings.extend(memory_limit(file.memory_limit_bytes()?, local_machine.memory));
     let python = options.python.clone().or_else(|| file.python.clone()).or_else(starling_pyhost::beside_program);
     block_on(async {
         findings.extend(packages::findings(python.as_deref()).await);
-        findings.extend(cluster_findings(options, &here).await);
-        print_text(&hide_tickets(&finding::text(&findings)))?;
-        if findings.iter().any(Finding::is_wrong) { Err(CliError::Unwell) } else { Ok(()) }
+        findings.extend(cluster_findings(options, &local_machine).await);
+        print_text(&redact_tickets(&finding::text(&findings)))?;
+        if findings.iter().any(Finding::is_error) { Err(CliError::ChecksFailed) } else { Ok(()) }
     })
 }
 
@@ -81,7 +81,7 @@ fn directories(file: &ConfigFile) -> Vec<PathBuf> {
     [Some(spill), data].into_iter().flatten().collect()
 }
 
-/// The verdict on the configured memory limit, if it is above the system's.
+/// Returns an error finding if the configured memory limit exceeds the system's.
 fn memory_limit(configured: Option<u64>, system: Option<u64>) -> Option<Finding> {
     let (limit, system) = (configured?, system?);
     (limit > system).then(|| {
@@ -90,65 +90,66 @@ fn memory_limit(configured: Option<u64>, system: Option<u64>) -> Option<Finding>
             "memory-limit is {limit} in the configuration file, but the machine has {system}: lower it or leave it out, \
              since the system kills nodes that use more"
         );
-        Finding::wrong("memory", text)
+        Finding::error("memory", text)
     })
 }
 
-async fn cluster_findings(options: &DoctorOptions, here: &Machine) -> Vec<Finding> {
-    let (addrs, connect) = match resolve_connection(&options.connection, FILE_TIMEOUT).await {
+async fn cluster_findings(options: &DoctorOptions, local_machine: &Machine) -> Vec<Finding> {
+    let (addrs, connect_options) = match resolve_connection(&options.connection, FILE_TIMEOUT).await {
         Ok(found) => found,
         Err(CliError::NoCluster) => {
             return vec![Finding::note("cluster", "none is named: --join ADDRESS checks one, too")];
         }
-        Err(error) => return vec![Finding::wrong("cluster", error.to_string())],
+        Err(error) => return vec![Finding::error("cluster", error.to_string())],
     };
-    let status = match ask_first(&addrs, &connect).await {
+    let status = match query_first_node(&addrs, &connect_options).await {
         Ok(status) => status,
-        Err(error) => return vec![Finding::wrong("cluster", error.to_string())],
+        Err(error) => return vec![Finding::error("cluster", error.to_string())],
     };
-    let (mut findings, reached) = network::ports_there(&status.members).await;
+    let (mut findings, reachable_addr) = network::check_remote_ports(&status.members).await;
     findings.insert(0, network::names(&status.members));
     if status.leader.is_none() {
-        findings.push(Finding::wrong("cluster", CliError::NoLeader.to_string()));
+        findings.push(Finding::error("cluster", CliError::NoLeader.to_string()));
         return findings;
     }
-    if let Some(ticket) = connect.secret.as_ref().and_then(ClusterSecret::ticket) {
-        let left = units::span(ticket.id().expires_at().duration_since(SystemTime::now()).unwrap_or_default());
-        findings.push(Finding::good("cluster", format!("this {} ticket expires in {left}", ticket.role())));
+    if let Some(ticket) = connect_options.secret.as_ref().and_then(ClusterSecret::ticket) {
+        let remaining =
+            units::long_duration(ticket.id().expires_at().duration_since(SystemTime::now()).unwrap_or_default());
+        findings.push(Finding::ok("cluster", format!("this {} ticket expires in {remaining}", ticket.role())));
     }
-    if is_viewer(&connect) {
+    if is_viewer(&connect_options) {
         findings.push(Finding::note("workers", "they are not asked, since a viewer ticket runs no tasks"));
         return findings;
     }
-    match worker_findings(&addrs, connect, &status.members, options.port, reached, here).await {
-        Ok(of_workers) => findings.extend(of_workers),
-        Err(error) => findings.push(Finding::wrong("cluster", error.to_string())),
+    match worker_findings(&addrs, connect_options, &status.members, options.port, reachable_addr, local_machine).await {
+        Ok(worker_checks) => findings.extend(worker_checks),
+        Err(error) => findings.push(Finding::error("cluster", error.to_string())),
     }
     findings
 }
 
-/// Asks the members for their protocols and workers about their machines, and has them connect to this one.
+/// Checks the members' protocol versions, the workers' machines, and that the workers can connect back to this machine.
 async fn worker_findings(
     addrs: &[String],
-    connect: ConnectOptions,
+    connect_options: ConnectOptions,
     members: &[MemberStatus],
     port: u16,
-    reached: Option<SocketAddr>,
-    here: &Machine,
+    reachable_addr: Option<SocketAddr>,
+    local_machine: &Machine,
 ) -> Result<Vec<Finding>, CliError> {
-    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
-    let protocols = protocols::ask_all(cluster.mesh(), members).await;
-    let findings = ask_workers(&cluster, &protocols, port, reached, here).await;
+    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect_options).await?;
+    let protocols = protocols::query_all(cluster.mesh(), members).await;
+    let findings = probe_workers(&cluster, &protocols, port, reachable_addr, local_machine).await;
     cluster.shutdown().await;
-    Ok([vec![protocols::verdict(members, &protocols)], findings?].concat())
+    Ok([vec![protocols::check_versions(members, &protocols)], findings?].concat())
 }
 
-async fn ask_workers(
+async fn probe_workers(
     cluster: &Cluster,
     protocols: &BTreeMap<NodeId, u32>,
     port: u16,
-    reached: Option<SocketAddr>,
-    here: &Machine,
+    reachable_addr: Option<SocketAddr>,
+    local_machine: &Machine,
 ) -> Result<Vec<Finding>, CliError> {
     let workers = cluster.settled_workers().await?;
     if workers.is_empty() {
@@ -156,55 +157,55 @@ async fn ask_workers(
         return Ok(vec![Finding::note("workers", text)]);
     }
     let mut findings = Vec::from_iter(python::versions(&workers));
-    // Connections need no answer: they are complete once the system has accepted them.
+    // The listener never calls `accept`: the kernel completes the TCP handshake.
     let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
         Ok(listener) => Some(listener),
         Err(error) => {
             let text =
                 format!("a node cannot listen on port {port}: {error}; stop the program there, or take another port");
-            findings.push(Finding::wrong("ports here", text));
+            findings.push(Finding::error("ports here", text));
             None
         }
     };
-    let own_port = listener.as_ref().and_then(|listener| Some(listener.local_addr().ok()?.port()));
-    let own_ip = reached.and_then(network::own_ip).filter(|ip| ip.is_ipv4());
-    let own = own_ip.zip(own_port).map(|(ip, port)| SocketAddr::new(ip, port));
-    let asked: Vec<String> = workers.iter().take(WORKERS_ASKED_MAX).map(|worker| worker.node.hex()).collect();
-    let begun_us = unix_us();
-    let Ok(answers) = timeout(ANSWER_TIMEOUT, cluster.run_on(look::task(own), asked)).await else {
+    let local_port = listener.as_ref().and_then(|listener| Some(listener.local_addr().ok()?.port()));
+    let local_ip = reachable_addr.and_then(network::local_ip).filter(|ip| ip.is_ipv4());
+    let local_addr = local_ip.zip(local_port).map(|(ip, port)| SocketAddr::new(ip, port));
+    let probed: Vec<String> = workers.iter().take(PROBED_WORKERS_MAX).map(|worker| worker.node.hex()).collect();
+    let started_us = unix_us();
+    let Ok(replies) = timeout(PROBE_TIMEOUT, cluster.run_on(look::task(local_addr), probed)).await else {
         findings.push(Finding::note("workers", "they are busy and do not answer: try again later"));
         return Ok(findings);
     };
     let ended_us = unix_us();
-    let answers = answers?;
-    let count = answers.len();
-    for (node, answer) in answers {
+    let replies = replies?;
+    let count = replies.len();
+    for (node, result) in replies {
         let worker = workers.iter().find(|worker| worker.node == node);
         let name = worker.map_or_else(|| node.to_string(), |worker| worker.name.clone());
-        match answer {
-            Ok(there) => {
-                findings.extend(there.verdicts(&name, own, begun_us..=ended_us));
-                // Another protocol means another release with other tasks, and has a finding of its own.
+        match result {
+            Ok(reply) => {
+                findings.extend(reply.check(&name, local_addr, started_us..=ended_us));
+                // A protocol mismatch implies a different task set, and is reported separately.
                 if protocols.get(&node).is_none_or(|protocol| *protocol == PROTOCOL_VERSION) {
-                    findings.extend(there.program_verdicts(&name, here));
+                    findings.extend(reply.check_program(&name, local_machine));
                 }
             }
-            Err(error) => findings.push(Finding::wrong("workers", format!("{name} does not answer: {error}"))),
+            Err(error) => findings.push(Finding::error("workers", format!("{name} does not answer: {error}"))),
         }
     }
-    findings.push(Finding::good("workers", format!("{count} of {} were asked", workers.len())));
+    findings.push(Finding::ok("workers", format!("{count} of {} were asked", workers.len())));
     Ok(findings)
 }
 
-/// The answer of a worker.
+/// The result of probing a worker. The type and [`look`] keep their names, which are part of the task id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Answer {
     machine: Machine,
-    /// True if the worker has connected to the machine that asks.
+    /// True if the worker could connect back to the probing machine.
     has_connected: bool,
 }
 
-/// Describes the worker's machine, and connects to `asker`.
+/// The probe task: describes the worker's machine, and tries to connect back to `asker`.
 #[task(crate = starling_runtime, json = false, module = "starling::cli::doctor")]
 fn look(asker: Option<SocketAddr>) -> Answer {
     let machine = Machine::read(&[std::env::temp_dir()]);
@@ -213,41 +214,42 @@ fn look(asker: Option<SocketAddr>) -> Answer {
 }
 
 impl Answer {
-    /// The problems of a worker's machine. The worker has answered within `asked_us` by the clock of this one.
-    fn verdicts(&self, name: &str, own: Option<SocketAddr>, asked_us: RangeInclusive<u64>) -> Vec<Finding> {
-        let there = &self.machine;
-        let mut findings = there.verdicts(name);
-        findings.retain(|finding| !finding.is_good());
-        if let Some(own) = own.filter(|_| !self.has_connected) {
+    /// Checks the worker's limits, connectivity and clock. The probe ran within `probe_window_us` by the local clock.
+    fn check(&self, name: &str, local_addr: Option<SocketAddr>, probe_window_us: RangeInclusive<u64>) -> Vec<Finding> {
+        let remote = &self.machine;
+        let mut findings = remote.check(name);
+        findings.retain(|finding| !finding.is_ok());
+        if let Some(local_addr) = local_addr.filter(|_| !self.has_connected) {
             let text = format!(
-                "{name} cannot connect to {own}, so data is relayed: give nodes here a port by --listen, and open it \
+                "{name} cannot connect to {local_addr}, so data is relayed: give nodes here a port by --listen, and open it \
                  in the firewall"
             );
             findings.push(Finding::note("ports here", text));
         }
-        let ahead_us = there.unix_us.saturating_sub(*asked_us.end());
-        let behind_us = asked_us.start().saturating_sub(there.unix_us);
+        let ahead_us = remote.unix_us.saturating_sub(*probe_window_us.end());
+        let behind_us = probe_window_us.start().saturating_sub(remote.unix_us);
         if ahead_us.max(behind_us) > CLOCK_TOLERANCE_US {
-            let (by, direction) = if ahead_us > 0 { (ahead_us, "ahead of") } else { (behind_us, "behind") };
-            let by = units::duration(by);
+            let (skew, direction) = if ahead_us > 0 { (ahead_us, "ahead of") } else { (behind_us, "behind") };
+            let skew = units::duration(skew);
             let remedy = "set both by NTP, as `timedatectl set-ntp true` does";
-            let text = format!("the clock of {name} is {by} {direction} this one: {remedy}");
-            findings.push(Finding::wrong("clock", text));
+            let text = format!("the clock of {name} is {skew} {direction} this one: {remedy}");
+            findings.push(Finding::error("clock", text));
         }
         findings
     }
 
     /// The differences between the worker's program and this one.
-    fn program_verdicts(&self, name: &str, here: &Machine) -> Vec<Finding> {
-        let (there, mut findings) = (&self.machine, Vec::new());
-        if there.version != here.version {
-            let text = format!("{name} runs {}, this is {}: upgrade the earlier one", there.version, here.version);
+    fn check_program(&self, name: &str, local_machine: &Machine) -> Vec<Finding> {
+        let (remote, mut findings) = (&self.machine, Vec::new());
+        if remote.version != local_machine.version {
+            let text =
+                format!("{name} runs {}, this is {}: upgrade the earlier one", remote.version, local_machine.version);
             findings.push(Finding::note("versions", text));
         }
-        if there.tasks != here.tasks {
+        if remote.tasks != local_machine.tasks {
             let remedy = "start all nodes from the same program";
             let text = format!("{name} runs a program with other tasks than this one: {remedy}");
-            findings.push(Finding::wrong("tasks", text));
+            findings.push(Finding::error("tasks", text));
         }
         findings
     }
@@ -260,12 +262,12 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// The subjects of what is not in order with a worker that answers between second 10 and second 11.
-    fn subjects(there: Machine, has_connected: bool) -> Vec<&'static str> {
-        let own = Some("127.0.0.1:9".parse().unwrap());
-        let answer = Answer { machine: there, has_connected };
-        let findings = answer.verdicts("beta", own, 10 * SECOND..=11 * SECOND);
-        findings.into_iter().chain(answer.program_verdicts("beta", &healthy())).map(|finding| finding.about).collect()
+    /// The subjects of the findings for a worker that is probed between second 10 and second 11.
+    fn subjects(remote: Machine, has_connected: bool) -> Vec<&'static str> {
+        let local_addr = Some("127.0.0.1:9".parse().unwrap());
+        let answer = Answer { machine: remote, has_connected };
+        let findings = answer.check("beta", local_addr, 10 * SECOND..=11 * SECOND);
+        findings.into_iter().chain(answer.check_program("beta", &healthy())).map(|finding| finding.subject).collect()
     }
 
     fn on_time() -> Machine {
@@ -273,47 +275,49 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_like_this_machine_is_in_order() {
+    fn a_healthy_worker_has_no_findings() {
         assert_eq!(subjects(on_time(), true), [""; 0]);
     }
 
     #[test]
-    fn a_worker_that_cannot_connect_is_told() {
+    fn a_worker_that_cannot_connect_is_reported() {
         assert_eq!(subjects(on_time(), false), ["ports here"]);
     }
 
     #[test]
-    fn a_clock_that_is_ahead_is_told() {
+    fn a_clock_that_is_ahead_is_reported() {
         assert_eq!(subjects(Machine { unix_us: 13 * SECOND, ..healthy() }, true), ["clock"]);
     }
 
     #[test]
-    fn a_clock_that_is_behind_is_told() {
+    fn a_clock_that_is_behind_is_reported() {
         assert_eq!(subjects(Machine { unix_us: 8 * SECOND, ..healthy() }, true), ["clock"]);
     }
 
     #[test]
-    fn another_release_is_told() {
+    fn another_release_is_reported() {
         assert_eq!(subjects(Machine { version: "0.9.0".to_owned(), ..on_time() }, true), ["versions"]);
     }
 
     #[test]
-    fn other_tasks_are_told() {
+    fn other_tasks_are_reported() {
         assert_eq!(subjects(Machine { tasks: 8, ..on_time() }, true), ["tasks"]);
     }
 
     #[test]
-    fn a_memory_limit_above_the_systems_is_wrong() {
-        assert!(memory_limit(Some(2), Some(1)).unwrap().is_wrong());
+    fn a_memory_limit_above_the_systems_is_an_error() {
+        assert!(memory_limit(Some(2), Some(1)).unwrap().is_error());
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn workers_reach_a_port_of_this_machine() {
         let cluster = Cluster::local(1).await.unwrap();
-        let here = Machine::read(&[]);
+        let local_machine = Machine::read(&[]);
         let findings =
-            ask_workers(&cluster, &BTreeMap::new(), 0, Some("127.0.0.1:9".parse().unwrap()), &here).await.unwrap();
+            probe_workers(&cluster, &BTreeMap::new(), 0, Some("127.0.0.1:9".parse().unwrap()), &local_machine)
+                .await
+                .unwrap();
         cluster.shutdown().await;
-        assert!(findings.iter().all(|finding| finding.about != "ports here"), "{findings:?}");
+        assert!(findings.iter().all(|finding| finding.subject != "ports here"), "{findings:?}");
     }
 }

@@ -27,39 +27,38 @@ pub(super) fn names(members: &[MemberStatus]) -> Finding {
                 pair[0]
             ),
         ),
-        None => Finding::good("names", format!("{} nodes have different names", names.len())),
+        None => Finding::ok("names", format!("{} nodes have different names", names.len())),
     }
 }
 
 /// Connects to all nodes that open a port. Returns the findings, and the address of one that answers.
-pub(super) async fn ports_there(members: &[MemberStatus]) -> (Vec<Finding>, Option<SocketAddr>) {
-    let mut connecting = JoinSet::new();
+pub(super) async fn check_remote_ports(members: &[MemberStatus]) -> (Vec<Finding>, Option<SocketAddr>) {
+    let mut attempts = JoinSet::new();
     for member in members.iter().filter(|member| !member.addrs.is_empty()) {
         let addrs: Vec<SocketAddr> = member.addrs.iter().filter_map(|addr| socket_addr(&addr.parse().ok()?)).collect();
         let name = member.name.clone();
-        connecting.spawn(async move { (name, first_reachable(addrs).await) });
+        attempts.spawn(async move { (name, first_reachable(addrs).await) });
     }
-    let (mut answering, mut silent) = (Vec::new(), Vec::new());
-    while let Some(connected) = connecting.join_next().await {
+    let (mut reachable, mut unreachable) = (Vec::new(), Vec::new());
+    while let Some(connected) = attempts.join_next().await {
         match connected {
-            Ok((_, Some(addr))) => answering.push(addr),
-            Ok((name, None)) => silent.push(name),
+            Ok((_, Some(addr))) => reachable.push(addr),
+            Ok((name, None)) => unreachable.push(name),
             // The runtime is shutting down.
             Err(_) => {}
         }
     }
-    silent.sort_unstable();
-    let mut findings =
-        vec![Finding::good("ports there", format!("{} nodes can be reached from here", answering.len()))];
-    findings.extend(silent.into_iter().map(|name| {
+    unreachable.sort_unstable();
+    let mut findings = vec![Finding::ok("ports there", format!("{} nodes can be reached from here", reachable.len()))];
+    findings.extend(unreachable.into_iter().map(|name| {
         let text = format!(
             "{name} cannot be reached from here, so data is relayed: open the port of its --listen in the firewall"
         );
         Finding::note("ports there", text)
     }));
     // Prefer a remote address, which reveals this machine's outward-facing IP.
-    answering.sort_unstable_by_key(|addr| (addr.ip().is_loopback(), *addr));
-    (findings, answering.first().copied())
+    reachable.sort_unstable_by_key(|addr| (addr.ip().is_loopback(), *addr));
+    (findings, reachable.first().copied())
 }
 
 async fn first_reachable(addrs: Vec<SocketAddr>) -> Option<SocketAddr> {
@@ -82,11 +81,11 @@ fn socket_addr(addr: &Multiaddr) -> Option<SocketAddr> {
 }
 
 /// The local IP address that is used to reach a remote address.
-pub(super) fn own_ip(other: SocketAddr) -> Option<IpAddr> {
-    let any = if other.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+pub(super) fn local_ip(remote: SocketAddr) -> Option<IpAddr> {
+    let any = if remote.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     // The system chooses the address. Nothing is sent.
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).ok()?;
-    socket.connect(other).ok()?;
+    socket.connect(remote).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
@@ -102,7 +101,7 @@ mod tests {
 
     #[test]
     fn duplicate_node_names_produce_a_note() {
-        assert!(!names(&[member("alpha", Vec::new()), member("alpha", Vec::new())]).is_good());
+        assert!(!names(&[member("alpha", Vec::new()), member("alpha", Vec::new())]).is_ok());
     }
 
     #[tokio::test]
@@ -110,18 +109,18 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let listed = vec![format!("/ip4/127.0.0.1/tcp/{}", addr.port())];
-        assert_eq!(ports_there(&[member("alpha", listed)]).await.1, Some(addr));
+        assert_eq!(check_remote_ports(&[member("alpha", listed)]).await.1, Some(addr));
     }
 
     #[tokio::test]
     async fn a_node_that_cannot_be_reached_is_named() {
         // Nodes advertise only IP addresses, so there is nothing to connect to.
-        let (findings, _) = ports_there(&[member("beta", vec!["/dns4/beta/tcp/8786".to_owned()])]).await;
+        let (findings, _) = check_remote_ports(&[member("beta", vec!["/dns4/beta/tcp/8786".to_owned()])]).await;
         assert!(findings[1].text.starts_with("beta cannot be reached"), "{findings:?}");
     }
 
     #[test]
     fn the_route_to_loopback_uses_the_loopback_address() {
-        assert_eq!(own_ip("127.0.0.1:9".parse().unwrap()), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        assert_eq!(local_ip("127.0.0.1:9".parse().unwrap()), Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
     }
 }

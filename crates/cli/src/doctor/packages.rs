@@ -1,4 +1,4 @@
-//! The Python of this machine: its packages, Starling's patches of them, and the SQL engine for data frames.
+//! Checks the local Python environment: its packages, Starling's patches to them, and the SQL engine for data frames.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -11,14 +11,14 @@ use tokio::time::timeout;
 
 use super::finding::Finding;
 
-/// The longest time for importing Dask, pandas and xarray.
+/// The timeout for the report, which imports Dask, pandas and xarray.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(120);
-/// As in a worker, a file in the working directory does not hide a module of the standard library.
+/// Moves the working directory to the end of `sys.path`, as workers do, so that it cannot shadow the standard library.
 const PROGRAM: &str = "import sys;sys.path.sort(key=lambda d:not d);import starling._doctor as d;d.print_json()";
 
 /// A finding of `python/starling/_doctor.py`.
 #[derive(Debug, Deserialize)]
-struct Reported {
+struct PythonFinding {
     verdict: String,
     subject: String,
     text: String,
@@ -31,7 +31,7 @@ pub(super) async fn findings(python: Option<&Path>) -> Vec<Finding> {
     };
     // Nothing else runs on this thread meanwhile.
     if let Err(error) = Interpreter::probe(python.to_owned()) {
-        return vec![Finding::wrong("python", format!("a node here would run no Python tasks: {error}"))];
+        return vec![Finding::error("python", format!("a node here would run no Python tasks: {error}"))];
     }
     let mut command = Command::new(python);
     command.args(["-c", PROGRAM]).stdin(Stdio::null()).kill_on_drop(true);
@@ -49,20 +49,20 @@ pub(super) async fn findings(python: Option<&Path>) -> Vec<Finding> {
 
 /// `None` if the output has no report. Imports and exit handlers may print lines of their own.
 fn parse_report(output: &str, has_sql: bool) -> Option<Vec<Finding>> {
-    let report: Vec<Reported> = output.lines().rev().find_map(|line| serde_json::from_str(line).ok())?;
+    let report: Vec<PythonFinding> = output.lines().rev().find_map(|line| serde_json::from_str(line).ok())?;
     Some(report.into_iter().map(|reported| reported.into_finding(has_sql)).collect())
 }
 
-impl Reported {
+impl PythonFinding {
     fn into_finding(self, has_sql: bool) -> Finding {
-        let about = ["patch", "engine"].into_iter().find(|known| *known == self.subject).unwrap_or("python");
+        let subject = ["patch", "engine"].into_iter().find(|known| *known == self.subject).unwrap_or("python");
         match self.verdict.as_str() {
-            "ok" if about == "engine" && !has_sql => {
-                Finding::note(about, "off for data frames, since this program has no SQL: install the full program")
+            "ok" if subject == "engine" && !has_sql => {
+                Finding::note(subject, "off for data frames, since this program has no SQL: install the full program")
             }
-            "ok" => Finding::good(about, self.text),
-            "WRONG" => Finding::wrong(about, self.text),
-            _ => Finding::note(about, self.text),
+            "ok" => Finding::ok(subject, self.text),
+            "WRONG" => Finding::error(subject, self.text),
+            _ => Finding::note(subject, self.text),
         }
     }
 }
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn the_report_is_found_among_other_output() {
-        assert_eq!(parse_report(REPORT, true).unwrap(), [Finding::wrong("patch", "a"), Finding::good("engine", "on")]);
+        assert_eq!(parse_report(REPORT, true).unwrap(), [Finding::error("patch", "a"), Finding::ok("engine", "on")]);
         assert_eq!(parse_report("Traceback\n", true), None);
     }
 
@@ -90,7 +90,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_named_python_that_does_not_start_is_wrong() {
-        assert!(!findings(None).await[0].is_wrong());
-        assert!(findings(Some(Path::new("/nowhere/python"))).await[0].is_wrong());
+        assert!(!findings(None).await[0].is_error());
+        assert!(findings(Some(Path::new("/nowhere/python"))).await[0].is_error());
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use starling_core::wire::WorkerInfo;
 use starling_pyhost::python_of;
 
-use super::finding::{Finding, some_names};
+use super::finding::{Finding, abbreviate_names};
 
 /// Compares the workers' Python versions. `None` if no worker runs Python.
 pub(super) fn versions(workers: &[WorkerInfo]) -> Option<Finding> {
@@ -14,14 +14,14 @@ pub(super) fn versions(workers: &[WorkerInfo]) -> Option<Finding> {
         names.entry(python_of(&worker.resources)).or_default().push(&worker.name);
     }
     if let (1, Some(only)) = (names.len(), names.keys().next()) {
-        return only.map(|version| Finding::good("python", format!("all workers run Python {version}")));
+        return only.map(|version| Finding::ok("python", format!("all workers run Python {version}")));
     }
-    let described = names.iter().map(|(version, names)| {
+    let groups = names.iter().map(|(version, names)| {
         let version = version.map_or_else(|| "no Python".to_owned(), |version| format!("Python {version}"));
-        format!("{version} on {}", some_names(names))
+        format!("{version} on {}", abbreviate_names(names))
     });
     let advice = "a client's tasks go only to workers of its version, so give all the same --python";
-    Some(Finding::note("python", format!("{}: {advice}", described.collect::<Vec<_>>().join("; "))))
+    Some(Finding::note("python", format!("{}: {advice}", groups.collect::<Vec<_>>().join("; "))))
 }
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ mod tests {
 
     use super::*;
 
-    fn verdict(versions_of_workers: &[Option<&str>]) -> Option<String> {
+    fn finding_text(versions_of_workers: &[Option<&str>]) -> Option<String> {
         let worker = |(version, number): (&Option<&str>, u32)| {
             let mut worker = WorkerInfo { name: format!("w{number}"), ..WorkerInfo::default() };
             if let Some(version) = version {
@@ -43,12 +43,12 @@ mod tests {
 
     #[test]
     fn workers_that_differ_are_named() {
-        let text = verdict(&[Some("3.11.2"), None, Some("3.12.0"), Some("3.11.7")]).unwrap();
+        let text = finding_text(&[Some("3.11.2"), None, Some("3.12.0"), Some("3.11.7")]).unwrap();
         assert!(text.starts_with("no Python on w2; Python 3.11 on w1, w4; Python 3.12 on w3: "), "{text}");
     }
 
     #[test]
     fn a_cluster_without_python_has_no_finding() {
-        assert_eq!(verdict(&[None, None]), None);
+        assert_eq!(finding_text(&[None, None]), None);
     }
 }

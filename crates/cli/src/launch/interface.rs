@@ -9,7 +9,7 @@ use super::LaunchError;
 /// The addresses to listen on for `--interface`, as `--listen` takes them.
 pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchError> {
     let interfaces = getifaddrs().map_err(|error| LaunchError::Interfaces(error.into()))?;
-    let all: Vec<(String, IpAddr)> = interfaces
+    let interface_ips: Vec<(String, IpAddr)> = interfaces
         .filter_map(|interface| {
             let addr = interface.address?;
             let ipv4 = addr.as_sockaddr_in().map(|addr| IpAddr::V4(addr.ip()));
@@ -17,9 +17,9 @@ pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchE
             Some((interface.interface_name, ip))
         })
         .collect();
-    let ips = ips_of(name, &all);
+    let ips = ips_of(name, &interface_ips);
     if ips.is_empty() {
-        let mut known: Vec<String> = all.into_iter().map(|(name, _)| name).collect();
+        let mut known: Vec<String> = interface_ips.into_iter().map(|(name, _)| name).collect();
         known.sort_unstable();
         known.dedup();
         return Err(LaunchError::NoInterface { name: name.to_owned(), known: known.join(", ") });
@@ -32,9 +32,9 @@ pub(crate) fn listen_addrs(name: &str, port: u16) -> Result<Vec<String>, LaunchE
 }
 
 /// The routable addresses of an interface, which excludes IPv6 link-local addresses.
-fn ips_of(name: &str, all: &[(String, IpAddr)]) -> Vec<IpAddr> {
+fn ips_of(name: &str, interface_ips: &[(String, IpAddr)]) -> Vec<IpAddr> {
     let is_usable = |ip: &IpAddr| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    all.iter().filter(|(interface, ip)| interface == name && is_usable(ip)).map(|(_, ip)| *ip).collect()
+    interface_ips.iter().filter(|(interface, ip)| interface == name && is_usable(ip)).map(|(_, ip)| *ip).collect()
 }
 
 #[cfg(test)]
@@ -43,10 +43,11 @@ mod tests {
 
     #[test]
     fn link_local_addresses_are_excluded() {
-        let all = [("eth0", "10.12.0.10"), ("ib0", "10.13.0.10"), ("ib0", "fe80::1"), ("ib0", "fd00::1")];
-        let all: [(String, IpAddr); 4] = all.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
+        let interface_ips = [("eth0", "10.12.0.10"), ("ib0", "10.13.0.10"), ("ib0", "fe80::1"), ("ib0", "fd00::1")];
+        let interface_ips: [(String, IpAddr); 4] =
+            interface_ips.map(|(name, ip)| (name.to_owned(), ip.parse().unwrap()));
         let expected: [IpAddr; 2] = ["10.13.0.10", "fd00::1"].map(|ip| ip.parse().unwrap());
-        assert_eq!(ips_of("ib0", &all), expected);
+        assert_eq!(ips_of("ib0", &interface_ips), expected);
     }
 
     #[test]

@@ -8,23 +8,24 @@ use std::time::Duration;
 
 use starling_runtime::secret::{ClusterSecret, SECRET_ENV, in_environment};
 
-use super::super::ticket_text::take_from_args;
+use super::super::ticket_text::extract_ticket;
 use super::LaunchError;
 
-/// Adds a jitter of up to `stagger`, in either direction, to a lifetime. `chance` is a random number from 0 to 1.
-pub(super) fn add_jitter(lifetime: Duration, stagger: Duration, chance: f64) -> Duration {
-    lifetime.saturating_add(stagger.mul_f64(2.0 * chance)).saturating_sub(stagger)
+/// Adds a jitter of up to `stagger`, in either direction, to a lifetime. `random` is a random number from 0 to 1.
+pub(super) fn add_jitter(lifetime: Duration, stagger: Duration, random: f64) -> Duration {
+    lifetime.saturating_add(stagger.mul_f64(2.0 * random)).saturating_sub(stagger)
 }
 
-/// Re-executes this process with the same arguments. Returns only on failure. `present` is the node's current secret or
+/// Re-executes this process with the same arguments. Returns only on failure. `current_secret` is the node's secret or
 /// ticket, which a rotation may have changed.
-pub(super) fn restart(present: Option<ClusterSecret>) -> LaunchError {
+pub(super) fn restart(current_secret: Option<ClusterSecret>) -> LaunchError {
     // After an upgrade, `current_exe` may name a deleted file, while the original command still works.
-    let own = std::env::current_exe().ok().filter(|program| program.exists()).map(PathBuf::into_os_string);
-    match own.or_else(|| std::env::args_os().next()) {
+    let current_exe = std::env::current_exe().ok().filter(|program| program.exists()).map(PathBuf::into_os_string);
+    match current_exe.or_else(|| std::env::args_os().next()) {
         Some(program) => {
-            let (args, ticket) = take_from_args(std::env::args_os().skip(1));
-            let unsaved = present.filter(|secret| secret.file().is_none()).map(|secret| secret.to_text().to_owned());
+            let (args, ticket) = extract_ticket(std::env::args_os().skip(1));
+            let unsaved =
+                current_secret.filter(|secret| secret.file().is_none()).map(|secret| secret.to_text().to_owned());
             let secret = unsaved.or(ticket.map(|ticket| ticket.to_text())).or_else(in_environment);
             let mut command = Command::new(program);
             // `program` has its symlinks resolved, so its name may differ from the command's.
@@ -41,7 +42,7 @@ mod tests {
 
     #[test]
     fn jitter_is_bounded_in_both_directions() {
-        let times = [0.0, 0.5, 1.0].map(|chance| add_jitter(Duration::from_secs(60), Duration::from_secs(10), chance));
+        let times = [0.0, 0.5, 1.0].map(|random| add_jitter(Duration::from_secs(60), Duration::from_secs(10), random));
         assert_eq!(times, [50, 60, 70].map(Duration::from_secs));
     }
 

@@ -17,8 +17,8 @@ use super::log::LogFormat;
 use super::parse::{parse_addrs, parse_duration};
 use super::run_loop::{ExitReason, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
-use super::ticket_text::take_from_args;
-use super::{CliError, read_args};
+use super::ticket_text::extract_ticket;
+use super::{CliError, parse_args};
 
 pub(super) mod interface;
 mod lifetime;
@@ -72,7 +72,7 @@ pub(super) struct LaunchOptions {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LaunchError {
     #[error("--interface and --listen both set the listen address: give only one of them")]
-    TwoPlaces,
+    ConflictingListenOptions,
     #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
     SharedPort,
     #[error("there is no interface {name} with an address: this machine has {known}")]
@@ -84,7 +84,7 @@ pub(super) enum LaunchError {
     #[error("the node could not be started again after its lifetime: {0}")]
     Restart(#[source] std::io::Error),
     #[error("this program was not called with --nworkers itself: start one process for each worker")]
-    OtherArguments,
+    MissingNworkersArg,
     #[error("a worker's process could not be started: {0}")]
     StartWorker(#[source] std::io::Error),
     #[error("{failed} of {count} workers have failed: see their errors above")]
@@ -96,36 +96,36 @@ impl LaunchError {
     pub(super) fn is_usage(&self) -> bool {
         matches!(
             self,
-            LaunchError::TwoPlaces
+            LaunchError::ConflictingListenOptions
                 | LaunchError::SharedPort
                 | LaunchError::NoInterface { .. }
-                | LaunchError::OtherArguments
+                | LaunchError::MissingNworkersArg
         )
     }
 }
 
-/// Runs a node, or several workers, until they stop or are interrupted. `given` and `args` are the arguments from which
-/// the options were parsed.
+/// Runs a node, or several workers, until they stop or are interrupted. `matches` and `args` are the arguments from
+/// which the options were parsed.
 pub(super) fn launch(
     options: &LaunchOptions,
     node: &NodeOptions,
-    given: &ArgMatches,
+    matches: &ArgMatches,
     args: &[OsString],
 ) -> Result<(), CliError> {
     let _pid_file = options.pid_file.as_deref().map(PidFile::write).transpose()?;
     if let Some(count) = options.nworkers {
-        let listen: Vec<String> = given.get_many::<String>("listen").into_iter().flatten().cloned().collect();
+        let listen: Vec<String> = matches.get_many::<String>("listen").into_iter().flatten().cloned().collect();
         if parse_addrs(&listen)?.iter().any(|addr| *addr != with_ephemeral_port(addr)) {
             return Err(LaunchError::SharedPort.into());
         }
-        let placement = NodePlacement::of(given)?;
+        let placement = NodePlacement::of(matches)?;
         // The workers would not notice options that conflict with a ticket.
         placement.connection.ticket_in_join(&placement.file)?;
-        let (own, ticket) = take_from_args(std::env::args_os().skip(1));
+        let (plain_args, ticket) = extract_ticket(std::env::args_os().skip(1));
         let secret = ticket.map(|ticket| ticket.to_text()).or_else(in_environment);
-        return workers::serve(placement.args_of_workers(count, &own)?, secret.as_deref());
+        return workers::serve(placement.worker_arg_lists(count, &plain_args)?, secret.as_deref());
     }
-    if options.death_timeout.is_some() && NodePlacement::of(given)?.is_first()? {
+    if options.death_timeout.is_some() && NodePlacement::of(matches)?.is_first_node()? {
         return Err(CliError::NoCluster);
     }
     let lifetime = options.lifetime.map(|lifetime| {
@@ -134,25 +134,25 @@ pub(super) fn launch(
     });
     let limits =
         TimeLimits { death_timeout: options.death_timeout, lifetime, scheduler_timeout: options.scheduler_timeout };
-    let ended = match &options.interface {
-        Some(name) => serve::serve(&on_interface(name, given, args)?, limits)?,
+    let exit_reason = match &options.interface {
+        Some(name) => serve::serve(&options_for_interface(name, matches, args)?, limits)?,
         None => serve::serve(node, limits)?,
     };
-    match ended {
+    match exit_reason {
         ExitReason::LifetimeExpired(secret) if options.lifetime_restart => Err(lifetime::restart(secret).into()),
         ExitReason::LifetimeExpired(_) | ExitReason::Requested => Ok(()),
     }
 }
 
 /// Reparses a node's options with an interface's addresses appended as `--listen`.
-fn on_interface(name: &str, given: &ArgMatches, args: &[OsString]) -> Result<NodeOptions, CliError> {
-    if ["listen", "no_listen"].iter().any(|id| given.value_source(id) == Some(ValueSource::CommandLine)) {
-        return Err(LaunchError::TwoPlaces.into());
+fn options_for_interface(name: &str, matches: &ArgMatches, args: &[OsString]) -> Result<NodeOptions, CliError> {
+    if ["listen", "no_listen"].iter().any(|id| matches.value_source(id) == Some(ValueSource::CommandLine)) {
+        return Err(LaunchError::ConflictingListenOptions.into());
     }
-    let addrs = interface::listen_addrs(name, NodePlacement::of(given)?.port()?)?;
+    let addrs = interface::listen_addrs(name, NodePlacement::of(matches)?.port()?)?;
     let listen = addrs.into_iter().flat_map(|addr| ["--listen".into(), OsString::from(addr)]);
     // The arguments have been parsed once already, and addresses from the system are valid.
-    let (cli, _) = read_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::TwoPlaces)?;
+    let (cli, _) = parse_args(args.iter().cloned().chain(listen)).map_err(|_| LaunchError::ConflictingListenOptions)?;
     Ok(cli.node)
 }
 
@@ -170,65 +170,66 @@ struct NodePlacement {
 }
 
 impl NodePlacement {
-    fn of(given: &ArgMatches) -> Result<NodePlacement, CliError> {
+    fn of(matches: &ArgMatches) -> Result<NodePlacement, CliError> {
         // The options were read from the same arguments before.
-        let Ok(connection) = ConnectionOptions::from_arg_matches(given) else { return Err(CliError::NoCluster) };
+        let Ok(connection) = ConnectionOptions::from_arg_matches(matches) else { return Err(CliError::NoCluster) };
         let file = ConfigFile::load(connection.config.as_deref())?;
-        let role = given.get_one::<RoleOption>("role").copied().or(file.role);
-        let (threads, name) = (given.get_one::<u32>("threads").copied(), given.get_one::<String>("name").cloned());
+        let role = matches.get_one::<RoleOption>("role").copied().or(file.role);
+        let (threads, name) = (matches.get_one::<u32>("threads").copied(), matches.get_one::<String>("name").cloned());
         let has_listen_arg =
-            given.get_flag("no_listen") || given.contains_id("interface") || given.contains_id("listen");
-        let no_data_dir = given.get_flag("no_data_dir");
+            matches.get_flag("no_listen") || matches.contains_id("interface") || matches.contains_id("listen");
+        let no_data_dir = matches.get_flag("no_data_dir");
         Ok(NodePlacement { connection, file, role, threads, name, has_listen_arg, no_data_dir })
     }
 
     /// True if no option names a cluster.
-    fn is_first(&self) -> Result<bool, CliError> {
-        Ok(self.connection.entry(&self.file)?.is_none())
+    fn is_first_node(&self) -> Result<bool, CliError> {
+        Ok(self.connection.join_target(&self.file)?.is_none())
     }
 
     /// The node's default port.
     fn port(&self) -> Result<u16, CliError> {
-        let is_known = self.role == Some(RoleOption::Scheduler) || self.is_first()?;
-        Ok(if is_known { DEFAULT_PORT } else { 0 })
+        let uses_default_port = self.role == Some(RoleOption::Scheduler) || self.is_first_node()?;
+        Ok(if uses_default_port { DEFAULT_PORT } else { 0 })
     }
 
-    /// The arguments of each of several workers, from those of this process.
-    fn args_of_workers(&self, count: u32, args: &[OsString]) -> Result<Vec<Vec<OsString>>, CliError> {
+    /// Derives each worker's argument list from this process's arguments.
+    fn worker_arg_lists(&self, count: u32, args: &[OsString]) -> Result<Vec<Vec<OsString>>, CliError> {
         if self.role == Some(RoleOption::Scheduler) {
-            return Err(CliError::OfOtherRole { option: "--nworkers", role: "worker" });
+            return Err(CliError::WrongRole { option: "--nworkers", role: "worker" });
         }
-        if self.is_first()? {
+        if self.is_first_node()? {
             return Err(CliError::NoCluster);
         }
         let host = starling_runtime::os::host_name;
         let name = self.name.clone().or_else(|| self.file.name.clone()).unwrap_or_else(host);
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u32;
-        let share = self.threads.or(self.file.threads).is_none().then(|| (cores / count).max(1));
-        let of_worker = |number: u32| -> Result<Vec<OsString>, CliError> {
-            let mut own = vec!["--attached".to_owned(), "--name".to_owned(), format!("{name}-{number}")];
-            own.extend(share.into_iter().flat_map(|threads| ["--threads".to_owned(), threads.to_string()]));
-            own.extend(self.per_worker_options(number)?);
-            workers::args_of_worker(args, &own).ok_or_else(|| LaunchError::OtherArguments.into())
+        let threads_each = self.threads.or(self.file.threads).is_none().then(|| (cores / count).max(1));
+        let worker_args = |number: u32| -> Result<Vec<OsString>, CliError> {
+            let mut overrides = vec!["--attached".to_owned(), "--name".to_owned(), format!("{name}-{number}")];
+            overrides
+                .extend(threads_each.into_iter().flat_map(|threads| ["--threads".to_owned(), threads.to_string()]));
+            overrides.extend(self.per_worker_options(number)?);
+            workers::build_worker_args(args, &overrides).ok_or_else(|| LaunchError::MissingNworkersArg.into())
         };
-        (1..=count).map(of_worker).collect()
+        (1..=count).map(worker_args).collect()
     }
 
     /// Per-worker overrides for the configuration file options that workers cannot share. The first worker uses the
     /// configured port, and the others use free ports. Each gets its own subdirectory of the data directory.
     fn per_worker_options(&self, number: u32) -> Result<Vec<String>, CliError> {
-        let mut own = Vec::new();
+        let mut overrides = Vec::new();
         if number > 1 && !self.has_listen_arg && !self.file.no_listen {
             for addr in parse_addrs(&self.file.listen)? {
-                own.extend(["--listen".to_owned(), with_ephemeral_port(&addr).to_string()]);
+                overrides.extend(["--listen".to_owned(), with_ephemeral_port(&addr).to_string()]);
             }
         }
         // A node that never leads ignores the directory in the file.
         let is_used = !self.no_data_dir && self.role != Some(RoleOption::Worker);
-        if let Some(folder) = self.file.data_dir.as_ref().filter(|_| is_used) {
-            own.extend(["--data-dir".to_owned(), folder.join(number.to_string()).display().to_string()]);
+        if let Some(dir) = self.file.data_dir.as_ref().filter(|_| is_used) {
+            overrides.extend(["--data-dir".to_owned(), dir.join(number.to_string()).display().to_string()]);
         }
-        Ok(own)
+        Ok(overrides)
     }
 }
 
@@ -243,51 +244,51 @@ mod tests {
     use super::*;
 
     fn placement(args: &[&str]) -> NodePlacement {
-        NodePlacement::of(&read_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
+        NodePlacement::of(&parse_args(["node", "--config", "/dev/null"].iter().chain(args)).unwrap().1).unwrap()
     }
 
     #[test]
     fn nthreads_is_an_alias_of_threads() {
-        let (_, given) = read_args(["node", "--nthreads", "3"]).unwrap();
-        assert_eq!(given.get_one("threads"), Some(&3_u32));
+        let (_, matches) = parse_args(["node", "--nthreads", "3"]).unwrap();
+        assert_eq!(matches.get_one("threads"), Some(&3_u32));
     }
 
     #[test]
-    fn workers_share_the_cores_unless_told_otherwise() {
-        let own = ["--join", "a", "--threads", "2", "--nworkers", "1"];
-        let args = placement(&own).args_of_workers(1, &own.map(OsString::from)).unwrap();
+    fn workers_share_the_cores_unless_threads_is_given() {
+        let cli_args = ["--join", "a", "--threads", "2", "--nworkers", "1"];
+        let args = placement(&cli_args).worker_arg_lists(1, &cli_args.map(OsString::from)).unwrap();
         assert_eq!(args[0].iter().filter(|arg| *arg == "--threads").count(), 1);
     }
 
-    /// The value of an option of each of two workers that have this configuration file.
-    fn of_two_workers(text: &str, option: &str) -> [Option<String>; 2] {
+    /// The value of `option` for each of two workers, given the text of the configuration file.
+    fn option_per_worker(text: &str, option: &str) -> [Option<String>; 2] {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
-        let own = ["--join", "a", "--nworkers", "2"];
+        let cli_args = ["--join", "a", "--nworkers", "2"];
         let args = ["node", "--config", file.path().to_str().unwrap()];
-        let placement = NodePlacement::of(&read_args(args.iter().chain(&own)).unwrap().1).unwrap();
-        let workers = placement.args_of_workers(2, &own.map(OsString::from)).unwrap();
+        let placement = NodePlacement::of(&parse_args(args.iter().chain(&cli_args)).unwrap().1).unwrap();
+        let workers = placement.worker_arg_lists(2, &cli_args.map(OsString::from)).unwrap();
         [0, 1].map(|worker: usize| {
-            let at = workers[worker].iter().position(|arg| arg == option)?;
-            Some(workers[worker][at + 1].to_str().unwrap().to_owned())
+            let index = workers[worker].iter().position(|arg| arg == option)?;
+            Some(workers[worker][index + 1].to_str().unwrap().to_owned())
         })
     }
 
     #[test]
     fn the_first_of_several_workers_has_the_port_of_the_configuration_file() {
-        let listen = of_two_workers("listen = ['127.0.0.1:8786']", "--listen");
+        let listen = option_per_worker("listen = ['127.0.0.1:8786']", "--listen");
         assert_eq!(listen, [None, Some("/ip4/127.0.0.1/tcp/0".to_owned())]);
     }
 
     #[test]
-    fn several_workers_have_a_folder_each_in_the_data_directory() {
-        let folders = of_two_workers("data-dir = '/data'", "--data-dir");
-        assert_eq!(folders, ["/data/1", "/data/2"].map(|folder| Some(folder.to_owned())));
+    fn several_workers_have_a_subdirectory_each_in_the_data_directory() {
+        let dirs = option_per_worker("data-dir = '/data'", "--data-dir");
+        assert_eq!(dirs, ["/data/1", "/data/2"].map(|dir| Some(dir.to_owned())));
     }
 
     #[test]
     fn nworkers_without_a_cluster_is_a_usage_error() {
-        assert_eq!(placement(&["--nworkers", "2"]).args_of_workers(2, &[]).unwrap_err().exit_code(), USAGE);
+        assert_eq!(placement(&["--nworkers", "2"]).worker_arg_lists(2, &[]).unwrap_err().exit_code(), USAGE);
     }
 
     #[test]
@@ -303,7 +304,7 @@ mod tests {
     #[test]
     fn interface_with_listen_is_a_usage_error() {
         let args = ["node", "--interface", "lo", "--listen", "127.0.0.1:0"].map(OsString::from);
-        let (_, given) = read_args(&args).unwrap();
-        assert_eq!(on_interface("lo", &given, &args).unwrap_err().exit_code(), USAGE);
+        let (_, matches) = parse_args(&args).unwrap();
+        assert_eq!(options_for_interface("lo", &matches, &args).unwrap_err().exit_code(), USAGE);
     }
 }

@@ -37,24 +37,24 @@ mod tests {
 
     #[test]
     fn the_file_contains_the_pid() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.pid");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.pid");
         let _file = PidFile::write(&path).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{}\n", std::process::id()));
     }
 
     #[test]
     fn the_file_is_removed_on_drop() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.pid");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.pid");
         drop(PidFile::write(&path).unwrap());
         assert!(!path.exists());
     }
 
     #[test]
     fn a_file_replaced_by_another_process_is_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.pid");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.pid");
         let file = PidFile::write(&path).unwrap();
         std::fs::write(&path, "1\n").unwrap();
         drop(file);

@@ -31,7 +31,7 @@ const SUPERVISOR_OPTIONS: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
 enum StopRequest {
     AfterTasks,
     Leave,
-    AtOnce,
+    Immediate,
 }
 
 /// Starts one worker per argument list, and returns when all have exited. Signals are forwarded to all of them. They
@@ -41,7 +41,7 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
     // `program` has its symlinks resolved, so its name may differ from the command's.
     let arg0 = std::env::args_os().next().unwrap_or_default();
     block_on(async move {
-        let mut interrupts = StopSignals::listen()?;
+        let mut stop_signals = StopSignals::listen()?;
         let manager = ServiceManager::of_process();
         let (stop, _) = broadcast::channel(SIGNAL_QUEUE_CAPACITY);
         let mut running = JoinSet::new();
@@ -55,27 +55,27 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
             running.spawn(supervise_worker(worker, stop.subscribe()));
         }
         manager.notify_ready(&format!("{count} workers have started"));
-        let mut ended = pin!(count_failed(&mut running));
+        let mut all_exited = pin!(count_failed(&mut running));
         let failed = tokio::select! {
-            failed = ended.as_mut() => failed,
-            mut signal = interrupts.next_signal() => {
+            failed = all_exited.as_mut() => failed,
+            mut signal = stop_signals.next_signal() => {
                 manager.notify_stopping();
                 let leaving = async {
-                    let mut asked = None;
+                    let mut strongest_signal = None;
                     loop {
-                        let order = if forces_stop(&mut asked, signal) {
-                            StopRequest::AtOnce
+                        let request = if forces_stop(&mut strongest_signal, signal) {
+                            StopRequest::Immediate
                         } else if signal == StopSignal::Warning {
                             StopRequest::AfterTasks
                         } else {
-                            eprint_line(format_args!("the workers are leaving; {}", force_stop_hint(asked)));
+                            eprint_line(format_args!("the workers are leaving; {}", force_stop_hint(strongest_signal)));
                             StopRequest::Leave
                         };
                         // An error means that all workers have exited.
-                        let _ = stop.send(order);
+                        let _ = stop.send(request);
                         signal = tokio::select! {
-                            failed = ended.as_mut() => return failed,
-                            signal = interrupts.next_signal() => signal,
+                            failed = all_exited.as_mut() => return failed,
+                            signal = stop_signals.next_signal() => signal,
                         };
                     }
                 };
@@ -89,8 +89,8 @@ pub(super) fn serve(workers: Vec<Vec<OsString>>, secret: Option<&str>) -> Result
 /// Waits for all workers to exit, and returns how many failed.
 async fn count_failed(running: &mut JoinSet<std::io::Result<ExitStatus>>) -> usize {
     let mut failed = 0;
-    while let Some(ended) = running.join_next().await {
-        match ended {
+    while let Some(joined) = running.join_next().await {
+        match joined {
             Ok(Ok(status)) if status.success() => {}
             Ok(Ok(status)) => {
                 failed += 1;
@@ -108,16 +108,16 @@ async fn supervise_worker(
     mut stop: broadcast::Receiver<StopRequest>,
 ) -> std::io::Result<ExitStatus> {
     // The pipe closes when this process exits, which makes the worker exit too.
-    let mut lifeline = worker.stdin.take();
+    let mut keep_alive_pipe = worker.stdin.take();
     loop {
         tokio::select! {
             status = worker.wait() => return status,
-            order = stop.recv() => {
-                let signal = match order {
+            request = stop.recv() => {
+                let signal = match request {
                     Ok(StopRequest::AfterTasks) => Signal::USR1,
                     Ok(StopRequest::Leave) | Err(_) => Signal::TERM,
-                    Ok(StopRequest::AtOnce) => {
-                        lifeline = None;
+                    Ok(StopRequest::Immediate) => {
+                        keep_alive_pipe = None;
                         continue;
                     }
                 };
@@ -126,56 +126,56 @@ async fn supervise_worker(
                 let _ = pid.map(|pid| kill_process(pid, signal));
             }
             () = tokio::time::sleep(KEEP_ALIVE_INTERVAL) => {
-                if let Some(lifeline) = &mut lifeline {
-                    let _ = lifeline.write_all(b"\n").await;
+                if let Some(keep_alive_pipe) = &mut keep_alive_pipe {
+                    let _ = keep_alive_pipe.write_all(b"\n").await;
                 }
             }
         }
     }
 }
 
-/// The arguments of one worker: this command's arguments, with `--nworkers N` replaced by `own`. `None` if that option
-/// is absent, which can happen when a program runs the command with arguments other than its own.
-pub(super) fn args_of_worker(args: &[OsString], own: &[String]) -> Option<Vec<OsString>> {
-    let mut of_worker = Vec::new();
-    let mut is_there = false;
+/// The arguments of one worker: this command's arguments, with `--nworkers N` replaced by `overrides`. `None` if that
+/// option is absent, which can happen when a program runs the command with arguments other than its own.
+pub(super) fn build_worker_args(args: &[OsString], overrides: &[String]) -> Option<Vec<OsString>> {
+    let mut worker_args = Vec::new();
+    let mut has_nworkers = false;
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let text = arg.to_string_lossy();
         let (name, has_value) = text.split_once('=').map_or((&*text, false), |(name, _)| (name, true));
         if !SUPERVISOR_OPTIONS.contains(&name) {
-            of_worker.push(arg.clone());
+            worker_args.push(arg.clone());
             continue;
         }
         if !has_value {
             args.next();
         }
         if name == SUPERVISOR_OPTIONS[0] {
-            of_worker.extend(own.iter().map(OsString::from));
-            is_there = true;
+            worker_args.extend(overrides.iter().map(OsString::from));
+            has_nworkers = true;
         }
     }
-    is_there.then_some(of_worker)
+    has_nworkers.then_some(worker_args)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of_worker(args: &[&str]) -> Option<Vec<OsString>> {
+    fn worker_args(args: &[&str]) -> Option<Vec<OsString>> {
         let args: Vec<OsString> = args.iter().map(OsString::from).collect();
-        args_of_worker(&args, &["--name".to_owned(), "a-1".to_owned()])
+        build_worker_args(&args, &["--name".to_owned(), "a-1".to_owned()])
     }
 
     #[test]
     fn a_worker_has_its_own_name() {
-        let args = of_worker(&["--name", "a", "--join", "b", "--nworkers=2", "--threads", "1"]).unwrap();
+        let args = worker_args(&["--name", "a", "--join", "b", "--nworkers=2", "--threads", "1"]).unwrap();
         assert_eq!(args, ["--join", "b", "--name", "a-1", "--threads", "1"]);
     }
 
     #[test]
     fn arguments_of_another_command_make_no_workers() {
-        assert_eq!(of_worker(&["--join", "b"]), None);
+        assert_eq!(worker_args(&["--join", "b"]), None);
     }
 
     #[cfg(target_os = "linux")]

@@ -136,17 +136,22 @@ fn is_complete(input: &str) -> bool {
     let input = input.trim();
     input.is_empty() || input.starts_with('\\') || {
         let split = split(input);
-        split.rest.is_none() && !split.ended.is_empty()
+        split.rest.is_none() && !split.terminated.is_empty()
     }
 }
 
-/// The start of the last word in `typed`, and the words that may replace it.
-fn candidates(names: &SessionNames, typed: &str) -> (usize, Vec<String>) {
-    let is_of_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '"' | '\\' | '.');
-    let start = typed.char_indices().rev().take_while(|(_, c)| is_of_word(*c)).last().map_or(typed.len(), |(at, _)| at);
-    let word = &typed[start..];
-    let line = typed.trim_start();
-    if line.starts_with('\\') && start == typed.len() - line.len() {
+/// The start of the last word in `prefix`, and the words that may replace it.
+fn candidates(names: &SessionNames, prefix: &str) -> (usize, Vec<String>) {
+    let is_word_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '"' | '\\' | '.');
+    let start = prefix
+        .char_indices()
+        .rev()
+        .take_while(|(_, c)| is_word_char(*c))
+        .last()
+        .map_or(prefix.len(), |(index, _)| index);
+    let word = &prefix[start..];
+    let line = prefix.trim_start();
+    if line.starts_with('\\') && start == prefix.len() - line.len() {
         return (
             start,
             COMMANDS.iter().map(|(command, ..)| *command).filter(|c| c.starts_with(word)).map(Into::into).collect(),
@@ -158,14 +163,14 @@ fn candidates(names: &SessionNames, typed: &str) -> (usize, Vec<String>) {
     if let Some(dot) = word.rfind('.') {
         let (qualifier, column) = (&word[..dot], &word[dot + 1..]);
         // A qualifier that is not a table may be an alias. All columns are offered then.
-        let of_table = names.tables.get(qualifier).map(|columns| vec![columns]);
-        let columns = of_table.unwrap_or_else(|| names.tables.values().collect());
-        let mut found: Vec<String> = columns.into_iter().flatten().map(|name| quote_identifier(name)).collect();
-        found.retain(|name| has_prefix(name, column));
-        return (start + dot + 1, sort_candidates(found));
+        let table_columns = names.tables.get(qualifier).map(|columns| vec![columns]);
+        let columns = table_columns.unwrap_or_else(|| names.tables.values().collect());
+        let mut matches: Vec<String> = columns.into_iter().flatten().map(|name| quote_identifier(name)).collect();
+        matches.retain(|name| has_prefix(name, column));
+        return (start + dot + 1, sort_candidates(matches));
     }
-    let before = typed[..start].split_whitespace().next_back().unwrap_or_default().to_uppercase();
-    if word.is_empty() || BEFORE_TABLES.contains(&before.as_str()) {
+    let previous_word = prefix[..start].split_whitespace().next_back().unwrap_or_default().to_uppercase();
+    if word.is_empty() || BEFORE_TABLES.contains(&previous_word.as_str()) {
         return (start, names.tables.keys().filter(|table| has_prefix(table, word)).cloned().collect());
     }
     let is_lower = word.chars().any(char::is_lowercase);
@@ -208,51 +213,52 @@ mod tests {
         }
     }
 
-    fn found(typed: &str) -> (usize, Vec<String>) {
-        candidates(&names(), typed)
+    fn completions(prefix: &str) -> (usize, Vec<String>) {
+        candidates(&names(), prefix)
     }
 
     #[test]
     fn keywords_tables_columns_and_functions_are_completed() {
-        assert_eq!(found("SEL"), (0, vec!["SELECT".to_owned()]));
-        assert_eq!(found("select su").1, ["substr(", "sum("]);
+        assert_eq!(completions("SEL"), (0, vec!["SELECT".to_owned()]));
+        assert_eq!(completions("select su").1, ["substr(", "sum("]);
         assert_eq!(
-            found("SELECT S").1,
+            completions("SELECT S").1,
             ["SELECT", "SEMI", "SET", "SETS", "SHOW", "STORED", "score", "substr(", "sum("]
         );
-        assert_eq!(found("select * from po"), (14, vec!["posts".to_owned()]));
-        assert_eq!(found("SELECT 1\nFROM users JOIN p").1, ["posts"]);
-        assert_eq!(found("SELECT * FROM ").1, ["posts", "users"]);
-        assert_eq!(found("SELECT zz").1, Vec::<String>::new());
+        assert_eq!(completions("select * from po"), (14, vec!["posts".to_owned()]));
+        assert_eq!(completions("SELECT 1\nFROM users JOIN p").1, ["posts"]);
+        assert_eq!(completions("SELECT * FROM ").1, ["posts", "users"]);
+        assert_eq!(completions("SELECT zz").1, Vec::<String>::new());
     }
 
     #[test]
     fn columns_that_need_quotes_get_them_whether_or_not_one_was_typed() {
-        assert_eq!(found("SELECT postt"), (7, vec!["\"PostTypeId\"".to_owned()]));
-        assert_eq!(found("SELECT \"Post"), (7, vec!["\"PostTypeId\"".to_owned()]));
+        assert_eq!(completions("SELECT postt"), (7, vec!["\"PostTypeId\"".to_owned()]));
+        assert_eq!(completions("SELECT \"Post"), (7, vec!["\"PostTypeId\"".to_owned()]));
     }
 
     #[test]
     fn a_table_qualifier_completes_its_columns() {
-        assert_eq!(found("SELECT users."), (13, vec!["id".to_owned(), "name".to_owned()]));
-        assert_eq!(found("SELECT users.n").1, ["name"]);
-        assert_eq!(found("SELECT p.sc").1, ["score"], "p may be posts under another name");
+        assert_eq!(completions("SELECT users."), (13, vec!["id".to_owned(), "name".to_owned()]));
+        assert_eq!(completions("SELECT users.n").1, ["name"]);
+        assert_eq!(completions("SELECT p.sc").1, ["score"], "p may be posts under another name");
     }
 
     #[test]
     fn commands_of_the_shell_and_their_tables() {
-        assert!(found("\\").1.len() > 4);
-        assert_eq!(found("\\ti"), (0, vec!["\\timing".to_owned()]));
-        assert_eq!(found("\\d us"), (3, vec!["users".to_owned()]));
+        assert!(completions("\\").1.len() > 4);
+        assert_eq!(completions("\\ti"), (0, vec!["\\timing".to_owned()]));
+        assert_eq!(completions("\\d us"), (3, vec!["users".to_owned()]));
     }
 
     #[test]
     fn enter_submits_only_after_a_semicolon() {
-        for whole in ["", "  ", "\\d posts", "SELECT 1;", "SELECT 1; -- done", "SELECT ';';", "SELECT 1; SELECT 2;"] {
-            assert!(is_complete(whole), "{whole:?}");
+        for complete in ["", "  ", "\\d posts", "SELECT 1;", "SELECT 1; -- done", "SELECT ';';", "SELECT 1; SELECT 2;"]
+        {
+            assert!(is_complete(complete), "{complete:?}");
         }
-        for open in ["SELECT 1", "SELECT ';", "SELECT 1; SELECT 2", "SELECT 1 -- ;", "-- only this"] {
-            assert!(!is_complete(open), "{open:?}");
+        for incomplete in ["SELECT 1", "SELECT ';", "SELECT 1; SELECT 2", "SELECT 1 -- ;", "-- only this"] {
+            assert!(!is_complete(incomplete), "{incomplete:?}");
         }
     }
 }

@@ -26,9 +26,9 @@ struct SourceLocation {
     column: usize,
     /// The text of the line.
     text: String,
-    /// The number of characters before the mark.
-    before: usize,
-    /// The length of the mark in characters, at least 1.
+    /// The number of characters before the marker.
+    offset: usize,
+    /// The length of the marker in characters, at least 1.
     len: usize,
 }
 
@@ -40,13 +40,13 @@ impl SqlDiagnostic {
         };
         let diagnostic = error.diagnostic().cloned();
         let root = error.find_root();
-        let (message, at) = match (root, &diagnostic) {
+        let (message, line_column) = match (root, &diagnostic) {
             (DataFusionError::SQL(parser, _), _) => {
                 let text = parser.to_string();
                 let text = text.strip_prefix("sql parser error: ").unwrap_or(&text);
-                let (text, at) = without_position(text);
-                let at = at.or_else(|| text.ends_with("found: EOF").then(|| end_of(statement)));
-                (text.to_owned(), at.map(|(line, column)| (line, column, token_len(statement, line, column))))
+                let (text, line_column) = without_position(text);
+                let line_column = line_column.or_else(|| text.ends_with("found: EOF").then(|| end_position(statement)));
+                (text.to_owned(), line_column.map(|(line, column)| (line, column, token_len(statement, line, column))))
             }
             (_, Some(diagnostic)) => (diagnostic.message.clone(), diagnostic.span.map(span_position)),
             // The other lines list all columns. The hint names the nearest one.
@@ -57,7 +57,7 @@ impl SqlDiagnostic {
             (_, None) => (without_report_request(&error.strip_backtrace()).to_owned(), None),
         };
         let hints = hints(root, diagnostic.as_ref(), &message, names);
-        let location = at.and_then(|(line, column, len)| SourceLocation::of(statement, line, column, len));
+        let location = line_column.and_then(|(line, column, len)| SourceLocation::of(statement, line, column, len));
         SqlDiagnostic { message, location, hints, source }
     }
 }
@@ -66,11 +66,11 @@ impl fmt::Display for SqlDiagnostic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.message)?;
         let mut margin = 0;
-        if let Some(SourceLocation { line, column, text, before, len }) = &self.location {
+        if let Some(SourceLocation { line, column, text, offset, len }) = &self.location {
             let number = line.to_string();
             margin = number.len();
             // Tabs are kept, so that the marker lines up whatever the tab width.
-            let pad: String = text.chars().take(*before).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
+            let pad: String = text.chars().take(*offset).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
             write!(f, "\n{:margin$}--> line {line}, column {column}", "")?;
             write!(f, "\n{:margin$} |\n{number} | {text}\n{:margin$} | {pad}{}", "", "", "^".repeat(*len))?;
         }
@@ -85,10 +85,10 @@ impl SourceLocation {
     /// The location at a 1-based line and column. `None` if the statement has no such line.
     fn of(statement: &StatementText, line: usize, column: usize, len: usize) -> Option<SourceLocation> {
         let text = statement.text.lines().nth(line.checked_sub(1)?)?.to_owned();
-        let before = column.checked_sub(1)?.min(text.chars().count());
-        let len = len.min(text.chars().count() - before).max(1);
+        let offset = column.checked_sub(1)?.min(text.chars().count());
+        let len = len.min(text.chars().count() - offset).max(1);
         let (line, column) = statement.location(line, column);
-        Some(SourceLocation { line, column, text, before, len })
+        Some(SourceLocation { line, column, text, offset, len })
     }
 }
 
@@ -107,13 +107,13 @@ fn without_position(text: &str) -> (&str, Option<(usize, usize)>) {
         Some((message, (line.parse().ok()?, column[..digits].parse().ok()?)))
     };
     match position() {
-        Some((message, at)) => (message, Some(at)),
+        Some((message, line_column)) => (message, Some(line_column)),
         None => (text, None),
     }
 }
 
 /// The line and column after the last character.
-fn end_of(statement: &StatementText) -> (usize, usize) {
+fn end_position(statement: &StatementText) -> (usize, usize) {
     let last = statement.text.lines().last().unwrap_or_default();
     (statement.text.lines().count().max(1), last.chars().count() + 1)
 }
@@ -139,14 +139,14 @@ fn hints(root: &DataFusionError, diagnostic: Option<&Diagnostic>, message: &str,
     if let DataFusionError::SchemaError(error, _) = root
         && let SchemaError::FieldNotFound { field, valid_fields } = error.as_ref()
     {
-        let near = nearest(field.name(), valid_fields.iter().map(|field| field.name()));
+        let suggestion = nearest(field.name(), valid_fields.iter().map(|field| field.name()));
         let valid: Vec<String> = valid_fields.iter().map(|field| field.quoted_flat_name()).collect();
-        return match near {
-            Some(near) if near.to_lowercase() == field.name().to_lowercase() => vec![format!(
+        return match suggestion {
+            Some(suggestion) if suggestion.to_lowercase() == field.name().to_lowercase() => vec![format!(
                 "hint: write {}: names with upper case letters are found only in double quotes",
-                quote_identifier(near)
+                quote_identifier(suggestion)
             )],
-            Some(near) => vec![format!("hint: did you mean {}?", quote_identifier(near))],
+            Some(suggestion) => vec![format!("hint: did you mean {}?", quote_identifier(suggestion))],
             None if valid.is_empty() => Vec::new(),
             None => vec![format!("note: the columns here are {}", valid.join(", "))],
         };
@@ -172,7 +172,7 @@ fn missing_table(message: &str) -> Option<&str> {
 fn table_hint(table: &str, names: &SessionNames) -> String {
     let tables = names.tables.keys().map(String::as_str);
     match (nearest(table, tables.clone()), names.tables.is_empty()) {
-        (Some(near), _) => format!("hint: did you mean {near}?"),
+        (Some(suggestion), _) => format!("hint: did you mean {suggestion}?"),
         (None, true) => "hint: there are no tables: give --table NAME=PATH, or CREATE EXTERNAL TABLE".to_owned(),
         (None, false) => format!("note: the tables are {}", tables.collect::<Vec<_>>().join(", ")),
     }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     /// The error text of the last statement in `text`. There is a table `posts`.
-    async fn problem(text: &str) -> String {
+    async fn diagnostic_text(text: &str) -> String {
         let context = SessionContext::new();
         context.state_ref().write().config_mut().options_mut().sql_parser.collect_spans = true;
         context.sql("CREATE TABLE posts AS SELECT 1 AS \"Id\", 2 AS score").await.unwrap();
@@ -207,79 +207,82 @@ mod tests {
     #[tokio::test]
     async fn a_syntax_error_is_marked_in_its_line() {
         assert_eq!(
-            problem("SELECT 1;\nSELECT score\n  FORM posts WHERE").await,
+            diagnostic_text("SELECT 1;\nSELECT score\n  FORM posts WHERE").await,
             "Expected: end of statement, found: posts\n \
              --> line 3, column 8\n  |\n3 |   FORM posts WHERE\n  |        ^^^^^"
         );
-        let open = problem("SELECT 'abc").await;
+        let open = diagnostic_text("SELECT 'abc").await;
         assert!(open.contains("Unterminated string literal\n --> line 1, column 8"), "{open}");
         assert!(open.ends_with("1 | SELECT 'abc\n  |        ^"), "{open}");
     }
 
     #[tokio::test]
     async fn a_statement_that_ends_too_early_is_marked_at_its_end() {
-        let wrong = problem("SELECT score\nFROM posts WHERE ;").await;
-        assert!(wrong.ends_with("--> line 2, column 17\n  |\n2 | FROM posts WHERE\n  |                 ^"), "{wrong}");
+        let rendered = diagnostic_text("SELECT score\nFROM posts WHERE ;").await;
+        assert!(
+            rendered.ends_with("--> line 2, column 17\n  |\n2 | FROM posts WHERE\n  |                 ^"),
+            "{rendered}"
+        );
     }
 
     #[tokio::test]
     async fn a_signature_mismatch_is_reported_once_without_a_bug_report_request() {
-        let wrong = problem("SELECT sum('a') FROM posts").await;
-        assert!(wrong.starts_with("No function matches the given name and argument types 'sum("), "{wrong}");
-        assert!(!wrong.contains("bug"), "{wrong}");
+        let rendered = diagnostic_text("SELECT sum('a') FROM posts").await;
+        assert!(rendered.starts_with("No function matches the given name and argument types 'sum("), "{rendered}");
+        assert!(!rendered.contains("bug"), "{rendered}");
     }
 
     #[tokio::test]
     async fn an_unknown_column_is_marked_with_a_suggestion() {
-        let wrong = problem("SELECT scroe FROM posts").await;
-        assert!(wrong.contains("line 1, column 8"), "{wrong}");
-        assert!(wrong.contains("| SELECT scroe FROM posts\n  |        ^^^^^\n"), "{wrong}");
-        assert!(wrong.ends_with("= hint: did you mean score?"), "{wrong}");
-        let case = problem("SELECT id FROM posts").await;
+        let rendered = diagnostic_text("SELECT scroe FROM posts").await;
+        assert!(rendered.contains("line 1, column 8"), "{rendered}");
+        assert!(rendered.contains("| SELECT scroe FROM posts\n  |        ^^^^^\n"), "{rendered}");
+        assert!(rendered.ends_with("= hint: did you mean score?"), "{rendered}");
+        let case = diagnostic_text("SELECT id FROM posts").await;
         assert!(
             case.ends_with("hint: write \"Id\": names with upper case letters are found only in double quotes"),
             "{case}"
         );
-        let other = problem("SELECT something FROM posts").await;
+        let other = diagnostic_text("SELECT something FROM posts").await;
         assert!(other.ends_with("note: the columns here are posts.\"Id\", posts.score"), "{other}");
     }
 
     #[tokio::test]
     async fn an_unknown_table_is_marked_with_a_suggestion() {
-        let wrong = problem("SELECT score\nFROM post").await;
-        assert!(wrong.contains("line 2, column 6"), "{wrong}");
-        assert!(wrong.contains("2 | FROM post\n  |      ^^^^\n"), "{wrong}");
-        assert!(wrong.ends_with("hint: did you mean posts?"), "{wrong}");
-        let other = problem("SELECT * FROM comments").await;
+        let rendered = diagnostic_text("SELECT score\nFROM post").await;
+        assert!(rendered.contains("line 2, column 6"), "{rendered}");
+        assert!(rendered.contains("2 | FROM post\n  |      ^^^^\n"), "{rendered}");
+        assert!(rendered.ends_with("hint: did you mean posts?"), "{rendered}");
+        let other = diagnostic_text("SELECT * FROM comments").await;
         assert!(other.ends_with("note: the tables are posts"), "{other}");
     }
 
     #[tokio::test]
     async fn an_unknown_function_is_marked_with_a_suggestion() {
-        let wrong = problem("SELECT flor(score) FROM posts").await;
-        assert!(wrong.contains("line 1, column 8"), "{wrong}");
-        assert!(wrong.contains("floor"), "{wrong}");
+        let rendered = diagnostic_text("SELECT flor(score) FROM posts").await;
+        assert!(rendered.contains("line 1, column 8"), "{rendered}");
+        assert!(rendered.contains("floor"), "{rendered}");
     }
 
     #[tokio::test]
     async fn an_error_without_a_location_has_no_marker() {
-        let wrong = problem("SELECT CAST('x' AS INT) + 'y' FROM posts WHERE score = ANY(1)").await;
-        assert!(!wrong.is_empty() && !wrong.contains("Backtrace"), "{wrong}");
+        let rendered = diagnostic_text("SELECT CAST('x' AS INT) + 'y' FROM posts WHERE score = ANY(1)").await;
+        assert!(!rendered.is_empty() && !rendered.contains("Backtrace"), "{rendered}");
     }
 
     #[test]
     fn the_marker_is_aligned_after_tabs_and_wide_characters() {
         let statement = StatementText { text: "\tSELECT ü, x".to_owned(), line: 10, column: 4 };
         let location = SourceLocation::of(&statement, 1, 12, 1).unwrap();
-        assert_eq!((location.line, location.column, location.before, location.len), (10, 15, 11, 1));
-        let problem = SqlDiagnostic {
+        assert_eq!((location.line, location.column, location.offset, location.len), (10, 15, 11, 1));
+        let diagnostic_text = SqlDiagnostic {
             message: "no".to_owned(),
             location: Some(location),
             hints: vec!["hint: yes".to_owned()],
             source: FrameError::Query(DataFusionError::Plan(String::new())),
         };
         let expected = "no\n  --> line 10, column 15\n   |\n10 | \tSELECT ü, x\n   | \t          ^\n   = hint: yes";
-        assert_eq!(problem.to_string(), expected);
+        assert_eq!(diagnostic_text.to_string(), expected);
         assert_eq!(SourceLocation::of(&statement, 2, 1, 1), None);
     }
 }

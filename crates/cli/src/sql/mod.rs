@@ -15,7 +15,7 @@ use starling_runtime::deep::on_deep_stack;
 
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
-use super::{CliError, ask, eprint_line, start_runtime};
+use super::{CliError, connect, eprint_line, start_runtime};
 
 mod complete;
 mod diagnostic;
@@ -34,9 +34,9 @@ use statements::{StatementText, split};
 use tables::{NamedTable, TableArgError, apply_options, parse_tables};
 
 /// The default number of rows that the shell displays.
-const SHOWN_INTERACTIVE: usize = 100;
+const INTERACTIVE_ROW_LIMIT: usize = 100;
 /// The number of workers of an embedded cluster.
-const WORKERS: usize = 2;
+const DEFAULT_WORKERS: usize = 2;
 
 /// The options of `node sql`.
 #[derive(Debug, Args)]
@@ -161,7 +161,7 @@ pub(super) enum SqlError {
     #[error("--output-file needs statements: give a query, or --file QUERIES.sql")]
     ShellToFile,
     #[error("--output-file takes the rows of exactly one statement, and {0} of these statements return rows")]
-    OneFile(usize),
+    AmbiguousOutput(usize),
     #[error("there is no statement in {0}")]
     NoStatement(String),
     #[error("{path} could not be read: {source}")]
@@ -185,7 +185,7 @@ impl SqlError {
             | SqlError::ParquetToStandardOutput
             | SqlError::FormulasWithoutCsv
             | SqlError::ShellToFile
-            | SqlError::OneFile(_)
+            | SqlError::AmbiguousOutput(_)
             | SqlError::NoStatement(_) => true,
             SqlError::Table { source: FrameError::Table(error), .. } => !matches!(error, TableError::Read(_)),
             SqlError::Table { .. }
@@ -208,9 +208,9 @@ pub(super) fn sql(options: &SqlOptions) -> Result<(), CliError> {
     let outcome = runtime.block_on(Box::pin(SqlSession::start(options, &file, &tables))).and_then(|mut session| {
         let outcome = match input {
             SqlInput::Shell => shell::run(&runtime, &mut session),
-            SqlInput::Statements { statements, into_file } => runtime.block_on(Box::pin(async {
-                for (number, statement) in statements.iter().enumerate() {
-                    let file = options.output_file.as_deref().filter(|_| into_file == Some(number));
+            SqlInput::Statements { statements, output_index } => runtime.block_on(Box::pin(async {
+                for (index, statement) in statements.iter().enumerate() {
+                    let file = options.output_file.as_deref().filter(|_| output_index == Some(index));
                     session.run_or_cancel(statement, file).await?;
                 }
                 Ok(())
@@ -240,7 +240,7 @@ enum SqlInput {
     Statements {
         statements: Vec<StatementText>,
         /// The index of the statement whose rows go to `--output-file`.
-        into_file: Option<usize>,
+        output_index: Option<usize>,
     },
 }
 
@@ -277,8 +277,8 @@ impl SqlOptions {
         if statements.is_empty() {
             return Err(SqlError::NoStatement(from));
         }
-        let into_file = if self.output_file.is_some() { Some(only_statement_with_rows(&statements)?) } else { None };
-        Ok(SqlInput::Statements { statements, into_file })
+        let output_index = if self.output_file.is_some() { Some(only_statement_with_rows(&statements)?) } else { None };
+        Ok(SqlInput::Statements { statements, output_index })
     }
 
     fn output(&self) -> RowFormat {
@@ -288,18 +288,18 @@ impl SqlOptions {
 
 /// The index of the only statement that returns rows.
 fn only_statement_with_rows(statements: &[StatementText]) -> Result<usize, SqlError> {
-    let mut numbers = Vec::new();
-    for (number, statement) in statements.iter().enumerate() {
+    let mut indices = Vec::new();
+    for (index, statement) in statements.iter().enumerate() {
         match on_deep_stack(statement.text.len() as u64, || returns_rows(&statement.text)) {
-            Some(true) => numbers.push(number),
+            Some(true) => indices.push(index),
             Some(false) => {}
             // A statement that cannot be parsed fails when it is run. A `SET` before it may change the dialect.
             None => return Ok(statements.len() - 1),
         }
     }
-    match numbers[..] {
-        [number] => Ok(number),
-        _ => Err(SqlError::OneFile(numbers.len())),
+    match indices[..] {
+        [index] => Ok(index),
+        _ => Err(SqlError::AmbiguousOutput(indices.len())),
     }
 }
 
@@ -339,16 +339,16 @@ struct SqlSession {
 struct StatementTiming {
     /// `None` for a statement that returns no rows.
     rows: Option<u64>,
-    took: Duration,
+    elapsed: Duration,
 }
 
 impl SqlSession {
     async fn start(options: &SqlOptions, file: &ConfigFile, tables: &[NamedTable]) -> Result<SqlSession, CliError> {
-        let is_embedded = options.workers.is_some() || options.connection.entry(file)?.is_none();
+        let is_embedded = options.workers.is_some() || options.connection.join_target(file)?.is_none();
         let cluster = if is_embedded {
-            Cluster::local_with(LocalOptions::new(options.workers.unwrap_or(WORKERS))).await?
+            Cluster::local_with(LocalOptions::new(options.workers.unwrap_or(DEFAULT_WORKERS))).await?
         } else {
-            ask::connect(&options.connection).await?
+            connect::connect(&options.connection).await?
         };
         let session = SqlSession {
             frames: cluster.frames(),
@@ -399,7 +399,7 @@ impl SqlSession {
         }
         let rows = outcome?;
         if self.timing && !self.quiet {
-            eprint_line(format_args!("{}", StatementTiming { rows, took: started.elapsed() }));
+            eprint_line(format_args!("{}", StatementTiming { rows, elapsed: started.elapsed() }));
         }
         Ok(())
     }
@@ -411,29 +411,29 @@ impl SqlSession {
         let file = file.map(OutputFile::create).transpose()?;
         let frame = match self.frames.sql(&statement.text).await {
             Ok(frame) => frame,
-            Err(error) => return Err(self.problem(error, statement).await),
+            Err(error) => return Err(self.diagnose(error, statement).await),
         };
         if frame.schema().fields().is_empty() {
             // Statements such as `CREATE VIEW` have no columns.
             let done = frame.collect().await;
             return match done {
                 Ok(_) => Ok(None),
-                Err(error) => Err(self.problem(error.into(), statement).await),
+                Err(error) => Err(self.diagnose(error.into(), statement).await),
             };
         }
         let frame =
             if self.escape_formulas && self.output == RowFormat::Csv { escape_formulas(frame) } else { Ok(frame) };
         let mut batches = match Box::pin(async { frame?.execute_stream().await }).await {
             Ok(batches) => batches,
-            Err(error) => return Err(self.problem(error.into(), statement).await),
+            Err(error) => return Err(self.diagnose(error.into(), statement).await),
         };
-        let target = file.map_or_else(RowTarget::standard, RowTarget::File);
+        let target = file.map_or_else(RowTarget::stdout, RowTarget::File);
         let is_streamed = self.output != RowFormat::Table;
         let mut writer = RowWriter::new(self.output, target, batches.schema(), self.limit())?;
         while let Some(batch) = batches.next().await {
             let batch = match batch {
                 Ok(batch) => batch,
-                Err(error) => return Err(self.problem(error.into(), statement).await),
+                Err(error) => return Err(self.diagnose(error.into(), statement).await),
             };
             if is_streamed {
                 progress.end();
@@ -445,11 +445,11 @@ impl SqlSession {
     }
 
     fn limit(&self) -> Option<usize> {
-        let default = if self.is_interactive { SHOWN_INTERACTIVE } else { 0 };
+        let default = if self.is_interactive { INTERACTIVE_ROW_LIMIT } else { 0 };
         Some(self.limit_shown.unwrap_or(default)).filter(|limit| *limit > 0)
     }
 
-    async fn problem(&self, error: FrameError, statement: &StatementText) -> SqlError {
+    async fn diagnose(&self, error: FrameError, statement: &StatementText) -> SqlError {
         let names = SessionNames::of(&self.frames).await;
         SqlError::Query(Box::new(SqlDiagnostic::of(error, statement, &names)))
     }
@@ -457,7 +457,7 @@ impl SqlSession {
 
 impl std::fmt::Display for StatementTiming {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let seconds = self.took.as_secs_f64();
+        let seconds = self.elapsed.as_secs_f64();
         match self.rows {
             Some(1) => write!(f, "1 row in {seconds:.3} s"),
             Some(rows) => write!(f, "{rows} rows in {seconds:.3} s"),
@@ -481,21 +481,22 @@ mod tests {
         }
     }
 
-    fn into_file(query: &str) -> Result<Option<usize>, SqlError> {
+    fn output_index(query: &str) -> Result<Option<usize>, SqlError> {
         match options(&[query, "--output-file", "rows.csv"]).input()? {
-            SqlInput::Statements { into_file, .. } => Ok(into_file),
-            SqlInput::Shell => panic!("a shell"),
+            SqlInput::Statements { output_index, .. } => Ok(output_index),
+            SqlInput::Shell => panic!("expected statements, got the shell"),
         }
     }
 
     #[test]
     fn the_query_may_be_an_argument_or_a_file() {
-        let SqlInput::Statements { statements, into_file } = options(&["SELECT 1; SELECT 2"]).input().unwrap() else {
-            panic!("a shell")
+        let SqlInput::Statements { statements, output_index } = options(&["SELECT 1; SELECT 2"]).input().unwrap()
+        else {
+            panic!("expected statements, got the shell")
         };
-        assert_eq!((statements.len(), into_file), (2, None));
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("queries.sql");
+        assert_eq!((statements.len(), output_index), (2, None));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("queries.sql");
         let path = path.to_str().unwrap();
         std::fs::write(path, "-- nothing\n").unwrap();
         assert!(matches!(options(&["--file", path]).input(), Err(SqlError::NoStatement(from)) if from == path));
@@ -519,12 +520,16 @@ mod tests {
 
     #[test]
     fn one_statement_gives_the_rows_of_a_file() {
-        assert_eq!(into_file("SELECT 1").unwrap(), Some(0));
-        assert_eq!(into_file("CREATE VIEW v AS SELECT 1; SELECT * FROM v; DROP VIEW v").unwrap(), Some(1));
-        assert_eq!(into_file("EXPLAIN SELECT 1").unwrap(), Some(0));
-        assert!(matches!(into_file("SELECT 1; SELECT 2"), Err(SqlError::OneFile(2))));
-        assert!(matches!(into_file("CREATE VIEW v AS SELECT 1"), Err(SqlError::OneFile(0))));
-        assert_eq!(into_file("SELECT 1; SELEC 2").unwrap(), Some(1), "the error is told when it is reached");
+        assert_eq!(output_index("SELECT 1").unwrap(), Some(0));
+        assert_eq!(output_index("CREATE VIEW v AS SELECT 1; SELECT * FROM v; DROP VIEW v").unwrap(), Some(1));
+        assert_eq!(output_index("EXPLAIN SELECT 1").unwrap(), Some(0));
+        assert!(matches!(output_index("SELECT 1; SELECT 2"), Err(SqlError::AmbiguousOutput(2))));
+        assert!(matches!(output_index("CREATE VIEW v AS SELECT 1"), Err(SqlError::AmbiguousOutput(0))));
+        assert_eq!(
+            output_index("SELECT 1; SELEC 2").unwrap(),
+            Some(1),
+            "the parse error is reported when the statement runs"
+        );
     }
 
     #[test]
@@ -536,7 +541,7 @@ mod tests {
 
     #[test]
     fn timing_shows_rows_and_seconds() {
-        let message = |rows| StatementTiming { rows, took: Duration::from_millis(1_500) }.to_string();
+        let message = |rows| StatementTiming { rows, elapsed: Duration::from_millis(1_500) }.to_string();
         assert_eq!(message(Some(3)), "3 rows in 1.500 s");
         assert_eq!(message(Some(1)), "1 row in 1.500 s");
         assert_eq!(message(None), "done in 1.500 s");

@@ -80,24 +80,24 @@ impl OutputError {
 
 /// The destination of rows.
 pub(super) enum RowTarget {
-    Standard(BufWriter<Box<dyn Write + Send>>),
+    Stdout(BufWriter<Box<dyn Write + Send>>),
     File(OutputFile),
 }
 
 impl RowTarget {
-    /// Standard output. A pipe or a file there gets the exact bytes.
-    pub(super) fn standard() -> RowTarget {
+    /// Standard output. Control characters are escaped only on a terminal.
+    pub(super) fn stdout() -> RowTarget {
         let out = io::stdout();
-        RowTarget::Standard(BufWriter::new(if out.is_terminal() {
+        RowTarget::Stdout(BufWriter::new(if out.is_terminal() {
             Box::new(EscapingWriter::new(out))
         } else {
             Box::new(out)
         }))
     }
 
-    fn failure(&self, source: io::Error) -> OutputError {
+    fn write_error(&self, source: io::Error) -> OutputError {
         match self {
-            RowTarget::Standard(_) => OutputError::Print(source),
+            RowTarget::Stdout(_) => OutputError::Print(source),
             RowTarget::File(file) => OutputError::File { path: file.path.clone(), source },
         }
     }
@@ -105,9 +105,9 @@ impl RowTarget {
     /// Flushes the output, and renames a file to its final name.
     fn commit(mut self) -> Result<(), OutputError> {
         match self.flush() {
-            Err(error) => Err(self.failure(error)),
+            Err(error) => Err(self.write_error(error)),
             Ok(()) => match self {
-                RowTarget::Standard(_) => Ok(()),
+                RowTarget::Stdout(_) => Ok(()),
                 RowTarget::File(file) => file.commit(),
             },
         }
@@ -117,14 +117,14 @@ impl RowTarget {
 impl Write for RowTarget {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            RowTarget::Standard(out) => out.write(bytes),
+            RowTarget::Stdout(out) => out.write(bytes),
             RowTarget::File(file) => file.out.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            RowTarget::Standard(out) => out.flush(),
+            RowTarget::Stdout(out) => out.flush(),
             RowTarget::File(file) => file.out.flush(),
         }
     }
@@ -139,13 +139,13 @@ pub(super) struct OutputFile {
 
 impl OutputFile {
     pub(super) fn create(path: &Path) -> Result<OutputFile, OutputError> {
-        let failure = |source| OutputError::File { path: path.to_owned(), source };
+        let file_error = |source| OutputError::File { path: path.to_owned(), source };
         // Otherwise a directory of this name would be found only after all rows are written.
         if path.is_dir() {
-            return Err(failure(io::ErrorKind::IsADirectory.into()));
+            return Err(file_error(io::ErrorKind::IsADirectory.into()));
         }
-        let new = NewFile::create(path).map_err(failure)?;
-        let out = BufWriter::new(new.file().try_clone().map_err(failure)?);
+        let new = NewFile::create(path).map_err(file_error)?;
+        let out = BufWriter::new(new.file().try_clone().map_err(file_error)?);
         Ok(OutputFile { path: path.to_owned(), new, out })
     }
 
@@ -196,13 +196,13 @@ impl RowWriter {
     }
 
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<(), OutputError> {
-        let before = self.rows as usize;
+        let rows_before = self.rows as usize;
         self.rows += batch.num_rows() as u64;
         match &mut self.format {
             FormatWriter::Table { batches, limit, .. } => {
-                let room = limit.map_or(usize::MAX, |limit| limit.saturating_sub(before));
-                if room > 0 && batch.num_rows() > 0 {
-                    batches.push(batch.slice(0, batch.num_rows().min(room)));
+                let remaining = limit.map_or(usize::MAX, |limit| limit.saturating_sub(rows_before));
+                if remaining > 0 && batch.num_rows() > 0 {
+                    batches.push(batch.slice(0, batch.num_rows().min(remaining)));
                 }
                 Ok(())
             }
@@ -220,7 +220,7 @@ impl RowWriter {
                 write_table(&mut out, schema, &batches)?;
                 if let Some(limit) = limit.filter(|limit| rows > *limit as u64) {
                     let more = writeln!(out, "{limit} of {rows} rows are shown; --limit-shown 0 shows all");
-                    more.map_err(|error| out.failure(error))?;
+                    more.map_err(|error| out.write_error(error))?;
                 }
                 out.commit()?;
             }
@@ -242,7 +242,7 @@ fn write_table(out: &mut RowTarget, schema: SchemaRef, batches: &[RecordBatch]) 
     let batches: Result<Vec<_>, _> = batches.iter().map(|batch| escape_cells(batch, &options)).collect();
     let batches = batches.map_err(from_arrow_error)?;
     let table = pretty_format_batches_with_options(&batches, &options).map_err(from_arrow_error)?;
-    writeln!(out, "{table}").map_err(|error| out.failure(error))
+    writeln!(out, "{table}").map_err(|error| out.write_error(error))
 }
 
 /// Formats the names and values as strings without control characters. This precedes the layout, which needs their
@@ -282,15 +282,15 @@ mod tests {
     }
 
     fn written(output: RowFormat, batches: &[RecordBatch], limit: Option<usize>) -> String {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rows");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows");
         let out = RowTarget::File(OutputFile::create(&path).unwrap());
         let mut writer = RowWriter::new(output, out, batch(0, 0).schema(), limit).unwrap();
         for batch in batches {
             writer.write(batch).unwrap();
         }
         assert_eq!(writer.finish().unwrap(), batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>());
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         std::fs::read_to_string(&path).unwrap()
     }
 
@@ -316,15 +316,15 @@ mod tests {
 
     #[test]
     fn an_aborted_write_leaves_the_old_file_unchanged() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("rows.csv");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows.csv");
         std::fs::write(&path, "old").unwrap();
         let out = RowTarget::File(OutputFile::create(&path).unwrap());
         let mut writer = RowWriter::new(RowFormat::Csv, out, batch(0, 0).schema(), None).unwrap();
         writer.write(&batch(0, 10)).unwrap();
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
         drop(writer);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
     }
 

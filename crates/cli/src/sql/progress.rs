@@ -14,10 +14,10 @@ const INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct ProgressLine(Option<(ActiveBar, JoinHandle<()>)>);
 
 impl ProgressLine {
-    /// Shows the progress of the next query, if `is_wanted` and standard error is a terminal.
-    pub(super) fn start(frames: &Frames, is_wanted: bool) -> ProgressLine {
+    /// Shows the progress of the next query, if `is_enabled` and standard error is a terminal.
+    pub(super) fn start(frames: &Frames, is_enabled: bool) -> ProgressLine {
         let bar = ProgressBar::no_length();
-        if !is_wanted || bar.is_hidden() {
+        if !is_enabled || bar.is_hidden() {
             return ProgressLine(None);
         }
         let active = ActiveBar::new(bar.clone(), "{msg}");
@@ -50,9 +50,9 @@ impl Drop for ProgressLine {
 }
 
 fn line(progress: &QueryProgress, elapsed: Duration) -> String {
-    let (done, all) = progress.tasks();
+    let (done, total) = progress.tasks();
     let (stages_done, stages) = (progress.stages_done(), progress.stages.len());
-    format!("stages {stages_done}/{stages}  tasks {done}/{all}  {:.1} s", elapsed.as_secs_f64())
+    format!("stages {stages_done}/{stages}  tasks {done}/{total}  {:.1} s", elapsed.as_secs_f64())
 }
 
 #[cfg(test)]

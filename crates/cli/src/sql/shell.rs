@@ -115,9 +115,9 @@ fn handle_input(runtime: &Runtime, session: &mut SqlSession, input: &str) -> boo
         ShellInput::Format(output) => session.output = output,
         ShellInput::Help => eprint_line(format_args!("{}", help())),
         ShellInput::Unknown(problem) => eprint_line(format_args!("error: {problem}")),
-        ShellInput::Tables => run_statements(runtime, session, &[statement(TABLES)]),
-        ShellInput::Columns(table) => run_statements(runtime, session, &[statement(&columns_of(table))]),
-        ShellInput::Statements(all) => run_statements(runtime, session, &all),
+        ShellInput::Tables => run_statements(runtime, session, &[statement(LIST_TABLES_SQL)]),
+        ShellInput::Columns(table) => run_statements(runtime, session, &[statement(&describe_statement(table))]),
+        ShellInput::Statements(statements) => run_statements(runtime, session, &statements),
     }
     true
 }
@@ -133,13 +133,13 @@ fn run_statements(runtime: &Runtime, session: &SqlSession, statements: &[Stateme
     }
 }
 
-const TABLES: &str = "SELECT table_catalog AS catalog, table_schema AS schema, table_name AS \"table\", table_type AS kind \
+const LIST_TABLES_SQL: &str = "SELECT table_catalog AS catalog, table_schema AS schema, table_name AS \"table\", table_type AS kind \
                       FROM information_schema.tables WHERE table_schema <> 'information_schema' ORDER BY 1, 2, 3";
 
 /// A name with quotes or dots is passed through, so that it fails as it would in a query.
-fn columns_of(table: &str) -> String {
-    let is_written_out = table.contains(['"', '.']);
-    format!("DESCRIBE {}", if is_written_out { table.to_owned() } else { quote_identifier(&table.to_lowercase()) })
+fn describe_statement(table: &str) -> String {
+    let is_qualified = table.contains(['"', '.']);
+    format!("DESCRIBE {}", if is_qualified { table.to_owned() } else { quote_identifier(&table.to_lowercase()) })
 }
 
 fn statement(text: &str) -> StatementText {
@@ -147,8 +147,9 @@ fn statement(text: &str) -> StatementText {
 }
 
 fn help() -> String {
-    let lines =
-        COMMANDS.iter().map(|(command, argument, what)| format!("{:16} {what}", format!("{command} {argument}")));
+    let lines = COMMANDS
+        .iter()
+        .map(|(command, argument, description)| format!("{:16} {description}", format!("{command} {argument}")));
     let more = "A statement ends with ; and may be many lines long. Tab completes, Ctrl-C cancels the query that runs.";
     lines.chain([more.to_owned()]).collect::<Vec<_>>().join("\n")
 }
@@ -182,26 +183,26 @@ fn editor(history: Option<&Path>) -> Result<Editor<ShellHelper, FileHistory>, Sq
 
 /// The path of `starling/sql_history` in the user's directory for state.
 fn history_path() -> Option<PathBuf> {
-    let folder = std::env::var_os("XDG_STATE_HOME")
-        .filter(|folder| !folder.is_empty())
+    let dir = std::env::var_os("XDG_STATE_HOME")
+        .filter(|dir| !dir.is_empty())
         .map(PathBuf::from)
         .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".local/state")))?;
-    Some(folder.join("starling").join("sql_history"))
+    Some(dir.join("starling").join("sql_history"))
 }
 
 /// Creates the file and its directory if they are missing. Only the owner may read them: queries may hold secrets.
 fn create_private(path: &Path) -> std::io::Result<()> {
-    let (mut folder, mut file) = (std::fs::DirBuilder::new(), OpenOptions::new());
-    folder.recursive(true);
+    let (mut dir, mut file) = (std::fs::DirBuilder::new(), OpenOptions::new());
+    dir.recursive(true);
     file.create(true).append(true);
     #[cfg(unix)]
     {
         use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-        folder.mode(0o700);
+        dir.mode(0o700);
         file.mode(0o600);
     }
     if let Some(parent) = path.parent() {
-        folder.create(parent)?;
+        dir.create(parent)?;
     }
     file.open(path).map(|_| ())
 }
@@ -220,15 +221,17 @@ mod tests {
         assert_eq!(ShellInput::of("\\q;"), ShellInput::Quit);
         assert_eq!(ShellInput::of("\\?"), ShellInput::Help);
         assert!(matches!(ShellInput::of("\\x"), ShellInput::Unknown(text) if text.starts_with("\\x is not a command")));
-        assert!(matches!(ShellInput::of("SELECT 1; SELECT '\\q';"), ShellInput::Statements(all) if all.len() == 2));
+        assert!(
+            matches!(ShellInput::of("SELECT 1; SELECT '\\q';"), ShellInput::Statements(statements) if statements.len() == 2)
+        );
     }
 
     #[test]
     fn describe_uses_the_sql_name_of_the_table() {
-        assert_eq!(columns_of("Posts"), "DESCRIBE posts");
-        assert_eq!(columns_of("\"Posts\""), "DESCRIBE \"Posts\"");
-        assert_eq!(columns_of("s.posts"), "DESCRIBE s.posts");
-        assert_eq!(columns_of("a b"), "DESCRIBE \"a b\"");
+        assert_eq!(describe_statement("Posts"), "DESCRIBE posts");
+        assert_eq!(describe_statement("\"Posts\""), "DESCRIBE \"Posts\"");
+        assert_eq!(describe_statement("s.posts"), "DESCRIBE s.posts");
+        assert_eq!(describe_statement("a b"), "DESCRIBE \"a b\"");
     }
 
     #[test]
@@ -250,8 +253,8 @@ mod tests {
     #[test]
     fn the_history_file_is_private() {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state/starling/sql_history");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state/starling/sql_history");
         create_private(&path).unwrap();
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));

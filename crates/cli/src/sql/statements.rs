@@ -22,7 +22,7 @@ impl StatementText {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SplitStatements {
     /// The statements that end with a semicolon.
-    pub(super) ended: Vec<StatementText>,
+    pub(super) terminated: Vec<StatementText>,
     /// The text after the last semicolon, if it is more than space and comments.
     pub(super) rest: Option<StatementText>,
 }
@@ -30,66 +30,73 @@ pub(super) struct SplitStatements {
 impl SplitStatements {
     /// All statements, including a last one without a semicolon.
     pub(super) fn all(self) -> Vec<StatementText> {
-        self.ended.into_iter().chain(self.rest).collect()
+        self.terminated.into_iter().chain(self.rest).collect()
     }
 }
 
 /// Splits a script at semicolons outside quotes and comments. Leading whitespace and comments are dropped.
 pub(super) fn split(text: &str) -> SplitStatements {
     let mut split = SplitStatements::default();
-    let mut scan = StatementScanner { text, at: 0, line: 1, column: 1 };
-    let mut begun: Option<(usize, usize, usize)> = None;
-    while let Some(next) = scan.peek() {
+    let mut scanner = StatementScanner { text, offset: 0, line: 1, column: 1 };
+    let mut statement_start: Option<(usize, usize, usize)> = None;
+    while let Some(next) = scanner.peek() {
         if next == ';' {
-            if let Some((start, line, column)) = begun.take() {
-                split.ended.push(StatementText { text: text[start..scan.at].trim_end().to_owned(), line, column });
+            if let Some((start, line, column)) = statement_start.take() {
+                split.terminated.push(StatementText {
+                    text: text[start..scanner.offset].trim_end().to_owned(),
+                    line,
+                    column,
+                });
             }
-            scan.step();
-        } else if scan.skip_comment() {
+            scanner.advance();
+        } else if scanner.skip_comment() {
         } else if next.is_whitespace() {
-            scan.step();
+            scanner.advance();
         } else {
-            begun.get_or_insert((scan.at, scan.line, scan.column));
-            scan.skip_token(next);
+            statement_start.get_or_insert((scanner.offset, scanner.line, scanner.column));
+            scanner.skip_token(next);
         }
     }
-    split.rest =
-        begun.map(|(start, line, column)| StatementText { text: text[start..].trim_end().to_owned(), line, column });
+    split.rest = statement_start.map(|(start, line, column)| StatementText {
+        text: text[start..].trim_end().to_owned(),
+        line,
+        column,
+    });
     split
 }
 
 struct StatementScanner<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
     line: usize,
     column: usize,
 }
 
 impl StatementScanner<'_> {
     fn rest(&self) -> &str {
-        &self.text[self.at..]
+        &self.text[self.offset..]
     }
 
     fn peek(&self) -> Option<char> {
         self.rest().chars().next()
     }
 
-    fn step(&mut self) {
+    fn advance(&mut self) {
         let Some(next) = self.peek() else { return };
-        self.at += next.len_utf8();
+        self.offset += next.len_utf8();
         (self.line, self.column) = if next == '\n' { (self.line + 1, 1) } else { (self.line, self.column + 1) };
     }
 
-    fn step_to(&mut self, end: usize) {
-        while self.at < end {
-            self.step();
+    fn advance_to(&mut self, end: usize) {
+        while self.offset < end {
+            self.advance();
         }
     }
 
     /// Advances past the next `end`, or to the end of the text.
     fn skip_past(&mut self, end: &str) {
-        let to = self.rest().find(end).map_or(self.text.len(), |found| self.at + found + end.len());
-        self.step_to(to);
+        let to = self.rest().find(end).map_or(self.text.len(), |found| self.offset + found + end.len());
+        self.advance_to(to);
     }
 
     fn skip_comment(&mut self) -> bool {
@@ -104,15 +111,15 @@ impl StatementScanner<'_> {
         while self.peek().is_some() {
             if self.rest().starts_with("/*") {
                 depth += 1;
-                self.step_to(self.at + 2);
+                self.advance_to(self.offset + 2);
             } else if self.rest().starts_with("*/") {
                 depth -= 1;
-                self.step_to(self.at + 2);
+                self.advance_to(self.offset + 2);
                 if depth == 0 {
                     break;
                 }
             } else {
-                self.step();
+                self.advance();
             }
         }
         true
@@ -123,23 +130,23 @@ impl StatementScanner<'_> {
     fn skip_token(&mut self, next: char) {
         match next {
             '\'' | '"' | '`' => {
-                self.step();
+                self.advance();
                 self.skip_past(next.encode_utf8(&mut [0; 4]));
             }
             '$' => match self.dollar_quote() {
                 Some(quote) => {
-                    self.step_to(self.at + quote.len());
+                    self.advance_to(self.offset + quote.len());
                     self.skip_past(&quote);
                 }
-                None => self.step(),
+                None => self.advance(),
             },
-            _ => self.step(),
+            _ => self.advance(),
         }
     }
 
     /// The `$$` or `$name$` that starts here, if one does.
     fn dollar_quote(&self) -> Option<String> {
-        let before = self.text[..self.at].chars().next_back();
+        let before = self.text[..self.offset].chars().next_back();
         if before.is_some_and(|before| before.is_alphanumeric() || before == '_') {
             return None;
         }
@@ -179,7 +186,7 @@ mod tests {
     #[test]
     fn unterminated_text_is_returned_as_the_rest() {
         let open = split("SELECT 1; SELECT 'a;");
-        assert_eq!(open.ended.len(), 1);
+        assert_eq!(open.terminated.len(), 1);
         assert_eq!(open.rest.map(|rest| rest.text).as_deref(), Some("SELECT 'a;"));
         assert_eq!(split("SELECT 1; -- done").rest, None);
         assert_eq!(split("/* open; ").all(), []);

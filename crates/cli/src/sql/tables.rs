@@ -2,7 +2,7 @@
 
 use starling_frame::{OnBadRow, TableFormat, TableOptions, TableSource};
 
-/// A table of `--table`.
+/// A table defined by `--table`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NamedTable {
     pub(super) name: String,
@@ -22,7 +22,7 @@ impl NamedTable {
     }
 }
 
-/// A wrong value of `--table` or `--option`.
+/// An invalid value of `--table` or `--option`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TableArgError {
     #[error("--table {0:?} has no name: write it as --table posts={0}")]
@@ -38,7 +38,7 @@ pub(crate) enum TableArgError {
     #[error(
         "--table names {0} twice: give each table its own name; a glob such as 'data/*.csv' is one table of many files"
     )]
-    Twice(String),
+    Duplicate(String),
     #[error(
         "--option {0:?} has no value: write it as --option delimiter=';', or for one table as --option posts.delimiter=';'"
     )]
@@ -56,7 +56,7 @@ pub(super) fn parse_tables(options: &[String]) -> Result<Vec<NamedTable>, TableA
             let table = parse_table(text)?;
             // SQL ignores case in names without quotes.
             if tables.iter().any(|other| other.name.eq_ignore_ascii_case(&table.name)) {
-                return Err(TableArgError::Twice(table.name));
+                return Err(TableArgError::Duplicate(table.name));
             }
             tables.push(table);
         }
@@ -73,13 +73,13 @@ pub(super) fn apply_options(tables: &mut [NamedTable], options: &[String]) -> Re
             Some(("format", _)) | None => (None, key),
             Some((table, name)) => (Some(table), name),
         };
-        let is_meant = |other: &NamedTable| table.is_none_or(|table| other.name.eq_ignore_ascii_case(table));
-        if let Some(table) = table.filter(|_| !tables.iter().any(is_meant)) {
+        let is_selected = |other: &NamedTable| table.is_none_or(|table| other.name.eq_ignore_ascii_case(table));
+        if let Some(table) = table.filter(|_| !tables.iter().any(is_selected)) {
             let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
             let (table, tables) = (table.to_owned(), names.join(", "));
             return Err(TableArgError::NoTable { option: option.clone(), table, tables });
         }
-        for table in tables.iter_mut().filter(|table| is_meant(table)) {
+        for table in tables.iter_mut().filter(|table| is_selected(table)) {
             table.options.push((name.to_owned(), value.to_owned()));
         }
     }
@@ -112,11 +112,11 @@ fn is_name(text: &str) -> bool {
 fn split_at_tables(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut start = 0;
-    for (at, _) in text.match_indices(',') {
-        let begins_table = text[at + 1..].split_once('=').is_some_and(|(name, _)| is_name(name));
+    for (offset, _) in text.match_indices(',') {
+        let begins_table = text[offset + 1..].split_once('=').is_some_and(|(name, _)| is_name(name));
         if begins_table {
-            parts.push(&text[start..at]);
-            start = at + 1;
+            parts.push(&text[start..offset]);
+            start = offset + 1;
         }
     }
     parts.push(&text[start..]);
@@ -159,9 +159,9 @@ mod tests {
     #[test]
     fn an_option_with_an_unknown_table_or_no_value_explains_the_syntax() {
         let mut tables = parse_tables(&["a=x.csv,b=y.csv".to_owned()]).unwrap();
-        let mut wrong = |option: &str| apply_options(&mut tables, &[option.to_owned()]).unwrap_err().to_string();
-        assert_eq!(wrong("c.quote='"), "--option \"c.quote='\": there is no table c; the tables are a, b");
-        assert!(wrong("quote").starts_with("--option \"quote\" has no value: write it as --option delimiter=';'"));
+        let mut error_for = |option: &str| apply_options(&mut tables, &[option.to_owned()]).unwrap_err().to_string();
+        assert_eq!(error_for("c.quote='"), "--option \"c.quote='\": there is no table c; the tables are a, b");
+        assert!(error_for("quote").starts_with("--option \"quote\" has no value: write it as --option delimiter=';'"));
     }
 
     #[test]
@@ -171,8 +171,8 @@ mod tests {
         assert_eq!(parsed(&["posts="]).unwrap_err(), TableArgError::NoLocation("posts".to_owned()));
         assert_eq!(parsed(&["2nd=x.csv"]).unwrap_err(), TableArgError::BadName("2nd".to_owned()));
         assert_eq!(parsed(&["=x.csv"]).unwrap_err(), TableArgError::BadName(String::new()));
-        assert_eq!(parsed(&["a=x,A=y"]).unwrap_err(), TableArgError::Twice("A".to_owned()));
-        assert_eq!(parsed(&["a=x", "a=x"]).unwrap_err(), TableArgError::Twice("a".to_owned()));
+        assert_eq!(parsed(&["a=x,A=y"]).unwrap_err(), TableArgError::Duplicate("A".to_owned()));
+        assert_eq!(parsed(&["a=x", "a=x"]).unwrap_err(), TableArgError::Duplicate("a".to_owned()));
         let error = TableArgError::NoName("posts.csv".to_owned()).to_string();
         assert_eq!(error, "--table \"posts.csv\" has no name: write it as --table posts=posts.csv");
     }

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use self::node::{EVENTS_MAX, NodeEvent, NodeEventKind, RemoteNode};
 use self::program::RemoteProgram;
-pub(super) use self::program::{mark_own_copy, starter_of_copy};
+pub(super) use self::program::{parent_command_name, touch_cached_copy};
 use self::shell::Ssh;
 use super::config::ConfigFile;
 use super::connection::find_or_create_secret;
@@ -84,12 +84,12 @@ pub(super) enum SshError {
     #[error("ssh could not be started: {0}; install the client of OpenSSH")]
     NoSsh(#[source] std::io::Error),
     #[error("this program could not be read for upload: {0}; name one on the machines with --program PATH")]
-    OwnProgram(#[source] std::io::Error),
+    ReadExecutable(#[source] std::io::Error),
     #[error(
-        "{host} has a different platform ({there}) than this program ({here}): build the program for it, and name it \
+        "{host} has a different platform ({remote}) than this program ({local}): build the program for it, and name it \
          with --program PATH"
     )]
-    OtherSystem { host: String, there: String, here: String },
+    PlatformMismatch { host: String, remote: String, local: String },
     #[error("{host}: {source}")]
     Io { host: String, source: std::io::Error },
     #[error("{host}: {reason}")]
@@ -111,12 +111,12 @@ impl SshError {
 
 /// Runs a cluster until Ctrl-C.
 pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
-    let (scheduler, workers) = options.machines()?;
+    let (scheduler, workers) = options.split_hosts()?;
     options.check()?;
     let file = ConfigFile::load(options.config.as_deref())?;
     let (secret, _) = find_or_create_secret(options.secret_file.as_deref(), &file)?;
     let program = Arc::new(RemoteProgram::find(options.program.as_deref())?);
-    let (events, happening) = mpsc::channel((workers.len() + 1) * EVENTS_MAX);
+    let (events, event_rx) = mpsc::channel((workers.len() + 1) * EVENTS_MAX);
     let mut cluster = SshCluster {
         options,
         ssh: Ssh::new(&options.ssh_arg),
@@ -125,18 +125,18 @@ pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
         scheduler: None,
         workers: Vec::new(),
         events,
-        happening,
+        event_rx,
     };
     block_on(async {
-        let mut interrupts = StopSignals::listen()?;
+        let mut stop_signals = StopSignals::listen()?;
         let outcome = tokio::select! {
             outcome = cluster.run(scheduler, workers) => outcome,
-            () = interrupts.next() => Ok(()),
+            () = stop_signals.next() => Ok(()),
         };
         eprint_line(format_args!("stopping the workers, then the scheduler"));
         tokio::select! {
-            () = cluster.end() => {}
-            () = interrupts.next() => {}
+            () = cluster.shutdown() => {}
+            () = stop_signals.next() => {}
         }
         outcome
     })
@@ -144,14 +144,14 @@ pub(super) fn ssh(options: &SshOptions) -> Result<(), CliError> {
 
 impl SshOptions {
     /// The scheduler's host, and those of the workers.
-    fn machines(&self) -> Result<(&str, Vec<&str>), SshError> {
+    fn split_hosts(&self) -> Result<(&str, Vec<&str>), SshError> {
         let mut hosts: Vec<&str> = self.hosts.iter().map(String::as_str).collect();
         let scheduler: &str = match &self.scheduler {
             Some(scheduler) => scheduler,
             None => hosts.remove(0),
         };
-        if let Some(wrong) = hosts.iter().chain([&scheduler]).find(|host| !is_host(host)) {
-            return Err(SshError::Host((*wrong).to_owned()));
+        if let Some(invalid) = hosts.iter().chain([&scheduler]).find(|host| !is_host(host)) {
+            return Err(SshError::Host((*invalid).to_owned()));
         }
         if hosts.is_empty() {
             return Err(SshError::NoWorkers(scheduler.to_owned()));
@@ -162,9 +162,9 @@ impl SshOptions {
     /// Validates the options locally, instead of failing on every host.
     fn check(&self) -> Result<(), CliError> {
         parse_addrs(&[&self.listen])?;
-        let mut all = self.worker_options.iter().chain(&self.program).chain([&self.listen]);
-        if let Some(wrong) = all.find(|text| text.contains(['\n', '\r'])) {
-            return Err(SshError::LineBreak(wrong.clone()).into());
+        let mut values = self.worker_options.iter().chain(&self.program).chain([&self.listen]);
+        if let Some(invalid) = values.find(|text| text.contains(['\n', '\r'])) {
+            return Err(SshError::LineBreak(invalid.clone()).into());
         }
         if self.worker_options.iter().any(|text| Ticket::is_meant(text)) {
             return Err(
@@ -188,22 +188,22 @@ impl SshOptions {
     fn worker_args(&self, addrs: &[String]) -> Vec<String> {
         let args = ["--role", "worker", "--attached", "--config", "/dev/null"];
         let join = addrs.iter().flat_map(|addr| ["--join", addr]);
-        let own = args.into_iter().chain(join).map(str::to_owned);
-        own.chain(self.worker_options.iter().cloned()).collect()
+        let base = args.into_iter().chain(join).map(str::to_owned);
+        base.chain(self.worker_options.iter().cloned()).collect()
     }
 }
 
 /// True if `ssh` parses the name as a host, and it has no metacharacters for a shell run by the user's ssh
 /// configuration.
 fn is_host(text: &str) -> bool {
-    let is_plain = |c: char| c.is_alphanumeric() || "._-:@[]/%+".contains(c);
-    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
+    let is_safe = |c: char| c.is_alphanumeric() || "._-:@[]/%+".contains(c);
+    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_safe)
 }
 
 /// The scheduler's index in events. The workers are numbered after it.
 const SCHEDULER: usize = 0;
 
-/// A cluster on other machines.
+/// A running cluster on remote hosts.
 struct SshCluster<'a> {
     options: &'a SshOptions,
     ssh: Ssh,
@@ -213,21 +213,21 @@ struct SshCluster<'a> {
     /// The workers by their numbers, from 1 on.
     workers: Vec<RemoteNode>,
     events: mpsc::Sender<NodeEvent>,
-    happening: mpsc::Receiver<NodeEvent>,
+    event_rx: mpsc::Receiver<NodeEvent>,
 }
 
 impl SshCluster<'_> {
     /// Starts the nodes, and reports those that exit. Returns when the cluster cannot continue.
     async fn run(&mut self, scheduler: &str, mut workers: Vec<&str>) -> Result<(), CliError> {
-        let without = self.ensure_program(scheduler, &workers).await?;
-        workers.retain(|host| !without.contains(*host));
+        let failed_hosts = self.ensure_program(scheduler, &workers).await?;
+        workers.retain(|host| !failed_hosts.contains(*host));
         let args = self.options.scheduler_args();
         self.scheduler = Some(self.start(scheduler, &args, SCHEDULER)?);
         let mut addrs = Vec::new();
-        // A worker is here until it has started or failed.
+        // The workers that have neither started nor failed yet.
         let mut starting = BTreeSet::new();
         let mut live = 0;
-        while let Some(NodeEvent { node, kind }) = self.happening.recv().await {
+        while let Some(NodeEvent { node, kind }) = self.event_rx.recv().await {
             match kind {
                 NodeEventKind::Ready(found) if node == SCHEDULER => {
                     addrs = reachable(&found)?;
@@ -278,35 +278,35 @@ impl SshCluster<'_> {
     /// without them.
     async fn ensure_program(&self, scheduler: &str, workers: &[&str]) -> Result<BTreeSet<String>, SshError> {
         let hosts: BTreeSet<&str> = workers.iter().copied().chain([scheduler]).collect();
-        let mut providing = JoinSet::new();
+        let mut uploads = JoinSet::new();
         for host in hosts {
             let (program, ssh, host) = (Arc::clone(&self.program), self.ssh.clone(), host.to_owned());
-            providing.spawn(async move {
-                let provided = program.ensure_program(&ssh, &host).await;
-                (host, provided)
+            uploads.spawn(async move {
+                let result = program.ensure_program(&ssh, &host).await;
+                (host, result)
             });
         }
-        let mut without = BTreeSet::new();
-        while let Some(provided) = providing.join_next().await {
-            match provided {
+        let mut failed_hosts = BTreeSet::new();
+        while let Some(result) = uploads.join_next().await {
+            match result {
                 Ok((_, Ok(()))) => {}
                 Ok((host, Err(error))) if self.options.keep_going && host != scheduler => {
                     eprint_line(format_args!("{error}"));
-                    without.insert(host);
+                    failed_hosts.insert(host);
                 }
                 Ok((_, Err(error))) => return Err(error),
                 Err(panic) => std::panic::resume_unwind(panic.into_panic()),
             }
         }
-        Ok(without)
+        Ok(failed_hosts)
     }
 
     fn start(&self, host: &str, args: &[String], number: usize) -> Result<RemoteNode, SshError> {
-        RemoteNode::start(&self.ssh, host, &self.program.word(), args, &self.secret, number, self.events.clone())
+        RemoteNode::start(&self.ssh, host, &self.program.shell_path(), args, &self.secret, number, self.events.clone())
     }
 
     /// Stops the workers, and then the scheduler.
-    async fn end(&mut self) {
+    async fn shutdown(&mut self) {
         let mut workers: JoinSet<()> = self.workers.drain(..).map(RemoteNode::stop).collect();
         while workers.join_next().await.is_some() {}
         if let Some(scheduler) = self.scheduler.take() {
@@ -337,17 +337,17 @@ mod tests {
 
     #[test]
     fn the_first_host_is_the_schedulers() {
-        assert_eq!(options(&["a", "b", "c"]).machines().unwrap(), ("a", vec!["b", "c"]));
+        assert_eq!(options(&["a", "b", "c"]).split_hosts().unwrap(), ("a", vec!["b", "c"]));
     }
 
     #[test]
     fn with_a_host_for_the_scheduler_all_others_are_workers() {
-        assert_eq!(options(&["--scheduler", "a", "b", "c"]).machines().unwrap(), ("a", vec!["b", "c"]));
+        assert_eq!(options(&["--scheduler", "a", "b", "c"]).split_hosts().unwrap(), ("a", vec!["b", "c"]));
     }
 
     #[test]
     fn one_host_has_no_workers() {
-        assert!(matches!(options(&["a"]).machines(), Err(SshError::NoWorkers(_))));
+        assert!(matches!(options(&["a"]).split_hosts(), Err(SshError::NoWorkers(_))));
     }
 
     #[test]
@@ -358,8 +358,8 @@ mod tests {
 
     #[test]
     fn hosts_are_names_addresses_and_users() {
-        let taken = ["alpha", "me@10.12.0.10", "ssh://me@alpha:2222", "fe80::1%eth0"].map(is_host);
-        assert_eq!(taken, [true; 4]);
+        let accepted = ["alpha", "me@10.12.0.10", "ssh://me@alpha:2222", "fe80::1%eth0"].map(is_host);
+        assert_eq!(accepted, [true; 4]);
     }
 
     #[test]

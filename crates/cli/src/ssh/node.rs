@@ -16,7 +16,7 @@ use super::super::eprint_line;
 use super::super::run_loop::{IS_READY, LISTENING};
 use super::super::table_format::sanitize;
 use super::SshError;
-use super::program::STARTED_BY;
+use super::program::STARTED_BY_ENV;
 use super::shell::{Ssh, exit_reason, shell_quote};
 
 /// The keep-alive interval. A node exits after a minute without a keep-alive.
@@ -50,7 +50,7 @@ pub(super) enum NodeEventKind {
 #[derive(Debug)]
 pub(super) struct RemoteNode {
     pub(super) host: String,
-    lifeline: oneshot::Sender<()>,
+    stop_tx: oneshot::Sender<()>,
     output_task: JoinHandle<()>,
 }
 
@@ -68,23 +68,23 @@ impl RemoteNode {
         let mut child = ssh.command(host).stdout(Stdio::null()).spawn().map_err(SshError::NoSsh)?;
         let args: Vec<String> = args.iter().map(|arg| shell_quote(arg)).collect();
         let input = format!(
-            "IFS= read -r STARLING_SECRET; export STARLING_SECRET {STARTED_BY}={}; exec {program} {}\n{}\n",
+            "IFS= read -r STARLING_SECRET; export STARLING_SECRET {STARTED_BY_ENV}={}; exec {program} {}\n{}\n",
             shell_quote(command_name()),
             args.join(" "),
             secret.to_text()
         );
-        let (lifeline, cut) = oneshot::channel();
+        let (stop_tx, stop_rx) = oneshot::channel();
         if let Some(stdin) = child.stdin.take() {
-            tokio::spawn(keep_alive(stdin, input, cut));
+            tokio::spawn(keep_alive(stdin, input, stop_rx));
         }
         let output_task = tokio::spawn(forward_output(child, host.to_owned(), node, events));
-        Ok(RemoteNode { host: host.to_owned(), lifeline, output_task })
+        Ok(RemoteNode { host: host.to_owned(), stop_tx, output_task })
     }
 
     /// Stops the node, and waits for it to exit.
     pub(super) async fn stop(self) {
-        let RemoteNode { lifeline, mut output_task, .. } = self;
-        drop(lifeline);
+        let RemoteNode { stop_tx, mut output_task, .. } = self;
+        drop(stop_tx);
         if timeout(STOP_TIMEOUT, &mut output_task).await.is_err() {
             // This drops the `ssh`, which is killed then.
             output_task.abort();
@@ -92,17 +92,17 @@ impl RemoteNode {
     }
 }
 
-/// Writes the node's input, and then keep-alives until the other end of `cut` is dropped.
-async fn keep_alive(mut stdin: ChildStdin, input: String, mut cut: oneshot::Receiver<()>) {
+/// Writes the node's input, and then keep-alives until the other end of `stop_rx` is dropped.
+async fn keep_alive(mut stdin: ChildStdin, input: String, mut stop_rx: oneshot::Receiver<()>) {
     let mut written = stdin.write_all(input.as_bytes()).await;
-    while written.is_ok() && timeout(KEEP_ALIVE_INTERVAL, &mut cut).await.is_err() {
+    while written.is_ok() && timeout(KEEP_ALIVE_INTERVAL, &mut stop_rx).await.is_err() {
         written = stdin.write_all(b"\n").await;
     }
 }
 
 /// Forwards a node's output, prefixed with its host name, and reports when it is ready and when it exits.
 async fn forward_output(mut child: Child, host: String, node: usize, events: mpsc::Sender<NodeEvent>) {
-    let (mut addrs, mut last, mut bytes) = (Vec::new(), String::new(), Vec::new());
+    let (mut addrs, mut last_line, mut bytes) = (Vec::new(), String::new(), Vec::new());
     let mut is_ready = false;
     if let Some(stderr) = child.stderr.take() {
         let mut stderr = BufReader::new(stderr);
@@ -118,12 +118,12 @@ async fn forward_output(mut child: Child, host: String, node: usize, events: mps
                 let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ready(std::mem::take(&mut addrs)) }).await;
             }
             if !line.is_empty() {
-                last = line;
+                last_line = line;
             }
         }
     }
     let status = child.wait().await.ok();
-    let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ended(exit_reason(status, &last)) }).await;
+    let _ = events.send(NodeEvent { node, kind: NodeEventKind::Ended(exit_reason(status, &last_line)) }).await;
 }
 
 /// True for a node's readiness message, but not for a log line.

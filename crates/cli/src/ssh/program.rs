@@ -19,30 +19,30 @@ use super::SshError;
 use super::shell::{Ssh, shell_quote};
 
 /// The cache directory for copies, in each host's home directory.
-const FOLDER: &str = "\"$HOME\"/.cache/starling";
+const CACHE_DIR: &str = "\"$HOME\"/.cache/starling";
 /// The prefix of a copy's file name.
 const PREFIX: &str = "node-";
 /// The time after which an unused copy is deleted, in minutes: 30 days.
-const UNUSED_MAX: u32 = 30 * 24 * 60;
+const MAX_IDLE_MINUTES: u32 = 30 * 24 * 60;
 /// The total size of the copies, in bytes, above which old ones are deleted sooner.
-const BYTES_MAX: u64 = 2_000_000_000;
+const CACHE_BYTES_MAX: u64 = 2_000_000_000;
 /// The time after which an unused copy is deleted if there are too many, in minutes: a day.
-const UNUSED_MAX_IF_FULL: u32 = 24 * 60;
+const MAX_IDLE_MINUTES_IF_FULL: u32 = 24 * 60;
 /// The interval at which a node touches its copy.
-const MARK_INTERVAL: Duration = Duration::from_secs(3_600);
+const TOUCH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The prefix of the line that reports a host's platform. A login shell may print other lines.
 const PLATFORM_PREFIX: &str = "starling-system ";
 /// The line that a host prints if it already has the copy.
 const HAS_COPY_MARKER: &str = "starling-program";
-/// The variable with the name of the command that has started a node on another machine.
-pub(super) const STARTED_BY: &str = "STARLING_STARTED_BY";
+/// The environment variable that passes the parent command's name to a remote node.
+pub(super) const STARTED_BY_ENV: &str = "STARLING_STARTED_BY";
 
-/// The program for the other machines.
+/// The executable to run on the remote hosts.
 #[derive(Debug)]
 pub(super) enum RemoteProgram {
-    /// A program that the machines have.
-    Named(String),
-    /// A copy of a program of this machine.
+    /// The path of an executable that is installed on the hosts.
+    Installed(String),
+    /// A local executable, which is uploaded.
     Copy(ProgramCopy),
 }
 
@@ -54,31 +54,31 @@ pub(super) struct ProgramCopy {
     /// The file's name on the other machines, with a hash of its content.
     name: String,
     /// The executable's platform, as `uname` prints it. `None` if unknown.
-    system: Option<String>,
+    platform: Option<String>,
 }
 
 impl RemoteProgram {
-    /// The named program, or else this one.
-    pub(super) fn find(named: Option<&str>) -> Result<RemoteProgram, SshError> {
-        if let Some(named) = named {
-            return Ok(RemoteProgram::Named(named.to_owned()));
+    /// The installed executable if one is given, or else the current one.
+    pub(super) fn find(installed: Option<&str>) -> Result<RemoteProgram, SshError> {
+        if let Some(installed) = installed {
+            return Ok(RemoteProgram::Installed(installed.to_owned()));
         }
-        let own = std::env::current_exe().and_then(|path| ProgramCopy::of(&path));
-        own.map(RemoteProgram::Copy).map_err(SshError::OwnProgram)
+        let executable = std::env::current_exe().and_then(|path| ProgramCopy::of(&path));
+        executable.map(RemoteProgram::Copy).map_err(SshError::ReadExecutable)
     }
 
     /// The program's path, quoted for a shell script.
-    pub(super) fn word(&self) -> String {
+    pub(super) fn shell_path(&self) -> String {
         match self {
-            RemoteProgram::Named(named) => shell_quote(named),
-            RemoteProgram::Copy(copy) => format!("{FOLDER}/{}", copy.name),
+            RemoteProgram::Installed(installed) => shell_quote(installed),
+            RemoteProgram::Copy(copy) => format!("{CACHE_DIR}/{}", copy.name),
         }
     }
 
     /// Makes sure that a host has the program, if it is a copy.
     pub(super) async fn ensure_program(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
         match self {
-            RemoteProgram::Named(_) => Ok(()),
+            RemoteProgram::Installed(_) => Ok(()),
             RemoteProgram::Copy(copy) => copy.ensure_program(ssh, host).await,
         }
     }
@@ -102,21 +102,21 @@ impl ProgramCopy {
             // Writing to a string does not fail.
             let _ = write!(name, "{byte:02x}");
         }
-        Ok(ProgramCopy { path: path.to_owned(), size, name, system: local_platform() })
+        Ok(ProgramCopy { path: path.to_owned(), size, name, platform: local_platform() })
     }
 
     async fn ensure_program(&self, ssh: &Ssh, host: &str) -> Result<(), SshError> {
-        let ProgramCopy { path, size, name, system } = self;
-        let look = format!(
-            "echo {PLATFORM_PREFIX}$(uname -s) $(uname -m); if [ -x {FOLDER}/{name} ]; then touch {FOLDER}/{name}; echo {HAS_COPY_MARKER}; fi"
+        let ProgramCopy { path, size, name, platform } = self;
+        let probe_script = format!(
+            "echo {PLATFORM_PREFIX}$(uname -s) $(uname -m); if [ -x {CACHE_DIR}/{name} ]; then touch {CACHE_DIR}/{name}; echo {HAS_COPY_MARKER}; fi"
         );
-        let found = ssh.run(host, &look, None).await?;
-        let there = found.lines().find_map(|line| line.strip_prefix(PLATFORM_PREFIX)).unwrap_or_default().trim();
-        if let Some(here) = system.as_deref().filter(|here| *here != there) {
-            return Err(SshError::OtherSystem {
+        let found = ssh.run(host, &probe_script, None).await?;
+        let remote = found.lines().find_map(|line| line.strip_prefix(PLATFORM_PREFIX)).unwrap_or_default().trim();
+        if let Some(local) = platform.as_deref().filter(|local| *local != remote) {
+            return Err(SshError::PlatformMismatch {
                 host: host.to_owned(),
-                there: there.to_owned(),
-                here: here.to_owned(),
+                remote: remote.to_owned(),
+                local: local.to_owned(),
             });
         }
         if found.lines().any(|line| line == HAS_COPY_MARKER) {
@@ -124,46 +124,46 @@ impl ProgramCopy {
         }
         eprint_line(format_args!("{host}: copying the program, {} MB", size.div_ceil(1_000_000)));
         // A truncated upload has the wrong size, and is never renamed. Hosts may share the home directory.
-        let keep = format!(
-            "umask 077; part={FOLDER}/.{name}.$(uname -n).$$; mkdir -p {FOLDER} && cat > \"$part\" && \
-             [ $(wc -c < \"$part\") -eq {size} ] && chmod 700 \"$part\" && mv \"$part\" {FOLDER}/{name} || \
+        let upload_script = format!(
+            "umask 077; part={CACHE_DIR}/.{name}.$(uname -n).$$; mkdir -p {CACHE_DIR} && cat > \"$part\" && \
+             [ $(wc -c < \"$part\") -eq {size} ] && chmod 700 \"$part\" && mv \"$part\" {CACHE_DIR}/{name} || \
              {{ rm -f \"$part\"; echo 'the program could not be copied to ~/.cache/starling' >&2; exit 1; }}; \
              ({}) > /dev/null 2>&1; true",
-            delete_old()
+            cleanup_script()
         );
-        ssh.run(host, &keep, Some(path)).await.map(drop)
+        ssh.run(host, &upload_script, Some(path)).await.map(drop)
     }
 }
 
 /// The script fragment that deletes old copies and leftovers of interrupted uploads.
-fn delete_old() -> String {
+fn cleanup_script() -> String {
     format!(
-        "cd {FOLDER} && find . -name '.{PREFIX}*' -mmin +{UNUSED_MAX_IF_FULL} -exec rm -f {{}} + ; total=0; \
-         for copy in $(ls -t | grep '^{PREFIX}'); do total=$((total + $(wc -c < $copy))); unused={UNUSED_MAX}; \
-         if [ $total -gt {BYTES_MAX} ]; then unused={UNUSED_MAX_IF_FULL}; fi; \
+        "cd {CACHE_DIR} && find . -name '.{PREFIX}*' -mmin +{MAX_IDLE_MINUTES_IF_FULL} -exec rm -f {{}} + ; total=0; \
+         for copy in $(ls -t | grep '^{PREFIX}'); do total=$((total + $(wc -c < $copy))); unused={MAX_IDLE_MINUTES}; \
+         if [ $total -gt {CACHE_BYTES_MAX} ]; then unused={MAX_IDLE_MINUTES_IF_FULL}; fi; \
          find $copy -mmin +$unused -exec rm -f {{}} + ; done"
     )
 }
 
-/// Marks the copy that this process runs as used, for as long as the process runs. Returns at once if it runs no copy.
-pub(in super::super) async fn mark_own_copy() {
-    let Some(own) = std::env::current_exe().ok().filter(|path| is_copy(path)) else { return };
+/// Periodically updates the mtime of this process's executable. Returns immediately unless that is a cached copy.
+pub(in super::super) async fn touch_cached_copy() {
+    let Some(executable) = std::env::current_exe().ok().filter(|path| is_copy(path)) else { return };
     loop {
         // If this fails, the copy is eventually deleted and uploaded again.
-        let _ = File::open(&own).and_then(|file| file.set_modified(SystemTime::now()));
-        sleep(MARK_INTERVAL).await;
+        let _ = File::open(&executable).and_then(|file| file.set_modified(SystemTime::now()));
+        sleep(TOUCH_INTERVAL).await;
     }
 }
 
 /// The name of the command that started `program`, if `program` is a copy. Hints use it instead of the copy's name.
-pub(in super::super) fn starter_of_copy(program: &Path) -> Option<PathBuf> {
-    std::env::var_os(STARTED_BY).filter(|_| is_copy(program)).map(PathBuf::from)
+pub(in super::super) fn parent_command_name(program: &Path) -> Option<PathBuf> {
+    std::env::var_os(STARTED_BY_ENV).filter(|_| is_copy(program)).map(PathBuf::from)
 }
 
 /// True for the path of a copy. The cache directory may be a symlink.
 fn is_copy(path: &Path) -> bool {
-    let is_named_so = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    is_named_so && path.parent().is_some_and(|folder| folder.ends_with("starling"))
+    let has_prefix = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
+    has_prefix && path.parent().is_some_and(|dir| dir.ends_with("starling"))
 }
 
 /// This machine's platform, as `uname` prints it.
@@ -174,7 +174,7 @@ fn local_platform() -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::shell::tests::stand_in;
+    use super::super::shell::tests::fake_ssh;
     use super::*;
 
     /// Creates a one-line script in the directory that contains the hosts' home directories.
@@ -187,15 +187,15 @@ mod tests {
     #[tokio::test]
     async fn a_host_without_the_program_gets_it() {
         let homes = tempfile::tempdir().unwrap();
-        let (ssh, program) = (stand_in(&homes), RemoteProgram::Copy(program(&homes)));
+        let (ssh, program) = (fake_ssh(&homes), RemoteProgram::Copy(program(&homes)));
         program.ensure_program(&ssh, "alpha").await.unwrap();
-        assert_eq!(ssh.run("alpha", &program.word(), None).await.unwrap(), "ran\n");
+        assert_eq!(ssh.run("alpha", &program.shell_path(), None).await.unwrap(), "ran\n");
     }
 
     #[tokio::test]
     async fn a_host_with_the_program_keeps_its_own() {
         let homes = tempfile::tempdir().unwrap();
-        let (ssh, copy) = (stand_in(&homes), program(&homes));
+        let (ssh, copy) = (fake_ssh(&homes), program(&homes));
         copy.ensure_program(&ssh, "alpha").await.unwrap();
         // Another copy would fail.
         std::fs::remove_file(&copy.path).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     #[tokio::test]
     async fn a_truncated_upload_is_discarded() {
         let homes = tempfile::tempdir().unwrap();
-        let (ssh, copy) = (stand_in(&homes), program(&homes));
+        let (ssh, copy) = (fake_ssh(&homes), program(&homes));
         let longer = ProgramCopy { size: copy.size + 1, ..copy };
         longer.ensure_program(&ssh, "alpha").await.unwrap_err();
         assert_eq!(std::fs::read_dir(homes.path().join("alpha/.cache/starling")).unwrap().count(), 0);
@@ -214,13 +214,13 @@ mod tests {
     /// True if a copy of this size, which was last used some days ago, is still there after another one was made.
     async fn survives_cleanup(size: u64, days: u64) -> bool {
         let homes = tempfile::tempdir().unwrap();
-        let folder = homes.path().join("alpha/.cache/starling");
-        std::fs::create_dir_all(&folder).unwrap();
-        let old = File::create(folder.join("node-old")).unwrap();
+        let dir = homes.path().join("alpha/.cache/starling");
+        std::fs::create_dir_all(&dir).unwrap();
+        let old = File::create(dir.join("node-old")).unwrap();
         old.set_len(size).unwrap();
         old.set_modified(SystemTime::now() - Duration::from_secs(days * 24 * 3_600)).unwrap();
-        program(&homes).ensure_program(&stand_in(&homes), "alpha").await.unwrap();
-        folder.join("node-old").exists()
+        program(&homes).ensure_program(&fake_ssh(&homes), "alpha").await.unwrap();
+        dir.join("node-old").exists()
     }
 
     #[tokio::test]
@@ -230,14 +230,17 @@ mod tests {
 
     #[tokio::test]
     async fn cleanup_keeps_copies_that_may_be_in_use() {
-        assert_eq!([survives_cleanup(BYTES_MAX, 0).await, survives_cleanup(BYTES_MAX, 2).await], [true, false]);
+        assert_eq!(
+            [survives_cleanup(CACHE_BYTES_MAX, 0).await, survives_cleanup(CACHE_BYTES_MAX, 2).await],
+            [true, false]
+        );
     }
 
     #[tokio::test]
     async fn a_platform_mismatch_names_the_host() {
         let homes = tempfile::tempdir().unwrap();
-        let copy = ProgramCopy { system: Some("Linux other".to_owned()), ..program(&homes) };
-        let error = copy.ensure_program(&stand_in(&homes), "alpha").await.unwrap_err();
+        let copy = ProgramCopy { platform: Some("Linux other".to_owned()), ..program(&homes) };
+        let error = copy.ensure_program(&fake_ssh(&homes), "alpha").await.unwrap_err();
         assert!(error.to_string().starts_with("alpha has a different platform"), "{error}");
     }
 }

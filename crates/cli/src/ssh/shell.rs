@@ -21,7 +21,7 @@ const RUN_FIRST_LINE: &str = r#"exec sh -c 'IFS= read -r script; eval "$script"'
 /// prompt for a password in the background, and would not notice a dropped connection.
 const OPTIONS: [&str; 7] = ["-T", "-o", "BatchMode=yes", "-o", "ServerAliveInterval=15", "-o", "ServerAliveCountMax=3"];
 
-/// The command that reaches other machines.
+/// The `ssh` command line.
 #[derive(Clone, Debug)]
 pub(super) struct Ssh {
     pub(super) program: OsString,
@@ -48,7 +48,7 @@ impl Ssh {
     pub(super) async fn run(&self, host: &str, script: &str, input: Option<&Path>) -> Result<String, SshError> {
         let mut child = self.command(host).stdout(Stdio::piped()).spawn().map_err(SshError::NoSsh)?;
         let stdin = child.stdin.take();
-        let feed = async move {
+        let write_input = async move {
             let Some(mut stdin) = stdin else { return Ok(()) };
             stdin.write_all(format!("{script}\n").as_bytes()).await?;
             match input {
@@ -56,15 +56,15 @@ impl Ssh {
                 None => Ok(()),
             }
         };
-        let (fed, output) = tokio::join!(feed, child.wait_with_output());
-        let failed = |source| SshError::Io { host: host.to_owned(), source };
-        let output = output.map_err(failed)?;
+        let (write_result, output) = tokio::join!(write_input, child.wait_with_output());
+        let io_error = |source| SshError::Io { host: host.to_owned(), source };
+        let output = output.map_err(io_error)?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
             let last = errors.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
             return Err(SshError::Failed { host: host.to_owned(), reason: exit_reason(Some(output.status), last) });
         }
-        fed.map_err(failed)?;
+        write_result.map_err(io_error)?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
@@ -110,7 +110,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A fake `ssh` that runs the command locally, with a separate home directory for each host.
-    pub(in super::super) fn stand_in(homes: &TempDir) -> Ssh {
+    pub(in super::super) fn fake_ssh(homes: &TempDir) -> Ssh {
         let script = homes.path().join("ssh");
         let text = format!(
             "for argument; do host=$command; command=$argument; done\n\
@@ -124,9 +124,10 @@ pub(super) mod tests {
     #[tokio::test]
     async fn quoting_round_trips_through_the_shell() {
         let homes = tempfile::tempdir().unwrap();
-        let word = "it's $HOME `id` \"*\" \\ ; | &";
-        let printed = stand_in(&homes).run("alpha", &format!("printf %s {}", shell_quote(word)), None).await.unwrap();
-        assert_eq!(printed, word);
+        let shell_path = "it's $HOME `id` \"*\" \\ ; | &";
+        let printed =
+            fake_ssh(&homes).run("alpha", &format!("printf %s {}", shell_quote(shell_path)), None).await.unwrap();
+        assert_eq!(printed, shell_path);
     }
 
     #[tokio::test]
@@ -134,13 +135,13 @@ pub(super) mod tests {
         let homes = tempfile::tempdir().unwrap();
         let file = homes.path().join("input");
         std::fs::write(&file, "one\ntwo").unwrap();
-        assert_eq!(stand_in(&homes).run("alpha", "cat", Some(&file)).await.unwrap(), "one\ntwo");
+        assert_eq!(fake_ssh(&homes).run("alpha", "cat", Some(&file)).await.unwrap(), "one\ntwo");
     }
 
     #[tokio::test]
     async fn a_failure_names_the_host_and_the_last_line() {
         let homes = tempfile::tempdir().unwrap();
-        let error = stand_in(&homes).run("alpha", "echo no room >&2; exit 1", None).await.unwrap_err();
+        let error = fake_ssh(&homes).run("alpha", "echo no room >&2; exit 1", None).await.unwrap_err();
         assert_eq!(error.to_string(), "alpha: no room");
     }
 

@@ -13,7 +13,7 @@ use starling_core::ids::{NodeId, Term};
 use starling_runtime::mesh::{MeshError, Role};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::ask::resolve_connection;
+use super::connect::resolve_connection;
 use super::connection::ConnectionOptions;
 use super::fault_tolerance::{Voter, cannot_survive};
 use super::parse::parse_addrs;
@@ -58,7 +58,7 @@ pub(super) struct StatusView {
     pub(super) voters: Vec<VoterView>,
     /// The connected nodes in order of their names, without clients.
     pub(super) members: Vec<MemberView>,
-    /// The problems of the quorum, in sentences.
+    /// Human-readable descriptions of quorum problems.
     pub(super) problems: Vec<String>,
     /// The cluster's fault tolerance, from [`cannot_survive`](super::fault_tolerance::cannot_survive).
     pub(super) cannot_survive: Vec<String>,
@@ -89,21 +89,21 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
     block_on(async {
         let seconds = options.timeout.unwrap_or(TIMEOUT_SECONDS);
         let limit = Duration::from_secs(seconds);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let file_timeout = options.wait.map_or(scheduler_file::WAIT_TIMEOUT, |_| limit);
-        let (addrs, connect) = resolve_connection(&options.connection, file_timeout).await?;
+        let (addrs, connect_options) = resolve_connection(&options.connection, file_timeout).await?;
         // Validate the addresses before connecting.
         parse_addrs(&addrs)?;
         let view = match options.wait {
             // A timeout that overflows the clock means no limit.
-            Some(workers) => wait_for(&addrs, &connect, workers, begun.checked_add(limit)).await?,
-            None => StatusView::of(&ask_first(&addrs, &connect).await?),
+            Some(workers) => wait_for(&addrs, &connect_options, workers, started_at.checked_add(limit)).await?,
+            None => StatusView::of(&query_first_node(&addrs, &connect_options).await?),
         };
         print_text(&view.text(options.output)?)?;
         match options.wait.and_then(|workers| view.missing(workers)) {
-            Some(missing) => Err(CliError::StillMissing { seconds, missing }),
+            Some(missing) => Err(CliError::WaitTimeout { seconds, missing }),
             None if view.leader.is_none() => Err(CliError::NoLeader),
-            None if options.workers => workers::print_workers(&addrs, connect, options.output).await,
+            None if options.workers => workers::print_workers(&addrs, connect_options, options.output).await,
             None => Ok(()),
         }
     })
@@ -112,27 +112,27 @@ pub(super) fn status(options: &StatusOptions) -> Result<(), CliError> {
 /// Polls the status until the cluster is ready or the deadline passes. Returns the last status.
 async fn wait_for(
     addrs: &[String],
-    connect: &ConnectOptions,
+    connect_options: &ConnectOptions,
     workers: usize,
     deadline: Option<Instant>,
 ) -> Result<StatusView, CliError> {
-    let is_over = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
+    let is_expired = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
     let mut last = None;
     loop {
-        let asking = ask_first(addrs, connect);
-        let asked = match deadline {
-            Some(deadline) => timeout_at(deadline, asking).await.ok(),
-            None => Some(asking.await),
+        let request = query_first_node(addrs, connect_options);
+        let response = match deadline {
+            Some(deadline) => timeout_at(deadline, request).await.ok(),
+            None => Some(request.await),
         };
-        match asked.map(|status| status.map(|status| StatusView::of(&status))) {
+        match response.map(|status| status.map(|status| StatusView::of(&status))) {
             Some(Ok(view)) if view.missing(workers).is_none() => return Ok(view),
             Some(Err(error)) if is_refusal(&error) => return Err(error),
             // If the node stops answering, its last status is more informative than the error.
             Some(Err(_)) if matches!(last, Some(Ok(_))) => {}
-            Some(answer) => last = Some(answer),
+            Some(result) => last = Some(result),
             None => {}
         }
-        if is_over() {
+        if is_expired() {
             return last.unwrap_or_else(|| Err(CliError::NoAnswer(addrs.join(", "))));
         }
         sleep(RETRY_INTERVAL).await;
@@ -145,10 +145,13 @@ fn is_refusal(error: &CliError) -> bool {
 }
 
 /// The status from the first node that answers. If none does, the error is that of the first address.
-pub(super) async fn ask_first(addrs: &[String], connect: &ConnectOptions) -> Result<NodeStatus, CliError> {
+pub(super) async fn query_first_node(
+    addrs: &[String],
+    connect_options: &ConnectOptions,
+) -> Result<NodeStatus, CliError> {
     let mut first_error: Option<ClusterError> = None;
     for addr in addrs {
-        match Cluster::status_of(addr, connect.clone()).await {
+        match Cluster::status_of(addr, connect_options.clone()).await {
             Ok(status) => return Ok(status),
             Err(error) => drop(first_error.get_or_insert(error)),
         }
@@ -157,8 +160,8 @@ pub(super) async fn ask_first(addrs: &[String], connect: &ConnectOptions) -> Res
 }
 
 /// True if the first node that answers knows a leader.
-pub(super) async fn has_leader(addrs: &[String], connect: &ConnectOptions) -> Result<bool, CliError> {
-    Ok(StatusView::of(&ask_first(addrs, connect).await?).leader.is_some())
+pub(super) async fn has_leader(addrs: &[String], connect_options: &ConnectOptions) -> Result<bool, CliError> {
+    Ok(StatusView::of(&query_first_node(addrs, connect_options).await?).leader.is_some())
 }
 
 fn hex<S: serde::Serializer>(node: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
@@ -184,20 +187,20 @@ impl StatusView {
     pub(super) fn of(status: &NodeStatus) -> StatusView {
         let member = |node: NodeId| status.members.iter().find(|member| member.node == node);
         let away = |node: NodeId| status.quorum.as_ref()?.away.iter().find(|member| member.node == node);
-        let known = |node: NodeId| member(node).or_else(|| away(node));
+        let lookup = |node: NodeId| member(node).or_else(|| away(node));
         let votes = |node: NodeId| member(node).is_some() && away(node).is_none();
-        let name = |node: NodeId| known(node).map_or_else(|| node.to_string(), |member| member.name.clone());
+        let name = |node: NodeId| lookup(node).map_or_else(|| node.to_string(), |member| member.name.clone());
         let mut members: Vec<&MemberStatus> =
             status.members.iter().filter(|member| member.role != Role::Client).collect();
         members.sort_by(|a, b| (&a.name, a.node).cmp(&(&b.name, b.node)));
         let quorum = status.quorum.as_ref();
         let voters = quorum.map_or(&[][..], |quorum| &quorum.voters);
-        let standing: Vec<Voter> = voters
+        let voter_states: Vec<Voter> = voters
             .iter()
             .map(|node| Voter {
                 name: name(*node),
                 is_live: votes(*node),
-                has_data: known(*node).is_some_and(|member| member.keeps),
+                has_data: lookup(*node).is_some_and(|member| member.keeps),
             })
             .collect();
         let runs_tasks = |member: &&&MemberStatus| matches!(member.role, Role::Auto | Role::Worker);
@@ -216,7 +219,7 @@ impl StatusView {
                 .collect(),
             problems: quorum.and_then(|quorum| quorum.problem.clone()).into_iter().collect(),
             // A node that is not part of the quorum does not know the voters.
-            cannot_survive: if quorum.is_some() { cannot_survive(&standing, &workers) } else { Vec::new() },
+            cannot_survive: if quorum.is_some() { cannot_survive(&voter_states, &workers) } else { Vec::new() },
         }
     }
 
@@ -247,8 +250,8 @@ impl StatusView {
             None => writeln!(text, "nobody leads; the last term is {}", self.term),
         };
         let voters = self.voters.iter().map(|voter| {
-            let is_there = self.members.iter().any(|member| member.name == voter.name);
-            let state = match (voter.is_live, is_there) {
+            let is_connected = self.members.iter().any(|member| member.name == voter.name);
+            let state = match (voter.is_live, is_connected) {
                 (true, _) => "",
                 (false, true) => ", does not vote",
                 (false, false) => ", down",
@@ -256,8 +259,8 @@ impl StatusView {
             format!("{} ({}{state})", sanitize(&voter.name), voter.node)
         });
         let voters = voters.collect::<Vec<_>>().join(", ");
-        let known = if voters.is_empty() { "not known to this node, which has no vote" } else { &voters };
-        let _ = writeln!(text, "voters: {known}\n");
+        let voter_list = if voters.is_empty() { "not known to this node, which has no vote" } else { &voters };
+        let _ = writeln!(text, "voters: {voter_list}\n");
         let rows: Vec<[String; 3]> = self
             .members
             .iter()
@@ -338,9 +341,12 @@ losses:
     #[test]
     fn problems_precede_fault_tolerance_and_a_missing_leader_is_reported() {
         let view = StatusView { leader: None, problems: vec!["no quorum\u{7}".to_owned()], ..view() };
-        let shown = view.text(ListFormat::Table).unwrap();
-        assert!(shown.starts_with("nobody leads; the last term is 7\n"), "{shown}");
-        assert!(shown.ends_with("\nproblems:\n  no quorum\u{fffd}\n\nlosses:\n  gamma is down\n"), "{shown}");
+        let output_text = view.text(ListFormat::Table).unwrap();
+        assert!(output_text.starts_with("nobody leads; the last term is 7\n"), "{output_text}");
+        assert!(
+            output_text.ends_with("\nproblems:\n  no quorum\u{fffd}\n\nlosses:\n  gamma is down\n"),
+            "{output_text}"
+        );
     }
 
     #[test]
@@ -363,17 +369,20 @@ losses:
         };
         let view = StatusView::of(&status);
         assert_eq!((&view.leader, view.term, view.cannot_survive.len()), (&None, 7, 0));
-        let shown = view.text(ListFormat::Table).unwrap();
-        assert!(shown.starts_with("nobody leads; the last term is 7\nvoters: not known to this node"), "{shown}");
+        let output_text = view.text(ListFormat::Table).unwrap();
+        assert!(
+            output_text.starts_with("nobody leads; the last term is 7\nvoters: not known to this node"),
+            "{output_text}"
+        );
         status.members.push(MemberStatus { node: NodeId([1; 32]), name: "alpha".to_owned(), ..member });
         assert_eq!(StatusView::of(&status).leader.as_deref(), Some("alpha"));
     }
 
     #[test]
     fn json_is_one_object_on_one_line() {
-        let shown = view().text(ListFormat::Json).unwrap();
-        assert_eq!(shown.find('\n'), Some(shown.len() - 1));
-        let object: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        let output_text = view().text(ListFormat::Json).unwrap();
+        assert_eq!(output_text.find('\n'), Some(output_text.len() - 1));
+        let object: serde_json::Value = serde_json::from_str(&output_text).unwrap();
         assert_eq!((&object["leader"], &object["term"]), (&"alpha".into(), &7.into()));
         assert_eq!(object["voters"][2]["node"], "cc".repeat(32));
         assert_eq!(object["voters"][2]["is_live"], false);

@@ -31,31 +31,31 @@ struct WorkerJson<'a> {
 /// Queries all workers for their metrics, and prints them.
 pub(super) async fn print_workers(
     addrs: &[String],
-    connect: ConnectOptions,
+    connect_options: ConnectOptions,
     output: ListFormat,
 ) -> Result<(), CliError> {
-    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect).await?;
-    let asked = async {
+    let cluster = Cluster::connect_any(&parse_addrs(addrs)?, connect_options).await?;
+    let request = async {
         // A client receives the worker list shortly after connecting.
         cluster.settled_workers().await?;
         cluster.vitals().await
     };
-    let vitals = asked.await;
+    let vitals = request.await;
     cluster.shutdown().await;
-    print_text(&show(&vitals?, output)?)
+    print_text(&format_workers(&vitals?, output)?)
 }
 
 /// Formats the list that follows the status, with a trailing newline.
-fn show(workers: &[WorkerVitals], output: ListFormat) -> Result<String, CliError> {
+fn format_workers(workers: &[WorkerVitals], output: ListFormat) -> Result<String, CliError> {
     match output {
         ListFormat::Json => workers.iter().map(|worker| Ok(json(worker)? + "\n")).collect(),
         ListFormat::Table if workers.is_empty() => Ok("\nno worker answers\n".to_owned()),
-        ListFormat::Table => Ok(format!("\n{}", table_of(workers))),
+        ListFormat::Table => Ok(format!("\n{}", format_table(workers))),
     }
 }
 
 fn json(worker: &WorkerVitals) -> Result<String, CliError> {
-    let shown = WorkerJson {
+    let record = WorkerJson {
         node: worker.node.hex(),
         name: &worker.name,
         process_bytes: worker.process_bytes,
@@ -69,10 +69,10 @@ fn json(worker: &WorkerVitals) -> Result<String, CliError> {
         received: worker.received.iter().map(|(node, nbytes)| (node.hex(), *nbytes)).collect(),
         sent: worker.sent,
     };
-    serde_json::to_string(&shown).map_err(|error| CliError::Print(error.into()))
+    serde_json::to_string(&record).map_err(|error| CliError::Print(error.into()))
 }
 
-fn table_of(workers: &[WorkerVitals]) -> String {
+fn format_table(workers: &[WorkerVitals]) -> String {
     use Align::{Left, Right};
     let columns = [
         ("WORKER", Left),
@@ -85,7 +85,7 @@ fn table_of(workers: &[WorkerVitals]) -> String {
         ("FETCHED", Right),
         ("SENT", Right),
     ];
-    let known = |nbytes: Option<u64>| nbytes.map(bytes).unwrap_or_default();
+    let optional_bytes = |nbytes: Option<u64>| nbytes.map(bytes).unwrap_or_default();
     let rows: Vec<[String; 9]> = workers
         .iter()
         .map(|worker| {
@@ -93,10 +93,10 @@ fn table_of(workers: &[WorkerVitals]) -> String {
                 worker.name.clone(),
                 format!("{:.0}%", worker.cpu_percent),
                 bytes(worker.process_bytes),
-                known(worker.memory_limit),
+                optional_bytes(worker.memory_limit),
                 bytes(worker.memory_outputs),
                 bytes(worker.disk_outputs),
-                known(worker.disk_free),
+                optional_bytes(worker.disk_free),
                 bytes(worker.received.iter().map(|(_, nbytes)| nbytes).sum()),
                 bytes(worker.sent),
             ]
@@ -138,13 +138,13 @@ mod tests {
 WORKER   CPU   MEMORY    LIMIT  OUTPUTS  ON DISK  DISK FREE  FETCHED   SENT
 beta    188%  1.5 GiB  4.0 GiB  1.0 GiB      0 B             2.0 MiB  512 B
 ";
-        assert_eq!(show(&[worker()], ListFormat::Table).unwrap(), expected);
+        assert_eq!(format_workers(&[worker()], ListFormat::Table).unwrap(), expected);
     }
 
     #[test]
     fn json_includes_the_bytes_fetched_per_source_node() {
-        let shown = show(&[worker()], ListFormat::Json).unwrap();
-        let object: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        let record = format_workers(&[worker()], ListFormat::Json).unwrap();
+        let object: serde_json::Value = serde_json::from_str(&record).unwrap();
         assert_eq!(object["received"]["cc".repeat(32)], 1 << 20);
     }
 }

@@ -20,20 +20,20 @@ const KEYS: &str = "q quit   arrows pages and rows   s sort by the next column  
 /// The colour scheme, which `NO_COLOR` disables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Colours {
-    are_on: bool,
+    is_enabled: bool,
 }
 
 impl Colours {
     #[cfg(test)]
-    pub(super) const NONE: Colours = Colours { are_on: false };
+    pub(super) const NONE: Colours = Colours { is_enabled: false };
 
     pub(super) fn of_environment() -> Colours {
-        Colours { are_on: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) }
+        Colours { is_enabled: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) }
     }
 
-    /// The style of a string that has this colour if `is_marked`.
+    /// A style with this colour if `is_marked` and colours are enabled, or else the default style.
     pub(super) fn of(self, colour: Color, is_marked: bool) -> Style {
-        if self.are_on && is_marked { Style::new().fg(colour) } else { Style::new() }
+        if self.is_enabled && is_marked { Style::new().fg(colour) } else { Style::new() }
     }
 
     /// The style of a function, the same on all pages.
@@ -55,41 +55,41 @@ pub(super) fn draw(frame: &mut Frame<'_>, view: &mut View, snapshot: &MetricsSna
         .take(PROBLEMS_MAX)
         .map(|problem| Line::styled(sanitize(problem), colours.of(Color::Yellow, true)))
         .collect();
-    let curve = if view.page == Page::Overview { SPARKLINE_HEIGHT } else { 0 };
+    let sparkline_height = if view.page == Page::Overview { SPARKLINE_HEIGHT } else { 0 };
     let layout = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(1),
         Constraint::Length(problems.len() as u16),
-        Constraint::Length(curve),
+        Constraint::Length(sparkline_height),
         Constraint::Min(2),
         Constraint::Length(notes.len() as u16),
         Constraint::Length(1),
     ]);
-    let [tabs, summary, problems_area, curve_area, table, notes_area, keys] = layout.areas(frame.area());
+    let [tabs, summary, problems_area, sparkline_area, table, notes_area, keys] = layout.areas(frame.area());
     frame.render_widget(Paragraph::new(titles(view.page)), tabs);
     frame.render_widget(Paragraph::new(sanitize(&line(&snapshot.overview))), summary);
     frame.render_widget(Paragraph::new(problems), problems_area);
     let history = &snapshot.overview.history;
-    let newest = history.len().saturating_sub(usize::from(curve_area.width));
+    let newest = history.len().saturating_sub(usize::from(sparkline_area.width));
     let rates: Vec<u64> = history[newest..].iter().map(|sample| sample.rate as u64).collect();
-    frame.render_widget(Sparkline::default().data(rates).style(colours.of(Color::Green, true)), curve_area);
+    frame.render_widget(Sparkline::default().data(rates).style(colours.of(Color::Green, true)), sparkline_area);
 
     view.clamp_scroll(rows.len(), usize::from(table.height.saturating_sub(1)));
-    let head = columns.iter().enumerate().map(|(number, (name, _))| {
+    let header = columns.iter().enumerate().map(|(number, (name, _))| {
         let modifier = if number == sorted_by { Modifier::BOLD | Modifier::UNDERLINED } else { Modifier::BOLD };
         Line::styled(*name, Style::new().add_modifier(modifier))
     });
     let widths: Vec<Constraint> = columns.iter().map(|(_, width)| *width).collect();
-    let shown = rows.into_iter().skip(view.scroll).take(usize::from(table.height)).map(Row::new);
-    frame.render_widget(Table::new(shown, widths).header(Row::new(head)).column_spacing(2), table);
+    let visible_rows = rows.into_iter().skip(view.scroll).take(usize::from(table.height)).map(Row::new);
+    frame.render_widget(Table::new(visible_rows, widths).header(Row::new(header)).column_spacing(2), table);
     frame.render_widget(Paragraph::new(notes), notes_area);
     frame.render_widget(Paragraph::new(KEYS), keys);
 }
 
 /// The tab bar, with the selected page highlighted.
-fn titles(chosen: Page) -> Line<'static> {
+fn titles(selected: Page) -> Line<'static> {
     let title = |page: Page| {
-        let modifier = if page == chosen { Modifier::REVERSED } else { Modifier::empty() };
+        let modifier = if page == selected { Modifier::REVERSED } else { Modifier::empty() };
         [Span::styled(format!(" {} ", page.title()), Style::new().add_modifier(modifier)), Span::raw(" ")]
     };
     Line::from(Page::ALL.into_iter().flat_map(title).collect::<Vec<_>>())

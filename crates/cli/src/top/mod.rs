@@ -13,10 +13,10 @@ use starling_observe::api::Overview;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::ask::resolve_connection;
+use super::connect::resolve_connection;
 use super::connection::ConnectionOptions;
 use super::parse::parse_addrs;
-use super::status::{StatusView, ask_first};
+use super::status::{StatusView, query_first_node};
 use super::{CliError, block_on, print, scheduler_file, units};
 
 mod draw;
@@ -54,26 +54,26 @@ pub(super) struct MetricsSnapshot {
 /// Runs `node top`.
 pub(super) fn top(options: &TopOptions) -> Result<(), CliError> {
     block_on(async {
-        let (addrs, connect) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
-        let cluster = Cluster::connect_any(&parse_addrs(&addrs)?, connect.clone()).await?;
-        let shown = watch_cluster(cluster.clone(), addrs, &connect, options.lines).await;
+        let (addrs, connect_options) = resolve_connection(&options.connection, scheduler_file::WAIT_TIMEOUT).await?;
+        let cluster = Cluster::connect_any(&parse_addrs(&addrs)?, connect_options.clone()).await?;
+        let result = watch_cluster(cluster.clone(), addrs, &connect_options, options.lines).await;
         cluster.shutdown().await;
-        shown
+        result
     })
 }
 
 async fn watch_cluster(
     cluster: Cluster,
     addrs: Vec<String>,
-    connect: &ConnectOptions,
+    connect_options: &ConnectOptions,
     lines: Option<u64>,
 ) -> Result<(), CliError> {
-    let status = ask_first(&addrs, connect).await?;
+    let status = query_first_node(&addrs, connect_options).await?;
     let losses = Box::new(|status: &NodeStatus| StatusView::of(status).cannot_survive);
     let viewer = Viewer::start(cluster.clone(), status, losses).await;
     let first = MetricsSnapshot { overview: viewer.overview().await, outputs: viewer.outputs().await };
     let (sender, snapshot) = watch::channel(Arc::new(first));
-    let showing = async {
+    let display = async {
         if lines.is_none() && std::io::stdout().is_terminal() {
             screen::show(snapshot).await
         } else {
@@ -81,9 +81,9 @@ async fn watch_cluster(
         }
     };
     tokio::select! {
-        refusal = cluster.mesh().dismissed() => Err(CliError::Dismissed(refusal)),
+        refusal = cluster.mesh().dismissed() => Err(CliError::AccessRevoked(refusal)),
         () = poll_loop(&viewer, addrs, &cluster, sender) => Ok(()),
-        shown = showing => shown,
+        result = display => result,
     }
 }
 
@@ -95,15 +95,15 @@ async fn poll_loop(
     sender: watch::Sender<Arc<MetricsSnapshot>>,
 ) {
     let mut outputs = sender.borrow().outputs.clone();
-    for turn in 1_u64.. {
+    for tick in 1_u64.. {
         sleep(POLL_INTERVAL).await;
-        if turn.is_multiple_of(SLOW_POLL_EVERY) {
+        if tick.is_multiple_of(SLOW_POLL_EVERY) {
             outputs = viewer.outputs().await;
             // The secret may have been rotated since the start.
             let secret = cluster.mesh().secret();
-            let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
+            let connect_options = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
             // If no node answers, keep the last status. The metrics report the problem.
-            if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, ask_first(&addrs, &connect)).await {
+            if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, query_first_node(&addrs, &connect_options)).await {
                 viewer.set_status(status);
             }
         }
@@ -116,8 +116,8 @@ async fn poll_loop(
 async fn print_lines(mut snapshot: watch::Receiver<Arc<MetricsSnapshot>>, count: Option<u64>) -> Result<(), CliError> {
     let mut printed = 0;
     while count.is_none_or(|count| printed < count) {
-        let now = Arc::clone(&snapshot.borrow_and_update());
-        print(format_args!("{}", line(&now.overview)))?;
+        let current = Arc::clone(&snapshot.borrow_and_update());
+        print(format_args!("{}", line(&current.overview)))?;
         printed += 1;
         if count == Some(printed) || snapshot.changed().await.is_err() {
             break;
@@ -133,14 +133,14 @@ fn line(overview: &Overview) -> String {
     let threads: u32 = workers().map(|worker| worker.threads).sum();
     let rate = overview.history.last().map_or(0.0, |sample| sample.rate);
     let counts = || overview.jobs.values().map(|job| job.counts);
-    let left: u64 = counts().map(|counts| counts.unfinished()).sum();
+    let remaining: u64 = counts().map(|counts| counts.unfinished()).sum();
     let failed: u64 = counts().map(|counts| counts.erred).sum();
     let memory = units::bytes(workers().map(|worker| worker.memory).sum());
     let on_disk = units::bytes(workers().map(|worker| worker.on_disk).sum());
     let leader =
         overview.cluster.leader.as_deref().map_or("nobody leads".to_owned(), |leader| format!("{leader} leads"));
     format!(
-        "{leader}, workers {}, busy {busy:.0}/{threads}, {rate:.0} tasks/s, {left} left, {failed} failed, {memory} in \
+        "{leader}, workers {}, busy {busy:.0}/{threads}, {rate:.0} tasks/s, {remaining} left, {failed} failed, {memory} in \
          memory, {on_disk} on disk",
         overview.workers.len()
     )

@@ -57,7 +57,7 @@ pub(super) fn content(page: Page, sorting: Sorting, snapshot: &MetricsSnapshot, 
         Page::Memory => memory(snapshot, colours),
     };
     let sorted_by = sorting.column % columns.len();
-    entries.sort_by(|one, other| one.sort_keys[sorted_by].cmp(&other.sort_keys[sorted_by]));
+    entries.sort_by(|left, right| left.sort_keys[sorted_by].cmp(&right.sort_keys[sorted_by]));
     if sorting.is_reversed {
         entries.reverse();
     }
@@ -77,12 +77,12 @@ fn jobs(overview: &Overview, colours: Colours) -> PageParts {
     ];
     let line = |name: String, counts: &Counts| {
         let done = counts.memory + counts.released + counts.erred;
-        let all = done + counts.unfinished();
+        let total = done + counts.unfinished();
         let failed = colours.of(Color::Red, counts.erred > 0);
         vec![
             Line::from(name),
-            Line::from(bar(done, all)),
-            Line::from(format!("{done}/{all}")),
+            Line::from(bar(done, total)),
+            Line::from(format!("{done}/{total}")),
             Line::from(counts.processing.to_string()),
             Line::from(Span::styled(counts.erred.to_string(), failed)),
         ]
@@ -194,12 +194,12 @@ fn name_of(worker: &WorkerView, colours: Colours) -> Line<'static> {
     Line::styled(name, colours.of(Color::Yellow, worker.is_paused))
 }
 
-/// A bar filled to `part / all`. Empty if `all` is 0.
-fn bar(part: u64, all: u64) -> String {
-    if all == 0 {
+/// A bar filled to `part / total`. Empty if `total` is 0.
+fn bar(part: u64, total: u64) -> String {
+    if total == 0 {
         return String::new();
     }
-    let filled = (part as f64 / all as f64 * BAR_WIDTH as f64) as usize;
+    let filled = (part as f64 / total as f64 * BAR_WIDTH as f64) as usize;
     let filled = filled.min(BAR_WIDTH);
     "█".repeat(filled) + &"░".repeat(BAR_WIDTH - filled)
 }

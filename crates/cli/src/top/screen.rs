@@ -25,15 +25,15 @@ impl Drop for TerminalGuard {
 
 /// Shows the metrics until the user quits.
 pub(super) async fn show(mut snapshot: watch::Receiver<Arc<MetricsSnapshot>>) -> Result<(), CliError> {
-    let mut interrupts = StopSignals::listen()?;
+    let mut stop_signals = StopSignals::listen()?;
     let colours = Colours::of_environment();
     let mut terminal = ratatui::try_init().map_err(CliError::Print)?;
-    let _restored = TerminalGuard;
+    let _guard = TerminalGuard;
     let mut events = events();
     let mut view = View::default();
     loop {
-        let now = Arc::clone(&snapshot.borrow_and_update());
-        terminal.draw(|frame| draw(frame, &mut view, &now, colours)).map_err(CliError::Print)?;
+        let current = Arc::clone(&snapshot.borrow_and_update());
+        terminal.draw(|frame| draw(frame, &mut view, &current, colours)).map_err(CliError::Print)?;
         tokio::select! {
             event = events.recv() => match event {
                 Some(Event::Key(key)) if !view.handle_key(key) => return Ok(()),
@@ -42,7 +42,7 @@ pub(super) async fn show(mut snapshot: watch::Receiver<Arc<MetricsSnapshot>>) ->
                 None => return Ok(()),
             },
             changed = snapshot.changed() => if changed.is_err() { return Ok(()) },
-            () = interrupts.next() => return Ok(()),
+            () = stop_signals.next() => return Ok(()),
         }
     }
 }

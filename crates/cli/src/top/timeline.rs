@@ -21,17 +21,17 @@ impl Cell {
     pub(super) fn symbol(&self, threads: u32) -> char {
         let busy_us: f64 = self.busy_us.values().sum();
         match busy_us / (CELL_US as f64 * f64::from(threads.max(1))) {
-            part if part < 0.01 => '·',
-            part if part < 0.25 => '░',
-            part if part < 0.5 => '▒',
-            part if part < 0.75 => '▓',
+            utilization if utilization < 0.01 => '·',
+            utilization if utilization < 0.25 => '░',
+            utilization if utilization < 0.5 => '▒',
+            utilization if utilization < 0.75 => '▓',
             _ => '█',
         }
     }
 
     /// The function that took most of the time.
     pub(super) fn function(&self) -> Option<u32> {
-        self.busy_us.iter().max_by(|(_, one), (_, other)| one.total_cmp(other)).map(|(function, _)| *function)
+        self.busy_us.iter().max_by(|(_, left), (_, right)| left.total_cmp(right)).map(|(function, _)| *function)
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use self::collector::Collector;
 use self::headers::parse_headers;
 use super::config::{ConfigError, ConfigFile};
-use super::settings::variable_of;
+use super::settings::env_override;
 use super::{CliError, eprint_line};
 
 mod collector;
@@ -69,7 +69,7 @@ impl Environment {
     fn of_process() -> Environment {
         let read = |name| std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
         Environment {
-            endpoint: variable_of("otlp-endpoint"),
+            endpoint: env_override("otlp-endpoint"),
             headers: read(HEADERS_VARIABLE),
             disabled: read("OTEL_SDK_DISABLED"),
         }
@@ -102,8 +102,8 @@ impl TraceOptions {
         if let Some((name, text)) = &environment.endpoint {
             return Ok(warn_if_invalid(name, parse_endpoint(text)));
         }
-        let wrong = |problem| ConfigError::Value { option: "otlp-endpoint", problem };
-        file.otlp_endpoint.as_deref().map(parse_endpoint).transpose().map_err(wrong)
+        let invalid = |problem| ConfigError::Value { option: "otlp-endpoint", problem };
+        file.otlp_endpoint.as_deref().map(parse_endpoint).transpose().map_err(invalid)
     }
 }
 
@@ -123,9 +123,9 @@ impl TracePlan {
         let Some((url, headers)) = self.0 else { return TraceExport(None) };
         match Collector::new(url, headers, name.to_owned()) {
             Ok(collector) => {
-                let (spans, waiting) = Spans::queue();
+                let (spans, receiver) = Spans::queue();
                 Spans::install(Some(spans));
-                TraceExport(Some(tokio::spawn(collector.export(waiting))))
+                TraceExport(Some(tokio::spawn(collector.export(receiver))))
             }
             Err(error) => {
                 eprint_line(format_args!("warning: no traces are sent: {error}"));
@@ -141,11 +141,11 @@ pub(super) struct TraceExport(Option<JoinHandle<()>>);
 impl TraceExport {
     /// Flushes the last spans of a stopped node, with a short timeout.
     pub(super) async fn finish(self) {
-        if let Some(sending) = self.0 {
+        if let Some(export_task) = self.0 {
             // The queue closes when its last sender is dropped.
             Spans::install(None);
             // The process is about to exit anyway.
-            let _ = timeout(FINISH_TIMEOUT, sending).await;
+            let _ = timeout(FINISH_TIMEOUT, export_task).await;
         }
     }
 }

@@ -8,8 +8,8 @@ fn url(text: &str) -> String {
     parse_endpoint(text).unwrap().0.unwrap().to_string()
 }
 
-fn plan(given: Option<&str>, variable: Option<&str>, in_file: Option<&str>) -> Option<String> {
-    let options = TraceOptions { otlp_endpoint: given.map(|text| parse_endpoint(text).unwrap()) };
+fn plan(argument: Option<&str>, variable: Option<&str>, in_file: Option<&str>) -> Option<String> {
+    let options = TraceOptions { otlp_endpoint: argument.map(|text| parse_endpoint(text).unwrap()) };
     let file = ConfigFile { otlp_endpoint: in_file.map(str::to_owned), ..ConfigFile::default() };
     let endpoint = variable.map(|text| ("VARIABLE", text.to_owned()));
     let environment = Environment { endpoint, ..Environment::default() };

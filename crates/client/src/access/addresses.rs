@@ -10,7 +10,7 @@ const ADDRS_MAX: usize = 8;
 
 /// Returns the address that the issuer joined, followed by those of the members that may lead, oldest first. If no
 /// member may lead (a mesh of services), all members are used. Loopback addresses are a last resort.
-pub(super) fn for_ticket(mut members: Vec<Member>, joined_at: Option<&Multiaddr>) -> Vec<Multiaddr> {
+pub(super) fn for_ticket(mut members: Vec<Member>, joined_addr: Option<&Multiaddr>) -> Vec<Multiaddr> {
     if members.iter().any(may_lead) {
         members.retain(may_lead);
     }
@@ -18,20 +18,21 @@ pub(super) fn for_ticket(mut members: Vec<Member>, joined_at: Option<&Multiaddr>
     // Each member gets one address before any gets a second.
     let mut ranked: Vec<_> = members.iter().flat_map(|member| member.addrs.iter().enumerate()).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
-    let mut all: Vec<Multiaddr> = Vec::new();
-    for addr in joined_at.filter(|addr| !is_loopback(addr)).into_iter().chain(ranked.into_iter().map(|(_, addr)| addr))
+    let mut selected: Vec<Multiaddr> = Vec::new();
+    for addr in
+        joined_addr.filter(|addr| !is_loopback(addr)).into_iter().chain(ranked.into_iter().map(|(_, addr)| addr))
     {
         // A ticket has only hosts and ports.
         let addr: Multiaddr = addr.iter().take(2).collect();
-        if !all.contains(&addr) {
-            all.push(addr);
+        if !selected.contains(&addr) {
+            selected.push(addr);
         }
     }
-    if !all.iter().all(is_loopback) {
-        all.retain(|addr| !is_loopback(addr));
+    if !selected.iter().all(is_loopback) {
+        selected.retain(|addr| !is_loopback(addr));
     }
-    all.truncate(ADDRS_MAX);
-    all
+    selected.truncate(ADDRS_MAX);
+    selected
 }
 
 fn is_loopback(addr: &Multiaddr) -> bool {
@@ -48,13 +49,13 @@ mod tests {
 
     use super::*;
 
-    fn addrs(texts: &[&str]) -> Vec<Multiaddr> {
-        texts.iter().map(|text| parse_addr(text).unwrap()).collect()
+    fn addrs(strings: &[&str]) -> Vec<Multiaddr> {
+        strings.iter().map(|text| parse_addr(text).unwrap()).collect()
     }
 
-    fn member(role: Role, texts: &[&str]) -> Member {
+    fn member(role: Role, strings: &[&str]) -> Member {
         let info = MemberInfo { name: String::new(), role, room: 0, keeps: false };
-        Member { node: NodeId([0; 32]), info, addrs: addrs(texts), incarnation: 0 }
+        Member { node: NodeId([0; 32]), info, addrs: addrs(strings), incarnation: 0 }
     }
 
     #[test]
@@ -65,10 +66,10 @@ mod tests {
             member(Role::Auto, &["127.0.0.1"]),
             member(Role::Scheduler, &["10.0.0.1", "10.1.0.1"]),
         ];
-        let chosen = |joined_at| for_ticket(members.clone(), Some(&parse_addr(joined_at).unwrap()));
-        assert_eq!(chosen("head"), addrs(&["head", "10.0.0.1", "10.0.0.2", "10.1.0.1"]));
-        assert_eq!(chosen("10.1.0.1"), addrs(&["10.1.0.1", "10.0.0.1", "10.0.0.2"]));
-        assert_eq!(chosen("localhost"), addrs(&["10.0.0.1", "10.0.0.2", "10.1.0.1"]));
+        let select = |joined_addr| for_ticket(members.clone(), Some(&parse_addr(joined_addr).unwrap()));
+        assert_eq!(select("head"), addrs(&["head", "10.0.0.1", "10.0.0.2", "10.1.0.1"]));
+        assert_eq!(select("10.1.0.1"), addrs(&["10.1.0.1", "10.0.0.1", "10.0.0.2"]));
+        assert_eq!(select("localhost"), addrs(&["10.0.0.1", "10.0.0.2", "10.1.0.1"]));
     }
 
     #[test]
@@ -80,7 +81,7 @@ mod tests {
     fn a_large_cluster_fits_into_a_ticket() {
         let members = (1..30).map(|host| member(Role::Auto, &[&format!("10.0.0.{host}")])).collect();
         let (secret, addrs) = (starling_runtime::secret::ClusterSecret::generate(), for_ticket(members, None));
-        let (role, time) = (starling_runtime::secret::TicketRole::Viewer, std::time::Duration::from_hours(1));
-        assert!(starling_runtime::secret::Ticket::issue(&secret, role, time, &addrs).is_ok());
+        let (role, valid_for) = (starling_runtime::secret::TicketRole::Viewer, std::time::Duration::from_hours(1));
+        assert!(starling_runtime::secret::Ticket::issue(&secret, role, valid_for, &addrs).is_ok());
     }
 }

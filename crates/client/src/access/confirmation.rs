@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long unconfirmed members are polled.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for one request, including the time to connect.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between polling rounds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of concurrent requests.
 const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// The maximum number of members that a message lists for one problem.
-const NAMED_MAX: usize = 20;
+const LISTED_MEMBERS_MAX: usize = 20;
 
-/// The members' answers to a revocation or a rotation. Clients are not asked.
+/// The members' replies to a revocation or a rotation. Clients are not polled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Confirmation {
@@ -51,9 +51,9 @@ pub(super) enum ReportFailure {
     #[error("it is down")]
     Down,
     #[error("it does not answer")]
-    Silent,
+    TimedOut,
     #[error("it has not received the change")]
-    Behind,
+    NotApplied,
     #[error(transparent)]
     Failed(MeshError),
 }
@@ -69,52 +69,52 @@ pub(super) async fn poll_members(
     time_limit: Duration,
     is_expected: IsExpected<'_>,
 ) -> Vec<MemberReply> {
-    let (mut answers, mut deadline) = (Vec::new(), None);
+    let (mut replies, mut deadline) = (Vec::new(), None);
     while !members.is_empty() {
-        let asked: Vec<_> = members.drain(..).map(|member| request_report(mesh, member, is_expected)).collect();
-        let round: Vec<MemberReply> = stream::iter(asked).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
-        let has_time = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + time_limit);
-        for (member, answer) in round {
-            match answer {
+        let requests: Vec<_> = members.drain(..).map(|member| request_report(mesh, member, is_expected)).collect();
+        let round: Vec<MemberReply> = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
+        let can_retry = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + time_limit);
+        for (member, reply) in round {
+            match reply {
                 Err(_) if mesh.has_left(member.node) => {}
-                Err(_) if mesh.member(member.node).is_none() => answers.push((member, Err(ReportFailure::Down))),
-                Err(ReportFailure::Silent | ReportFailure::Behind | ReportFailure::Failed(_)) if has_time => {
+                Err(_) if mesh.member(member.node).is_none() => replies.push((member, Err(ReportFailure::Down))),
+                Err(ReportFailure::TimedOut | ReportFailure::NotApplied | ReportFailure::Failed(_)) if can_retry => {
                     members.push(member)
                 }
-                answer => answers.push((member, answer)),
+                reply => replies.push((member, reply)),
             }
         }
         if !members.is_empty() {
             sleep(RETRY_INTERVAL).await;
         }
     }
-    answers.sort_by(|(one, _), (other, _)| one.info.name.cmp(&other.info.name));
-    answers
+    replies.sort_by(|(left, _), (right, _)| left.info.name.cmp(&right.info.name));
+    replies
 }
 
 async fn request_report(mesh: &Mesh, member: Member, is_expected: IsExpected<'_>) -> MemberReply {
-    let answer = match timeout(ANSWER_TIMEOUT, question::ask(mesh, member.node, &Hello::Access)).await {
+    let reply = match timeout(REQUEST_TIMEOUT, question::ask(mesh, member.node, &Hello::Access)).await {
         Ok(Ok(report)) if is_expected(&report) => Ok(report),
-        Ok(Ok(_)) => Err(ReportFailure::Behind),
+        Ok(Ok(_)) => Err(ReportFailure::NotApplied),
         Ok(Err(error)) => Err(ReportFailure::Failed(error)),
-        Err(_) => Err(ReportFailure::Silent),
+        Err(_) => Err(ReportFailure::TimedOut),
     };
-    (member, answer)
+    (member, reply)
 }
 
 impl Confirmation {
-    pub(super) fn of(answers: Vec<MemberReply>) -> Confirmation {
-        let mut all = Confirmation::default();
-        for (member, answer) in answers {
-            match answer {
+    pub(super) fn of(replies: Vec<MemberReply>) -> Confirmation {
+        let mut confirmation = Confirmation::default();
+        for (member, reply) in replies {
+            match reply {
                 Ok(report) => {
-                    all.confirmed += 1;
-                    all.not_saved.extend(report.not_saved.map(|why| MemberProblem::of(&member, &why)));
+                    confirmation.confirmed += 1;
+                    confirmation.not_saved.extend(report.not_saved.map(|reason| MemberProblem::of(&member, &reason)));
                 }
-                Err(why) => all.unconfirmed.push(MemberProblem::of(&member, &why)),
+                Err(reason) => confirmation.unconfirmed.push(MemberProblem::of(&member, &reason)),
             }
         }
-        all
+        confirmation
     }
 }
 
@@ -129,8 +129,8 @@ impl MemberProblem {
         for member in members {
             by_problem.entry(&member.problem).or_default().push(&member.name);
         }
-        let groups = by_problem.into_iter().map(|(problem, names)| match names.split_at_checked(NAMED_MAX) {
-            Some((named, more @ [_, ..])) => format!("{} and {} more ({problem})", named.join(", "), more.len()),
+        let groups = by_problem.into_iter().map(|(problem, names)| match names.split_at_checked(LISTED_MEMBERS_MAX) {
+            Some((listed, more @ [_, ..])) => format!("{} and {} more ({problem})", listed.join(", "), more.len()),
             _ => format!("{} ({problem})", names.join(", ")),
         });
         groups.collect::<Vec<_>>().join("; ")

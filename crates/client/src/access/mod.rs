@@ -37,7 +37,7 @@ use crate::visit::{JoinedMesh, join_mesh};
 pub struct AccessControl {
     mesh: Mesh,
     /// The address that was joined, if this value owns the mesh.
-    joined_at: Option<Multiaddr>,
+    joined_addr: Option<Multiaddr>,
 }
 
 /// The errors of [`AccessControl`]. Unless a variant says otherwise, the cluster is unchanged.
@@ -81,7 +81,7 @@ fn describe_store_error(error: &SecretError) -> String {
 impl AccessControl {
     /// Manages the cluster of this mesh.
     pub fn of(mesh: &Mesh) -> AccessControl {
-        AccessControl { mesh: mesh.clone(), joined_at: None }
+        AccessControl { mesh: mesh.clone(), joined_addr: None }
     }
 
     /// Joins a cluster at the first address that answers, even if it has no leader. Call
@@ -92,12 +92,12 @@ impl AccessControl {
     pub async fn connect(addrs: &[Multiaddr], options: ConnectOptions) -> Result<AccessControl, ClusterError> {
         let name = options.name.as_deref().unwrap_or("access");
         let JoinedMesh { mesh, addr, .. } = join_mesh(addrs, options.secret()?, name).await?;
-        Ok(AccessControl { mesh, joined_at: Some(addr) })
+        Ok(AccessControl { mesh, joined_addr: Some(addr) })
     }
 
     /// Leaves the cluster after [`connect`](AccessControl::connect). Otherwise it does nothing.
     pub async fn shutdown(self) {
-        if self.joined_at.is_some() {
+        if self.joined_addr.is_some() {
             self.mesh.shutdown().await;
         }
     }
@@ -105,9 +105,9 @@ impl AccessControl {
     /// Issues a ticket with the addresses of the nodes that may lead. [`Ticket::issue`] takes other addresses.
     ///
     /// # Errors
-    /// This node lacks the secret, the time is outside its limits, or no node can be dialed.
+    /// This node lacks the secret, `valid_for` is out of range, or no node has a dialable address.
     pub fn issue_ticket(&self, role: TicketRole, valid_for: Duration) -> Result<Ticket, AccessError> {
-        let addrs = addresses::for_ticket(self.members(), self.joined_at.as_ref());
+        let addrs = addresses::for_ticket(self.members(), self.joined_addr.as_ref());
         Ok(Ticket::issue(&self.secret("issuing a ticket")?, role, valid_for, &addrs)?)
     }
 
@@ -125,18 +125,18 @@ impl AccessControl {
         self.mesh.revoke(ticket)?;
         // Nodes do not keep the ids of tickets that have long expired.
         let has_expired = ticket.expires_at() <= SystemTime::now();
-        let knows = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
-        let mut answers = poll_members(&self.mesh, self.members(), CONFIRM_TIMEOUT, &knows).await;
+        let has_revocation = |report: &AccessReport| has_expired || report.revoked.contains(&ticket);
+        let mut replies = poll_members(&self.mesh, self.members(), CONFIRM_TIMEOUT, &has_revocation).await;
         // A member that is gone or refused may be a holder of the ticket, unless it is eligible to lead.
-        answers.retain(|(member, answer)| match answer {
+        replies.retain(|(member, reply)| match reply {
             Err(ReportFailure::Down) => Access::needed_for(member.info.role) == Access::Full,
             Err(ReportFailure::Failed(MeshError::Refused { refusal: Refusal::TicketRevoked, .. })) => false,
             _ => true,
         });
-        Ok(Confirmation::of(answers))
+        Ok(Confirmation::of(replies))
     }
 
-    /// True if a member has a data directory, in which revocations outlast a restart of all nodes.
+    /// True if a leader candidate has a data directory (`keeps`), so that revocations survive a restart of all nodes.
     pub fn stores_revocations(&self) -> bool {
         self.members().iter().any(|member| may_lead(member) && member.info.keeps)
     }

@@ -50,9 +50,9 @@ impl AccessControl {
     /// Replaces the cluster's secret without interrupting jobs. Connected nodes and clients receive the new secret or a
     /// renewed ticket. The old secret and all other tickets are rejected from then on.
     ///
-    /// Unless the options name a file, the new secret is first written to `FILE.new-XXXXXXXX` beside the old one, or
-    /// else in `~/.config/starling`. That file is removed once the old one is replaced. So it has the secret if this
-    /// call is cancelled, or its process is killed.
+    /// Unless the options name a file, the new secret is first written to `FILE.new-XXXXXXXX` next to the old one, or
+    /// else in `~/.config/starling`. This temporary file is removed only after the old file is replaced, so the secret
+    /// can be recovered from it if this call is cancelled or the process is killed.
     ///
     /// # Errors
     /// This node lacks the secret, a member would be locked out, or the new secret cannot be stored. Members that fail
@@ -60,7 +60,7 @@ impl AccessControl {
     pub async fn rotate_secret(&self, options: RotateOptions) -> Result<Rotation, AccessError> {
         let old = self.secret("rotating the secret")?;
         let missing = self.check_members(options.force).await?;
-        let (new, stored_in) = match &options.new_secret_file {
+        let (new, new_file) = match &options.new_secret_file {
             Some(path) => ClusterSecret::create(path).map(|(new, _)| (new, path.clone())),
             None => store_new_secret(old.file()),
         }
@@ -68,15 +68,16 @@ impl AccessControl {
         self.mesh.rotate_secret(&new)?;
 
         let authority = new.authority();
-        let has_it = |report: &AccessReport| report.authority == authority;
+        let has_new_secret = |report: &AccessReport| report.authority == authority;
         let mut members = self.members();
         members.retain(|member| missing.iter().all(|missing| missing.node != member.node));
-        let mut confirmation = Confirmation::of(poll_members(&self.mesh, members, CONFIRM_TIMEOUT, &has_it).await);
+        let mut confirmation =
+            Confirmation::of(poll_members(&self.mesh, members, CONFIRM_TIMEOUT, &has_new_secret).await);
         confirmation.unconfirmed.extend(missing);
         let saved = async {
-            let mut own = self.mesh.access_report();
-            while !has_it(&own) {
-                own = self.mesh.access_changed(&own).await;
+            let mut local_report = self.mesh.access_report();
+            while !has_new_secret(&local_report) {
+                local_report = self.mesh.access_changed(&local_report).await;
             }
         };
         // After a timeout, the old file does not count as replaced.
@@ -88,23 +89,23 @@ impl AccessControl {
         let replaced = old.file().filter(|path| ClusterSecret::read(path).is_ok_and(|stored| stored == new));
         if replaced.is_some() && options.new_secret_file.is_none() {
             // If removal fails, the leftover copy has the same permissions as the secret file.
-            let _ = std::fs::remove_file(&stored_in);
+            let _ = std::fs::remove_file(&new_file);
         }
-        Ok(Rotation { file: replaced.map_or(stored_in, Path::to_owned), is_in_place: replaced.is_some(), confirmation })
+        Ok(Rotation { file: replaced.map_or(new_file, Path::to_owned), is_in_place: replaced.is_some(), confirmation })
     }
 
     /// Fails if a member or voter would miss a rotation. With `force`, returns those that cannot be reached.
     async fn check_members(&self, force: bool) -> Result<Vec<MemberProblem>, AccessError> {
-        let (mut missing, mut answering) = (Vec::new(), Vec::new());
+        let (mut missing, mut reachable) = (Vec::new(), Vec::new());
         for (member, answer) in poll_members(&self.mesh, self.members(), CONFIRM_TIMEOUT, &|_| true).await {
             match answer {
-                Ok(_) => answering.push(member),
-                Err(why) => missing.push(MemberProblem::of(&member, &why)),
+                Ok(_) => reachable.push(member),
+                Err(reason) => missing.push(MemberProblem::of(&member, &reason)),
             }
         }
-        if let Some(member) = answering.iter().min_by_key(|member| !may_lead(member)) {
+        if let Some(member) = reachable.iter().min_by_key(|member| !may_lead(member)) {
             for absent in self.absent_voters(member).await {
-                if missing.iter().all(|known| known.node != absent.node) {
+                if missing.iter().all(|listed| listed.node != absent.node) {
                     missing.push(absent);
                 }
             }
@@ -114,16 +115,16 @@ impl AccessControl {
 
     /// Returns the voters that have left the mesh but are expected back. A member that cannot lead knows only the last
     /// leader.
-    async fn absent_voters(&self, asked: &Member) -> Vec<MemberProblem> {
-        let voters: Vec<_> = match question::ask(&self.mesh, asked.node, &Hello::Status).await {
+    async fn absent_voters(&self, peer: &Member) -> Vec<MemberProblem> {
+        let voters: Vec<_> = match question::ask(&self.mesh, peer.node, &Hello::Status).await {
             Ok(NodeStatus { quorum: Some(quorum), .. }) => {
-                quorum.away.into_iter().map(|it| (it.node, it.name)).collect()
+                quorum.away.into_iter().map(|voter| (voter.node, voter.name)).collect()
             }
             Ok(status) => status.leader.into_iter().map(|node| (node, "the scheduler".to_owned())).collect(),
             Err(error) => {
                 return vec![MemberProblem {
-                    node: asked.node,
-                    name: asked.info.name.clone(),
+                    node: peer.node,
+                    name: peer.info.name.clone(),
                     problem: error.to_string(),
                 }];
             }
@@ -135,12 +136,12 @@ impl AccessControl {
 
 /// Writes a new secret to a file next to the old one, or else next to the user's default secret file.
 fn store_new_secret(old: Option<&Path>) -> Result<(ClusterSecret, PathBuf), SecretError> {
-    let beside = |path: &Path| {
+    let create_beside = |path: &Path| {
         let path = path.with_added_extension(format!("new-{:08x}", rand::random::<u32>()));
         ClusterSecret::create(&path).map(|(new, _)| (new, path))
     };
-    match old.map(beside) {
+    match old.map(create_beside) {
         Some(Ok(stored)) => Ok(stored),
-        _ => beside(&default_path().ok_or(SecretError::NoHome)?),
+        _ => create_beside(&default_path().ok_or(SecretError::NoHome)?),
     }
 }

@@ -47,8 +47,8 @@ impl Cluster {
     /// recovers. The ledger entry holds everything needed to compute the result, including arguments, and is limited to
     /// 8 MiB.
     ///
-    /// If this future is dropped before it resolves, the job may be submitted or not. If the scheduler is lost
-    /// in the meantime, the whole job is submitted again at the next one.
+    /// If this future is dropped before it resolves, the job may or may not be submitted. After a failover, the whole
+    /// job is resubmitted to the new scheduler.
     ///
     /// ```no_run
     /// # use starling_client::{Cluster, ClusterError};
@@ -117,8 +117,8 @@ impl Cluster {
         Ok(Detached::new(self.client.detach_graph(self.name.to_string(), graph, &wanted, self.priority).await?))
     }
 
-    /// All jobs that the cluster knows, by their ids: those of connected clients, among them this client's
-    /// [`Cluster::job`], detached jobs, and jobs that data sets belong to.
+    /// All jobs of the cluster, ordered by id: the jobs of connected clients (including this client's
+    /// [`Cluster::job`]), detached jobs, and the jobs that own data sets.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -142,12 +142,12 @@ impl Cluster {
         self.client.job()
     }
 
-    /// Futures of the results of a detached job, which any client may have submitted. They are in the order of its
-    /// calls or wanted names. The job need not have finished. If `T` is not the type of a result, its future says so.
+    /// Futures of the results of any client's detached job, in the order of its calls or wanted names. The job need not
+    /// have finished. If `T` is not the type of a result, its future returns an error.
     ///
-    /// Dropping or cancelling such a future does not end the job. [`Cluster::forget`] does. The future can be an
-    /// argument of this client's calls, and then the output is copied once into the client's job. Methods that look at
-    /// this client's futures, such as [`Cluster::who_has`], ignore it.
+    /// Dropping or cancelling these futures does not end the job; use [`Cluster::forget`]. They can be arguments of
+    /// this client's calls, in which case the output is copied once into the client's job. Methods that inspect this
+    /// client's futures, such as [`Cluster::who_has`], ignore them.
     ///
     /// # Errors
     /// [`ClientError::NoSuchJob`] if there is no such job, or if it was forgotten. [`ClientError::SchedulerLost`] if no
@@ -230,8 +230,8 @@ impl Cluster {
     /// [`ClientError::SchedulerLost`] as for [`Cluster::forget`].
     pub async fn unpublish(&self, name: impl Into<String>) -> Result<(), ClientError> {
         let name = name.into();
-        let was_there = self.client.forget(KeptName::DataSet(name.clone())).await?;
-        if was_there { Ok(()) } else { Err(ClientError::NoSuchDataSet(name)) }
+        let existed = self.client.forget(KeptName::DataSet(name.clone())).await?;
+        if existed { Ok(()) } else { Err(ClientError::NoSuchDataSet(name)) }
     }
 
     /// Like [`Cluster::publish`], also for tasks that have failed.

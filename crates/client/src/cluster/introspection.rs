@@ -35,7 +35,7 @@ pub struct SchedulerInfo {
 }
 
 impl Cluster {
-    /// The outputs that each worker holds, by its node, with their sizes in bytes.
+    /// The outputs that each worker holds, with their sizes in bytes, keyed by node id.
     ///
     /// ```no_run
     /// # use starling_client::{Cluster, Scope};
@@ -51,24 +51,24 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.
     pub async fn has_what(&self, scope: Scope) -> Result<BTreeMap<NodeId, Vec<(TaskId, u64)>>, ClientError> {
-        let mut all = BTreeMap::new();
+        let mut by_node = BTreeMap::new();
         for (worker, info) in self.client.workers() {
-            all.insert(info.node, self.client.has_what(worker, self.job_of(scope)).await?);
+            by_node.insert(info.node, self.client.has_what(worker, self.job_of(scope)).await?);
         }
-        Ok(all)
+        Ok(by_node)
     }
 
-    /// The unfinished tasks of each worker, by its node, with the names of their functions. Some of them run, and
-    /// others wait there for a thread or for inputs.
+    /// The unfinished tasks of each worker, with their function names, keyed by node id. This includes tasks that are
+    /// waiting on the worker for a thread or for inputs.
     ///
     /// # Errors
     /// See [`Cluster::has_what`].
     pub async fn processing(&self, scope: Scope) -> Result<BTreeMap<NodeId, Vec<(TaskId, String)>>, ClientError> {
-        let mut all = BTreeMap::new();
+        let mut by_node = BTreeMap::new();
         for (worker, info) in self.client.workers() {
-            all.insert(info.node, self.client.processing(worker, self.job_of(scope)).await?);
+            by_node.insert(info.node, self.client.processing(worker, self.job_of(scope)).await?);
         }
-        Ok(all)
+        Ok(by_node)
     }
 
     /// The number and size of the outputs of each function. Copies of an output count once. The name is empty for
@@ -120,7 +120,7 @@ impl Cluster {
         Ok(SchedulerInfo { workers: self.client.worker_reports().await?, jobs: self.client.jobs().await? })
     }
 
-    /// The number of tasks that each worker runs at the same time, by its node.
+    /// The thread count of each worker, keyed by node id.
     pub fn ncores(&self) -> BTreeMap<NodeId, u32> {
         self.client.workers().into_values().map(|info| (info.node, info.nthreads)).collect()
     }
@@ -138,8 +138,8 @@ impl Cluster {
         }
     }
 
-    /// Runs a call once on every current worker, and returns the results by the workers' nodes. A call without a
-    /// priority goes before all queued tasks. It needs a thread, and waits for one if all threads of a worker are busy.
+    /// Runs a call once on every current worker, and returns the results keyed by node id. A call without a priority
+    /// runs before all queued tasks. It needs a thread, so it waits if all threads of a worker are busy.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -156,7 +156,7 @@ impl Cluster {
     /// An error of the call itself. An error on one worker is that worker's result: [`ClientError::NoSuchWorker`] if
     /// the worker is lost, and its node does not come back within 15 seconds.
     pub async fn run<R: Data>(&self, call: Call<R>) -> Result<BTreeMap<NodeId, Result<R, ClientError>>, ClientError> {
-        self.run_at(call, self.client.workers().into_values().collect()).await
+        self.run_on_workers(call, self.client.workers().into_values().collect()).await
     }
 
     /// Like [`Cluster::run`], on some workers only, each given by name or node id prefix.
@@ -170,12 +170,12 @@ impl Cluster {
         workers: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<BTreeMap<NodeId, Result<R, ClientError>>, ClientError> {
         let names: Vec<String> = workers.into_iter().map(Into::into).collect();
-        let named: Vec<WorkerId> = self.client.find(&names)?;
-        let all = self.client.workers();
-        self.run_at(call, named.iter().filter_map(|worker| all.get(worker).cloned()).collect()).await
+        let selected: Vec<WorkerId> = self.client.find(&names)?;
+        let infos = self.client.workers();
+        self.run_on_workers(call, selected.iter().filter_map(|worker| infos.get(worker).cloned()).collect()).await
     }
 
-    async fn run_at<R: Data>(
+    async fn run_on_workers<R: Data>(
         &self,
         call: Call<R>,
         workers: Vec<WorkerInfo>,
@@ -184,16 +184,16 @@ impl Cluster {
         if !parts.has_priority {
             (parts.options.priority, parts.has_priority) = (i32::MAX, true);
         }
-        let mut needs = parts.options.requirements.take().map(Arc::unwrap_or_clone).unwrap_or_default();
-        needs.allow_other_workers = false;
+        let mut requirements = parts.options.requirements.take().map(Arc::unwrap_or_clone).unwrap_or_default();
+        requirements.allow_other_workers = false;
         let runs = workers.into_iter().map(|info| {
             let mut parts = parts.clone();
-            needs.workers = vec![info.node.hex()];
-            parts.options.requirements = Some(Arc::new(needs.clone()));
+            requirements.workers = vec![info.node.hex()];
+            parts.options.requirements = Some(Arc::new(requirements.clone()));
             let future: Future<R> = Future::new(self.client.submit(parts, self.priority), self.source());
             async move {
                 let (result, gone) =
-                    (std::pin::pin!(future.result()), std::pin::pin!(self.client.worker_gone(info.node)));
+                    (std::pin::pin!(future.result()), std::pin::pin!(self.client.wait_for_worker_loss(info.node)));
                 let result = match select(result, gone).await {
                     futures::future::Either::Left((result, _)) => result,
                     futures::future::Either::Right(_) => Err(self.client.no_such_worker(&info.name)),

@@ -51,7 +51,7 @@ pub(crate) const UNACCEPTED_STEP: usize = 4 * 1024;
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::exhaustive_structs)]
 pub struct ConnectOptions {
-    /// The cluster's secret or a [ticket](Ticket::to_secret), if the program gives it.
+    /// An explicit cluster secret or [ticket](Ticket::to_secret).
     pub secret: Option<ClusterSecret>,
     /// The secret file. By default the secret comes from `STARLING_SECRET` or the default secret file.
     pub secret_file: Option<PathBuf>,
@@ -66,12 +66,13 @@ pub struct ConnectOptions {
 
 impl ConnectOptions {
     /// Resolves an address or ticket to addresses and connection options. A ticket replaces the secret.
-    pub(crate) fn at(self, addr: &str) -> Result<(Vec<Multiaddr>, ConnectOptions), MeshError> {
+    pub(crate) fn resolve_address(self, addr: &str) -> Result<(Vec<Multiaddr>, ConnectOptions), MeshError> {
         if !Ticket::is_meant(addr) {
             return Ok((vec![parse_addr(addr)?], self));
         }
-        let damaged = |why: TicketError| MeshError::BadAddress { text: "starling://...".into(), why: why.to_string() };
-        let ticket: Ticket = addr.parse().map_err(damaged)?;
+        let bad_address =
+            |error: TicketError| MeshError::BadAddress { text: "starling://...".into(), why: error.to_string() };
+        let ticket: Ticket = addr.parse().map_err(bad_address)?;
         Ok((ticket.addrs().to_vec(), ConnectOptions { secret: Some(ticket.to_secret()), insecure: false, ..self }))
     }
 
@@ -95,7 +96,7 @@ pub struct Cluster {
     priority: i32,
 }
 
-/// A [`Cluster`] that does not keep its client alive, for values that the client itself keeps.
+/// A weak reference to a [`Cluster`], for values that are stored in the client itself.
 #[derive(Clone, Debug)]
 pub struct WeakCluster {
     client: Weak<JobClient>,
@@ -144,7 +145,7 @@ impl Cluster {
 
     /// Like [`Cluster::connect`], with options.
     pub async fn connect_with(addr: &str, options: ConnectOptions) -> Result<Cluster, ClusterError> {
-        let (addrs, options) = options.at(addr)?;
+        let (addrs, options) = options.resolve_address(addr)?;
         Cluster::connect_any(&addrs, options).await
     }
 
@@ -157,10 +158,10 @@ impl Cluster {
     /// Other methods of this crate are split for the same reason.
     #[inline(never)]
     fn connect_boxed(addrs: &[Multiaddr], options: ConnectOptions) -> BoxFuture<'_, Result<Cluster, ClusterError>> {
-        Box::pin(Cluster::connect_by(addrs, options))
+        Box::pin(Cluster::connect_inner(addrs, options))
     }
 
-    async fn connect_by(addrs: &[Multiaddr], options: ConnectOptions) -> Result<Cluster, ClusterError> {
+    async fn connect_inner(addrs: &[Multiaddr], options: ConnectOptions) -> Result<Cluster, ClusterError> {
         if addrs.is_empty() {
             return Err(ClusterError::NoAddress);
         }
@@ -181,7 +182,7 @@ impl Cluster {
         let member = MemberInfo { name: name.clone(), role: Role::Client, room: 0, keeps: false };
         let config = MeshConfig { keypair: None, listen: Vec::new(), secret, member, limits: MeshLimits::default() };
         let (mesh, events) = Mesh::start(config, Arc::new(NoOutputs)).await?;
-        match connect(&mesh, MeshOwnership::Own { events, nodes }, addrs, name.clone(), search_timeout).await {
+        match connect(&mesh, MeshOwnership::Owned { events, nodes }, addrs, name.clone(), search_timeout).await {
             Ok(client) => Ok(Cluster { client: client.into(), name: name.into(), priority: 0 }),
             Err(error) => {
                 mesh.shutdown().await;
@@ -248,10 +249,10 @@ impl Cluster {
         let mut futures = Vec::new();
         for call in calls {
             futures.push(self.submit(call));
-            let behind = futures.len().saturating_sub(UNACCEPTED_MAX);
-            if behind > 0 && futures.len().is_multiple_of(UNACCEPTED_STEP) {
+            let excess = futures.len().saturating_sub(UNACCEPTED_MAX);
+            if excess > 0 && futures.len().is_multiple_of(UNACCEPTED_STEP) {
                 // An error is in the future itself.
-                let _ = self.client.accepted(futures[behind - 1].task()).await;
+                let _ = self.client.accepted(futures[excess - 1].task()).await;
             }
         }
         futures
@@ -269,7 +270,7 @@ impl Cluster {
         wanted: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Vec<Future<T>>, ClientError> {
         let (tasks, indices) = self.submit_named(graph, wanted.into_iter().map(Into::into).collect())?;
-        // Each task gets one hold, even if its name is wanted several times.
+        // Each task gets one reference, even if its name is requested several times.
         let futures: Vec<Future<T>> = tasks.into_iter().map(|task| Future::new(task, self.source())).collect();
         Ok(indices.into_iter().filter_map(|index| futures.get(index).cloned()).collect())
     }
@@ -326,9 +327,9 @@ impl Cluster {
 
     /// Cancels tasks, and every task that needs one of them, as [`Future::cancel`] does. Does not wait.
     pub fn cancel<'a, T: 'a>(&self, futures: impl IntoIterator<Item = &'a Future<T>>) {
-        let (ours, others): (Vec<_>, Vec<_>) = futures.into_iter().partition(|future| future.is_of(&*self.client));
-        self.client.cancel_tasks(ours.iter().map(|future| future.task()));
-        others.into_iter().for_each(Future::cancel);
+        let (local, foreign): (Vec<_>, Vec<_>) = futures.into_iter().partition(|future| future.is_of(&*self.client));
+        self.client.cancel_tasks(local.iter().map(|future| future.task()));
+        foreign.into_iter().for_each(Future::cancel);
     }
 
     /// Cancels all unfinished tasks of this client. Does not wait, and does not affect later submissions. Does nothing
@@ -545,7 +546,7 @@ impl Cluster {
         if !self.client.owns_mesh() {
             return;
         }
-        self.client.hand_over_fired().await;
+        self.client.hand_over_tasks().await;
         self.client.lose("the client was shut down");
         self.client.mesh().shutdown().await;
         if let Some(nodes) = self.embedded() {
@@ -556,9 +557,9 @@ impl Cluster {
 
 /// Sends a node a request that it can answer without a scheduler.
 async fn query_node<T: DeserializeOwned>(addr: &str, options: ConnectOptions, hello: Hello) -> Result<T, ClusterError> {
-    let (addrs, options) = options.at(addr)?;
+    let (addrs, options) = options.resolve_address(addr)?;
     let JoinedMesh { mesh, node, .. } = join_mesh(&addrs, options.secret()?, "status").await?;
-    let answer = question::ask(&mesh, node, &hello).await;
+    let reply = question::ask(&mesh, node, &hello).await;
     mesh.shutdown().await;
-    Ok(answer?)
+    Ok(reply?)
 }

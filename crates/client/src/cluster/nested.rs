@@ -55,7 +55,7 @@ impl Cluster {
     /// # use starling_client::Cluster;
     /// # use starling_runtime::task::{Call, ClientError};
     /// # async fn run(cluster: Cluster, visit: fn(&str) -> Call<()>) -> Result<(), ClientError> {
-    /// // Each visit submits visits of the pages that it finds, by `fire_and_forget`.
+    /// // Each task submits a fire-and-forget task for every link that it finds.
     /// cluster.submit(visit("https://example.org")).result().await?;
     /// cluster.wait_for_nested().await?;
     /// # Ok(())
@@ -70,43 +70,43 @@ impl Cluster {
             let problem = "inside a task it would wait for itself: call it in the program that has submitted that task";
             return Err(ClientError::BadOptions { name: "wait_for_nested", problem: problem.to_owned() });
         }
-        // If the number of submitted tasks is the same twice, and all of them had ended in between, no task is left
-        // that could submit more.
-        let mut before = None;
+        // Termination detection: if two successive counts of submitted tasks are equal, and all of these tasks finished
+        // in between, no task remains that could submit more.
+        let mut previous = None;
         loop {
             let submitted = self.submitted_by_tasks().await?;
             let are_accepted = submitted.values().all(|(.., are_accepted)| *are_accepted);
-            if before.as_ref() == Some(&submitted) {
+            if previous.as_ref() == Some(&submitted) {
                 return Ok(());
             }
             let jobs: Vec<JobId> = submitted.values().map(|(job, ..)| *job).chain([self.job()]).collect();
             self.wait_for_jobs(&jobs).await?;
-            before = (are_accepted && self.client.submitted().1).then_some(submitted);
+            previous = (are_accepted && self.client.submitted().1).then_some(submitted);
         }
     }
 
     /// Runs [`submitted_by_tasks`] on each worker. A worker that is lost in the meantime is omitted, because the job of
     /// its tasks ends with it.
     async fn submitted_by_tasks(&self) -> Result<BTreeMap<NodeId, (JobId, u32, bool)>, ClientError> {
-        let mut all = BTreeMap::new();
+        let mut by_node = BTreeMap::new();
         for (node, submitted) in self.run(Call::<(JobId, u32, bool)>::new(&SUBMITTED_BY_TASKS)).await? {
             match submitted {
                 Ok(submitted) => {
-                    all.insert(node, submitted);
+                    by_node.insert(node, submitted);
                 }
                 Err(ClientError::NoSuchWorker { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(all)
+        Ok(by_node)
     }
 
     /// Waits until these jobs have no unfinished tasks.
     async fn wait_for_jobs(&self, jobs: &[JobId]) -> Result<(), ClientError> {
-        let [mut pause, longest] = POLL_INTERVALS;
+        let [mut interval, interval_max] = POLL_INTERVALS;
         while self.jobs().await?.iter().any(|job| jobs.contains(&job.job) && has_work(job)) {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(longest);
+            tokio::time::sleep(interval).await;
+            interval = (interval * 2).min(interval_max);
         }
         Ok(())
     }

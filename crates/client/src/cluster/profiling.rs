@@ -17,7 +17,7 @@ const SYMBOLIZE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, thiserror::Error)]
 #[allow(clippy::exhaustive_enums)]
 pub enum ProfileError {
-    /// The workers are not known, or the named one is none of them.
+    /// The worker list is unavailable, or the named worker does not exist.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The duration is out of range.
@@ -49,29 +49,29 @@ impl Cluster {
     pub async fn profile(&self, node: Option<NodeId>, seconds: f32) -> Result<Profile, ProfileError> {
         let ms = milliseconds(seconds)?;
         let mut nodes: Vec<NodeId> = self.client.workers().values().map(|info| info.node).collect();
-        if let Some(wanted) = node {
-            nodes.retain(|node| *node == wanted);
+        if let Some(selected) = node {
+            nodes.retain(|node| *node == selected);
             if nodes.is_empty() {
-                return Err(self.client.no_such_worker(&wanted.to_string()).into());
+                return Err(self.client.no_such_worker(&selected.to_string()).into());
             }
         }
         let (mesh, hello) = (self.client.mesh(), Hello::Profile { ms });
         // Another client may have asked for the longest profile a moment ago.
         let time_limit = DURATION_MAX + SYMBOLIZE_TIMEOUT;
-        let asked = nodes.iter().map(|node| question::ask_within::<ProfileTable>(time_limit, mesh, *node, &hello));
-        let (mut profile, mut answers, mut problem) = (Profile::default(), 0, None);
-        for answer in join_all(asked).await {
-            match answer {
+        let requests = nodes.iter().map(|node| question::ask_within::<ProfileTable>(time_limit, mesh, *node, &hello));
+        let (mut profile, mut reply_count, mut last_error) = (Profile::default(), 0, None);
+        for reply in join_all(requests).await {
+            match reply {
                 Ok(table) => {
-                    answers += 1;
+                    reply_count += 1;
                     profile = profile.with(table.into_stacks());
                 }
                 // A worker may leave in the meantime.
-                Err(error) => problem = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        match problem {
-            Some(error) if answers == 0 => Err(ProfileError::NoAnswer(error.to_string())),
+        match last_error {
+            Some(error) if reply_count == 0 => Err(ProfileError::NoAnswer(error.to_string())),
             _ => Ok(profile),
         }
     }

@@ -17,8 +17,8 @@ impl Cluster {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
         let mut results: Vec<Option<T>> = futures.iter().map(|_| None).collect();
         let mut outputs = pin!(self.outputs(&futures));
-        while let Some((at, output)) = outputs.next().await {
-            results[at] = Some(decode(output)?);
+        while let Some((index, output)) = outputs.next().await {
+            results[index] = Some(decode(output)?);
         }
         let all = results.into_iter().zip(&futures);
         all.map(|(result, future)| result.ok_or(ClientError::Unreachable(future.task()))).collect()
@@ -43,11 +43,11 @@ impl Cluster {
         futures: impl IntoIterator<Item = &Future<T>>,
     ) -> Vec<Result<T, ClientError>> {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
-        let unknown = |future: &&Future<T>| Err(ClientError::Unreachable(future.task()));
-        let mut results: Vec<Result<T, ClientError>> = futures.iter().map(unknown).collect();
+        let unreachable_error = |future: &&Future<T>| Err(ClientError::Unreachable(future.task()));
+        let mut results: Vec<Result<T, ClientError>> = futures.iter().map(unreachable_error).collect();
         let mut outputs = pin!(self.outputs(&futures));
-        while let Some((at, output)) = outputs.next().await {
-            results[at] = decode(output);
+        while let Some((index, output)) = outputs.next().await {
+            results[index] = decode(output);
         }
         results
     }
@@ -63,21 +63,21 @@ impl Cluster {
         futures: &[&Future<T>],
     ) -> impl Stream<Item = (usize, Result<Value, ClientError>)> + Send + '_ {
         let mut tasks = Vec::new();
-        let mut others = Vec::new();
-        for (at, future) in futures.iter().enumerate() {
+        let mut foreign = Vec::new();
+        for (index, future) in futures.iter().enumerate() {
             if future.is_of(&*self.client) {
-                tasks.push((at, FutureOrigin::Own, future.task()));
+                tasks.push((index, FutureOrigin::Own, future.task()));
             } else if future.is_kept_for(&*self.client) {
-                tasks.push((at, FutureOrigin::Kept, future.task()));
+                tasks.push((index, FutureOrigin::Kept, future.task()));
             } else {
-                others.push((at, future.untyped()));
+                foreign.push((index, future.untyped()));
             }
         }
-        self.client.outputs(tasks, others)
+        self.client.outputs(tasks, foreign)
     }
 
-    /// Submits many calls, and waits until the scheduler has accepted them. This is [`Cluster::submit_all`] under the
-    /// name that Dask gives it. The outputs stay on the workers while the futures exist, and can be arguments of other
+    /// Submits many calls, and waits until the scheduler has accepted them. This is Dask's name for
+    /// [`Cluster::submit_all`]. The outputs stay on the workers while the futures exist, and can be arguments of other
     /// calls.
     pub async fn persist<R>(&self, calls: impl IntoIterator<Item = Call<R>>) -> Vec<Future<R>> {
         self.submit_all(calls).await
@@ -137,7 +137,7 @@ impl Cluster {
     /// # use starling_runtime::task::{ClientError, Future};
     /// # async fn run(cluster: Cluster, parts: Vec<Future<i64>>) -> Result<Vec<i64>, ClientError> {
     /// if cluster.gather(&parts).await.is_err() {
-    ///     cluster.retry(&parts)?; // the disk that was full is not any more
+    ///     cluster.retry(&parts)?; // after freeing disk space, for example
     /// }
     /// cluster.gather(&parts).await
     /// # }

@@ -15,7 +15,7 @@ use crate::job::ResendableValue;
 const CONCURRENT_PUTS_MAX: usize = 16;
 /// The maximum number of attempts when the chosen workers turn out to be retiring.
 const ATTEMPTS_MAX: usize = 20;
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The target workers and replica count of a scattered value. The default is one copy, placed round-robin.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +79,8 @@ impl Cluster {
     /// [`ClientError::NotPlaced`] if no worker accepts the value. [`ClientError::NotDone`] if too few do.
     /// [`ClientError::NoSuchWorker`] or [`ClientError::AmbiguousWorker`] if a name fits no worker or several.
     pub async fn scatter_with<T: Data>(&self, value: T, options: ScatterOptions) -> Result<Future<T>, ClientError> {
-        let among = self.client.find(&options.workers)?;
-        self.scatter_among(&value, &among, options.copies).await
+        let candidates = self.client.find(&options.workers)?;
+        self.scatter_to(&value, &candidates, options.copies).await
     }
 
     /// Like [`Cluster::scatter`], for many values, which are distributed round-robin. The futures are in the order of
@@ -104,9 +104,9 @@ impl Cluster {
         values: impl IntoIterator<Item = T>,
         options: ScatterOptions,
     ) -> Result<Vec<Future<T>>, ClientError> {
-        let among = self.client.find(&options.workers)?;
-        let (among, copies) = (&among[..], options.copies);
-        let put = |value: T| async move { self.scatter_among(&value, among, copies).await };
+        let candidates = self.client.find(&options.workers)?;
+        let (candidates, copies) = (&candidates[..], options.copies);
+        let put = |value: T| async move { self.scatter_to(&value, candidates, copies).await };
         stream::iter(values.into_iter().map(put)).buffered(CONCURRENT_PUTS_MAX).try_collect().await
     }
 
@@ -126,26 +126,26 @@ impl Cluster {
         Ok((Future::new(task, self.source()), value))
     }
 
-    async fn scatter_among<T: Data>(
+    async fn scatter_to<T: Data>(
         &self,
         value: &T,
-        among: &[WorkerId],
+        candidates: &[WorkerId],
         copies: u32,
     ) -> Result<Future<T>, ClientError> {
-        let put = if among.is_empty() { 1 } else { copies as usize };
+        let direct_copies = if candidates.is_empty() { 1 } else { copies as usize };
         let encoded = Encoded::of(value)?;
         for _ in 0..ATTEMPTS_MAX {
-            let (task, placed) = self.client.scatter(encoded.clone(), among, put);
+            let (task, placed) = self.client.scatter(encoded.clone(), candidates, direct_copies);
             // If this is dropped while it waits, the future releases the value.
             let future = Future::new(task, self.source());
             placed.await.map_err(|_| ClientError::NotPlaced("the client's runtime has ended".to_owned()))??;
             // Only the scheduler knows whether the worker was retired in the meantime. If so, it reports the loss
             // before this reply. A value queued behind a backlog of tasks has no holder yet, but has not failed.
             if self.client.who_has(&[task]).await?.is_empty() && future.wait().await.is_err() {
-                tokio::time::sleep(RETRY_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            if among.is_empty() && copies > 1 {
+            if candidates.is_empty() && copies > 1 {
                 self.client.replicate(&[task], copies).await?;
             }
             return Ok(future);

@@ -11,7 +11,7 @@ use crate::job::PendingPage;
 pub struct TaskRecording {
     cluster: Cluster,
     /// The first page, which marks the start of the recording. `None` once the recording is finished.
-    begin: Option<Result<PendingPage, ClientError>>,
+    first_page: Option<Result<PendingPage, ClientError>>,
 }
 
 impl Cluster {
@@ -34,7 +34,7 @@ impl Cluster {
     /// ```
     pub fn record_tasks(&self) -> TaskRecording {
         self.client.begin_recording();
-        TaskRecording { cluster: self.clone(), begin: Some(self.client.ask_task_stream(u64::MAX)) }
+        TaskRecording { cluster: self.clone(), first_page: Some(self.client.request_task_stream(u64::MAX)) }
     }
 
     /// A page of the recorded tasks, from number `since` on, with at most 4,096 tasks. For the next page, pass the
@@ -45,24 +45,24 @@ impl Cluster {
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.
     pub async fn task_stream(&self, since: u64) -> Result<StreamPage, ClientError> {
-        self.client.task_stream_page(self.client.ask_task_stream(since)?).await
+        self.client.task_stream_page(self.client.request_task_stream(since)?).await
     }
 }
 
 impl TaskRecording {
-    /// Ends the recording, and returns the tasks that ended in it. A task whose result the client has waited for is
-    /// among them.
+    /// Stops the recording, and returns the tasks that finished during it. This includes every task whose result the
+    /// client has awaited.
     ///
     /// # Errors
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.
     pub async fn finish(mut self) -> Result<TaskStream, ClientError> {
         let client = self.cluster.client.clone();
-        let Some(begin) = self.begin.take() else { return Ok(TaskStream::default()) };
-        let begin = client.task_stream_page(begin?).await?;
-        let mut stream = TaskStream { began_us: begin.now.0, ..TaskStream::default() };
-        let (mut since, mut term, mut until) = (begin.end, begin.term, None);
+        let Some(first_page) = self.first_page.take() else { return Ok(TaskStream::default()) };
+        let first_page = client.task_stream_page(first_page?).await?;
+        let mut stream = TaskStream { began_us: first_page.now.0, ..TaskStream::default() };
+        let (mut since, mut term, mut until) = (first_page.end, first_page.term, None);
         loop {
-            let page = client.task_stream_page(client.ask_task_stream(since)?).await?;
+            let page = client.task_stream_page(client.request_task_stream(since)?).await?;
             if page.term != term {
                 // The next scheduler renumbers the tasks, and has another clock.
                 term = page.term;
@@ -76,9 +76,10 @@ impl TaskRecording {
             let is_last = since >= end || page.records.is_empty();
             add_page(&mut stream, page);
             if is_last {
-                let first_ended = stream.records.first().map(|record| record.ended.0.saturating_sub(record.run_us));
+                let first_started_us =
+                    stream.records.first().map(|record| record.ended.0.saturating_sub(record.run_us));
                 if stream.is_partial {
-                    stream.began_us = stream.began_us.min(first_ended.unwrap_or(u64::MAX));
+                    stream.began_us = stream.began_us.min(first_started_us.unwrap_or(u64::MAX));
                 }
                 return Ok(stream);
             }
@@ -96,8 +97,8 @@ fn add_page(stream: &mut TaskStream, page: StreamPage) {
 
 impl Drop for TaskRecording {
     fn drop(&mut self) {
-        if let Some(Ok(page)) = &self.begin {
-            self.cluster.client.forget_page(page);
+        if let Some(Ok(page)) = &self.first_page {
+            self.cluster.client.cancel_page_request(page);
         }
         self.cluster.client.end_recording();
     }

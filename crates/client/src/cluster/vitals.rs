@@ -47,18 +47,18 @@ impl Cluster {
     async fn collect_vitals(&self) -> Result<Vec<WorkerVitals>, ClientError> {
         let mesh = self.mesh();
         let nodes = self.client.worker_nodes()?;
-        let questions: Vec<BoxFuture<'_, _>> =
+        let requests: Vec<BoxFuture<'_, _>> =
             nodes.into_iter().map(|node| request_vitals(mesh, node).boxed()).collect();
-        let answers: Vec<Option<WorkerVitals>> =
-            stream::iter(questions).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
-        let mut vitals: Vec<WorkerVitals> = answers.into_iter().flatten().collect();
-        vitals.sort_by(|one, other| (&one.name, one.node).cmp(&(&other.name, other.node)));
+        let replies: Vec<Option<WorkerVitals>> =
+            stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
+        let mut vitals: Vec<WorkerVitals> = replies.into_iter().flatten().collect();
+        vitals.sort_by(|left, right| (&left.name, left.node).cmp(&(&right.name, right.node)));
         Ok(vitals)
     }
 }
 
 /// Asks one worker. `None` if it does not answer in time.
 async fn request_vitals(mesh: &Mesh, node: NodeId) -> Option<WorkerVitals> {
-    let answer = timeout(REQUEST_TIMEOUT, question::ask(mesh, node, &Hello::Vitals)).await.ok()?;
-    answer.inspect_err(|error| tracing::debug!(%node, %error, "a worker did not report its metrics")).ok()
+    let reply = timeout(REQUEST_TIMEOUT, question::ask(mesh, node, &Hello::Vitals)).await.ok()?;
+    reply.inspect_err(|error| tracing::debug!(%node, %error, "a worker did not report its metrics")).ok()
 }

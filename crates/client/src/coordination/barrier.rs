@@ -22,7 +22,7 @@ pub struct Barrier {
 pub struct Passed {
     /// The barrier's generation. It is the same for all parties, and increases each time the barrier is passed.
     pub generation: u64,
-    /// The number of this party, from 0. Exactly one party has the number 0.
+    /// This party's index, from 0. Exactly one party gets index 0.
     pub index: u32,
 }
 
@@ -50,13 +50,13 @@ impl Barrier {
     ///
     /// # Errors
     /// See [`Barrier::wait`].
-    pub async fn wait_timeout(&self, wait: Duration) -> Result<Option<Passed>, CoordinationError> {
-        self.wait_for(Some(wait)).await
+    pub async fn wait_timeout(&self, timeout: Duration) -> Result<Option<Passed>, CoordinationError> {
+        self.wait_for(Some(timeout)).await
     }
 
-    async fn wait_for(&self, wait: Option<Duration>) -> Result<Option<Passed>, CoordinationError> {
+    async fn wait_for(&self, timeout: Option<Duration>) -> Result<Option<Passed>, CoordinationError> {
         let arrive = Ask::Arrive { barrier: self.name.clone(), parties: self.parties };
-        match self.cluster.coordination()?.ask(arrive, wait).await? {
+        match self.cluster.coordination()?.ask(arrive, timeout).await? {
             Outcome::Passed { generation, index } => Ok(Some(Passed { generation, index })),
             _ => Ok(None),
         }

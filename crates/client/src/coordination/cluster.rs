@@ -56,7 +56,7 @@ impl Cluster {
     /// # use starling_client::Cluster;
     /// # use starling_client::coordination::CoordinationError;
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
-    /// cluster.event("loaded").wait().await?; // until somebody has said cluster.event("loaded").set().await?
+    /// cluster.event("loaded").wait().await?; // until another client calls cluster.event("loaded").set().await?
     /// # Ok(())
     /// # }
     /// ```
@@ -105,7 +105,7 @@ impl Cluster {
     /// # async fn run(cluster: Cluster) -> Result<(), CoordinationError> {
     /// let passed = cluster.barrier("epoch", 3).wait().await?;
     /// if passed.index == 0 {
-    ///     println!("one of the three says so");
+    ///     println!("exactly one of the three parties prints this");
     /// }
     /// # Ok(())
     /// # }

@@ -61,13 +61,13 @@ impl Event {
     ///
     /// # Errors
     /// [`CoordinationError`].
-    pub async fn wait_timeout(&self, wait: Duration) -> Result<bool, CoordinationError> {
-        self.wait_for(Some(wait)).await
+    pub async fn wait_timeout(&self, timeout: Duration) -> Result<bool, CoordinationError> {
+        self.wait_for(Some(timeout)).await
     }
 
-    async fn wait_for(&self, wait: Option<Duration>) -> Result<bool, CoordinationError> {
+    async fn wait_for(&self, timeout: Option<Duration>) -> Result<bool, CoordinationError> {
         let read = Ask::Read(Read::WaitSet(self.name.clone()));
-        Ok(self.cluster.coordination()?.ask(read, wait).await? == Outcome::Done)
+        Ok(self.cluster.coordination()?.ask(read, timeout).await? == Outcome::Done)
     }
 }
 

@@ -17,7 +17,7 @@ pub const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 /// A lock of the cluster, which has one holder at a time: [`Cluster::lock`].
 #[derive(Clone)]
 pub struct Lock {
-    leased: LeaseHandle,
+    handle: LeaseHandle,
 }
 
 /// A semaphore of the cluster, which has a limited number of holders at a time: [`Cluster::semaphore`].
@@ -26,7 +26,7 @@ pub struct Lock {
 /// cheaper, since the scheduler accounts for resources when it places a task.
 #[derive(Clone)]
 pub struct Semaphore {
-    leased: LeaseHandle,
+    handle: LeaseHandle,
 }
 
 /// The common part of [`Lock`] and [`Semaphore`].
@@ -43,11 +43,11 @@ impl LeaseHandle {
         LeaseHandle { cluster, of: LeaseName { kind, name }, limit, lease: LEASE_DEFAULT }
     }
 
-    async fn acquire(&self, wait: Option<Duration>) -> Result<Option<LockGuard>, CoordinationError> {
+    async fn acquire(&self, timeout: Option<Duration>) -> Result<Option<LockGuard>, CoordinationError> {
         let session = self.cluster.coordination()?;
         let lease_ms = u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX);
         let ask = Ask::Change(Change::Acquire { of: self.of.clone(), limit: self.limit, lease_ms });
-        match session.ask(ask, wait).await? {
+        match session.ask(ask, timeout).await? {
             Outcome::Granted(token) => {
                 let lost = session.watch_lease(token);
                 Ok(Some(LockGuard { session, _cluster: self.cluster.clone(), of: self.of.clone(), token, lost }))
@@ -76,14 +76,14 @@ impl LeaseHandle {
 
 impl Lock {
     pub(crate) fn new(cluster: Cluster, name: String) -> Lock {
-        Lock { leased: LeaseHandle::new(cluster, LeaseKind::Lock, name, 1) }
+        Lock { handle: LeaseHandle::new(cluster, LeaseKind::Lock, name, 1) }
     }
 
-    /// Sets the length of the lease, from a second to ten minutes. The lock is still held for this time after the
-    /// scheduler last heard from the client. With a short lease, others get the lock sooner if the client has died. A
-    /// long one survives longer disturbances. The default is [`LEASE_DEFAULT`].
+    /// Sets the lease duration, from one second to ten minutes. The lock stays held for this long after the scheduler's
+    /// last message from the client. A short lease frees the lock sooner if the client dies, and a long one survives
+    /// longer network outages. The default is [`LEASE_DEFAULT`].
     pub fn lease(mut self, lease: Duration) -> Lock {
-        self.leased.lease = lease;
+        self.handle.lease = lease;
         self
     }
 
@@ -92,7 +92,7 @@ impl Lock {
     /// # Errors
     /// Any [`CoordinationError`]. Then the lock is not held, or is released.
     pub async fn acquire(&self) -> Result<LockGuard, CoordinationError> {
-        self.leased.acquire_without_timeout().await
+        self.handle.acquire_without_timeout().await
     }
 
     /// Takes the lock if it is free, and nobody waits for it.
@@ -100,7 +100,7 @@ impl Lock {
     /// # Errors
     /// See [`Lock::acquire`].
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>, CoordinationError> {
-        self.leased.acquire(Some(Duration::ZERO)).await
+        self.handle.acquire(Some(Duration::ZERO)).await
     }
 
     /// Like [`Lock::acquire`], with a timeout. `None` on timeout. Takes longer if the scheduler is
@@ -108,8 +108,8 @@ impl Lock {
     ///
     /// # Errors
     /// See [`Lock::acquire`].
-    pub async fn acquire_timeout(&self, wait: Duration) -> Result<Option<LockGuard>, CoordinationError> {
-        self.leased.acquire(Some(wait)).await
+    pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<LockGuard>, CoordinationError> {
+        self.handle.acquire(Some(timeout)).await
     }
 
     /// Returns whether anybody holds the lock.
@@ -117,18 +117,18 @@ impl Lock {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn is_locked(&self) -> Result<bool, CoordinationError> {
-        Ok(self.leased.leases().await? > 0)
+        Ok(self.handle.leases().await? > 0)
     }
 }
 
 impl Semaphore {
     pub(crate) fn new(cluster: Cluster, name: String, leases: u32) -> Semaphore {
-        Semaphore { leased: LeaseHandle::new(cluster, LeaseKind::Semaphore, name, leases) }
+        Semaphore { handle: LeaseHandle::new(cluster, LeaseKind::Semaphore, name, leases) }
     }
 
     /// Sets the length of the leases, as [`Lock::lease`].
     pub fn lease(mut self, lease: Duration) -> Semaphore {
-        self.leased.lease = lease;
+        self.handle.lease = lease;
         self
     }
 
@@ -138,7 +138,7 @@ impl Semaphore {
     /// [`Refused::LimitDiffers`](super::Refused::LimitDiffers) if the holders have given another number of leases, or
     /// another [`CoordinationError`].
     pub async fn acquire(&self) -> Result<LockGuard, CoordinationError> {
-        self.leased.acquire_without_timeout().await
+        self.handle.acquire_without_timeout().await
     }
 
     /// Takes a lease if one is free, and nobody waits for one.
@@ -146,7 +146,7 @@ impl Semaphore {
     /// # Errors
     /// See [`Semaphore::acquire`].
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>, CoordinationError> {
-        self.leased.acquire(Some(Duration::ZERO)).await
+        self.handle.acquire(Some(Duration::ZERO)).await
     }
 
     /// Like [`Semaphore::acquire`], with a timeout. `None` on timeout. Takes longer if the scheduler
@@ -154,8 +154,8 @@ impl Semaphore {
     ///
     /// # Errors
     /// See [`Semaphore::acquire`].
-    pub async fn acquire_timeout(&self, wait: Duration) -> Result<Option<LockGuard>, CoordinationError> {
-        self.leased.acquire(Some(wait)).await
+    pub async fn acquire_timeout(&self, timeout: Duration) -> Result<Option<LockGuard>, CoordinationError> {
+        self.handle.acquire(Some(timeout)).await
     }
 
     /// The number of leases that are held.
@@ -163,15 +163,15 @@ impl Semaphore {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn held(&self) -> Result<u64, CoordinationError> {
-        self.leased.leases().await
+        self.handle.leases().await
     }
 }
 
 /// A held lock or semaphore lease. Dropping the guard releases it in the background.
 ///
-/// It can be lost: if the scheduler has not heard from the client for the length of the lease, others may get it.
-/// [`LockGuard::is_held`] is true only for the moment of the call. If two holders at once would do harm, the store that
-/// they write to has to check the [token](LockGuard::token), and refuse tokens that are older than the last one.
+/// The lease expires if the scheduler receives nothing from the client for its duration, and another client may then
+/// acquire it. [`LockGuard::is_held`] is valid only at the moment of the call. If two concurrent holders would do harm,
+/// the protected resource must check the [fencing token](LockGuard::token) and reject stale tokens.
 pub struct LockGuard {
     session: Arc<ClientSession>,
     _cluster: Cluster,
@@ -228,12 +228,12 @@ impl fmt::Debug for LockGuard {
 
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Lock({:?})", self.leased.of.name)
+        write!(f, "Lock({:?})", self.handle.of.name)
     }
 }
 
 impl fmt::Debug for Semaphore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Semaphore({:?}, {})", self.leased.of.name, self.leased.limit)
+        write!(f, "Semaphore({:?}, {})", self.handle.of.name, self.handle.limit)
     }
 }

@@ -90,7 +90,7 @@ impl Metadata {
             Outcome::Leaves(leaves) => leaves,
             _ => Vec::new(),
         };
-        let Some(value) = build(&path, &leaves)? else { return Ok(None) };
+        let Some(value) = unflatten(&path, &leaves)? else { return Ok(None) };
         serde_json::from_value(value).map(Some).map_err(|error| json_error(&error))
     }
 
@@ -109,8 +109,8 @@ fn flatten(path: &[String], value: &Value, leaves: &mut Vec<(Path, String)>) {
     match value {
         Value::Object(object) if !object.is_empty() => {
             for (key, value) in object {
-                let below: Path = path.iter().chain([key]).cloned().collect();
-                flatten(&below, value, leaves);
+                let child_path: Path = path.iter().chain([key]).cloned().collect();
+                flatten(&child_path, value, leaves);
             }
         }
         leaf => leaves.push((path.to_vec(), leaf.to_string())),
@@ -118,25 +118,25 @@ fn flatten(path: &[String], value: &Value, leaves: &mut Vec<(Path, String)>) {
 }
 
 /// Builds the value at `path` from its leaves.
-fn build(path: &[String], leaves: &[(Path, String)]) -> Result<Option<Value>, CoordinationError> {
-    let mut built = None;
-    for (leaf, text) in leaves {
-        let value: Value = serde_json::from_str(text).map_err(|error| json_error(&error))?;
+fn unflatten(path: &[String], leaves: &[(Path, String)]) -> Result<Option<Value>, CoordinationError> {
+    let mut root = None;
+    for (leaf, json) in leaves {
+        let value: Value = serde_json::from_str(json).map_err(|error| json_error(&error))?;
         let Some(keys) = leaf.strip_prefix(path) else { continue };
         let Some((last, keys)) = keys.split_last() else { return Ok(Some(value)) };
-        let mut at = built.get_or_insert_with(Map::new);
+        let mut parent = root.get_or_insert_with(Map::new);
         for key in keys {
-            let below = at.entry(key.clone()).or_insert_with(|| Value::Object(Map::new()));
-            let Value::Object(object) = below else {
+            let child = parent.entry(key.clone()).or_insert_with(|| Value::Object(Map::new()));
+            let Value::Object(object) = child else {
                 return Err(CoordinationError::Json(format!(
-                    "the metadata has something below {key}, which is not an object"
+                    "the metadata key {key} has children but is not an object"
                 )));
             };
-            at = object;
+            parent = object;
         }
-        at.insert(last.clone(), value);
+        parent.insert(last.clone(), value);
     }
-    Ok(built.map(Value::Object))
+    Ok(root.map(Value::Object))
 }
 
 impl fmt::Debug for Metadata {
@@ -166,8 +166,8 @@ mod tests {
         assert_eq!(leaves.len(), 4);
         let find = |path: &[&str]| {
             let path = path.into_path();
-            let below: Vec<_> = leaves.iter().filter(|(leaf, _)| leaf.starts_with(&path)).cloned().collect();
-            build(&path, &below).unwrap()
+            let subtree: Vec<_> = leaves.iter().filter(|(leaf, _)| leaf.starts_with(&path)).cloned().collect();
+            unflatten(&path, &subtree).unwrap()
         };
         assert_eq!(find(&["at"]), Some(value.clone()));
         assert_eq!(find(&[]), Some(json!({"at": value})));

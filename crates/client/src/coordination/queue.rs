@@ -50,7 +50,7 @@ impl<T: Data> Queue<T> {
     /// [`Refused::OutOfRoom`](super::Refused::OutOfRoom) if all queues and variables together have 64 MiB. Otherwise
     /// another [`CoordinationError`].
     pub async fn put(&self, value: &T) -> Result<(), CoordinationError> {
-        self.put_for(value, None).await.map(drop)
+        self.put_within(value, None).await.map(drop)
     }
 
     /// Adds a value if the queue is not full, and nobody else waits to add one. Returns whether it did.
@@ -58,7 +58,7 @@ impl<T: Data> Queue<T> {
     /// # Errors
     /// See [`Queue::put`].
     pub async fn try_put(&self, value: &T) -> Result<bool, CoordinationError> {
-        self.put_for(value, Some(Duration::ZERO)).await
+        self.put_within(value, Some(Duration::ZERO)).await
     }
 
     /// Like [`Queue::put`], with a timeout. Returns whether the value was added. Takes longer if the scheduler is
@@ -66,13 +66,13 @@ impl<T: Data> Queue<T> {
     ///
     /// # Errors
     /// See [`Queue::put`].
-    pub async fn put_timeout(&self, value: &T, wait: Duration) -> Result<bool, CoordinationError> {
-        self.put_for(value, Some(wait)).await
+    pub async fn put_timeout(&self, value: &T, timeout: Duration) -> Result<bool, CoordinationError> {
+        self.put_within(value, Some(timeout)).await
     }
 
-    async fn put_for(&self, value: &T, wait: Option<Duration>) -> Result<bool, CoordinationError> {
+    async fn put_within(&self, value: &T, timeout: Option<Duration>) -> Result<bool, CoordinationError> {
         let change = Change::Put { queue: self.name.clone(), maxsize: self.maxsize, value: encode(value)? };
-        Ok(self.cluster.coordination()?.ask(Ask::Change(change), wait).await? == Outcome::Done)
+        Ok(self.cluster.coordination()?.ask(Ask::Change(change), timeout).await? == Outcome::Done)
     }
 
     /// Removes the first value, waiting until there is one. If this future is dropped, the value stays at the front of
@@ -82,7 +82,7 @@ impl<T: Data> Queue<T> {
     /// Any [`CoordinationError`]. A value that is not a `T` is lost.
     pub async fn get(&self) -> Result<T, CoordinationError> {
         loop {
-            if let Some(value) = self.get_for(None).await? {
+            if let Some(value) = self.get_within(None).await? {
                 return Ok(value);
             }
         }
@@ -93,7 +93,7 @@ impl<T: Data> Queue<T> {
     /// # Errors
     /// See [`Queue::get`].
     pub async fn try_get(&self) -> Result<Option<T>, CoordinationError> {
-        self.get_for(Some(Duration::ZERO)).await
+        self.get_within(Some(Duration::ZERO)).await
     }
 
     /// Like [`Queue::get`], with a timeout. `None` on timeout. Takes longer if the scheduler is lost
@@ -101,13 +101,13 @@ impl<T: Data> Queue<T> {
     ///
     /// # Errors
     /// See [`Queue::get`].
-    pub async fn get_timeout(&self, wait: Duration) -> Result<Option<T>, CoordinationError> {
-        self.get_for(Some(wait)).await
+    pub async fn get_timeout(&self, timeout: Duration) -> Result<Option<T>, CoordinationError> {
+        self.get_within(Some(timeout)).await
     }
 
-    async fn get_for(&self, wait: Option<Duration>) -> Result<Option<T>, CoordinationError> {
+    async fn get_within(&self, timeout: Option<Duration>) -> Result<Option<T>, CoordinationError> {
         let get = Change::Get { queue: self.name.clone() };
-        match self.cluster.coordination()?.ask(Ask::Change(get), wait).await? {
+        match self.cluster.coordination()?.ask(Ask::Change(get), timeout).await? {
             Outcome::Value(value) => decode(&value).map(Some),
             _ => Ok(None),
         }

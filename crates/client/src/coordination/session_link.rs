@@ -18,8 +18,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps a session connected until it ends.
 pub(super) async fn keep_connected(session: Arc<ClientSession>, id: SessionId, route: LeaderRoute) {
-    let ends = EndOnDrop(session);
-    let session = &ends.0;
+    let guard = EndOnDrop(session);
+    let session = &guard.0;
     let error = tokio::select! {
         error = reconnect_loop(session, id, &route) => error,
         error = watch_leases(session) => error,
@@ -61,7 +61,7 @@ struct OpenedLink {
     link: Link,
     term: Term,
     /// The time at which the link was requested.
-    asked_at: Instant,
+    requested_at: Instant,
 }
 
 async fn reconnect_loop(session: &ClientSession, id: SessionId, route: &LeaderRoute) -> CoordinationError {
@@ -74,7 +74,7 @@ async fn reconnect_loop(session: &ClientSession, id: SessionId, route: &LeaderRo
             Err(error) => return error,
         };
         match serve(session, opened, &mut is_new, route).await {
-            LinkEnd::Link(why) => reason = why,
+            LinkEnd::Link(cause) => reason = cause,
             LinkEnd::Session(error) => return error,
         }
         tracing::debug!(reason, "the link of a client's session is lost");
@@ -91,34 +91,34 @@ async fn connect(
     let hello = Hello::Session { session: id, is_new };
     let mut search = route.search();
     loop {
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         match search.ask(&hello).await {
-            Some((link, Welcome::Session { term })) => return Ok(OpenedLink { link, term, asked_at }),
+            Some((link, Welcome::Session { term })) => return Ok(OpenedLink { link, term, requested_at }),
             Some(_) => search.has_failed("it answered another request".to_owned()),
             None => {}
         }
         let next = search.next_try(!session.is_leaving()).await;
-        next.map_err(|why| CoordinationError::SchedulerLost(format!("{reason}, and {why}")))?;
+        next.map_err(|cause| CoordinationError::SchedulerLost(format!("{reason}, and {cause}")))?;
     }
 }
 
 /// Serves both directions of a link until it is closed.
 async fn serve(session: &ClientSession, opened: OpenedLink, is_new: &mut bool, route: &LeaderRoute) -> LinkEnd {
-    let OpenedLink { link, term, asked_at } = opened;
+    let OpenedLink { link, term, requested_at } = opened;
     let mut messages = MessageReceiver::<ToSession>::new(link.rx, term);
     let mut is_open = false;
-    let mut next = Instant::now() + OPEN_TIMEOUT;
+    let mut wake_at = Instant::now() + OPEN_TIMEOUT;
     loop {
         if is_open {
-            let (queued, at) = session.take_queue();
-            next = at;
+            let (queued, ping_at) = session.take_queue();
+            wake_at = ping_at;
             for message in queued {
                 let sent = match frame_with(term, &message) {
                     Ok(frame) => link.tx.send(frame).await.map_err(|error| error.to_string()),
                     Err(error) => Err(error.to_string()),
                 };
-                if let Err(why) = sent {
-                    return LinkEnd::Link(why);
+                if let Err(cause) = sent {
+                    return LinkEnd::Link(cause);
                 }
             }
         }
@@ -135,7 +135,7 @@ async fn serve(session: &ClientSession, opened: OpenedLink, is_new: &mut bool, r
                 for message in received {
                     if message == ToSession::Opened && !is_open {
                         (is_open, *is_new) = (true, false);
-                        session.link_opened(asked_at);
+                        session.link_opened(requested_at);
                     }
                     if let Err(error) = session.handle_message(message) {
                         return LinkEnd::Session(error);
@@ -143,7 +143,7 @@ async fn serve(session: &ClientSession, opened: OpenedLink, is_new: &mut bool, r
                 }
             }
             () = session.queued.notified() => {}
-            () = sleep_until(next) => {
+            () = sleep_until(wake_at) => {
                 if !is_open {
                     return LinkEnd::Link("it did not open the session in time".to_owned());
                 }

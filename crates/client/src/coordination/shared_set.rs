@@ -14,8 +14,8 @@ use super::CoordinationError;
 use super::metadata::json_error;
 use crate::cluster::Cluster;
 
-/// The metadata key above all sets. The names of the sets' locks begin with it, too.
-const SETS: &str = "$sets";
+/// The parent metadata key of all sets, and the prefix of their lock names.
+const SETS_KEY: &str = "$sets";
 /// The prefix of each JSON chunk, which keeps chunks distinct from the terminator key.
 const CHUNK_PREFIX: char = '+';
 /// The terminator key of each value. Without it, one value's path could be a prefix of another's.
@@ -67,12 +67,12 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// 16 MiB. After [`CoordinationError::SchedulerLost`] the value may be in the set, although no caller got `true`
     /// for it.
     pub async fn insert(&self, value: &T) -> Result<bool, CoordinationError> {
-        let text = json_of(value)?;
+        let text = to_json(value)?;
         let path = self.path_of(&text);
         if !self.leaves_under(&path).await?.is_empty() {
             return Ok(false);
         }
-        let _one_at_a_time = self.cluster.lock(self.lock_of(&text)).acquire().await?;
+        let _guard = self.cluster.lock(self.lock_name(&text)).acquire().await?;
         if !self.leaves_under(&path).await?.is_empty() {
             return Ok(false);
         }
@@ -86,7 +86,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn contains(&self, value: &T) -> Result<bool, CoordinationError> {
-        let path = self.path_of(&json_of(value)?);
+        let path = self.path_of(&to_json(value)?);
         Ok(!self.leaves_under(&path).await?.is_empty())
     }
 
@@ -95,8 +95,8 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn remove(&self, value: &T) -> Result<bool, CoordinationError> {
-        let path = self.path_of(&json_of(value)?);
-        self.forget(path).await
+        let path = self.path_of(&to_json(value)?);
+        self.delete_path(path).await
     }
 
     /// All values, in the order of their JSON.
@@ -130,10 +130,10 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn clear(&self) -> Result<bool, CoordinationError> {
-        self.forget(self.path()).await
+        self.delete_path(self.path()).await
     }
 
-    async fn forget(&self, path: Path) -> Result<bool, CoordinationError> {
+    async fn delete_path(&self, path: Path) -> Result<bool, CoordinationError> {
         let delete = Ask::Change(Change::DeleteMetadata(path));
         Ok(self.cluster.coordination()?.ask(delete, None).await? == Outcome::Flag(true))
     }
@@ -148,7 +148,7 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     }
 
     fn path(&self) -> Path {
-        vec![SETS.to_owned(), self.name.clone()]
+        vec![SETS_KEY.to_owned(), self.name.clone()]
     }
 
     fn path_of(&self, text: &str) -> Path {
@@ -159,13 +159,13 @@ impl<T: Serialize + DeserializeOwned> SharedSet<T> {
     }
 
     /// The name of the lock for adding a value. Two values may share a lock, which only costs time.
-    fn lock_of(&self, text: &str) -> String {
-        let name = format!("{SETS} {} {text}", self.name);
-        split_chunks(&name, NAME_BYTES_MAX).next().unwrap_or(SETS).to_owned()
+    fn lock_name(&self, text: &str) -> String {
+        let name = format!("{SETS_KEY} {} {text}", self.name);
+        split_chunks(&name, NAME_BYTES_MAX).next().unwrap_or(SETS_KEY).to_owned()
     }
 }
 
-fn json_of<T: Serialize>(value: &T) -> Result<String, CoordinationError> {
+fn to_json<T: Serialize>(value: &T) -> Result<String, CoordinationError> {
     let text = serde_json::to_string(value).map_err(|error| json_error(&error))?;
     if text.len() > VALUE_BYTES_MAX {
         return Err(Refused::TooLarge { nbytes: text.len(), max: VALUE_BYTES_MAX }.into());
@@ -186,8 +186,8 @@ fn split_chunks(text: &str, nbytes: usize) -> impl Iterator<Item = &str> {
         while !rest.is_char_boundary(end) {
             end -= 1;
         }
-        let (chunk, behind) = rest.split_at(end);
-        rest = behind;
+        let (chunk, tail) = rest.split_at(end);
+        rest = tail;
         (!chunk.is_empty()).then_some(chunk)
     })
 }
@@ -211,11 +211,13 @@ mod tests {
     #[test]
     fn strings_are_split_at_character_boundaries() {
         let text = format!("a{}", "ü€".repeat(700));
-        let all: Vec<&str> = split_chunks(&text, CHUNK_BYTES).collect();
-        assert_eq!(all.concat(), text);
+        let chunks: Vec<&str> = split_chunks(&text, CHUNK_BYTES).collect();
+        assert_eq!(chunks.concat(), text);
         assert!(
-            all.iter()
-                .all(|chunk| (CHUNK_BYTES - 3..=CHUNK_BYTES).contains(&chunk.len()) || chunk == &all[all.len() - 1])
+            chunks
+                .iter()
+                .all(|chunk| (CHUNK_BYTES - 3..=CHUNK_BYTES).contains(&chunk.len())
+                    || chunk == &chunks[chunks.len() - 1])
         );
         assert_eq!(split_chunks("", 4).count(), 0);
     }

@@ -47,11 +47,11 @@ pub(crate) async fn events(cluster: &Cluster, topic: String) -> Result<Vec<Logge
     let mut events: Vec<LoggedEvent> = Vec::new();
     loop {
         let after = events.last().map_or(0, |event| event.number);
-        let more = cluster.events_after(&topic, after, Some(Duration::ZERO)).await?;
-        if more.is_empty() {
+        let page = cluster.events_after(&topic, after, Some(Duration::ZERO)).await?;
+        if page.is_empty() {
             return Ok(events);
         }
-        events.extend(more);
+        events.extend(page);
     }
 }
 
@@ -81,15 +81,15 @@ impl Cluster {
         Ok(count(&self.coordination()?.ask(Ask::Read(Read::LastEvent(topic)), None).await?))
     }
 
-    /// The first events after the one with this number. Waits for one, at most for `wait`.
+    /// The first events after the one with this number. Waits for one, at most for `timeout`.
     pub async fn events_after(
         &self,
         topic: &str,
         after: u64,
-        wait: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Vec<LoggedEvent>, CoordinationError> {
         let read = Ask::Read(Read::Events { topic: topic.to_owned(), after });
-        match self.coordination()?.ask(read, wait).await? {
+        match self.coordination()?.ask(read, timeout).await? {
             Outcome::Events(events) => events.into_iter().map(LoggedEvent::of).collect(),
             _ => Ok(Vec::new()),
         }
@@ -128,8 +128,8 @@ impl Subscription {
         futures::stream::unfold(Some(self), |subscription| async {
             let mut subscription = subscription?;
             let event = subscription.next().await;
-            let goes_on = event.is_ok().then_some(subscription);
-            Some((event, goes_on))
+            let next_state = event.is_ok().then_some(subscription);
+            Some((event, next_state))
         })
     }
 }

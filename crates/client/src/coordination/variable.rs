@@ -40,7 +40,7 @@ impl<T: Data> Variable<T> {
     /// [`CoordinationError`].
     pub async fn get(&self) -> Result<T, CoordinationError> {
         loop {
-            if let Some(value) = self.get_for(None).await? {
+            if let Some(value) = self.get_within(None).await? {
                 return Ok(value);
             }
         }
@@ -51,7 +51,7 @@ impl<T: Data> Variable<T> {
     /// # Errors
     /// [`CoordinationError`].
     pub async fn try_get(&self) -> Result<Option<T>, CoordinationError> {
-        self.get_for(Some(Duration::ZERO)).await
+        self.get_within(Some(Duration::ZERO)).await
     }
 
     /// Like [`Variable::get`], with a timeout. `None` on timeout. Takes longer if the scheduler is
@@ -59,13 +59,13 @@ impl<T: Data> Variable<T> {
     ///
     /// # Errors
     /// [`CoordinationError`].
-    pub async fn get_timeout(&self, wait: Duration) -> Result<Option<T>, CoordinationError> {
-        self.get_for(Some(wait)).await
+    pub async fn get_timeout(&self, timeout: Duration) -> Result<Option<T>, CoordinationError> {
+        self.get_within(Some(timeout)).await
     }
 
-    async fn get_for(&self, wait: Option<Duration>) -> Result<Option<T>, CoordinationError> {
+    async fn get_within(&self, timeout: Option<Duration>) -> Result<Option<T>, CoordinationError> {
         let read = Ask::Read(Read::Variable(self.name.clone()));
-        match self.cluster.coordination()?.ask(read, wait).await? {
+        match self.cluster.coordination()?.ask(read, timeout).await? {
             Outcome::Value(value) => decode(&value).map(Some),
             _ => Ok(None),
         }

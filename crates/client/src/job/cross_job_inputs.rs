@@ -34,46 +34,47 @@ inventory::submit! { Linked(&KEPT_OUTPUT) }
 
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let task: TaskId = args.owned(0)?;
-    let failed = |why: String| FailureCause::Error {
-        message: format!("the kept output {task} cannot be fetched: {why}"),
+    let fetch_error = |reason: String| FailureCause::Error {
+        message: format!("the kept output {task} cannot be fetched: {reason}"),
         sources: Vec::new(),
     };
-    let node = CurrentNode::get().ok_or_else(|| failed("this thread does not run a task".to_owned()))?;
-    let client = node.client().map_err(|error| failed(error.to_string()))?;
-    client.watch(&[task]).map_err(|error| failed(error.to_string()))?;
+    let node = CurrentNode::get().ok_or_else(|| fetch_error("this thread does not run a task".to_owned()))?;
+    let client = node.client().map_err(|error| fetch_error(error.to_string()))?;
+    client.watch(&[task]).map_err(|error| fetch_error(error.to_string()))?;
     let kept: Future<()> = Future::new(task, Arc::new(KeptResults(client)));
-    block_on(kept.value()).map_err(|error| failed(error.to_string()))
+    block_on(kept.value()).map_err(|error| fetch_error(error.to_string()))
 }
 
 impl JobClient {
-    /// The number of the task that copies this kept output into the client's own job. Queues the task if there is none.
+    /// The index of the task that copies this kept output into the client's job. Queues the task if there is none.
     pub(super) fn copy_task_for(&self, state: &mut JobState, task: TaskId, priority: i32) -> Result<u32, ClientError> {
         state.check_not_lost()?;
         let Some(watched) = state.watched.get(&task) else { return Err(ClientError::ForeignFuture(task)) };
-        let is_good = |index: &u32| state.tasks.get(index).is_some_and(|entry| !matches!(entry.outcome, Some(Err(_))));
-        if let Some(index) = watched.borrowed.filter(is_good) {
+        let is_usable =
+            |index: &u32| state.tasks.get(index).is_some_and(|entry| !matches!(entry.outcome, Some(Err(_))));
+        if let Some(index) = watched.copy_task.filter(is_usable) {
             return Ok(index);
         }
-        let (failed, holders) = match &watched.entry.outcome {
+        let (failed_copy, holders) = match &watched.entry.outcome {
             Some(Ok(ResultAt::Workers(holders) | ResultAt::Try { holders, .. })) => {
-                (watched.borrowed, holders.as_slice())
+                (watched.copy_task, holders.as_slice())
             }
-            _ => (watched.borrowed, &[][..]),
+            _ => (watched.copy_task, &[][..]),
         };
-        let near = holders.iter().filter_map(|holder| state.workers.get(holder)).take(HOLDERS_MAX);
-        let near: Vec<String> = near.map(|info| info.node.hex()).collect();
+        let preferred = holders.iter().filter_map(|holder| state.workers.get(holder)).take(HOLDERS_MAX);
+        let preferred: Vec<String> = preferred.map(|info| info.node.hex()).collect();
         let call = Call::<()>::new(&KEPT_OUTPUT).arg::<TaskId>(task).priority(priority);
-        let parts = call.workers(near).allow_other_workers().into_parts()?;
+        let parts = call.workers(preferred).allow_other_workers().into_parts()?;
         let kind = self.known_kind(state, &KEPT_OUTPUT)?;
         let index = state.next_index();
         let (payload, options) = (parts.payload.into(), parts.options);
         let spec = TaskSpec { task: TaskId::new(self.job, index), kind, payload, inputs: Default::default(), options };
         state.queue.push_back(Queued::Task(spec));
-        if let Some(failed) = failed {
-            state.release_task(TaskId::new(self.job, failed));
+        if let Some(failed_copy) = failed_copy {
+            state.release_task(TaskId::new(self.job, failed_copy));
         }
         if let Some(watched) = state.watched.get_mut(&task) {
-            watched.borrowed = Some(index);
+            watched.copy_task = Some(index);
         }
         Ok(index)
     }

@@ -69,7 +69,7 @@ impl JobClient {
                 if !parts.has_priority {
                     parts.options.priority = priority;
                 }
-                let (inputs, kind) = self.check(&mut state, parts)?;
+                let (inputs, kind) = self.validate_call(&mut state, parts)?;
                 let task = TaskId::new(JobId::default(), index);
                 let (payload, options) =
                     (std::mem::take(&mut parts.payload).into(), std::mem::take(&mut parts.options));
@@ -131,47 +131,48 @@ impl JobState {
         Ok(outcome)
     }
 
-    fn detaching_at(&self, is_it: impl Fn(&DetachStage) -> bool) -> Option<usize> {
-        self.detaching.iter().position(|detaching| is_it(&detaching.stage))
+    fn find_pending_detach(&self, predicate: impl Fn(&DetachStage) -> bool) -> Option<usize> {
+        self.detaching.iter().position(|detaching| predicate(&detaching.stage))
     }
 
     /// Handles the opening of a job. Its tasks get their ids and are queued.
     pub(super) fn on_detached_opened(&mut self, token: u64, job: JobId) {
-        let Some(at) = self.detaching_at(|stage| matches!(stage, DetachStage::Opening { token: of } if *of == token))
-        else {
+        let Some(position) = self.find_pending_detach(
+            |stage| matches!(stage, DetachStage::Opening { token: pending_token } if *pending_token == token),
+        ) else {
             return;
         };
-        self.detaching[at].specs.iter_mut().for_each(|spec| spec.task.job = job);
+        self.detaching[position].specs.iter_mut().for_each(|spec| spec.task.job = job);
         self.queue.extend(self.weight_message(job).map(Queued::Message));
         let mut unaccepted = BTreeSet::new();
-        for tasks in split_batches(self.detaching[at].specs.clone().into_iter()) {
+        for tasks in split_batches(self.detaching[position].specs.clone().into_iter()) {
             let token = self.next_token();
             unaccepted.insert(token);
             self.queue.push_back(Queued::Message(Base(FromClient::Submit { job, token, kinds: Vec::new(), tasks })));
         }
-        self.detaching[at].stage = DetachStage::Submitting { job, unaccepted };
-        self.keep_if_submitted(at);
+        self.detaching[position].stage = DetachStage::Submitting { job, unaccepted };
+        self.keep_if_submitted(position);
     }
 
     /// Handles an accepted batch, if it belongs to a detached job.
     pub(super) fn on_detached_accepted(&mut self, token: u64) {
         self.rejected_tokens.remove(&token);
-        for at in 0..self.detaching.len() {
-            if let DetachStage::Submitting { unaccepted, .. } = &mut self.detaching[at].stage
+        for position in 0..self.detaching.len() {
+            if let DetachStage::Submitting { unaccepted, .. } = &mut self.detaching[position].stage
                 && unaccepted.remove(&token)
             {
-                return self.keep_if_submitted(at);
+                return self.keep_if_submitted(position);
             }
         }
     }
 
-    fn keep_if_submitted(&mut self, at: usize) {
-        let DetachStage::Submitting { job, unaccepted } = &self.detaching[at].stage else { return };
+    fn keep_if_submitted(&mut self, position: usize) {
+        let DetachStage::Submitting { job, unaccepted } = &self.detaching[position].stage else { return };
         if !unaccepted.is_empty() {
             return;
         }
         let (job, token) = (*job, self.next_token());
-        let detaching = &mut self.detaching[at];
+        let detaching = &mut self.detaching[position];
         detaching.stage = DetachStage::Keeping { job, token };
         let (name, wanted) = (KeptName::Job(job), detaching.wanted.clone());
         self.queue.push_back(Queued::Message(Base(FromClient::Keep { token, name, job, wanted })));
@@ -179,12 +180,12 @@ impl JobState {
 
     /// Handles a rejected batch. Returns the error if the batch belongs to the client's own job.
     pub(super) fn on_detached_rejected(&mut self, token: u64, error: SubmitError) -> Option<SubmitError> {
-        let at = self.detaching_at(
+        let position = self.find_pending_detach(
             |stage| matches!(stage, DetachStage::Submitting { unaccepted, .. } if unaccepted.contains(&token)),
         );
-        match at {
-            Some(at) => {
-                self.finish_detach(at, Err(ClientError::Rejected(error)));
+        match position {
+            Some(position) => {
+                self.finish_detach(position, Err(ClientError::Rejected(error)));
                 self.rejected_tokens.remove(&token);
             }
             // Once a batch is rejected, the later ones are out of sequence and are rejected too.
@@ -197,17 +198,17 @@ impl JobState {
     /// Handles the answer to the request to keep a detached job. Returns false if the answer belongs to another
     /// request.
     pub(super) fn on_detached_kept(&mut self, token: u64, problem: &str) -> bool {
-        let is_it = |stage: &DetachStage| matches!(stage, DetachStage::Keeping { token: of, .. } if *of == token);
-        let Some(at) = self.detaching_at(is_it) else { return false };
-        let DetachStage::Keeping { job, .. } = self.detaching[at].stage else { return false };
+        let predicate = |stage: &DetachStage| matches!(stage, DetachStage::Keeping { token: pending_token, .. } if *pending_token == token);
+        let Some(position) = self.find_pending_detach(predicate) else { return false };
+        let DetachStage::Keeping { job, .. } = self.detaching[position].stage else { return false };
         let outcome = if problem.is_empty() { Ok(job) } else { Err(ClientError::NotKept(problem.to_owned())) };
-        self.finish_detach(at, outcome);
+        self.finish_detach(position, outcome);
         true
     }
 
     /// Answers the caller, and releases the tasks. The client no longer resubmits the job.
-    fn finish_detach(&mut self, at: usize, outcome: Result<JobId, ClientError>) {
-        let PendingDetach { specs, stage, reply, .. } = self.detaching.swap_remove(at);
+    fn finish_detach(&mut self, position: usize, outcome: Result<JobId, ClientError>) {
+        let PendingDetach { specs, stage, reply, .. } = self.detaching.swap_remove(position);
         match stage {
             DetachStage::Submitting { job, unaccepted } => {
                 self.rejected_tokens.extend(unaccepted);
@@ -230,16 +231,16 @@ impl JobState {
 
     /// The messages that restore the unfinished detached jobs after a reconnect.
     pub(super) fn restore_detaching(&mut self) -> Vec<ClientMessage> {
-        let answers = &self.answers;
+        let pending_requests = &self.pending_requests;
         self.queue.retain(|queued| match queued {
             Queued::Message(Base(FromClient::OpenJob { .. } | FromClient::Submit { .. })) => false,
-            Queued::Message(Base(FromClient::Keep { token, .. })) => answers.contains_key(token),
+            Queued::Message(Base(FromClient::Keep { token, .. })) => pending_requests.contains_key(token),
             _ => true,
         });
         self.rejected_tokens.clear();
         let mut messages = Vec::new();
-        for at in 0..self.detaching.len() {
-            let PendingDetach { name, specs, stage, .. } = &self.detaching[at];
+        for position in 0..self.detaching.len() {
+            let PendingDetach { name, specs, stage, .. } = &self.detaching[position];
             let (name, specs) = (name.clone(), specs.clone());
             match *stage {
                 DetachStage::Opening { token } => {
@@ -247,7 +248,7 @@ impl JobState {
                 }
                 DetachStage::Submitting { job, .. } | DetachStage::Keeping { job, .. } => {
                     let unaccepted = self.restore_detached(job, name, specs, &mut messages);
-                    self.detaching[at].stage = DetachStage::Submitting { job, unaccepted };
+                    self.detaching[position].stage = DetachStage::Submitting { job, unaccepted };
                 }
             }
         }

@@ -28,7 +28,7 @@ pub(super) fn hand_over(client: &JobClient) {
         && client.task_to_hand_over().is_some()
         && let Some(route) = client.route()
     {
-        run_before_exit(&route.runtime, HAND_OVER_TIMEOUT, client.hand_over_fired());
+        run_before_exit(&route.runtime, HAND_OVER_TIMEOUT, client.hand_over_tasks());
     }
 }
 
@@ -37,15 +37,15 @@ pub(super) fn hand_over(client: &JobClient) {
 /// A program that returns from `main` drops its handles, then its runtime, and exits. So this blocks on the work when
 /// called outside the runtime's tasks. Inside a task it does not block, since the runtime keeps running.
 fn run_before_exit(runtime: &Handle, time_limit: Duration, work: impl Future<Output = ()> + Send + 'static) {
-    let (done, is_done) = mpsc::sync_channel::<()>(1);
+    let (done_tx, done_rx) = mpsc::sync_channel::<()>(1);
     // If the runtime has ended, the task is dropped at once, and the mesh closes.
     spawn_on(runtime, async move {
         work.await;
-        drop(done);
+        drop(done_tx);
     });
-    let is_served_by_others = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    if is_served_by_others && tokio::task::try_id().is_none() {
+    let is_multi_threaded = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    if is_multi_threaded && tokio::task::try_id().is_none() {
         // Both errors mean that there is nothing to wait for.
-        let _ = is_done.recv_timeout(time_limit);
+        let _ = done_rx.recv_timeout(time_limit);
     }
 }

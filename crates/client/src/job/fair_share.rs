@@ -31,8 +31,8 @@ impl JobClient {
     pub(crate) async fn cancel_any_job(&self, job: JobId) -> Result<Option<u64>, ClientError> {
         let forgotten = self.forget_if_unfinished(job).await?;
         loop {
-            let answer = self.request(|token| ClientMessage::CancelAnyJob { token, job }).await?;
-            let ClientReply::Base(ToClient::Done { moved: cancelled, problem, .. }) = answer else {
+            let reply = self.request(|token| ClientMessage::CancelAnyJob { token, job }).await?;
+            let ClientReply::Base(ToClient::Done { moved: cancelled, problem, .. }) = reply else {
                 return Err(unexpected_reply());
             };
             if cancelled > 0 && forgotten.is_none() {
@@ -53,7 +53,8 @@ impl JobClient {
     /// which is not recorded in the ledger: a cancelled job looks finished, but the next scheduler would run it again.
     async fn forget_if_unfinished(&self, job: JobId) -> Result<Option<u64>, ClientError> {
         let detached = self.jobs().await?.into_iter().find(|listed| listed.job == job && listed.is_detached);
-        let unfinished = detached.map_or(0, |it| it.waiting + it.queued + it.no_worker + it.processing);
+        let unfinished =
+            detached.map_or(0, |summary| summary.waiting + summary.queued + summary.no_worker + summary.processing);
         Ok((unfinished > 0 && self.forget(KeptName::Job(job)).await?).then_some(unfinished))
     }
 }

@@ -33,9 +33,9 @@ impl JobState {
 
 impl JobClient {
     /// Waits until the task has finished, and returns the location of its output.
-    pub(super) async fn settled(&self, origin: FutureOrigin, task: TaskId) -> Result<ResultAt, ClientError> {
+    pub(super) async fn wait_for_outcome(&self, origin: FutureOrigin, task: TaskId) -> Result<ResultAt, ClientError> {
         loop {
-            let waiting = {
+            let receiver = {
                 let mut state = self.lock();
                 let lost = state.check_not_lost();
                 // Without an entry the task has no futures, so nobody waits for it.
@@ -44,16 +44,16 @@ impl JobClient {
                     return outcome.clone().map_err(|error| *error);
                 }
                 lost?;
-                let (waiter, waiting) = oneshot::channel();
+                let (waiter, receiver) = oneshot::channel();
                 // Abandoned waiters are pruned whenever the list's length reaches a power of two.
                 if entry.waiters.len() >= 8 && entry.waiters.len().is_power_of_two() {
                     entry.waiters.retain(|waiter| !waiter.is_closed());
                 }
                 entry.waiters.push(waiter);
-                waiting
+                receiver
             };
-            // An error means that the senders were dropped, and then the task has ended.
-            let _ = waiting.await;
+            // An error means that the senders were dropped, which happens only when the task has finished.
+            let _ = receiver.await;
         }
     }
 
@@ -61,7 +61,7 @@ impl JobClient {
         /// The number of attempts after which an output counts as unreachable.
         const FETCH_ATTEMPTS_MAX: usize = 20;
         for _ in 0..FETCH_ATTEMPTS_MAX {
-            let result = self.settled(origin, task).await?;
+            let result = self.wait_for_outcome(origin, task).await?;
             if let ResultAt::Inline(bytes) = &result {
                 return decode_inline(task, bytes);
             }
@@ -77,7 +77,7 @@ impl JobClient {
                 state.check_not_lost()?;
                 let Some(entry) = state.entry_of(origin, task) else { continue };
                 // The known location is stale. Request a new one, unless the scheduler has already sent it.
-                if !matches!(&entry.outcome, Some(Ok(now)) if *now == result) {
+                if !matches!(&entry.outcome, Some(Ok(current)) if *current == result) {
                     continue;
                 }
                 entry.outcome = None;
@@ -113,7 +113,7 @@ impl JobClient {
 
 pub(super) fn decode_inline(task: TaskId, bytes: &Bytes) -> Result<Value, ClientError> {
     postcard::from_bytes::<Encoded>(bytes).map(Value::Encoded).map_err(|error| {
-        let cause = FailureCause::Codec { message: format!("the result is damaged: {error}") };
+        let cause = FailureCause::Codec { message: format!("the result is corrupt: {error}") };
         ClientError::Failed(TaskFailure { task, name: String::new(), node: None, cause })
     })
 }

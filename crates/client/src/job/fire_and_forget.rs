@@ -27,8 +27,8 @@ impl JobClient {
     pub(crate) fn fire_and_forget(&self, task: TaskId) {
         let mut state = self.lock();
         match state.tasks.get(&task.index).map(|entry| &entry.outcome) {
-            Some(None) => state.fired.insert(task.index, (task, false)),
-            Some(Some(Err(error))) => return report_fired_failure(task, error),
+            Some(None) => state.fire_and_forget_tasks.insert(task.index, (task, false)),
+            Some(Some(Err(error))) => return report_unawaited_failure(task, error),
             Some(Some(Ok(_))) | None => return,
         };
         match state.queue.back_mut() {
@@ -37,18 +37,21 @@ impl JobClient {
         }
         drop(state);
         self.queued.notify_one();
-        self.warn_if_scheduler_is_old();
+        self.warn_if_scheduler_is_v10();
     }
 
     /// Records the protocol version of a new scheduler link.
     pub(crate) fn set_protocol(&self, protocol: u32) {
-        self.lock().is_scheduler_old = protocol < V11;
-        self.warn_if_scheduler_is_old();
+        self.lock().is_scheduler_v10 = protocol < V11;
+        self.warn_if_scheduler_is_v10();
     }
 
-    fn warn_if_scheduler_is_old(&self) {
+    fn warn_if_scheduler_is_v10(&self) {
         let mut state = self.lock();
-        if state.is_scheduler_old && !state.fired.is_empty() && !std::mem::replace(&mut state.has_warned_of_old, true) {
+        if state.is_scheduler_v10
+            && !state.fire_and_forget_tasks.is_empty()
+            && !std::mem::replace(&mut state.has_warned_of_v10, true)
+        {
             drop(state);
             self.warn(
                 "the scheduler runs an earlier release, which cancels fire_and_forget tasks when their client leaves: \
@@ -59,34 +62,36 @@ impl JobClient {
 
     /// An unfinished fire-and-forget task, unless the cluster ends with this client.
     pub(super) fn task_to_hand_over(&self) -> Option<TaskId> {
-        self.lock().fired.values().next().filter(|_| self.embedded().is_none()).map(|(task, _)| *task)
+        self.lock().fire_and_forget_tasks.values().next().filter(|_| self.embedded().is_none()).map(|(task, _)| *task)
     }
 
     /// Waits until the fire-and-forget tasks do not need this client any more. Logs an error if that fails, also when
     /// this future is dropped.
-    pub(crate) fn hand_over_fired(&self) -> impl Future<Output = ()> + Send + use<> {
-        let client = self.own.upgrade().zip(self.task_to_hand_over());
+    pub(crate) fn hand_over_tasks(&self) -> impl Future<Output = ()> + Send + use<> {
+        let client = self.weak_self.upgrade().zip(self.task_to_hand_over());
         let unconfirmed = HandOverGuard(client.is_some());
         async move {
             let mut unconfirmed = unconfirmed;
             let Some((client, task)) = client else { return };
-            if client.lock().is_scheduler_old {
+            if client.lock().is_scheduler_v10 {
                 unconfirmed.0 = false;
-                return report("the unfinished fire_and_forget tasks end with this client: upgrade the scheduler");
+                return report_error(
+                    "the unfinished fire_and_forget tasks end with this client: upgrade the scheduler",
+                );
             }
-            let mut confirming = std::pin::pin!(client.confirm_fired(task));
+            let mut confirming = std::pin::pin!(client.confirm_hand_over(task));
             let mut outcome = timeout(WAIT_NOTICE_DELAY, &mut confirming).await;
             if outcome.is_err() {
                 let text =
                     "waiting for the scheduler to take the fire-and-forget tasks, and for a worker to take their data";
-                report(&format!("{text}, for up to {} s", HAND_OVER_TIMEOUT.as_secs()));
+                report_error(&format!("{text}, for up to {} s", HAND_OVER_TIMEOUT.as_secs()));
                 outcome = timeout(HAND_OVER_TIMEOUT - WAIT_NOTICE_DELAY, confirming).await;
             }
             unconfirmed.0 = !matches!(outcome, Ok(Ok(())));
         }
     }
 
-    async fn confirm_fired(&self, task: TaskId) -> Result<(), ClientError> {
+    async fn confirm_hand_over(&self, task: TaskId) -> Result<(), ClientError> {
         loop {
             // The scheduler replies after processing all earlier messages, and after requesting any missing values.
             self.who_has(&[task]).await?;
@@ -108,20 +113,20 @@ struct HandOverGuard(bool);
 impl Drop for HandOverGuard {
     fn drop(&mut self) {
         if self.0 {
-            report("disconnecting before the cluster has accepted all fire-and-forget tasks: some may not run");
+            report_error("disconnecting before the cluster has accepted all fire-and-forget tasks: some may not run");
         }
     }
 }
 
 /// Logs an error that cannot be returned to a caller.
-fn report(text: &str) {
+fn report_error(text: &str) {
     tracing::error!("{text}");
     print_unless_logged(text);
 }
 
 /// Logs the failure of a fire-and-forget task. Since no one awaits the task, the failure also goes to stderr if the
 /// program has no log subscriber.
-fn report_fired_failure(task: TaskId, error: &ClientError) {
+fn report_unawaited_failure(task: TaskId, error: &ClientError) {
     if FutureStatus::of::<()>(Some(Err(error))) == FutureStatus::Error {
         tracing::error!(%task, %error, "a fire-and-forget task has failed");
         print_unless_logged(&format!("a fire-and-forget task has failed: {error}"));
@@ -132,21 +137,21 @@ fn report_fired_failure(task: TaskId, error: &ClientError) {
 
 impl JobState {
     /// The messages that redeclare the fire-and-forget tasks after a reconnect.
-    pub(super) fn fired_messages(&self) -> Vec<ClientMessage> {
-        let tasks: Vec<TaskId> = self.fired.values().map(|(task, _)| *task).collect();
+    pub(super) fn fire_and_forget_messages(&self) -> Vec<ClientMessage> {
+        let tasks: Vec<TaskId> = self.fire_and_forget_tasks.values().map(|(task, _)| *task).collect();
         tasks.chunks(IDS_MAX).map(|tasks| ClientMessage::FireAndForget { tasks: tasks.to_vec() }).collect()
     }
 
     /// Records that a task's futures were dropped. Returns true if the task must still run to completion.
     pub(super) fn keeps_running(&mut self, index: u32) -> bool {
-        self.fired.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
+        self.fire_and_forget_tasks.get_mut(&index).map(|(_, is_dropped)| *is_dropped = true).is_some()
     }
 
     /// Records that a task has finished, and releases its result if it is fire-and-forget.
-    pub(super) fn end_fired(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
-        let Some((task, is_dropped)) = self.fired.remove(&index) else { return };
+    pub(super) fn finish_fire_and_forget(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
+        let Some((task, is_dropped)) = self.fire_and_forget_tasks.remove(&index) else { return };
         if let Err(error) = outcome {
-            report_fired_failure(task, error);
+            report_unawaited_failure(task, error);
         }
         if is_dropped {
             self.release_task(task);

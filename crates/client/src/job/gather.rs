@@ -20,7 +20,7 @@ const BATCH_OUTPUTS_MAX: usize = 1_024;
 const BATCHES_MAX: usize = 4;
 
 /// A future's index in the caller's list, and its task.
-type WantedOutput = (usize, FutureOrigin, TaskId);
+type OutputRequest = (usize, FutureOrigin, TaskId);
 /// A future's index in the caller's list, and its output.
 type GatheredOutput = (usize, Result<Value, ClientError>);
 
@@ -30,57 +30,63 @@ impl JobClient {
     #[inline(never)]
     pub(crate) fn outputs(
         &self,
-        tasks: Vec<WantedOutput>,
-        others: Vec<(usize, Future<Value>)>,
+        tasks: Vec<OutputRequest>,
+        foreign: Vec<(usize, Future<Value>)>,
     ) -> BoxStream<'_, GatheredOutput> {
-        let settled =
-            |(at, origin, task): WantedOutput| async move { ((at, origin, task), self.settled(origin, task).await) };
+        let settled = |(index, origin, task): OutputRequest| async move {
+            ((index, origin, task), self.wait_for_outcome(origin, task).await)
+        };
         let settled: FuturesUnordered<_> = tasks.into_iter().map(settled).collect();
         let batches = settled.ready_chunks(BATCH_OUTPUTS_MAX).map(|batch| Box::pin(self.fetch_batch(batch)));
-        let ours = batches.buffer_unordered(BATCHES_MAX).flat_map(stream::iter);
-        let others = others.into_iter().map(|(at, future)| async move { (at, future.value().await) });
-        stream::select(ours, others.collect::<FuturesUnordered<_>>()).boxed()
+        let local = batches.buffer_unordered(BATCHES_MAX).flat_map(stream::iter);
+        let foreign = foreign.into_iter().map(|(index, future)| async move { (index, future.value().await) });
+        stream::select(local, foreign.collect::<FuturesUnordered<_>>()).boxed()
     }
 
-    async fn fetch_batch(&self, batch: Vec<(WantedOutput, Result<ResultAt, ClientError>)>) -> Vec<GatheredOutput> {
+    async fn fetch_batch(&self, batch: Vec<(OutputRequest, Result<ResultAt, ClientError>)>) -> Vec<GatheredOutput> {
         let workers = self.workers();
         let mut outcomes = Vec::with_capacity(batch.len());
-        let mut by_node: BTreeMap<NodeId, Vec<WantedOutput>> = BTreeMap::new();
-        let mut missing: Vec<WantedOutput> = Vec::new();
-        for (wanted, settled) in batch {
+        let mut by_node: BTreeMap<NodeId, Vec<OutputRequest>> = BTreeMap::new();
+        let mut missing: Vec<OutputRequest> = Vec::new();
+        for (request, settled) in batch {
             match settled {
-                Err(error) => outcomes.push((wanted.0, Err(error))),
-                Ok(ResultAt::Inline(bytes)) => outcomes.push((wanted.0, decode_inline(wanted.2, &bytes))),
+                Err(error) => outcomes.push((request.0, Err(error))),
+                Ok(ResultAt::Inline(bytes)) => outcomes.push((request.0, decode_inline(request.2, &bytes))),
                 Ok(ResultAt::Workers(holders) | ResultAt::Try { holders, .. }) => {
                     match holders.iter().find_map(|holder| workers.get(holder)) {
-                        Some(info) => by_node.entry(info.node).or_default().push(wanted),
-                        None => missing.push(wanted),
+                        Some(info) => by_node.entry(info.node).or_default().push(request),
+                        None => missing.push(request),
                     }
                 }
             }
         }
-        let fetched = by_node.into_iter().map(|(node, wanted)| self.fetch_together(node, wanted));
-        for (wanted, found) in join_all(fetched).await.into_iter().flatten() {
+        let fetched = by_node.into_iter().map(|(node, requests)| self.fetch_from_node(node, requests));
+        for (request, found) in join_all(fetched).await.into_iter().flatten() {
             match found {
-                Some(encoded) => outcomes.push((wanted.0, Ok(Value::Encoded(encoded)))),
-                None => missing.push(wanted),
+                Some(encoded) => outcomes.push((request.0, Ok(Value::Encoded(encoded)))),
+                None => missing.push(request),
             }
         }
         // These outputs come from other holders, or are computed again.
-        let singly = missing.into_iter().map(|(at, origin, task)| async move { (at, self.fetch(origin, task).await) });
-        outcomes.extend(join_all(singly).await);
+        let fallbacks =
+            missing.into_iter().map(|(index, origin, task)| async move { (index, self.fetch(origin, task).await) });
+        outcomes.extend(join_all(fallbacks).await);
         outcomes
     }
 
-    async fn fetch_together(&self, node: NodeId, wanted: Vec<WantedOutput>) -> Vec<(WantedOutput, Option<Encoded>)> {
-        let mut tasks: Vec<TaskId> = wanted.iter().map(|wanted| wanted.2).collect();
+    async fn fetch_from_node(
+        &self,
+        node: NodeId,
+        requests: Vec<OutputRequest>,
+    ) -> Vec<(OutputRequest, Option<Encoded>)> {
+        let mut tasks: Vec<TaskId> = requests.iter().map(|request| request.2).collect();
         tasks.sort_unstable();
         tasks.dedup();
         let mut found: FixedMap<TaskId, Encoded> = FixedMap::default();
-        let mut keep = |task: TaskId, block: Option<Encoded>| found.extend(block.map(|block| (task, block)));
-        if let Err(error) = self.mesh.fetch(node, &tasks, &mut keep).await {
+        let mut on_block = |task: TaskId, block: Option<Encoded>| found.extend(block.map(|block| (task, block)));
+        if let Err(error) = self.mesh.fetch(node, &tasks, &mut on_block).await {
             tracing::warn!(%node, %error, "results could not be fetched");
         }
-        wanted.into_iter().map(|wanted| (wanted, found.get(&wanted.2).cloned())).collect()
+        requests.into_iter().map(|request| (request, found.get(&request.2).cloned())).collect()
     }
 }

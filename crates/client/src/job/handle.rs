@@ -18,9 +18,9 @@ trait AnyClient: Send + Sync {
 }
 
 /// The client shared by a handle and its clones. The program may exit once the last of them is dropped.
-struct HeldClient(Arc<JobClient>);
+struct SharedClient(Arc<JobClient>);
 
-impl AnyClient for HeldClient {
+impl AnyClient for SharedClient {
     fn client(&self) -> &JobClient {
         &self.0
     }
@@ -30,7 +30,7 @@ impl AnyClient for HeldClient {
     }
 }
 
-impl Drop for HeldClient {
+impl Drop for SharedClient {
     fn drop(&mut self) {
         disconnect::hand_over(&self.0);
     }
@@ -45,7 +45,7 @@ impl ClientHandle {
 
 impl From<Arc<JobClient>> for ClientHandle {
     fn from(client: Arc<JobClient>) -> ClientHandle {
-        ClientHandle(Arc::new(HeldClient(client)))
+        ClientHandle(Arc::new(SharedClient(client)))
     }
 }
 

@@ -14,16 +14,16 @@ use starling_runtime::value::Value;
 use super::fetch::FutureOrigin;
 use super::requests::unexpected_reply;
 use super::writer::Queued;
-use super::{IDS_MAX, JobClient, JobState, TaskEntry, UNSENT_FROM};
+use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient, JobState, TaskEntry};
 
 /// A kept task that this client watches.
 #[derive(Default)]
 pub(super) struct KeptTask {
     pub(super) entry: TaskEntry,
     /// The reference count: one for each separately requested group of futures.
-    holds: usize,
+    ref_count: usize,
     /// The task that copies the output into the client's own job, if a call takes the output as an argument.
-    pub(super) borrowed: Option<u32>,
+    pub(super) copy_task: Option<u32>,
 }
 
 /// The result source for futures of kept tasks. It is a separate type from the client, so that these futures can be
@@ -34,14 +34,14 @@ impl ResultSource for KeptResults {
     fn release(&self, task: TaskId) {
         let mut state = self.0.lock();
         let Some(watched) = state.watched.get_mut(&task) else { return };
-        watched.holds = watched.holds.saturating_sub(1);
-        if watched.holds > 0 {
+        watched.ref_count = watched.ref_count.saturating_sub(1);
+        if watched.ref_count > 0 {
             return;
         }
-        let Some(KeptTask { entry, borrowed, .. }) = state.watched.remove(&task) else { return };
+        let Some(KeptTask { entry, copy_task, .. }) = state.watched.remove(&task) else { return };
         state.notifications.wake(entry.waiters);
-        if let Some(borrowed) = borrowed {
-            state.release_task(TaskId::new(self.0.job, borrowed));
+        if let Some(copy_task) = copy_task {
+            state.release_task(TaskId::new(self.0.job, copy_task));
             drop(state);
             self.0.queued.notify_one();
         }
@@ -58,7 +58,7 @@ impl ResultSource for KeptResults {
 
     fn finished(&self, task: TaskId) -> BoxFuture<'static, Result<(), ClientError>> {
         let client = Arc::clone(&self.0);
-        async move { client.settled(FutureOrigin::Kept, task).await.map(drop) }.boxed()
+        async move { client.wait_for_outcome(FutureOrigin::Kept, task).await.map(drop) }.boxed()
     }
 
     fn accepted(&self, _: TaskId) -> BoxFuture<'static, Result<(), ClientError>> {
@@ -101,7 +101,7 @@ impl JobClient {
         keeps_failures: bool,
     ) -> Result<(), ClientError> {
         for task in tasks {
-            if task.index >= UNSENT_FROM {
+            if task.index >= FIRST_UNSENT_INDEX {
                 return Err(self.unsent_failure_of(*task).unwrap_or(ClientError::ForeignFuture(*task)));
             }
             // The scheduler can keep only tasks that it knows.
@@ -111,7 +111,7 @@ impl JobClient {
             }
         }
         let wanted = tasks.iter().map(|task| task.index).collect();
-        let problem = self.done(|token| FromClient::Keep { token, name, job: self.job, wanted }).await?;
+        let problem = self.request_action(|token| FromClient::Keep { token, name, job: self.job, wanted }).await?;
         if problem.is_empty() { Ok(()) } else { Err(ClientError::NotKept(problem)) }
     }
 
@@ -121,7 +121,7 @@ impl JobClient {
             return Ok(false);
         }
         let forget = name.clone();
-        let problem = self.done(|token| FromClient::Forget { token, name: forget }).await?;
+        let problem = self.request_action(|token| FromClient::Forget { token, name: forget }).await?;
         // After a failover the request is resent, and the second attempt may find the job already forgotten.
         if problem.is_empty() || self.kept_tasks(name).await?.is_none() {
             return Ok(true);
@@ -130,7 +130,7 @@ impl JobClient {
     }
 
     /// Sends a request, and returns the problem; empty if there was none.
-    async fn done(&self, message: impl FnOnce(u64) -> FromClient) -> Result<String, ClientError> {
+    async fn request_action(&self, message: impl FnOnce(u64) -> FromClient) -> Result<String, ClientError> {
         match self.ask(message).await? {
             ToClient::Done { problem, .. } => Ok(problem),
             _ => Err(unexpected_reply()),
@@ -143,7 +143,7 @@ impl JobClient {
         let mut state = self.lock();
         state.check_not_lost()?;
         for task in tasks {
-            state.watched.entry(*task).or_default().holds += 1;
+            state.watched.entry(*task).or_default().ref_count += 1;
         }
         let messages = tasks.chunks(IDS_MAX).map(|tasks| FromClient::Watch { tasks: tasks.to_vec() });
         state.queue.extend(messages.map(Base).map(Queued::Message));
@@ -176,8 +176,8 @@ impl JobState {
     /// The messages that ask for the outcomes of watched tasks after a reconnect.
     pub(super) fn watch_messages(&mut self) -> Vec<FromClient> {
         self.queue.retain(|queued| !matches!(queued, Queued::Message(Base(FromClient::Watch { .. }))));
-        let open = self.watched.iter().filter(|(_, watched)| watched.entry.outcome.is_none());
-        let open: Vec<TaskId> = open.map(|(task, _)| *task).collect();
-        open.chunks(IDS_MAX).map(|tasks| FromClient::Watch { tasks: tasks.to_vec() }).collect()
+        let pending = self.watched.iter().filter(|(_, watched)| watched.entry.outcome.is_none());
+        let pending: Vec<TaskId> = pending.map(|(task, _)| *task).collect();
+        pending.chunks(IDS_MAX).map(|tasks| FromClient::Watch { tasks: tasks.to_vec() }).collect()
     }
 }

@@ -9,8 +9,8 @@ use starling_core::wire::FromClient;
 /// The labels of a client's tasks.
 #[derive(Default)]
 pub(super) struct TaskLabels {
-    /// All labels, by their ids.
-    all: FixedMap<KindId, Label>,
+    /// All registered labels.
+    by_id: FixedMap<KindId, Label>,
     /// The labels that are not sent yet over this link.
     unsent: Vec<Label>,
 }
@@ -20,7 +20,7 @@ impl TaskLabels {
     pub(super) fn kind_of(&mut self, function: KindId, text: Option<&str>) -> KindId {
         let Some(text) = text else { return function };
         let kind = Label::kind_of(function, text);
-        if self.all.contains_key(&kind) { kind } else { self.add(Label { function, text: text.to_owned() }) }
+        if self.by_id.contains_key(&kind) { kind } else { self.add(Label { function, text: text.to_owned() }) }
     }
 
     /// Registers the labels of a graph. Tasks whose label exceeds the limit fall back to their function's id.
@@ -38,12 +38,12 @@ impl TaskLabels {
     /// Returns the label's id, or that of its function if the label is refused.
     fn add(&mut self, label: Label) -> KindId {
         let kind = label.kind();
-        if !self.all.contains_key(&kind) {
-            if self.all.len() >= LABELS_MAX || !label.is_valid() {
+        if !self.by_id.contains_key(&kind) {
+            if self.by_id.len() >= LABELS_MAX || !label.is_valid() {
                 return label.function;
             }
             self.unsent.push(label.clone());
-            self.all.insert(kind, label);
+            self.by_id.insert(kind, label);
         }
         kind
     }
@@ -56,7 +56,7 @@ impl TaskLabels {
 
     /// The message that must precede all tasks after a reconnect; `None` if there are no labels.
     pub(super) fn take_all(&mut self) -> Option<FromClient> {
-        self.unsent = self.all.values().cloned().collect();
+        self.unsent = self.by_id.values().cloned().collect();
         self.take_unsent()
     }
 }
@@ -77,7 +77,7 @@ mod tests {
         labels.into_iter().map(|label| label.text).collect()
     }
 
-    fn full() -> TaskLabels {
+    fn labels_at_limit() -> TaskLabels {
         let mut labels = TaskLabels::default();
         for number in 0..LABELS_MAX {
             labels.kind_of(FUNCTION, Some(&number.to_string()));
@@ -109,12 +109,12 @@ mod tests {
 
     #[test]
     fn beyond_the_limit_tasks_name_their_function() {
-        assert_eq!(full().kind_of(FUNCTION, Some("one more")), FUNCTION);
+        assert_eq!(labels_at_limit().kind_of(FUNCTION, Some("one more")), FUNCTION);
     }
 
     #[test]
     fn beyond_the_limit_known_labels_stay() {
-        assert_ne!(full().kind_of(FUNCTION, Some("7")), FUNCTION);
+        assert_ne!(labels_at_limit().kind_of(FUNCTION, Some("7")), FUNCTION);
     }
 
     #[test]
@@ -127,7 +127,7 @@ mod tests {
             inputs: SmallVec::new(),
             options: TaskOptions::default(),
         }];
-        full().add_to(&mut tasks, vec![label]);
+        labels_at_limit().add_to(&mut tasks, vec![label]);
         assert_eq!(tasks[0].kind, FUNCTION);
     }
 }

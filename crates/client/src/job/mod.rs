@@ -8,7 +8,7 @@
 //! (`resume`), and everything that may still be needed is resent (`replay_log`).
 //!
 //! Work that outlives the client is submitted as a separate job (`detach`), published from this job (`kept_tasks`), or
-//! marked as fire-and-forget (`fire_and_forget`).
+//! marked as fire-and-forget (`fire_and_forget`). The protocol calls the tasks of detached jobs and data sets *kept*.
 //!
 //! This module depends on `link` and `locked`, and on `node_client` for a helper task that acts as a client itself
 //! (`cross_job_inputs`).
@@ -92,7 +92,7 @@ const IDS_MAX: usize = 64 * 1024;
 const PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The lowest index of a task that was never sent. Such tasks are numbered downwards from the top of the range, which
 /// real tasks never reach.
-const UNSENT_FROM: u32 = 1 << 31;
+const FIRST_UNSENT_INDEX: u32 = 1 << 31;
 
 /// A client's connection to a cluster. Its futures keep it alive.
 pub struct JobClient {
@@ -112,8 +112,8 @@ pub struct JobClient {
     workers_changed: Notify,
     /// Limits concurrent registry lookups of output locations.
     lookup_permits: Semaphore,
-    /// The client itself, for futures that have to keep it alive.
-    own: Weak<JobClient>,
+    /// A weak self-reference, for futures that must keep the client alive.
+    weak_self: Weak<JobClient>,
     /// The tasks and nodes that end with the client.
     connection: OnceLock<Connection>,
     /// Receives warnings for the user.
@@ -134,7 +134,7 @@ pub(crate) struct Connection {
 
 /// The nodes of an embedded cluster, which end with its client.
 pub trait EmbeddedNodes: Any + Send + Sync {
-    /// Lets the nodes leave. Called after the client has left.
+    /// Shuts the nodes down gracefully. Called after the client has disconnected.
     fn leave(&self) -> BoxFuture<'_, ()>;
 
     /// Starts one more worker. `None` if this cluster has a fixed size.
@@ -153,9 +153,9 @@ struct JobState {
     /// A message that bypasses the queue.
     urgent: Option<ClientMessage>,
     /// True if the current scheduler speaks a protocol without fire-and-forget tasks.
-    is_scheduler_old: bool,
-    /// True once the user was warned of that.
-    has_warned_of_old: bool,
+    is_scheduler_v10: bool,
+    /// True once the user has been warned about such a scheduler.
+    has_warned_of_v10: bool,
     /// The weight that the program has set.
     weight: Option<Weight>,
     tasks: FixedMap<u32, TaskEntry>,
@@ -165,15 +165,15 @@ struct JobState {
     /// of a submission.
     kinds: FixedMap<usize, KindId>,
     labels: TaskLabels,
-    /// The scheduler knows all tasks below this number.
+    /// The scheduler has accepted all tasks below this index.
     accepted: u32,
-    /// All tasks below this number were sent.
+    /// All tasks below this index were sent.
     sent: u32,
     replay_log: ReplayLog,
     /// The cancelled tasks that have not ended yet.
     cancelled: BTreeSet<u32>,
-    /// The tasks that were fired and forgotten. True once their futures are dropped.
-    fired: BTreeMap<u32, (TaskId, bool)>,
+    /// The unfinished fire-and-forget tasks. The flag is true once the task's futures are dropped.
+    fire_and_forget_tasks: BTreeMap<u32, (TaskId, bool)>,
     /// The tasks being retried, with the tokens of the retry requests. Until a request is acknowledged, failures of its
     /// tasks are stale.
     retrying: BTreeMap<u32, u64>,
@@ -186,7 +186,7 @@ struct JobState {
     next_token: u64,
     accept_waiters: Vec<(u32, oneshot::Sender<()>)>,
     /// The pending requests, by token.
-    answers: BTreeMap<u64, PendingRequest>,
+    pending_requests: BTreeMap<u64, PendingRequest>,
     /// The detached jobs that the cluster has not recorded yet.
     detaching: Vec<PendingDetach>,
     /// The tokens of the unacknowledged batches of rejected detached jobs.
@@ -226,7 +226,7 @@ impl JobClient {
         kinds: HashSet<KindId>,
         owns_mesh: bool,
     ) -> Arc<JobClient> {
-        Arc::new_cyclic(|own| JobClient {
+        Arc::new_cyclic(|weak_self| JobClient {
             job,
             is_viewer: mesh.access() == Access::Viewer,
             mesh,
@@ -237,7 +237,7 @@ impl JobClient {
             queued: Arc::default(),
             workers_changed: Notify::new(),
             lookup_permits: Semaphore::new(registry_lookup::CONCURRENT_LOOKUPS_MAX),
-            own: own.clone(),
+            weak_self: weak_self.clone(),
             connection: OnceLock::new(),
             warning_listener: OnceLock::new(),
             slots: Slots::default(),
@@ -245,7 +245,7 @@ impl JobClient {
     }
 
     /// Stores the tasks and nodes that end with the client. Called once.
-    pub(crate) fn keep(&self, connection: Connection) {
+    pub(crate) fn set_connection(&self, connection: Connection) {
         // An error would drop the second value at once, but no caller passes one.
         let _ = self.connection.set(connection);
     }
@@ -287,7 +287,7 @@ impl JobClient {
     /// True if the client has a scheduler, and is not close to running out of task indices.
     pub fn is_usable(&self) -> bool {
         let state = self.lock();
-        state.lost.is_none() && state.next < UNSENT_FROM / 2
+        state.lost.is_none() && state.next < FIRST_UNSENT_INDEX / 2
     }
 
     /// The number of submitted tasks, and whether the scheduler has accepted them all.
@@ -308,7 +308,7 @@ impl JobClient {
             parts.options.priority = priority;
         }
         let mut state = self.lock();
-        let (inputs, kind) = match self.check(&mut state, &parts) {
+        let (inputs, kind) = match self.validate_call(&mut state, &parts) {
             Ok(checked) => checked,
             Err(error) => return TaskId::new(self.job, state.fail_unsent(error)),
         };
@@ -347,12 +347,12 @@ impl JobClient {
             with_priority.iter().filter_map(|name| lowered.ids.get(name).copied()).collect();
         // A graph may be sent in several batches, and the scheduler drops unneeded tasks. So all tasks are marked as
         // wanted until the last batch is sent, and then the intermediate tasks are released.
-        let mut only_needed = Vec::new();
+        let mut intermediate = Vec::new();
         state.labels.add_to(&mut lowered.tasks, labels);
         for spec in &mut lowered.tasks {
             spec.options.wanted = true;
             if !is_wanted.contains(&spec.task) {
-                only_needed.push(spec.task);
+                intermediate.push(spec.task);
             }
             if !has_priority.contains(&spec.task) {
                 spec.options.priority = priority;
@@ -361,15 +361,19 @@ impl JobClient {
         state.tasks.extend(is_wanted.iter().map(|task| (task.index, TaskEntry::default())));
         state.next += lowered.tasks.len() as u32;
         state.queue.extend(lowered.tasks.into_iter().map(Queued::Task));
-        state.queue.extend(only_needed.into_iter().map(Queued::Release));
+        state.queue.extend(intermediate.into_iter().map(Queued::Release));
         drop(state);
         self.queued.notify_one();
         Ok(ids)
     }
 
-    /// Checks whether a call can be sent. Returns the numbers of its inputs and the id of its label or function.
-    fn check(&self, state: &mut JobState, parts: &CallParts) -> Result<(SmallVec<[u32; 3]>, KindId), ClientError> {
-        let number = |input: &Input| match input {
+    /// Checks whether a call can be sent. Returns the indices of its inputs and the id of its label or function.
+    fn validate_call(
+        &self,
+        state: &mut JobState,
+        parts: &CallParts,
+    ) -> Result<(SmallVec<[u32; 3]>, KindId), ClientError> {
+        let input_index = |input: &Input| match input {
             Input::Key(name) => Err(ClientError::KeyOutsideGraph(name.clone())),
             Input::Future(future) if future.is_of(self) => {
                 state.argument_error(future.task()).map_or(Ok(future.task().index), Err)
@@ -380,7 +384,7 @@ impl JobClient {
             Input::Future(future) => Err(ClientError::ForeignFuture(future.task())),
             Input::Delayed(_) => Err(ClientError::DelayedOutsideGraph(parts.def.name.to_owned())),
         };
-        let inputs = parts.inputs.iter().map(number).collect::<Result<_, _>>()?;
+        let inputs = parts.inputs.iter().map(input_index).collect::<Result<_, _>>()?;
         state.check_not_lost()?;
         let kind = self.known_kind(state, parts.def)?;
         if parts.payload.len() > PAYLOAD_BYTES_MAX {
@@ -435,7 +439,7 @@ impl JobClient {
     pub(crate) fn handle(&self, messages: Vec<impl Into<ClientReply>>) {
         let mut rejected = None;
         let mut warnings = Vec::new();
-        let mut are_workers_others = false;
+        let mut have_workers_changed = false;
         let mut state = self.lock();
         for reply in messages.into_iter().map(Into::into) {
             let message = match reply {
@@ -460,10 +464,10 @@ impl JobClient {
                 }
                 ToClient::Failed { task, failure } => {
                     let is_unknown_watch = state.is_unknown_watch(&failure);
-                    let is_old = state.retrying.contains_key(&task.index);
+                    let is_stale = state.retrying.contains_key(&task.index);
                     let outcome = Err(state.resending.error_of(with_function_name(failure), self.job));
                     state.settle_watched(task, &outcome);
-                    if task.job == self.job && !is_unknown_watch && !is_old {
+                    if task.job == self.job && !is_unknown_watch && !is_stale {
                         state.settle(task.index, outcome);
                     }
                 }
@@ -504,7 +508,7 @@ impl JobClient {
                 ToClient::Worker { worker, info } => {
                     state.missing_nodes.remove(&info.node);
                     state.workers.insert(worker, info);
-                    are_workers_others = true;
+                    have_workers_changed = true;
                 }
                 ToClient::WorkerGone { worker } => {
                     if let Some(WorkerInfo { node, .. }) = state.workers.remove(&worker)
@@ -512,14 +516,14 @@ impl JobClient {
                     {
                         state.missing_nodes.insert(node);
                     }
-                    are_workers_others = true;
+                    have_workers_changed = true;
                 }
             }
         }
         let is_any_queued = !state.queue.is_empty();
         drop(state);
         warnings.iter().for_each(|text| self.warn(text));
-        if are_workers_others {
+        if have_workers_changed {
             self.workers_changed.notify_waiters();
         }
         // The queue may have waited for one of these messages.
@@ -539,17 +543,17 @@ impl JobClient {
         // Keep the first reason, since later errors are its consequences.
         state.lost.get_or_insert_with(|| reason.to_owned());
         state.queue.clear();
-        let unanswered = (std::mem::take(&mut state.answers), std::mem::take(&mut state.accept_waiters));
+        let unanswered = (std::mem::take(&mut state.pending_requests), std::mem::take(&mut state.accept_waiters));
         state.notifications.drop_later(unanswered);
         state.replay_log = ReplayLog::default();
-        state.fired.clear();
+        state.fire_and_forget_tasks.clear();
         state.retrying.clear();
         let error = ClientError::SchedulerLost(reason.to_owned());
         state.fail_pending_detaches(&error);
         state.fail_watched(&error);
-        let open: Vec<u32> =
+        let pending: Vec<u32> =
             state.tasks.iter().filter(|(_, entry)| entry.outcome.is_none()).map(|(&index, _)| index).collect();
-        for index in open {
+        for index in pending {
             state.settle(index, Err(error.clone()));
         }
         drop(state);
@@ -577,7 +581,7 @@ impl JobState {
     }
 
     fn answer(&mut self, token: u64, reply: ClientReply) {
-        if let Some(pending) = self.answers.remove(&token) {
+        if let Some(pending) = self.pending_requests.remove(&token) {
             self.notifications.answer(pending.answer, reply);
         }
     }
@@ -594,7 +598,7 @@ impl JobState {
         self.next_token
     }
 
-    /// Creates the entry of a task that is not sent, with its error. Returns the task's number.
+    /// Creates a failed entry for a task that is never sent. Returns its index.
     fn fail_unsent(&mut self, error: ClientError) -> u32 {
         self.unsent += 1;
         let index = u32::MAX - self.unsent;
@@ -604,7 +608,7 @@ impl JobState {
 
     /// The error of a task that was never sent. `None` if the task was sent.
     fn unsent_failure(&self, task: TaskId) -> Option<ClientError> {
-        if task.index < UNSENT_FROM {
+        if task.index < FIRST_UNSENT_INDEX {
             return None;
         }
         self.tasks.get(&task.index)?.outcome.as_ref()?.as_ref().err().map(|error| (**error).clone())
@@ -617,7 +621,7 @@ impl JobState {
             return;
         }
         self.notify_listener(index, &outcome);
-        self.end_fired(index, &outcome);
+        self.finish_fire_and_forget(index, &outcome);
         if let Some(entry) = self.tasks.get_mut(&index) {
             entry.settle(outcome, &mut self.notifications);
         }
@@ -645,7 +649,8 @@ impl JobState {
     /// Fails every task of a refused submission.
     fn reject(&mut self, token: u64, error: &ClientError) {
         let Some(&end) = self.submissions.get(&token) else { return };
-        let start = self.submissions.range(..token).next_back().map_or(self.accepted, |(_, &before)| before);
+        let start =
+            self.submissions.range(..token).next_back().map_or(self.accepted, |(_, &previous_end)| previous_end);
         for index in start..end {
             self.settle(index, Err(error.clone()));
         }
@@ -681,17 +686,17 @@ impl ResultSource for JobClient {
     }
 
     fn result(&self, task: TaskId) -> BoxFuture<'static, Result<Value, ClientError>> {
-        let Some(client) = self.own.upgrade() else { return client_closed() };
+        let Some(client) = self.weak_self.upgrade() else { return client_closed() };
         async move { client.fetch(FutureOrigin::Own, task).await }.boxed()
     }
 
     fn finished(&self, task: TaskId) -> BoxFuture<'static, Result<(), ClientError>> {
-        let Some(client) = self.own.upgrade() else { return client_closed() };
-        async move { client.settled(FutureOrigin::Own, task).await.map(drop) }.boxed()
+        let Some(client) = self.weak_self.upgrade() else { return client_closed() };
+        async move { client.wait_for_outcome(FutureOrigin::Own, task).await.map(drop) }.boxed()
     }
 
     fn accepted(&self, task: TaskId) -> BoxFuture<'static, Result<(), ClientError>> {
-        let Some(client) = self.own.upgrade() else { return client_closed() };
+        let Some(client) = self.weak_self.upgrade() else { return client_closed() };
         async move {
             let waiting = {
                 let mut state = client.lock();

@@ -28,15 +28,15 @@ impl JobClient {
         worker: WorkerId,
         job: Option<JobId>,
     ) -> Result<Vec<(TaskId, u64)>, ClientError> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         loop {
-            let after = all.last().map(|last: &(TaskId, u64)| last.0);
+            let after = items.last().map(|last: &(TaskId, u64)| last.0);
             match self.query(Query::HasWhat { worker, job, after }).await? {
                 Report::Outputs { outputs, more } => {
                     let is_last = !more || outputs.is_empty();
-                    all.extend(outputs);
+                    items.extend(outputs);
                     if is_last {
-                        return Ok(all);
+                        return Ok(items);
                     }
                 }
                 _ => return Err(unexpected_reply()),
@@ -50,15 +50,15 @@ impl JobClient {
         worker: WorkerId,
         job: Option<JobId>,
     ) -> Result<Vec<(TaskId, String)>, ClientError> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         loop {
-            let after = all.last().map(|last: &(TaskId, String)| last.0);
+            let after = items.last().map(|last: &(TaskId, String)| last.0);
             match self.query(Query::Processing { worker, job, after }).await? {
                 Report::Tasks { tasks, more } => {
                     let is_last = !more || tasks.is_empty();
-                    all.extend(tasks);
+                    items.extend(tasks);
                     if is_last {
-                        return Ok(all);
+                        return Ok(items);
                     }
                 }
                 _ => return Err(unexpected_reply()),
@@ -116,14 +116,14 @@ impl JobClient {
     }
 
     pub(crate) async fn worker_reports(&self) -> Result<Vec<WorkerReport>, ClientError> {
-        let mut all: Vec<WorkerReport> = Vec::new();
+        let mut reports: Vec<WorkerReport> = Vec::new();
         loop {
-            match self.query(Query::Workers { after: all.last().map(|last| last.worker) }).await? {
+            match self.query(Query::Workers { after: reports.last().map(|last| last.worker) }).await? {
                 Report::Workers { workers, more } => {
                     let is_last = !more || workers.is_empty();
-                    all.extend(workers);
+                    reports.extend(workers);
                     if is_last {
-                        return Ok(all);
+                        return Ok(reports);
                     }
                 }
                 _ => return Err(unexpected_reply()),

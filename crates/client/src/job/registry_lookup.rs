@@ -14,7 +14,7 @@ use starling_link::{ask_holders, find};
 /// The maximum number of nodes queried for an output's location. The first reply wins.
 const QUERIED_NODES_MAX: usize = 3;
 /// The timeout for an answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of concurrent lookups. Each needs a link, links per connection are limited, and a lost worker may
 /// have held thousands of outputs.
 pub(super) const CONCURRENT_LOOKUPS_MAX: usize = 16;
@@ -32,17 +32,17 @@ impl JobClient {
         let workers = self.workers();
         let tried: Vec<NodeId> = tried.iter().filter_map(|worker| workers.get(worker)).map(|info| info.node).collect();
         let members = self.mesh.members().into_iter().filter(|member| member.info.role != Role::Client);
-        let mut asked: Vec<NodeId> = Vec::new();
+        let mut peers: Vec<NodeId> = Vec::new();
         for node in workers.values().map(|info| info.node).chain(members.map(|member| member.node)) {
-            if !tried.contains(&node) && !asked.contains(&node) && asked.len() < QUERIED_NODES_MAX {
-                asked.push(node);
+            if !tried.contains(&node) && !peers.contains(&node) && peers.len() < QUERIED_NODES_MAX {
+                peers.push(node);
             }
         }
         // If too many lookups are in flight, the caller falls back to the scheduler.
-        let permit = timeout(ANSWER_TIMEOUT, self.lookup_permits.acquire()).await.ok()?.ok()?;
-        for node in asked {
-            let answer = timeout(ANSWER_TIMEOUT, ask_holders(&self.mesh, node, task, attempt)).await;
-            if let Ok(Ok(mut holders)) = answer {
+        let permit = timeout(LOOKUP_TIMEOUT, self.lookup_permits.acquire()).await.ok()?.ok()?;
+        for node in peers {
+            let reply = timeout(LOOKUP_TIMEOUT, ask_holders(&self.mesh, node, task, attempt)).await;
+            if let Ok(Ok(mut holders)) = reply {
                 drop(permit);
                 holders.retain(|holder| !tried.contains(holder));
                 holders.truncate(HOLDERS_TRIED_MAX);

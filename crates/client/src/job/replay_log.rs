@@ -30,10 +30,10 @@ const BATCH_BYTES: usize = 512 * 1024;
 pub(super) struct ReplayLog {
     /// In dependency order: each message follows those that define the inputs of its tasks.
     sent: Vec<SentMessage>,
-    /// The number after the last task or value.
+    /// The index after the last task or value.
     end: u32,
     bytes: usize,
-    look_at: usize,
+    compact_at_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -41,27 +41,27 @@ struct SentMessage {
     frame: Bytes,
     /// The protocol of the link that it was encoded for.
     protocol: u32,
-    /// The numbers of its tasks or values; `None` if there may be gaps between them.
+    /// The indices of its tasks or values; `None` if they may not be contiguous.
     indices: Option<Range<u32>>,
 }
 
 impl Default for ReplayLog {
     fn default() -> ReplayLog {
-        ReplayLog { sent: Vec::new(), end: 0, bytes: 0, look_at: COMPACT_BYTES_MIN }
+        ReplayLog { sent: Vec::new(), end: 0, bytes: 0, compact_at_bytes: COMPACT_BYTES_MIN }
     }
 }
 
 /// The tasks and scattered values that are still needed.
 #[derive(Debug, Default)]
 struct NeededTasks {
-    /// The tasks, in the order of their numbers.
+    /// The tasks, in index order.
     tasks: Vec<TaskSpec>,
     values: BTreeMap<u32, u64>,
 }
 
 impl ReplayLog {
-    /// Stores a submission or scattered values, in the frame in which they are sent. Their numbers follow those of the
-    /// last message, and are below `end`.
+    /// Appends the encoded frame of a submission or of scattered values. Their indices follow those of the previous
+    /// message, and are below `end`.
     pub(super) fn push(&mut self, frame: Bytes, protocol: u32, end: u32) {
         let indices = Some(std::mem::replace(&mut self.end, end)..end);
         self.store(SentMessage { frame, protocol, indices });
@@ -72,14 +72,14 @@ impl ReplayLog {
         self.sent.push(message);
     }
 
-    /// The number below which all tasks and scattered values were sent.
+    /// The index below which all tasks and scattered values were sent.
     pub(super) fn end(&self) -> u32 {
         self.end
     }
 
     /// True if the log is due for compaction.
     pub(super) fn needs_compaction(&self) -> bool {
-        self.bytes >= self.look_at
+        self.bytes >= self.compact_at_bytes
     }
 
     /// Drops all tasks and values that neither futures nor needed tasks need.
@@ -88,7 +88,7 @@ impl ReplayLog {
         self.sent.clear();
         self.bytes = 0;
         let term = Term::default();
-        let mut keep = |message: FromClient| {
+        let mut append = |message: FromClient| {
             // A message that was decoded can be encoded again.
             if let Ok(frame) = frame_with(term, &Base(message)) {
                 self.store(SentMessage { frame, protocol: PROTOCOL_VERSION, indices: None });
@@ -96,12 +96,12 @@ impl ReplayLog {
         };
         let values: Vec<_> = values.into_iter().map(|(index, nbytes)| (index, nbytes, Vec::new())).collect();
         if !values.is_empty() {
-            keep(FromClient::Scattered { job, values });
+            append(FromClient::Scattered { job, values });
         }
         for tasks in split_batches(tasks.into_iter()) {
-            keep(FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks });
+            append(FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks });
         }
-        self.look_at = (2 * self.bytes).max(COMPACT_BYTES_MIN);
+        self.compact_at_bytes = (2 * self.bytes).max(COMPACT_BYTES_MIN);
     }
 
     /// The messages that describe the job to a scheduler. `failures` has the failed tasks with futures. The tokens
@@ -202,74 +202,74 @@ mod tests {
         }
     }
 
-    fn submit(graph: &mut ReplayLog, tasks: Vec<TaskSpec>) {
+    fn submit(log: &mut ReplayLog, tasks: Vec<TaskSpec>) {
         let end = tasks.last().unwrap().task.index + 1;
         let message = FromClient::Submit { job: JOB, token: 1, kinds: Vec::new(), tasks };
         // A job may have used links of both protocols.
-        graph.push(frame_with(Term(9), &message).unwrap(), 10, end);
+        log.push(frame_with(Term(9), &message).unwrap(), 10, end);
     }
 
-    fn scatter(graph: &mut ReplayLog, index: u32) {
+    fn scatter(log: &mut ReplayLog, index: u32) {
         let message = FromClient::Scattered { job: JOB, values: vec![(index, 10, Vec::new())] };
-        graph.push(frame_with(Term(9), &Base(message)).unwrap(), PROTOCOL_VERSION, index + 1);
+        log.push(frame_with(Term(9), &Base(message)).unwrap(), PROTOCOL_VERSION, index + 1);
     }
 
     /// The tasks with their `wanted` option, the values, the failures, the end, and the released tasks.
     type Replayed = (Vec<(u32, bool)>, Vec<u32>, Vec<u32>, Option<u32>, Vec<u32>);
 
     fn replay(messages: &[FromClient]) -> Replayed {
-        let mut all = (Vec::new(), Vec::new(), Vec::new(), None, Vec::new());
+        let mut replayed = (Vec::new(), Vec::new(), Vec::new(), None, Vec::new());
         for message in messages {
             let (tasks, values, failed, end) = match message {
                 FromClient::Restore { tasks, values, failed, end, .. } => (tasks, values, failed, end),
                 FromClient::Release { tasks } => {
-                    all.4.extend(tasks.iter().map(|task| task.index));
+                    replayed.4.extend(tasks.iter().map(|task| task.index));
                     continue;
                 }
                 other => panic!("{other:?}"),
             };
-            all.0.extend(tasks.iter().map(|spec| (spec.task.index, spec.options.wanted)));
-            all.1.extend(values.iter().map(|(index, _)| *index));
-            all.2.extend(failed.iter().map(|(index, _)| *index));
-            all.3 = all.3.or(*end);
+            replayed.0.extend(tasks.iter().map(|spec| (spec.task.index, spec.options.wanted)));
+            replayed.1.extend(values.iter().map(|(index, _)| *index));
+            replayed.2.extend(failed.iter().map(|(index, _)| *index));
+            replayed.3 = replayed.3.or(*end);
         }
-        all
+        replayed
     }
 
     #[test]
     fn only_held_tasks_and_their_dependencies_are_replayed() {
-        let mut graph = ReplayLog::default();
-        submit(&mut graph, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])]);
-        scatter(&mut graph, 3);
-        submit(&mut graph, vec![spec(4, &[1, 3]), spec(5, &[2]), spec(6, &[])]);
-        scatter(&mut graph, 7);
+        let mut log = ReplayLog::default();
+        submit(&mut log, vec![spec(0, &[]), spec(1, &[0]), spec(2, &[0])]);
+        scatter(&mut log, 3);
+        submit(&mut log, vec![spec(4, &[1, 3]), spec(5, &[2]), spec(6, &[])]);
+        scatter(&mut log, 7);
         let failure =
             TaskFailure { task: TaskId::new(JOB, 6), name: String::new(), node: None, cause: FailureCause::Cancelled };
         let failures = [(6, failure)].into_iter().collect();
         let is_held = |index| [4, 6].contains(&index);
         let expected = (vec![(0, false), (1, false), (4, true), (6, true)], vec![3], vec![6], Some(8), vec![3]);
-        assert_eq!(replay(&graph.restore(JOB, 1, is_held, &failures)), expected);
-        let before = graph.bytes;
-        graph.compact(JOB, is_held);
-        assert!(graph.bytes < before && !graph.needs_compaction());
-        assert_eq!(replay(&graph.restore(JOB, 1, is_held, &failures)), expected);
+        assert_eq!(replay(&log.restore(JOB, 1, is_held, &failures)), expected);
+        let before = log.bytes;
+        log.compact(JOB, is_held);
+        assert!(log.bytes < before && !log.needs_compaction());
+        assert_eq!(replay(&log.restore(JOB, 1, is_held, &failures)), expected);
     }
 
     #[test]
     fn a_later_task_finds_its_inputs_after_compaction() {
-        let mut graph = ReplayLog::default();
-        submit(&mut graph, vec![spec(0, &[]), spec(1, &[]), spec(2, &[0])]);
-        graph.compact(JOB, |index| index > 0);
-        submit(&mut graph, vec![spec(3, &[2])]);
-        let (tasks, ..) = replay(&graph.restore(JOB, 1, |index| index == 3, &FixedMap::default()));
+        let mut log = ReplayLog::default();
+        submit(&mut log, vec![spec(0, &[]), spec(1, &[]), spec(2, &[0])]);
+        log.compact(JOB, |index| index > 0);
+        submit(&mut log, vec![spec(3, &[2])]);
+        let (tasks, ..) = replay(&log.restore(JOB, 1, |index| index == 3, &FixedMap::default()));
         assert_eq!(tasks, [(0, false), (2, false), (3, true)]);
     }
 
     #[test]
     fn batches_are_bounded_and_the_last_is_marked() {
-        let mut graph = ReplayLog::default();
-        submit(&mut graph, (0..5_000).map(|index| spec(index, &[])).collect());
-        let messages = graph.restore(JOB, 10, |_| true, &FixedMap::default());
+        let mut log = ReplayLog::default();
+        submit(&mut log, (0..5_000).map(|index| spec(index, &[])).collect());
+        let messages = log.restore(JOB, 10, |_| true, &FixedMap::default());
         assert_eq!(messages.len(), 4);
         let tokens = messages.iter().map(|message| match message {
             FromClient::Restore { token, end, .. } => (*token, *end),

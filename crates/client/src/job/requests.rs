@@ -14,10 +14,10 @@ use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
 
 use super::writer::Queued;
-use super::{IDS_MAX, JobClient, PendingRequest, UNSENT_FROM};
+use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient, PendingRequest};
 
 /// The maximum number of workers that an error names.
-const NAMED_MAX: usize = 16;
+const LISTED_WORKERS_MAX: usize = 16;
 
 pub(crate) type WhoHas = Vec<(TaskId, Vec<WorkerId>, u64)>;
 
@@ -29,16 +29,16 @@ struct RequestGuard<'a> {
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        let pending = self.client.lock().answers.remove(&self.token);
+        let pending = self.client.lock().pending_requests.remove(&self.token);
         // Dropped outside the lock, because dropping the request may wake a task.
         drop(pending);
     }
 }
 
 impl JobClient {
-    /// Like [`JobClient::request`], for a request and reply in the released wire format.
+    /// Like [`JobClient::request`], for a request and reply that exist in protocol 10.
     pub(super) async fn ask(&self, message: impl FnOnce(u64) -> FromClient) -> Result<ToClient, ClientError> {
-        released(self.request(|token| message(token).into()).await?)
+        into_v10_reply(self.request(|token| message(token).into()).await?)
     }
 
     /// Sends a request with a new token, and waits for the reply.
@@ -54,30 +54,30 @@ impl JobClient {
 
     async fn send_request(&self, token: u64, message: ClientMessage) -> Result<ClientReply, ClientError> {
         self.check_allowed(&message)?;
-        let (answer, answered) = oneshot::channel();
+        let (answer, reply_rx) = oneshot::channel();
         let guard = {
             let mut state = self.lock();
             state.check_not_lost()?;
-            state.answers.insert(token, PendingRequest { message: message.clone(), answer });
+            state.pending_requests.insert(token, PendingRequest { message: message.clone(), answer });
             state.queue.push_back(Queued::Message(message));
             RequestGuard { client: self, token }
         };
         self.queued.notify_one();
-        let answer = answered.await.map_err(|_| self.scheduler_lost());
+        let answer = reply_rx.await.map_err(|_| self.scheduler_lost());
         drop(guard);
         answer
     }
 
     /// The workers that hold these outputs, according to the scheduler.
     pub(crate) async fn who_has(&self, tasks: &[TaskId]) -> Result<WhoHas, ClientError> {
-        let mut all = Vec::new();
+        let mut locations = Vec::new();
         for tasks in tasks.chunks(IDS_MAX) {
             match self.ask(|token| FromClient::WhoHas { token, tasks: tasks.to_vec() }).await? {
-                ToClient::WhoHas { holders, .. } => all.extend(holders),
+                ToClient::WhoHas { holders, .. } => locations.extend(holders),
                 _ => return Err(unexpected_reply()),
             }
         }
-        Ok(all)
+        Ok(locations)
     }
 
     /// Explains the state of a task. The error is that of a task that could not be submitted.
@@ -93,27 +93,27 @@ impl JobClient {
 
     /// Copies each output to `copies` workers, and returns the number of new copies.
     pub(crate) async fn replicate(&self, tasks: &[TaskId], copies: u32) -> Result<u64, ClientError> {
-        let mut all = MovedOutputs::default();
+        let mut total = MovedOutputs::default();
         for tasks in tasks.chunks(IDS_MAX) {
             let tasks = tasks.to_vec();
-            all.add(self.ask(|token| FromClient::Replicate { token, tasks, copies }).await?)?;
+            total.add(self.ask(|token| FromClient::Replicate { token, tasks, copies }).await?)?;
         }
-        all.into_result()
+        total.into_result()
     }
 
     /// Moves outputs from full workers to empty ones, and returns the number of moved outputs.
     pub(crate) async fn rebalance(&self) -> Result<u64, ClientError> {
-        let mut all = MovedOutputs::default();
-        all.add(self.ask(|token| FromClient::Rebalance { token }).await?)?;
-        all.into_result()
+        let mut total = MovedOutputs::default();
+        total.add(self.ask(|token| FromClient::Rebalance { token }).await?)?;
+        total.into_result()
     }
 
     /// Retires workers, and returns the number of outputs that were moved off them.
     pub(crate) async fn retire(&self, names: &[String]) -> Result<u64, ClientError> {
         let workers = self.find(names)?;
-        let mut all = MovedOutputs::default();
-        all.add(self.ask(|token| FromClient::Retire { token, workers }).await?)?;
-        all.into_result()
+        let mut total = MovedOutputs::default();
+        total.add(self.ask(|token| FromClient::Retire { token, workers }).await?)?;
+        total.into_result()
     }
 
     /// Retires workers if no data would be lost. Does not wait.
@@ -128,12 +128,12 @@ impl JobClient {
 
     /// The error for an unknown worker, which lists the known workers.
     pub(crate) fn no_such_worker(&self, name: &str) -> ClientError {
-        ClientError::NoSuchWorker { name: name.to_owned(), known: list(self.workers().values()) }
+        ClientError::NoSuchWorker { name: name.to_owned(), known: format_workers(self.workers().values()) }
     }
 
     /// Cancels tasks. Ignores tasks of other jobs, and tasks that were never sent.
     pub(crate) fn cancel_tasks(&self, tasks: impl IntoIterator<Item = TaskId>) {
-        let is_sent = |task: &TaskId| task.job == self.job && task.index < UNSENT_FROM;
+        let is_sent = |task: &TaskId| task.job == self.job && task.index < FIRST_UNSENT_INDEX;
         let tasks: Vec<TaskId> = tasks.into_iter().filter(is_sent).collect();
         self.lock().mark_cancelled(tasks.iter().map(|task| task.index));
         self.queue_messages(tasks.chunks(IDS_MAX).map(|tasks| FromClient::Cancel { tasks: tasks.to_vec() }));
@@ -144,8 +144,8 @@ impl JobClient {
     pub(crate) fn cancel_job(&self) {
         let message = FromClient::CancelJob { job: self.job };
         let mut state = self.lock();
-        let all: Vec<u32> = state.tasks.keys().copied().filter(|index| *index < UNSENT_FROM).collect();
-        state.mark_cancelled(all.into_iter());
+        let indices: Vec<u32> = state.tasks.keys().copied().filter(|index| *index < FIRST_UNSENT_INDEX).collect();
+        state.mark_cancelled(indices.into_iter());
         if state.is_backpressured() {
             state.urgent = Some(message.clone().into());
         }
@@ -190,8 +190,8 @@ impl MovedOutputs {
     }
 }
 
-/// Converts a reply to the released wire format, which the public methods return.
-pub(super) fn released(reply: ClientReply) -> Result<ToClient, ClientError> {
+/// Converts a reply to its protocol 10 form, which the public methods return.
+pub(super) fn into_v10_reply(reply: ClientReply) -> Result<ToClient, ClientError> {
     reply.into_v10().ok_or_else(unexpected_reply)
 }
 
@@ -212,11 +212,11 @@ fn find_workers(workers: &BTreeMap<WorkerId, WorkerInfo>, names: &[String]) -> R
             [(worker, _)] if found.contains(*worker) => {}
             [(worker, _)] => found.push(**worker),
             [] => {
-                let known = list(workers.values());
+                let known = format_workers(workers.values());
                 return Err(ClientError::NoSuchWorker { name: name.clone(), known });
             }
             several => {
-                let matching = list(several.iter().map(|(_, info)| *info));
+                let matching = format_workers(several.iter().map(|(_, info)| *info));
                 return Err(ClientError::AmbiguousWorker { name: name.clone(), matching });
             }
         }
@@ -224,12 +224,14 @@ fn find_workers(workers: &BTreeMap<WorkerId, WorkerInfo>, names: &[String]) -> R
     Ok(found)
 }
 
-fn list<'a>(workers: impl Iterator<Item = &'a WorkerInfo>) -> String {
-    let all: Vec<String> = workers.map(|info| format!("{} ({})", info.name, info.node)).collect();
-    match all.len() {
+fn format_workers<'a>(workers: impl Iterator<Item = &'a WorkerInfo>) -> String {
+    let names: Vec<String> = workers.map(|info| format!("{} ({})", info.name, info.node)).collect();
+    match names.len() {
         0 => "none".to_owned(),
-        count if count > NAMED_MAX => format!("{} and {} more", all[..NAMED_MAX].join(", "), count - NAMED_MAX),
-        _ => all.join(", "),
+        count if count > LISTED_WORKERS_MAX => {
+            format!("{} and {} more", names[..LISTED_WORKERS_MAX].join(", "), count - LISTED_WORKERS_MAX)
+        }
+        _ => names.join(", "),
     }
 }
 
@@ -237,13 +239,13 @@ fn list<'a>(workers: impl Iterator<Item = &'a WorkerInfo>) -> String {
 mod tests {
     use super::*;
 
-    fn workers(all: &[(&str, u8)]) -> BTreeMap<WorkerId, WorkerInfo> {
+    fn workers(specs: &[(&str, u8)]) -> BTreeMap<WorkerId, WorkerInfo> {
         let info = |(name, first): &(&str, u8)| {
             let mut node = [0; 32];
             (node[0], node[31]) = (*first, 7);
             WorkerInfo { node: NodeId(node), name: (*name).to_owned(), ..WorkerInfo::default() }
         };
-        (0..).map(WorkerId).zip(all.iter().map(info)).collect()
+        (0..).map(WorkerId).zip(specs.iter().map(info)).collect()
     }
 
     fn names(names: &[&str]) -> Vec<String> {
@@ -253,7 +255,7 @@ mod tests {
     #[test]
     fn workers_are_found_by_name_or_node_id_prefix() {
         let workers = workers(&[("a", 0xab), ("b", 0xac), ("ab", 0xff)]);
-        let find = |asked: &[&str]| find_workers(&workers, &names(asked)).unwrap();
+        let find = |query: &[&str]| find_workers(&workers, &names(query)).unwrap();
         assert_eq!(find(&["b", "ab"]), [WorkerId(1), WorkerId(2)]);
         assert_eq!(find(&["ac00", "b"]), [WorkerId(1)]);
         assert_eq!(find(&[&workers[&WorkerId(0)].node.hex()]), [WorkerId(0)]);
@@ -263,7 +265,7 @@ mod tests {
     #[test]
     fn an_unknown_or_ambiguous_name_lists_the_candidates() {
         let two = workers(&[("host", 0xab), ("host", 0xac)]);
-        let error = |asked: &str| find_workers(&two, &names(&[asked])).unwrap_err().to_string();
+        let error = |query: &str| find_workers(&two, &names(&[query])).unwrap_err().to_string();
         let both = "host (ab0000000000), host (ac0000000000)";
         assert_eq!(error("gone"), format!("there is no worker gone: the cluster has {both}"));
         assert_eq!(error(""), format!("there is no worker : the cluster has {both}"));

@@ -23,7 +23,7 @@ use super::writer::Queued;
 use super::{JobClient, JobState};
 
 /// The delay before retrying when no worker has accepted a value.
-const RETRY_AFTER: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of values that are sent again at the same time.
 const CONCURRENT_RESENDS_MAX: usize = 16;
 
@@ -69,17 +69,17 @@ pub(super) struct ResendState {
     /// The number of entries at which dropped values are pruned.
     prune_at: usize,
     /// The values that the current scheduler has requested, and that are in flight.
-    asked: FixedSet<u32>,
+    requested: FixedSet<u32>,
     /// The generation of the current link. Worker ids are valid only within one link.
-    link: u64,
+    link_generation: u64,
     transfers: Arc<Semaphore>,
 }
 
 impl Default for ResendState {
     fn default() -> ResendState {
-        let (values, asked, transfers) =
+        let (values, requested, transfers) =
             (FixedMap::default(), FixedSet::default(), Semaphore::new(CONCURRENT_RESENDS_MAX).into());
-        ResendState { is_offered: false, values, prune_at: 0, asked, link: 0, transfers }
+        ResendState { is_offered: false, values, prune_at: 0, requested, link_generation: 0, transfers }
     }
 }
 
@@ -94,7 +94,7 @@ impl ResendState {
 
     /// True if the scheduler waits for a value that no worker has taken yet.
     pub(super) fn is_sending(&self) -> bool {
-        !self.asked.is_empty()
+        !self.requested.is_empty()
     }
 
     fn get(&self, index: u32) -> Option<Arc<ResendableValue>> {
@@ -122,7 +122,7 @@ impl JobClient {
         let nbytes = encoded.nbytes();
         let state = Mutex::new(ValueState { encoded: Some(encoded), was_placed: false, refusal: None });
         let value = Arc::new(ResendableValue { workers, copies, nbytes, state });
-        let (placed, on) = oneshot::channel();
+        let (placed, placed_rx) = oneshot::channel();
         let mut state = self.lock();
         if let Err(error) = self.check_not_viewer("scatter").and_then(|()| state.check_not_lost()) {
             return (TaskId::new(self.job, state.fail_unsent(error)), value);
@@ -131,17 +131,17 @@ impl JobClient {
             state.queue.push_back(Queued::Message(self.offer()));
         }
         let task = TaskId::new(self.job, state.next_index());
-        let link = state.resending.link;
+        let link_generation = state.resending.link_generation;
         state.resending.insert(task.index, &value);
-        state.queue.push_back(Queued::Scatter { index: task.index, placed: on });
+        state.queue.push_back(Queued::Scatter { index: task.index, placed: placed_rx });
         drop(state);
         self.queued.notify_one();
-        let kept = Arc::clone(&value);
+        let shared_value = Arc::clone(&value);
         self.spawn(async move |client| {
-            let holders = client.put(task, &kept).await.ok();
+            let holders = client.put(task, &shared_value).await.ok();
             let mut state = client.lock();
             // The next scheduler knows these workers by other ids.
-            let holders = holders.filter(|_| state.resending.link == link);
+            let holders = holders.filter(|_| state.resending.link_generation == link_generation);
             if let Some(holders) = &holders
                 && state.tasks.get(&task.index).is_some_and(|entry| entry.outcome.is_none())
             {
@@ -163,7 +163,7 @@ impl JobClient {
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce(Arc<JobClient>) -> F) {
-        if let Some((client, route)) = self.own.upgrade().zip(self.route()) {
+        if let Some((client, route)) = self.weak_self.upgrade().zip(self.route()) {
             spawn_on(&route.runtime, work(client));
         }
     }
@@ -175,12 +175,12 @@ impl JobClient {
             (state.encoded.clone(), state.was_placed)
         };
         let encoded = encoded.ok_or(PutFailure { error: ClientError::Unreachable(task), is_final: true })?;
-        let among = match self.find(&value.workers) {
+        let candidates = match self.find(&value.workers) {
             Err(error) if !was_placed => return Err(PutFailure { error, is_final: !self.workers().is_empty() }),
             found => found.unwrap_or_default(),
         };
-        let copies = if among.is_empty() { 1 } else { value.copies as usize };
-        let targets = self.lock().next_targets(&among);
+        let copies = if candidates.is_empty() { 1 } else { value.copies as usize };
+        let targets = self.lock().next_targets(&candidates);
         let holders = put_on(&self.mesh, task, encoded, targets, copies).await?;
         value.state().was_placed = true;
         Ok(holders)
@@ -191,21 +191,21 @@ impl JobClient {
     pub(super) fn resend(&self, state: &mut JobState, task: TaskId) {
         let Some(value) = state.resending.get(task.index).as_ref().map(Arc::downgrade) else {
             if state.resending.is_offered {
-                state.answer_resent(task, 0, Vec::new());
+                state.report_resent(task, 0, Vec::new());
             }
             return;
         };
-        if !state.resending.asked.insert(task.index) {
+        if !state.resending.requested.insert(task.index) {
             return;
         }
-        let (link, transfers) = (state.resending.link, Arc::clone(&state.resending.transfers));
+        let (link_generation, transfers) = (state.resending.link_generation, Arc::clone(&state.resending.transfers));
         self.spawn(async move |client| {
             let _permit = transfers.acquire().await;
-            let (nbytes, holders) = client.put_with_retries(task, &value, link).await.unwrap_or_default();
+            let (nbytes, holders) = client.put_with_retries(task, &value, link_generation).await.unwrap_or_default();
             let mut state = client.lock();
-            if state.resending.link == link && state.lost.is_none() {
-                state.resending.asked.remove(&task.index);
-                state.answer_resent(task, nbytes, holders);
+            if state.resending.link_generation == link_generation && state.lost.is_none() {
+                state.resending.requested.remove(&task.index);
+                state.report_resent(task, nbytes, holders);
                 drop(state);
                 client.queued.notify_one();
             }
@@ -218,7 +218,7 @@ impl JobClient {
         &self,
         task: TaskId,
         value: &Weak<ResendableValue>,
-        link: u64,
+        link_generation: u64,
     ) -> Option<(u64, Vec<WorkerId>)> {
         loop {
             let value = value.upgrade().filter(|value| value.state().encoded.is_some())?;
@@ -234,9 +234,9 @@ impl JobClient {
                 }
                 Err(_) => drop(value),
             }
-            tokio::time::sleep(RETRY_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             let state = self.lock();
-            if state.resending.link != link || state.lost.is_some() {
+            if state.resending.link_generation != link_generation || state.lost.is_some() {
                 return None;
             }
         }
@@ -244,24 +244,25 @@ impl JobClient {
 }
 
 impl JobState {
-    fn answer_resent(&mut self, task: TaskId, nbytes: u64, holders: Vec<WorkerId>) {
+    fn report_resent(&mut self, task: TaskId, nbytes: u64, holders: Vec<WorkerId>) {
         let values = vec![(task.index, nbytes, holders)];
         self.queue.push_back(Queued::Message(Base(FromClient::Scattered { job: task.job, values })));
     }
 
     /// Clears the previous scheduler's requests. The new scheduler requests whatever it is missing.
-    pub(super) fn forget_resending(&mut self, job: JobId) {
-        self.resending.link += 1;
-        self.resending.asked.clear();
-        let is_answer = |queued: &Queued| matches!(queued, Queued::Message(Base(FromClient::Scattered { .. })));
-        self.queue.retain(|queued| !is_answer(queued));
+    pub(super) fn reset_resend_state(&mut self, job: JobId) {
+        self.resending.link_generation += 1;
+        self.resending.requested.clear();
+        let is_resend_report = |queued: &Queued| matches!(queued, Queued::Message(Base(FromClient::Scattered { .. })));
+        self.queue.retain(|queued| !is_resend_report(queued));
         // The scheduler assumes that the client knows where it scattered a value, but those locations were just
         // cleared.
         let unreported = self.queue.iter().filter_map(|queued| match queued {
             Queued::Scatter { index, .. } => Some(TaskId::new(job, *index)),
             _ => None,
         });
-        let questions: Vec<_> = unreported.map(|task| FromClient::Unreachable { task, holders: Vec::new() }).collect();
-        self.queue.extend(questions.into_iter().map(Base).map(Queued::Message));
+        let location_requests: Vec<_> =
+            unreported.map(|task| FromClient::Unreachable { task, holders: Vec::new() }).collect();
+        self.queue.extend(location_requests.into_iter().map(Base).map(Queued::Message));
     }
 }

@@ -10,31 +10,31 @@ use starling_core::wire::{FromClient, ResultAt};
 use starling_runtime::task::ClientError;
 
 use super::writer::Queued;
-use super::{IDS_MAX, JobClient, JobState, UNSENT_FROM};
+use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient, JobState};
 
 impl JobClient {
-    /// The first messages for a new link, over which the job was resumed. `early` has the messages that came before the
-    /// job was open.
-    pub(crate) fn resume(&self, early: Vec<ClientReply>) -> Vec<ClientMessage> {
+    /// Returns the first messages to send after resuming the job on a new link. `early_messages` arrived before the
+    /// scheduler confirmed the resumption.
+    pub(crate) fn resume(&self, early_messages: Vec<ClientReply>) -> Vec<ClientMessage> {
         let messages = {
             let mut state = self.lock();
             // On the new link these ids may belong to other workers.
             let previous = std::mem::take(&mut state.workers);
             state.missing_nodes.extend(previous.into_values().map(|info| info.node));
             state.forget_locations();
-            state.forget_resending(self.job);
+            state.reset_resend_state(self.job);
             let mut messages: Vec<ClientMessage> = state.labels.take_all().into_iter().map(Into::into).collect();
             messages.extend(state.weight_message(self.job));
             if !self.is_viewer {
                 messages.extend(state.restore_messages(self.job).into_iter().map(Into::into));
-                messages.extend(state.fired_messages());
+                messages.extend(state.fire_and_forget_messages());
             }
             messages.extend(state.restore_detaching());
             messages.extend(state.watch_messages().into_iter().map(Into::into));
             state.requeue_requests();
             messages
         };
-        self.handle(early);
+        self.handle(early_messages);
         messages
     }
 
@@ -76,7 +76,7 @@ impl JobState {
             .tasks
             .iter()
             .filter_map(|(index, entry)| match entry.outcome.as_ref()?.as_ref().err()?.as_ref() {
-                ClientError::Failed(failure) if *index < UNSENT_FROM => Some((*index, failure.clone())),
+                ClientError::Failed(failure) if *index < FIRST_UNSENT_INDEX => Some((*index, failure.clone())),
                 _ => None,
             })
             .collect();
@@ -98,13 +98,13 @@ impl JobState {
 
     /// Requeues all pending requests, after the other messages.
     fn requeue_requests(&mut self) {
-        let is_question = |queued: &Queued| match queued {
-            Queued::Message(message) => self.answers.values().any(|request| request.message == *message),
+        let is_request = |queued: &Queued| match queued {
+            Queued::Message(message) => self.pending_requests.values().any(|request| request.message == *message),
             _ => false,
         };
         let mut queue = std::mem::take(&mut self.queue);
-        queue.retain(|queued| !is_question(queued));
-        queue.extend(self.answers.values().map(|request| Queued::Message(request.message.clone())));
+        queue.retain(|queued| !is_request(queued));
+        queue.extend(self.pending_requests.values().map(|request| Queued::Message(request.message.clone())));
         self.queue = queue;
     }
 

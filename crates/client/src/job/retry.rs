@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::requests::unexpected_reply;
 use super::writer::Queued;
-use super::{IDS_MAX, JobClient, JobState, PendingRequest, UNSENT_FROM};
+use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient, JobState, PendingRequest};
 
 impl JobClient {
     /// Retries those of these tasks that have failed. Does not wait: their futures become pending immediately.
@@ -28,7 +28,7 @@ impl JobClient {
             let message = ClientMessage::from(FromClient::Retry { token, tasks: tasks.to_vec() });
             // The reply is not awaited, but registering the request ensures that it is resent after a reconnect.
             let (answer, _) = oneshot::channel();
-            state.answers.insert(token, PendingRequest { message: message.clone(), answer });
+            state.pending_requests.insert(token, PendingRequest { message: message.clone(), answer });
             state.queue.push_back(Queued::Message(message));
         }
         drop(state);
@@ -42,9 +42,9 @@ impl JobClient {
         {
             let mut state = self.lock();
             state.check_not_lost()?;
-            let is_kept_on = |index: &u32| *index < UNSENT_FROM && !state.forgotten.contains(index);
-            let all: Vec<u32> = state.tasks.keys().copied().filter(is_kept_on).collect();
-            for index in all {
+            let is_on_cluster = |index: &u32| *index < FIRST_UNSENT_INDEX && !state.forgotten.contains(index);
+            let indices: Vec<u32> = state.tasks.keys().copied().filter(is_on_cluster).collect();
+            for index in indices {
                 let task = TaskId::new(self.job, index);
                 let failure = TaskFailure { task, name: String::new(), node: None, cause: FailureCause::Cancelled };
                 state.retrying.remove(&index);
@@ -55,7 +55,7 @@ impl JobClient {
                     state.queue.push_back(Queued::Release(task));
                 }
             }
-            state.watched.values_mut().for_each(|watched| watched.borrowed = None);
+            state.watched.values_mut().for_each(|watched| watched.copy_task = None);
         }
         self.queued.notify_one();
         // A round trip, so that the scheduler has processed every earlier message.
@@ -80,14 +80,14 @@ impl JobState {
     }
 
     fn may_be_retried(&self, task: TaskId) -> bool {
-        let is_known = task.index < UNSENT_FROM && !self.forgotten.contains(&task.index);
+        let is_known = task.index < FIRST_UNSENT_INDEX && !self.forgotten.contains(&task.index);
         is_known && matches!(self.failure_of(task), Some(ClientError::Failed(_)))
     }
 
     /// Records that the scheduler has acknowledged a retry. Later failures belong to the new attempts.
     pub(super) fn finish_retry(&mut self, token: u64) {
         if !self.retrying.is_empty() {
-            self.retrying.retain(|_, of| *of != token);
+            self.retrying.retain(|_, retry_token| *retry_token != token);
         }
     }
 
@@ -100,10 +100,10 @@ impl JobState {
         self.cancelled.remove(&task.index);
         self.retrying.remove(&task.index);
         let is_forgotten = self.forgotten.remove(&task.index);
-        let is_said = task.index < UNSENT_FROM && self.lost.is_none() && !is_forgotten;
-        if is_said {
+        let needs_release = task.index < FIRST_UNSENT_INDEX && self.lost.is_none() && !is_forgotten;
+        if needs_release {
             self.queue.push_back(Queued::Release(task));
         }
-        is_said
+        needs_release
     }
 }

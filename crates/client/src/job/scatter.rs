@@ -14,16 +14,16 @@ use starling_link::TRY_AGAIN;
 use starling_link::background::spawn;
 
 impl JobClient {
-    /// Puts a value on `copies` workers, chosen round-robin from `among`, or from all workers if that is empty. If a
-    /// worker rejects the value, the next one is tried. Returns the value's id and a receiver for the outcome. The
+    /// Puts a value on `copies` workers, chosen round-robin from `candidates`, or from all workers if that is empty. If
+    /// a worker rejects the value, the next one is tried. Returns the value's id and a receiver for the outcome. The
     /// transfer continues if the receiver is dropped, because later messages in the queue wait for it.
     pub(crate) fn scatter(
         &self,
         value: Encoded,
-        among: &[WorkerId],
+        candidates: &[WorkerId],
         copies: usize,
     ) -> (TaskId, oneshot::Receiver<Result<(), ClientError>>) {
-        let (placed, on) = oneshot::channel();
+        let (placed, placed_rx) = oneshot::channel();
         let (done, outcome) = oneshot::channel();
         let (task, targets) = {
             let mut state = self.lock();
@@ -33,16 +33,16 @@ impl JobClient {
                 return (TaskId::new(self.job, state.fail_unsent(error)), outcome);
             }
             let index = state.next_index();
-            let targets = state.next_targets(among);
-            state.queue.push_back(Queued::Scatter { index, placed: on });
+            let targets = state.next_targets(candidates);
+            state.queue.push_back(Queued::Scatter { index, placed: placed_rx });
             (TaskId::new(self.job, index), targets)
         };
         self.queued.notify_one();
-        let (mesh, own) = (self.mesh.clone(), self.own.clone());
+        let (mesh, weak_self) = (self.mesh.clone(), self.weak_self.clone());
         spawn(async move {
             let nbytes = value.nbytes();
             let put = put_on(&mesh, task, value, targets, copies).await.map_err(|refusal| refusal.error);
-            if let Some(client) = own.upgrade() {
+            if let Some(client) = weak_self.upgrade() {
                 // The scheduler sends a message about a scattered value only if the value is lost.
                 let result = put.clone().map(|workers| ResultAt::Workers(SmallVec::from_vec(workers)));
                 client.lock().settle(task.index, result);
@@ -56,13 +56,13 @@ impl JobClient {
 }
 
 impl JobState {
-    /// The workers in `among`, or all workers if that is empty, rotated for round-robin placement.
-    pub(super) fn next_targets(&mut self, among: &[WorkerId]) -> Vec<(WorkerId, NodeId)> {
-        let all = self.workers.iter().filter(|(worker, _)| among.is_empty() || among.contains(worker));
+    /// The workers in `candidates`, or all workers if that is empty, rotated for round-robin placement.
+    pub(super) fn next_targets(&mut self, candidates: &[WorkerId]) -> Vec<(WorkerId, NodeId)> {
+        let all = self.workers.iter().filter(|(worker, _)| candidates.is_empty() || candidates.contains(worker));
         let mut targets: Vec<_> = all.map(|(&worker, info)| (worker, info.node)).collect();
         if !targets.is_empty() {
-            let turn = self.next_scatter % targets.len();
-            targets.rotate_left(turn);
+            let offset = self.next_scatter % targets.len();
+            targets.rotate_left(offset);
         }
         self.next_scatter = self.next_scatter.wrapping_add(1);
         targets
@@ -84,7 +84,7 @@ pub(super) async fn put_on(
     targets: Vec<(WorkerId, NodeId)>,
     copies: usize,
 ) -> Result<Vec<WorkerId>, PutFailure> {
-    let (mut why, mut is_final) = ("there are no workers".to_owned(), !targets.is_empty());
+    let (mut reason, mut is_final) = ("there are no workers".to_owned(), !targets.is_empty());
     let mut holders = Vec::new();
     for (worker, node) in targets {
         if holders.len() >= copies {
@@ -95,12 +95,12 @@ pub(super) async fn put_on(
             Err(error) => {
                 tracing::warn!(%task, %node, %error, "a value could not be put on a worker");
                 is_final &= match &error {
-                    MeshError::PutRefused { why, .. } => !why.ends_with(TRY_AGAIN),
+                    MeshError::PutRefused { why: reason, .. } => !reason.ends_with(TRY_AGAIN),
                     error => matches!(error, MeshError::TooLarge { .. }),
                 };
-                why = error.to_string();
+                reason = error.to_string();
             }
         }
     }
-    if holders.is_empty() { Err(PutFailure { error: ClientError::NotPlaced(why), is_final }) } else { Ok(holders) }
+    if holders.is_empty() { Err(PutFailure { error: ClientError::NotPlaced(reason), is_final }) } else { Ok(holders) }
 }

@@ -8,7 +8,7 @@ use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::task::ClientError;
 use tokio::sync::oneshot;
 
-use super::requests::{released, unexpected_reply};
+use super::requests::{into_v10_reply, unexpected_reply};
 use super::writer::Queued;
 use super::{JobClient, PendingRequest};
 
@@ -25,29 +25,29 @@ pub(crate) struct PendingPage {
 impl JobClient {
     /// Requests the task records from number `since` onwards. The request is queued after the submitted tasks. Does not
     /// wait.
-    pub(crate) fn ask_task_stream(&self, since: u64) -> Result<PendingPage, ClientError> {
-        let (answer, answered) = oneshot::channel();
+    pub(crate) fn request_task_stream(&self, since: u64) -> Result<PendingPage, ClientError> {
+        let (answer, reply_rx) = oneshot::channel();
         let mut state = self.lock();
         state.check_not_lost()?;
         let token = state.next_token();
         let message = ClientMessage::from(FromClient::TaskStream { token, since });
-        state.answers.insert(token, PendingRequest { message: message.clone(), answer });
+        state.pending_requests.insert(token, PendingRequest { message: message.clone(), answer });
         state.queue.push_back(Queued::Message(message));
         drop(state);
         self.queued.notify_one();
-        Ok(PendingPage { token, answer: answered })
+        Ok(PendingPage { token, answer: reply_rx })
     }
 
     pub(crate) async fn task_stream_page(&self, page: PendingPage) -> Result<StreamPage, ClientError> {
-        match released(page.answer.await.map_err(|_| self.scheduler_lost())?)? {
+        match into_v10_reply(page.answer.await.map_err(|_| self.scheduler_lost())?)? {
             ToClient::TaskStream { page, .. } => Ok(*page),
             _ => Err(unexpected_reply()),
         }
     }
 
     /// Unregisters an abandoned page request.
-    pub(crate) fn forget_page(&self, page: &PendingPage) {
-        let pending = self.lock().answers.remove(&page.token);
+    pub(crate) fn cancel_page_request(&self, page: &PendingPage) {
+        let pending = self.lock().pending_requests.remove(&page.token);
         // Dropped outside the lock, because dropping the request may wake a task.
         drop(pending);
     }

@@ -33,14 +33,14 @@ impl JobClient {
         Ok(present.chain(state.missing_nodes.intersection(&members).copied()).collect())
     }
 
-    /// Waits until the cluster has at least `enough` workers.
-    pub(crate) async fn wait_for_workers(&self, enough: usize) -> Result<(), ClientError> {
+    /// Waits until the cluster has at least `count` workers.
+    pub(crate) async fn wait_for_workers(&self, count: usize) -> Result<(), ClientError> {
         loop {
             let changed = self.workers_changed.notified();
             {
                 let state = self.lock();
                 state.check_not_lost()?;
-                if state.workers.len() >= enough {
+                if state.workers.len() >= count {
                     return Ok(());
                 }
             }
@@ -50,39 +50,39 @@ impl JobClient {
 
     /// Returns when this node has had no worker for [`MISSING_WORKER_TIMEOUT`].
     #[inline(never)]
-    pub(crate) fn worker_gone(&self, node: NodeId) -> BoxFuture<'_, ()> {
+    pub(crate) fn wait_for_worker_loss(&self, node: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(self.wait_until_gone(node))
     }
 
     async fn wait_until_gone(&self, node: NodeId) {
-        let until_there = |is_wanted: bool| async move {
+        let wait_for_presence = |is_present: bool| async move {
             loop {
                 let changed = self.workers_changed.notified();
-                if self.lock().workers.values().any(|info| info.node == node) == is_wanted {
+                if self.lock().workers.values().any(|info| info.node == node) == is_present {
                     return;
                 }
                 changed.await;
             }
         };
         loop {
-            until_there(false).await;
-            if tokio::time::timeout(MISSING_WORKER_TIMEOUT, until_there(true)).await.is_err() {
+            wait_for_presence(false).await;
+            if tokio::time::timeout(MISSING_WORKER_TIMEOUT, wait_for_presence(true)).await.is_err() {
                 return;
             }
         }
     }
 
-    /// The workers, for callers that need every one of them. While there is no scheduler, and until the workers have
-    /// registered at the next one, this waits, as tasks do. Empty if the cluster has none.
+    /// The complete worker list. During a failover this waits until the workers have registered with the new
+    /// scheduler. Empty if the cluster has no workers.
     #[inline(never)]
     pub(crate) fn settled_workers(&self) -> BoxFuture<'_, Result<BTreeMap<WorkerId, WorkerInfo>, ClientError>> {
         Box::pin(self.wait_until_settled())
     }
 
     async fn wait_until_settled(&self) -> Result<BTreeMap<WorkerId, WorkerInfo>, ClientError> {
-        // After a change of the scheduler, the answer comes when the scheduler knows the workers.
+        // After a failover, the new scheduler replies only once it knows the workers.
         self.kept_tasks(KeptName::Job(self.job)).await?;
-        let since = Instant::now();
+        let started = Instant::now();
         loop {
             let changed = self.workers_changed.notified();
             let members = self.mesh.members();
@@ -93,9 +93,9 @@ impl JobClient {
                 match (state.missing_nodes.is_empty(), state.workers.is_empty()) {
                     (true, false) => return Ok(state.workers.clone()),
                     // An embedded cluster has no failover, so no worker is about to re-register.
-                    (true, true) if self.embedded().is_some() => since,
-                    (true, true) => since + FIRST_WORKER_TIMEOUT,
-                    (false, _) => since + MISSING_WORKER_TIMEOUT,
+                    (true, true) if self.embedded().is_some() => started,
+                    (true, true) => started + FIRST_WORKER_TIMEOUT,
+                    (false, _) => started + MISSING_WORKER_TIMEOUT,
                 }
             };
             if Instant::now() >= deadline {

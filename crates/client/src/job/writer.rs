@@ -20,9 +20,9 @@ const SUBMIT_BYTES: usize = 512 * 1024;
 
 /// The number of unacknowledged tasks at which sending pauses. A full scheduler delays its acknowledgements, and
 /// rejects clients that send more.
-pub(super) const SENT_MAX: u32 = 256 * 1024;
-/// The number of entries that are taken from the queue at once.
-pub(super) const TAKEN_MAX: usize = SUBMIT_TASKS;
+pub(super) const UNACKNOWLEDGED_MAX: u32 = 256 * 1024;
+/// The maximum number of entries drained from the queue at once.
+pub(super) const DRAIN_MAX: usize = SUBMIT_TASKS;
 
 /// An entry of the queue.
 pub(super) enum Queued {
@@ -47,7 +47,7 @@ pub(super) enum NextToSend {
 impl JobState {
     /// True if too many submitted tasks are unacknowledged.
     pub(super) fn is_backpressured(&self) -> bool {
-        self.sent.saturating_sub(self.accepted) >= SENT_MAX
+        self.sent.saturating_sub(self.accepted) >= UNACKNOWLEDGED_MAX
     }
 }
 
@@ -103,7 +103,7 @@ impl JobClient {
         if state.queue.is_empty() || state.is_backpressured() {
             return NextToSend::Wait;
         }
-        let count = state.queue.len().min(TAKEN_MAX);
+        let count = state.queue.len().min(DRAIN_MAX);
         let labels = state.labels.take_unsent().map(|labels| Queued::Message(labels.into()));
         NextToSend::Send(labels.into_iter().chain(state.queue.drain(..count)).collect())
     }

@@ -1,7 +1,7 @@
 //! The client side of spawning remote actors. The directory on the scheduler's node ([`starling_core::directory`])
 //! places and restarts them, and `node/spawning` runs them.
 //!
-//! This folder adds methods to `cluster`, and gives spawned actors the `node_client`.
+//! This module adds methods to `Cluster`, and gives spawned actors access to their node's client.
 
 mod remote_actor;
 mod spawn;

@@ -44,7 +44,7 @@ pub trait RemoteActor: Actor<Context = Context<Self>> {
     fn create(args: Self::Args, env: &ActorEnv) -> Result<Self, BoxError>;
 }
 
-/// An actor that continues from its last state when it is restarted, because other nodes keep its state:
+/// An actor that resumes from its last snapshot after a restart. Snapshots are replicated to other nodes. Declared with
 /// `#[starling::actor(snapshot)]`.
 ///
 /// Messages that were handled after the last snapshot are lost. If a message must not be lost, answer it only after a

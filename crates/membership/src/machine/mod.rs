@@ -14,7 +14,7 @@ use starling_core::ids::NodeId;
 use crate::detector::{FailureDetector, SUSPECT_AFTER};
 use crate::health::LocalHealth;
 use crate::message::REPORTS_MAX;
-use crate::news::NewsQueue;
+use crate::news::GossipQueue;
 use crate::scale::MeshSize;
 use crate::table::{MemberEntry, MemberTable};
 use crate::{Departure, Ident, Message, Overlay, Profile, Report, State};
@@ -33,22 +33,22 @@ const DOWN_REPORT_TTL: Duration = Duration::from_secs(3);
 pub struct Membership<P> {
     me: MemberEntry<P>,
     table: MemberTable<P>,
-    /// All and only the connected nodes.
+    /// Exactly the connected nodes.
     peers: BTreeMap<NodeId, PeerState>,
     overlay: Overlay,
-    /// The overlay computed over the lost members.
+    /// The overlay over the members that went down without leaving. They are redialed to heal partitions.
     lost: Overlay,
-    /// True if members or peers have changed since the overlay and the watched members were chosen.
+    /// True if members or peers have changed since the overlay and the monitored members were selected.
     is_overlay_stale: bool,
     detector: FailureDetector,
     health: LocalHealth,
-    news: NewsQueue<P>,
-    /// The current input's timestamp, in own time. The next two fields are in own time too.
+    news: GossipQueue<P>,
+    /// The current input's timestamp, in active time. The next two fields are in active time too.
     now: Duration,
-    check_at: Duration,
+    next_check_at: Duration,
     settled_at: Duration,
     /// In real time, since the peers' clocks keep running while this node stalls.
-    heartbeat_at: Duration,
+    next_heartbeat_at: Duration,
     effects: Vec<Effect<P>>,
 }
 
@@ -73,7 +73,7 @@ pub enum Effect<P> {
     },
     /// A member, which may be this node, has joined, come back, or changed its identity.
     Up(Ident<P>),
-    /// A member is down. This comes a second time if it turns out to have left.
+    /// A member is down. Emitted again if it later turns out to have left gracefully.
     Down(NodeId, Departure),
     /// A client is no longer known here, because its idle connection was closed.
     ClientReleased(NodeId),
@@ -108,10 +108,10 @@ impl<P: Profile> Membership<P> {
             is_overlay_stale: false,
             detector: FailureDetector::default(),
             health: LocalHealth::default(),
-            news: NewsQueue::new(),
+            news: GossipQueue::new(),
             now: Duration::ZERO,
-            check_at: Duration::ZERO,
-            heartbeat_at: Duration::ZERO,
+            next_check_at: Duration::ZERO,
+            next_heartbeat_at: Duration::ZERO,
             settled_at: Duration::ZERO,
             effects: Vec::new(),
         };
@@ -159,7 +159,8 @@ impl<P: Profile> Membership<P> {
     /// Handles a new connection. If this node is joining through it, the peer's member table is always requested.
     pub fn connected(&mut self, time: Duration, peer: NodeId, is_join: bool) {
         self.advance(time);
-        let was_apart = self.peers.is_empty() || self.table.get(peer).is_some_and(|entry| entry.departure.is_some());
+        let was_partitioned =
+            self.peers.is_empty() || self.table.get(peer).is_some_and(|entry| entry.departure.is_some());
         self.peers.entry(peer).or_default();
         self.is_overlay_stale = true;
         let hubs = self.overlay.hubs.iter().filter_map(|hub| self.table.get_live(*hub));
@@ -169,7 +170,7 @@ impl<P: Profile> Membership<P> {
             // Send a heartbeat now, since the peer would time out before the next one.
             self.send(peer, self.heartbeat());
         }
-        if is_join || was_apart {
+        if is_join || was_partitioned {
             self.request_sync(peer);
         }
     }
@@ -240,8 +241,8 @@ impl<P: Profile> Membership<P> {
     }
 
     fn advance(&mut self, time: Duration) {
-        let was_frozen = time >= self.health.real_time(self.check_at) + SUSPECT_AFTER;
-        self.now = self.health.own_time(time, self.check_at);
+        let was_frozen = time >= self.health.real_time(self.next_check_at) + SUSPECT_AFTER;
+        self.now = self.health.active_time(time, self.next_check_at);
         if was_frozen {
             // A disconnect may be noticed before the down report that was sent on that connection.
             let committed = self.peers.values_mut().filter_map(|peer| peer.committed_from.as_mut());
@@ -261,7 +262,7 @@ impl<P: Profile> Membership<P> {
         if self.peers.contains_key(&sender) && self.member(sender).is_some() {
             self.detector.set_slowness(self.now, sender, slowness);
         }
-        // The sender may have missed what it has to refute.
+        // Resend any suspicion of the sender, which may have missed it and so cannot refute it.
         let report = self.table.get(sender).map(|entry| self.report(entry));
         self.send_reports(sender, report.filter(|report| report.state != State::Alive).as_slice());
         let Some(peer) = self.peers.get_mut(&sender) else { return };

@@ -26,10 +26,10 @@ impl<P: Profile> Membership<P> {
         if report.ident.is_client() && node != sender {
             return None;
         }
-        let known = self.table.get(node);
-        let is_newcomer = known.is_none() && report.state == State::Alive;
-        let is_live = known.is_some_and(|known| known.departure.is_none());
-        let order = known.map_or(Ordering::Greater, |known| report.stamp().cmp(&known.stamp()));
+        let local_entry = self.table.get(node);
+        let is_new_member = local_entry.is_none() && report.state == State::Alive;
+        let is_live = local_entry.is_some_and(|local_entry| local_entry.departure.is_none());
+        let order = local_entry.map_or(Ordering::Greater, |local_entry| report.stamp().cmp(&local_entry.stamp()));
         let state = match report.state {
             // Another node's down report counts only as a suspicion here.
             State::Down(Departure::Silent | Departure::Ended) if is_live => {
@@ -39,7 +39,7 @@ impl<P: Profile> Membership<P> {
             state => state,
         };
         match order {
-            Ordering::Greater if known.is_none() && !self.table.has_capacity_for(&report.ident) => return None,
+            Ordering::Greater if local_entry.is_none() && !self.table.has_capacity_for(&report.ident) => return None,
             Ordering::Greater => {
                 let departure = if let State::Down(departure) = state { Some(departure) } else { None };
                 self.store(MemberEntry { ident: report.ident.clone(), version: report.version, departure });
@@ -47,10 +47,10 @@ impl<P: Profile> Membership<P> {
             Ordering::Equal if is_live => {}
             Ordering::Equal | Ordering::Less => {
                 let disagrees = is_live != (state == State::Alive);
-                return known.filter(|_| disagrees || node == sender).map(|known| self.report(known));
+                return local_entry.filter(|_| disagrees || node == sender).map(|local_entry| self.report(local_entry));
             }
         }
-        let is_news = match state {
+        let is_new_info = match state {
             State::Suspect { accuser, hung_up, slowness } => {
                 // A process that exited would have closed its connection to this node too.
                 self.detector.accuse(self.now, node, accuser, hung_up && !self.peers.contains_key(&node), slowness)
@@ -59,29 +59,29 @@ impl<P: Profile> Membership<P> {
         };
         // A hub announces a new member to all nodes itself. Anti-entropy covers the few nodes that reach no hub.
         let is_announced_by_hub =
-            is_newcomer && (self.relies_on_hub() || self.size().is_large() && self.overlay.hubs.contains(&sender));
-        if is_news && !is_announced_by_hub {
-            self.spread(sender, Report { state, ..report.clone() });
+            is_new_member && (self.relies_on_hub() || self.size().is_large() && self.overlay.hubs.contains(&sender));
+        if is_new_info && !is_announced_by_hub {
+            self.enqueue_gossip(sender, Report { state, ..report.clone() });
         }
         None
     }
 
     /// Handles a report about this node. Returns a correction if it has already been refuted.
     fn refute(&mut self, sender: NodeId, report: &Report<P>) -> Option<Report<P>> {
-        let is_verdict = matches!(report.state, State::Down(_));
-        if is_verdict && let Some(peer) = self.peers.get_mut(&sender) {
+        let is_down_report = matches!(report.state, State::Down(_));
+        if is_down_report && let Some(peer) = self.peers.get_mut(&sender) {
             peer.committed_from = Some(self.now + DOWN_REPORT_TTL);
         }
         let (me, incarnation) = (self.me().clone(), report.ident.incarnation());
         // A later incarnation is from an earlier run under the same key, whose clock was ahead.
-        if incarnation > me.incarnation() || is_verdict && incarnation == me.incarnation() {
+        if incarnation > me.incarnation() || is_down_report && incarnation == me.incarnation() {
             self.announce(Ident::new(me.node(), incarnation + 1, me.profile().clone()), 0);
             self.effects.push(Effect::Rejoined);
         } else if report.state != State::Alive {
             if report.stamp() < self.me.stamp() {
                 return Some(self.me.report(State::Alive));
             }
-            self.health.record_trouble(self.now);
+            self.health.raise_slowness(self.now);
             self.announce(me, report.version + 1);
         }
         None
@@ -103,12 +103,12 @@ impl<P: Profile> Membership<P> {
         if self.detector.state(node) == State::Alive {
             self.effects.push(Effect::Suspected(node));
         }
-        let is_news = self.detector.accuse(self.now, node, accuser, hung_up, slowness);
+        let is_new_info = self.detector.accuse(self.now, node, accuser, hung_up, slowness);
         if hung_up || report.ident.is_client() {
             self.detector.mark_conclusive(node);
         }
-        if is_news {
-            self.spread(me, report);
+        if is_new_info {
+            self.enqueue_gossip(me, report);
         }
     }
 
@@ -121,11 +121,11 @@ impl<P: Profile> Membership<P> {
 
     fn store(&mut self, entry: MemberEntry<P>) {
         let node = entry.ident.node();
-        let before = self.table.get(node).map(|before| (before.ident.incarnation(), before.departure));
+        let previous = self.table.get(node).map(|previous| (previous.ident.incarnation(), previous.departure));
         let effect = match entry.departure {
-            _ if before == Some((entry.ident.incarnation(), entry.departure)) => None,
+            _ if previous == Some((entry.ident.incarnation(), entry.departure)) => None,
             None => Some(Effect::Up(entry.ident.clone())),
-            Some(departure) => before.map(|_| Effect::Down(node, departure)),
+            Some(departure) => previous.map(|_| Effect::Down(node, departure)),
         };
         self.is_overlay_stale |= effect.is_some();
         self.effects.extend(effect);
@@ -137,10 +137,10 @@ impl<P: Profile> Membership<P> {
         self.table.insert(self.now, entry);
     }
 
-    fn spread(&mut self, source: NodeId, report: Report<P>) {
+    fn enqueue_gossip(&mut self, source: NodeId, report: Report<P>) {
         // This keeps a new member from gossiping the whole table that it receives from its first peer.
-        let has_audience = self.peers.keys().any(|peer| *peer != source);
-        if has_audience && !report.ident.is_client() {
+        let has_other_peers = self.peers.keys().any(|peer| *peer != source);
+        if has_other_peers && !report.ident.is_client() {
             self.news.push(source, report);
         }
     }

@@ -92,10 +92,10 @@ fn a_restarted_node_supersedes_its_old_incarnation_despite_clock_skew() {
 
 #[test]
 fn a_down_report_for_an_old_incarnation_is_ignored() {
-    let [mut first, earlier] = pair();
+    let [mut first, old_incarnation] = pair();
     first.disconnected(START, node(2), Disconnect::HungUp);
     connect_and_deliver([&mut first, &mut Membership::new(worker(2, 200))]);
-    first.receive(START, node(3), &earlier.farewell());
+    first.receive(START, node(3), &old_incarnation.farewell());
     run_until(&mut first, 2, false);
     assert_eq!(departures(&mut first), []);
 }

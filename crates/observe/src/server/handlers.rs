@@ -14,7 +14,7 @@ use starling_core::ids::{JobId, TaskId};
 use starling_core::query::NbytesOf;
 use starling_core::task_state::TaskState;
 
-use super::{ServerState, problem};
+use super::{ServerState, error_response};
 use crate::api::{ActorView, Counts, ExplanationView, GraphNodeView, GraphView, Overview, TaskView, TasksView};
 use crate::metrics;
 use crate::source::SourceError;
@@ -28,8 +28,8 @@ const TASKS_LISTED_MAX: u32 = 100;
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Exchanges the token of the request for a cookie.
-pub(super) async fn session(State(site): State<Arc<ServerState>>, given: HeaderMap) -> Response {
-    let cookie = site.access.cookie(&given).and_then(|cookie| HeaderValue::from_str(&cookie).ok());
+pub(super) async fn session(State(server): State<Arc<ServerState>>, request_headers: HeaderMap) -> Response {
+    let cookie = server.access.cookie(&request_headers).and_then(|cookie| HeaderValue::from_str(&cookie).ok());
     let mut headers = HeaderMap::new();
     headers.extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
     (StatusCode::NO_CONTENT, headers).into_response()
@@ -39,26 +39,26 @@ pub(super) async fn health() -> &'static str {
     "ok\n"
 }
 
-pub(super) async fn ready(State(site): State<Arc<ServerState>>) -> Response {
-    match site.watcher.source().status().leader {
+pub(super) async fn ready(State(server): State<Arc<ServerState>>) -> Response {
+    match server.watcher.source().status().leader {
         Some(_) => "ready\n".into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "nobody leads the cluster\n").into_response(),
     }
 }
 
-pub(super) async fn metrics_text(State(site): State<Arc<ServerState>>) -> Response {
-    let overview = site.watcher.overview().await;
+pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Response {
+    let overview = server.watcher.overview().await;
     let mut text = metrics::text(&overview);
     if overview.cluster.leader.is_some()
-        && let Ok(Ok(demand)) = tokio::time::timeout(DEMAND_TIMEOUT, site.watcher.source().demand()).await
+        && let Ok(Ok(demand)) = tokio::time::timeout(DEMAND_TIMEOUT, server.watcher.source().demand()).await
     {
         text += &metrics::demand_text(&demand);
     }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
-pub(super) async fn overview(State(site): State<Arc<ServerState>>) -> Json<Overview> {
-    Json(site.watcher.overview().await)
+pub(super) async fn overview(State(server): State<Arc<ServerState>>) -> Json<Overview> {
+    Json(server.watcher.overview().await)
 }
 
 /// The parameters of a list of tasks.
@@ -95,33 +95,36 @@ impl From<TaskStateName> for TaskState {
 }
 
 pub(super) async fn tasks(
-    State(site): State<Arc<ServerState>>,
+    State(server): State<Arc<ServerState>>,
     Query(TasksQuery { state, job }): Query<TasksQuery>,
 ) -> Result<Json<TasksView>, SourceError> {
-    let (tasks, more) = site.watcher.source().tasks_in(state.into(), job.map(JobId), TASKS_LISTED_MAX).await?;
+    let (tasks, more) = server.watcher.source().tasks_in(state.into(), job.map(JobId), TASKS_LISTED_MAX).await?;
     let tasks = tasks.into_iter().map(|(task, name)| TaskView { task: task.to_string(), name }).collect();
     Ok(Json(TasksView { tasks, more }))
 }
 
 pub(super) async fn task(
-    State(site): State<Arc<ServerState>>,
+    State(server): State<Arc<ServerState>>,
     Path(text): Path<String>,
 ) -> Result<Response, SourceError> {
     let numbers = text.split_once('.').and_then(|(job, index)| Some((job.parse().ok()?, index.parse().ok()?)));
     let Some((job, index)) = numbers else {
-        return Ok(problem(StatusCode::BAD_REQUEST, "this is not a task's id: write it as JOB.INDEX, such as 7.12"));
+        return Ok(error_response(
+            StatusCode::BAD_REQUEST,
+            "this is not a task's id: write it as JOB.INDEX, such as 7.12",
+        ));
     };
-    let explanation = site.watcher.source().explain(TaskId::new(JobId(job), index)).await?;
+    let explanation = server.watcher.source().explain(TaskId::new(JobId(job), index)).await?;
     let text = explanation.to_string();
     let view = ExplanationView { task: explanation.task.to_string(), name: explanation.name, text };
     Ok(Json(view).into_response())
 }
 
 pub(super) async fn graph(
-    State(site): State<Arc<ServerState>>,
+    State(server): State<Arc<ServerState>>,
     Path(job): Path<u32>,
 ) -> Result<Json<GraphView>, SourceError> {
-    let graph = site.watcher.source().graph(JobId(job), GRAPH_TASKS_MAX).await?;
+    let graph = server.watcher.source().graph(JobId(job), GRAPH_TASKS_MAX).await?;
     let nodes = graph.nodes.into_iter().map(|node| GraphNodeView {
         counts: Counts::of(&node.states),
         task: node.task.map(|task| task.to_string()),
@@ -130,12 +133,12 @@ pub(super) async fn graph(
     Ok(Json(GraphView { nodes: nodes.collect(), edges: graph.edges }))
 }
 
-pub(super) async fn outputs(State(site): State<Arc<ServerState>>) -> Result<Json<Vec<NbytesOf>>, SourceError> {
-    Ok(Json(site.watcher.source().outputs().await?))
+pub(super) async fn outputs(State(server): State<Arc<ServerState>>) -> Result<Json<Vec<NbytesOf>>, SourceError> {
+    Ok(Json(server.watcher.source().outputs().await?))
 }
 
-pub(super) async fn actors(State(site): State<Arc<ServerState>>) -> Result<Json<Vec<ActorView>>, SourceError> {
-    Ok(Json(site.watcher.source().actors().await?.into_iter().map(actor_view).collect()))
+pub(super) async fn actors(State(server): State<Arc<ServerState>>) -> Result<Json<Vec<ActorView>>, SourceError> {
+    Ok(Json(server.watcher.source().actors().await?.into_iter().map(actor_view).collect()))
 }
 
 fn actor_view(actor: ActorStatus) -> ActorView {

@@ -19,8 +19,8 @@ const LISTED_MAX: usize = 10;
 /// The output count above which the scheduler is not queried, since it would have to send all of them.
 const OUTPUTS_MAX: u64 = 100_000;
 
-pub(super) async fn largest(State(site): State<Arc<ServerState>>) -> Result<Json<LargestView>, SourceError> {
-    let source = site.watcher.source();
+pub(super) async fn largest(State(server): State<Arc<ServerState>>) -> Result<Json<LargestView>, SourceError> {
+    let source = server.watcher.source();
     let workers = source.info().await?.workers;
     if workers.iter().map(|worker| worker.outputs).sum::<u64>() > OUTPUTS_MAX {
         return Ok(Json(LargestView { outputs: Vec::new(), are_too_many: true }));
@@ -29,24 +29,29 @@ pub(super) async fn largest(State(site): State<Arc<ServerState>>) -> Result<Json
         let worker = workers.iter().find(|worker| worker.info.node == *node);
         worker.map_or_else(|| node.to_string(), |worker| worker.info.name.clone())
     };
-    let view = |HeldOutput { task, nbytes, holders }| {
+    let view = |LargeOutput { task, nbytes, holders }| {
         let holders = holders.iter().map(name_of).collect();
-        source.explain(task).map_ok(move |told| OutputView { task: task.to_string(), name: told.name, nbytes, holders })
+        source.explain(task).map_ok(move |explanation| OutputView {
+            task: task.to_string(),
+            name: explanation.name,
+            nbytes,
+            holders,
+        })
     };
-    let questions: Vec<_> = largest_of(&source.has_what().await?).into_iter().map(view).collect();
-    let outputs = try_join_all(questions).await?;
+    let requests: Vec<_> = largest_of(&source.has_what().await?).into_iter().map(view).collect();
+    let outputs = try_join_all(requests).await?;
     Ok(Json(LargestView { outputs, are_too_many: false }))
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct HeldOutput {
+struct LargeOutput {
     task: TaskId,
     nbytes: u64,
     holders: Vec<NodeId>,
 }
 
 /// The largest outputs, the largest first.
-fn largest_of(has_what: &HasWhat) -> Vec<HeldOutput> {
+fn largest_of(has_what: &HasWhat) -> Vec<LargeOutput> {
     let mut largest = BTreeSet::new();
     for (task, nbytes) in has_what.values().flatten() {
         largest.insert((Reverse(*nbytes), *task));
@@ -54,11 +59,11 @@ fn largest_of(has_what: &HasWhat) -> Vec<HeldOutput> {
             largest.pop_last();
         }
     }
-    let held = |(Reverse(nbytes), task): (Reverse<u64>, TaskId)| {
+    let with_holders = |(Reverse(nbytes), task): (Reverse<u64>, TaskId)| {
         let holders = has_what.iter().filter(|(_, outputs)| outputs.iter().any(|(other, _)| *other == task));
-        HeldOutput { task, nbytes, holders: holders.map(|(node, _)| *node).collect() }
+        LargeOutput { task, nbytes, holders: holders.map(|(node, _)| *node).collect() }
     };
-    largest.into_iter().map(held).collect()
+    largest.into_iter().map(with_holders).collect()
 }
 
 #[cfg(test)]
@@ -72,7 +77,7 @@ mod tests {
         let (alpha, beta) = (NodeId([1; 32]), NodeId([2; 32]));
         let output = |index: u32| (TaskId::new(JobId(1), index), u64::from(index));
         let largest = largest_of(&[(alpha, (0..30).map(output).collect()), (beta, vec![output(29)])].into());
-        assert_eq!(largest.iter().map(|held| held.nbytes).collect::<Vec<_>>(), (20..30).rev().collect::<Vec<_>>());
-        assert_eq!(largest[0], HeldOutput { task: output(29).0, nbytes: 29, holders: vec![alpha, beta] });
+        assert_eq!(largest.iter().map(|large| large.nbytes).collect::<Vec<_>>(), (20..30).rev().collect::<Vec<_>>());
+        assert_eq!(largest[0], LargeOutput { task: output(29).0, nbytes: 29, holders: vec![alpha, beta] });
     }
 }

@@ -24,7 +24,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// One subscriber to the live stream.
 struct LiveSubscriber {
-    site: Arc<ServerState>,
+    server: Arc<ServerState>,
     /// The request, which is authorized again for each message, since its token may expire.
     request: (IpAddr, HeaderMap),
     /// `None` before the first message, and after the viewer has lagged.
@@ -34,14 +34,14 @@ struct LiveSubscriber {
 
 /// Serves the live stream. A viewer that lags receives the full state again instead of the missed messages.
 pub(super) async fn stream(
-    State(site): State<Arc<ServerState>>,
+    State(server): State<Arc<ServerState>>,
     ConnectInfo(PeerAddr(peer)): ConnectInfo<PeerAddr>,
     headers: HeaderMap,
 ) -> impl IntoResponse {
-    let closed = site.closed.clone();
-    let viewer = LiveSubscriber { site, request: (peer.ip(), headers), messages: None, closed };
+    let closed = server.closed.clone();
+    let viewer = LiveSubscriber { server, request: (peer.ip(), headers), messages: None, closed };
     let events = stream::unfold(viewer, |mut viewer| async move {
-        let message = viewer.next().await.filter(|_| viewer.is_admitted())?;
+        let message = viewer.next().await.filter(|_| viewer.is_allowed())?;
         Some((Ok::<_, Infallible>(Event::default().event(message.event).data(message.json)), viewer))
     });
     // Without this header, nginx holds the events back until its buffer is full.
@@ -49,9 +49,9 @@ pub(super) async fn stream(
 }
 
 impl LiveSubscriber {
-    fn is_admitted(&self) -> bool {
+    fn is_allowed(&self) -> bool {
         let (peer, headers) = &self.request;
-        self.site.access.authorize(*peer, headers) == AccessDecision::Admitted
+        self.server.access.authorize(*peer, headers) == AccessDecision::Allowed
     }
 
     /// The next message; `None` once the dashboard is closed.
@@ -67,7 +67,7 @@ impl LiveSubscriber {
                 Err(RecvError::Lagged(_)) => {}
             }
         }
-        let (overview, messages) = self.site.watcher.follow().await;
+        let (overview, messages) = self.server.watcher.subscribe_with_snapshot().await;
         self.messages = Some(messages);
         Some(overview)
     }

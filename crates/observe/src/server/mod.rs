@@ -22,7 +22,7 @@ use crate::access::{Access, AccessDecision, TokenSource};
 use crate::api::Problem;
 use crate::assets;
 use crate::listener::{LimitedListener, PeerAddr};
-use crate::names::own_names;
+use crate::names::local_host_names;
 use crate::source::{ClusterHandle, ClusterSource, DashboardSource, Losses, SourceError};
 use crate::watcher::Watcher;
 
@@ -52,7 +52,7 @@ pub struct DashboardConfig {
     pub losses: Losses,
 }
 
-/// The reasons why there is no dashboard. The node runs without it.
+/// An error starting the dashboard. The node can run without it.
 #[derive(Debug, thiserror::Error)]
 pub enum DashboardError {
     /// The address cannot be used.
@@ -69,7 +69,7 @@ pub enum DashboardError {
 pub struct Dashboard {
     addr: SocketAddr,
     /// Dropping this sender stops all of the dashboard's tasks.
-    _open: watch::Sender<()>,
+    _shutdown_tx: watch::Sender<()>,
 }
 
 /// The shared state of the request handlers.
@@ -98,13 +98,13 @@ impl Dashboard {
     }
 
     async fn of_node(node: NodeHandle, config: DashboardConfig, is_private: bool) -> Result<Dashboard, DashboardError> {
-        let source = ClusterSource { asked: ClusterHandle::Node(node.clone()), losses: config.losses };
+        let source = ClusterSource { handle: ClusterHandle::Node(node.clone()), losses: config.losses };
         let tokens = config.secret.map(|secret| match node.mesh().secret() {
-            Some(_) => TokenSource::OfMesh(node.mesh().clone()),
+            Some(_) => TokenSource::Rotating(node.mesh().clone()),
             None => TokenSource::Fixed(secret),
         });
         let dashboard = Dashboard::of_source(Box::new(source), config.listen, tokens.clone(), is_private).await?;
-        let token_for = Box::new(move |ticket| tokens.as_ref()?.text_for(ticket));
+        let token_for = Box::new(move |ticket| tokens.as_ref()?.token_text(ticket));
         node.announce_dashboard(ServedDashboard { addr: dashboard.addr, token_for });
         Ok(dashboard)
     }
@@ -115,30 +115,30 @@ impl Dashboard {
         tokens: Option<TokenSource>,
         is_private: bool,
     ) -> Result<Dashboard, DashboardError> {
-        let listening = |source| DashboardError::Listen { addr: listen, source };
-        let listener = bind(listen).await.map_err(listening)?;
-        let addr = listener.local_addr().map_err(listening)?;
-        let (open, mut closed) = watch::channel(());
+        let listen_error = |source| DashboardError::Listen { addr: listen, source };
+        let listener = bind(listen).await.map_err(listen_error)?;
+        let addr = listener.local_addr().map_err(listen_error)?;
+        let (shutdown_tx, mut closed) = watch::channel(());
         let watcher = Arc::new(Watcher::new(source));
         tokio::spawn(Arc::clone(&watcher).run(closed.clone()));
-        let access = Access::new(tokens, addr.port(), own_names(), is_private);
-        let site = Arc::new(ServerState {
+        let access = Access::new(tokens, addr.port(), local_host_names(), is_private);
+        let server = Arc::new(ServerState {
             watcher,
             access,
             profiles: Semaphore::new(profile::CONCURRENT_PROFILES_MAX),
             closed: closed.clone(),
         });
-        let service = router(site).into_make_service_with_connect_info::<PeerAddr>();
+        let service = router(server).into_make_service_with_connect_info::<PeerAddr>();
         let serving = axum::serve(LimitedListener::new(listener), service).with_graceful_shutdown(async move {
             // The sender sends nothing, so this returns when it is dropped.
             let _ = closed.changed().await;
         });
         tokio::spawn(async move {
             if let Err(error) = serving.await {
-                tracing::warn!(%error, "the dashboard has ended");
+                tracing::warn!(%error, "the dashboard server has failed");
             }
         });
-        Ok(Dashboard { addr, _open: open })
+        Ok(Dashboard { addr, _shutdown_tx: shutdown_tx })
     }
 
     /// The address on which the dashboard listens.
@@ -161,7 +161,7 @@ async fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
                 tracing::warn!(
                     wanted = addr.port(),
                     port = next.port(),
-                    "the dashboard's port is in use: took another"
+                    "the dashboard's port is in use, so it listens on another"
                 );
                 return Ok(listener);
             }
@@ -170,8 +170,8 @@ async fn bind(addr: SocketAddr) -> std::io::Result<TcpListener> {
     }
 }
 
-fn router(site: Arc<ServerState>) -> Router {
-    let guarded = Router::new()
+fn router(server: Arc<ServerState>) -> Router {
+    let protected = Router::new()
         .route("/metrics", get(handlers::metrics_text))
         .route("/api/session", post(handlers::session))
         .route("/api/v1/overview", get(handlers::overview))
@@ -188,7 +188,7 @@ fn router(site: Arc<ServerState>) -> Router {
         .route_layer(middleware::from_fn(limit_time))
         // This handler has its own timeout.
         .route("/api/v1/profile", get(profile::profile))
-        .route_layer(middleware::from_fn_with_state(Arc::clone(&site), admit));
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&server), authenticate));
     Router::new()
         .route("/", get(assets::index))
         // Dask's dashboard links end in this path.
@@ -198,10 +198,10 @@ fn router(site: Arc<ServerState>) -> Router {
         .route("/api/openapi.json", get(assets::openapi))
         .route("/health", get(handlers::health))
         .route("/ready", get(handlers::ready))
-        .merge(guarded)
+        .merge(protected)
         .fallback(not_found)
-        .layer(middleware::map_response(restrict))
-        .with_state(site)
+        .layer(middleware::map_response(add_security_headers))
+        .with_state(server)
 }
 
 /// The error message for an unrecognized `Host` header, which may be DNS rebinding.
@@ -209,31 +209,31 @@ const UNKNOWN_HOST_MESSAGE: &str = "this cluster has no secret, so its dashboard
                           machine's IP address or own name, or run the cluster with a secret";
 
 /// The authentication middleware.
-async fn admit(
-    State(site): State<Arc<ServerState>>,
+async fn authenticate(
+    State(server): State<Arc<ServerState>>,
     ConnectInfo(PeerAddr(peer)): ConnectInfo<PeerAddr>,
     request: Request,
     next: Next,
 ) -> Response {
-    let text = match site.access.authorize(peer.ip(), request.headers()) {
-        AccessDecision::Admitted => return next.run(request).await,
-        AccessDecision::CrossSite => return problem(StatusCode::FORBIDDEN, "cross-site requests are refused"),
-        AccessDecision::UnknownHost => return problem(StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE),
+    let text = match server.access.authorize(peer.ip(), request.headers()) {
+        AccessDecision::Allowed => return next.run(request).await,
+        AccessDecision::CrossSite => return error_response(StatusCode::FORBIDDEN, "cross-site requests are refused"),
+        AccessDecision::UnknownHost => return error_response(StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE),
         AccessDecision::NoToken => format!(
             "give the token: `{} dashboard` prints a link with it, and Python has `client.dashboard_link`",
             command_name()
         ),
         AccessDecision::WrongToken => {
             tracing::warn!(%peer, "rejected an invalid dashboard token");
-            site.access.delay_rejection().await;
+            server.access.delay_rejection().await;
             format!(
-                "this token is wrong, has ended, or is of another cluster: `{} dashboard` prints a link with the \
+                "this token is invalid, expired, or for another cluster: `{} dashboard` prints a link with the \
                  right one",
                 command_name()
             )
         }
     };
-    let mut response = problem(StatusCode::UNAUTHORIZED, text);
+    let mut response = error_response(StatusCode::UNAUTHORIZED, text);
     response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     response
 }
@@ -243,17 +243,17 @@ async fn limit_time(request: Request, next: Next) -> Response {
     with_timeout(RESPONSE_TIMEOUT, next.run(request)).await
 }
 
-async fn with_timeout(limit: Duration, answer: impl Future<Output = Response>) -> Response {
-    timeout(limit, answer).await.unwrap_or_else(|_| {
+async fn with_timeout(limit: Duration, response_future: impl Future<Output = Response>) -> Response {
+    timeout(limit, response_future).await.unwrap_or_else(|_| {
         let command = command_name();
         let text =
             format!("the cluster does not answer in time: it is busy, or has no leader; check `{command} status`");
-        problem(StatusCode::GATEWAY_TIMEOUT, text)
+        error_response(StatusCode::GATEWAY_TIMEOUT, text)
     })
 }
 
 /// Adds security headers that prevent framing, cross-origin reads and foreign scripts.
-async fn restrict(mut response: Response) -> Response {
+async fn add_security_headers(mut response: Response) -> Response {
     const HEADERS: [(&str, &str); 5] = [
         (
             "content-security-policy",
@@ -272,18 +272,18 @@ async fn restrict(mut response: Response) -> Response {
     response
 }
 
-fn problem(status: StatusCode, text: impl Into<String>) -> Response {
+fn error_response(status: StatusCode, text: impl Into<String>) -> Response {
     (status, Json(Problem { error: text.into() })).into_response()
 }
 
 impl IntoResponse for SourceError {
     fn into_response(self) -> Response {
-        problem(StatusCode::SERVICE_UNAVAILABLE, self.to_string())
+        error_response(StatusCode::SERVICE_UNAVAILABLE, self.to_string())
     }
 }
 
 async fn not_found() -> Response {
-    problem(StatusCode::NOT_FOUND, "there is no such page: /api/openapi.json lists them")
+    error_response(StatusCode::NOT_FOUND, "there is no such page: /api/openapi.json lists them")
 }
 
 #[cfg(test)]

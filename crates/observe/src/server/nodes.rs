@@ -16,18 +16,18 @@ use crate::source::DashboardSource;
 /// The total number of log lines requested, divided among the nodes.
 const LINES_REQUESTED: usize = 2_000;
 /// The minimum number of lines requested from each node.
-const LINES_EACH_MIN: usize = 3;
+const LINES_PER_NODE_MIN: usize = 3;
 /// The maximum number of lines in an answer.
 const LINES_MAX: usize = 500;
 
-pub(super) async fn logs(State(site): State<Arc<ServerState>>) -> Json<LogsView> {
-    let source = site.watcher.source();
+pub(super) async fn logs(State(server): State<Arc<ServerState>>) -> Json<LogsView> {
+    let source = server.watcher.source();
     let members = members(source);
-    let lines_each = (LINES_REQUESTED / members.len().max(1)).max(LINES_EACH_MIN);
-    let mut answers = ask(source, &members, lines_each as u32).await;
+    let lines_per_node = (LINES_REQUESTED / members.len().max(1)).max(LINES_PER_NODE_MIN);
+    let mut replies = fetch_logs(source, &members, lines_per_node as u32).await;
     let mut view = LogsView::default();
     for MemberStatus { node, name, .. } in members {
-        let Some(log) = answers.remove(&node) else {
+        let Some(log) = replies.remove(&node) else {
             view.silent.push(name);
             continue;
         };
@@ -43,14 +43,14 @@ pub(super) async fn logs(State(site): State<Arc<ServerState>>) -> Json<LogsView>
     Json(view)
 }
 
-pub(super) async fn round_trips(State(site): State<Arc<ServerState>>) -> Json<Vec<RoundTrip>> {
-    let source = site.watcher.source();
+pub(super) async fn round_trips(State(server): State<Arc<ServerState>>) -> Json<Vec<RoundTrip>> {
+    let source = server.watcher.source();
     let members = members(source);
     // A request for zero lines serves as a ping.
-    let answers = ask(source, &members, 0).await;
+    let replies = fetch_logs(source, &members, 0).await;
     let view = |member: &MemberStatus| RoundTrip {
         node: member.node.to_string(),
-        round_trip_us: answers.get(&member.node).map(|log| log.round_trip.as_micros() as u64),
+        round_trip_us: replies.get(&member.node).map(|log| log.round_trip.as_micros() as u64),
     };
     Json(members.iter().map(view).collect())
 }
@@ -60,7 +60,11 @@ fn members(source: &dyn DashboardSource) -> Vec<MemberStatus> {
     source.status().members.into_iter().filter(|member| member.role != Role::Client).collect()
 }
 
-async fn ask(source: &dyn DashboardSource, members: &[MemberStatus], lines_max: u32) -> BTreeMap<NodeId, NodeLog> {
+async fn fetch_logs(
+    source: &dyn DashboardSource,
+    members: &[MemberStatus],
+    lines_max: u32,
+) -> BTreeMap<NodeId, NodeLog> {
     let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
     source.logs(&nodes, lines_max).await.into_iter().map(|log| (log.node, log)).collect()
 }

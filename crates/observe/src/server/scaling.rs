@@ -24,10 +24,14 @@ struct SurplusView {
     nbytes: u64,
 }
 
-pub(super) async fn scaling(State(site): State<Arc<ServerState>>) -> Result<Json<ScalingView>, SourceError> {
-    let demand = site.watcher.source().demand().await?;
+pub(super) async fn scaling(State(server): State<Arc<ServerState>>) -> Result<Json<ScalingView>, SourceError> {
+    let demand = server.watcher.source().demand().await?;
     let surplus = demand.surplus().into_iter();
-    let surplus = surplus.map(|it| SurplusView { node: it.node.to_string(), name: it.name.clone(), nbytes: it.nbytes });
+    let surplus = surplus.map(|worker| SurplusView {
+        node: worker.node.to_string(),
+        name: worker.name.clone(),
+        nbytes: worker.nbytes,
+    });
     let (desired_workers, desired_threads) = (demand.desired_workers(), demand.threads);
     Ok(Json(ScalingView { desired_workers, desired_threads, surplus: surplus.collect() }))
 }

@@ -27,10 +27,10 @@ pub(super) fn of(status: &NodeStatus, losses: Vec<String>, problem: Option<Strin
         addrs: member.addrs.clone(),
     };
     let is_away = |member: &&MemberStatus| away.iter().any(|away| away.node == member.node);
-    let here = status.members.iter().filter(|member| member.role != Role::Client && !is_away(member));
-    let here = here.map(|member| view(member, true));
-    let mut nodes: Vec<NodeView> = here.chain(away.iter().map(|member| view(member, false))).collect();
-    nodes.sort_by(|one, other| (&one.name, &one.node).cmp(&(&other.name, &other.node)));
+    let connected = status.members.iter().filter(|member| member.role != Role::Client && !is_away(member));
+    let connected = connected.map(|member| view(member, true));
+    let mut nodes: Vec<NodeView> = connected.chain(away.iter().map(|member| view(member, false))).collect();
+    nodes.sort_by(|left, right| (&left.name, &left.node).cmp(&(&right.name, &right.node)));
     ClusterView {
         served_by: status.name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -59,7 +59,7 @@ pub(super) fn known_tasks(job: &JobSummary) -> u64 {
 
 /// The view of a job, without its per-function task counts.
 pub(super) fn job_view(job: &JobSummary, shares: &[JobShare]) -> JobView {
-    let share = shares.binary_search_by_key(&job.job, |share| share.job).map(|at| shares[at]).unwrap_or_default();
+    let share = shares.binary_search_by_key(&job.job, |share| share.job).map(|index| shares[index]).unwrap_or_default();
     JobView {
         name: job.name.clone(),
         has_client: job.has_client,

@@ -2,11 +2,11 @@
 
 use crate::api::{Bars, EventView, Overview, Sample};
 
-/// The number of remembered samples: ten minutes.
+/// The number of retained samples: ten minutes' worth.
 const SAMPLES_MAX: usize = 1_200;
-/// The number of remembered events.
+/// The number of retained events.
 const EVENTS_MAX: usize = 300;
-/// The number of remembered bars.
+/// The number of retained bars.
 const BARS_MAX: usize = 20_000;
 
 #[derive(Default)]
@@ -26,10 +26,10 @@ impl RecentHistory {
         if self.bars.rows.is_empty() {
             self.bars.from_ms = bars.from_ms;
         }
-        let later_us = (bars.from_ms as i64 - self.bars.from_ms as i64) * 1_000;
+        let offset_us = (bars.from_ms as i64 - self.bars.from_ms as i64) * 1_000;
         self.bars.rows.extend(bars.rows.iter().map(|bar| {
             let mut bar = *bar;
-            bar.2 += later_us;
+            bar.2 += offset_us;
             bar
         }));
         self.bars.forgotten += bars.forgotten;
@@ -37,8 +37,8 @@ impl RecentHistory {
     }
 
     /// Combines the history with this current state.
-    pub(super) fn before(&self, now: &Overview) -> Overview {
-        let mut overview = now.clone();
+    pub(super) fn with_current(&self, current: &Overview) -> Overview {
+        let mut overview = current.clone();
         overview.history.clone_from(&self.history);
         overview.events.clone_from(&self.events);
         overview.bars.clone_from(&self.bars);

@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, Notify, broadcast, watch};
 use tokio::time::timeout;
 
 use self::history::RecentHistory;
-use self::stream::{EndedTasks, Stream};
+use self::stream::{EndedTasks, StreamCursor};
 use self::vitals::Vitals;
 use self::worker_numbers::WorkerNumbers;
 use crate::api::{Bars, Changes, Counts, JobView, Overview, Sample, Update};
@@ -36,7 +36,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const VIEWER_LAG_MAX: usize = 16;
 /// The interval between progress queries, in nanoseconds per known task. The scheduler scans every task to answer,
 /// which should take at most 1% of its time.
-const PROGRESS_NS_EACH: u64 = 4_000;
+const PROGRESS_NS_PER_TASK: u64 = 4_000;
 
 /// Polls a cluster on behalf of all viewers.
 pub(crate) struct Watcher {
@@ -66,17 +66,17 @@ impl Message {
 #[derive(Default)]
 struct WatcherState {
     /// The latest state, without history.
-    now: Overview,
-    /// The state last broadcast to viewers. Other requests may have refreshed `now` since.
+    latest: Overview,
+    /// The state last broadcast to viewers. Other requests may have refreshed `latest` since.
     last_sent: Overview,
-    told_at: Option<Instant>,
-    past: RecentHistory,
+    last_sent_at: Option<Instant>,
+    recent: RecentHistory,
     polled_at: Option<Instant>,
     /// The tasks of each job's functions.
     functions: BTreeMap<u32, BTreeMap<String, Counts>>,
     /// When the per-function counts are next refreshed.
     functions_due: Option<Instant>,
-    stream: Stream,
+    stream: StreamCursor,
     numbers: WorkerNumbers,
     vitals: Vitals,
 }
@@ -97,20 +97,20 @@ impl Watcher {
         if state.polled_at.is_none_or(|at| at.elapsed() >= CACHE_TTL) {
             self.poll_cluster(&mut state).await;
         }
-        state.past.before(&state.now)
+        state.recent.with_current(&state.latest)
     }
 
     /// The state of the cluster as the first message of a live stream, and all later messages.
-    pub(crate) async fn follow(&self) -> (Message, broadcast::Receiver<Message>) {
+    pub(crate) async fn subscribe_with_snapshot(&self) -> (Message, broadcast::Receiver<Message>) {
         let mut state = self.state.lock().await;
         if self.messages.receiver_count() == 0 {
             self.poll_cluster(&mut state).await;
-            (state.last_sent, state.told_at) = (state.now.clone(), None);
+            (state.last_sent, state.last_sent_at) = (state.latest.clone(), None);
         }
         // Messages are sent under the lock, so none is missed and none comes twice.
         let messages = self.messages.subscribe();
         self.viewers.notify_one();
-        (Message::new("overview", &state.past.before(&state.last_sent)), messages)
+        (Message::new("overview", &state.recent.with_current(&state.last_sent)), messages)
     }
 
     /// Polls the cluster while there are viewers, until the sender of `closed` is dropped.
@@ -145,29 +145,29 @@ impl Watcher {
                 EndedTasks::gap()
             }
         };
-        let WatcherState { now, last_sent, told_at, past, stream, .. } = &mut *state;
-        let time = told_at.replace(Instant::now()).map_or(POLL_INTERVAL, |told_at| told_at.elapsed());
-        let sample = sample(now, &ended, time);
-        let from_ms = now.at_ms;
+        let WatcherState { latest, last_sent, last_sent_at, recent, stream, .. } = &mut *state;
+        let elapsed = last_sent_at.replace(Instant::now()).map_or(POLL_INTERVAL, |last_sent_at| last_sent_at.elapsed());
+        let sample = sample(latest, &ended, elapsed);
+        let from_ms = latest.at_ms;
         let mut rows = stream.lanes.take(from_ms * 1_000);
         // Viewers expect bars ordered by end time, and the first poll may return hours of them.
         rows.sort_by_key(|bar| bar.2.saturating_add_unsigned(bar.3));
         let bars = Bars { from_ms, rows, forgotten: ended.forgotten };
-        let mut events = events::between(last_sent, now);
+        let mut events = events::between(last_sent, latest);
         events.extend(ended.failures);
-        past.add(sample, &events, &bars);
+        recent.add(sample, &events, &bars);
         let update = Update {
-            at_ms: now.at_ms,
-            cluster: (last_sent.cluster != now.cluster).then(|| now.cluster.clone()),
-            workers: Changes::between(&last_sent.workers, &now.workers),
-            jobs: Changes::between(&last_sent.jobs, &now.jobs),
-            functions: Changes::between(&last_sent.functions, &now.functions),
+            at_ms: latest.at_ms,
+            cluster: (last_sent.cluster != latest.cluster).then(|| latest.cluster.clone()),
+            workers: Changes::between(&last_sent.workers, &latest.workers),
+            jobs: Changes::between(&last_sent.jobs, &latest.jobs),
+            functions: Changes::between(&last_sent.functions, &latest.functions),
             sample,
             events,
             bars,
-            transfers: (last_sent.transfers != now.transfers).then(|| now.transfers.clone()),
+            transfers: (last_sent.transfers != latest.transfers).then(|| latest.transfers.clone()),
         };
-        last_sent.clone_from(now);
+        last_sent.clone_from(latest);
         // An error means that the last viewer has gone.
         let _ = self.messages.send(Message::new("update", &update));
     }
@@ -175,12 +175,12 @@ impl Watcher {
     /// Refreshes everything but the task stream. If the scheduler does not respond, the old metrics are kept.
     async fn poll_cluster(&self, state: &mut WatcherState) {
         let status = self.source.status();
-        let asked = match status.leader {
+        let query_result = match status.leader {
             Some(_) => timeout(REQUEST_TIMEOUT, self.query_scheduler(state)).await,
             // A query would block until there is a leader.
             None => Ok(Ok(())),
         };
-        let problem = match asked {
+        let problem = match query_result {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(format!("the scheduler does not answer, so the metrics are stale: {error}")),
             Err(_) => Some("the scheduler does not answer in time, so the metrics are stale".to_owned()),
@@ -188,10 +188,10 @@ impl Watcher {
         if status.leader.is_some() {
             state.vitals.refresh(&self.source).await;
         }
-        state.vitals.add_to(&mut state.now, &status);
+        state.vitals.add_to(&mut state.latest, &status);
         let losses = self.source.losses(&status);
-        state.now.cluster = cluster_view::of(&status, losses, problem);
-        state.now.at_ms = unix_time::now_ms();
+        state.latest.cluster = cluster_view::of(&status, losses, problem);
+        state.latest.at_ms = unix_time::now_ms();
         // Requests that waited for this poll reuse its result, even if the scheduler did not respond.
         state.polled_at = Some(Instant::now());
     }
@@ -206,14 +206,14 @@ impl Watcher {
                 counts.released += function.forgotten;
                 state.functions.entry(function.job.0).or_default().insert(function.name, counts);
             }
-            let known: u64 = info.jobs.iter().map(cluster_view::known_tasks).sum();
-            let pause = Duration::from_nanos(known.saturating_mul(PROGRESS_NS_EACH)).max(CACHE_TTL);
-            state.functions_due = Some(Instant::now() + pause);
+            let task_count: u64 = info.jobs.iter().map(cluster_view::known_tasks).sum();
+            let interval = Duration::from_nanos(task_count.saturating_mul(PROGRESS_NS_PER_TASK)).max(CACHE_TTL);
+            state.functions_due = Some(Instant::now() + interval);
         }
         state.numbers.set(&info.workers.iter().map(|report| (report.worker, report.info.node)).collect::<Vec<_>>());
         let numbers = &state.numbers;
         let workers = info.workers.iter();
-        state.now.workers = workers
+        state.latest.workers = workers
             .filter_map(|report| Some((numbers.of(report.worker)?, cluster_view::worker_view(report))))
             .collect();
         let functions = &state.functions;
@@ -224,29 +224,29 @@ impl Watcher {
         // Hide idle jobs: every client has one, including this node's read-only client.
         let is_used = |job: &JobView| job.is_detached || !job.functions.is_empty() || job.counts != Counts::default();
         let jobs = info.jobs.iter().map(|summary| (summary.job.0, job(summary)));
-        state.now.jobs = jobs.filter(|(_, job)| is_used(job)).collect();
+        state.latest.jobs = jobs.filter(|(_, job)| is_used(job)).collect();
         Ok(())
     }
 
     /// Reads the tasks that have ended since the last poll.
     async fn read_stream(&self, state: &mut WatcherState) -> Result<EndedTasks, SourceError> {
-        if state.now.cluster.leader.is_none() {
+        if state.latest.cluster.leader.is_none() {
             return Ok(EndedTasks::gap());
         }
-        let WatcherState { now, stream, numbers, .. } = state;
-        stream.lanes.set_workers(now.workers.iter().map(|(id, worker)| (*id, worker.threads)));
-        stream.read(self.source(), numbers, &mut now.functions).await
+        let WatcherState { latest, stream, numbers, .. } = state;
+        stream.lanes.set_workers(latest.workers.iter().map(|(id, worker)| (*id, worker.threads)));
+        stream.read(self.source(), numbers, &mut latest.functions).await
     }
 }
 
-fn sample(now: &Overview, ended: &EndedTasks, time: Duration) -> Sample {
-    let workers = || now.workers.values();
+fn sample(overview: &Overview, ended: &EndedTasks, elapsed: Duration) -> Sample {
+    let workers = || overview.workers.values();
     Sample {
-        at_ms: now.at_ms,
-        rate: ended.count as f32 / time.as_secs_f32().max(0.001),
+        at_ms: overview.at_ms,
+        rate: ended.count as f32 / elapsed.as_secs_f32().max(0.001),
         busy: workers().map(|worker| worker.busy * worker.threads as f32).sum(),
         threads: workers().map(|worker| worker.threads).sum(),
-        unfinished: now.jobs.values().map(|job| job.counts.unfinished()).sum(),
+        unfinished: overview.jobs.values().map(|job| job.counts.unfinished()).sum(),
         memory: workers().map(|worker| worker.memory).sum(),
         on_disk: workers().map(|worker| worker.on_disk).sum(),
         process: workers().filter_map(|worker| worker.vitals.as_ref()).map(|vitals| vitals.process).sum(),

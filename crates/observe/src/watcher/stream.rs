@@ -18,7 +18,7 @@ const FUNCTIONS_MAX: usize = 10_000;
 
 /// A cursor in the task stream. It outlives the viewers, so that no task is counted twice.
 #[derive(Default)]
-pub(super) struct Stream {
+pub(super) struct StreamCursor {
     /// A guard that makes the scheduler retain more records. `None` while there are no viewers.
     recording: Option<Box<dyn Any + Send>>,
     /// `None` before the first page.
@@ -27,7 +27,7 @@ pub(super) struct Stream {
     next: u64,
     /// The origin of the scheduler's clock, in microseconds since 1970.
     origin_us: u64,
-    /// The numbers of the functions.
+    /// The function index of each task kind.
     kinds: BTreeMap<KindId, u32>,
     pub(super) lanes: Lanes,
 }
@@ -50,7 +50,7 @@ impl EndedTasks {
     }
 }
 
-impl Stream {
+impl StreamCursor {
     /// Ends the recording until the next read.
     pub(super) fn pause(&mut self) {
         self.recording = None;
@@ -106,20 +106,20 @@ impl Stream {
             self.kinds.clear();
         }
         for (kind, name) in page.kinds {
-            self.kinds.entry(kind).or_insert_with(|| number_of(name, functions));
+            self.kinds.entry(kind).or_insert_with(|| function_index(name, functions));
         }
         for record in &page.records {
             let function = self.kinds.get(&record.kind).copied().unwrap_or_default();
             let is_failed = record.outcome != TaskOutcome::Finished;
-            if let Some(sums) = functions.get_mut(&function) {
-                sums.add(record);
+            if let Some(totals) = functions.get_mut(&function) {
+                totals.add(record);
             }
             let Some(worker) = numbers.of(record.worker) else { continue };
             let ended_us = self.origin_us.saturating_add(record.ended.0);
             self.lanes.add(EndedTask { worker, function, ended_us, run_us: record.run_us, is_failed });
         }
         for failure in page.failures {
-            let record = failure.number.checked_sub(page.first).and_then(|at| page.records.get(at as usize));
+            let record = failure.number.checked_sub(page.first).and_then(|index| page.records.get(index as usize));
             let Some(record) = record else { continue };
             let at_ms = self.origin_us.saturating_add(record.ended.0) / 1_000;
             failures.push(task_failure(at_ms, failure.message, Some(record.task)));
@@ -128,7 +128,7 @@ impl Stream {
 }
 
 /// The index of the function with this name. All functions beyond the limit share one index.
-fn number_of(name: String, functions: &mut BTreeMap<u32, FunctionView>) -> u32 {
+fn function_index(name: String, functions: &mut BTreeMap<u32, FunctionView>) -> u32 {
     if let Some((number, _)) = functions.iter().find(|(_, function)| function.name == name) {
         return *number;
     }

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use starling_core::ids::{NodeId, WorkerId};
 
 /// The number of departed workers above which all of them are forgotten.
-const GONE_MAX: usize = 10_000;
+const DEPARTED_MAX: usize = 10_000;
 
 /// Gives each node's worker a number that survives failovers.
 #[derive(Default)]
 pub(super) struct WorkerNumbers {
     by_node: BTreeMap<NodeId, u32>,
-    /// All and only the workers of the scheduler's last answer.
+    /// Exactly the workers in the scheduler's last reply.
     by_id: BTreeMap<WorkerId, u32>,
     next: u32,
 }
@@ -21,9 +21,9 @@ pub(super) struct WorkerNumbers {
 impl WorkerNumbers {
     /// Sets the workers that the scheduler has.
     pub(super) fn set(&mut self, workers: &[(WorkerId, NodeId)]) {
-        if self.by_node.len() > workers.len() + GONE_MAX {
-            let kept = workers.iter().filter_map(|(_, node)| Some((*node, *self.by_node.get(node)?)));
-            self.by_node = kept.collect();
+        if self.by_node.len() > workers.len() + DEPARTED_MAX {
+            let current = workers.iter().filter_map(|(_, node)| Some((*node, *self.by_node.get(node)?)));
+            self.by_node = current.collect();
         }
         self.by_id.clear();
         for (id, node) in workers {
@@ -50,9 +50,9 @@ mod tests {
         let (alpha, beta) = (NodeId([1; 32]), NodeId([2; 32]));
         let mut numbers = WorkerNumbers::default();
         numbers.set(&[(WorkerId(0), alpha), (WorkerId(1), beta)]);
-        let of_beta = numbers.of(WorkerId(1)).unwrap();
+        let beta_number = numbers.of(WorkerId(1)).unwrap();
         numbers.set(&[]);
         numbers.set(&[(WorkerId(0), beta)]);
-        assert_eq!([WorkerId(0), WorkerId(1)].map(|id| numbers.of(id)), [Some(of_beta), None]);
+        assert_eq!([WorkerId(0), WorkerId(1)].map(|id| numbers.of(id)), [Some(beta_number), None]);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::api::Bar;
 
 /// The bar rate, per second, above which short tasks are merged.
-const BARS_EACH_SECOND: u64 = 4_000;
+const BARS_PER_SECOND: u64 = 4_000;
 /// The minimum length up to which a bar absorbs further tasks, in microseconds.
 const MERGE_US_MIN: u64 = 5_000;
 /// The total number of lanes above which each worker gets only one.
@@ -53,7 +53,7 @@ struct Lane {
 #[derive(Debug, Default)]
 pub struct Lanes {
     workers: BTreeMap<u32, Vec<Lane>>,
-    grain_us: u64,
+    merge_window_us: u64,
     /// The finished bars, with their start times in microseconds since 1970.
     bars: Vec<(u64, Bar)>,
 }
@@ -62,12 +62,12 @@ impl Lanes {
     /// Sets the workers, each with its number of threads.
     pub fn set_workers(&mut self, workers: impl Iterator<Item = (u32, u32)> + Clone) {
         let threads: u64 = workers.clone().map(|(_, threads)| u64::from(threads.max(1))).sum();
-        let has_one = threads > LANES_MAX;
-        let lanes = if has_one { workers.clone().count() as u64 } else { threads };
-        self.grain_us = (lanes * 1_000_000 / BARS_EACH_SECOND).max(MERGE_US_MIN);
+        let is_one_lane_each = threads > LANES_MAX;
+        let lanes = if is_one_lane_each { workers.clone().count() as u64 } else { threads };
+        self.merge_window_us = (lanes * 1_000_000 / BARS_PER_SECOND).max(MERGE_US_MIN);
         let mut old = std::mem::take(&mut self.workers);
         for (worker, threads) in workers {
-            let count = if has_one { 1 } else { threads.max(1) as usize };
+            let count = if is_one_lane_each { 1 } else { threads.max(1) as usize };
             let mut lanes = old.remove(&worker).unwrap_or_default();
             lanes.resize(count, Lane::default());
             self.workers.insert(worker, lanes);
@@ -77,18 +77,18 @@ impl Lanes {
     /// Adds a task. Tasks of workers that are not known are omitted.
     pub fn add(&mut self, task: EndedTask) {
         let Some(lanes) = self.workers.get_mut(&task.worker) else { return };
-        let begun_us = task.ended_us.saturating_sub(task.run_us);
+        let started_us = task.ended_us.saturating_sub(task.run_us);
         // Prefer the lane that became free most recently. If none is free, use the one that becomes free first.
-        let order = |lane: &Lane| match begun_us.checked_sub(lane.free_from_us) {
+        let order = |lane: &Lane| match started_us.checked_sub(lane.free_from_us) {
             Some(idle_us) => (0, idle_us),
             None => (1, lane.free_from_us),
         };
         let Some((number, lane)) = lanes.iter_mut().enumerate().min_by_key(|(_, lane)| order(lane)) else { return };
-        let from_us = begun_us.max(lane.free_from_us);
+        let from_us = started_us.max(lane.free_from_us);
         let until_us = task.ended_us.max(from_us);
         lane.free_from_us = until_us;
         match &mut lane.open {
-            Some(open) if until_us.saturating_sub(open.from_us) <= self.grain_us => open.take(&task, until_us),
+            Some(open) if until_us.saturating_sub(open.from_us) <= self.merge_window_us => open.merge(&task, until_us),
             open => {
                 let bar = OpenBar {
                     from_us,
@@ -100,7 +100,7 @@ impl Lanes {
                     failed: u32::from(task.is_failed),
                 };
                 let closed = open.replace(bar);
-                self.bars.extend(closed.map(|closed| closed.finished(task.worker, number as u32)));
+                self.bars.extend(closed.map(|closed| closed.close(task.worker, number as u32)));
             }
         }
     }
@@ -109,19 +109,19 @@ impl Lanes {
     pub fn take(&mut self, from_us: u64) -> Vec<Bar> {
         for (worker, lanes) in &mut self.workers {
             for (number, lane) in (0..).zip(lanes) {
-                self.bars.extend(lane.open.take().map(|open| open.finished(*worker, number)));
+                self.bars.extend(lane.open.take().map(|open| open.close(*worker, number)));
             }
         }
-        let since = |(begun_us, mut bar): (u64, Bar)| {
-            bar.2 = begun_us as i64 - from_us as i64;
+        let make_relative = |(started_us, mut bar): (u64, Bar)| {
+            bar.2 = started_us as i64 - from_us as i64;
             bar
         };
-        self.bars.drain(..).map(since).collect()
+        self.bars.drain(..).map(make_relative).collect()
     }
 }
 
 impl OpenBar {
-    fn take(&mut self, task: &EndedTask, until_us: u64) {
+    fn merge(&mut self, task: &EndedTask, until_us: u64) {
         self.until_us = until_us;
         self.count += 1;
         self.run_us += task.run_us;
@@ -136,7 +136,7 @@ impl OpenBar {
         }
     }
 
-    fn finished(self, worker: u32, lane: u32) -> (u64, Bar) {
+    fn close(self, worker: u32, lane: u32) -> (u64, Bar) {
         let length_us = self.until_us - self.from_us;
         (self.from_us, Bar(worker, lane, 0, length_us, self.function, self.count, self.run_us, self.failed))
     }

@@ -65,30 +65,30 @@ fn failures(stream: &TaskStream, from_ms: u64) -> impl Iterator<Item = EventView
 
 /// The busy threads and finished tasks in each time bucket.
 fn history(bars: &[Bar], from_ms: u64, wall_us: u64, threads: u32) -> Vec<Sample> {
-    let part_us = wall_us.div_ceil(SAMPLES).max(1);
-    let mut parts = vec![(0_u64, 0_u64); wall_us.div_ceil(part_us) as usize];
+    let bucket_us = wall_us.div_ceil(SAMPLES).max(1);
+    let mut buckets = vec![(0_u64, 0_u64); wall_us.div_ceil(bucket_us) as usize];
     for bar in bars {
         let begin = bar.2.max(0) as u64;
         let end = bar.2.saturating_add_unsigned(bar.3).max(0) as u64;
-        let last = (end / part_us) as usize;
-        for (at, (busy_us, _)) in parts.iter_mut().enumerate().take(last + 1).skip((begin / part_us) as usize) {
-            let part = at as u64 * part_us;
-            *busy_us += end.min(part + part_us) - begin.max(part);
+        let last = (end / bucket_us) as usize;
+        for (index, (busy_us, _)) in buckets.iter_mut().enumerate().take(last + 1).skip((begin / bucket_us) as usize) {
+            let bucket_start_us = index as u64 * bucket_us;
+            *busy_us += end.min(bucket_start_us + bucket_us) - begin.max(bucket_start_us);
         }
         // A task that finished exactly at the end of the recording belongs to the last bucket.
-        let last = last.min(parts.len().saturating_sub(1));
-        if let Some((_, ended)) = parts.get_mut(last) {
+        let last = last.min(buckets.len().saturating_sub(1));
+        if let Some((_, ended)) = buckets.get_mut(last) {
             *ended += 1;
         }
     }
     let sample = |(number, (busy_us, ended)): (u64, (u64, u64))| Sample {
-        at_ms: from_ms + number * part_us / 1_000,
-        rate: (ended as f64 * 1e6 / part_us as f64) as f32,
-        busy: busy_us as f32 / part_us as f32,
+        at_ms: from_ms + number * bucket_us / 1_000,
+        rate: (ended as f64 * 1e6 / bucket_us as f64) as f32,
+        busy: busy_us as f32 / bucket_us as f32,
         threads,
         ..Sample::default()
     };
-    (1..).zip(parts).map(sample).collect()
+    (1..).zip(buckets).map(sample).collect()
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ pub struct LiveVitals {
     /// The outputs in memory and on disk of the same workers.
     outputs: BTreeMap<String, (u64, u64)>,
     /// The latest replies, each with its source nodes sorted.
-    answers: BTreeMap<NodeId, WorkerVitals>,
-    answered_at: Option<Instant>,
+    replies: BTreeMap<NodeId, WorkerVitals>,
+    replied_at: Option<Instant>,
     /// The fastest transfers.
     fastest: Vec<NodeTransfer>,
 }
@@ -36,50 +36,51 @@ struct NodeTransfer {
 impl LiveVitals {
     /// The number of node pairs in the latest replies. The cost of a poll grows with it.
     pub fn pair_count(&self) -> usize {
-        self.answers.values().map(|worker| worker.received.len()).sum()
+        self.replies.values().map(|worker| worker.received.len()).sum()
     }
 
     /// Replaces the replies with those received at this time.
     pub fn set(&mut self, at: Instant, workers: Vec<WorkerVitals>) {
-        let old = std::mem::take(&mut self.answers);
-        let time = self.answered_at.replace(at).map_or(Duration::ZERO, |before| at.saturating_duration_since(before));
+        let old = std::mem::take(&mut self.replies);
+        let elapsed =
+            self.replied_at.replace(at).map_or(Duration::ZERO, |previous| at.saturating_duration_since(previous));
         let mut fastest = TopTransfers::new();
         self.workers.clear();
         self.outputs.clear();
         for mut worker in workers {
             worker.received.sort_unstable();
-            let before = old.get(&worker.node).unwrap_or(&worker);
-            for ReceivedBytes { from, total_bytes, new_bytes } in received_between(before, &worker) {
-                let rate = rate_rounded_down(new_bytes, time);
+            let previous = old.get(&worker.node).unwrap_or(&worker);
+            for ReceivedBytes { from, total_bytes, new_bytes } in received_between(previous, &worker) {
+                let rate = rate_rounded_down(new_bytes, elapsed);
                 fastest.push(NodeTransfer { rate, nbytes: total_bytes, to: worker.node, from });
             }
-            self.workers.insert(worker.node.to_string(), view(before, &worker, time));
+            self.workers.insert(worker.node.to_string(), view(previous, &worker, elapsed));
             self.outputs.insert(worker.node.to_string(), (worker.memory_outputs, worker.disk_outputs));
-            self.answers.insert(worker.node, worker);
+            self.replies.insert(worker.node, worker);
         }
         self.fastest = fastest.into_sorted().collect();
     }
 
     /// Merges the vitals into the scheduler's metrics. `name` returns the name of a node.
-    pub fn add_to(&self, now: &mut Overview, name: impl Fn(NodeId) -> String) {
-        for worker in now.workers.values_mut() {
+    pub fn add_to(&self, overview: &mut Overview, name: impl Fn(NodeId) -> String) {
+        for worker in overview.workers.values_mut() {
             worker.vitals = self.workers.get(&worker.node).cloned();
             // Prefer these values, which were sampled together with the process memory.
             if let Some((memory, on_disk)) = self.outputs.get(&worker.node) {
                 (worker.memory, worker.on_disk) = (*memory, *on_disk);
             }
         }
-        let transfers = self.fastest.iter().map(|fetched| Transfer {
-            from: name(fetched.from),
-            to: name(fetched.to),
-            nbytes: fetched.nbytes,
-            rate: fetched.rate,
+        let transfers = self.fastest.iter().map(|transfer| Transfer {
+            from: name(transfer.from),
+            to: name(transfer.to),
+            nbytes: transfer.nbytes,
+            rate: transfer.rate,
         });
-        now.transfers = transfers.collect();
+        overview.transfers = transfers.collect();
     }
 }
 
-fn view(before: &WorkerVitals, worker: &WorkerVitals, time: Duration) -> VitalsView {
+fn view(previous: &WorkerVitals, worker: &WorkerVitals, elapsed: Duration) -> VitalsView {
     let sum = |worker: &WorkerVitals| worker.received.iter().map(|(_, nbytes)| nbytes).sum::<u64>();
     let received = sum(worker);
     VitalsView {
@@ -90,8 +91,8 @@ fn view(before: &WorkerVitals, worker: &WorkerVitals, time: Duration) -> VitalsV
         finished: worker.finished,
         failed: worker.failed,
         run_us: worker.run_us,
-        fetch_rate: rate_rounded_down(received.saturating_sub(sum(before)), time),
-        spill_rate: rate_rounded_down(worker.spilled.saturating_sub(before.spilled), time),
+        fetch_rate: rate_rounded_down(received.saturating_sub(sum(previous)), elapsed),
+        spill_rate: rate_rounded_down(worker.spilled.saturating_sub(previous.spilled), elapsed),
         ..memory_view(worker)
     }
 }
@@ -141,7 +142,7 @@ mod tests {
     #[test]
     fn a_worker_has_the_speeds_of_its_fetching_and_spilling() {
         let mut vitals = vitals();
-        let at = vitals.answered_at.unwrap() + Duration::from_secs(2);
+        let at = vitals.replied_at.unwrap() + Duration::from_secs(2);
         vitals.set(at, vec![WorkerVitals { spilled: 80, ..worker(1_700) }]);
         let view = &vitals.workers[&ALPHA.to_string()];
         assert_eq!((view.fetch_rate, view.spill_rate), (100, 40));
@@ -150,10 +151,10 @@ mod tests {
     #[test]
     fn only_the_fastest_transfers_are_kept() {
         let mut vitals = vitals();
-        let at = vitals.answered_at.unwrap() + Duration::from_secs(1);
+        let at = vitals.replied_at.unwrap() + Duration::from_secs(1);
         let received = (10..=250).map(|number| (NodeId([number; 32]), u64::from(number))).collect();
         vitals.set(at, vec![WorkerVitals { received, ..worker(0) }]);
-        let rates: Vec<u64> = vitals.fastest.iter().map(|fetched| fetched.rate).collect();
+        let rates: Vec<u64> = vitals.fastest.iter().map(|transfer| transfer.rate).collect();
         assert_eq!(rates, (151..=250).rev().collect::<Vec<_>>());
     }
 

@@ -30,12 +30,12 @@ struct ReceivedBytes {
 }
 
 /// The bytes that a worker fetched between two replies. `received` must be sorted in both.
-fn received_between(before: &WorkerVitals, now: &WorkerVitals) -> impl Iterator<Item = ReceivedBytes> {
-    let mut earlier = before.received.iter().peekable();
-    now.received.iter().map(move |&(from, total_bytes)| {
-        while earlier.next_if(|(node, _)| *node < from).is_some() {}
-        let before = earlier.next_if(|(node, _)| *node == from).map_or(0, |(_, nbytes)| *nbytes);
-        ReceivedBytes { from, total_bytes, new_bytes: total_bytes.saturating_sub(before) }
+fn received_between(previous: &WorkerVitals, current: &WorkerVitals) -> impl Iterator<Item = ReceivedBytes> {
+    let mut previous_totals = previous.received.iter().peekable();
+    current.received.iter().map(move |&(from, total_bytes)| {
+        while previous_totals.next_if(|(node, _)| *node < from).is_some() {}
+        let previous = previous_totals.next_if(|(node, _)| *node == from).map_or(0, |(_, nbytes)| *nbytes);
+        ReceivedBytes { from, total_bytes, new_bytes: total_bytes.saturating_sub(previous) }
     })
 }
 
@@ -51,10 +51,10 @@ impl<T: Ord> TopTransfers<T> {
     fn push(&mut self, transfer: T) {
         if self.0.len() < TRANSFERS_MAX {
             self.0.push(Reverse(transfer));
-        } else if let Some(mut least) = self.0.peek_mut()
-            && least.0 < transfer
+        } else if let Some(mut smallest) = self.0.peek_mut()
+            && smallest.0 < transfer
         {
-            *least = Reverse(transfer);
+            *smallest = Reverse(transfer);
         }
     }
 
@@ -76,8 +76,8 @@ fn memory_view(worker: &WorkerVitals) -> VitalsView {
 }
 
 /// The bytes per second, for the dashboard. It is 0 for the first reply, when no time has passed.
-fn rate_rounded_down(nbytes: u64, time: Duration) -> u64 {
-    if time.is_zero() { 0 } else { (nbytes as f64 / time.as_secs_f64()) as u64 }
+fn rate_rounded_down(nbytes: u64, elapsed: Duration) -> u64 {
+    if elapsed.is_zero() { 0 } else { (nbytes as f64 / elapsed.as_secs_f64()) as u64 }
 }
 
 /// The bytes per second, for a report. Any nonzero amount gives at least 1, however long the recording.

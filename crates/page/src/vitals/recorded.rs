@@ -13,9 +13,9 @@ use crate::api::{EventView, Move, Sample, Transfer, WorkerView};
 use crate::events::WorkerEvent;
 
 /// The minimum and maximum poll interval, in milliseconds.
-const PAUSE_MS: (u64, u64) = (100, 1_000);
+const POLL_INTERVAL_MS: (u64, u64) = (100, 1_000);
 /// The poll interval is at least one millisecond per this many node pairs in the replies.
-const PAIRS_EACH_MS: u64 = 100;
+const PAIRS_PER_MS: u64 = 100;
 /// The number of events that are kept. Later ones are omitted.
 const EVENTS_MAX: usize = 300;
 
@@ -27,7 +27,7 @@ pub struct RecordedVitals {
     nodes: BTreeMap<WorkerId, NodeId>,
     /// The peak total memory of the workers, in the interval from each sample to the next.
     memory: Vec<Sample>,
-    /// The time of the last answers.
+    /// The time of the latest replies.
     at_ms: u64,
     events: Vec<EventView>,
 }
@@ -38,9 +38,9 @@ struct WorkerHistory {
     peak: WorkerVitals,
     /// The bytes that the worker has fetched from each node during the work.
     fetched: BTreeMap<NodeId, u64>,
-    moved: Vec<TransferInterval>,
+    intervals: Vec<TransferInterval>,
     at_ms: u64,
-    is_silent: bool,
+    is_unresponsive: bool,
     has_spilled: bool,
 }
 
@@ -59,30 +59,30 @@ impl RecordedVitals {
     }
 
     /// Adds the replies of one poll.
-    pub fn add(&mut self, at_ms: u64, answers: Vec<WorkerVitals>) {
+    pub fn add(&mut self, at_ms: u64, replies: Vec<WorkerVitals>) {
         let is_first = self.memory.is_empty();
         // The system's clock may be set back.
         self.at_ms = at_ms.max(self.at_ms + 1);
-        self.add_memory(&answers);
+        self.add_memory(&replies);
         let (at_ms, resolution_ms) = (self.at_ms, self.resolution_ms());
         let mut events = Vec::new();
-        for mut answer in answers {
-            answer.received.sort_unstable();
-            let worker = self.workers.entry(answer.node).or_insert_with(|| {
-                events.extend((!is_first).then(|| WorkerEvent::Joined.view(at_ms, &answer.name)));
-                WorkerHistory::new(at_ms, &answer)
+        for mut reply in replies {
+            reply.received.sort_unstable();
+            let worker = self.workers.entry(reply.node).or_insert_with(|| {
+                events.extend((!is_first).then(|| WorkerEvent::Joined.view(at_ms, &reply.name)));
+                WorkerHistory::new(at_ms, &reply)
             });
-            worker.add(at_ms, resolution_ms, answer, &mut events);
+            worker.add(at_ms, resolution_ms, reply, &mut events);
         }
-        for worker in self.workers.values_mut().filter(|worker| worker.at_ms < at_ms && !worker.is_silent) {
-            worker.is_silent = true;
+        for worker in self.workers.values_mut().filter(|worker| worker.at_ms < at_ms && !worker.is_unresponsive) {
+            worker.is_unresponsive = true;
             events.push(WorkerEvent::Unresponsive.view(at_ms, &worker.last.name));
         }
         self.events.extend(events.into_iter().take(EVENTS_MAX - self.events.len()));
     }
 
-    fn add_memory(&mut self, answers: &[WorkerVitals]) {
-        let sum = |nbytes: fn(&WorkerVitals) -> u64| answers.iter().map(nbytes).sum::<u64>();
+    fn add_memory(&mut self, replies: &[WorkerVitals]) {
+        let sum = |nbytes: fn(&WorkerVitals) -> u64| replies.iter().map(nbytes).sum::<u64>();
         let now = Sample {
             at_ms: self.at_ms,
             memory: sum(|worker| worker.memory_outputs),
@@ -105,21 +105,21 @@ impl RecordedVitals {
     /// The time until the next poll.
     pub fn pause_ms(&self) -> u64 {
         let pairs: usize = self.workers.values().map(|worker| 1 + worker.last.received.len()).sum();
-        self.resolution_ms().clamp(PAUSE_MS.0, PAUSE_MS.1).max(pairs as u64 / PAIRS_EACH_MS)
+        self.resolution_ms().clamp(POLL_INTERVAL_MS.0, POLL_INTERVAL_MS.1).max(pairs as u64 / PAIRS_PER_MS)
     }
 
     /// Sets each sample's memory to the peak since the previous sample. The last sample also covers later replies.
     pub(crate) fn add_memory_to(&self, history: &mut [Sample]) {
-        let mut known = self.memory.iter().peekable();
-        let mut latest = known.peek().copied();
+        let mut samples = self.memory.iter().peekable();
+        let mut latest = samples.peek().copied();
         let count = history.len();
         for (number, sample) in (1..).zip(history) {
             let until_ms = if number == count { u64::MAX } else { sample.at_ms };
-            if let Some(first) = known.next_if(|known| known.at_ms <= until_ms) {
+            if let Some(first) = samples.next_if(|next| next.at_ms <= until_ms) {
                 latest = Some(first);
             }
             latest.into_iter().for_each(|latest| raise_memory(sample, latest));
-            while let Some(next) = known.next_if(|known| known.at_ms <= until_ms) {
+            while let Some(next) = samples.next_if(|next| next.at_ms <= until_ms) {
                 raise_memory(sample, next);
                 latest = Some(next);
             }
@@ -147,7 +147,7 @@ impl RecordedVitals {
             fetch_rate: rate_rounded_up(fetched, to_ms - from_ms),
             spill_rate: rate_rounded_up(spilled, to_ms - from_ms),
         };
-        self.of(worker).map_or_else(Vec::new, |worker| worker.moved.iter().map(view).collect())
+        self.of(worker).map_or_else(Vec::new, |worker| worker.intervals.iter().map(view).collect())
     }
 
     /// The largest transfers, largest first, with their mean rates over this duration.
@@ -156,7 +156,8 @@ impl RecordedVitals {
         for (to, worker) in &self.workers {
             worker.fetched.iter().for_each(|(from, nbytes)| largest.push((*nbytes, Reverse((from, to)))));
         }
-        let name = |node: &NodeId| self.workers.get(node).map_or_else(|| node.to_string(), |one| one.last.name.clone());
+        let name =
+            |node: &NodeId| self.workers.get(node).map_or_else(|| node.to_string(), |worker| worker.last.name.clone());
         let view = |(nbytes, Reverse((from, to)))| Transfer {
             from: name(from),
             to: name(to),
@@ -182,43 +183,43 @@ impl WorkerHistory {
             last: first.clone(),
             peak: first.clone(),
             fetched: BTreeMap::new(),
-            moved: Vec::new(),
+            intervals: Vec::new(),
             at_ms,
-            is_silent: false,
+            is_unresponsive: false,
             has_spilled: false,
         }
     }
 
-    fn add(&mut self, at_ms: u64, resolution_ms: u64, answer: WorkerVitals, events: &mut Vec<EventView>) {
-        let fetched = self.count_fetched(&answer);
-        let spilled = answer.spilled.saturating_sub(self.last.spilled);
-        match self.moved.last_mut() {
+    fn add(&mut self, at_ms: u64, resolution_ms: u64, reply: WorkerVitals, events: &mut Vec<EventView>) {
+        let fetched = self.count_fetched(&reply);
+        let spilled = reply.spilled.saturating_sub(self.last.spilled);
+        match self.intervals.last_mut() {
             _ if fetched + spilled == 0 => {}
             Some(last) if at_ms < last.from_ms + resolution_ms => {
                 (last.to_ms, last.fetched, last.spilled) = (at_ms, last.fetched + fetched, last.spilled + spilled);
             }
-            _ => self.moved.push(TransferInterval { from_ms: self.at_ms, to_ms: at_ms, fetched, spilled }),
+            _ => self.intervals.push(TransferInterval { from_ms: self.at_ms, to_ms: at_ms, fetched, spilled }),
         }
-        let name = &answer.name;
-        if std::mem::take(&mut self.is_silent) {
+        let name = &reply.name;
+        if std::mem::take(&mut self.is_unresponsive) {
             events.push(WorkerEvent::Responsive.view(at_ms, name));
         }
         if spilled > 0 && !std::mem::replace(&mut self.has_spilled, true) {
             events.push(WorkerEvent::FirstSpill.view(at_ms, name));
         }
-        if is_paused_by_outputs(&answer) && !is_paused_by_outputs(&self.last) {
+        if is_paused_by_outputs(&reply) && !is_paused_by_outputs(&self.last) {
             events.push(WorkerEvent::Paused.view(at_ms, name));
         }
-        if footprint_bytes(&answer) >= footprint_bytes(&self.peak) {
-            self.peak.clone_from(&answer);
+        if footprint_bytes(&reply) >= footprint_bytes(&self.peak) {
+            self.peak.clone_from(&reply);
         }
-        (self.last, self.at_ms) = (answer, at_ms);
+        (self.last, self.at_ms) = (reply, at_ms);
     }
 
     /// Accumulates the bytes that the worker fetched since its last reply, and returns their sum.
-    fn count_fetched(&mut self, answer: &WorkerVitals) -> u64 {
+    fn count_fetched(&mut self, reply: &WorkerVitals) -> u64 {
         let mut sum = 0;
-        for ReceivedBytes { from, new_bytes, .. } in received_between(&self.last, answer) {
+        for ReceivedBytes { from, new_bytes, .. } in received_between(&self.last, reply) {
             if new_bytes > 0 {
                 *self.fetched.entry(from).or_default() += new_bytes;
                 sum += new_bytes;
@@ -279,52 +280,52 @@ mod tests {
         worker(2, "beta")
     }
 
-    fn fetching(nbytes: u64) -> Vec<WorkerVitals> {
+    fn replies_with_fetched(nbytes: u64) -> Vec<WorkerVitals> {
         vec![WorkerVitals { received: vec![(beta().node, nbytes)], ..alpha() }, beta()]
     }
 
     /// The history of replies that are one second apart.
-    fn history_of(answers: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
+    fn history_of(replies: impl IntoIterator<Item = Vec<WorkerVitals>>) -> RecordedVitals {
         let mut vitals_history = RecordedVitals::default();
         vitals_history.know([(ALPHA, alpha().node)]);
-        (1..).zip(answers).for_each(|(second, answers)| vitals_history.add(second * 1_000, answers));
+        (1..).zip(replies).for_each(|(second, replies)| vitals_history.add(second * 1_000, replies));
         vitals_history
     }
 
-    fn using(sizes: &[u64]) -> RecordedVitals {
+    fn history_with_memory(sizes: &[u64]) -> RecordedVitals {
         history_of(sizes.iter().map(|&process_bytes| vec![WorkerVitals { process_bytes, ..alpha() }]))
     }
 
     #[test]
     fn a_worker_is_shown_at_its_peak_memory() {
-        assert_eq!(using(&[100, 600, 200]).view(ALPHA).vitals.unwrap().process, 600);
+        assert_eq!(history_with_memory(&[100, 600, 200]).view(ALPHA).vitals.unwrap().process, 600);
     }
 
     #[test]
     fn transfers_before_the_recording_are_excluded() {
-        let transfers = history_of([5_000, 5_400, 5_600].map(fetching)).transfers(2_000);
+        let transfers = history_of([5_000, 5_400, 5_600].map(replies_with_fetched)).transfers(2_000);
         assert_eq!(transfers, [Transfer { from: "beta".to_owned(), to: "alpha".to_owned(), nbytes: 600, rate: 300 }]);
     }
 
     #[test]
     fn only_times_with_transfers_are_moves() {
-        let moves = history_of([0, 0, 400, 400].map(fetching)).moves(ALPHA);
+        let moves = history_of([0, 0, 400, 400].map(replies_with_fetched)).moves(ALPHA);
         assert_eq!(moves, [Move { from: 2_000, to: 3_000, fetch_rate: 400, spill_rate: 0 }]);
     }
 
     #[test]
     fn samples_miss_no_peak_and_have_no_gap() {
         let mut history = [500, 1_500, 1_700, 4_000, 4_500].map(|at_ms| Sample { at_ms, ..Sample::default() });
-        using(&[10, 20, 90, 30, 40]).add_memory_to(&mut history);
+        history_with_memory(&[10, 20, 90, 30, 40]).add_memory_to(&mut history);
         assert_eq!(history.map(|sample| sample.process), [10, 10, 10, 90, 40]);
     }
 
     #[test]
     fn worker_changes_are_reported_once() {
-        let short = WorkerVitals { memory_outputs: 900, spilled: 1, ..alpha() };
-        let shorter = WorkerVitals { spilled: 2, ..short.clone() };
-        let answers = [vec![alpha()], vec![short, beta()], vec![shorter.clone()], vec![shorter]];
-        let vitals_history = history_of(answers);
+        let low_memory = WorkerVitals { memory_outputs: 900, spilled: 1, ..alpha() };
+        let spilled_more = WorkerVitals { spilled: 2, ..low_memory.clone() };
+        let replies = [vec![alpha()], vec![low_memory, beta()], vec![spilled_more.clone()], vec![spilled_more]];
+        let vitals_history = history_of(replies);
         let texts: Vec<&str> = vitals_history.events().iter().map(|event| event.text.as_str()).collect();
         let expected = [
             "worker alpha begins to spill outputs to disk",
@@ -337,13 +338,16 @@ mod tests {
 
     #[test]
     fn large_processes_alone_are_no_pause() {
-        assert_eq!(using(&[100, 900]).events(), []);
+        assert_eq!(history_with_memory(&[100, 900]).events(), []);
     }
 
     #[test]
     fn a_day_is_downsampled_without_losing_bytes() {
-        let vitals_history = history_of((0..=86_400).map(fetching));
+        let vitals_history = history_of((0..=86_400).map(replies_with_fetched));
         assert!(vitals_history.memory.len().max(vitals_history.moves(ALPHA).len()) < 1_000);
-        assert_eq!(vitals_history.of(ALPHA).unwrap().moved.iter().map(|moved| moved.fetched).sum::<u64>(), 86_400);
+        assert_eq!(
+            vitals_history.of(ALPHA).unwrap().intervals.iter().map(|interval| interval.fetched).sum::<u64>(),
+            86_400
+        );
     }
 }

@@ -15,7 +15,7 @@ use super::{HEADERS_VARIABLE, otlp};
 const BATCH_MAX: usize = 2_048;
 /// How long a batch collects spans before it is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
-/// The longest time that a request takes.
+/// The timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of times that a batch is sent before it is dropped.
 const ATTEMPTS_MAX: u32 = 3;
@@ -24,7 +24,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 /// The cap on `Retry-After`, so that a bad value or clock cannot stop a node's traces permanently.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// A collector, as one node uses it.
+/// A node's HTTP client for an OTLP collector.
 pub(super) struct Collector {
     client: Client,
     url: Url,
@@ -44,22 +44,22 @@ impl Collector {
     }
 
     /// Sends spans until the node has stopped.
-    pub(super) async fn export(mut self, mut waiting: WaitingSpans) {
+    pub(super) async fn export(mut self, mut queue: WaitingSpans) {
         let mut batch = Vec::new();
-        while waiting.take(&mut batch, BATCH_MAX).await > 0 {
-            let gathering = async {
+        while queue.take(&mut batch, BATCH_MAX).await > 0 {
+            let fill_batch = async {
                 while batch.len() < BATCH_MAX {
-                    let room = BATCH_MAX - batch.len();
-                    if waiting.take(&mut batch, room).await == 0 {
+                    let remaining = BATCH_MAX - batch.len();
+                    if queue.take(&mut batch, remaining).await == 0 {
                         return;
                     }
                 }
             };
             // Spans that arrive before the timeout join the batch.
-            let _ = timeout(BATCH_DELAY, gathering).await;
+            let _ = timeout(BATCH_DELAY, fill_batch).await;
             self.send(&batch).await;
             batch.clear();
-            if waiting.lost() > 0 {
+            if queue.lost() > 0 {
                 self.warn("it accepts spans more slowly than tasks produce them");
             }
         }
@@ -92,7 +92,7 @@ impl Collector {
         if !std::mem::replace(&mut self.has_warned, true) {
             // The address may contain a password.
             let collector = self.url.origin().ascii_serialization();
-            tracing::warn!(collector, "traces are incomplete, and tasks go on: {problem}");
+            tracing::warn!(collector, "traces are incomplete, but tasks are not affected: {problem}");
         }
     }
 }

@@ -23,7 +23,7 @@ use starling_link::LeaderRoute;
 use starling_link::background::spawn_on;
 
 /// The ping interval of a session that neither holds nor requests a lease.
-const PING_IDLE: Duration = Duration::from_secs(60);
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of unanswered pings that the session remembers.
 const PINGS_MAX: usize = 64;
 
@@ -75,7 +75,7 @@ pub(crate) struct ClientSession {
 struct SessionState {
     next_number: u64,
     /// The requests without an answer, by number.
-    open: BTreeMap<u64, InFlightRequest>,
+    in_flight: BTreeMap<u64, InFlightRequest>,
     /// The messages for the current link, in order. Unanswered requests are sent again over the next link.
     queue: VecDeque<FromSession>,
     seen: ReceivedReplies,
@@ -114,16 +114,16 @@ struct HeldLease {
 #[derive(Default)]
 struct ReceivedReplies {
     /// All replies up to this number were received.
-    upto: u64,
+    contiguous: u64,
     /// The replies received out of order, beyond `upto + 1`.
-    beyond: BTreeSet<u64>,
+    out_of_order: BTreeSet<u64>,
 }
 
 impl ReceivedReplies {
     fn add(&mut self, seq: u64) {
-        self.beyond.insert(seq);
-        while self.beyond.remove(&(self.upto + 1)) {
-            self.upto += 1;
+        self.out_of_order.insert(seq);
+        while self.out_of_order.remove(&(self.contiguous + 1)) {
+            self.contiguous += 1;
         }
     }
 }
@@ -142,17 +142,17 @@ impl ClientSession {
 
     async fn request(&self, ask: Ask, wait: Option<Duration>) -> Result<Outcome, CoordinationError> {
         ask.check()?;
-        let (tell, answer) = oneshot::channel();
+        let (reply_tx, answer) = oneshot::channel();
         let number = {
             let mut state = self.lock();
             if let Some(error) = &state.ended {
                 return Err(error.clone());
             }
-            if state.open.len() >= REQUESTS_MAX {
+            if state.in_flight.len() >= REQUESTS_MAX {
                 return Err(Refused::TooManyWaiting.into());
             }
             let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
-            state.begin(ask.clone(), deadline, Some(tell))
+            state.enqueue_request(ask.clone(), deadline, Some(reply_tx))
         };
         self.queued.notify_one();
         let mut request = PendingRequest { session: self, number, ask, answer };
@@ -164,7 +164,7 @@ impl ClientSession {
     pub(super) fn send_one_way(&self, change: Change) {
         let mut state = self.lock();
         if state.ended.is_none() {
-            state.begin(Ask::Change(change), None, None);
+            state.enqueue_request(Ask::Change(change), None, None);
             drop(state);
             self.queued.notify_one();
         }
@@ -205,7 +205,7 @@ impl ClientSession {
     pub(super) fn end(&self, error: CoordinationError) {
         let mut state = self.lock();
         state.queue.clear();
-        for answer in std::mem::take(&mut state.open).into_values().filter_map(|open| open.answer) {
+        for answer in std::mem::take(&mut state.in_flight).into_values().filter_map(|in_flight| in_flight.answer) {
             state.notifications.answer(answer, Err(error.clone()));
         }
         for lease in std::mem::take(&mut state.leases).into_values() {
@@ -223,13 +223,13 @@ impl ClientSession {
         state.renew_leases(hello_at);
         state.pings.clear();
         state.queue.clear();
-        let seen = state.seen.upto;
-        for (number, open) in &mut state.open {
-            if open.answer.is_none() {
+        let seen = state.seen.contiguous;
+        for (number, in_flight) in &mut state.in_flight {
+            if in_flight.answer.is_none() {
                 // The request may have been executed. If not, it need not wait.
-                open.deadline = Some(Instant::now());
+                in_flight.deadline = Some(Instant::now());
             }
-            state.queue.push_back(open.request(*number, seen));
+            state.queue.push_back(in_flight.request(*number, seen));
         }
         self.leases_changed.notify_one();
     }
@@ -239,8 +239,8 @@ impl ClientSession {
         let mut state = self.lock();
         let now = Instant::now();
         let mut messages: Vec<FromSession> = state.queue.drain(..).collect();
-        let pause = state.ping_interval();
-        if state.pinged_at.is_none_or(|at| at + pause <= now) {
+        let interval = state.ping_interval();
+        if state.pinged_at.is_none_or(|at| at + interval <= now) {
             state.last_ping += 1;
             let number = state.last_ping;
             state.pings.insert(number, now);
@@ -248,12 +248,12 @@ impl ClientSession {
                 state.pings.pop_first();
             }
             state.pinged_at = Some(now);
-            messages.push(FromSession::Ping { number, seen: state.seen.upto });
+            messages.push(FromSession::Ping { number, seen: state.seen.contiguous });
         }
         if state.is_leaving {
             messages.push(FromSession::Leave);
         }
-        let next = state.pinged_at.map_or(now, |at| at + pause);
+        let next = state.pinged_at.map_or(now, |at| at + interval);
         (messages, next)
     }
 
@@ -264,11 +264,11 @@ impl ClientSession {
             ToSession::Opened => {}
             ToSession::NotOpened(refused) => return Err(refused.into()),
             ToSession::Answer { number, seq, outcome } => {
-                if let Some(open) = state.open.remove(&number) {
+                if let Some(in_flight) = state.in_flight.remove(&number) {
                     seq.into_iter().for_each(|seq| state.seen.add(seq));
-                    state.renew_leases(open.sent_at);
+                    state.renew_leases(in_flight.sent_at);
                     if let (Ask::Change(Change::Acquire { of, lease_ms, .. }), Ok(Outcome::Granted(token))) =
-                        (&open.ask, &outcome)
+                        (&in_flight.ask, &outcome)
                     {
                         let length = Duration::from_millis(u64::from(*lease_ms));
                         let lease = HeldLease { of: of.clone(), length, lost: watch::Sender::new(false) };
@@ -277,13 +277,13 @@ impl ClientSession {
                     let outcome = outcome.map_err(CoordinationError::from);
                     // Sending the answer may wake a task, which must not happen under the lock.
                     drop(state);
-                    let unwanted = match open.answer {
+                    let unclaimed = match in_flight.answer {
                         Some(answer) => answer.send(outcome).err(),
                         None => Some(outcome),
                     };
                     state = self.lock();
-                    if let Some(Ok(outcome)) = unwanted {
-                        state.release_abandoned_grant(&open.ask, outcome);
+                    if let Some(Ok(outcome)) = unclaimed {
+                        state.release_abandoned_grant(&in_flight.ask, outcome);
                     }
                 }
                 self.leases_changed.notify_one();
@@ -331,7 +331,7 @@ impl HeldLease {
 }
 
 impl SessionState {
-    fn begin(
+    fn enqueue_request(
         &mut self,
         ask: Ask,
         deadline: Option<Instant>,
@@ -339,10 +339,10 @@ impl SessionState {
     ) -> u64 {
         self.next_number += 1;
         let number = self.next_number;
-        let mut open = InFlightRequest { ask, deadline, sent_at: Instant::now(), answer };
-        let request = open.request(number, self.seen.upto);
+        let mut in_flight = InFlightRequest { ask, deadline, sent_at: Instant::now(), answer };
+        let request = in_flight.request(number, self.seen.contiguous);
         self.queue.push_back(request);
-        self.open.insert(number, open);
+        self.in_flight.insert(number, in_flight);
         number
     }
 
@@ -356,16 +356,16 @@ impl SessionState {
     /// Expires overdue leases. Returns whether there were any.
     fn expire_leases(&mut self) -> bool {
         let (now, Some(acknowledged_at)) = (Instant::now(), self.acknowledged_at) else { return false };
-        let is_over = |_: &u64, lease: &mut HeldLease| acknowledged_at + lease.length <= now;
-        let over: Vec<(u64, HeldLease)> = self.leases.extract_if(.., is_over).collect();
-        let has_ended = !over.is_empty();
-        for (token, lease) in over {
+        let is_expired = |_: &u64, lease: &mut HeldLease| acknowledged_at + lease.length <= now;
+        let expired: Vec<(u64, HeldLease)> = self.leases.extract_if(.., is_expired).collect();
+        let any_expired = !expired.is_empty();
+        for (token, lease) in expired {
             let of = lease.of.clone();
             lease.end(&mut self.notifications);
             // If the scheduler still considers the lease held, releasing it frees it sooner.
-            self.begin(Ask::Change(Change::Release { of, token }), None, None);
+            self.enqueue_request(Ask::Change(Change::Release { of, token }), None, None);
         }
-        has_ended
+        any_expired
     }
 
     /// Releases whatever was granted to an abandoned request.
@@ -380,17 +380,17 @@ impl SessionState {
             }
             _ => return,
         };
-        self.begin(Ask::Change(change), None, None);
+        self.enqueue_request(Ask::Change(change), None, None);
     }
 
     /// The time between two pings, which is a third of the shortest lease that is held or requested.
     fn ping_interval(&self) -> Duration {
-        let held = self.leases.values().map(|lease| lease.length);
-        let asked = self.open.values().filter_map(|open| match &open.ask {
+        let held_lengths = self.leases.values().map(|lease| lease.length);
+        let requested_lengths = self.in_flight.values().filter_map(|in_flight| match &in_flight.ask {
             Ask::Change(Change::Acquire { lease_ms, .. }) => Some(Duration::from_millis(u64::from(*lease_ms))),
             _ => None,
         });
-        held.chain(asked).min().map_or(PING_IDLE, |shortest| shortest / 3)
+        held_lengths.chain(requested_lengths).min().map_or(IDLE_PING_INTERVAL, |shortest| shortest / 3)
     }
 }
 
@@ -398,8 +398,8 @@ impl InFlightRequest {
     /// Builds the message for this request, with its remaining timeout.
     fn request(&mut self, number: u64, seen: u64) -> FromSession {
         self.sent_at = Instant::now();
-        let left = |deadline: Instant| deadline.saturating_duration_since(self.sent_at).as_millis() as u64;
-        FromSession::Request { number, seen, wait_ms: self.deadline.map(left), ask: self.ask.clone() }
+        let remaining_ms = |deadline: Instant| deadline.saturating_duration_since(self.sent_at).as_millis() as u64;
+        FromSession::Request { number, seen, wait_ms: self.deadline.map(remaining_ms), ask: self.ask.clone() }
     }
 }
 
@@ -414,12 +414,12 @@ struct PendingRequest<'a> {
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         self.answer.close();
-        let untaken = self.answer.try_recv();
+        let unclaimed_reply = self.answer.try_recv();
         let mut state = self.session.lock();
-        if let Ok(Ok(outcome)) = untaken {
+        if let Ok(Ok(outcome)) = unclaimed_reply {
             state.release_abandoned_grant(&self.ask, outcome);
-        } else if let Some(open) = state.open.get_mut(&self.number) {
-            open.answer = None;
+        } else if let Some(in_flight) = state.in_flight.get_mut(&self.number) {
+            in_flight.answer = None;
             state.queue.push_back(FromSession::Cancel { number: self.number });
         } else {
             return;

@@ -24,7 +24,7 @@ fn answer(number: u64, outcome: Outcome) -> ToSession {
 }
 
 /// A session whose link was requested `ago` before now.
-fn opened(ago: Duration) -> ClientSession {
+fn open_session(ago: Duration) -> ClientSession {
     let session = ClientSession::default();
     session.link_opened(Instant::now() - ago);
     session.take_queue();
@@ -49,7 +49,7 @@ fn poll<F: Future>(future: std::pin::Pin<&mut F>) -> Poll<F::Output> {
 
 #[test]
 fn a_reply_reaches_its_caller_and_the_next_request_acknowledges_it() {
-    let session = opened(Duration::ZERO);
+    let session = open_session(Duration::ZERO);
     let mut pending = Box::pin(session.ask(get(), None));
     assert!(poll(pending.as_mut()).is_pending());
     assert_eq!(queued_messages(&session), [request(1, 0, get())]);
@@ -62,11 +62,11 @@ fn a_reply_reaches_its_caller_and_the_next_request_acknowledges_it() {
 
 #[test]
 fn a_grant_to_an_abandoned_request_is_released() {
-    let session = opened(Duration::ZERO);
+    let session = open_session(Duration::ZERO);
     let value = Bytes::from_static(b"x");
     let put_back = Change::PutBack { queue: "q".to_owned(), value: value.clone() };
     let release = Change::Release { of: of(), token: 7 };
-    for (ask, outcome, back) in [(get(), Outcome::Value(value), put_back), (acquire(), Outcome::Granted(7), release)] {
+    for (ask, outcome, undo) in [(get(), Outcome::Value(value), put_back), (acquire(), Outcome::Granted(7), release)] {
         // The caller stops waiting before the answer comes.
         let mut pending = Box::pin(session.ask(ask.clone(), None));
         assert!(poll(pending.as_mut()).is_pending());
@@ -74,10 +74,10 @@ fn a_grant_to_an_abandoned_request_is_released() {
         let number = session.lock().next_number;
         assert_eq!(queued_messages(&session).last(), Some(&FromSession::Cancel { number }));
         session.handle_message(answer(number, outcome.clone())).unwrap();
-        let given = queued_messages(&session);
+        let sent = queued_messages(&session);
         assert!(
-            matches!(&given[..], [FromSession::Request { ask: Ask::Change(change), .. }] if *change == back),
-            "{given:?}"
+            matches!(&sent[..], [FromSession::Request { ask: Ask::Change(change), .. }] if *change == undo),
+            "{sent:?}"
         );
         // The caller stops waiting after the answer has come.
         let mut pending = Box::pin(session.ask(ask, None));
@@ -85,10 +85,10 @@ fn a_grant_to_an_abandoned_request_is_released() {
         let number = session.lock().next_number;
         session.handle_message(answer(number, outcome)).unwrap();
         drop(pending);
-        let given = queued_messages(&session);
+        let sent = queued_messages(&session);
         assert!(
-            matches!(&given[..], [_, FromSession::Request { ask: Ask::Change(change), .. }] if *change == back),
-            "{given:?}"
+            matches!(&sent[..], [_, FromSession::Request { ask: Ask::Change(change), .. }] if *change == undo),
+            "{sent:?}"
         );
         assert!(!session.holds(7));
     }
@@ -96,10 +96,10 @@ fn a_grant_to_an_abandoned_request_is_released() {
 
 #[test]
 fn a_lease_runs_from_the_last_acknowledgement_and_is_pinged_three_times_per_period() {
-    let session = opened(Duration::from_secs(5));
+    let session = open_session(Duration::from_secs(5));
     session.send_one_way(Change::Acquire { of: of(), limit: 1, lease_ms: LEASE.as_millis() as u32 });
     let (_, idle) = session.take_queue();
-    session.lock().open.clear();
+    session.lock().in_flight.clear();
     let mut pending = Box::pin(session.ask(acquire(), None));
     assert!(poll(pending.as_mut()).is_pending());
     let number = session.lock().next_number;
@@ -108,13 +108,13 @@ fn a_lease_runs_from_the_last_acknowledgement_and_is_pinged_three_times_per_peri
     assert!(session.holds(7) && !*session.watch_lease(7).borrow());
     let (_, next) = session.take_queue();
     assert!(next <= idle && next <= Instant::now() + LEASE / 3);
-    let ends = session.expire_leases().unwrap();
-    assert!(ends <= Instant::now() + LEASE && ends > Instant::now());
+    let expiry = session.expire_leases().unwrap();
+    assert!(expiry <= Instant::now() + LEASE && expiry > Instant::now());
 }
 
 #[test]
 fn an_expired_lease_is_not_revived_by_later_messages() {
-    let session = opened(Duration::ZERO);
+    let session = open_session(Duration::ZERO);
     session.lock().leases.insert(7, HeldLease { of: of(), length: LEASE, lost: watch::Sender::new(false) });
     let lost = session.watch_lease(7);
     assert!(session.holds(7));
@@ -128,7 +128,7 @@ fn an_expired_lease_is_not_revived_by_later_messages() {
 
 #[test]
 fn a_lease_whose_loss_comes_with_its_grant_is_not_held() {
-    let session = opened(Duration::ZERO);
+    let session = open_session(Duration::ZERO);
     let mut pending = Box::pin(session.ask(acquire(), None));
     assert!(poll(pending.as_mut()).is_pending());
     session.handle_message(answer(1, Outcome::Granted(7))).unwrap();
@@ -139,7 +139,7 @@ fn a_lease_whose_loss_comes_with_its_grant_is_not_held() {
 
 #[test]
 fn only_unanswered_requests_are_resent_after_a_reconnect() {
-    let session = opened(Duration::ZERO);
+    let session = open_session(Duration::ZERO);
     let mut first = Box::pin(session.ask(get(), None));
     let mut second = Box::pin(session.ask(acquire(), None));
     assert!(poll(first.as_mut()).is_pending() && poll(second.as_mut()).is_pending());
@@ -150,21 +150,23 @@ fn only_unanswered_requests_are_resent_after_a_reconnect() {
     // A request that was cancelled in the meantime does not wait.
     drop(second);
     session.link_opened(Instant::now());
-    let again = FromSession::Request { number: 2, seen: 1, wait_ms: Some(0), ask: acquire() };
-    assert_eq!(queued_messages(&session), [again]);
+    let resent = FromSession::Request { number: 2, seen: 1, wait_ms: Some(0), ask: acquire() };
+    assert_eq!(queued_messages(&session), [resent]);
 }
 
 #[test]
 fn ending_the_session_notifies_all_waiters() {
-    let session = opened(Duration::ZERO);
+    let session = open_session(Duration::ZERO);
     let mut pending = Box::pin(session.ask(get(), None));
     assert!(poll(pending.as_mut()).is_pending());
     session.lock().leases.insert(7, HeldLease { of: of(), length: LEASE, lost: watch::Sender::new(false) });
     let lost = session.watch_lease(7);
-    let Err(error) = session.handle_message(ToSession::NotOpened(Refused::Expired)) else { panic!("it goes on") };
+    let Err(error) = session.handle_message(ToSession::NotOpened(Refused::Expired)) else {
+        panic!("the session did not end")
+    };
     session.end(error);
-    let told = poll(pending.as_mut());
-    assert!(matches!(told, Poll::Ready(Err(CoordinationError::Refused(Refused::Expired)))), "{told:?}");
+    let result = poll(pending.as_mut());
+    assert!(matches!(result, Poll::Ready(Err(CoordinationError::Refused(Refused::Expired)))), "{result:?}");
     assert!(*lost.borrow());
     let next = poll(Box::pin(session.ask(get(), None)).as_mut());
     assert!(matches!(next, Poll::Ready(Err(CoordinationError::Refused(Refused::Expired)))), "{next:?}");

@@ -14,12 +14,12 @@ const DETACHED: JobId = JobId(70);
 const KEPT: TaskId = TaskId::new(JobId(80), 3);
 
 /// Makes a call in the background.
-fn ask<T, F>(client: &Arc<JobClient>, ask: impl FnOnce(Cluster) -> F) -> JoinHandle<Result<T, ClientError>>
+fn spawn_call<T, F>(client: &Arc<JobClient>, call: impl FnOnce(Cluster) -> F) -> JoinHandle<Result<T, ClientError>>
 where
     T: Send + 'static,
     F: StdFuture<Output = Result<T, ClientError>> + Send + 'static,
 {
-    tokio::spawn(ask(Cluster::of(Arc::clone(client))))
+    tokio::spawn(call(Cluster::of(Arc::clone(client))))
 }
 
 /// Waits until messages are queued, and returns all of them.
@@ -47,12 +47,12 @@ pub(super) fn released(client: &JobClient) -> Vec<TaskId> {
 }
 
 fn detach(client: &Arc<JobClient>, calls: usize) -> JoinHandle<Result<JobId, ClientError>> {
-    ask(client, move |cluster| async move {
+    spawn_call(client, move |cluster| async move {
         cluster.submit_all_detached((0..calls).map(|_| call())).await.map(|detached| detached.job())
     })
 }
 
-async fn opened(client: &JobClient) -> u64 {
+async fn acknowledge_open(client: &JobClient) -> u64 {
     let message = next_message(client).await;
     let FromClient::OpenJob { name, token } = message else { panic!("not opened: {message:?}") };
     assert_eq!(name, "client");
@@ -79,7 +79,7 @@ fn accept(client: &JobClient, tokens: impl IntoIterator<Item = u64>) {
     client.handle(tokens.into_iter().map(|token| ToClient::Accepted { token }).collect());
 }
 
-fn done(client: &JobClient, token: u64, problem: &str) {
+fn reply_done(client: &JobClient, token: u64, problem: &str) {
     client.handle(vec![ToClient::Done { token, moved: 0, problem: problem.to_owned() }]);
 }
 
@@ -95,7 +95,7 @@ fn keep_token(messages: &[FromClient], wanted_len: usize) -> u64 {
 async fn a_detached_job_is_opened_sent_in_batches_kept_and_then_released() {
     let client = client().await;
     let detaching = detach(&client, 3_000);
-    opened(&client).await;
+    acknowledge_open(&client).await;
     let submitted = queued_messages(&client);
     let [(first, 2048), (second, 952)] = batches_of(&submitted)[..] else { panic!("{:?}", batches_of(&submitted)) };
     accept(&client, [second]);
@@ -103,11 +103,11 @@ async fn a_detached_job_is_opened_sent_in_batches_kept_and_then_released() {
     accept(&client, [first, first]);
     let token = keep_token(&queued_messages(&client), 3_000);
     // The client ignores replies to other requests, and outcomes of tasks that it is not waiting for.
-    done(&client, token + 1, "no");
+    reply_done(&client, token + 1, "no");
     let task = TaskId::new(DETACHED, 5);
     client.handle(vec![ToClient::Finished { task, nbytes: 1, result: ResultAt::Workers(smallvec![WorkerId(1)]) }]);
     assert!(!detaching.is_finished());
-    done(&client, token, "");
+    reply_done(&client, token, "");
     assert_eq!(detaching.await.unwrap(), Ok(DETACHED));
     assert_eq!(released(&client).len(), 3_000);
     assert_eq!(queued_messages(&client), []);
@@ -121,11 +121,11 @@ async fn a_detached_graph_is_numbered_from_0_and_its_outputs_are_kept_in_the_ord
     let mut graph = Graph::new();
     graph.add("b", call().arg::<u64>(key::<u64>("a")).priority(4)).unwrap();
     graph.add("a", call()).unwrap();
-    let detaching = ask(&client, |cluster| async move {
+    let detaching = spawn_call(&client, |cluster| async move {
         cluster.submit_graph_detached::<u64>(graph, ["b", "a", "b"]).await.map(|detached| detached.job())
     });
     // `queued_messages` leaves out the client's own task.
-    opened(&client).await;
+    acknowledge_open(&client).await;
     let messages = queued_messages(&client);
     let [FromClient::Submit { token, tasks, .. }] = &messages[..] else { panic!("{messages:?}") };
     assert_eq!(indices(tasks), [0, 1]);
@@ -134,7 +134,7 @@ async fn a_detached_graph_is_numbered_from_0_and_its_outputs_are_kept_in_the_ord
     let messages = queued_messages(&client);
     let [FromClient::Keep { token, wanted, .. }] = &messages[..] else { panic!("{messages:?}") };
     assert_eq!(wanted, &[1, 0, 1]);
-    done(&client, *token, "");
+    reply_done(&client, *token, "");
     assert_eq!(detaching.await.unwrap(), Ok(DETACHED));
 }
 
@@ -175,11 +175,11 @@ async fn a_refused_call_may_hold_the_last_future_of_a_task() {
 async fn a_job_that_cannot_be_kept_is_aborted_with_the_reason() {
     let client = client().await;
     let detaching = detach(&client, 1);
-    opened(&client).await;
-    let [(token, 1)] = batches_of(&queued_messages(&client))[..] else { panic!("another piece") };
+    acknowledge_open(&client).await;
+    let [(token, 1)] = batches_of(&queued_messages(&client))[..] else { panic!("unexpected batches") };
     accept(&client, [token]);
     let token = keep_token(&queued_messages(&client), 1);
-    done(&client, token, "no quorum");
+    reply_done(&client, token, "no quorum");
     assert_eq!(detaching.await.unwrap(), Err(ClientError::NotKept("no quorum".to_owned())));
     assert_eq!(released(&client), [TaskId::new(DETACHED, 0)]);
     assert_eq!(queued_messages(&client), [FromClient::CancelJob { job: DETACHED }]);
@@ -189,8 +189,8 @@ async fn a_job_that_cannot_be_kept_is_aborted_with_the_reason() {
 async fn a_rejected_batch_fails_the_detached_job_but_not_the_client() {
     let client = client().await;
     let detaching = detach(&client, 3_000);
-    opened(&client).await;
-    let [(first, _), (second, _)] = batches_of(&queued_messages(&client))[..] else { panic!("other pieces") };
+    acknowledge_open(&client).await;
+    let [(first, _), (second, _)] = batches_of(&queued_messages(&client))[..] else { panic!("unexpected batches") };
     let error = SubmitError::TooManyTasks { tasks_max: 9 };
     client.handle(vec![
         ToClient::Rejected { token: first, error: error.clone() },
@@ -210,20 +210,20 @@ async fn a_pending_detached_job_resumes_from_its_stage_after_a_reconnect() {
     let FromClient::OpenJob { token: opening, .. } = next_message(&client).await else { panic!("not opened") };
     // The job is not open yet, so the next scheduler opens it, once.
     client.lock().queue.push_back(Queued::Message(Base(FromClient::OpenJob { name: "client".into(), token: opening })));
-    let own = |messages: &[FromClient]| {
+    let count_own_restores = |messages: &[FromClient]| {
         messages.iter().filter(|message| matches!(message, FromClient::Restore { job: JOB, .. })).count()
     };
     let first = super::resume(&client, Vec::new());
-    assert_eq!((own(&first), first.len()), (1, 1));
-    assert_eq!(opened(&client).await, opening);
+    assert_eq!((count_own_restores(&first), first.len()), (1, 1));
+    assert_eq!(acknowledge_open(&client).await, opening);
 
     // The job was submitted in part. The rest of it in the queue is not sent twice.
     assert_eq!(client.lock().queue.len(), 2);
     client.lock().queue.pop_front();
-    let again = super::resume(&client, Vec::new());
+    let resent = super::resume(&client, Vec::new());
     assert!(client.lock().queue.is_empty());
     let of_detached: Vec<FromClient> =
-        again.into_iter().filter(|message| !matches!(message, FromClient::Restore { job: JOB, .. })).collect();
+        resent.into_iter().filter(|message| !matches!(message, FromClient::Restore { job: JOB, .. })).collect();
     assert!(matches!(&of_detached[0], FromClient::Resume { job: DETACHED, name, .. } if name == "client"));
     let batches = batches_of(&of_detached[1..]);
     assert_eq!(batches.iter().map(|batch| batch.1).collect::<Vec<_>>(), [2048, 952, 0]);
@@ -232,11 +232,11 @@ async fn a_pending_detached_job_resumes_from_its_stage_after_a_reconnect() {
     keep_token(&queued_messages(&client), 3_000);
 
     // The request to keep the job was sent. The job and the request are sent again.
-    let once_more = super::resume(&client, Vec::new());
-    let batches = batches_of(&once_more[2..]);
+    let resent_again = super::resume(&client, Vec::new());
+    let batches = batches_of(&resent_again[2..]);
     assert_eq!(queued_messages(&client), []);
     accept(&client, batches.iter().map(|batch| batch.0));
-    done(&client, keep_token(&queued_messages(&client), 3_000), "");
+    reply_done(&client, keep_token(&queued_messages(&client), 3_000), "");
     assert_eq!(detaching.await.unwrap(), Ok(DETACHED));
     assert_eq!(super::resume(&client, Vec::new()).len(), 1);
 }
@@ -245,7 +245,7 @@ async fn a_pending_detached_job_resumes_from_its_stage_after_a_reconnect() {
 async fn all_pending_operations_fail_when_the_scheduler_is_lost() {
     let client = client().await;
     let detaching = detach(&client, 1);
-    let jobs = ask(&client, |cluster| async move { cluster.jobs().await });
+    let jobs = spawn_call(&client, |cluster| async move { cluster.jobs().await });
     let kept = watched(&client, KEPT).await;
     tokio::task::yield_now().await;
     client.lose("gone");
@@ -260,7 +260,7 @@ async fn all_pending_operations_fail_when_the_scheduler_is_lost() {
 
 /// Creates a future of a kept task.
 pub(super) async fn watched(client: &Arc<JobClient>, task: TaskId) -> Future<u64> {
-    let pending = ask(client, move |cluster| async move { cluster.detached::<u64>(task.job).await });
+    let pending = spawn_call(client, move |cluster| async move { cluster.detached::<u64>(task.job).await });
     let message = next_message(client).await;
     let FromClient::Kept { token, name } = message else { panic!("{message:?}") };
     assert_eq!(name, KeptName::Job(task.job));
@@ -282,14 +282,14 @@ pub(super) fn failure(task: TaskId, cause: FailureCause) -> TaskFailure {
 #[tokio::test]
 async fn kept_tasks_are_distinct_from_own_tasks_with_the_same_index() {
     let client = client().await;
-    let own: Vec<Future<u64>> = (0..4).map(|_| submit(&client, call())).collect();
+    let own_future: Vec<Future<u64>> = (0..4).map(|_| submit(&client, call())).collect();
     client.lock().queue.clear();
     let kept = watched(&client, KEPT).await;
     client.handle(vec![inline(KEPT, 80), inline(TaskId::new(JOB, 3), 7), inline(TaskId::new(DETACHED, 3), 1)]);
-    assert_eq!((kept.result().await, own[3].result().await), (Ok(80), Ok(7)));
+    assert_eq!((kept.result().await, own_future[3].result().await), (Ok(80), Ok(7)));
     client.handle(vec![ToClient::Recomputing { task: KEPT }]);
     assert_eq!(futures::FutureExt::now_or_never(kept.wait()), None);
-    assert_eq!(own[3].result().await, Ok(7));
+    assert_eq!(own_future[3].result().await, Ok(7));
     client.handle(vec![ToClient::Failed { task: KEPT, failure: failure(KEPT, FailureCause::Cancelled) }]);
     assert!(matches!(kept.result().await, Err(ClientError::Failed(_))));
 
@@ -318,24 +318,24 @@ async fn a_kept_task_is_watched_until_its_last_future_is_dropped() {
 #[tokio::test]
 async fn kept_tasks_are_watched_again_after_a_reconnect_unless_failed() {
     let client = client().await;
-    let [there, failed, open] = [0, 1, 2].map(|index| TaskId::new(JobId(80), index));
-    let _held = [watched(&client, there).await, watched(&client, failed).await, watched(&client, open).await];
-    let at = ResultAt::Workers(smallvec![WorkerId(4)]);
+    let [finished, failed, pending] = [0, 1, 2].map(|index| TaskId::new(JobId(80), index));
+    let _held = [watched(&client, finished).await, watched(&client, failed).await, watched(&client, pending).await];
+    let location = ResultAt::Workers(smallvec![WorkerId(4)]);
     client.handle(vec![
-        ToClient::Finished { task: there, nbytes: 9, result: at },
+        ToClient::Finished { task: finished, nbytes: 9, result: location },
         ToClient::Failed { task: failed, failure: failure(failed, FailureCause::Cancelled) },
     ]);
-    client.lock().queue.push_back(Queued::Message(Base(FromClient::Watch { tasks: vec![open] })));
-    let said_first = super::resume(&client, Vec::new());
-    let again: Vec<TaskId> = said_first
+    client.lock().queue.push_back(Queued::Message(Base(FromClient::Watch { tasks: vec![pending] })));
+    let first_messages = super::resume(&client, Vec::new());
+    let resent: Vec<TaskId> = first_messages
         .iter()
         .flat_map(|message| match message {
             FromClient::Watch { tasks } => tasks.clone(),
             _ => Vec::new(),
         })
         .collect();
-    assert_eq!(std::collections::BTreeSet::from_iter(again.iter().copied()), [there, open].into());
-    assert_eq!((again.len(), queued_messages(&client)), (2, vec![]));
+    assert_eq!(std::collections::BTreeSet::from_iter(resent.iter().copied()), [finished, pending].into());
+    assert_eq!((resent.len(), queued_messages(&client)), (2, vec![]));
 }
 
 #[tokio::test]
@@ -369,20 +369,20 @@ async fn a_function_that_only_this_program_has_is_named_in_the_failure() {
 #[tokio::test]
 async fn unpublishing_a_data_set_does_not_fail_the_clients_own_tasks() {
     let client = client().await;
-    let own = submit(&client, call());
+    let own_future = submit(&client, call());
     client.lock().queue.clear();
-    let kept = watched(&client, own.task()).await;
+    let kept = watched(&client, own_future.task()).await;
     let lost = ToClient::Failed {
-        task: own.task(),
-        failure: failure(own.task(), FailureCause::DataLost { input: own.task() }),
+        task: own_future.task(),
+        failure: failure(own_future.task(), FailureCause::DataLost { input: own_future.task() }),
     };
     client.handle(vec![lost.clone()]);
     assert!(kept.result().await.is_err());
-    client.handle(vec![inline(own.task(), 5)]);
-    assert_eq!(own.result().await, Ok(5));
+    client.handle(vec![inline(own_future.task(), 5)]);
+    assert_eq!(own_future.result().await, Ok(5));
     // The loss of a value of the client's own is reported as such.
     client.handle(vec![lost]);
-    assert!(own.result().await.is_err());
+    assert!(own_future.result().await.is_err());
 }
 
 #[tokio::test]
@@ -392,7 +392,7 @@ async fn publishing_waits_for_acceptance_and_preserves_task_order() {
     let never_sent = Future::<u64>::new(client.fail(ClientError::NotPlaced("x".into())), client.clone());
     let cluster = Cluster::of(Arc::clone(&client));
     assert_eq!(cluster.publish("x", [&never_sent]).await, Err(ClientError::NotPlaced("x".into())));
-    let publishing = ask(&client, {
+    let publishing = spawn_call(&client, {
         let futures = [futures[1].clone(), futures[0].clone()];
         |cluster| async move { cluster.publish("x", &futures).await }
     });
@@ -409,7 +409,7 @@ async fn publishing_waits_for_acceptance_and_preserves_task_order() {
     client.lock().queue.push_back(Queued::Message(message.clone().into()));
     super::resume(&client, Vec::new());
     assert_eq!(queued_messages(&client), [message]);
-    done(&client, token, "data set x is kept already: forget it first");
+    reply_done(&client, token, "data set x is kept already: forget it first");
     let error = publishing.await.unwrap().unwrap_err();
     assert_eq!(error.to_string(), "it is not kept: data set x is kept already: forget it first");
 }
@@ -417,17 +417,17 @@ async fn publishing_waits_for_acceptance_and_preserves_task_order() {
 #[tokio::test]
 async fn data_sets_are_listed_by_name_and_a_missing_one_is_an_error() {
     let client = client().await;
-    let listing = ask(&client, |cluster| async move { cluster.data_sets().await });
-    let FromClient::Jobs { token } = next_message(&client).await else { panic!("another question") };
-    let of = |names: &[&str]| JobSummary {
+    let listing = spawn_call(&client, |cluster| async move { cluster.data_sets().await });
+    let FromClient::Jobs { token } = next_message(&client).await else { panic!("unexpected request") };
+    let job_with = |names: &[&str]| JobSummary {
         data_sets: names.iter().map(|&name| name.to_owned()).collect(),
         ..JobSummary::default()
     };
-    client.handle(vec![ToClient::Jobs { token, jobs: vec![of(&["c", "a"]), of(&[]), of(&["b"])] }]);
+    client.handle(vec![ToClient::Jobs { token, jobs: vec![job_with(&["c", "a"]), job_with(&[]), job_with(&["b"])] }]);
     assert_eq!(listing.await.unwrap().unwrap(), ["a", "b", "c"]);
 
-    let pending = ask(&client, |cluster| async move { cluster.data_set::<u64>("d").await.map(|all| all.len()) });
-    let FromClient::Kept { token, name } = next_message(&client).await else { panic!("another question") };
+    let pending = spawn_call(&client, |cluster| async move { cluster.data_set::<u64>("d").await.map(|all| all.len()) });
+    let FromClient::Kept { token, name } = next_message(&client).await else { panic!("unexpected request") };
     assert_eq!(name, KeptName::DataSet("d".to_owned()));
     client.handle(vec![ToClient::Kept { token, tasks: None }]);
     assert_eq!(pending.await.unwrap(), Err(ClientError::NoSuchDataSet("d".to_owned())));
@@ -436,25 +436,25 @@ async fn data_sets_are_listed_by_name_and_a_missing_one_is_an_error() {
 #[tokio::test]
 async fn forgetting_an_already_forgotten_job_succeeds() {
     let client = client().await;
-    for (is_there_first, problem, is_there_then, expected) in [
+    for (exists_before, problem, exists_after, expected) in [
         (false, "", false, Err(ClientError::NoSuchJob(DETACHED))),
         (true, "", false, Ok(())),
         (true, "there is no job 70", false, Ok(())),
         (true, "no quorum", true, Err(ClientError::NotForgotten("no quorum".to_owned()))),
     ] {
-        let pending = ask(&client, |cluster| async move { cluster.forget(DETACHED).await });
-        let answer_kept = async |is_there: bool| {
+        let pending = spawn_call(&client, |cluster| async move { cluster.forget(DETACHED).await });
+        let answer_kept = async |exists: bool| {
             let message = next_message(&client).await;
             let FromClient::Kept { token, .. } = message else { panic!("{message:?}") };
-            client.handle(vec![ToClient::Kept { token, tasks: is_there.then(Vec::new) }]);
+            client.handle(vec![ToClient::Kept { token, tasks: exists.then(Vec::new) }]);
         };
-        answer_kept(is_there_first).await;
-        if is_there_first {
+        answer_kept(exists_before).await;
+        if exists_before {
             let message = next_message(&client).await;
             let FromClient::Forget { token, name: KeptName::Job(DETACHED) } = message else { panic!("{message:?}") };
-            done(&client, token, problem);
+            reply_done(&client, token, problem);
             if !problem.is_empty() {
-                answer_kept(is_there_then).await;
+                answer_kept(exists_after).await;
             }
         }
         assert_eq!(pending.await.unwrap(), expected);
@@ -467,7 +467,7 @@ async fn a_cancellation_can_be_retried_after_a_ledger_failure() {
     // The test plays a scheduler with a detached job of three tasks, whose ledger fails once.
     let (mut unfinished, mut is_kept) = (3, true);
     for problem in ["no quorum", ""] {
-        let mut cancelling = ask(&client, |cluster| async move { cluster.cancel_job(DETACHED).await });
+        let mut cancelling = spawn_call(&client, |cluster| async move { cluster.cancel_job(DETACHED).await });
         let outcome = loop {
             let message = tokio::select! {
                 outcome = &mut cancelling => break outcome.unwrap(),

@@ -20,8 +20,8 @@ use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
 use starling_runtime::task::{Call, ClientError, Entries, Future, Graph, ResultSource, TaskDef, key};
 
 use super::cross_job_inputs::KEPT_OUTPUT;
-use super::writer::{NextToSend, Queued, SENT_MAX, TAKEN_MAX};
-use super::{IDS_MAX, JobClient, UNSENT_FROM};
+use super::writer::{DRAIN_MAX, NextToSend, Queued, UNACKNOWLEDGED_MAX};
+use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient};
 use starling_link::NoOutputs;
 use starling_link::remote_actors;
 
@@ -80,7 +80,7 @@ async fn next_message(client: &JobClient) -> FromClient {
 fn run_with_timeout<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || sender.send(run()));
-    receiver.recv_timeout(Duration::from_secs(20)).expect("it waits for ever")
+    receiver.recv_timeout(Duration::from_secs(20)).expect("the call deadlocked")
 }
 
 fn is_lost<T: std::fmt::Debug>(outcome: Result<T, ClientError>) -> bool {
@@ -95,16 +95,18 @@ async fn a_reply_is_matched_to_its_request_by_token() {
         let client = Arc::clone(&client);
         async move { client.explain(task).await }
     });
-    let FromClient::Explain { token, task: asked } = next_message(&client).await else { panic!("another question") };
-    assert_eq!(asked, task);
+    let FromClient::Explain { token, task: requested } = next_message(&client).await else {
+        panic!("unexpected request")
+    };
+    assert_eq!(requested, task);
     let explanation = |name: &str| Explanation { task, name: name.into(), why: Why::Forgotten };
     client.handle(vec![
         ToClient::Explained { token: token + 1, explanation: explanation("wrong") },
         ToClient::Explained { token, explanation: explanation("right") },
-        ToClient::Explained { token, explanation: explanation("doubled") },
+        ToClient::Explained { token, explanation: explanation("duplicate") },
     ]);
     assert_eq!(pending.await.unwrap(), Ok(explanation("right")));
-    assert!(client.lock().answers.is_empty());
+    assert!(client.lock().pending_requests.is_empty());
 }
 
 /// A future whose executor is gone. Waking it drops the future.
@@ -126,10 +128,10 @@ async fn waking_a_waiter_may_drop_the_last_future() {
     let waker = Waker::from(Arc::clone(&orphan));
     let mut context = Context::from_waker(&waker);
     assert!(orphan.0.lock().unwrap().as_mut().unwrap().as_mut().poll(&mut context).is_pending());
-    let settled = Arc::clone(&client);
+    let shared_client = Arc::clone(&client);
     run_with_timeout(move || {
         let result = starling_core::wire::ResultAt::Workers(smallvec::smallvec![WorkerId(1)]);
-        settled.handle(vec![ToClient::Finished { task, nbytes: 1, result }]);
+        shared_client.handle(vec![ToClient::Finished { task, nbytes: 1, result }]);
     });
     assert_eq!(kept_tasks::released(&client), [task]);
 }
@@ -141,7 +143,7 @@ async fn a_reply_of_the_wrong_type_is_an_error() {
         let client = Arc::clone(&client);
         async move { client.rebalance().await }
     });
-    let FromClient::Rebalance { token } = next_message(&client).await else { panic!("another question") };
+    let FromClient::Rebalance { token } = next_message(&client).await else { panic!("unexpected request") };
     client.handle(vec![ToClient::WhoHas { token, holders: Vec::new() }]);
     assert!(matches!(pending.await.unwrap(), Err(ClientError::SchedulerLost(_))));
 }
@@ -149,9 +151,9 @@ async fn a_reply_of_the_wrong_type_is_an_error() {
 #[tokio::test]
 async fn an_abandoned_request_is_unregistered() {
     let client = client().await;
-    let question = client.explain(TaskId::new(JOB, 0));
-    assert!(futures::FutureExt::now_or_never(question).is_none());
-    assert!(client.lock().answers.is_empty());
+    let request = client.explain(TaskId::new(JOB, 0));
+    assert!(futures::FutureExt::now_or_never(request).is_none());
+    assert!(client.lock().pending_requests.is_empty());
     assert_eq!(queued_messages(&client).len(), 1);
 }
 
@@ -173,19 +175,19 @@ async fn requests_fail_when_the_scheduler_is_lost() {
 #[tokio::test]
 async fn a_split_request_sums_its_replies_and_reports_the_first_error() {
     let client = client().await;
-    let ordering = tokio::spawn({
+    let replicating = tokio::spawn({
         let client = Arc::clone(&client);
         let tasks: Vec<TaskId> = (0..IDS_MAX as u32 + 1).map(|index| TaskId::new(JOB, index)).collect();
         async move { client.replicate(&tasks, 3).await }
     });
     for (tasks_len, moved, problem) in [(IDS_MAX, 10, "no room"), (1, 1, "no more room")] {
         let FromClient::Replicate { token, tasks, copies: 3 } = next_message(&client).await else {
-            panic!("another order")
+            panic!("unexpected request")
         };
         assert_eq!(tasks.len(), tasks_len);
         client.handle(vec![ToClient::Done { token, moved, problem: problem.into() }]);
     }
-    assert_eq!(ordering.await.unwrap(), Err(ClientError::NotDone { moved: 11, problem: "no room".into() }));
+    assert_eq!(replicating.await.unwrap(), Err(ClientError::NotDone { moved: 11, problem: "no room".into() }));
 }
 
 #[tokio::test]
@@ -195,18 +197,18 @@ async fn retiring_an_unknown_worker_sends_nothing() {
     assert_eq!(refused.to_string(), "there is no worker one: the cluster has none");
     assert_eq!(queued_messages(&client), []);
 
-    client.handle(vec![ToClient::Worker { worker: WorkerId(4), info: named("one") }]);
+    client.handle(vec![ToClient::Worker { worker: WorkerId(4), info: worker_named("one") }]);
     let pending = tokio::spawn({
         let client = Arc::clone(&client);
         async move { client.retire(&["one".to_owned()]).await }
     });
-    let FromClient::Retire { token, workers } = next_message(&client).await else { panic!("another order") };
+    let FromClient::Retire { token, workers } = next_message(&client).await else { panic!("unexpected request") };
     assert_eq!(workers, [WorkerId(4)]);
     client.handle(vec![ToClient::Done { token, moved: 2, problem: String::new() }]);
     assert_eq!(pending.await.unwrap(), Ok(2));
 }
 
-fn named(name: &str) -> starling_core::wire::WorkerInfo {
+fn worker_named(name: &str) -> starling_core::wire::WorkerInfo {
     starling_core::wire::WorkerInfo { name: name.into(), ..Default::default() }
 }
 
@@ -214,7 +216,7 @@ fn named(name: &str) -> starling_core::wire::WorkerInfo {
 async fn cancellation_is_sent_in_bounded_messages_and_shows_in_the_result() {
     let client = client().await;
     let future = submit(&client, call());
-    let never_sent = TaskId::new(JOB, UNSENT_FROM);
+    let never_sent = TaskId::new(JOB, FIRST_UNSENT_INDEX);
     let foreign = TaskId::new(JobId(8), 0);
     client.cancel_tasks([never_sent, foreign]);
     assert_eq!(queued_messages(&client), []);
@@ -307,7 +309,7 @@ async fn submitting_very_many_waits_for_the_scheduler() {
 }
 
 /// The number of tasks and the messages that the writer would send now. `None` if it would wait.
-fn sends(client: &JobClient) -> Option<(usize, Vec<FromClient>)> {
+fn take_sendable(client: &JobClient) -> Option<(usize, Vec<FromClient>)> {
     let NextToSend::Send(queue) = client.next_to_send() else { return None };
     let mut tasks = 0;
     let mut messages = Vec::new();
@@ -327,15 +329,15 @@ fn sends(client: &JobClient) -> Option<(usize, Vec<FromClient>)> {
 #[tokio::test]
 async fn backpressure_stalls_the_queue_but_not_cancellation() {
     let client = client().await;
-    let held: Vec<_> = (0..TAKEN_MAX + 10).map(|_| submit(&client, call())).collect();
-    assert_eq!(sends(&client), Some((TAKEN_MAX, vec![])));
+    let held: Vec<_> = (0..DRAIN_MAX + 10).map(|_| submit(&client, call())).collect();
+    assert_eq!(take_sendable(&client), Some((DRAIN_MAX, vec![])));
     // This pretends that many more tasks were sent.
-    client.lock().sent = SENT_MAX;
-    assert_eq!(sends(&client), None);
+    client.lock().sent = UNACKNOWLEDGED_MAX;
+    assert_eq!(take_sendable(&client), None);
     let cancel = FromClient::CancelJob { job: JOB };
     client.cancel_job();
-    assert_eq!(sends(&client), Some((0, vec![cancel.clone()])));
-    assert_eq!(sends(&client), None);
+    assert_eq!(take_sendable(&client), Some((0, vec![cancel.clone()])));
+    assert_eq!(take_sendable(&client), None);
 
     // Takes all notifications that the writer has not received yet.
     let is_notified = || futures::FutureExt::now_or_never(client.queued.notified()).is_some();
@@ -343,11 +345,11 @@ async fn backpressure_stalls_the_queue_but_not_cancellation() {
     client.lock().submissions.insert(1, 5);
     client.handle(vec![ToClient::Accepted { token: 1 }]);
     assert!(is_notified());
-    assert_eq!(sends(&client), Some((10, vec![cancel.clone()])));
+    assert_eq!(take_sendable(&client), Some((10, vec![cancel.clone()])));
     // If nothing waits, the message is sent once, in its turn.
     client.cancel_job();
-    assert_eq!(sends(&client), Some((0, vec![cancel])));
-    assert_eq!(sends(&client), None);
+    assert_eq!(take_sendable(&client), Some((0, vec![cancel])));
+    assert_eq!(take_sendable(&client), None);
     client.lose("gone");
     assert!(matches!(client.next_to_send(), NextToSend::End));
     drop(held);

@@ -18,13 +18,13 @@ async fn concurrent_registry_lookups_are_bounded() {
     client.mesh().join(&node.listen_addrs()[0]).await.unwrap();
     client.mesh().met(|member| member.node == node.node()).await;
 
-    let seeking = tokio::spawn(async move {
-        let missed = (0..4 * CONCURRENT_LOOKUPS_MAX as u32).map(|index| TaskId::new(JOB, index));
-        let seeks: Vec<_> = missed.map(|task| client.fetch_via_registry(task, Attempt(1), &[])).collect();
-        futures::future::join_all(seeks).await
+    let lookup_task = tokio::spawn(async move {
+        let missing = (0..4 * CONCURRENT_LOOKUPS_MAX as u32).map(|index| TaskId::new(JOB, index));
+        let lookups: Vec<_> = missing.map(|task| client.fetch_via_registry(task, Attempt(1), &[])).collect();
+        futures::future::join_all(lookups).await
     });
-    let mut asked = 0;
-    while !seeking.is_finished() {
+    let mut request_count = 0;
+    while !lookup_task.is_finished() {
         let mut links = Vec::new();
         // Hold back all replies until no new requests arrive.
         while let Ok(Some(event)) = timeout(Duration::from_millis(200), events.recv()).await {
@@ -32,12 +32,12 @@ async fn concurrent_registry_lookups_are_bounded() {
                 links.push(link);
             }
         }
-        assert!(links.len() <= CONCURRENT_LOOKUPS_MAX, "{} ask at a time", links.len());
-        asked += links.len();
+        assert!(links.len() <= CONCURRENT_LOOKUPS_MAX, "{} concurrent lookups", links.len());
+        request_count += links.len();
         for link in links {
             tokio::spawn(async move { question::answer(link, async { Vec::<NodeId>::new() }).await });
         }
     }
-    assert!(asked > CONCURRENT_LOOKUPS_MAX, "only {asked} were asked for");
-    assert!(seeking.await.unwrap().iter().all(Option::is_none));
+    assert!(request_count > CONCURRENT_LOOKUPS_MAX, "only {request_count} lookups were made");
+    assert!(lookup_task.await.unwrap().iter().all(Option::is_none));
 }

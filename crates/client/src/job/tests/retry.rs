@@ -40,8 +40,8 @@ async fn failures_are_stale_until_a_retry_is_acknowledged() {
     assert_eq!((&tasks[..], futures[0].status()), (&[futures[0].task()][..], FutureStatus::Pending));
 
     // After a reconnect the scheduler repeats the old failure, and the client repeats its request.
-    let again = super::resume(&client, vec![failed(&futures[0])]);
-    assert!(again.iter().all(|message| !matches!(message, FromClient::Restore { failed, .. } if !failed.is_empty())));
+    let resent = super::resume(&client, vec![failed(&futures[0])]);
+    assert!(resent.iter().all(|message| !matches!(message, FromClient::Restore { failed, .. } if !failed.is_empty())));
     assert_eq!(queued_messages(&client), messages);
     assert_eq!(futures[0].status(), FutureStatus::Pending);
     client.handle(vec![ToClient::Done { token: *token, moved: 1, problem: String::new() }]);
@@ -49,19 +49,19 @@ async fn failures_are_stale_until_a_retry_is_acknowledged() {
     client.handle(vec![failed(&futures[0])]);
     assert_eq!(futures[0].status(), FutureStatus::Error);
     let state = client.lock();
-    assert!(state.retrying.is_empty() && state.answers.is_empty());
+    assert!(state.retrying.is_empty() && state.pending_requests.is_empty());
 }
 
 #[tokio::test]
 async fn a_fire_and_forget_task_is_released_when_it_finishes() {
     let client = client().await;
     let cluster = Cluster::of(Arc::clone(&client));
-    let [ends, fails, held, over] = std::array::from_fn(|_| submit(&client, call()));
+    let [succeeds, fails, held, finished] = std::array::from_fn(|_| submit(&client, call()));
     client.lock().queue.clear();
-    client.handle(vec![inline(over.task(), 5)]);
-    let tasks = [ends.task(), fails.task(), held.task(), over.task()];
+    client.handle(vec![inline(finished.task(), 5)]);
+    let tasks = [succeeds.task(), fails.task(), held.task(), finished.task()];
     let still_held = held.clone();
-    for future in [ends, fails.clone(), held, over] {
+    for future in [succeeds, fails.clone(), held, finished] {
         cluster.fire_and_forget(future).unwrap();
     }
     let fails_now = failed(&fails);
@@ -74,7 +74,7 @@ async fn a_fire_and_forget_task_is_released_when_it_finishes() {
     drop(still_held);
     assert_eq!(released(&client), [tasks[2]]);
     let state = client.lock();
-    assert!(state.fired.is_empty() && state.tasks.is_empty());
+    assert!(state.fire_and_forget_tasks.is_empty() && state.tasks.is_empty());
 }
 
 #[tokio::test]
@@ -84,10 +84,11 @@ async fn fire_and_forget_tasks_are_resent_to_each_scheduler_and_an_old_one_warns
     let (sender, warnings) = std::sync::mpsc::sync_channel(9);
     cluster.listen_for_warnings(move |text| sender.try_send(text.to_owned()).is_ok());
     let futures = [submit(&client, call()), submit(&client, call())];
-    let fired = ClientMessage::FireAndForget { tasks: futures.iter().map(|future| future.task()).collect() };
+    let fire_and_forget_tasks =
+        ClientMessage::FireAndForget { tasks: futures.iter().map(|future| future.task()).collect() };
     futures.into_iter().for_each(|future| cluster.fire_and_forget(future).unwrap());
-    assert!(matches!(client.lock().queue.back(), Some(Queued::Message(last)) if *last == fired));
-    assert!(client.resume(Vec::new()).contains(&fired) && warnings.try_recv().is_err());
+    assert!(matches!(client.lock().queue.back(), Some(Queued::Message(last)) if *last == fire_and_forget_tasks));
+    assert!(client.resume(Vec::new()).contains(&fire_and_forget_tasks) && warnings.try_recv().is_err());
     client.set_protocol(10);
     cluster.fire_and_forget(submit(&client, call())).unwrap();
     let warnings: Vec<String> = warnings.try_iter().collect();
@@ -107,11 +108,11 @@ async fn fires_what_fails() {
 
 #[test]
 fn a_fire_and_forget_failure_goes_to_stderr_without_a_log_subscriber() {
-    let this = std::env::current_exe().unwrap();
-    let mut alone = std::process::Command::new(this);
+    let test_binary = std::env::current_exe().unwrap();
+    let mut child = std::process::Command::new(test_binary);
     // The harness leaves out the crate's name.
     let (_, name) = concat!(module_path!(), "::fires_what_fails").split_once("::").unwrap();
-    let output = alone.args(["--exact", name, "--ignored"]).output().unwrap();
+    let output = child.args(["--exact", name, "--ignored"]).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(stderr.contains("a fire-and-forget task has failed: "), "{stderr}");
 }
@@ -127,14 +128,14 @@ async fn tasks_dropped_by_a_restart_are_not_replayed_or_usable_as_arguments() {
         let cluster = cluster.clone();
         async move { cluster.restart().await }
     });
-    let asked = || {
+    let find_request_token = || {
         client.lock().queue.iter().find_map(|queued| match queued {
             Queued::Message(Base(FromClient::WhoHas { token, .. })) => Some(*token),
             _ => None,
         })
     };
     let token = loop {
-        match asked() {
+        match find_request_token() {
             Some(token) => break token,
             None => tokio::task::yield_now().await,
         }
@@ -148,12 +149,12 @@ async fn tasks_dropped_by_a_restart_are_not_replayed_or_usable_as_arguments() {
     assert!(futures.iter().all(|future| future.status() == FutureStatus::Cancelled));
     let refused = cluster.submit(call().arg::<u64>(&futures[0]));
     assert_eq!(refused.status(), FutureStatus::Cancelled);
-    let again = super::resume(&client, Vec::new());
+    let resent = super::resume(&client, Vec::new());
     let is_empty = |message: &FromClient| match message {
         FromClient::Restore { tasks, failed, .. } => tasks.is_empty() && failed.is_empty(),
         _ => true,
     };
-    assert!(again.iter().all(is_empty), "{again:?}");
+    assert!(resent.iter().all(is_empty), "{resent:?}");
     drop((futures, refused));
     assert!(client.lock().queue.is_empty() && client.lock().forgotten.is_empty());
 }
@@ -164,27 +165,31 @@ async fn one_copy_task_serves_all_dependents_of_a_kept_output() {
     let cluster = Cluster::of(Arc::clone(&client));
     let kept = watched(&client, KEPT).await;
     client.handle(vec![
-        ToClient::Worker { worker: WorkerId(4), info: named("one") },
+        ToClient::Worker { worker: WorkerId(4), info: worker_named("one") },
         ToClient::Finished { task: KEPT, nbytes: 9, result: ResultAt::Workers(smallvec![WorkerId(4)]) },
     ]);
-    let users = [cluster.submit(call().arg::<u64>(&kept)), cluster.submit(call().arg::<u64>(&kept).arg::<u64>(&kept))];
+    let dependents =
+        [cluster.submit(call().arg::<u64>(&kept)), cluster.submit(call().arg::<u64>(&kept).arg::<u64>(&kept))];
     let tasks = queued_tasks(&client);
-    let [borrowed, one, other] = &tasks[..] else { panic!("{tasks:?}") };
-    assert_eq!((borrowed.kind, borrowed.inputs.len()), (KEPT_OUTPUT.kind(), 0));
-    let needs = borrowed.options.requirements.as_ref().unwrap();
-    assert_eq!((&needs.workers[..], needs.allow_other_workers), (&[named("one").node.hex()][..], true));
-    let index = borrowed.task.index;
+    let [copy_task, one, other] = &tasks[..] else { panic!("{tasks:?}") };
+    assert_eq!((copy_task.kind, copy_task.inputs.len()), (KEPT_OUTPUT.kind(), 0));
+    let requirements = copy_task.options.requirements.as_ref().unwrap();
+    assert_eq!(
+        (&requirements.workers[..], requirements.allow_other_workers),
+        (&[worker_named("one").node.hex()][..], true)
+    );
+    let index = copy_task.task.index;
     assert_eq!((&one.inputs[..], &other.inputs[..]), (&[index][..], &[index, index][..]));
 
     // A copying task that has failed is replaced by another one.
-    let lost = failure(borrowed.task, FailureCause::UnknownKind);
-    client.handle(vec![ToClient::Failed { task: borrowed.task, failure: lost }]);
+    let lost = failure(copy_task.task, FailureCause::UnknownKind);
+    client.handle(vec![ToClient::Failed { task: copy_task.task, failure: lost }]);
     let third = cluster.submit(call().arg::<u64>(&kept));
-    assert_eq!(released(&client), [borrowed.task]);
+    assert_eq!(released(&client), [copy_task.task]);
     let tasks = queued_tasks(&client);
     assert_eq!((tasks.len(), &tasks[1].inputs[..]), (2, &[tasks[0].task.index][..]));
     drop(kept);
     assert_eq!(released(&client), [tasks[0].task]);
-    drop((users, third));
+    drop((dependents, third));
     assert!(client.lock().watched.is_empty() && client.lock().tasks.is_empty());
 }

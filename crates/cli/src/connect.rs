@@ -1,4 +1,4 @@
-//! `node explain` and `node retire`, and the connection to the cluster that all subcommands use.
+//! Connects subcommands to the cluster, and implements `node explain` and `node retire`.
 
 use std::time::Duration;
 
@@ -71,12 +71,12 @@ pub(super) async fn resolve_connection(
     file_timeout: Duration,
 ) -> Result<(Vec<String>, ConnectOptions), CliError> {
     let file = options.config_file()?;
-    let entry = options.entry(&file)?.ok_or(CliError::NoCluster)?;
+    let target = options.join_target(&file)?.ok_or(CliError::NoCluster)?;
     let secret = secret(options, &file, false)?;
-    let connect = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
-    let addrs = match entry {
+    let connect_options = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
+    let addrs = match target {
         JoinTarget::Addresses(addrs) => addrs,
-        JoinTarget::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect, file_timeout).await?,
+        JoinTarget::SchedulerFile(path) => scheduler_file::find_cluster(path, &connect_options, file_timeout).await?,
     };
-    Ok((addrs, connect))
+    Ok((addrs, connect_options))
 }

@@ -15,33 +15,33 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A watchdog on a node's standard input.
-pub(super) struct Lifeline {
+pub(super) struct StdinWatchdog {
     /// Receives a message for each read. `None` if the watchdog is disabled.
     keep_alives: Option<mpsc::Receiver<()>>,
     /// Dropped when the node has left.
-    node: Arc<()>,
+    node_alive: Arc<()>,
 }
 
-impl Lifeline {
-    /// Watches standard input if `is_used`. The process then exits after the input closes, by force if necessary: a
+impl StdinWatchdog {
+    /// Watches standard input if `is_enabled`. The process then exits after the input closes, by force if necessary: a
     /// node can block on writing its log if no one reads it any more.
-    pub(super) fn new(is_used: bool) -> Lifeline {
-        if !is_used {
-            return Lifeline { keep_alives: None, node: Arc::default() };
+    pub(super) fn new(is_enabled: bool) -> StdinWatchdog {
+        if !is_enabled {
+            return StdinWatchdog { keep_alives: None, node_alive: Arc::default() };
         }
-        let (sender, guarded) = sync_channel(1);
-        let lifeline = Lifeline::read(std::io::stdin(), sender);
-        let node = Arc::downgrade(&lifeline.node);
+        let (sender, keep_alive_rx) = sync_channel(1);
+        let watchdog = StdinWatchdog::read(std::io::stdin(), sender);
+        let node_alive = Arc::downgrade(&watchdog.node_alive);
         std::thread::spawn(move || {
-            if is_stuck(&guarded, &node, KEEP_ALIVE_TIMEOUT, SHUTDOWN_TIMEOUT) {
+            if is_stuck(&keep_alive_rx, &node_alive, KEEP_ALIVE_TIMEOUT, SHUTDOWN_TIMEOUT) {
                 std::process::exit(1);
             }
         });
-        lifeline
+        watchdog
     }
 
     /// Reads the input until EOF on a dedicated thread, which may stay blocked until the process exits.
-    fn read(mut input: impl Read + Send + 'static, sender: SyncSender<()>) -> Lifeline {
+    fn read(mut input: impl Read + Send + 'static, sender: SyncSender<()>) -> StdinWatchdog {
         let (keep_alives, received) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut bytes = [0; 64];
@@ -58,11 +58,11 @@ impl Lifeline {
                 }
             }
         });
-        Lifeline { keep_alives: Some(received), node: Arc::default() }
+        StdinWatchdog { keep_alives: Some(received), node_alive: Arc::default() }
     }
 
     /// Waits until the input closes or times out.
-    pub(super) async fn ends(&mut self) {
+    pub(super) async fn expired(&mut self) {
         match &mut self.keep_alives {
             Some(keep_alives) => while let Ok(Some(())) = timeout(KEEP_ALIVE_TIMEOUT, keep_alives.recv()).await {},
             None => std::future::pending().await,
@@ -72,39 +72,44 @@ impl Lifeline {
 
 /// Waits until the input closes or times out, and then for the shutdown timeout. Returns true if the node is still
 /// running.
-fn is_stuck(receiver: &Receiver<()>, node: &Weak<()>, silence_max: Duration, leaving_max: Duration) -> bool {
-    while receiver.recv_timeout(silence_max).is_ok() {}
-    std::thread::sleep(leaving_max);
-    node.strong_count() > 0
+fn is_stuck(
+    receiver: &Receiver<()>,
+    node_alive: &Weak<()>,
+    keep_alive_timeout: Duration,
+    shutdown_timeout: Duration,
+) -> bool {
+    while receiver.recv_timeout(keep_alive_timeout).is_ok() {}
+    std::thread::sleep(shutdown_timeout);
+    node_alive.strong_count() > 0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn lifeline(input: impl Read + Send + 'static) -> Lifeline {
-        Lifeline::read(input, sync_channel(1).0)
+    fn watchdog(input: impl Read + Send + 'static) -> StdinWatchdog {
+        StdinWatchdog::read(input, sync_channel(1).0)
     }
 
     #[tokio::test]
     async fn the_watchdog_fires_when_the_input_closes() {
-        let mut lifeline = lifeline(&b"\n\n"[..]);
-        let ended = timeout(KEEP_ALIVE_TIMEOUT / 2, lifeline.ends()).await;
-        assert!(ended.is_ok());
+        let mut watchdog = watchdog(&b"\n\n"[..]);
+        let result = timeout(KEEP_ALIVE_TIMEOUT / 2, watchdog.expired()).await;
+        assert!(result.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_watchdog_fires_after_the_keep_alive_timeout() {
         let (input, _open) = std::io::pipe().unwrap();
-        let mut lifeline = lifeline(input);
-        let ended = timeout(KEEP_ALIVE_TIMEOUT * 2, lifeline.ends()).await;
-        assert!(ended.is_ok());
+        let mut watchdog = watchdog(input);
+        let result = timeout(KEEP_ALIVE_TIMEOUT * 2, watchdog.expired()).await;
+        assert!(result.is_ok());
     }
 
     #[test]
     fn a_node_still_running_after_the_shutdown_timeout_is_stuck() {
-        let (node, receiver) = (Arc::new(()), sync_channel(1).1);
-        assert!(is_stuck(&receiver, &Arc::downgrade(&node), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
+        let (node_alive, receiver) = (Arc::new(()), sync_channel(1).1);
+        assert!(is_stuck(&receiver, &Arc::downgrade(&node_alive), KEEP_ALIVE_TIMEOUT, Duration::ZERO));
     }
 
     #[test]
