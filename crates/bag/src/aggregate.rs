@@ -97,7 +97,7 @@ impl<T: Data> Bag<T> {
             let program = run.program(aggregate, &ALL);
             outputs = vec![run.submit(stage_call(StageSource::Inputs, &program, outputs))];
         }
-        let output = run.stage_tree(outputs, aggregate, &ALL);
+        let output = run.reduce_with_stages(outputs, aggregate, &ALL);
         let outputs = run.gather(output.into_iter().collect()).await?;
         let values = outputs.first().map(items).transpose().map_err(BagError::Items)?;
         values
@@ -105,10 +105,14 @@ impl<T: Data> Bag<T> {
             .ok_or_else(|| BagError::Items(codec_failure("a reduction has no value")))
     }
 
-    /// Computes a statistic: `each` of every partition, and `all` of their results. Returns `None` if there are no
+    /// Computes a statistic: `partial` on every partition, then `merge` on the results. Returns `None` if there are no
     /// partitions.
-    async fn statistic<S: DeserializeOwned>(&self, each: Statistic, all: Statistic) -> Result<Option<S>, BagError> {
-        match self.tree_reduce(&StageEnd::Statistic(each), &StageEnd::Statistic(all)).await? {
+    async fn statistic<S: DeserializeOwned>(
+        &self,
+        partial: Statistic,
+        merge: Statistic,
+    ) -> Result<Option<S>, BagError> {
+        match self.tree_reduce(&StageEnd::Statistic(partial), &StageEnd::Statistic(merge)).await? {
             None => Ok(None),
             Some(output) => Ok(items(&output).map_err(BagError::Items)?.pop()),
         }

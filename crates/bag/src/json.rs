@@ -9,8 +9,8 @@ use serde::ser::{Error as _, Serializer};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A JSON value that tasks can pass on, encoded as text. A [`serde_json::Value`] cannot be decoded between tasks. In
-/// JSON, a `Json` is the value itself.
+/// A JSON value that can be sent between tasks, encoded as text. A [`serde_json::Value`] cannot be, since the binary
+/// encoding is not self-describing. Human-readable formats serialize a `Json` as the value itself.
 ///
 /// ```
 /// use starling_bag::Json;

@@ -143,7 +143,7 @@ use starling_runtime::task::items::{
 };
 use starling_runtime::value::{CodecError, Data};
 
-use crate::csv_files::{CsvError, CsvFiles, WantedColumns};
+use crate::csv_files::{ColumnProjection, CsvError, CsvFiles};
 use plan::{BagPlan, BagSource, BagStep, Grouping, StageEnd};
 use run::{BagRun, PartitionSelection, ProgressHook};
 use source::{SourceFiles, Unfit};
@@ -284,7 +284,7 @@ impl<T> Bag<T> {
         }
     }
 
-    /// Computes all partitions, each up to `end`.
+    /// Computes all partitions, with `end` as the terminal operation.
     async fn compute_partitions(&self, end: &StageEnd) -> Result<Vec<Buckets>, BagError> {
         let mut attempts = Retries::default();
         loop {
@@ -315,7 +315,7 @@ impl<T> Bag<T> {
     async fn try_tree_reduce(&self, end: &StageEnd, merge_with: &StageEnd) -> Result<Option<Buckets>, BagError> {
         let mut run = self.run()?;
         let outputs = run.lower(&self.plan, end, &PartitionSelection::All).await?;
-        let Some(output) = run.stage_tree(outputs, &[], merge_with) else { return Ok(None) };
+        let Some(output) = run.reduce_with_stages(outputs, &[], merge_with) else { return Ok(None) };
         Ok(run.gather(vec![output]).await?.pop())
     }
 
@@ -335,8 +335,9 @@ impl Bag<u64> {
     pub fn range(cluster: &Cluster, numbers: Range<u64>, partitions: usize) -> Bag<u64> {
         let count = numbers.end.saturating_sub(numbers.start);
         let partitions = (partitions.max(1) as u64).min(count);
-        let at = |number: u64| numbers.start + (u128::from(count) * u128::from(number) / u128::from(partitions)) as u64;
-        let ranges = (0..partitions).map(|number| at(number)..at(number + 1)).collect();
+        let boundary =
+            |index: u64| numbers.start + (u128::from(count) * u128::from(index) / u128::from(partitions)) as u64;
+        let ranges = (0..partitions).map(|index| boundary(index)..boundary(index + 1)).collect();
         Bag::from_source(cluster, BagSource::Ranges(ranges))
     }
 }
@@ -344,8 +345,8 @@ impl Bag<u64> {
 impl<T: Data> Bag<T> {
     /// A bag of the client's own items, in `partitions` partitions of about the same length.
     pub fn from_sequence(cluster: &Cluster, items: Vec<T>, partitions: usize) -> Result<Bag<T>, BagError> {
-        let each = items.len().div_ceil(partitions.max(1)).max(1);
-        let blocks = items.chunks(each).map(|items| {
+        let partition_len = items.len().div_ceil(partitions.max(1)).max(1);
+        let blocks = items.chunks(partition_len).map(|items| {
             let mut block = BlockBuilder::default();
             items.iter().try_for_each(|item| block.push_value(item)).map(|()| block.finish())
         });
@@ -424,7 +425,7 @@ impl<T: Data> Bag<T> {
         };
         let (group, parts) = (group(), self.parts.unwrap_or(1));
         let input = self.plan.clone();
-        self.with_source(group.map(|group| BagSource::Grouped { input, group, parts }))
+        self.with_source(group.map(|group| BagSource::Aggregate { input, group, parts }))
     }
 
     /// The distinct items, each with the number of times that it occurs. Items are [compared](#comparing-keys) by their
@@ -434,7 +435,7 @@ impl<T: Data> Bag<T> {
         T: Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.with_source(Ok(BagSource::Grouped { input, group: Grouping::Frequencies, parts }))
+        self.with_source(Ok(BagSource::Aggregate { input, group: Grouping::Frequencies, parts }))
     }
 
     /// The distinct items, [compared](#comparing-keys) by their encoding.
@@ -443,17 +444,17 @@ impl<T: Data> Bag<T> {
         T: Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.with_source(Ok(BagSource::Grouped { input, group: Grouping::Distinct, parts }))
+        self.with_source(Ok(BagSource::Aggregate { input, group: Grouping::Distinct, parts }))
     }
 
     /// All items, in order.
     pub async fn collect(&self) -> Result<Vec<T>, BagError> {
         let outputs = self.compute_partitions(&StageEnd::Collect { limit: u64::MAX }).await?;
-        let mut all = Vec::new();
+        let mut collected = Vec::new();
         for (partition, output) in outputs.iter().enumerate() {
-            all.extend(self.decode_partition(partition, output).await?);
+            collected.extend(self.decode_partition(partition, output).await?);
         }
-        Ok(all)
+        Ok(collected)
     }
 
     /// The first `count` items, in order. Computes one partition, then more until there are enough items.
@@ -462,39 +463,40 @@ impl<T: Data> Bag<T> {
     pub async fn take(&self, count: usize) -> Result<Vec<T>, BagError> {
         let mut attempts = Retries::default();
         loop {
-            match self.take_once(count).await {
+            match self.try_take(count).await {
                 Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    async fn take_once(&self, count: usize) -> Result<Vec<T>, BagError> {
+    async fn try_take(&self, count: usize) -> Result<Vec<T>, BagError> {
         let mut run = self.run()?;
-        let mut first = Vec::new();
+        let mut collected = Vec::new();
         if count == 0 {
-            return Ok(first);
+            return Ok(collected);
         }
         let plan = run.materialize_shuffles(&self.plan).await?;
         let partitions = run.partitions(&plan).await?;
-        let (mut at, mut batch) = (0, 1);
-        while at < partitions && first.len() < count {
+        let (mut next_partition, mut batch) = (0, 1);
+        while next_partition < partitions && collected.len() < count {
             // Bad records are skipped only when the client decodes them, so a limit on the workers could return
             // too few items.
-            let can_limit = self.untyped_records().is_none_or(|files| files.reading.unfit != Unfit::Skip)
-                && self.untyped_rows().is_none_or(|(files, _)| !files.skips_bad_rows());
-            let limit = if can_limit { (count - first.len()) as u64 } else { u64::MAX };
+            let can_limit = self.untyped_file_source().is_none_or(|files| files.reading.unfit != Unfit::Skip)
+                && self.untyped_csv_source().is_none_or(|(files, _)| !files.skips_bad_rows());
+            let limit = if can_limit { (count - collected.len()) as u64 } else { u64::MAX };
             let end = StageEnd::Collect { limit };
-            let outputs = run.lower(&plan, &end, &PartitionSelection::Range(at..at + batch)).await?;
-            for (output, partition) in run.gather(outputs).await?.iter().zip(at..) {
-                first.extend(self.decode_partition(partition, output).await?);
+            let outputs =
+                run.lower(&plan, &end, &PartitionSelection::Range(next_partition..next_partition + batch)).await?;
+            for (output, partition) in run.gather(outputs).await?.iter().zip(next_partition..) {
+                collected.extend(self.decode_partition(partition, output).await?);
             }
             run = self.run()?;
-            at += batch;
+            next_partition += batch;
             batch *= 2;
         }
-        first.truncate(count);
-        Ok(first)
+        collected.truncate(count);
+        Ok(collected)
     }
 
     /// Computes the items once and stores them on the workers until the last clone of the returned bag is dropped.
@@ -513,7 +515,7 @@ impl<T: Data> Bag<T> {
     /// Submits the tasks and returns a future of each partition's items.
     #[doc(hidden)]
     pub async fn outputs(&self) -> Result<Vec<Future<Buckets>>, BagError> {
-        if self.untyped_rows().is_some() || self.untyped_records().is_some() {
+        if self.untyped_csv_source().is_some() || self.untyped_file_source().is_some() {
             return Err(BagError::Untyped);
         }
         self.submit_partitions(&StageEnd::Collect { limit: u64::MAX }).await
@@ -524,17 +526,17 @@ impl<T: Data> Bag<T> {
         self.run()?.lower(&self.plan, end, &PartitionSelection::All).await
     }
 
-    /// The files and wanted columns, if the items are CSV records that no closure has given a type.
-    fn untyped_rows(&self) -> Option<(&CsvFiles, WantedColumns)> {
+    /// The files and column projection, if the items are CSV records that no closure has given a type.
+    fn untyped_csv_source(&self) -> Option<(&CsvFiles, ColumnProjection)> {
         match &*self.plan.source {
             BagSource::Csv { files, wanted } if self.plan.is_untyped() => Some((files, *wanted)),
             _ => None,
         }
     }
 
-    /// The files, if the items are records that no closure has given a type. CSV files that are cut in blocks are not
-    /// among them.
-    fn untyped_records(&self) -> Option<&SourceFiles> {
+    /// The files, if the items are records that no closure has given a type. Excludes CSV files that are split into
+    /// blocks.
+    fn untyped_file_source(&self) -> Option<&SourceFiles> {
         match &*self.plan.source {
             BagSource::Files(files) if self.plan.is_untyped() => Some(files),
             _ => None,
@@ -543,14 +545,15 @@ impl<T: Data> Bag<T> {
 
     /// Decodes the collected output of the partition with this number.
     async fn decode_partition(&self, partition: usize, output: &Buckets) -> Result<Vec<T>, BagError> {
-        if let Some(files) = self.untyped_records() {
+        if let Some(files) = self.untyped_file_source() {
             return self.records(files, partition, output).await;
         }
-        let Some((files, wanted)) = self.untyped_rows() else { return items(output).map_err(BagError::Items) };
+        let Some((files, wanted)) = self.untyped_csv_source() else { return items(output).map_err(BagError::Items) };
         let scanned = files.scan().await?;
         // The partitions are the ranges of the files, file by file.
-        let mut ranged = scanned.files.iter().flat_map(|(file, split)| split.ranges.iter().map(|_| &file.path));
-        let path = ranged.nth(partition).map_or(files.pattern(), String::as_str);
+        let mut partition_paths =
+            scanned.files.iter().flat_map(|(file, split)| split.ranges.iter().map(|_| &file.path));
+        let path = partition_paths.nth(partition).map_or(files.pattern(), String::as_str);
         let (_, names) = wanted.select(&scanned.columns, path, files.missing_columns())?;
         let header = ByteRecord::from(names);
         let rows = |output: &Buckets| -> Result<Vec<T>, BagError> {
@@ -601,21 +604,21 @@ impl<T: Data> Bag<T> {
 
 /// Decodes the items of an output. An item with a key becomes a pair.
 fn items<T: DeserializeOwned>(output: &Buckets) -> Result<Vec<T>, FailureCause> {
-    let mut all = Vec::new();
+    let mut decoded = Vec::new();
     let mut scratch = Vec::new();
     for bucket in &output.0 {
         if bucket.keys.is_none() {
-            all.extend(bucket.items.decode::<T>()?);
+            decoded.extend(bucket.items.decode::<T>()?);
             continue;
         }
         for (key, item) in bucket.pairs()? {
             scratch.clear();
             scratch.extend_from_slice(key);
             scratch.extend_from_slice(item);
-            all.push(decode(&scratch)?);
+            decoded.push(decode(&scratch)?);
         }
     }
-    Ok(all)
+    Ok(decoded)
 }
 
 fn codec_failure(message: &str) -> FailureCause {

@@ -6,15 +6,15 @@ use starling_client::Cluster;
 const PROCESS_BYTES: u64 = 24 << 20;
 
 /// A partition may use at most 1/N of a thread's memory, since a task holds its input, output and working data.
-const PARTITION_PART: u64 = 8;
+const MEMORY_DIVISOR: u64 = 8;
 
 /// The size in bytes that a partition should not exceed; `None` if no worker has a memory limit.
 pub fn partition_bytes_max(cluster: &Cluster) -> Option<u64> {
     cluster.memory_per_thread().map(partition_bytes_of)
 }
 
-/// The largest partition for a thread with `per_thread` bytes of memory. Where the process takes most of them, a
-/// quarter counts as available.
+/// The largest partition for a thread with `per_thread` bytes of memory. At least a quarter of that counts as
+/// available, even if the process baseline exceeds the rest.
 pub fn partition_bytes_of(per_thread: u64) -> u64 {
-    (per_thread.saturating_sub(PROCESS_BYTES).max(per_thread / 4) / PARTITION_PART).max(1)
+    (per_thread.saturating_sub(PROCESS_BYTES).max(per_thread / 4) / MEMORY_DIVISOR).max(1)
 }

@@ -15,7 +15,7 @@ use super::pluck::Pluck;
 use super::render::Rendering;
 use super::source::{FileRange, SourceFiles};
 use super::statistics::Statistic;
-use crate::csv_files::{CsvFiles, FileStamp, Range, WantedColumns};
+use crate::csv_files::{ColumnProjection, CsvFiles, FileStamp, Range};
 use starling_files::csv_parse::{CsvLayout, Given};
 
 /// The source and steps of a bag, without the type of its items.
@@ -30,31 +30,31 @@ impl BagPlan {
     /// their type.
     pub(crate) fn is_untyped(&self) -> bool {
         let is_closure = |step: &BagStep| !matches!(step, BagStep::Sample(_));
-        let is_of_client = match &*self.source {
+        let yields_records = match &*self.source {
             BagSource::Csv { .. } => true,
             BagSource::Files(files) => files.is_untyped(),
             _ => false,
         };
-        is_of_client && !self.steps.iter().any(is_closure)
+        yields_records && !self.steps.iter().any(is_closure)
     }
 
     /// Returns true if the last stage yields encoded items whose type only the client knows. This holds for persisted,
     /// scattered and shuffled items until a closure consumes them.
     pub(crate) fn ends_in_encoded_items(&self) -> bool {
         let is_closure = |step: &BagStep| !matches!(step, BagStep::Sample(_));
-        let is_in_bytes = match &*self.source {
+        let yields_encoded_items = match &*self.source {
             BagSource::Files(_) | BagSource::Values(_) => false,
             BagSource::Concat(plans) => plans.iter().any(BagPlan::ends_in_encoded_items),
             _ => true,
         };
-        is_in_bytes && !self.steps.iter().any(is_closure)
+        yields_encoded_items && !self.steps.iter().any(is_closure)
     }
 }
 
 /// The origin of a bag's items.
 pub(crate) enum BagSource {
-    /// Records of CSV files that are cut in blocks.
-    Csv { files: CsvFiles, wanted: WantedColumns },
+    /// Records of CSV files that are split into blocks.
+    Csv { files: CsvFiles, wanted: ColumnProjection },
     /// Lines and records of all other files.
     Files(SourceFiles),
     /// The client's own items, a block for each partition.
@@ -63,27 +63,27 @@ pub(crate) enum BagSource {
     Ranges(Vec<ops::Range<u64>>),
     /// Outputs that the cluster holds, one for each partition.
     Outputs(Vec<Future<Buckets>>),
-    /// The groups of another bag's items, in `parts` partitions.
-    Grouped { input: BagPlan, group: Grouping, parts: u32 },
+    /// A per-key aggregation of another bag, in `parts` partitions.
+    Aggregate { input: BagPlan, group: Grouping, parts: u32 },
     /// The pairs of two bags' items with equal keys, in `parts` partitions.
-    Joined { left: BagPlan, right: BagPlan, left_key: FnRef, right_key: FnRef, parts: u32 },
+    HashJoin { left: BagPlan, right: BagPlan, left_key: FnRef, right_key: FnRef, parts: u32 },
     /// The values of other tasks. Each is a partition with one item.
     Values(Vec<Future<Value>>),
-    /// A `groupby` into `parts` partitions. If `grows` is set, the count rises to match the input's.
-    Gathered { input: BagPlan, key: FnRef, parts: u32, grows: bool },
+    /// A `groupby` into `parts` partitions. With `matches_input_count`, there are at least as many as in the input.
+    GroupBy { input: BagPlan, key: FnRef, parts: u32, matches_input_count: bool },
     /// The items of two bags, paired by position.
-    Zipped { left: BagPlan, right: BagPlan },
+    Zip { left: BagPlan, right: BagPlan },
     /// The Cartesian product of two bags.
     Product { left: BagPlan, right: BagPlan },
     /// The items of several bags, one bag after the other.
     Concat(Vec<BagPlan>),
-    /// The items of another bag in the same order, in other partitions.
-    Repartitioned { input: BagPlan, to: Repartition },
+    /// Another bag, repartitioned without changing the order of its items.
+    Repartition { input: BagPlan, to: Repartition },
     /// The state of a fold after each item.
-    Accumulated { input: BagPlan, op: FnRef, initial: Option<Vec<u8>> },
+    Accumulate { input: BagPlan, op: FnRef, initial: Option<Vec<u8>> },
 }
 
-/// The new partitions of a repartitioned bag.
+/// The target of a repartition.
 #[derive(Clone, Copy)]
 pub(crate) enum Repartition {
     /// This many partitions.
@@ -137,7 +137,7 @@ impl BagStep {
 
     /// Adapts the step to one input of a concatenation, whose first partition has index `base` in the result. Random
     /// sampling is seeded by partition index.
-    pub(crate) fn numbered_from(&self, base: u64) -> BagStep {
+    pub(crate) fn with_partition_offset(&self, base: u64) -> BagStep {
         match self {
             BagStep::Sample(sample) => BagStep::Sample(RandomSample { first: sample.first + base, ..sample.clone() }),
             other => other.clone(),
@@ -215,7 +215,7 @@ pub(crate) enum StageSource {
     CsvAs(CsvRange, Arc<Given>),
 }
 
-/// An exact range of a CSV file, and the wanted columns.
+/// A record-aligned range of a CSV file, with its column projection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CsvRange {
     pub(crate) file: FileStamp,
@@ -226,7 +226,7 @@ pub(crate) struct CsvRange {
     pub(crate) total: u32,
     /// The indices of the projected columns.
     pub(crate) numbers: Vec<u32>,
-    /// The names of the wanted columns.
+    /// The names of the projected columns.
     pub(crate) names: Vec<String>,
 }
 

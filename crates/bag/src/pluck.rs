@@ -14,7 +14,7 @@ use super::plan::BagStep;
 use super::scalar::{Scalar, ScalarKind, with_scalar};
 
 /// The largest number of characters that an error shows of a value.
-const SHOWN_CHARS_MAX: usize = 200;
+const ERROR_VALUE_CHARS_MAX: usize = 200;
 
 /// A selector into a JSON value: an object field by name, an array element by index, or several selectors, which
 /// yield an array.
@@ -141,7 +141,7 @@ impl JsonItem for Json {
     }
 }
 
-/// A step that takes a part of each JSON value.
+/// A step that extracts a field from each JSON value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Pluck {
     field: Field,
@@ -149,7 +149,7 @@ pub(crate) struct Pluck {
     default: Option<String>,
     /// The type of the new items, and true if they are `Option`s of it. With `None` they stay JSON values.
     scalar: Option<(ScalarKind, bool)>,
-    /// True if items are [`Json`], false if they are `serde_json::Value`.
+    /// True for the serializable [`Json`], false for `serde_json::Value`.
     travels: bool,
 }
 
@@ -159,16 +159,16 @@ impl Pluck {
     }
 
     /// The step's output item type.
-    pub(crate) fn gives(&self) -> ItemType {
+    pub(crate) fn output_type(&self) -> ItemType {
         match self.scalar {
-            None => self.takes(),
+            None => self.input_type(),
             Some((kind, false)) => with_scalar!(kind, S => ItemType::of::<S>()),
             Some((kind, true)) => with_scalar!(kind, S => ItemType::of::<Option<S>>()),
         }
     }
 
     /// The step's input item type.
-    pub(crate) fn takes(&self) -> ItemType {
+    pub(crate) fn input_type(&self) -> ItemType {
         if self.travels { ItemType::of::<Json>() } else { ItemType::of::<Value>() }
     }
 
@@ -209,15 +209,17 @@ struct PluckSink<R> {
 
 impl<J: JsonItem, R: 'static> Sink<J> for PluckSink<R> {
     fn push(&mut self, item: J) -> Result<(), Stop> {
-        let failed = |message| Stop::from(FailureCause::Error { message, sources: Vec::new() });
+        let to_stop = |message| Stop::from(FailureCause::Error { message, sources: Vec::new() });
         let item = item.value();
-        let part = self.field.of(item, self.default.as_ref()).map_err(|absent| {
+        let extracted = self.field.of(item, self.default.as_ref()).map_err(|missing_field| {
             let item = truncate_for_error(item);
-            failed(format!("{item} has no {absent}: use pluck_or, or pluck_as::<Option<_>>, if it may be absent"))
+            to_stop(format!(
+                "{item} has no {missing_field}: use pluck_or, or pluck_as::<Option<_>>, if it may be absent"
+            ))
         })?;
-        let part = (self.convert)(part)
-            .map_err(|error| failed(format!("{} of {}: {error}", self.field, truncate_for_error(item))))?;
-        self.next.push(part)
+        let extracted = (self.convert)(extracted)
+            .map_err(|error| to_stop(format!("{} of {}: {error}", self.field, truncate_for_error(item))))?;
+        self.next.push(extracted)
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -228,7 +230,7 @@ impl<J: JsonItem, R: 'static> Sink<J> for PluckSink<R> {
 /// Formats a value for an error message, truncated.
 fn truncate_for_error(value: &Value) -> String {
     let text = value.to_string();
-    match text.char_indices().nth(SHOWN_CHARS_MAX) {
+    match text.char_indices().nth(ERROR_VALUE_CHARS_MAX) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text,
     }

@@ -14,13 +14,13 @@ use super::run::PartitionSelection;
 use super::{Bag, BagError, items};
 
 impl RandomSample {
-    /// Makes the gate for the items of partition `number`.
+    /// Creates the Bernoulli filter for the items of partition `number`.
     pub(crate) fn gate(&self, number: u64, step: usize) -> Gate {
         // Partitions and steps use separate streams of one generator, so their choices are independent.
-        let mut random = ChaCha8Rng::seed_from_u64(self.seed);
-        random.set_stream((self.first + number) << 16 | step as u64);
+        let mut rng = ChaCha8Rng::seed_from_u64(self.seed);
+        rng.set_stream((self.first + number) << 16 | step as u64);
         let probability = self.probability;
-        Box::new(move || random.random::<f64>() < probability)
+        Box::new(move || rng.random::<f64>() < probability)
     }
 }
 
@@ -47,8 +47,8 @@ impl<T: Data> Bag<T> {
             if total == 0 && count > 0 {
                 return Err(BagError::TooFew { wanted: count as u64, total });
             }
-            let mut random = ChaCha8Rng::seed_from_u64(seed);
-            Ok((0..count).map(|_| random.random_range(0..total)).collect())
+            let mut rng = ChaCha8Rng::seed_from_u64(seed);
+            Ok((0..count).map(|_| rng.random_range(0..total)).collect())
         })
         .await
     }
@@ -63,9 +63,9 @@ impl<T: Data> Bag<T> {
             if count as u64 > total {
                 return Err(too_few());
             }
-            let mut random = ChaCha8Rng::seed_from_u64(seed);
+            let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let length = usize::try_from(total).map_err(|_| too_few())?;
-            Ok(index::sample(&mut random, length, count).into_iter().map(|at| at as u64).collect())
+            Ok(index::sample(&mut rng, length, count).into_iter().map(|position| position as u64).collect())
         })
         .await
     }
@@ -88,37 +88,39 @@ impl<T: Data> Bag<T> {
         let counts = run.gather(outputs).await?;
         let counts = counts.iter().map(|count| Ok(items::<u64>(count)?.into_iter().sum()));
         let counts = counts.collect::<Result<Vec<u64>, _>>().map_err(BagError::Items)?;
-        let drawn = draw(counts.iter().sum())?;
+        let drawn_indices = draw(counts.iter().sum())?;
 
-        let mut wanted = drawn.clone();
-        wanted.sort_unstable();
-        wanted.dedup();
-        let places = partition_indices(&counts, &wanted);
+        let mut sorted_indices = drawn_indices.clone();
+        sorted_indices.sort_unstable();
+        sorted_indices.dedup();
+        let by_partition = partition_indices(&counts, &sorted_indices);
         let mut run = self.run()?;
-        let outputs = run.lower(&plan, &StageEnd::Places, &PartitionSelection::Places(places.clone())).await?;
+        let outputs = run.lower(&plan, &StageEnd::Places, &PartitionSelection::Places(by_partition.clone())).await?;
         let outputs: Vec<Buckets> = run.gather(outputs).await?;
-        let mut found = Vec::with_capacity(wanted.len());
-        for (&partition, output) in places.keys().zip(&outputs) {
-            found.extend(self.decode_partition(partition, output).await?);
+        let mut fetched = Vec::with_capacity(sorted_indices.len());
+        for (&partition, output) in by_partition.keys().zip(&outputs) {
+            fetched.extend(self.decode_partition(partition, output).await?);
         }
-        if found.len() != wanted.len() {
+        if fetched.len() != sorted_indices.len() {
             return Err(BagError::Unsteady);
         }
-        let item = |place| wanted.binary_search(place).ok().and_then(|at| found.get(at).cloned());
-        drawn.iter().map(item).collect::<Option<Vec<T>>>().ok_or(BagError::Unsteady)
+        let item = |global_index| {
+            sorted_indices.binary_search(global_index).ok().and_then(|position| fetched.get(position).cloned())
+        };
+        drawn_indices.iter().map(item).collect::<Option<Vec<T>>>().ok_or(BagError::Unsteady)
     }
 }
 
 /// Converts sorted global indices into indices within each partition.
-fn partition_indices(counts: &[u64], wanted: &[u64]) -> BTreeMap<usize, Vec<u64>> {
-    let mut places: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
+fn partition_indices(counts: &[u64], sorted_indices: &[u64]) -> BTreeMap<usize, Vec<u64>> {
+    let mut by_partition: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
     let (mut partition, mut start) = (0, 0);
-    for &place in wanted {
-        while counts.get(partition).is_some_and(|count| place >= start + count) {
+    for &global_index in sorted_indices {
+        while counts.get(partition).is_some_and(|count| global_index >= start + count) {
             start += counts[partition];
             partition += 1;
         }
-        places.entry(partition).or_default().push(place - start);
+        by_partition.entry(partition).or_default().push(global_index - start);
     }
-    places
+    by_partition
 }

@@ -8,7 +8,7 @@ use super::Bag;
 use super::plan::BagSource;
 pub use super::source::TextErrors;
 use super::source::{Reading, SourceFiles, SourceFormat, Unfit};
-use crate::csv_files::{CsvFileOptions, CsvFiles, CsvOptions, OnBadRow, WantedColumns};
+use crate::csv_files::{ColumnProjection, CsvFileOptions, CsvFiles, CsvOptions, OnBadRow};
 use crate::stackexchange::Post;
 pub use starling_files::Paths;
 use starling_files::csv_parse::Given;
@@ -115,14 +115,14 @@ impl JsonOptions {
 }
 
 fn wanted<T: DeserializeOwned>() -> Option<Vec<String>> {
-    match WantedColumns::of::<T>() {
-        WantedColumns::All => None,
-        WantedColumns::Named(names) => Some(names.iter().map(|name| (*name).to_owned()).collect()),
+    match ColumnProjection::of::<T>() {
+        ColumnProjection::All => None,
+        ColumnProjection::Named(names) => Some(names.iter().map(|name| (*name).to_owned()).collect()),
     }
 }
 
 impl<T> Bag<T> {
-    fn of_files(cluster: &Cluster, paths: Paths, reading: Reading) -> Bag<T> {
+    fn from_files(cluster: &Cluster, paths: Paths, reading: Reading) -> Bag<T> {
         Bag::from_source(cluster, BagSource::Files(SourceFiles::new(paths, reading)))
     }
 }
@@ -144,7 +144,7 @@ impl Bag<String> {
 
     /// As [`read_text`](Bag::read_text), with options.
     pub fn read_text_with(cluster: &Cluster, paths: impl Into<Paths>, options: TextOptions) -> Bag<String> {
-        Bag::of_files(cluster, paths.into(), options.text(false))
+        Bag::from_files(cluster, paths.into(), options.text(false))
     }
 
     /// As [`read_text`](Bag::read_text), with partitions of about `block_bytes` bytes.
@@ -160,7 +160,7 @@ impl Bag<(String, String)> {
         paths: impl Into<Paths>,
         options: TextOptions,
     ) -> Bag<(String, String)> {
-        Bag::of_files(cluster, paths.into(), options.text(true))
+        Bag::from_files(cluster, paths.into(), options.text(true))
     }
 }
 
@@ -168,7 +168,7 @@ impl CsvFiles {
     /// A bag of the records. `T` is a struct with a field for each column that it needs. Use `#[serde(rename = "..")]`
     /// where the names differ. Other columns are not parsed.
     pub fn records<T: DeserializeOwned>(&self) -> Bag<T> {
-        Bag::from_source(self.cluster(), BagSource::Csv { files: self.clone(), wanted: WantedColumns::of::<T>() })
+        Bag::from_source(self.cluster(), BagSource::Csv { files: self.clone(), wanted: ColumnProjection::of::<T>() })
     }
 }
 
@@ -222,15 +222,15 @@ impl<T: Data> Bag<T> {
         if options.compression.of(pattern) == Compression::None && !is_url(pattern) {
             return CsvFiles::with_options(cluster, pattern, options).records();
         }
-        let (missing_columns, given) = (options.missing_columns, options.given());
-        let format = match given == Given::default() {
+        let (missing_columns, dialect_options) = (options.missing_columns, options.dialect_options());
+        let format = match dialect_options == Given::default() {
             true => SourceFormat::Csv { missing_columns },
-            false => SourceFormat::CsvAs { missing_columns, given },
+            false => SourceFormat::CsvAs { missing_columns, given: dialect_options },
         };
         let unfit = if options.on_bad_row == OnBadRow::Skip { Unfit::Skip } else { Unfit::Fail };
         let text = TextOptions { compression: options.compression, ..TextOptions::default() };
         let reading = Reading { wanted: wanted::<T>(), unfit, ..text.reading(format) };
-        Bag::of_files(cluster, pattern.into(), reading)
+        Bag::from_files(cluster, pattern.into(), reading)
     }
 
     /// Reads JSON Lines files. Empty lines and fields that `T` lacks are ignored.
@@ -252,7 +252,7 @@ impl<T: Data> Bag<T> {
     /// ```
     pub fn read_json_lines(cluster: &Cluster, paths: impl Into<Paths>, options: JsonOptions) -> Bag<T> {
         let unfit = options.errors.unfit();
-        Bag::of_files(cluster, paths.into(), options.reading(unfit))
+        Bag::from_files(cluster, paths.into(), options.reading(unfit))
     }
 
     /// The items of files that are one JSON array each. A file is one partition, and is streamed.
@@ -275,7 +275,7 @@ impl<T: Data> Bag<T> {
     pub fn read_json_array(cluster: &Cluster, paths: impl Into<Paths>, options: JsonOptions) -> Bag<T> {
         let unfit = options.errors.unfit();
         let reading = Reading { format: SourceFormat::JsonArray, ..options.reading(unfit) };
-        Bag::of_files(cluster, paths.into(), reading)
+        Bag::from_files(cluster, paths.into(), reading)
     }
 
     /// The elements of XML files with one `<row .../>` a line and all fields in attributes, such as the dumps of Stack
@@ -283,13 +283,13 @@ impl<T: Data> Bag<T> {
     /// be absent.
     pub fn read_xml_rows(cluster: &Cluster, paths: impl Into<Paths>, options: TextOptions) -> Bag<T> {
         let format = SourceFormat::XmlRows { element: "row".to_owned() };
-        Bag::of_files(cluster, paths.into(), Reading { wanted: wanted::<T>(), ..options.reading(format) })
+        Bag::from_files(cluster, paths.into(), Reading { wanted: wanted::<T>(), ..options.reading(format) })
     }
 
     /// The records of Avro files. A file is one partition, and is streamed. Fields that `T` lacks are ignored. Dates
     /// and times are numbers in the file's unit, and decimals are bytes. Needs the feature `avro`.
     pub fn read_avro(cluster: &Cluster, paths: impl Into<Paths>) -> Bag<T> {
-        Bag::of_typed(cluster, paths.into(), SourceFormat::Avro)
+        Bag::from_binary_files(cluster, paths.into(), SourceFormat::Avro)
     }
 
     /// The records of Parquet files. A row group is one partition. Columns that `T` lacks are not read. Dates and times
@@ -297,12 +297,12 @@ impl<T: Data> Bag<T> {
     ///
     /// For arithmetic-heavy work, a data frame is faster.
     pub fn read_parquet(cluster: &Cluster, paths: impl Into<Paths>) -> Bag<T> {
-        Bag::of_typed(cluster, paths.into(), SourceFormat::Parquet)
+        Bag::from_binary_files(cluster, paths.into(), SourceFormat::Parquet)
     }
 
-    fn of_typed(cluster: &Cluster, paths: Paths, format: SourceFormat) -> Bag<T> {
+    fn from_binary_files(cluster: &Cluster, paths: Paths, format: SourceFormat) -> Bag<T> {
         let options = TextOptions { compression: Compression::None, ..TextOptions::default() };
-        Bag::of_files(cluster, paths, Reading { wanted: wanted::<T>(), ..options.reading(format) })
+        Bag::from_files(cluster, paths, Reading { wanted: wanted::<T>(), ..options.reading(format) })
     }
 }
 
@@ -315,7 +315,7 @@ impl<T: Data> Bag<Result<T, String>> {
         paths: impl Into<Paths>,
         options: JsonOptions,
     ) -> Bag<Result<T, String>> {
-        Bag::of_files(cluster, paths.into(), options.reading(Unfit::Keep))
+        Bag::from_files(cluster, paths.into(), options.reading(Unfit::Keep))
     }
 }
 

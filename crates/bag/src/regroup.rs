@@ -50,7 +50,7 @@ impl<T: Data> Bag<T> {
             None => Ok((key.reference()?, other_key.reference()?)),
         };
         let keys = keys();
-        self.with_source(keys.map(|(left_key, right_key)| BagSource::Joined {
+        self.with_source(keys.map(|(left_key, right_key)| BagSource::HashJoin {
             left,
             right: other.plan,
             left_key,
@@ -67,7 +67,7 @@ impl<T: Data> Bag<T> {
         K: Data + Eq + Hash,
     {
         let (input, parts) = (self.plan.clone(), self.parts.unwrap_or(1));
-        self.with_source(key.reference().map(|key| BagSource::Grouped {
+        self.with_source(key.reference().map(|key| BagSource::Aggregate {
             input,
             group: Grouping::DistinctBy { key },
             parts,
@@ -93,9 +93,10 @@ impl<T: Data> Bag<T> {
         U: ToOwned<Owned = T> + ?Sized + 'static,
         K: Data + Eq + Hash,
     {
-        let (grows, parts) = (self.parts.is_none(), self.parts.unwrap_or_else(|| self.cluster.nthreads().max(1)));
+        let (matches_input_count, parts) =
+            (self.parts.is_none(), self.parts.unwrap_or_else(|| self.cluster.nthreads().max(1)));
         let input = self.plan.clone();
-        self.with_source(key.reference().map(|key| BagSource::Gathered { input, key, parts, grows }))
+        self.with_source(key.reference().map(|key| BagSource::GroupBy { input, key, parts, matches_input_count }))
     }
 
     /// Pairs items by position within corresponding partitions. Each pair of partitions is one task.
@@ -104,7 +105,7 @@ impl<T: Data> Bag<T> {
     /// Computing the bag returns [`BagError::Unaligned`] if the bags have different numbers of partitions. It fails if
     /// two partitions have different numbers of items. Bags that `map` made from the same bag always fit.
     pub fn zip<B: Data>(self, other: Bag<B>) -> Bag<(T, B)> {
-        self.with_other(other, |left, right| BagSource::Zipped { left, right })
+        self.with_other(other, |left, right| BagSource::Zip { left, right })
     }
 
     /// Pairs each item with each item of `other`. Each pair of partitions is one task and makes one partition.
@@ -149,7 +150,7 @@ impl<T: Data> Bag<T> {
 
     fn with_repartition(self, to: Repartition) -> Bag<T> {
         let input = self.plan.clone();
-        self.with_source(Ok(BagSource::Repartitioned { input, to }))
+        self.with_source(Ok(BagSource::Repartition { input, to }))
     }
 
     /// Folds the items and keeps the state after each one. The first item is the first state.
@@ -165,15 +166,14 @@ impl<T: Data> Bag<T> {
     /// ```
     pub fn accumulate<P: Param<Item = T>>(self, op: TaskFn<(T, P), T>) -> Bag<T> {
         let input = self.plan.clone();
-        self.with_source(op.reference().map(|op| BagSource::Accumulated { input, op, initial: None }))
+        self.with_source(op.reference().map(|op| BagSource::Accumulate { input, op, initial: None }))
     }
 
     /// As [`accumulate`](Bag::accumulate), but the first state is `initial`. So there is one more state than there are
     /// items.
     pub fn accumulate_from<S: Data, P: Param<Item = T>>(self, initial: S, op: TaskFn<(S, P), S>) -> Bag<S> {
         let input = self.plan.clone();
-        let source =
-            || Ok(BagSource::Accumulated { input, op: op.reference()?, initial: Some(encode_zero(&initial)?) });
+        let source = || Ok(BagSource::Accumulate { input, op: op.reference()?, initial: Some(encode_zero(&initial)?) });
         self.with_source(source())
     }
 

@@ -61,7 +61,7 @@ impl Rendering {
                 return Err(ReadError::NoFeature { what: "writing Avro".into(), feature: "avro" });
             }
         };
-        Ok(Box::new(Render { content, encoded_item: self.encoded_item, items: 0 }))
+        Ok(Box::new(RenderSink { content, encoded_item: self.encoded_item, items: 0 }))
     }
 }
 
@@ -72,18 +72,19 @@ enum FileContent {
     Avro(AvroFile),
 }
 
-struct Render {
+struct RenderSink {
     content: FileContent,
     encoded_item: EncodedItem,
     items: u64,
 }
 
-fn failed(what: &str, error: impl std::fmt::Display) -> Stop {
-    FailureCause::Error { message: format!("an item cannot be written as {what}: {error}"), sources: Vec::new() }.into()
+fn write_error(format_name: &str, error: impl std::fmt::Display) -> Stop {
+    FailureCause::Error { message: format!("an item cannot be written as {format_name}: {error}"), sources: Vec::new() }
+        .into()
 }
 
 /// The error for items whose type the worker does not know.
-fn untyped() -> Stop {
+fn untyped_error() -> Stop {
     FailureCause::Error {
         message:
             "workers do not know the items' type where the files are written: put a map(task!(|item: Item| item)) before this \
@@ -94,14 +95,14 @@ fn untyped() -> Stop {
     .into()
 }
 
-impl Render {
+impl RenderSink {
     fn text(&mut self, line: &str) -> Result<(), Stop> {
         match &mut self.content {
-            FileContent::Text(packer) => {
-                packer
+            FileContent::Text(compressor) => {
+                compressor
                     .write_all(line.as_bytes())
-                    .and_then(|()| packer.write_all(b"\n"))
-                    .map_err(|e| failed("text", e))?;
+                    .and_then(|()| compressor.write_all(b"\n"))
+                    .map_err(|e| write_error("text", e))?;
             }
             _ => return self.value(&line),
         }
@@ -111,29 +112,29 @@ impl Render {
 
     fn value(&mut self, item: &dyn erased_serde::Serialize) -> Result<(), Stop> {
         match &mut self.content {
-            FileContent::Json(packer) => {
-                let written = serde_json::to_writer(&mut *packer, item).map_err(std::io::Error::from);
-                written.and_then(|()| packer.write_all(b"\n")).map_err(|error| failed("JSON", error))?;
+            FileContent::Json(compressor) => {
+                let written = serde_json::to_writer(&mut *compressor, item).map_err(std::io::Error::from);
+                written.and_then(|()| compressor.write_all(b"\n")).map_err(|error| write_error("JSON", error))?;
             }
             #[cfg(feature = "avro")]
-            FileContent::Avro(file) => file.push(item).map_err(|error| failed("Avro", error))?,
-            FileContent::Text(_) => return Err(failed("text", "it is not a string")),
+            FileContent::Avro(file) => file.push(item).map_err(|error| write_error("Avro", error))?,
+            FileContent::Text(_) => return Err(write_error("text", "it is not a string")),
         }
         self.items += 1;
         Ok(())
     }
 }
 
-impl RawSink for Render {
+impl RawSink for RenderSink {
     fn push_encoded(&mut self, item: &[u8]) -> Result<(), Stop> {
         match self.encoded_item {
             EncodedItem::Text => {
-                let line: &str = postcard::from_bytes(item).map_err(|error| failed("text", error))?;
+                let line: &str = postcard::from_bytes(item).map_err(|error| write_error("text", error))?;
                 self.text(line)
             }
             EncodedItem::TextCount => self.value(&decode::<(String, u64)>(item)?),
             EncodedItem::Json => self.value(&decode::<Json>(item)?),
-            EncodedItem::Unknown => Err(untyped()),
+            EncodedItem::Unknown => Err(untyped_error()),
         }
     }
 
@@ -142,7 +143,7 @@ impl RawSink for Render {
     }
 
     fn push_row(&mut self, _: &Row<'_>) -> Result<(), Stop> {
-        Err(untyped())
+        Err(untyped_error())
     }
 
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
@@ -152,7 +153,7 @@ impl RawSink for Render {
                 let value: serde_json::Value = record.take().map_err(|message| Stop::Unfit(message.into()))?;
                 self.value(&value)
             }
-            _ => Err(untyped()),
+            _ => Err(untyped_error()),
         }
     }
 
@@ -165,17 +166,19 @@ impl RawSink for Render {
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
-        let failed = |error: std::io::Error| FailureCause::Codec {
+        let write_error = |error: std::io::Error| FailureCause::Codec {
             message: format!("cannot compress the file's content: {error}"),
         };
         let bytes = match self.content {
-            FileContent::Text(packer) | FileContent::Json(packer) => packer.finish().map_err(failed)?,
+            FileContent::Text(compressor) | FileContent::Json(compressor) => {
+                compressor.finish().map_err(write_error)?
+            }
             #[cfg(feature = "avro")]
             FileContent::Avro(file) => file.finish().map_err(|error| cause(&error))?,
         };
         let mut block = BlockBuilder::default();
         block.push_value(&self.items)?;
-        bytes.chunks(CHUNK_BYTES_MAX).try_for_each(|piece| block.push(piece))?;
+        bytes.chunks(CHUNK_BYTES_MAX).try_for_each(|chunk| block.push(chunk))?;
         Ok(Buckets::one(block.finish()))
     }
 }
@@ -183,10 +186,10 @@ impl RawSink for Render {
 /// The number of items in a rendered partition, and the content of its file.
 pub(crate) fn decode_rendered(output: &Buckets) -> Result<(u64, Vec<u8>), String> {
     let bucket = output.0.first().ok_or("its content is empty")?;
-    let mut pieces = bucket.items.items().map_err(|error| error.to_string())?;
-    let count = pieces.next().ok_or("its content is empty")?;
+    let mut chunks = bucket.items.items().map_err(|error| error.to_string())?;
+    let count = chunks.next().ok_or("its content is empty")?;
     let count = decode(count).map_err(|error| error.to_string())?;
-    Ok((count, pieces.collect::<Vec<_>>().concat()))
+    Ok((count, chunks.collect::<Vec<_>>().concat()))
 }
 
 /// Makes the sink. An error becomes the task's failure, with the same text as at the client.

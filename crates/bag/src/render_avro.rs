@@ -18,7 +18,7 @@ pub(super) struct AvroFile {
     records: Vec<Value>,
 }
 
-fn failed(message: impl std::fmt::Display) -> ReadError {
+fn write_error(message: impl std::fmt::Display) -> ReadError {
     ReadError::Format { path: "the bag".into(), format: "Avro", message: message.to_string() }
 }
 
@@ -29,15 +29,19 @@ impl AvroFile {
             Compression::Gzip => Codec::Deflate(DeflateSettings::default()),
             Compression::Zstd => Codec::Zstandard(ZstandardSettings::default()),
             other => {
-                return Err(failed(format!("Avro files cannot be compressed by {}; use gzip or zstd", other.name())));
+                return Err(write_error(format!(
+                    "Avro files cannot be compressed by {}; use gzip or zstd",
+                    other.name()
+                )));
             }
         };
-        let schema = Schema::parse_str(schema).map_err(|error| failed(format!("the schema is invalid: {error}")))?;
+        let schema =
+            Schema::parse_str(schema).map_err(|error| write_error(format!("the schema is invalid: {error}")))?;
         Ok(AvroFile { schema, codec, bytes: Vec::new(), records: Vec::new() })
     }
 
     pub(super) fn push(&mut self, item: &dyn erased_serde::Serialize) -> Result<(), ReadError> {
-        let value = to_value(item).and_then(|value| value.resolve(&self.schema)).map_err(failed)?;
+        let value = to_value(item).and_then(|value| value.resolve(&self.schema)).map_err(write_error)?;
         self.records.push(value);
         if self.records.len() >= BLOCK_RECORDS { self.write_block() } else { Ok(()) }
     }
@@ -51,9 +55,9 @@ impl AvroFile {
             Writer::append_to_with_codec(&self.schema, bytes, self.codec, marker)
         };
         for record in self.records.drain(..) {
-            writer.append(record).map_err(failed)?;
+            writer.append(record).map_err(write_error)?;
         }
-        self.bytes = writer.into_inner().map_err(failed)?;
+        self.bytes = writer.into_inner().map_err(write_error)?;
         Ok(())
     }
 

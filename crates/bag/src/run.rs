@@ -32,16 +32,16 @@ pub(crate) const PROGRAM_BYTES_MAX: u64 = 4 << 10;
 #[derive(Clone)]
 pub(crate) enum SharedProgram {
     /// A small program, which each task's arguments contain.
-    Own(Program),
+    Inline(Program),
     /// The future of a large program, which workers fetch once.
-    Sent(Future<Program>),
+    Shared(Future<Program>),
 }
 
 impl IntoArg<Program> for &SharedProgram {
     fn into_arg(self, args: &mut ArgList) {
         match self {
-            SharedProgram::Own(program) => program.clone().into_arg(args),
-            SharedProgram::Sent(program) => program.into_arg(args),
+            SharedProgram::Inline(program) => program.clone().into_arg(args),
+            SharedProgram::Shared(program) => program.into_arg(args),
         }
     }
 }
@@ -57,7 +57,7 @@ pub(crate) enum PartitionSelection {
 }
 
 impl PartitionSelection {
-    pub(crate) fn has(&self, number: usize) -> bool {
+    pub(crate) fn contains(&self, number: usize) -> bool {
         match self {
             PartitionSelection::All => true,
             PartitionSelection::Range(range) => range.contains(&number),
@@ -66,22 +66,22 @@ impl PartitionSelection {
     }
 
     /// Restricts the selection to the partitions `base..base + count`, renumbered from 0.
-    pub(crate) fn within(&self, base: usize, count: usize) -> PartitionSelection {
+    pub(crate) fn slice(&self, base: usize, count: usize) -> PartitionSelection {
         match self {
             PartitionSelection::All => PartitionSelection::All,
             PartitionSelection::Range(range) => {
                 PartitionSelection::Range(range.start.saturating_sub(base)..range.end.saturating_sub(base))
             }
             PartitionSelection::Places(places) => {
-                let here = places.range(base..base + count);
-                PartitionSelection::Places(here.map(|(number, places)| (number - base, places.clone())).collect())
+                let in_range = places.range(base..base + count);
+                PartitionSelection::Places(in_range.map(|(number, places)| (number - base, places.clone())).collect())
             }
         }
     }
 
     /// The selected partitions of these sources, in order.
     fn stage_partitions(&self, sources: impl IntoIterator<Item = StageSource>) -> Vec<StagePartition> {
-        let numbered = sources.into_iter().enumerate().filter(|(number, _)| self.has(*number));
+        let numbered = sources.into_iter().enumerate().filter(|(number, _)| self.contains(*number));
         let partition = |(number, source)| {
             let places =
                 if let PartitionSelection::Places(places) = self { places.get(&number).cloned() } else { None };
@@ -91,7 +91,7 @@ impl PartitionSelection {
     }
 }
 
-/// A function that gets the number of finished tasks and of all tasks.
+/// A progress callback, which receives the finished and total task counts.
 pub(crate) type ProgressHook = Arc<dyn Fn(usize, usize) + Send + Sync>;
 
 /// One computation of a bag.
@@ -100,12 +100,12 @@ pub(crate) struct BagRun<'a> {
     progress: Option<ProgressHook>,
     fan_in: usize,
     /// The submitted tasks, if there is a progress hook.
-    watched: Vec<Future<Buckets>>,
+    tracked: Vec<Future<Buckets>>,
 }
 
 impl<'a> BagRun<'a> {
     pub(crate) fn new(cluster: &'a Cluster, progress: Option<ProgressHook>) -> BagRun<'a> {
-        BagRun { cluster, progress, fan_in: FAN_IN, watched: Vec::new() }
+        BagRun { cluster, progress, fan_in: FAN_IN, tracked: Vec::new() }
     }
 
     /// Sets the fan-in of tree reductions, at least 2.
@@ -121,41 +121,41 @@ impl<'a> BagRun<'a> {
     pub(crate) fn submit(&mut self, call: Call<Buckets>) -> Future<Buckets> {
         let future = self.cluster.submit(call);
         if self.progress.is_some() {
-            self.watched.push(future.clone());
+            self.tracked.push(future.clone());
         }
         future
     }
 
     /// The program as an argument of its stage's tasks.
     pub(crate) fn program(&self, steps: &[BagStep], end: &StageEnd) -> SharedProgram {
-        let own = Program { steps: steps.to_vec(), end: end.clone() };
-        if own.nbytes() <= PROGRAM_BYTES_MAX {
-            return SharedProgram::Own(own);
+        let built = Program { steps: steps.to_vec(), end: end.clone() };
+        if built.nbytes() <= PROGRAM_BYTES_MAX {
+            return SharedProgram::Inline(built);
         }
-        // The program is not watched, since the client would fetch a watched one.
-        SharedProgram::Sent(self.cluster.submit(program::task(own)))
+        // The program's task is not tracked for progress, since the client would then fetch its result.
+        SharedProgram::Shared(self.cluster.submit(program::task(built)))
     }
 
-    /// Submits the plan's tasks for the partitions `only`, and returns the outputs of its last stage, in order.
+    /// Submits the plan's tasks for the partitions `selection`, and returns the outputs of its last stage, in order.
     pub(crate) fn lower<'b>(
         &'b mut self,
         plan: &'b BagPlan,
         end: &'b StageEnd,
-        only: &'b PartitionSelection,
+        selection: &'b PartitionSelection,
     ) -> BoxFuture<'b, Result<Vec<Future<Buckets>>, BagError>> {
         Box::pin(async move {
             let inputs = match &*plan.source {
                 BagSource::Csv { .. } | BagSource::Files(_) | BagSource::Ranges(_) => {
                     let sources = self.sources(plan, end).await?;
                     let program = self.program(&plan.steps, end);
-                    let partitions = only.stage_partitions(sources).into_iter();
+                    let partitions = selection.stage_partitions(sources).into_iter();
                     let calls = partitions.map(|partition| stage_call(partition, &program, Vec::<Arc<Buckets>>::new()));
                     return Ok(calls.map(|call| self.submit(call)).collect());
                 }
                 BagSource::Items(blocks) => {
                     let program = self.program(&plan.steps, end);
                     let mut futures = Vec::new();
-                    for partition in only.stage_partitions(blocks.iter().map(|_| StageSource::Inputs)) {
+                    for partition in selection.stage_partitions(blocks.iter().map(|_| StageSource::Inputs)) {
                         let block = &blocks[partition.number as usize];
                         futures.push(self.block_stage(block, partition, &program).await?);
                     }
@@ -163,58 +163,58 @@ impl<'a> BagRun<'a> {
                 }
                 BagSource::Values(values) => {
                     let program = self.program(&plan.steps, end);
-                    let partitions = only.stage_partitions(values.iter().map(|_| StageSource::Inputs)).into_iter();
+                    let partitions = selection.stage_partitions(values.iter().map(|_| StageSource::Inputs)).into_iter();
                     let calls = partitions.map(|partition| {
                         let value = values[partition.number as usize].clone();
                         value_call(partition, &program, value)
                     });
                     return Ok(calls.map(|call| self.submit(call)).collect());
                 }
-                BagSource::Concat(plans) => return self.concat(plans, &plan.steps, end, only).await,
-                BagSource::Zipped { left, right } => {
-                    let inputs = self.submit_zip(left, right, only).await?;
-                    return Ok(self.submit_stage(inputs, plan, end, only));
+                BagSource::Concat(plans) => return self.concat(plans, &plan.steps, end, selection).await,
+                BagSource::Zip { left, right } => {
+                    let inputs = self.submit_zip(left, right, selection).await?;
+                    return Ok(self.submit_stage(inputs, plan, end, selection));
                 }
                 BagSource::Product { left, right } => {
-                    let inputs = self.product(left, right, only).await?;
-                    return Ok(self.submit_stage(inputs, plan, end, only));
+                    let inputs = self.product(left, right, selection).await?;
+                    return Ok(self.submit_stage(inputs, plan, end, selection));
                 }
                 BagSource::Outputs(futures) => futures.clone(),
-                BagSource::Grouped { input, group, parts } => self.submit_aggregation(input, group, *parts).await?,
-                BagSource::Joined { left, right, left_key, right_key, parts } => {
+                BagSource::Aggregate { input, group, parts } => self.submit_aggregation(input, group, *parts).await?,
+                BagSource::HashJoin { left, right, left_key, right_key, parts } => {
                     self.submit_join((left, left_key), (right, right_key), *parts).await?
                 }
-                BagSource::Gathered { input, key, parts, grows } => {
-                    self.submit_groupby(input, key, *parts, *grows).await?
+                BagSource::GroupBy { input, key, parts, matches_input_count } => {
+                    self.submit_groupby(input, key, *parts, *matches_input_count).await?
                 }
-                BagSource::Repartitioned { input, to } => self.submit_repartition(input, *to).await?,
-                BagSource::Accumulated { input, op, initial } => self.submit_accumulate(input, op, initial).await?,
+                BagSource::Repartition { input, to } => self.submit_repartition(input, *to).await?,
+                BagSource::Accumulate { input, op, initial } => self.submit_accumulate(input, op, initial).await?,
             };
-            let inputs = inputs.into_iter().enumerate().filter(|(number, _)| only.has(*number));
+            let inputs = inputs.into_iter().enumerate().filter(|(number, _)| selection.contains(*number));
             let inputs = inputs.map(|(_, input)| input).collect();
-            Ok(self.submit_stage(inputs, plan, end, only))
+            Ok(self.submit_stage(inputs, plan, end, selection))
         })
     }
 
-    /// Submits the plan's steps over `inputs`, which are the outputs for the partitions `only`.
+    /// Submits the plan's steps over `inputs`, which are the outputs for the partitions `selection`.
     fn submit_stage(
         &mut self,
         inputs: Vec<Future<Buckets>>,
         plan: &BagPlan,
         end: &StageEnd,
-        only: &PartitionSelection,
+        selection: &PartitionSelection,
     ) -> Vec<Future<Buckets>> {
         if plan.steps.is_empty() && matches!(end, StageEnd::Collect { limit: u64::MAX }) {
             // The inputs already are the result.
             return inputs;
         }
         let program = self.program(&plan.steps, end);
-        let last = match only {
+        let last = match selection {
             PartitionSelection::All => inputs.len(),
             PartitionSelection::Range(range) => range.start.saturating_add(inputs.len()),
             PartitionSelection::Places(places) => places.last_key_value().map_or(0, |(number, _)| number + 1),
         };
-        let partitions = only.stage_partitions((0..last).map(|_| StageSource::Inputs));
+        let partitions = selection.stage_partitions((0..last).map(|_| StageSource::Inputs));
         let calls =
             partitions.into_iter().zip(inputs).map(|(partition, input)| stage_call(partition, &program, vec![input]));
         calls.map(|call| self.submit(call)).collect()
@@ -227,8 +227,8 @@ impl<'a> BagRun<'a> {
                 let path = scanned.files.first().map_or("", |(file, _)| &file.path);
                 let selected = wanted.select(&scanned.columns, path, files.missing_columns())?;
                 // Counting records only needs their ends.
-                let counted = plan.steps.is_empty() && matches!(end, StageEnd::Count);
-                let (numbers, names) = if counted { (Vec::new(), Vec::new()) } else { selected };
+                let is_count_only = plan.steps.is_empty() && matches!(end, StageEnd::Count);
+                let (numbers, names) = if is_count_only { (Vec::new(), Vec::new()) } else { selected };
                 let total = scanned.columns.len() as u32;
                 let ranges = scanned.files.iter().zip(&*layouts).flat_map(|((file, split), layout)| {
                     split.ranges.iter().map(|range| CsvRange {
@@ -242,7 +242,7 @@ impl<'a> BagRun<'a> {
                 });
                 let source = |range: CsvRange| match range.layout {
                     None => StageSource::Csv(range),
-                    Some(_) => StageSource::CsvAs(range, Arc::clone(files.given())),
+                    Some(_) => StageSource::CsvAs(range, Arc::clone(files.dialect_options())),
                 };
                 Ok(ranges.map(source).collect())
             }
@@ -309,7 +309,7 @@ impl<'a> BagRun<'a> {
         if parts <= 1 {
             return vec![outputs];
         }
-        // Not watched: the client fetches small results of watched tasks, and these tasks only select a bucket.
+        // Not tracked for progress: the client fetches small results of tracked tasks, and these only select a bucket.
         let pick = |output, part| self.cluster.submit(pick::task(output, part));
         (0..parts).map(|part| outputs.iter().map(|output| pick(output, part)).collect()).collect()
     }
@@ -321,13 +321,13 @@ impl<'a> BagRun<'a> {
         mut merge_with: impl FnMut(&mut BagRun<'a>, Vec<Future<Buckets>>) -> Future<Buckets>,
     ) -> Option<Future<Buckets>> {
         while outputs.len() > 1 {
-            outputs = outputs.chunks(self.fan_in).map(|few| merge_with(self, few.to_vec())).collect();
+            outputs = outputs.chunks(self.fan_in).map(|group| merge_with(self, group.to_vec())).collect();
         }
         outputs.pop()
     }
 
     /// Combines outputs in a tree of stages with these steps and this end.
-    pub(crate) fn stage_tree(
+    pub(crate) fn reduce_with_stages(
         &mut self,
         outputs: Vec<Future<Buckets>>,
         steps: &[BagStep],
@@ -344,17 +344,17 @@ impl<'a> BagRun<'a> {
     /// that downstream crates need not compile it.
     #[inline(never)]
     pub(crate) fn gather(self, outputs: Vec<Future<Buckets>>) -> BoxFuture<'a, Result<Vec<Buckets>, BagError>> {
-        Box::pin(self.gather_watched(outputs))
+        Box::pin(self.gather_with_progress(outputs))
     }
 
-    async fn gather_watched(self, outputs: Vec<Future<Buckets>>) -> Result<Vec<Buckets>, BagError> {
+    async fn gather_with_progress(self, outputs: Vec<Future<Buckets>>) -> Result<Vec<Buckets>, BagError> {
         let gather = self.cluster.gather(&outputs);
         let Some(progress) = self.progress else { return Ok(gather.await?) };
-        let total = self.watched.len();
-        let watched: FuturesUnordered<_> =
-            self.watched.into_iter().map(|future| async move { future.wait().await }).collect();
+        let total = self.tracked.len();
+        let tracked: FuturesUnordered<_> =
+            self.tracked.into_iter().map(|future| async move { future.wait().await }).collect();
         let hook = progress.clone();
-        let watch = watched.fold(0, move |done, _| {
+        let watch = tracked.fold(0, move |done, _| {
             hook(done + 1, total);
             futures::future::ready(done + 1)
         });

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use starling_runtime::value::Data;
 
-/// Names a scalar type to a worker.
+/// A runtime tag for a scalar type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub enum ScalarKind {
@@ -35,9 +35,9 @@ pub trait Scalar: Data + sealed::Sealed {
     #[doc(hidden)]
     const KIND: ScalarKind;
 
-    /// Returns true if this item replaces `best`. `wanted` selects whether the greater or the lesser item wins.
+    /// Returns true if this item replaces `best`. `ordering` selects whether the greater or the lesser item wins.
     #[doc(hidden)]
-    fn beats(&self, best: &Self, wanted: Ordering) -> bool;
+    fn beats(&self, best: &Self, ordering: Ordering) -> bool;
 }
 
 /// An item that can be added up: an integer of at most 64 bits, or a float.
@@ -115,8 +115,8 @@ impl Total {
             Total::Int(sum) => self.add(Addend::Int(sum)),
             Total::Float { sum, rest } => {
                 self.add(Addend::Float(sum));
-                if let Total::Float { rest: here, .. } = self {
-                    *here += rest;
+                if let Total::Float { rest: compensation, .. } = self {
+                    *compensation += rest;
                 }
             }
         }
@@ -131,8 +131,8 @@ macro_rules! scalar {
             impl Scalar for $ty {
                 const KIND: ScalarKind = ScalarKind::$kind;
 
-                fn beats(&self, best: &$ty, wanted: Ordering) -> bool {
-                    self.cmp(best) == wanted
+                fn beats(&self, best: &$ty, ordering: Ordering) -> bool {
+                    self.cmp(best) == ordering
                 }
             }
         )*
@@ -174,8 +174,8 @@ macro_rules! float {
                 const KIND: ScalarKind = ScalarKind::$kind;
 
                 // NaN always wins, so that the result does not depend on the order of the items.
-                fn beats(&self, best: &$ty, wanted: Ordering) -> bool {
-                    !best.is_nan() && (self.is_nan() || self.total_cmp(best) == wanted)
+                fn beats(&self, best: &$ty, ordering: Ordering) -> bool {
+                    !best.is_nan() && (self.is_nan() || self.total_cmp(best) == ordering)
                 }
             }
 
@@ -233,7 +233,7 @@ macro_rules! with_number {
 /// Evaluates `$body` with `$ty` as the type that `$kind` names.
 macro_rules! with_scalar {
     ($kind:expr, $ty:ident => $body:expr) => {{
-        macro_rules! of_text {
+        macro_rules! with_type {
             ($text:ty) => {{
                 type $ty = $text;
                 $body
@@ -241,10 +241,10 @@ macro_rules! with_scalar {
         }
         let kind = $kind;
         match kind {
-            ScalarKind::Bool => of_text!(bool),
-            ScalarKind::Char => of_text!(char),
-            ScalarKind::String => of_text!(String),
-            _ => $crate::scalar::with_number!(kind, $ty => $body, else of_text!(bool)),
+            ScalarKind::Bool => with_type!(bool),
+            ScalarKind::Char => with_type!(char),
+            ScalarKind::String => with_type!(String),
+            _ => $crate::scalar::with_number!(kind, $ty => $body, else with_type!(bool)),
         }
     }};
 }

@@ -7,41 +7,45 @@ use starling_runtime::task::items::{Buckets, Collect, Gate, RawSink, Record, Row
 pub(crate) struct SelectByIndex {
     /// The remaining indices, in reverse order.
     remaining: Vec<u64>,
-    at: u64,
+    next_index: u64,
     items: Collect,
 }
 
 impl SelectByIndex {
     /// `indices` must be distinct and sorted.
     pub(crate) fn new(indices: &[u64]) -> SelectByIndex {
-        SelectByIndex { remaining: indices.iter().rev().copied().collect(), at: 0, items: Collect::new(u64::MAX) }
+        SelectByIndex {
+            remaining: indices.iter().rev().copied().collect(),
+            next_index: 0,
+            items: Collect::new(u64::MAX),
+        }
     }
 
-    fn take(&mut self, push: impl FnOnce(&mut Collect) -> Result<(), Stop>) -> Result<(), Stop> {
-        if self.remaining.last() == Some(&self.at) {
+    fn push_if_selected(&mut self, push: impl FnOnce(&mut Collect) -> Result<(), Stop>) -> Result<(), Stop> {
+        if self.remaining.last() == Some(&self.next_index) {
             self.remaining.pop();
             push(&mut self.items)?;
         }
-        self.at += 1;
+        self.next_index += 1;
         if self.remaining.is_empty() { Err(Stop::Enough) } else { Ok(()) }
     }
 }
 
 impl RawSink for SelectByIndex {
     fn push_encoded(&mut self, item: &[u8]) -> Result<(), Stop> {
-        self.take(|items| items.push_encoded(item))
+        self.push_if_selected(|items| items.push_encoded(item))
     }
 
     fn push_line(&mut self, line: &str) -> Result<(), Stop> {
-        self.take(|items| items.push_line(line))
+        self.push_if_selected(|items| items.push_line(line))
     }
 
     fn push_row(&mut self, row: &Row<'_>) -> Result<(), Stop> {
-        self.take(|items| items.push_row(row))
+        self.push_if_selected(|items| items.push_row(row))
     }
 
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
-        self.take(|items| items.push_record(record))
+        self.push_if_selected(|items| items.push_record(record))
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {

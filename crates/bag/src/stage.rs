@@ -18,7 +18,7 @@ use starling_runtime::value::Value;
 use super::plan::{BagStep, CsvRange, MergeSpec, Program, StageEnd, StagePartition, StageSource};
 use super::render::render_sink;
 use super::select::{GatedSink, SelectByIndex};
-use super::source::Skipped;
+use super::source::SkippedRecords;
 use super::statistics::statistic_sink;
 use crate::combine::tasks::first_per_key;
 use crate::csv_files::{CsvError, fault};
@@ -48,7 +48,7 @@ pub(crate) fn merge_call(spec: MergeSpec, inputs: Vec<Future<Buckets>>) -> Call<
     Call::new(&MERGE).arg::<MergeSpec>(spec).arg::<Vec<Arc<Buckets>>>(inputs)
 }
 
-// The attribute cannot express the failure causes of these tasks.
+// These tasks are registered by hand, since `#[task]` cannot return a `FailureCause` directly.
 static STAGE: TaskDef = TaskDef {
     name: "starling_collections::bag::stage::stage",
     signature: "(Share,Program,Vec<Buckets>) -> Buckets",
@@ -169,7 +169,7 @@ impl NextSink {
     }
 
     /// Puts a gate before the chain.
-    fn gated(self, gate: Gate) -> Result<NextSink, FailureCause> {
+    fn with_gate(self, gate: Gate) -> Result<NextSink, FailureCause> {
         Ok(match self {
             NextSink::Raw(next) => NextSink::Raw(Box::new(GatedSink { gate, next })),
             NextSink::Typed(typed, items) => NextSink::Typed(items.gate(typed, gate)?, items),
@@ -191,8 +191,8 @@ fn build_chain(
     for (number, step) in steps.iter().enumerate().rev() {
         next = match step {
             BagStep::Flatten => NextSink::Elements(next.raw()?, Vec::new()),
-            BagStep::Sample(sample) => next.gated(sample.gate(partition.number, number))?,
-            BagStep::Pluck(pluck) => NextSink::Typed(pluck.open(next.of(pluck.gives())?)?, pluck.takes()),
+            BagStep::Sample(sample) => next.with_gate(sample.gate(partition.number, number))?,
+            BagStep::Pluck(pluck) => NextSink::Typed(pluck.open(next.of(pluck.output_type())?)?, pluck.input_type()),
             closure => {
                 let (function, through) = step_fns(closure)?;
                 NextSink::Typed((through.open)(&function.captures, next.of(through.gives)?)?, through.takes)
@@ -307,21 +307,22 @@ fn feed_numbers(sink: &mut dyn RawSink, numbers: Range<u64>) -> Result<(), Stop>
     Ok(())
 }
 
-fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, given: &Given) -> Result<(), FailureCause> {
+fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, options: &Given) -> Result<(), FailureCause> {
     let CsvRange { file, layout, range, total, numbers, names } = source;
     let layout = layout.clone().unwrap_or_else(|| Arc::new(CsvLayout::plain(*total)));
     let header = ByteRecord::from(names.as_slice());
     let input = Box::new(file.open(range.start, range.end).map_err(csv_cause)?);
-    let mut records = RowReader::new(input, &layout, given, range.start, numbers.iter().map(|number| *number as usize));
-    let mut skipped = Skipped::default();
-    let nothing = ByteRecord::new();
+    let mut records =
+        RowReader::new(input, &layout, options, range.start, numbers.iter().map(|number| *number as usize));
+    let mut skipped = SkippedRecords::default();
+    let empty_record = ByteRecord::new();
     let cancellation = Cancellation::current();
     loop {
         cancellation.stop_if_cancelled();
         match records.advance() {
             Ok(true) => {}
             Ok(false) => break,
-            Err(malformed) if given.skips_bad_rows && malformed.is_misfit() => {
+            Err(malformed) if options.skips_bad_rows && malformed.is_misfit() => {
                 skipped.add(|| format!("byte {}: it has the wrong number of fields", malformed.offset));
                 continue;
             }
@@ -330,10 +331,10 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, given: &Given) -> Result<
             }
         }
         let offset = records.record_offset();
-        let record = if numbers.is_empty() { &nothing } else { records.fields() };
+        let record = if numbers.is_empty() { &empty_record } else { records.fields() };
         match sink.push_row(&Row { header: &header, record, offset }) {
             Ok(()) => {}
-            Err(Stop::Unfit(message)) if given.skips_bad_rows => {
+            Err(Stop::Unfit(message)) if options.skips_bad_rows => {
                 skipped.add(|| format!("byte {offset}: {message}"));
             }
             Err(Stop::Unfit(message)) => {

@@ -49,9 +49,9 @@ impl Moments {
     /// Adds one number, by Welford's method.
     fn add(&mut self, number: f64) {
         self.count += 1;
-        let before = number - self.mean;
-        self.mean += before / self.count as f64;
-        self.squares += before * (number - self.mean);
+        let delta = number - self.mean;
+        self.mean += delta / self.count as f64;
+        self.squares += delta * (number - self.mean);
     }
 
     /// Adds the numbers of `other`, by the method of Chan, Golub and LeVeque.
@@ -62,9 +62,9 @@ impl Moments {
             let (own_count, other_count) = (self.count as f64, other.count as f64);
             let delta = other.mean - self.mean;
             self.count += other.count;
-            let all = self.count as f64;
-            self.mean += delta * other_count / all;
-            self.squares += other.squares + delta * delta * own_count * other_count / all;
+            let total_count = self.count as f64;
+            self.mean += delta * other_count / total_count;
+            self.squares += other.squares + delta * delta * own_count * other_count / total_count;
         }
     }
 }
@@ -81,19 +81,21 @@ pub(crate) fn statistic_sink(statistic: Statistic) -> Result<(AnySink, ItemType)
             fold_sink::<N, PartialSum>(PartialSum { count: 0, total: N::nothing() }, add)
         }, else return Err(not_a_number())),
         Statistic::Sums => {
-            fold_sink(PartialSum { count: 0, total: Total::Int(0) }, |all: &mut PartialSum, sum: PartialSum| {
-                if all.count == 0 {
-                    *all = sum;
+            fold_sink(PartialSum { count: 0, total: Total::Int(0) }, |merged: &mut PartialSum, sum: PartialSum| {
+                if merged.count == 0 {
+                    *merged = sum;
                 } else {
-                    all.count += sum.count;
-                    all.total.merge(sum.total);
+                    merged.count += sum.count;
+                    merged.total.merge(sum.total);
                 }
             })
         }
         Statistic::Moments(kind) => with_number!(kind, N => {
             fold_sink::<N, Moments>(Moments::default(), |moments, number| moments.add(number.amount().float()))
         }, else return Err(not_a_number())),
-        Statistic::AllMoments => fold_sink::<Moments, Moments>(Moments::default(), |all, moments| all.merge(moments)),
+        Statistic::AllMoments => {
+            fold_sink::<Moments, Moments>(Moments::default(), |merged, moments| merged.merge(moments))
+        }
         Statistic::Min(kind) => with_scalar!(kind, S => min_max_sink::<S>(Ordering::Less)),
         Statistic::Max(kind) => with_scalar!(kind, S => min_max_sink::<S>(Ordering::Greater)),
         Statistic::Any => short_circuit_sink(true),
@@ -122,19 +124,19 @@ impl<A: 'static, S: Serialize + 'static> Sink<A> for FoldSink<A, S> {
     }
 }
 
-fn min_max_sink<S: Scalar>(wanted: Ordering) -> (AnySink, ItemType) {
-    (AnySink::new::<S>(MinMaxSink::<S> { best: None, wanted }), ItemType::of::<S>())
+fn min_max_sink<S: Scalar>(ordering: Ordering) -> (AnySink, ItemType) {
+    (AnySink::new::<S>(MinMaxSink::<S> { best: None, ordering }), ItemType::of::<S>())
 }
 
 /// Keeps the least or the greatest item. The output is that item, if there is one.
 struct MinMaxSink<S> {
     best: Option<S>,
-    wanted: Ordering,
+    ordering: Ordering,
 }
 
 impl<S: Scalar> Sink<S> for MinMaxSink<S> {
     fn push(&mut self, item: S) -> Result<(), Stop> {
-        if self.best.as_ref().is_none_or(|best| item.beats(best, self.wanted)) {
+        if self.best.as_ref().is_none_or(|best| item.beats(best, self.ordering)) {
             self.best = Some(item);
         }
         Ok(())
@@ -179,8 +181,8 @@ mod tests {
 
     /// The result of one task for these items.
     fn single<A: Data, R: DeserializeOwned>(statistic: Statistic, items: &[A]) -> Vec<R> {
-        let (sink, taken) = statistic_sink(statistic).unwrap();
-        let mut sink: Box<dyn RawSink> = taken.decode(sink).unwrap();
+        let (sink, item_type) = statistic_sink(statistic).unwrap();
+        let mut sink: Box<dyn RawSink> = item_type.decode(sink).unwrap();
         for item in ItemBlock::of(items).unwrap().items().unwrap() {
             if let Err(Stop::Enough) = sink.push_encoded(item) {
                 break;
@@ -190,10 +192,10 @@ mod tests {
     }
 
     /// The result of a tree of two levels for these partitions.
-    fn tree<A: Data, R: Data>(each: Statistic, all: Statistic, partitions: &[Vec<A>]) -> Option<R> {
-        let parts = partitions.iter().flat_map(|items| single::<A, R>(each, items)).collect::<Vec<_>>();
-        let halves = parts.chunks(2).flat_map(|few| single::<R, R>(all, few)).collect::<Vec<_>>();
-        single::<R, R>(all, &halves).pop()
+    fn tree<A: Data, R: Data>(partial: Statistic, merge: Statistic, partitions: &[Vec<A>]) -> Option<R> {
+        let parts = partitions.iter().flat_map(|items| single::<A, R>(partial, items)).collect::<Vec<_>>();
+        let halves = parts.chunks(2).flat_map(|group| single::<R, R>(merge, group)).collect::<Vec<_>>();
+        single::<R, R>(merge, &halves).pop()
     }
 
     proptest! {
@@ -203,16 +205,16 @@ mod tests {
             let sum: PartialSum = tree(Statistic::Sum(ScalarKind::I64), Statistic::Sums, &partitions).unwrap();
             prop_assert_eq!(sum.count, items.len() as u64);
             prop_assert_eq!(sum.total, Total::Int(items.iter().map(|n| i128::from(*n)).sum()));
-            let (least, greatest) = (Statistic::Min(ScalarKind::I64), Statistic::Max(ScalarKind::I64));
-            prop_assert_eq!(tree(least, least, &partitions), items.iter().min().copied());
-            prop_assert_eq!(tree(greatest, greatest, &partitions), items.iter().max().copied());
+            let (minimum, maximum) = (Statistic::Min(ScalarKind::I64), Statistic::Max(ScalarKind::I64));
+            prop_assert_eq!(tree(minimum, minimum, &partitions), items.iter().min().copied());
+            prop_assert_eq!(tree(maximum, maximum, &partitions), items.iter().max().copied());
         }
 
         #[test]
         fn moments_match_a_loop(partitions: Vec<Vec<i32>>) {
             let items: Vec<f64> = partitions.concat().into_iter().map(f64::from).collect();
-            let of_partition = Statistic::Moments(ScalarKind::I32);
-            let moments: Moments = tree(of_partition, Statistic::AllMoments, &partitions).unwrap();
+            let partial = Statistic::Moments(ScalarKind::I32);
+            let moments: Moments = tree(partial, Statistic::AllMoments, &partitions).unwrap();
             let mean = items.iter().sum::<f64>() / items.len().max(1) as f64;
             let squares: f64 = items.iter().map(|n| (n - mean).powi(2)).sum();
             prop_assert_eq!(moments.count, items.len() as u64);
@@ -223,9 +225,9 @@ mod tests {
         #[test]
         fn any_and_all_match_a_loop(partitions: Vec<Vec<bool>>) {
             let items: Vec<bool> = partitions.concat();
-            let decided = |statistic| tree::<bool, bool>(statistic, statistic, &partitions);
-            prop_assert_eq!(decided(Statistic::Any), Some(items.contains(&true)));
-            prop_assert_eq!(decided(Statistic::All), Some(!items.contains(&false)));
+            let evaluate = |statistic| tree::<bool, bool>(statistic, statistic, &partitions);
+            prop_assert_eq!(evaluate(Statistic::Any), Some(items.contains(&true)));
+            prop_assert_eq!(evaluate(Statistic::All), Some(!items.contains(&false)));
         }
 
         #[test]

@@ -53,7 +53,7 @@ pub(super) struct Targets {
 
 /// The files of earlier runs, which are removed once the new ones are complete.
 #[derive(Debug, Default)]
-pub(super) struct EarlierFiles {
+pub(super) struct ExistingFiles {
     /// The paths, by the nodes that have them. New files may have the same paths, on the same or on other nodes.
     files: ByNode<String>,
     /// The URLs of objects in a store. New objects may have the same ones.
@@ -69,11 +69,11 @@ impl Targets {
             #[cfg(feature = "object-store")]
             remote::check_writable(path)?;
         }
-        let whole = if is_url(path) { path.to_owned() } else { absolute(path) };
-        let (folder, name) = whole.rsplit_once('/').unwrap_or(("", &whole));
+        let full_path = if is_url(path) { path.to_owned() } else { absolute(path) };
+        let (folder, name) = full_path.rsplit_once('/').unwrap_or(("", &full_path));
         match name.matches('*').count() {
             0 if !folder.contains('*') => Ok(Targets {
-                folder: format!("{}/", whole.trim_end_matches('/')),
+                folder: format!("{}/", full_path.trim_end_matches('/')),
                 before: String::new(),
                 after: extension.to_owned(),
                 is_pattern: false,
@@ -102,40 +102,40 @@ impl Targets {
     /// directory, this covers all files that bags write there, in any compression.
     fn matches_output(&self, name: &str) -> bool {
         if self.is_pattern {
-            let is_long = name.len() >= self.before.len() + self.after.len();
+            let fits_affixes = name.len() >= self.before.len() + self.after.len();
             let is_hidden = name.starts_with('.') && !self.before.starts_with('.');
-            return is_long && !is_hidden && name.starts_with(&*self.before) && name.ends_with(&*self.after);
+            return fits_affixes && !is_hidden && name.starts_with(&*self.before) && name.ends_with(&*self.after);
         }
-        let plain = Compression::without_extension;
-        let after = plain(&self.after);
-        Targets { after: after.to_owned(), ..self.clone() }.is_numbered(plain(name))
+        let strip_compression = Compression::without_extension;
+        let after = strip_compression(&self.after);
+        Targets { after: after.to_owned(), ..self.clone() }.is_numbered(strip_compression(name))
     }
 
     /// Finds the files of earlier runs that match the new ones' path.
     ///
     /// # Errors
     /// [`ReadError::BadUrl`] if the new files would not replace all of them, unless the bag may remove the others.
-    pub(super) async fn find_earlier<T>(&self, bag: &Bag<T>) -> Result<EarlierFiles, BagError> {
-        let old = self.existing(&bag.cluster).await?;
-        if old.files.is_empty() && old.objects.is_empty() {
-            return Ok(old);
+    pub(super) async fn check_existing_files<T>(&self, bag: &Bag<T>) -> Result<ExistingFiles, BagError> {
+        let previous = self.existing(&bag.cluster).await?;
+        if previous.files.is_empty() && previous.objects.is_empty() {
+            return Ok(previous);
         }
         let partitions = bag.npartitions().await?;
         let new: HashSet<String> = (0..partitions).map(|partition| self.name(partition)).collect();
-        let mut left: Vec<&String> =
-            old.files.values().flatten().chain(&old.objects).filter(|path| !new.contains(*path)).collect();
-        left.sort_unstable();
-        left.dedup();
+        let mut stale: Vec<&String> =
+            previous.files.values().flatten().chain(&previous.objects).filter(|path| !new.contains(*path)).collect();
+        stale.sort_unstable();
+        stale.dedup();
         let name = |path: &str| path.strip_prefix(&*self.folder).unwrap_or(path).to_owned();
         let is_foreign = |path: &&&String| self.is_pattern && !self.is_numbered(&name(path));
-        let problem = match (left.iter().find(is_foreign), left.split_first()) {
-            (_, None) => return Ok(old),
+        let problem = match (stale.iter().find(is_foreign), stale.split_first()) {
+            (_, None) => return Ok(previous),
             (Some(foreign), _) => format!(
                 "{} exists, which would be read with the new files, and which no bag has written: move it away, or \
                  write to another directory",
                 shown_url(foreign)
             ),
-            (None, Some(_)) if bag.replaces_files => return Ok(old),
+            (None, Some(_)) if bag.replaces_files => return Ok(previous),
             (None, Some((first, rest))) => {
                 let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
                 format!(
@@ -149,28 +149,28 @@ impl Targets {
         Err(ReadError::BadUrl { url, problem }.into())
     }
 
-    /// All existing files that readers would take together with the new ones.
+    /// Lists the existing files that match the output path.
     #[inline(never)]
-    fn existing<'a>(&'a self, cluster: &'a Cluster) -> BoxFuture<'a, Result<EarlierFiles, BagError>> {
+    fn existing<'a>(&'a self, cluster: &'a Cluster) -> BoxFuture<'a, Result<ExistingFiles, BagError>> {
         Box::pin(self.find_existing(cluster))
     }
 
-    async fn find_existing(&self, cluster: &Cluster) -> Result<EarlierFiles, BagError> {
+    async fn find_existing(&self, cluster: &Cluster) -> Result<ExistingFiles, BagError> {
         if is_url(&self.folder) {
             let objects = cluster.submit(objects_there::task(self.clone())).result().await?;
-            return Ok(EarlierFiles { objects, ..EarlierFiles::default() });
+            return Ok(ExistingFiles { objects, ..ExistingFiles::default() });
         }
-        let ask = |node: String| cluster.submit(on(&node, files_there::task(self.clone())));
+        let submit_listing = |node: String| cluster.submit(on(&node, files_there::task(self.clone())));
         // The list of workers may be empty during a scheduler failover.
         let workers = cluster.settled_workers().await?;
-        let asked: Vec<_> = workers.into_iter().map(|worker| ask(worker.node.hex())).collect();
-        let mut old = EarlierFiles::default();
-        for (node, paths) in try_join_all(asked.iter().map(|answer| answer.result())).await? {
+        let listings: Vec<_> = workers.into_iter().map(|worker| submit_listing(worker.node.hex())).collect();
+        let mut previous = ExistingFiles::default();
+        for (node, paths) in try_join_all(listings.iter().map(|listing| listing.result())).await? {
             if !paths.is_empty() {
-                old.files.insert(node, paths);
+                previous.files.insert(node, paths);
             }
         }
-        Ok(old)
+        Ok(previous)
     }
 
     /// Writes the partitions and removes the earlier files. Returns the written files, and the number of files that
@@ -179,16 +179,16 @@ impl Targets {
     pub(super) fn write<'a>(
         &'a self,
         cluster: &'a Cluster,
-        old: &'a EarlierFiles,
+        previous: &'a ExistingFiles,
         outputs: Vec<Future<Buckets>>,
     ) -> BoxFuture<'a, Result<(Vec<WrittenFile>, usize), BagError>> {
-        Box::pin(self.write_all(cluster, old, outputs))
+        Box::pin(self.write_all(cluster, previous, outputs))
     }
 
     async fn write_all(
         &self,
         cluster: &Cluster,
-        old: &EarlierFiles,
+        previous: &ExistingFiles,
         outputs: Vec<Future<Buckets>>,
     ) -> Result<(Vec<WrittenFile>, usize), BagError> {
         let write = random();
@@ -200,14 +200,14 @@ impl Targets {
         let written = join_all(files.iter().map(|file| file.result())).await;
         let outcome = async {
             let written = written.into_iter().collect::<Result<Vec<Written>, ClientError>>()?;
-            old.remove(cluster, &written).await?;
-            let mut moves: ByNode<(String, String)> = ByNode::new();
+            previous.remove(cluster, &written).await?;
+            let mut renames: ByNode<(String, String)> = ByNode::new();
             for Written { file, node, draft } in &written {
                 if let Some(draft) = draft {
-                    moves.entry(node.clone()).or_default().push((draft.clone(), file.path.clone()));
+                    renames.entry(node.clone()).or_default().push((draft.clone(), file.path.clone()));
                 }
             }
-            let lost = publish_all(cluster, moves, false).await?;
+            let lost = publish_all(cluster, renames, false).await?;
             Ok::<_, ClientError>((written.into_iter().map(|written| written.file).collect(), lost))
         };
         let outcome = outcome.await;
@@ -216,18 +216,18 @@ impl Targets {
     }
 }
 
-impl EarlierFiles {
+impl ExistingFiles {
     /// Removes the earlier files, except those that new ones have replaced: objects of the same URL, and files of the
     /// same path on the same node.
     async fn remove(&self, cluster: &Cluster, written: &[Written]) -> Result<(), ClientError> {
         let new: HashSet<(&str, &str)> = written.iter().map(|new| (&*new.node, &*new.file.path)).collect();
-        let old = self.files.iter().map(|(node, paths)| {
+        let previous = self.files.iter().map(|(node, paths)| {
             let paths = paths.iter().filter(|path| !new.contains(&(&**node, &***path)));
             (node.clone(), paths.cloned().collect::<Vec<_>>())
         });
-        let old: ByNode<String> = old.filter(|(_, paths)| !paths.is_empty()).collect();
-        if !old.is_empty() {
-            remove_all(cluster, old).await?;
+        let previous: ByNode<String> = previous.filter(|(_, paths)| !paths.is_empty()).collect();
+        if !previous.is_empty() {
+            remove_all(cluster, previous).await?;
         }
         // A bag may have fewer files than partitions, since a grouping of no items has no output.
         let new: HashSet<&str> = written.iter().map(|new| &*new.file.path).collect();
@@ -239,18 +239,18 @@ impl EarlierFiles {
     }
 }
 
-/// The id of this node, and the paths of its files that readers would take together with the new ones.
+/// Returns this node's id, and its existing files that match the output path.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn files_there(targets: Targets) -> Result<(String, Vec<String>), ReadError> {
     let node = CurrentNode::get().map_or_else(String::new, |node| node.node().hex());
-    let failed = |source| ReadError::Write { path: targets.folder.clone(), source };
+    let to_error = |source| ReadError::Write { path: targets.folder.clone(), source };
     let mut paths = Vec::new();
     match std::fs::read_dir(&targets.folder) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(to_error(error)),
         Ok(entries) => {
             for entry in entries {
-                let entry = entry.map_err(failed)?;
+                let entry = entry.map_err(to_error)?;
                 let name = entry.file_name();
                 // Bags write only UTF-8 names, so no bag wrote another one.
                 let Some(name) = name.to_str().filter(|name| targets.matches_output(name)) else { continue };
@@ -263,7 +263,7 @@ fn files_there(targets: Targets) -> Result<(String, Vec<String>), ReadError> {
     Ok((node, paths))
 }
 
-/// The URLs of the objects that readers would take together with the new ones.
+/// Lists the existing objects that match the output path.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::bag::targets")]
 fn objects_there(targets: Targets) -> Result<Vec<String>, ReadError> {
     #[cfg(feature = "object-store")]
@@ -299,25 +299,26 @@ struct Written {
 fn write_one(output: &Buckets, path: String, write: u64) -> Result<Written, ReadError> {
     let format = |message| ReadError::Format { path: path.clone(), format: "a partition's file", message };
     let (items, bytes) = decode_rendered(output).map_err(format)?;
-    let here = CurrentNode::get();
-    let (node, name) = here.as_ref().map_or_else(Default::default, |node| (node.node().hex(), node.name().to_owned()));
+    let current_node = CurrentNode::get();
+    let (node, name) =
+        current_node.as_ref().map_or_else(Default::default, |node| (node.node().hex(), node.name().to_owned()));
     let file = WrittenFile { path: shown_url(&path), node: name, nbytes: bytes.len() as u64, items };
     if is_url(&path) {
         #[cfg(feature = "object-store")]
         remote::put(&path, bytes)?;
         return Ok(Written { file, node, draft: None });
     }
-    let failed = |source| ReadError::Write { path: path.clone(), source };
-    let running = here.map(|node| Writes::of(&node).begin(write)).transpose();
-    let running = running.map_err(|error| failed(io::Error::other(error)))?;
+    let to_error = |source| ReadError::Write { path: path.clone(), source };
+    let running = current_node.map(|node| Writes::of(&node).begin(write)).transpose();
+    let running = running.map_err(|error| to_error(io::Error::other(error)))?;
     if Path::new(&path).is_dir() {
-        return Err(failed(io::ErrorKind::IsADirectory.into()));
+        return Err(to_error(io::ErrorKind::IsADirectory.into()));
     }
-    let hidden = Path::new(&path).with_file_name(draft_name(write));
-    let draft = Draft::new(hidden.display().to_string());
-    write_new(&hidden, &bytes)?;
+    let temporary_path = Path::new(&path).with_file_name(draft_name(write));
+    let draft = Draft::new(temporary_path.display().to_string());
+    write_new(&temporary_path, &bytes)?;
     if running.as_ref().is_some_and(RunningWrite::is_over) {
-        return Err(failed(io::Error::other(WriteError::Over)));
+        return Err(to_error(io::Error::other(WriteError::Over)));
     }
     let draft = Some(draft.keep());
     drop(running);

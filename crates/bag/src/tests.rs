@@ -71,8 +71,8 @@ async fn fold_is_an_ordered_tree() {
         .unwrap();
     assert_eq!(text, (0..1000).map(|n| n.to_string()).collect::<String>());
     assert_eq!(bag.topk(3, task!(|n: &u32| n % 500)).await.unwrap(), [499, 999, 498]);
-    let least = bag.topk(2, task!(|n: &u32| std::cmp::Reverse(*n))).await.unwrap();
-    assert_eq!(least, [0, 1]);
+    let smallest = bag.topk(2, task!(|n: &u32| std::cmp::Reverse(*n))).await.unwrap();
+    assert_eq!(smallest, [0, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,26 +81,26 @@ async fn groupings_are_the_same_in_one_part_and_in_many() {
     let bag = Bag::from_sequence(&cluster, (0..500_u64).collect(), 9).unwrap();
     for parts in [1, 4] {
         let bag = bag.clone().parts(parts);
-        let by_rest = bag.clone().foldby(
+        let by_remainder = bag.clone().foldby(
             task!(|n: &u64| n % 7),
             0_u64,
             task!(|sum: u64, n: u64| sum + n),
             task!(|a: u64, b: u64| a + b),
         );
-        let found: BTreeMap<u64, u64> = by_rest.collect().await.unwrap().into_iter().collect();
+        let found: BTreeMap<u64, u64> = by_remainder.collect().await.unwrap().into_iter().collect();
         let mut expected = BTreeMap::new();
         (0..500_u64).for_each(|n| *expected.entry(n % 7).or_default() += n);
         assert_eq!(found, expected);
 
-        let rest = bag.map(task!(|n: u64| n % 3)).parts(parts);
-        let mut counts = rest.clone().frequencies().collect().await.unwrap();
+        let remainders = bag.map(task!(|n: u64| n % 3)).parts(parts);
+        let mut counts = remainders.clone().frequencies().collect().await.unwrap();
         counts.sort_unstable();
         assert_eq!(counts, [(0, 167), (1, 167), (2, 166)]);
-        let mut distinct = rest.distinct().map(task!(|n: u64| n * 10)).collect().await.unwrap();
+        let mut distinct = remainders.distinct().map(task!(|n: u64| n * 10)).collect().await.unwrap();
         distinct.sort_unstable();
         assert_eq!(distinct, [0, 10, 20]);
         // A grouping can be processed further, as any other bag.
-        let sums = by_rest.map(task!(|pair: &(u64, u64)| pair.1)).collect().await.unwrap();
+        let sums = by_remainder.map(task!(|pair: &(u64, u64)| pair.1)).collect().await.unwrap();
         assert_eq!(sums.iter().sum::<u64>(), 499 * 500 / 2);
     }
 }
@@ -130,11 +130,11 @@ async fn a_join_pairs_equal_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lines_are_read_exactly_whatever_the_block_size() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("a.txt"), "one\ntwo\r\n\nfour é").unwrap();
-    fs::write(folder.path().join("b.txt"), "five\n").unwrap();
-    fs::write(folder.path().join("c.txt"), "").unwrap();
-    let pattern = folder.path().join("*.txt").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("a.txt"), "one\ntwo\r\n\nfour é").unwrap();
+    fs::write(directory.path().join("b.txt"), "five\n").unwrap();
+    fs::write(directory.path().join("c.txt"), "").unwrap();
+    let pattern = directory.path().join("*.txt").display().to_string();
     for block_bytes in 1..25 {
         let lines = Bag::read_text_in_blocks(&cluster, &pattern, block_bytes);
         assert_eq!(lines.collect().await.unwrap(), ["one", "two", "", "four é", "five"], "blocks of {block_bytes}");
@@ -142,7 +142,7 @@ async fn lines_are_read_exactly_whatever_the_block_size() {
         let lens = lines.map(task!(|line: &str| line.len() as u64));
         assert_eq!(lens.take(4).await.unwrap(), [3, 3, 0, 7]);
     }
-    fs::write(folder.path().join("d.txt"), b"fine\n\xff\n").unwrap();
+    fs::write(directory.path().join("d.txt"), b"fine\n\xff\n").unwrap();
     let error = Bag::read_text(&cluster, &pattern).collect().await.unwrap_err();
     assert!(error.reason().contains("d.txt, line 2, byte 5: the text is not UTF-8"), "{error}");
 }
@@ -154,17 +154,17 @@ struct Row {
 }
 
 fn csv_file(content: &str) -> (tempfile::TempDir, String) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rows.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("rows.csv");
     fs::write(&path, content).unwrap();
     let path = path.display().to_string();
-    (folder, path)
+    (directory, path)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_deserialize_into_the_requested_type() {
     let cluster = cluster().await;
-    let (_folder, path) = csv_file("\u{feff}id,other,text\n1,x,\"a\nb\"\n2,,\"\"\"c\"\"\"\n");
+    let (_directory, path) = csv_file("\u{feff}id,other,text\n1,x,\"a\nb\"\n2,,\"\"\"c\"\"\"\n");
     let files = CsvFiles::new(&cluster, &path, CsvOptions::default());
     let rows = files.records::<Row>();
     let expected = [Row { id: 1, text: "a\nb".into() }, Row { id: 2, text: "\"c\"".into() }];
@@ -178,7 +178,7 @@ async fn records_deserialize_into_the_requested_type() {
     assert_eq!(maps[0].len(), 3);
 }
 
-async fn failure_of<T: starling_runtime::value::Data>(cluster: &Cluster, path: &str) -> String {
+async fn read_error<T: starling_runtime::value::Data>(cluster: &Cluster, path: &str) -> String {
     let options = CsvOptions { block_bytes: 1 << 10, ..CsvOptions::default() };
     let error = Bag::<T>::read_csv(cluster, path, options).collect().await.err().expect("an error");
     let reason = error.reason();
@@ -210,14 +210,14 @@ async fn bad_files_give_one_line_errors_with_location() {
             "FILE, in the record at byte 12008: column id: invalid digit found in string",
         ),
     ] {
-        let (_folder, path) = csv_file(content);
-        assert_eq!(failure_of::<Row>(&cluster, &path).await, expected);
+        let (_directory, path) = csv_file(content);
+        assert_eq!(read_error::<Row>(&cluster, &path).await, expected);
     }
-    let (_folder, path) = csv_file(&format!("id,text\n{padding}x,a\n{padding}"));
+    let (_directory, path) = csv_file(&format!("id,text\n{padding}x,a\n{padding}"));
     let rows = Bag::<Row>::read_csv(&cluster, &path, CsvOptions::default());
     let error = rows.map(task!(|row: Row| row.id)).count().await.unwrap_err();
     assert_eq!(error.reason().replace(&path, "FILE"), "FILE, line 1002: column id: invalid digit found in string");
-    let missing = failure_of::<Row>(&cluster, "/nowhere/posts.csv").await;
+    let missing = read_error::<Row>(&cluster, "/nowhere/posts.csv").await;
     assert_eq!(
         missing,
         "there is no file FILE; correct the path, and make sure that every worker has the file under it"
@@ -227,13 +227,13 @@ async fn bad_files_give_one_line_errors_with_location() {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_with_other_columns_are_not_read_together() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("a.csv"), "id,text\n1,a\n").unwrap();
-    fs::write(folder.path().join("b.csv"), "id,text\n2,b\n").unwrap();
-    let pattern = folder.path().join("?.csv").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("a.csv"), "id,text\n1,a\n").unwrap();
+    fs::write(directory.path().join("b.csv"), "id,text\n2,b\n").unwrap();
+    let pattern = directory.path().join("?.csv").display().to_string();
     let both = Bag::<Row>::read_csv(&cluster, &pattern, CsvOptions::default());
     assert_eq!(both.map(task!(|row: &Row| row.id)).collect().await.unwrap(), [1, 2]);
-    fs::write(folder.path().join("c.csv"), "id,body\n2,b\n").unwrap();
+    fs::write(directory.path().join("c.csv"), "id,body\n2,b\n").unwrap();
     let error = Bag::<Row>::read_csv(&cluster, &pattern, CsvOptions::default()).count().await.unwrap_err();
     assert!(error.reason().contains("c.csv has other columns than"), "{error}");
 }
@@ -241,7 +241,7 @@ async fn files_with_other_columns_are_not_read_together() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_changes_between_the_passes_is_an_error() {
     let cluster = cluster().await;
-    let (_folder, path) = csv_file("id,text\n1,a\n");
+    let (_directory, path) = csv_file("id,text\n1,a\n");
     let files = CsvFiles::new(&cluster, &path, CsvOptions::default());
     files.scan().await.unwrap();
     fs::write(&path, "id,text\n1,a\n2,b\n").unwrap();
@@ -257,7 +257,7 @@ async fn a_file_that_changes_between_the_passes_is_an_error() {
 #[tokio::test(flavor = "multi_thread")]
 async fn untyped_records_cannot_be_compared_and_say_what_to_do() {
     let cluster = cluster().await;
-    let (_folder, path) = csv_file("id,text\n1,a\n1,a\n");
+    let (_directory, path) = csv_file("id,text\n1,a\n1,a\n");
     let rows = Bag::<Row>::read_csv(&cluster, &path, CsvOptions::default());
     let error = rows.clone().frequencies().collect().await.unwrap_err();
     assert!(error.reason().contains("put a map(task!(|row: Row| ...)) before this step"), "{error}");
@@ -269,17 +269,18 @@ async fn untyped_records_cannot_be_compared_and_say_what_to_do() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writing_persisted_items_as_json_without_a_closure_fails_early() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("out");
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("out");
     let path = out.display().to_string();
-    let kept = Bag::from_sequence(&cluster, words(), 3).unwrap().map(task!(|word: String| word.len() as u64));
-    let kept = kept.persist().await.unwrap();
-    for bag in [kept.clone(), kept.clone().chain(kept.clone()), kept.clone().random_sample(1.0, 1)] {
+    let persisted = Bag::from_sequence(&cluster, words(), 3).unwrap().map(task!(|word: String| word.len() as u64));
+    let persisted = persisted.persist().await.unwrap();
+    for bag in [persisted.clone(), persisted.clone().chain(persisted.clone()), persisted.clone().random_sample(1.0, 1)]
+    {
         let error = bag.to_json_lines(&path, WriteOptions::default()).await.unwrap_err();
         assert!(matches!(error, BagError::Untyped), "{error}");
     }
     assert!(!out.exists());
-    let typed = kept.clone().chain(kept).map(task!(|length: u64| length));
+    let typed = persisted.clone().chain(persisted).map(task!(|length: u64| length));
     let files = typed.to_json_lines(&path, WriteOptions::default()).await.unwrap();
     assert_eq!(files.iter().map(|file| file.items).sum::<u64>(), 2 * words().len() as u64);
 }
@@ -298,11 +299,11 @@ async fn a_failing_closure_fails_the_bag_with_its_message() {
 async fn persisted_bag_is_computed_once_and_progress_completes() {
     let cluster = cluster().await;
     let bag = Bag::from_sequence(&cluster, words(), 3).unwrap().map(task!(|word: String| word.len() as u64));
-    let kept = bag.persist().await.unwrap();
-    assert_eq!(kept.count().await.unwrap(), words().len() as u64);
+    let persisted = bag.persist().await.unwrap();
+    assert_eq!(persisted.count().await.unwrap(), words().len() as u64);
     let seen = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
     let hook = seen.clone();
-    let lens = kept.on_progress(move |done, total| hook.lock().unwrap().push((done, total)));
+    let lens = persisted.on_progress(move |done, total| hook.lock().unwrap().push((done, total)));
     assert_eq!(lens.collect().await.unwrap(), words().iter().map(|word| word.len() as u64).collect::<Vec<_>>());
     assert_eq!(lens.map(task!(|n: u64| n + 1)).count().await.unwrap(), 12);
     let seen = seen.lock().unwrap();
@@ -317,7 +318,7 @@ async fn stray_quotes_are_literal_and_disable_splitting() {
     let options = CsvOptions { block_bytes: 1 << 10, ..CsvOptions::default() };
     // With the second stray quote the number of quotes is even.
     for (stray, texts) in [("1,a\"b\n", vec!["a\"b"]), ("1,a\"b\n2,\"c\"d\n", vec!["a\"b", "cd"])] {
-        let (_folder, path) = csv_file(&format!("id,text\n{padding}{stray}{padding}"));
+        let (_directory, path) = csv_file(&format!("id,text\n{padding}{stray}{padding}"));
         let files = CsvFiles::new(&cluster, &path, options.clone());
         assert_eq!(files.scan().await.unwrap().files[0].1.ranges.len(), 1);
         let rows = files.records::<Row>().collect().await.unwrap();
@@ -330,10 +331,10 @@ async fn stray_quotes_are_literal_and_disable_splitting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_side_decode_error_names_its_file() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("a.csv"), format!("id,text\n{}", "1,a\n".repeat(1000))).unwrap();
-    fs::write(folder.path().join("b.csv"), "id,text\n2,b\nx,c\n").unwrap();
-    let pattern = folder.path().join("?.csv").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join("a.csv"), format!("id,text\n{}", "1,a\n".repeat(1000))).unwrap();
+    fs::write(directory.path().join("b.csv"), "id,text\n2,b\nx,c\n").unwrap();
+    let pattern = directory.path().join("?.csv").display().to_string();
     let options = CsvOptions { block_bytes: 1 << 10, ..CsvOptions::default() };
     let rows = Bag::<Row>::read_csv(&cluster, &pattern, options);
     for error in [rows.collect().await.unwrap_err(), rows.take(2000).await.unwrap_err()] {
@@ -345,15 +346,15 @@ async fn client_side_decode_error_names_its_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_text_file_that_is_cut_short_after_it_was_found_is_an_error() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("lines.txt");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("lines.txt");
     fs::write(&path, "one\ntwo\nthree\n").unwrap();
-    static CUT: Mutex<Option<std::path::PathBuf>> = Mutex::new(None);
-    *CUT.lock().unwrap() = Some(path.clone());
+    static TO_TRUNCATE: Mutex<Option<std::path::PathBuf>> = Mutex::new(None);
+    *TO_TRUNCATE.lock().unwrap() = Some(path.clone());
     let lines = Bag::read_text(&cluster, path.display().to_string());
-    // The task cuts the file while it still reads it.
+    // The task truncates the file while reading it.
     let shortened = lines.map(task!(|line: String| {
-        if let Some(path) = CUT.lock().unwrap().take() {
+        if let Some(path) = TO_TRUNCATE.lock().unwrap().take() {
             fs::write(path, "one\ntwo\n").unwrap();
         }
         line
@@ -408,7 +409,7 @@ async fn large_captures_reach_every_stage_and_travel_once() {
 }
 
 /// Blocks until `gate` is open, but not longer than a deadline.
-fn pass(gate: &AtomicBool) {
+fn wait_for(gate: &AtomicBool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !gate.load(Ordering::Acquire) && Instant::now() < deadline {
         std::thread::yield_now();
@@ -417,17 +418,17 @@ fn pass(gate: &AtomicBool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sequence_survives_the_loss_of_a_worker_that_holds_part_of_it() {
-    static OPEN: AtomicBool = AtomicBool::new(false);
+    static RELEASED: AtomicBool = AtomicBool::new(false);
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(2) }).await.unwrap();
     // These blocks are too large to travel in the tasks, so each worker gets one.
     let bag = Bag::from_sequence(&cluster, (0..40_000_u32).collect(), 2).unwrap();
     let slow = bag.map(task!(|n: u32| {
-        pass(&OPEN);
+        wait_for(&RELEASED);
         n
     }));
     let sum = {
         let cluster = cluster.clone();
-        let hooked = slow.on_progress({
+        let with_progress = slow.on_progress({
             let lost = AtomicBool::new(false);
             move |_, _| {
                 // Progress begins only once both blocks are on workers.
@@ -435,13 +436,13 @@ async fn a_sequence_survives_the_loss_of_a_worker_that_holds_part_of_it() {
                     let cluster = cluster.clone();
                     tokio::spawn(async move {
                         cluster.nodes()[2].mesh().shutdown().await;
-                        OPEN.store(true, Ordering::Release);
+                        RELEASED.store(true, Ordering::Release);
                     });
                 }
             }
         });
         let add = task!(|a: u64, b: u64| a + b);
-        hooked.fold(0, task!(|a: u64, n: u32| a + u64::from(n)), add).await.unwrap()
+        with_progress.fold(0, task!(|a: u64, n: u32| a + u64::from(n)), add).await.unwrap()
     };
     assert_eq!(sum, (0..40_000_u64).sum::<u64>());
 }

@@ -1,4 +1,4 @@
-//! Bags of rows as data frames. `starling-frame` does the work, so that this crate needs no DataFusion.
+//! Conversion of bags of rows to data frames. `starling-frame` implements it, so that this crate needs no DataFusion.
 
 use starling_client::Cluster;
 

@@ -13,7 +13,7 @@ use starling_files::drafts::WriteError;
 use starling_files::input::{Compression, ReadError};
 
 /// The maximum number of attempts at a write whose files are lost with their nodes before the commit.
-const TRIES: usize = 3;
+const WRITE_ATTEMPTS_MAX: usize = 3;
 
 /// Options for writing files.
 #[derive(Clone, Debug, Default)]
@@ -120,26 +120,27 @@ impl<T: Data> Bag<T> {
         if encoded_item == EncodedItem::Unknown && self.plan.ends_in_encoded_items() {
             return Err(BagError::Untyped);
         }
-        let packed = if matches!(form, OutputFormat::Avro { .. }) { "" } else { compression.extension() };
-        let targets = Targets::new(path, &format!("{extension}{packed}"))?;
+        let compression_extension =
+            if matches!(form, OutputFormat::Avro { .. }) { "" } else { compression.extension() };
+        let targets = Targets::new(path, &format!("{extension}{compression_extension}"))?;
         let rendering = Rendering { form, compression, encoded_item };
         rendering.sink()?;
         let end = StageEnd::Render(rendering);
-        let old = targets.find_earlier(self).await?;
-        let (mut attempts, mut tries) = (Retries::default(), 1);
+        let previous = targets.check_existing_files(self).await?;
+        let (mut retries, mut write_attempts) = (Retries::default(), 1);
         loop {
             let outputs = self.submit_partitions(&end).await?;
-            match targets.write(&self.cluster, &old, outputs).await {
-                Err(BagError::Client(error)) if attempts.should_retry(&error) => {}
+            match targets.write(&self.cluster, &previous, outputs).await {
+                Err(BagError::Client(error)) if retries.should_retry(&error) => {}
                 Err(error) => return Err(error),
                 Ok((files, 0)) => return Ok(files),
-                Ok((_, lost)) if tries == TRIES => {
+                Ok((_, lost)) if write_attempts == WRITE_ATTEMPTS_MAX => {
                     let source = std::io::Error::other(WriteError::Lost { files: lost });
                     return Err(ReadError::Write { path: path.to_owned(), source }.into());
                 }
                 Ok((_, lost)) => {
                     tracing::warn!(path, lost, "files were lost with their nodes: all partitions are written again");
-                    tries += 1;
+                    write_attempts += 1;
                 }
             }
         }

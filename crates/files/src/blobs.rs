@@ -77,8 +77,8 @@ pub fn write(name: &str, bytes: Bytes) -> Result<(), ReadError> {
         return remote::put(name, bytes);
     }
     let path = Path::new(name);
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(folder).and_then(|()| whole_file::write(path, &bytes)).map_err(write_error(path))
+    let directory = path.parent().unwrap_or(Path::new("/"));
+    fs::create_dir_all(directory).and_then(|()| whole_file::write(path, &bytes)).map_err(write_error(path))
 }
 
 /// Checks that the URL's scheme supports writing. Paths always pass.
@@ -100,15 +100,15 @@ pub fn remove(name: &str) -> Result<(), ReadError> {
     none_if_missing(fs::remove_file(name)).map(drop).map_err(write_error(Path::new(name)))
 }
 
-/// Lists a folder's direct children, in no particular order. Folder names end with a slash.
+/// Lists a directory's direct children, in no particular order. Directory names end with a slash.
 ///
 /// # Errors
 /// If they cannot be listed.
-pub fn names(folder: &str) -> Result<Vec<String>, ReadError> {
-    if is_url(folder) {
-        return remote::names(folder);
+pub fn names(directory: &str) -> Result<Vec<String>, ReadError> {
+    if is_url(directory) {
+        return remote::names(directory);
     }
-    let Some(entries) = none_if_missing(fs::read_dir(folder)).map_err(read_error(folder))? else {
+    let Some(entries) = none_if_missing(fs::read_dir(directory)).map_err(read_error(directory))? else {
         return Ok(Vec::new());
     };
     let name = |entry: io::Result<fs::DirEntry>| {
@@ -116,18 +116,18 @@ pub fn names(folder: &str) -> Result<Vec<String>, ReadError> {
         let slash = if entry.path().is_dir() { "/" } else { "" };
         Ok(format!("{}{slash}", entry.file_name().to_string_lossy()))
     };
-    entries.map(name).collect::<io::Result<_>>().map_err(read_error(folder))
+    entries.map(name).collect::<io::Result<_>>().map_err(read_error(directory))
 }
 
-/// Removes a folder recursively, if it exists.
+/// Removes a directory recursively, if it exists.
 ///
 /// # Errors
 /// If something cannot be removed.
-pub fn remove_folder(folder: &str) -> Result<(), ReadError> {
-    if is_url(folder) {
-        return remote::remove_below(folder);
+pub fn remove_folder(directory: &str) -> Result<(), ReadError> {
+    if is_url(directory) {
+        return remote::remove_below(directory);
     }
-    none_if_missing(fs::remove_dir_all(folder)).map(drop).map_err(write_error(Path::new(folder)))
+    none_if_missing(fs::remove_dir_all(directory)).map(drop).map_err(write_error(Path::new(directory)))
 }
 
 #[cfg(test)]
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn local_files_are_written_listed_and_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("a").display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("a").display().to_string();
         let file = format!("{root}/b/c");
         assert_eq!((read(&file, None).unwrap(), size(&file).unwrap()), (None, None));
         write(&file, Bytes::from_static(b"12345")).unwrap();

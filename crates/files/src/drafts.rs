@@ -1,4 +1,4 @@
-//! The output commit protocol for local disks. Tasks write temporary files ("drafts"), which are renamed once all are
+//! The output commit protocol for local disks. Tasks write temporary files ([`Draft`]), which are renamed once all are
 //! complete, or removed on failure.
 //!
 //! ```text
@@ -7,9 +7,9 @@
 //!           otherwise          -> every file with WRITE in its name is removed, on all nodes
 //! ```
 //!
-//! `WRITE` is the id of the write. A task that runs twice writes two drafts, of which one is committed. If a node is
-//! lost before the commit, another node that shares its disk renames the files. If there is none, the files are lost,
-//! and the entire write must be repeated.
+//! `WRITE` is the id of the write. A task that runs twice writes two temporary files, of which one is committed. If a
+//! node is lost before the commit, another node that shares its disk renames the files. If there is none, the files are
+//! lost, and the entire write must be repeated.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fs;
@@ -55,42 +55,42 @@ impl WriteError {
     }
 }
 
-/// Generates a random id for a write or draft.
+/// Generates a random id for a write or a temporary file.
 pub fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// The name prefix of a write's drafts. Listings ignore such files.
-fn draft_prefix(write: u64) -> String {
+/// The name prefix of a write's temporary files. Listings ignore such files.
+fn temporary_prefix(write: u64) -> String {
     format!(".part-{write:016x}-")
 }
 
-/// Generates a unique draft name for this write.
+/// Generates a unique temporary file name for this write.
 pub fn draft_name(write: u64) -> String {
-    format!("{}{:016x}.tmp", draft_prefix(write), random())
+    format!("{}{:016x}.tmp", temporary_prefix(write), random())
 }
 
 /// A temporary file, which is removed on drop unless it is kept.
 pub struct Draft {
     path: String,
-    is_kept: bool,
+    is_persisted: bool,
 }
 
 impl Draft {
     pub fn new(path: String) -> Draft {
-        Draft { path, is_kept: false }
+        Draft { path, is_persisted: false }
     }
 
     /// Keeps the completed file and returns its path.
     pub fn keep(mut self) -> String {
-        self.is_kept = true;
+        self.is_persisted = true;
         std::mem::take(&mut self.path)
     }
 }
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if !self.is_persisted {
             // If this fails, the write's final cleanup removes the file.
             let _ = fs::remove_file(&self.path);
         }
@@ -107,7 +107,7 @@ pub struct Writes {
 #[derive(Debug, Default)]
 struct WritesState {
     running: HashMap<u64, usize>,
-    over: VecDeque<u64>,
+    finished_ids: VecDeque<u64>,
 }
 
 /// A running task of a write.
@@ -127,7 +127,7 @@ impl Writes {
 
     pub fn begin(self: Arc<Self>, write: u64) -> Result<RunningWrite, WriteError> {
         let mut state = self.lock();
-        if state.over.contains(&write) {
+        if state.finished_ids.contains(&write) {
             return Err(WriteError::Over);
         }
         *state.running.entry(write).or_default() += 1;
@@ -136,16 +136,16 @@ impl Writes {
     }
 
     fn is_over(&self, write: u64) -> bool {
-        self.lock().over.contains(&write)
+        self.lock().finished_ids.contains(&write)
     }
 
     /// Rejects new tasks of the write and waits for the running ones, which fail at their next batch of rows.
     fn end(&self, write: u64) {
         let mut state = self.lock();
-        if !state.over.contains(&write) {
-            state.over.push_back(write);
-            if state.over.len() > FINISHED_WRITES_MAX {
-                state.over.pop_front();
+        if !state.finished_ids.contains(&write) {
+            state.finished_ids.push_back(write);
+            if state.finished_ids.len() > FINISHED_WRITES_MAX {
+                state.finished_ids.pop_front();
             }
         }
         let is_running = |state: &mut WritesState| state.running.contains_key(&write);
@@ -174,18 +174,21 @@ impl Drop for RunningWrite {
     }
 }
 
-/// Renames drafts to their final paths. Returns the number of files that were not found.
+/// Commits temporary files by renaming them. Returns the number of files that were not found.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteError> {
     let mut lost = 0;
     let mut directories = BTreeSet::new();
     for (from, to) in &files {
-        // The final path may be in partition directories below the draft's.
-        let top = Path::new(from).parent();
-        let parent = Path::new(to).parent().filter(|parent| Some(*parent) != top && Path::new(from).exists());
+        // The final path may be in a partition subdirectory.
+        let write_directory = Path::new(from).parent();
+        let parent =
+            Path::new(to).parent().filter(|parent| Some(*parent) != write_directory && Path::new(from).exists());
         if let Some(parent) = parent {
             fs::create_dir_all(parent).map_err(WriteError::io(parent))?;
-            directories.extend(parent.ancestors().take_while(|above| top.is_some_and(|top| above.starts_with(top))));
+            directories.extend(parent.ancestors().take_while(|ancestor| {
+                write_directory.is_some_and(|write_directory| ancestor.starts_with(write_directory))
+            }));
         }
         // `put_in_place` would sync each file and directory. These files are synced already, and each directory needs
         // it only once.
@@ -216,7 +219,7 @@ fn finish(write: u64, directory: Option<String>, is_good: bool) -> Result<(), Wr
 }
 
 /// Removes the files of a write from a directory. Those with final names may be in its partition directories.
-fn remove_written(directory: &Path, write: u64, only_drafts: bool) -> Result<(), WriteError> {
+fn remove_written(directory: &Path, write: u64, only_temporary: bool) -> Result<(), WriteError> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
         // Nothing was written on this node.
@@ -226,9 +229,9 @@ fn remove_written(directory: &Path, write: u64, only_drafts: bool) -> Result<(),
     for entry in entries {
         let entry = entry.map_err(WriteError::io(directory))?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if is_of(&name, write, only_drafts) {
+        if is_of(&name, write, only_temporary) {
             remove(&entry.path())?;
-        } else if !only_drafts && name.contains('=') && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+        } else if !only_temporary && name.contains('=') && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove_written(&entry.path(), write, false)?;
         }
     }
@@ -242,10 +245,10 @@ fn remove(path: &Path) -> Result<(), WriteError> {
     }
 }
 
-/// Returns true if a file of this name belongs to the write. With `only_drafts`, committed files do not count.
-pub fn is_of(name: &str, write: u64, only_drafts: bool) -> bool {
-    name.starts_with(&draft_prefix(write))
-        || !only_drafts && name.starts_with("part-") && name.contains(&format!("-{write:016x}."))
+/// Returns true if a file of this name belongs to the write. With `only_temporary`, committed files do not count.
+pub fn is_of(name: &str, write: u64, only_temporary: bool) -> bool {
+    name.starts_with(&temporary_prefix(write))
+        || !only_temporary && name.starts_with("part-") && name.contains(&format!("-{write:016x}."))
 }
 
 /// Removes files, if they still exist.
@@ -262,24 +265,24 @@ pub fn on<R>(node: &str, call: Call<R>) -> Call<R> {
 /// Per-file values, grouped by the node that has the file.
 pub type ByNode<T> = BTreeMap<String, Vec<T>>;
 
-/// Commits the drafts, each on the node that wrote it. Returns the number of lost files. `are_new` is set if the final
-/// names are unique to this write.
+/// Commits the temporary files, each on the node that wrote it. Returns the number of lost files. Set
+/// `names_are_unique` if no other write uses the final names.
 pub async fn publish_all(
     cluster: &Cluster,
     files: ByNode<(String, String)>,
-    are_new: bool,
+    names_are_unique: bool,
 ) -> Result<usize, ClientError> {
-    let calls = files.into_iter().map(|(node, files)| on(&node, publish::task(files, are_new)));
-    let published: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
-    let lost = try_join_all(published.iter().map(|published| published.result())).await?;
+    let calls = files.into_iter().map(|(node, files)| on(&node, publish::task(files, names_are_unique)));
+    let commits: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
+    let lost = try_join_all(commits.iter().map(|commits| commits.result())).await?;
     Ok(lost.into_iter().sum::<u32>() as usize)
 }
 
 /// Removes files from their nodes.
 pub async fn remove_all(cluster: &Cluster, files: ByNode<String>) -> Result<(), ClientError> {
     let calls = files.into_iter().map(|(node, files)| on(&node, remove_files::task(files)));
-    let removed: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
-    try_join_all(removed.iter().map(|removed| removed.result())).await.map(drop)
+    let removals: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
+    try_join_all(removals.iter().map(|removals| removals.result())).await.map(drop)
 }
 
 /// A guard that cleans up after a write when it is finished or dropped.
@@ -298,23 +301,23 @@ impl WriteCleanup {
         WriteCleanup { cluster: cluster.clone(), write, directory, undo, is_over: false }
     }
 
-    /// Stops the write's running tasks and removes its files. On success (`is_good`), committed files are kept.
-    pub async fn end(mut self, is_good: bool) {
+    /// Stops the write's running tasks and removes its files. On success (`succeeded`), committed files are kept.
+    pub async fn end(mut self, succeeded: bool) {
         self.is_over = true;
-        if !is_good || self.directory.is_some() {
-            self.clean_up(is_good).await;
+        if !succeeded || self.directory.is_some() {
+            self.clean_up(succeeded).await;
         }
     }
 
-    fn clean_up(&mut self, is_good: bool) -> impl Future<Output = ()> + Send + use<> {
+    fn clean_up(&mut self, succeeded: bool) -> impl Future<Output = ()> + Send + use<> {
         let (cluster, write, directory) = (self.cluster.clone(), self.write, self.directory.clone());
-        let undo = self.undo.take().filter(|_| !is_good);
+        let undo = self.undo.take().filter(|_| !succeeded);
         async move {
             let warn = |error: ClientError| {
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(directory, error, "unwanted files of a write may be left");
             };
-            let finish = |node: String| on(&node, finish::task(write, directory.clone(), is_good));
+            let finish = |node: String| on(&node, finish::task(write, directory.clone(), succeeded));
             let workers = match cluster.settled_workers().await {
                 Ok(workers) => workers,
                 Err(error) => return warn(error),

@@ -22,14 +22,15 @@ decoder!(
 
 fn csv_file(bytes: &[u8]) {
     let lenient = Given { comment: Some(b'#'), has_header: false, truncated_rows: true, ..Given::default() };
-    for given in [Given::default(), Given { decimal: Some(b','), thousands: Some(b'.'), ..lenient }] {
-        drop(Dialect::look("file", bytes, false, &given));
-        let Ok((dialect, Beginning { names, unnamed, commas, .. })) = Dialect::look("file", bytes, true, &given) else {
+    for options in [Given::default(), Given { decimal: Some(b','), thousands: Some(b'.'), ..lenient }] {
+        drop(Dialect::look("file", bytes, false, &options));
+        let Ok((dialect, Beginning { names, unnamed, commas, .. })) = Dialect::look("file", bytes, true, &options)
+        else {
             continue;
         };
         let columns = names.len() as u32;
         let layout = CsvLayout { dialect, columns, unnamed, places: (0..columns).map(Some).collect(), commas };
-        let mut rows = RowReader::new(Box::new(Cursor::new(bytes.to_vec())), &layout, &given, 0, 0..names.len());
+        let mut rows = RowReader::new(Box::new(Cursor::new(bytes.to_vec())), &layout, &options, 0, 0..names.len());
         for count in 0.. {
             assert!(count <= bytes.len(), "each row takes a byte");
             match rows.advance() {
@@ -45,14 +46,14 @@ decoder!(lines, "text", ["one\r\n\na line that is longer than the limit\nlast"])
 
 fn lines(bytes: &[u8]) {
     let mut reader = LineReader::new(bytes, 0, 16);
-    while let Ok(LineRead::Whole(at, line)) = reader.next() {
-        assert!(line.len() <= 16 && !line.contains(&b'\n') && bytes[at as usize..].starts_with(line));
+    while let Ok(LineRead::Whole(offset, line)) = reader.next() {
+        assert!(line.len() <= 16 && !line.contains(&b'\n') && bytes[offset as usize..].starts_with(line));
     }
 }
 
 decoder!(gzip_members, "text", {
-    let mut packer = Compression::Gzip.pack().expect("gzip needs no feature");
-    packer.write_all(b"one\ntwo\none\ntwo\n").and_then(|()| packer.finish()).map(|member| member.repeat(2))
+    let mut compressor = Compression::Gzip.pack().expect("gzip needs no feature");
+    compressor.write_all(b"one\ntwo\none\ntwo\n").and_then(|()| compressor.finish()).map(|member| member.repeat(2))
 });
 
 fn gzip_members(bytes: &[u8]) {

@@ -90,13 +90,13 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Merges the answers of nodes. `names` holds the names of all workers. A worker without an answer has left, and is
-    /// not listed.
-    pub fn merge(path: &str, names: &BTreeMap<NodeId, String>, answers: Vec<(NodeId, Found)>) -> Listing {
+    /// Merges the nodes' responses. `names` holds the names of all workers. A worker that did not respond has left the
+    /// cluster, and is omitted.
+    pub fn merge(path: &str, names: &BTreeMap<NodeId, String>, responses: Vec<(NodeId, Found)>) -> Listing {
         let mut asked = BTreeMap::new();
         let mut is_directory = false;
         let mut files: BTreeMap<String, Vec<Copy>> = BTreeMap::new();
-        for (node, found) in answers {
+        for (node, found) in responses {
             let name = names.get(&node).cloned().unwrap_or_else(|| node.to_string());
             if asked.insert(node, name).is_some() {
                 continue;
@@ -124,8 +124,8 @@ impl Listing {
 
     /// The nodes that lack a file.
     pub fn lacking<'a>(&'a self, file: &'a MeshFile) -> impl Iterator<Item = NodeId> + 'a {
-        let having: BTreeSet<NodeId> = file.nodes().collect();
-        self.asked.keys().copied().filter(move |node| !having.contains(node))
+        let nodes_with_copy: BTreeSet<NodeId> = file.nodes().collect();
+        self.asked.keys().copied().filter(move |node| !nodes_with_copy.contains(node))
     }
 
     /// The names of nodes, for messages. Ambiguous names are followed by the node's id.
@@ -167,10 +167,10 @@ impl Listing {
 
 /// The names of nodes, for messages. Ambiguous names are followed by the node's id, and empty ones are replaced by it.
 pub(super) fn name_of(names: &BTreeMap<NodeId, String>, nodes: impl IntoIterator<Item = NodeId>) -> String {
-    let one = |node: NodeId| match names.get(&node) {
+    let display_name = |node: NodeId| match names.get(&node) {
         Some(name) if !name.is_empty() && names.values().filter(|other| *other == name).count() == 1 => name.clone(),
         Some(name) if !name.is_empty() => format!("{name} ({node})"),
         _ => node.to_string(),
     };
-    nodes.into_iter().map(one).collect::<Vec<_>>().join(", ")
+    nodes.into_iter().map(display_name).collect::<Vec<_>>().join(", ")
 }

@@ -21,8 +21,8 @@ const PRIORITY: i32 = 1 << 20;
 /// The maximum number of chunks in flight per file.
 pub(super) const CHUNKS_IN_FLIGHT: usize = 4;
 
-/// Prefers `node` for the call. If the node has left, the task runs on another one and reports that, instead of waiting
-/// forever.
+/// Prefers `node` for the call. If the node has left, the task runs on another one and reports the departure, instead
+/// of waiting forever.
 pub(super) fn on_node<R>(node: NodeId, call: Call<R>) -> Call<R> {
     call.workers([node.hex()]).allow_other_workers().priority(PRIORITY)
 }
@@ -64,7 +64,7 @@ fn list_boxed<'a>(cluster: &'a Cluster, path: &'a str) -> BoxFuture<'a, Result<L
     })
 }
 
-/// As [`list`], for those of these absolute paths that are files. The listing has the name of the first one.
+/// Like [`list`], for absolute file paths. Other paths are ignored. The listing is named after the first path.
 pub fn list_files<'a>(cluster: &'a Cluster, paths: &'a [String]) -> BoxFuture<'a, Result<Listing, FilesError>> {
     let name = paths.first().map_or("", String::as_str);
     Box::pin(list_on_all_workers(cluster, name, move || tasks::find_files::task(paths.to_vec())))
@@ -79,23 +79,23 @@ async fn list_on_all_workers(
     if names.is_empty() {
         return Err(FilesError::NoWorkers);
     }
-    let mut answers = BTreeMap::new();
-    let mut unanswered: Vec<NodeId> = names.keys().copied().collect();
+    let mut responses = BTreeMap::new();
+    let mut pending_nodes: Vec<NodeId> = names.keys().copied().collect();
     for _ in 0..ROUNDS_MAX {
-        let requests = unanswered.iter().map(|&node| cluster.submit(on_node(node, list_call())));
+        let requests = pending_nodes.iter().map(|&node| cluster.submit(on_node(node, list_call())));
         let requests: Vec<_> = requests.collect();
-        let answered = try_join_all(requests.iter().map(|answer| answer.result())).await?;
-        answers.extend(answered.into_iter().filter_map(|(node, found)| Some((node?, found))));
-        unanswered.retain(|node| !answers.contains_key(node));
-        if unanswered.is_empty() {
+        let results = try_join_all(requests.iter().map(|request| request.result())).await?;
+        responses.extend(results.into_iter().filter_map(|(node, found)| Some((node?, found))));
+        pending_nodes.retain(|node| !responses.contains_key(node));
+        if pending_nodes.is_empty() {
             break;
         }
         // Other workers ran the tasks of the missing nodes, which have left or were briefly absent.
-        let present = self::names(cluster).await?;
-        unanswered.retain(|node| present.contains_key(node));
-        names.extend(present);
+        let live_workers = self::names(cluster).await?;
+        pending_nodes.retain(|node| live_workers.contains_key(node));
+        names.extend(live_workers);
     }
-    Ok(Listing::merge(path, &names, answers.into_iter().collect()))
+    Ok(Listing::merge(path, &names, responses.into_iter().collect()))
 }
 
 /// Reads a range of a file in chunks, spread over the nodes that have it. A failed chunk is retried on the next node.
@@ -107,50 +107,50 @@ pub async fn read(cluster: &Cluster, file: &MeshFile, range: Range<u64>) -> Resu
     let end = range.end.min(file.size());
     let starts = (range.start..end).step_by(READ_BYTES_MAX as usize);
     let chunks = stream::iter(starts.enumerate())
-        .map(|(turn, start)| read_chunk(cluster, file, turn, start..(start + READ_BYTES_MAX).min(end)))
+        .map(|(first_copy, start)| read_chunk(cluster, file, first_copy, start..(start + READ_BYTES_MAX).min(end)))
         .buffered(CHUNKS_IN_FLIGHT);
     let mut chunks: Vec<Bytes> = chunks.try_collect().await?;
     if chunks.len() == 1 {
         return Ok(chunks.remove(0));
     }
-    let mut whole = BytesMut::with_capacity(end.saturating_sub(range.start) as usize);
-    chunks.iter().for_each(|chunk| whole.extend_from_slice(chunk));
-    Ok(whole.freeze())
+    let mut contents = BytesMut::with_capacity(end.saturating_sub(range.start) as usize);
+    chunks.iter().for_each(|chunk| contents.extend_from_slice(chunk));
+    Ok(contents.freeze())
 }
 
-/// Reads one chunk. `turn` selects the copy that is tried first.
+/// Reads one chunk. `first_copy` selects the copy that is tried first.
 pub(super) async fn read_chunk(
     cluster: &Cluster,
     file: &MeshFile,
-    turn: usize,
+    first_copy: usize,
     range: Range<u64>,
 ) -> Result<Bytes, FilesError> {
-    let mut failed = None;
+    let mut last_error = None;
     let copies = file.copies.len();
-    for number in 0..2 * copies {
+    for attempt in 0..2 * copies {
         // All nodes may have been absent during a scheduler failover, so a second round follows if any is back.
-        if number == copies {
-            let present = names(cluster).await?;
-            if matches!(failed, Some(FilesError::Changed { .. }))
-                || !file.nodes().any(|node| present.contains_key(&node))
+        if attempt == copies {
+            let live_workers = names(cluster).await?;
+            if matches!(last_error, Some(FilesError::Changed { .. }))
+                || !file.nodes().any(|node| live_workers.contains_key(&node))
             {
                 break;
             }
         }
-        let copy = &file.copies[(turn + number) % file.copies.len()];
+        let copy = &file.copies[(first_copy + attempt) % file.copies.len()];
         match read_chunk_from(cluster, file, copy, range.clone()).await {
             Ok(bytes) => return Ok(bytes),
             Err(error @ FilesError::Client(ClientError::SchedulerLost(_))) => return Err(error),
             Err(error) => {
                 tracing::debug!(path = file.path, node = %copy.node, %error, "a copy of a file could not be read");
                 // A change of the file explains other failures, too, so it is the one to report.
-                if !matches!(failed, Some(FilesError::Changed { .. })) {
-                    failed = Some(error);
+                if !matches!(last_error, Some(FilesError::Changed { .. })) {
+                    last_error = Some(error);
                 }
             }
         }
     }
-    Err(failed.unwrap_or_else(|| FilesError::Nowhere { path: file.path.clone(), asked: "nobody".into() }))
+    Err(last_error.unwrap_or_else(|| FilesError::Nowhere { path: file.path.clone(), asked: "nobody".into() }))
 }
 
 pub(super) async fn read_chunk_from(

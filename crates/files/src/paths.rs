@@ -72,8 +72,8 @@ pub fn is_url(name: &str) -> bool {
 pub fn shown_url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://").filter(|_| is_url(url)) else { return url.to_owned() };
     // In the key of an object in a store `?` and `#` have no special meaning.
-    let is_web = matches!(scheme, "http" | "https");
-    let rest = if is_web { rest.split(['?', '#']).next().unwrap_or_default() } else { rest };
+    let is_http = matches!(scheme, "http" | "https");
+    let rest = if is_http { rest.split(['?', '#']).next().unwrap_or_default() } else { rest };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     format!("{scheme}://{}{path}", without_user(scheme, host))
 }

@@ -32,7 +32,7 @@ impl FoundFile {
         self.0.len()
     }
 
-    /// False if a server sends only the whole file.
+    /// Returns true if the file supports range reads.
     pub fn has_ranges(&self) -> bool {
         self.0.has_ranges()
     }
@@ -59,19 +59,19 @@ pub struct OpenFile<'a> {
 }
 
 impl OpenFile<'_> {
-    /// Fills `bytes` with those of the file from `start` on.
+    /// Fills `bytes` from file offset `start`.
     ///
     /// # Errors
     /// If the file ends before, or cannot be read.
     pub fn read_at(&self, start: u64, bytes: &mut [u8]) -> Result<(), ReadError> {
-        let failed = |source| self.found.io_error(Compression::None, source);
+        let to_error = |source| self.found.io_error(Compression::None, source);
         if let Some(file) = &self.local {
-            return file.read_exact_at(bytes, start).map_err(failed);
+            return file.read_exact_at(bytes, start).map_err(to_error);
         }
         let from = if self.found.has_ranges() { start } else { 0 };
         let mut input = self.found.open(from, start + bytes.len() as u64)?;
-        io::copy(&mut input.by_ref().take(start - from), &mut io::sink()).map_err(failed)?;
-        input.read_exact(bytes).map_err(failed)
+        io::copy(&mut input.by_ref().take(start - from), &mut io::sink()).map_err(to_error)?;
+        input.read_exact(bytes).map_err(to_error)
     }
 
     /// Fails if a file on a disk has changed while it was read. Objects in stores are checked with each request.
@@ -94,8 +94,8 @@ mod tests {
 
     #[test]
     fn random_reads_fail_once_the_file_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("numbers");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("numbers");
         fs::write(&path, [0, 1, 2, 3, 4, 5]).unwrap();
         let found = FoundFile::find(path.to_str().unwrap()).unwrap().remove(0);
         let open = found.open().unwrap();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The bytes of a file that are copied so far. Clones count the same copy.
+/// The progress of a file copy in bytes. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct CopyProgress(Arc<Counts>);
 
@@ -14,7 +14,7 @@ struct Counts {
 }
 
 impl CopyProgress {
-    /// The number of bytes that have arrived. If the file goes to several nodes, they have arrived at all of them.
+    /// The number of bytes that all destinations have received.
     pub fn copied(&self) -> u64 {
         self.0.copied.load(Ordering::Relaxed)
     }
@@ -24,7 +24,7 @@ impl CopyProgress {
         self.0.size.load(Ordering::Relaxed)
     }
 
-    /// Begins to count, or starts over with another copy of the file.
+    /// Resets the counters, at the start of a copy or of a retry from another replica.
     pub(super) fn begin(&self, size: u64) {
         self.0.copied.store(0, Ordering::Relaxed);
         self.0.size.store(size, Ordering::Relaxed);
@@ -47,8 +47,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn all_bytes_of_a_file_that_is_put_are_counted() {
-        let folder = tempfile::tempdir().unwrap();
-        let (from, to) = (folder.path().join("from"), folder.path().join("to"));
+        let directory = tempfile::tempdir().unwrap();
+        let (from, to) = (directory.path().join("from"), directory.path().join("to"));
         std::fs::write(&from, vec![7; SIZE]).unwrap();
         let cluster = Cluster::local(1).await.unwrap();
         let options = PutOptions { path: Some(to.to_str().unwrap().to_owned()), ..PutOptions::default() };
@@ -60,11 +60,11 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn all_bytes_of_a_file_that_is_fetched_are_counted() {
-        let folder = tempfile::tempdir().unwrap();
-        let from = folder.path().join("from");
+        let directory = tempfile::tempdir().unwrap();
+        let from = directory.path().join("from");
         std::fs::write(&from, vec![7; SIZE]).unwrap();
         let cluster = Cluster::local(1).await.unwrap();
-        let options = GetOptions { to: Some(folder.path().join("to")), ..GetOptions::default() };
+        let options = GetOptions { to: Some(directory.path().join("to")), ..GetOptions::default() };
         let progress = CopyProgress::default();
         get_counted(&cluster, from.to_str().unwrap(), &options, &progress).await.unwrap();
         cluster.shutdown().await;

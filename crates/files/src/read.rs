@@ -77,13 +77,13 @@ struct DirectoryWalk<'a> {
 
 impl DirectoryWalk<'_> {
     fn directory(&mut self, path: &Path, depth: usize) -> Result<(), FilesError> {
-        let failed = |source| FilesError::Io { path: path.display().to_string(), source };
+        let to_error = |source| FilesError::Io { path: path.display().to_string(), source };
         if depth > DEPTH_MAX {
-            return Err(failed(io::Error::other("directories are nested more than 64 levels deep")));
+            return Err(to_error(io::Error::other("directories are nested more than 64 levels deep")));
         }
-        for child in fs::read_dir(path).map_err(failed)? {
+        for child in fs::read_dir(path).map_err(to_error)? {
             stop_if_cancelled();
-            let child = child.map_err(failed)?.path();
+            let child = child.map_err(to_error)?.path();
             self.entries += 1;
             if self.files.len() >= FILES_MAX || self.entries > ENTRIES_MAX {
                 return Err(FilesError::TooMany { path: self.root.to_owned(), limit: FILES_MAX });
@@ -107,14 +107,14 @@ fn entry(path: &Path, metadata: &Metadata) -> Result<FileEntry, FilesError> {
 }
 
 /// Opens a file. Returns `None` if it has changed since it was found.
-pub(super) fn open_same(file: &FileEntry) -> Result<Option<File>, FilesError> {
+pub(super) fn open_if_unchanged(file: &FileEntry) -> Result<Option<File>, FilesError> {
     let open = match File::open(&file.path) {
         Err(error) if is_absent(&error) => return Ok(None),
         open => open.map_err(FilesError::io(&*file.path))?,
     };
     let metadata = open.metadata().map_err(FilesError::io(&*file.path))?;
-    let is_same = metadata.len() == file.size && same_time(modified(&metadata), file.modified);
-    Ok(is_same.then_some(open))
+    let is_unchanged = metadata.len() == file.size && same_time(modified(&metadata), file.modified);
+    Ok(is_unchanged.then_some(open))
 }
 
 /// Reads the bytes `start..end` of an open file. The result is shorter if the file ends earlier.
@@ -137,14 +137,14 @@ pub(super) fn read_at(file: &File, start: u64, end: u64) -> io::Result<Vec<u8>> 
 pub(super) fn digest(file: &File) -> io::Result<[u8; 32]> {
     let mut hash = Sha256::new();
     let mut buffer = vec![0; DIGEST_BYTES];
-    let mut at = 0;
+    let mut offset = 0;
     loop {
         stop_if_cancelled();
-        match file.read_at(&mut buffer, at) {
+        match file.read_at(&mut buffer, offset) {
             Ok(0) => return Ok(hash.finalize().into()),
             Ok(nread) => {
                 hash.update(&buffer[..nread]);
-                at += nread as u64;
+                offset += nread as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),

@@ -104,18 +104,18 @@ impl FileStamp {
 /// some copies truncate it.
 pub fn same_time(one: u64, other: u64) -> bool {
     const SECOND: u64 = 1_000_000_000;
-    let is_whole = one.is_multiple_of(SECOND) || other.is_multiple_of(SECOND);
-    one == other || is_whole && one / SECOND == other / SECOND
+    let is_truncated = one.is_multiple_of(SECOND) || other.is_multiple_of(SECOND);
+    one == other || is_truncated && one / SECOND == other / SECOND
 }
 
 /// The time of a file's last change, in nanoseconds since 1970.
 pub fn modified(metadata: &Metadata) -> u64 {
-    let since = metadata.modified().map(unix_time::of);
-    since.map_or(0, |since| since.as_nanos() as u64)
+    let since_epoch = metadata.modified().map(unix_time::of);
+    since_epoch.map_or(0, |since_epoch| since_epoch.as_nanos() as u64)
 }
 
-/// Reads `input` to its end through a cache-sized buffer, calling `look` on each chunk.
-pub fn for_each_piece(mut input: impl Read, mut look: impl FnMut(&[u8])) -> io::Result<u64> {
+/// Reads `input` to its end through a cache-sized buffer, calling `visit` on each chunk.
+pub fn for_each_piece(mut input: impl Read, mut visit: impl FnMut(&[u8])) -> io::Result<u64> {
     let mut buffer = scratch::take();
     buffer.resize(buffer.len().max(READ_BYTES), 0);
     let mut nbytes = 0;
@@ -124,7 +124,7 @@ pub fn for_each_piece(mut input: impl Read, mut look: impl FnMut(&[u8])) -> io::
         match input.read(&mut buffer) {
             Ok(0) => break Ok(nbytes),
             Ok(nread) => {
-                look(&buffer[..nread]);
+                visit(&buffer[..nread]);
                 nbytes += nread as u64;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -29,9 +29,9 @@ pub(super) fn find_files(paths: &[String]) -> Result<(Option<NodeId>, Found), Fi
     Ok((CurrentNode::get().map(|node| node.node()), Found::Files(files)))
 }
 
-fn check_node(wanted: NodeId) -> Result<(), FilesError> {
+fn check_node(expected: NodeId) -> Result<(), FilesError> {
     match CurrentNode::get() {
-        Some(here) if here.node() != wanted => Err(FilesError::NodeGone(wanted.to_string())),
+        Some(current) if current.node() != expected => Err(FilesError::NodeGone(expected.to_string())),
         _ => Ok(()),
     }
 }
@@ -40,17 +40,17 @@ fn check_node(wanted: NodeId) -> Result<(), FilesError> {
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn read_range(node: NodeId, file: &FileEntry, start: u64, end: u64) -> Result<Option<Buffer>, FilesError> {
     check_node(node)?;
-    let Some(open) = read::open_same(file)? else { return Ok(None) };
+    let Some(open) = read::open_if_unchanged(file)? else { return Ok(None) };
     let bytes = read::read_at(&open, start, end.min(file.size)).map_err(FilesError::io(&*file.path))?;
-    let is_whole = bytes.len() as u64 == end.min(file.size).saturating_sub(start).min(read::READ_BYTES_MAX);
-    Ok(is_whole.then(|| Buffer::from(bytes)))
+    let is_complete = bytes.len() as u64 == end.min(file.size).saturating_sub(start).min(read::READ_BYTES_MAX);
+    Ok(is_complete.then(|| Buffer::from(bytes)))
 }
 
 /// The SHA-256 of a file; `None` if the file has changed since it was found.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]
 pub(super) fn digest(node: NodeId, file: &FileEntry) -> Result<Option<[u8; 32]>, FilesError> {
     check_node(node)?;
-    let Some(open) = read::open_same(file)? else { return Ok(None) };
+    let Some(open) = read::open_if_unchanged(file)? else { return Ok(None) };
     read::digest(&open).map(Some).map_err(FilesError::io(&*file.path))
 }
 

@@ -7,8 +7,8 @@ use starling_core::ids::NodeId;
 
 use super::error::FilesError;
 use super::listing::{FileEntry, Found, Listing};
-use super::read::{self, open_same};
-use super::write::{self, Begun, part_path};
+use super::read::{self, open_if_unchanged};
+use super::write::{self, Begun, temporary_path};
 
 fn node(number: u8) -> NodeId {
     NodeId([number; 32])
@@ -24,8 +24,8 @@ fn file(path: &str, size: u64, modified: u64) -> FileEntry {
 
 #[test]
 fn copies_may_differ_in_mtime() {
-    let answers = [(1, 7), (2, 9), (3, 8)].map(|(number, time)| (node(number), Found::File(file("/x", 5, time))));
-    let listing = Listing::merge("/x", &names(), answers.into());
+    let responses = [(1, 7), (2, 9), (3, 8)].map(|(number, time)| (node(number), Found::File(file("/x", 5, time))));
+    let listing = Listing::merge("/x", &names(), responses.into());
     listing.check(true).unwrap();
     assert_eq!((listing.files[0].size(), listing.files[0].modified()), (5, 9));
     assert!(!listing.is_directory);
@@ -33,36 +33,36 @@ fn copies_may_differ_in_mtime() {
 
 #[test]
 fn missing_path_error_names_the_workers() {
-    let answers = [1, 2, 3].map(|number| (node(number), Found::Nothing)).into();
-    let error = Listing::merge("/x", &names(), answers).check(false).unwrap_err();
+    let responses = [1, 2, 3].map(|number| (node(number), Found::Nothing)).into();
+    let error = Listing::merge("/x", &names(), responses).check(false).unwrap_err();
     assert!(matches!(error, FilesError::Nowhere { .. }));
     assert!(error.to_string().starts_with("no worker has /x (asked: a, b, c); "), "{error}");
 }
 
 #[test]
 fn empty_directory_exists() {
-    let answers = vec![(node(1), Found::Files(Vec::new())), (node(2), Found::Nothing)];
-    let listing = Listing::merge("/x", &names(), answers);
+    let responses = vec![(node(1), Found::Files(Vec::new())), (node(2), Found::Nothing)];
+    let listing = Listing::merge("/x", &names(), responses);
     listing.check(true).unwrap();
     assert!(listing.is_directory && listing.files.is_empty());
 }
 
 #[test]
 fn copies_of_other_sizes_are_named_with_their_sizes() {
-    let answers = [(1, 5), (2, 6), (3, 5)].map(|(number, size)| (node(number), Found::File(file("/x", size, 0))));
-    let error = Listing::merge("/x", &names(), answers.into()).check(false).unwrap_err();
+    let responses = [(1, 5), (2, 6), (3, 5)].map(|(number, size)| (node(number), Found::File(file("/x", size, 0))));
+    let error = Listing::merge("/x", &names(), responses.into()).check(false).unwrap_err();
     let text = "/x is not the same file on all nodes: 5 bytes on a, c, 6 bytes on b; ";
     assert!(error.to_string().starts_with(text), "{error}");
 }
 
 #[test]
 fn missing_copy_fails_only_if_required_everywhere() {
-    let answers = vec![
+    let responses = vec![
         (node(1), Found::Files(vec![file("/d/x", 1, 0), file("/d/y", 2, 0)])),
         (node(2), Found::Files(vec![file("/d/y", 2, 0)])),
         (node(3), Found::Nothing),
     ];
-    let listing = Listing::merge("/d", &names(), answers);
+    let listing = Listing::merge("/d", &names(), responses);
     listing.check(false).unwrap();
     let holders: Vec<Vec<NodeId>> = listing.files.iter().map(|file| file.nodes().collect()).collect();
     assert_eq!(holders, [vec![node(1)], vec![node(1), node(2)]]);
@@ -74,8 +74,8 @@ fn missing_copy_fails_only_if_required_everywhere() {
 #[test]
 fn merge_handles_duplicate_and_missing_responses() {
     // After a worker had left, another one ran its task and so answered twice.
-    let answers = vec![(node(1), Found::File(file("/x", 1, 0))), (node(1), Found::File(file("/x", 1, 0)))];
-    let listing = Listing::merge("/x", &names(), answers);
+    let responses = vec![(node(1), Found::File(file("/x", 1, 0))), (node(1), Found::File(file("/x", 1, 0)))];
+    let listing = Listing::merge("/x", &names(), responses);
     listing.check(true).unwrap();
     assert_eq!((listing.asked.len(), listing.files[0].copies.len()), (1, 1));
 }
@@ -83,21 +83,21 @@ fn merge_handles_duplicate_and_missing_responses() {
 #[test]
 fn ambiguous_node_names_include_ids() {
     let names = [(node(1), "w"), (node(2), "w"), (node(3), "")].map(|(node, name)| (node, name.to_owned())).into();
-    let answers = [1, 2, 3].map(|number| (node(number), Found::Nothing)).into();
-    let listing = Listing::merge("/x", &names, answers);
+    let responses = [1, 2, 3].map(|number| (node(number), Found::Nothing)).into();
+    let listing = Listing::merge("/x", &names, responses);
     let text = listing.name_of([node(1), node(3)]);
     assert_eq!(text, format!("w ({}), {}", node(1), node(3)));
 }
 
 #[test]
 fn paths_directories_and_patterns_are_found() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().to_str().unwrap();
-    fs::create_dir_all(folder.path().join("d/e")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().to_str().unwrap();
+    fs::create_dir_all(directory.path().join("d/e")).unwrap();
     for name in ["d/a.csv", "d/e/b.csv", "d/c.txt", "[x].csv"] {
-        fs::write(folder.path().join(name), name).unwrap();
+        fs::write(directory.path().join(name), name).unwrap();
     }
-    std::os::unix::fs::symlink(folder.path().join("gone"), folder.path().join("d/link")).unwrap();
+    std::os::unix::fs::symlink(directory.path().join("gone"), directory.path().join("d/link")).unwrap();
     let paths = |pattern: &str| match read::find(&format!("{root}/{pattern}")).unwrap() {
         Found::Nothing => vec!["nothing".to_owned()],
         Found::File(file) => vec![file.path[root.len() + 1..].to_owned()],
@@ -117,33 +117,33 @@ fn paths_directories_and_patterns_are_found() {
 
 #[test]
 fn symlink_loop_is_an_error() {
-    let folder = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(folder.path(), folder.path().join("self")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(directory.path(), directory.path().join("self")).unwrap();
     // Either the system refuses so many links, or the search does.
-    let outcome = read::find(folder.path().to_str().unwrap());
+    let outcome = read::find(directory.path().to_str().unwrap());
     assert!(matches!(outcome, Err(FilesError::Io { .. })), "{outcome:?}");
 }
 
 #[test]
 fn a_file_that_was_replaced_is_not_opened() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("x");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("x");
     fs::write(&path, "12345").unwrap();
-    let Found::File(seen) = read::find(path.to_str().unwrap()).unwrap() else { panic!("no file") };
-    let open = open_same(&seen).unwrap().unwrap();
+    let Found::File(entry) = read::find(path.to_str().unwrap()).unwrap() else { panic!("no file") };
+    let open = open_if_unchanged(&entry).unwrap().unwrap();
     assert_eq!(read::read_at(&open, 1, 3).unwrap(), b"23");
     assert_eq!(read::read_at(&open, 3, 9).unwrap(), b"45");
     fs::write(&path, "123456").unwrap();
-    assert!(open_same(&seen).unwrap().is_none());
+    assert!(open_if_unchanged(&entry).unwrap().is_none());
     fs::remove_file(&path).unwrap();
-    assert!(open_same(&seen).unwrap().is_none());
+    assert!(open_if_unchanged(&entry).unwrap().is_none());
 }
 
 #[test]
 fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     use sha2::Digest;
-    let folder = tempfile::tempdir().unwrap();
-    let target = folder.path().join("x");
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("x");
     let path = target.to_str().unwrap();
     let digest: [u8; 32] = sha2::Sha256::digest(b"hello world").into();
     assert_eq!(write::begin(path, 7, 11, false, false).unwrap(), Begun::Ready);
@@ -155,7 +155,7 @@ fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
     let Found::File(found) = read::find(path).unwrap() else { panic!("no file") };
     assert_eq!(found.modified, time);
-    assert!(!part_path(path, 7).exists());
+    assert!(!temporary_path(path, 7).exists());
     // An attempt whose result was lost is repeated.
     assert!(write::end(path, 7, digest, time).unwrap());
 
@@ -165,13 +165,13 @@ fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     write::write_chunk(path, 8, 0, b"hello worse!").unwrap();
     assert!(!write::end(path, 8, digest, time).unwrap());
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
-    assert!(!part_path(path, 8).exists());
+    assert!(!temporary_path(path, 8).exists());
 }
 
 #[test]
 fn directories_are_created_only_on_request() {
-    let folder = tempfile::tempdir().unwrap();
-    let inner = folder.path().join("d/e");
+    let directory = tempfile::tempdir().unwrap();
+    let inner = directory.path().join("d/e");
     let path = inner.join("x");
     let path = path.to_str().unwrap();
     let absent = Begun::NoDirectory(inner.display().to_string());

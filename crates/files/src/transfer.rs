@@ -100,7 +100,7 @@ pub async fn put(cluster: &Cluster, file: &Path, to: &Targets, options: &PutOpti
     put_counted(cluster, file, to, options, &CopyProgress::default()).await
 }
 
-/// Does the same as [`put`], and counts the copied bytes meanwhile.
+/// Like [`put`], and reports progress.
 ///
 /// # Errors
 /// As [`put`].
@@ -124,29 +124,29 @@ pub async fn put_counted(
     };
     let names = names(cluster).await?;
     let nodes = targets(cluster, &names, to, &path).await?;
-    let sending = PutTransfer {
+    let upload = PutTransfer {
         cluster,
         names: &names,
         file: &open,
         path: &path,
         size: metadata.len(),
-        transfer: write::transfer_number(),
+        transfer: write::new_transfer_id(),
         progress,
     };
-    let (missing_on, had) = match sending.begin(&nodes, options).await {
+    let (missing_on, had) = match upload.begin(&nodes, options).await {
         Ok(begun) => begun,
         Err(error) => {
-            sending.abort(&nodes).await;
+            upload.abort(&nodes).await;
             return Err(error);
         }
     };
-    let done = if missing_on.is_empty() { Ok(()) } else { sending.send(&missing_on, modified(&metadata)).await };
+    let done = if missing_on.is_empty() { Ok(()) } else { upload.send(&missing_on, modified(&metadata)).await };
     if let Err(error) = done {
-        sending.abort(&missing_on).await;
+        upload.abort(&missing_on).await;
         return Err(error);
     }
-    let named = |nodes: &[NodeId]| nodes.iter().map(|&node| name_of(&names, [node])).collect();
-    Ok(Put { size: metadata.len(), copied: named(&missing_on), had: named(&had), path })
+    let names_of = |nodes: &[NodeId]| nodes.iter().map(|&node| name_of(&names, [node])).collect();
+    Ok(Put { size: metadata.len(), copied: names_of(&missing_on), had: names_of(&had), path })
 }
 
 /// A file that is being copied to nodes.
@@ -162,7 +162,7 @@ struct PutTransfer<'a> {
 
 impl PutTransfer<'_> {
     /// The transfer id for one node. Nodes that share a disk would otherwise write to the same temporary file.
-    fn transfer_to(&self, node: NodeId) -> u64 {
+    fn transfer_id_for(&self, node: NodeId) -> u64 {
         self.transfer ^ node.0.iter().fold(0, |bits: u64, byte| bits.rotate_left(8) ^ u64::from(*byte))
     }
 
@@ -177,31 +177,31 @@ impl PutTransfer<'_> {
 
     /// Prepares the nodes. Returns those that need the file, and those that have it.
     async fn begin(&self, nodes: &[NodeId], options: &PutOptions) -> Result<(Vec<NodeId>, Vec<NodeId>), FilesError> {
-        let (mut missing_on, mut had, mut others, mut digest) = (Vec::new(), Vec::new(), Vec::new(), None);
-        for (node, begun) in self.prepare(nodes, options, false).await? {
-            match begun {
+        let (mut missing_on, mut up_to_date, mut conflicting, mut digest) = (Vec::new(), Vec::new(), Vec::new(), None);
+        for (node, destination) in self.prepare(nodes, options, false).await? {
+            match destination {
                 Begun::Ready => missing_on.push(node),
-                Begun::Another => others.push(node),
-                Begun::SameSize(theirs) => {
-                    let ours = match digest {
-                        Some(ours) => ours,
+                Begun::Another => conflicting.push(node),
+                Begun::SameSize(remote_digest) => {
+                    let local_digest = match digest {
+                        Some(local_digest) => local_digest,
                         None => *digest.insert(read::digest(self.file).map_err(FilesError::io(self.path))?),
                     };
-                    if ours == theirs { had.push(node) } else { others.push(node) }
+                    if local_digest == remote_digest { up_to_date.push(node) } else { conflicting.push(node) }
                 }
-                Begun::NoDirectory(_) | Begun::IsDirectory => return Err(self.rejection_error(node, begun)),
+                Begun::NoDirectory(_) | Begun::IsDirectory => return Err(self.rejection_error(node, destination)),
             }
         }
-        if let Some(&node) = others.first().filter(|_| !options.force) {
+        if let Some(&node) = conflicting.first().filter(|_| !options.force) {
             return Err(self.rejection_error(node, Begun::Another));
         }
-        for (node, begun) in self.prepare(&others, options, true).await? {
-            match begun {
+        for (node, destination) in self.prepare(&conflicting, options, true).await? {
+            match destination {
                 Begun::Ready => missing_on.push(node),
-                begun => return Err(self.rejection_error(node, begun)),
+                destination => return Err(self.rejection_error(node, destination)),
             }
         }
-        Ok((missing_on, had))
+        Ok((missing_on, up_to_date))
     }
 
     /// Prepares the destination on each node, and returns the responses.
@@ -215,15 +215,15 @@ impl PutTransfer<'_> {
             let call = tasks::put_begin::task(
                 node,
                 self.path.to_owned(),
-                self.transfer_to(node),
+                self.transfer_id_for(node),
                 self.size,
                 overwrite,
                 options.make_directories,
             );
-            let begun = self.cluster.submit(on_node(node, call));
+            let destination = self.cluster.submit(on_node(node, call));
             async move {
-                let begun = begun.result().await.map_err(|error| self.not_copied(node)(error.into()))?;
-                Ok((node, begun))
+                let destination = destination.result().await.map_err(|error| self.not_copied(node)(error.into()))?;
+                Ok((node, destination))
             }
         };
         // This waits for all nodes, so that none begins after an abort.
@@ -231,37 +231,38 @@ impl PutTransfer<'_> {
     }
 
     /// The error for a node that cannot accept the file.
-    fn rejection_error(&self, node: NodeId, begun: Begun) -> FilesError {
+    fn rejection_error(&self, node: NodeId, destination: Begun) -> FilesError {
         let (path, on) = (self.path.to_owned(), self.name(node));
-        match begun {
+        match destination {
             Begun::NoDirectory(path) => FilesError::NoDirectory { path, on },
             Begun::IsDirectory => FilesError::IsDirectory { path },
             Begun::Ready | Begun::Another | Begun::SameSize(_) => FilesError::Exists { path, on },
         }
     }
 
-    async fn send(&self, nodes: &[NodeId], time: u64) -> Result<(), FilesError> {
+    async fn send(&self, nodes: &[NodeId], modified_nanos: u64) -> Result<(), FilesError> {
         self.progress.begin(self.size);
         let mut hash = Sha256::new();
         // Chunks are hashed in order, but sent concurrently.
-        let chunks = (0..self.size).step_by(CHUNK_BYTES as usize).map(|at| {
-            let bytes =
-                read::read_at(self.file, at, (at + CHUNK_BYTES).min(self.size)).map_err(FilesError::io(self.path));
+        let chunks = (0..self.size).step_by(CHUNK_BYTES as usize).map(|offset| {
+            let bytes = read::read_at(self.file, offset, (offset + CHUNK_BYTES).min(self.size))
+                .map_err(FilesError::io(self.path));
             let bytes = bytes.and_then(|bytes| {
-                let is_whole = bytes.len() as u64 == CHUNK_BYTES.min(self.size - at);
+                let is_complete = bytes.len() as u64 == CHUNK_BYTES.min(self.size - offset);
                 let changed = || FilesError::Changed { path: self.path.to_owned(), node: "this machine".into() };
-                is_whole.then_some(bytes).ok_or_else(changed)
+                is_complete.then_some(bytes).ok_or_else(changed)
             })?;
             hash.update(&bytes);
-            Ok(self.send_chunk(nodes, at, bytes.into()))
+            Ok(self.send_chunk(nodes, offset, bytes.into()))
         });
         stream::iter(chunks).try_buffer_unordered(CHUNKS_IN_FLIGHT).try_collect::<()>().await?;
-        let sent: [u8; 32] = hash.finalize().into();
+        let checksum: [u8; 32] = hash.finalize().into();
         let end = |&node: &NodeId| {
-            let call = tasks::put_end::task(node, self.path.to_owned(), self.transfer_to(node), sent, time);
-            let ended = self.cluster.submit(on_node(node, call));
+            let call =
+                tasks::put_end::task(node, self.path.to_owned(), self.transfer_id_for(node), checksum, modified_nanos);
+            let commit = self.cluster.submit(on_node(node, call));
             async move {
-                match ended.result().await {
+                match commit.result().await {
                     Ok(true) => Ok(()),
                     Ok(false) => Err(FilesError::Damaged { path: self.path.to_owned(), on: self.name(node) }),
                     Err(error) => Err(self.not_copied(node)(error.into())),
@@ -272,11 +273,11 @@ impl PutTransfer<'_> {
     }
 
     /// Sends one chunk to all nodes.
-    async fn send_chunk(&self, nodes: &[NodeId], at: u64, bytes: Buffer) -> Result<(), FilesError> {
+    async fn send_chunk(&self, nodes: &[NodeId], offset: u64, bytes: Buffer) -> Result<(), FilesError> {
         let nbytes = bytes.len() as u64;
         let bytes = self.cluster.scatter(bytes).await?;
         let written = nodes.iter().map(|&node| {
-            let call = tasks::put_piece::task(node, self.path.to_owned(), self.transfer_to(node), at, &bytes);
+            let call = tasks::put_piece::task(node, self.path.to_owned(), self.transfer_id_for(node), offset, &bytes);
             let written = self.cluster.submit(on_node(node, call));
             async move { written.result().await.map_err(|error| self.not_copied(node)(error.into())) }
         });
@@ -289,12 +290,12 @@ impl PutTransfer<'_> {
     async fn abort(&self, nodes: &[NodeId]) {
         let abort = |&node: &NodeId| {
             self.cluster
-                .submit(on_node(node, tasks::put_abort::task(node, self.path.to_owned(), self.transfer_to(node))))
+                .submit(on_node(node, tasks::put_abort::task(node, self.path.to_owned(), self.transfer_id_for(node))))
         };
         let aborted: Vec<_> = nodes.iter().map(abort).collect();
         for (aborted, &node) in join_all(aborted.iter().map(|aborted| aborted.result())).await.iter().zip(nodes) {
             if let Err(error) = aborted {
-                tracing::warn!(path = self.path, %node, %error, "the pieces of a file could not be removed");
+                tracing::warn!(path = self.path, %node, %error, "a partial file could not be removed");
             }
         }
     }
@@ -312,8 +313,8 @@ async fn targets(
     }
     match to {
         Targets::All => Ok(names.keys().copied().collect()),
-        Targets::Named(wanted) => {
-            let mut nodes = wanted.iter().map(|name| by_name(names, name)).collect::<Result<Vec<_>, _>>()?;
+        Targets::Named(selector) => {
+            let mut nodes = selector.iter().map(|name| find_worker(names, name)).collect::<Result<Vec<_>, _>>()?;
             nodes.sort_unstable();
             nodes.dedup();
             Ok(nodes)
@@ -323,7 +324,7 @@ async fn targets(
         }
         &Targets::Some(copies) => {
             let listing = list(cluster, path).await?;
-            let has = |node: &NodeId| listing.files.iter().any(|file| file.nodes().any(|having| having == *node));
+            let has = |node: &NodeId| listing.files.iter().any(|file| file.nodes().any(|holder| holder == *node));
             let mut nodes: Vec<NodeId> = names.keys().copied().collect();
             nodes.sort_by_key(|node| (!has(node), names.get(node)));
             nodes.truncate(copies);
@@ -333,22 +334,22 @@ async fn targets(
 }
 
 /// The worker with this name, or whose node's id begins with it.
-fn by_name(names: &BTreeMap<NodeId, String>, wanted: &str) -> Result<NodeId, FilesError> {
-    let fits = |(node, name): &(&NodeId, &String)| *name == wanted || node.hex().starts_with(wanted);
-    let all =
+fn find_worker(names: &BTreeMap<NodeId, String>, selector: &str) -> Result<NodeId, FilesError> {
+    let is_match = |(node, name): &(&NodeId, &String)| *name == selector || node.hex().starts_with(selector);
+    let describe =
         |nodes: &[NodeId]| nodes.iter().map(|node| format!("{} ({node})", names[node])).collect::<Vec<_>>().join(", ");
-    let matches: Vec<NodeId> = names.iter().filter(fits).map(|(&node, _)| node).collect();
+    let matches: Vec<NodeId> = names.iter().filter(is_match).map(|(&node, _)| node).collect();
     match matches[..] {
-        _ if wanted.is_empty() => Err(FilesError::NoSuchWorker {
+        _ if selector.is_empty() => Err(FilesError::NoSuchWorker {
             name: "without a name".into(),
-            known: all(&names.keys().copied().collect::<Vec<_>>()),
+            known: describe(&names.keys().copied().collect::<Vec<_>>()),
         }),
         [node] => Ok(node),
         [] => Err(FilesError::NoSuchWorker {
-            name: wanted.to_owned(),
-            known: all(&names.keys().copied().collect::<Vec<_>>()),
+            name: selector.to_owned(),
+            known: describe(&names.keys().copied().collect::<Vec<_>>()),
         }),
-        _ => Err(FilesError::AmbiguousWorker { name: wanted.to_owned(), matching: all(&matches) }),
+        _ => Err(FilesError::AmbiguousWorker { name: selector.to_owned(), matching: describe(&matches) }),
     }
 }
 
@@ -362,7 +363,7 @@ pub async fn get(cluster: &Cluster, path: &str, options: &GetOptions) -> Result<
     get_counted(cluster, path, options, &CopyProgress::default()).await
 }
 
-/// Does the same as [`get`], and counts the copied bytes meanwhile.
+/// Like [`get`], and reports progress.
 ///
 /// # Errors
 /// As [`get`].
@@ -373,15 +374,15 @@ pub async fn get_counted(
     progress: &CopyProgress,
 ) -> Result<Got, FilesError> {
     let names = names(cluster).await?;
-    let wanted = options.node.as_deref().map(|name| by_name(&names, name)).transpose()?;
+    let source_node = options.node.as_deref().map(|name| find_worker(&names, name)).transpose()?;
     let path = &absolute(path);
     let mut listing = list(cluster, path).await?;
-    if let Some(wanted) = wanted {
+    if let Some(source_node) = source_node {
         for file in &mut listing.files {
-            file.copies.retain(|copy| copy.node == wanted);
+            file.copies.retain(|copy| copy.node == source_node);
         }
         listing.files.retain(|file| !file.copies.is_empty());
-        listing.asked.retain(|node, _| *node == wanted);
+        listing.asked.retain(|node, _| *node == source_node);
     }
     listing.check(false)?;
     if listing.is_directory {
@@ -395,18 +396,18 @@ pub async fn get_counted(
         });
     };
     let to = local_path(options.to.as_deref(), path);
-    let mut failed = None;
+    let mut last_error = None;
     for copy in &file.copies {
         match fetch(cluster, file, copy, &to, options.force, progress).await {
             Ok(()) => return Ok(Got { path: to, size: copy.size, from: listing.name_of([copy.node]) }),
             Err(error @ (FilesError::Client(_) | FilesError::Changed { .. })) => {
                 tracing::warn!(path, node = %copy.node, %error, "a copy could not be fetched");
-                failed = Some(error);
+                last_error = Some(error);
             }
             Err(error) => return Err(error),
         }
     }
-    Err(failed.unwrap_or_else(|| FilesError::Nowhere { path: path.to_owned(), asked: String::new() }))
+    Err(last_error.unwrap_or_else(|| FilesError::Nowhere { path: path.to_owned(), asked: String::new() }))
 }
 
 fn local_path(to: Option<&Path>, path: &str) -> PathBuf {
@@ -427,40 +428,43 @@ async fn fetch(
     force: bool,
     progress: &CopyProgress,
 ) -> Result<(), FilesError> {
-    let here = || "this machine".to_owned();
+    let local_node_name = || "this machine".to_owned();
     let local = to.to_str().ok_or_else(|| FilesError::NotUtf8 { path: to.display().to_string() })?;
     let local = absolute(local);
     let call = tasks::digest::task(copy.node, entry_of(file, copy));
-    let original = cluster.submit(on_node(copy.node, call)).result().await?;
+    let source_digest = cluster.submit(on_node(copy.node, call)).result().await?;
     let changed = || FilesError::Changed { path: file.path.clone(), node: node_name(cluster, copy.node) };
-    let original = original.ok_or_else(changed)?;
-    let transfer = write::transfer_number();
+    let source_digest = source_digest.ok_or_else(changed)?;
+    let transfer = write::new_transfer_id();
     match write::begin(&local, transfer, copy.size, force, false)? {
         Begun::Ready => {}
-        Begun::SameSize(digest) if digest == original => return Ok(()),
-        Begun::SameSize(_) | Begun::Another => return Err(FilesError::Exists { path: local, on: here() }),
-        Begun::NoDirectory(path) => return Err(FilesError::NoDirectory { path, on: here() }),
+        Begun::SameSize(digest) if digest == source_digest => return Ok(()),
+        Begun::SameSize(_) | Begun::Another => return Err(FilesError::Exists { path: local, on: local_node_name() }),
+        Begun::NoDirectory(path) => return Err(FilesError::NoDirectory { path, on: local_node_name() }),
         Begun::IsDirectory => return Err(FilesError::IsDirectory { path: local }),
     }
     progress.begin(copy.size);
-    let chunks = (0..copy.size).step_by(CHUNK_BYTES as usize).map(|at| async move {
-        Ok::<_, FilesError>((at, read_chunk_from(cluster, file, copy, at..(at + CHUNK_BYTES).min(copy.size)).await?))
+    let chunks = (0..copy.size).step_by(CHUNK_BYTES as usize).map(|offset| async move {
+        Ok::<_, FilesError>((
+            offset,
+            read_chunk_from(cluster, file, copy, offset..(offset + CHUNK_BYTES).min(copy.size)).await?,
+        ))
     });
     let written = stream::iter(chunks)
         .buffer_unordered(CHUNKS_IN_FLIGHT)
-        .try_for_each(|(at, bytes)| {
-            let written = write::write_chunk(&local, transfer, at, &bytes);
+        .try_for_each(|(offset, bytes)| {
+            let written = write::write_chunk(&local, transfer, offset, &bytes);
             progress.add(bytes.len() as u64);
             std::future::ready(written)
         })
         .await;
-    let ended = match written {
-        Ok(()) => write::end(&local, transfer, original, copy.modified),
+    let commit = match written {
+        Ok(()) => write::end(&local, transfer, source_digest, copy.modified),
         Err(error) => Err(error),
     };
-    match ended {
+    match commit {
         Ok(true) => Ok(()),
-        Ok(false) => Err(FilesError::Damaged { path: file.path.clone(), on: here() }),
+        Ok(false) => Err(FilesError::Damaged { path: file.path.clone(), on: local_node_name() }),
         Err(error) => {
             write::abort(&local, transfer);
             Err(error)

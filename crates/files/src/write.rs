@@ -32,13 +32,13 @@ pub(super) enum Begun {
 }
 
 /// The path of a transfer's temporary file.
-pub(super) fn part_path(path: &str, transfer: u64) -> PathBuf {
+pub(super) fn temporary_path(path: &str, transfer: u64) -> PathBuf {
     let path = Path::new(path);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    path.with_file_name(format!("{}{transfer:016x}.part", part_prefix(&name)))
+    path.with_file_name(format!("{}{transfer:016x}.part", temporary_prefix(&name)))
 }
 
-fn part_prefix(name: &str) -> String {
+fn temporary_prefix(name: &str) -> String {
     format!(".{name}.starling-")
 }
 
@@ -69,21 +69,21 @@ pub(super) fn begin(
         Err(source) => return Err(FilesError::Io { path: path.to_owned(), source }),
     }
     remove_abandoned(directory, path);
-    let part = part_path(path, transfer);
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(&part);
+    let temporary = temporary_path(path, transfer);
+    let file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary);
     // This reserves the space, so that a full disk is noticed before anything is sent.
-    file.and_then(|file| file.set_len(size)).map_err(FilesError::io(part.display().to_string()))?;
+    file.and_then(|file| file.set_len(size)).map_err(FilesError::io(temporary.display().to_string()))?;
     Ok(Begun::Ready)
 }
 
 fn remove_abandoned(directory: &Path, path: &str) {
-    let prefix = part_prefix(&Path::new(path).file_name().unwrap_or_default().to_string_lossy());
+    let prefix = temporary_prefix(&Path::new(path).file_name().unwrap_or_default().to_string_lossy());
     let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
         let name = entry.file_name();
-        let is_part = name.to_str().is_some_and(|name| name.starts_with(&prefix) && name.ends_with(".part"));
+        let is_temporary = name.to_str().is_some_and(|name| name.starts_with(&prefix) && name.ends_with(".part"));
         let age = entry.metadata().ok().and_then(|metadata| metadata.modified().ok()?.elapsed().ok());
-        if is_part && age.is_some_and(|age| age > ABANDONED_AFTER) {
+        if is_temporary && age.is_some_and(|age| age > ABANDONED_AFTER) {
             // Another node that shares the disk may have removed the file already.
             let _ = fs::remove_file(entry.path());
         }
@@ -91,46 +91,46 @@ fn remove_abandoned(directory: &Path, path: &str) {
 }
 
 /// Writes a chunk. Chunks may arrive in any order and repeatedly.
-pub(super) fn write_chunk(path: &str, transfer: u64, at: u64, bytes: &[u8]) -> Result<(), FilesError> {
-    let part = part_path(path, transfer);
-    let file = OpenOptions::new().write(true).open(&part);
-    file.and_then(|file| file.write_all_at(bytes, at)).map_err(FilesError::io(part.display().to_string()))
+pub(super) fn write_chunk(path: &str, transfer: u64, offset: u64, bytes: &[u8]) -> Result<(), FilesError> {
+    let temporary = temporary_path(path, transfer);
+    let file = OpenOptions::new().write(true).open(&temporary);
+    file.and_then(|file| file.write_all_at(bytes, offset)).map_err(FilesError::io(temporary.display().to_string()))
 }
 
-/// Renames the file into place if its checksum equals `sent`. Otherwise removes it and returns false.
-pub(super) fn end(path: &str, transfer: u64, sent: [u8; 32], time: u64) -> Result<bool, FilesError> {
-    let part = part_path(path, transfer);
-    let failed = || FilesError::io(part.display().to_string());
-    let file = match OpenOptions::new().read(true).write(true).open(&part) {
+/// Renames the file into place if its checksum equals `checksum`. Otherwise removes it and returns false.
+pub(super) fn end(path: &str, transfer: u64, checksum: [u8; 32], modified_nanos: u64) -> Result<bool, FilesError> {
+    let temporary = temporary_path(path, transfer);
+    let to_error = || FilesError::io(temporary.display().to_string());
+    let file = match OpenOptions::new().read(true).write(true).open(&temporary) {
         Ok(file) => file,
         // An earlier attempt has finished, but its result was lost.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let file = File::open(path).map_err(FilesError::io(path))?;
-            return Ok(digest(&file).map_err(FilesError::io(path))? == sent);
+            return Ok(digest(&file).map_err(FilesError::io(path))? == checksum);
         }
-        Err(error) => return Err(failed()(error)),
+        Err(error) => return Err(to_error()(error)),
     };
-    if digest(&file).map_err(failed())? != sent {
+    if digest(&file).map_err(to_error())? != checksum {
         abort(path, transfer);
         return Ok(false);
     }
-    set_time(&file, time).map_err(failed())?;
-    whole_file::put_in_place(&part, Path::new(path)).map_err(FilesError::io(path))?;
+    set_time(&file, modified_nanos).map_err(to_error())?;
+    whole_file::put_in_place(&temporary, Path::new(path)).map_err(FilesError::io(path))?;
     Ok(true)
 }
 
 /// Removes a transfer's temporary file.
 pub(super) fn abort(path: &str, transfer: u64) {
     // There is no file if the transfer did not begin.
-    let _ = fs::remove_file(part_path(path, transfer));
+    let _ = fs::remove_file(temporary_path(path, transfer));
 }
 
-fn set_time(file: &File, time: u64) -> io::Result<()> {
-    file.set_modified(UNIX_EPOCH + Duration::from_nanos(time))
+fn set_time(file: &File, modified_nanos: u64) -> io::Result<()> {
+    file.set_modified(UNIX_EPOCH + Duration::from_nanos(modified_nanos))
 }
 
 /// Generates a random transfer id.
-pub(super) fn transfer_number() -> u64 {
+pub(super) fn new_transfer_id() -> u64 {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let mut hash = RandomState::new().build_hasher();
     hash.write_u32(std::process::id());

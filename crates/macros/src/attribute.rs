@@ -24,7 +24,7 @@ pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<Token
     let function: ItemFn = match syn::parse2(item.clone()) {
         Ok(function) => function,
         // A valid item that is not a function: the parser's own error would be misleading.
-        Err(_) if syn::parse2::<Item>(item.clone()).is_ok() => return Err(Error::new_spanned(item, NO_FUNCTION)),
+        Err(_) if syn::parse2::<Item>(item.clone()).is_ok() => return Err(Error::new_spanned(item, NOT_A_FUNCTION)),
         Err(error) => return Err(error),
     };
     check(&function)?;
@@ -32,7 +32,7 @@ pub(crate) fn expand(attributes: TokenStream, item: TokenStream) -> Result<Token
     Ok(generate(&options, &function, &parameters))
 }
 
-const NO_FUNCTION: &str = "a task must be a function outside of any `impl` or `trait`";
+const NOT_A_FUNCTION: &str = "a task must be a function outside of any `impl` or `trait`";
 
 fn parse_options(attributes: TokenStream) -> Result<TaskAttributeOptions> {
     let mut options = TaskAttributeOptions { krate: parse_quote!(::starling), version: 0, json: true, module: None };
@@ -61,9 +61,9 @@ fn check(function: &ItemFn) -> Result<()> {
     if !signature.generics.params.is_empty() || signature.generics.where_clause.is_some() {
         return Err(Error::new(signature.generics.span(), "a task cannot be generic: write one task for each type"));
     }
-    if let Some(own) = span_of_self(function.to_token_stream()) {
+    if let Some(self_span) = span_of_self(function.to_token_stream()) {
         return Err(Error::new(
-            own,
+            self_span,
             "a task cannot use `Self`, since it must be outside of any `impl`: move it out and write the type's name",
         ));
     }
@@ -83,18 +83,18 @@ fn check(function: &ItemFn) -> Result<()> {
 /// and `Self` in macro arguments, since those uses may be valid.
 fn span_of_self(function: TokenStream) -> Option<Span> {
     let mut found = None;
-    let mut is_of_macro = false;
+    let mut is_macro_argument = false;
     for token in function {
-        let here = match &token {
+        let self_use = match &token {
             TokenTree::Ident(word) if ["enum", "impl", "struct", "trait"].iter().any(|item| word == item) => {
                 return None;
             }
             TokenTree::Ident(word) if word == "Self" => Some(word.span()),
-            TokenTree::Group(group) if !is_of_macro => span_of_self(group.stream()),
+            TokenTree::Group(group) if !is_macro_argument => span_of_self(group.stream()),
             _ => None,
         };
-        is_of_macro = matches!(&token, TokenTree::Punct(punct) if punct.as_char() == '!');
-        found = found.or(here);
+        is_macro_argument = matches!(&token, TokenTree::Punct(punct) if punct.as_char() == '!');
+        found = found.or(self_use);
     }
     found
 }
@@ -118,7 +118,7 @@ struct TaskParameter {
     written: String,
     /// The type of the value that a caller passes.
     data: Type,
-    pass: PassingMode,
+    passing_mode: PassingMode,
 }
 
 impl TaskParameter {
@@ -137,7 +137,7 @@ impl TaskParameter {
             _ => "_".to_owned(),
         };
         let written = format_type(&typed.ty);
-        let (data, pass) = match &*typed.ty {
+        let (data, passing_mode) = match &*typed.ty {
             Type::Reference(reference) if reference.mutability.is_some() => {
                 return Err(Error::new(reference.span(), "a task cannot change its input: take it owned or by `&`"));
             }
@@ -155,12 +155,12 @@ impl TaskParameter {
                 }
                 data => (data.clone(), PassingMode::Borrowed),
             },
-            ty => match arc_of(ty) {
+            ty => match arc_inner_type(ty) {
                 Some(data) => (data, PassingMode::Shared),
                 None => (ty.clone(), PassingMode::Owned),
             },
         };
-        Ok(TaskParameter { name, written, data, pass })
+        Ok(TaskParameter { name, written, data, passing_mode })
     }
 }
 
@@ -180,7 +180,7 @@ fn format_type(ty: &Type) -> String {
 }
 
 /// The `T` of a type `Arc<T>`.
-fn arc_of(ty: &Type) -> Option<Type> {
+fn arc_inner_type(ty: &Type) -> Option<Type> {
     let Type::Path(path) = ty else { return None };
     let last = path.path.segments.last()?;
     let PathArguments::AngleBracketed(arguments) = &last.arguments else { return None };
@@ -215,27 +215,27 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
             types += &format!("{},", quote!(#ty));
         }
     }
-    let returned: Type = match &function.sig.output {
+    let return_type: Type = match &function.sig.output {
         ReturnType::Default => parse_quote!(()),
         ReturnType::Type(_, ty) => (**ty).clone(),
     };
-    let signature = format!("({types}) -> {}", quote!(#returned)).replace(' ', "");
+    let signature = format!("({types}) -> {}", quote!(#return_type)).replace(' ', "");
 
-    let names: Vec<_> = (0..parameters.len()).map(|at| format_ident!("argument_{at}")).collect();
+    let names: Vec<_> = (0..parameters.len()).map(|index| format_ident!("argument_{index}")).collect();
     let data: Vec<_> = parameters.iter().map(|parameter| &parameter.data).collect();
-    let at = 0..parameters.len();
-    let passed = parameters.iter().zip(&names).map(|(parameter, name)| match parameter.pass {
+    let index = 0..parameters.len();
+    let call_arguments = parameters.iter().zip(&names).map(|(parameter, name)| match parameter.passing_mode {
         PassingMode::Owned => quote!(::std::sync::Arc::unwrap_or_clone(#name)),
         PassingMode::Shared => quote!(#name),
         PassingMode::Borrowed => quote!(&*#name),
         PassingMode::Sliced => quote!(&#name[..]),
     });
-    let called = quote!(#name(#(#passed),*));
-    let run = if function.sig.asyncness.is_some() { quote!(#private::block_on(#called)) } else { called };
-    let (output, outcome) = if is_result(&returned) {
-        (quote!(<#returned as #private::TaskResult>::Output), quote!(#private::TaskResult::into_outcome(#run)?))
+    let call_expr = quote!(#name(#(#call_arguments),*));
+    let run = if function.sig.asyncness.is_some() { quote!(#private::block_on(#call_expr)) } else { call_expr };
+    let (output, outcome) = if is_result(&return_type) {
+        (quote!(<#return_type as #private::TaskResult>::Output), quote!(#private::TaskResult::into_outcome(#run)?))
     } else {
-        (quote!(#returned), run)
+        (quote!(#return_type), run)
     };
     let json = if options.json {
         let parameters = parameters.iter().map(|TaskParameter { name, written, data, .. }| {
@@ -267,7 +267,7 @@ fn generate(options: &TaskAttributeOptions, function: &ItemFn, parameters: &[Tas
                     call: ::std::sync::Arc::new(|args: &mut #private::TaskArgs| {
                         #[allow(unused_imports)]
                         use #private::{ExtractList as _, ExtractListShared as _, ExtractPlain as _};
-                        #(let #names: ::std::sync::Arc<#data> = (&&&#private::Extract::<#data>::new()).extract(args, #at)?;)*
+                        #(let #names: ::std::sync::Arc<#data> = (&&&#private::Extract::<#data>::new()).extract(args, #index)?;)*
                         #[allow(clippy::let_unit_value)]
                         let output = #outcome;
                         ::std::result::Result::Ok(#private::Value::live::<#output>(output))

@@ -17,23 +17,23 @@ use crate::closure::{ClosureInput, ClosureParameter};
 /// The kind of a closure's result that borrows from its item.
 pub(crate) enum BorrowedOutput {
     /// A reference to a part of the item: `&V`.
-    One(Type),
+    Single(Type),
     /// An iterator over such references. The first field is the iterator's type as written.
-    Many(TypeImplTrait, Type),
+    Iterator(TypeImplTrait, Type),
 }
 
 /// Classifies the closure's declared return type; `None` if it does not borrow.
 pub(crate) fn of(closure: &ExprClosure, parameters: &[ClosureParameter]) -> Result<Option<BorrowedOutput>> {
     let ReturnType::Type(_, output) = &closure.output else { return Ok(None) };
     let borrowed = match &**output {
-        Type::Reference(reference) if is_elided(reference) => BorrowedOutput::One((*reference.elem).clone()),
+        Type::Reference(reference) if is_elided(reference) => BorrowedOutput::Single((*reference.elem).clone()),
         Type::ImplTrait(iterator) => {
-            let item = iterator.bounds.iter().find_map(item_of).ok_or_else(|| {
+            let item = iterator.bounds.iter().find_map(iterator_item_type).ok_or_else(|| {
                 let help =
                     "a task closure can return `impl Iterator<Item = &T>`, or a collection of owned values: `Vec<T>`";
                 Error::new(output.span(), help)
             })?;
-            BorrowedOutput::Many(iterator.clone(), item)
+            BorrowedOutput::Iterator(iterator.clone(), item)
         }
         _ => return Ok(None),
     };
@@ -48,7 +48,7 @@ fn is_elided(reference: &TypeReference) -> bool {
 }
 
 /// The `V` of a bound `Iterator<Item = &V>`.
-fn item_of(bound: &TypeParamBound) -> Option<Type> {
+fn iterator_item_type(bound: &TypeParamBound) -> Option<Type> {
     let TypeParamBound::Trait(bound) = bound else { return None };
     let PathArguments::AngleBracketed(arguments) = &bound.path.segments.last()?.arguments else { return None };
     arguments.args.iter().find_map(|argument| match argument {
@@ -65,7 +65,7 @@ impl BorrowedOutput {
     pub(crate) fn function(
         &self,
         input: &ClosureInput,
-        captured: &TokenStream,
+        captures_type: &TokenStream,
         item: &ClosureParameter,
     ) -> TokenStream {
         let names: Vec<_> = input.captures.iter().map(|capture| &capture.name).collect();
@@ -75,8 +75,8 @@ impl BorrowedOutput {
             pattern => pattern,
         };
         let output = match self {
-            BorrowedOutput::One(part) => quote!(&'item #part),
-            BorrowedOutput::Many(iterator, _) => {
+            BorrowedOutput::Single(referent) => quote!(&'item #referent),
+            BorrowedOutput::Iterator(iterator, _) => {
                 let iterator = with_lifetimes(iterator.to_token_stream());
                 quote!(#iterator + 'item)
             }
@@ -92,7 +92,7 @@ impl BorrowedOutput {
         let destructure = (!names.is_empty()).then(|| quote!(let (#(#names,)*) = captures;));
         quote! {
             #[allow(unused_variables, clippy::needless_lifetimes, clippy::extra_unused_lifetimes)]
-            fn lend<'item>(captures: &'item #captured, #pattern: &'item #ty) -> #output {
+            fn lend<'item>(captures: &'item #captures_type, #pattern: &'item #ty) -> #output {
                 #destructure
                 #body
             }
@@ -100,27 +100,42 @@ impl BorrowedOutput {
     }
 
     /// The result of the closure when it runs as an ordinary task.
-    pub(crate) fn returned(&self, private: &TokenStream, passed: impl Iterator<Item = TokenStream>) -> TokenStream {
+    pub(crate) fn return_expr(
+        &self,
+        private: &TokenStream,
+        call_arguments: impl Iterator<Item = TokenStream>,
+    ) -> TokenStream {
         match self {
-            BorrowedOutput::One(_) => quote!(::std::borrow::ToOwned::to_owned(lend(&captures, #(#passed),*))),
-            BorrowedOutput::Many(..) => quote!(#private::items::NoOutput::of(captures)),
+            BorrowedOutput::Single(_) => {
+                quote!(::std::borrow::ToOwned::to_owned(lend(&captures, #(#call_arguments),*)))
+            }
+            BorrowedOutput::Iterator(..) => quote!(#private::items::NoOutput::of(captures)),
         }
     }
 
     /// A never-evaluated expression from which the handle's result type is inferred.
     pub(crate) fn result_witness(&self, private: &TokenStream) -> TokenStream {
         match self {
-            BorrowedOutput::One(part) => quote!(#private::items::never::<<#part as ::std::borrow::ToOwned>::Owned>()),
-            BorrowedOutput::Many(_, part) => quote!(#private::items::never::<#private::items::Lends<#part>>()),
+            BorrowedOutput::Single(referent) => {
+                quote!(#private::items::never::<<#referent as ::std::borrow::ToOwned>::Owned>())
+            }
+            BorrowedOutput::Iterator(_, referent) => {
+                quote!(#private::items::never::<#private::items::Lends<#referent>>())
+            }
         }
     }
 
     /// The expression for the closure's `ItemFns`.
-    pub(crate) fn items(&self, private: &TokenStream, captured: &TokenStream, item: &ClosureParameter) -> TokenStream {
+    pub(crate) fn items(
+        &self,
+        private: &TokenStream,
+        captures_type: &TokenStream,
+        item: &ClosureParameter,
+    ) -> TokenStream {
         let ty = &item.ty;
         match self {
-            BorrowedOutput::One(part) => quote! {{
-                let shape = #private::items::lends_one::<#captured, #ty, #part, _>(lend);
+            BorrowedOutput::Single(referent) => quote! {{
+                let shape = #private::items::lends_one::<#captures_type, #ty, #referent, _>(lend);
                 #private::items::ItemFns {
                     map: (&shape).map(),
                     key: (&shape).key(),
@@ -128,8 +143,8 @@ impl BorrowedOutput {
                     ..shape.base()
                 }
             }},
-            BorrowedOutput::Many(_, part) => quote! {{
-                let shape = #private::items::lends_many::<#captured, #ty, #part, _>(lend);
+            BorrowedOutput::Iterator(_, referent) => quote! {{
+                let shape = #private::items::lends_many::<#captures_type, #ty, #referent, _>(lend);
                 #private::items::ItemFns { flat_map: (&shape).flat_map(), ..shape.base() }
             }},
         }
@@ -143,20 +158,23 @@ fn with_lifetimes(tokens: TokenStream) -> TokenStream {
     let mut out = TokenStream::new();
     let mut tokens = tokens.into_iter().peekable();
     while let Some(token) = tokens.next() {
-        let is =
+        let is_punct =
             |token: Option<&TokenTree>, char| matches!(token, Some(TokenTree::Punct(punct)) if punct.as_char() == char);
         match &token {
             TokenTree::Group(group) => {
                 let inner = with_lifetimes(group.stream());
                 out.extend([TokenTree::from(proc_macro2::Group::new(group.delimiter(), inner))]);
             }
-            token if is(Some(token), '&') => {
+            token if is_punct(Some(token), '&') => {
                 out.extend([token.clone()]);
-                if !is(tokens.peek(), '\'') {
+                if !is_punct(tokens.peek(), '\'') {
                     out.extend([quote(), item()]);
                 }
             }
-            token if is(Some(token), '\'') && matches!(tokens.peek(), Some(TokenTree::Ident(name)) if name == "_") => {
+            token
+                if is_punct(Some(token), '\'')
+                    && matches!(tokens.peek(), Some(TokenTree::Ident(name)) if name == "_") =>
+            {
                 tokens.next();
                 out.extend([quote(), item()]);
             }
@@ -185,10 +203,10 @@ mod tests {
 
     #[test]
     fn only_declared_borrowing_results_are_rewritten() {
-        assert!(matches!(borrowed(quote!(|line: &str| -> &str { line })), Ok(Some(BorrowedOutput::One(_)))));
+        assert!(matches!(borrowed(quote!(|line: &str| -> &str { line })), Ok(Some(BorrowedOutput::Single(_)))));
         assert!(matches!(
             borrowed(quote!(|line: &str| -> impl Iterator<Item = &str> { line.lines() })),
-            Ok(Some(BorrowedOutput::Many(..)))
+            Ok(Some(BorrowedOutput::Iterator(..)))
         ));
         for owned in [quote!(|line: &str| line.len()), quote!(|n: u32| -> &'static str { "n" })] {
             assert!(matches!(borrowed(owned), Ok(None)));

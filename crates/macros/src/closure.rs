@@ -166,31 +166,31 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
     let capture_names: Vec<_> = captures.iter().map(|capture| &capture.name).collect();
     let capture_types: Vec<_> = captures.iter().map(|capture| &capture.ty).collect();
     let capture_values = captures.iter().map(|capture| &capture.value);
-    let captured = quote!((#(#capture_types,)*));
+    let captures_type = quote!((#(#capture_types,)*));
 
     let signature = signature(input);
     // Rustc warns about unused captures and the like once, for this copy. The other copy allows all warnings.
     let make = match borrowed {
-        None => quote!(let make = |(#(#capture_names,)*): #captured| #closure;),
-        Some(borrowed) => borrowed.function(input, &captured, &parameters[0]),
+        None => quote!(let make = |(#(#capture_names,)*): #captures_type| #closure;),
+        Some(borrowed) => borrowed.function(input, &captures_type, &parameters[0]),
     };
 
-    let names: Vec<_> = (0..parameters.len()).map(|at| format_ident!("argument_{at}")).collect();
+    let names: Vec<_> = (0..parameters.len()).map(|index| format_ident!("argument_{index}")).collect();
     let data: Vec<_> = parameters.iter().map(ClosureParameter::data).collect();
-    let at = 1..=parameters.len();
-    let passed = parameters.iter().zip(&names).map(|(parameter, name)| parameter.argument_expr(name));
-    let nevers: Vec<_> = parameters.iter().map(|_| quote!(#private::items::never())).collect();
+    let index = 1..=parameters.len();
+    let call_arguments = parameters.iter().zip(&names).map(|(parameter, name)| parameter.argument_expr(name));
+    let dummy_arguments: Vec<_> = parameters.iter().map(|_| quote!(#private::items::never())).collect();
     let markers = parameters.iter().map(|parameter| parameter.marker(&private));
-    let (returned, result_witness, items) = match borrowed {
+    let (return_expr, result_witness, items) = match borrowed {
         None => (
-            quote!(make(captures)(#(#passed),*)),
-            quote!((|(#(#capture_names,)*): #captured| #closure)(#private::items::never())(#(#nevers),*)),
-            items(&private, &captured, parameters, &nevers),
+            quote!(make(captures)(#(#call_arguments),*)),
+            quote!((|(#(#capture_names,)*): #captures_type| #closure)(#private::items::never())(#(#dummy_arguments),*)),
+            items(&private, &captures_type, parameters, &dummy_arguments),
         ),
         Some(borrowed) => (
-            borrowed.returned(&private, passed),
+            borrowed.return_expr(&private, call_arguments),
             borrowed.result_witness(&private),
-            borrowed.items(&private, &captured, &parameters[0]),
+            borrowed.items(&private, &captures_type, &parameters[0]),
         ),
     };
 
@@ -220,10 +220,10 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
                     #private::Entries {
                         call: ::std::sync::Arc::new(move |args: &mut #private::TaskArgs| {
                             #[allow(clippy::let_unit_value)]
-                            let captures = args.owned::<#captured>(0)?;
+                            let captures = args.owned::<#captures_type>(0)?;
                             #(let #names: ::std::sync::Arc<#data> =
-                                (&&&#private::Extract::<#data>::new()).extract(args, #at)?;)*
-                            (&&&#private::items::Outcome::new(#returned)).output()
+                                (&&&#private::Extract::<#data>::new()).extract(args, #index)?;)*
+                            (&&&#private::items::Outcome::new(#return_expr)).output()
                         }),
                         items: ::std::option::Option::Some(#items),
                     }
@@ -234,7 +234,7 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
         #[allow(warnings, clippy::all)]
         let handle = #private::items::TaskFn::<(#(#markers,)*), _>::new(
             &__TASK,
-            { let captures: #captured = (#(#capture_values,)*); captures },
+            { let captures: #captures_type = (#(#capture_values,)*); captures },
             || #result_witness,
         );
         handle
@@ -245,16 +245,16 @@ fn generate(input: &ClosureInput, parameters: &[ClosureParameter], borrowed: Opt
 /// parameters also supports `starmap`.
 fn items(
     private: &TokenStream,
-    captured: &TokenStream,
+    captures_type: &TokenStream,
     parameters: &[ClosureParameter],
-    nevers: &[TokenStream],
+    dummy_arguments: &[TokenStream],
 ) -> TokenStream {
     match parameters {
         [item] => {
             let ty = &item.ty;
             let shape = if item.by_ref { quote!(by_ref) } else { quote!(by_value) };
             quote! {{
-                let shape = #private::items::#shape::<#captured, #ty, _, _, _>(make);
+                let shape = #private::items::#shape::<#captures_type, #ty, _, _, _>(make);
                 #private::items::ItemFns {
                     map: (&shape).map(),
                     filter: (&shape).filter(),
@@ -272,35 +272,36 @@ fn items(
         [state, item] if !state.by_ref => {
             let (state, ty) = (&state.ty, &item.ty);
             let shape = if item.by_ref { quote!(fold_by_ref) } else { quote!(fold_by_value) };
-            let starmap = starmap(private, captured, parameters);
+            let starmap = starmap(private, captures_type, parameters);
             quote! {{
-                let shape = #private::items::#shape::<#captured, #state, #ty, _, _, _>(make);
+                let shape = #private::items::#shape::<#captures_type, #state, #ty, _, _, _>(make);
                 #private::items::ItemFns { fold: (&shape).fold(), starmap: #starmap, ..shape.base() }
             }}
         }
         _ => {
-            let plain = quote!(#private::items::ItemFns::plain(|| make(#private::items::never())(#(#nevers),*)));
+            let plain =
+                quote!(#private::items::ItemFns::plain(|| make(#private::items::never())(#(#dummy_arguments),*)));
             if parameters.is_empty() {
                 return plain;
             }
-            let starmap = starmap(private, captured, parameters);
+            let starmap = starmap(private, captures_type, parameters);
             quote!(#private::items::ItemFns { starmap: #starmap, ..#plain })
         }
     }
 }
 
 /// The `map` operation for tuples: the parts of each tuple become the closure's arguments.
-fn starmap(private: &TokenStream, captured: &TokenStream, parameters: &[ClosureParameter]) -> TokenStream {
-    let names: Vec<_> = (0..parameters.len()).map(|at| format_ident!("part_{at}")).collect();
+fn starmap(private: &TokenStream, captures_type: &TokenStream, parameters: &[ClosureParameter]) -> TokenStream {
+    let names: Vec<_> = (0..parameters.len()).map(|index| format_ident!("part_{index}")).collect();
     let data: Vec<_> = parameters.iter().map(ClosureParameter::data).collect();
-    let passed = parameters.iter().zip(&names).map(|(parameter, name)| {
+    let call_arguments = parameters.iter().zip(&names).map(|(parameter, name)| {
         let ty = &parameter.ty;
         if parameter.by_ref { quote!(::std::borrow::Borrow::<#ty>::borrow(&#name)) } else { quote!(#name) }
     });
     quote! {{
-        let shape = #private::items::by_value::<#captured, (#(#data,)*), _, _, _>(move |captures: #captured| {
+        let shape = #private::items::by_value::<#captures_type, (#(#data,)*), _, _, _>(move |captures: #captures_type| {
             let closure = make(captures);
-            move |(#(#names,)*): (#(#data,)*)| closure(#(#passed),*)
+            move |(#(#names,)*): (#(#data,)*)| closure(#(#call_arguments),*)
         });
         (&shape).map()
     }}
@@ -331,14 +332,14 @@ fn signature(input: &ClosureInput) -> String {
 /// where two tokens would otherwise merge.
 fn format_tokens(tokens: TokenStream) -> String {
     let mut text = String::new();
-    let mut before = None;
+    let mut previous = None;
     for token in tokens {
-        let apart = match (&before, &token) {
+        let needs_space = match (&previous, &token) {
             (Some(TokenTree::Punct(one)), TokenTree::Punct(_)) => one.spacing() == Spacing::Alone,
             (Some(TokenTree::Ident(_) | TokenTree::Literal(_)), TokenTree::Ident(_) | TokenTree::Literal(_)) => true,
             _ => false,
         };
-        if apart {
+        if needs_space {
             text.push(' ');
         }
         match &token {
@@ -356,7 +357,7 @@ fn format_tokens(tokens: TokenStream) -> String {
             }
             other => text += &other.to_string(),
         }
-        before = Some(token);
+        previous = Some(token);
     }
     text
 }

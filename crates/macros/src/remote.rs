@@ -49,12 +49,12 @@ pub(crate) fn expand(item: TokenStream) -> Result<TokenStream> {
             "a remote message cannot be generic: write one type for each message",
         ));
     }
-    let options = options_of(&item.attrs)?;
-    let schema = schema_of(&item);
+    let options = parse_options(&item.attrs)?;
+    let schema = schema_hash(&item);
     let MessageAttributeOptions { krate, version, actors } = options;
     let message = &item.ident;
     let name = message.to_string();
-    let accepted = actors.iter().map(|actor| accept_impls(&krate, actor, &parse_quote!(#message)));
+    let actor_impls = actors.iter().map(|actor| accept_impls(&krate, actor, &parse_quote!(#message)));
     Ok(quote! {
         impl #krate::__remote::RemoteMessage for #message {
             const DEF: #krate::__remote::MessageDef = #krate::__remote::MessageDef {
@@ -63,7 +63,7 @@ pub(crate) fn expand(item: TokenStream) -> Result<TokenStream> {
                 schema: #schema,
             };
         }
-        #(#accepted)*
+        #(#actor_impls)*
     })
 }
 
@@ -92,7 +92,7 @@ fn accept_impls(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
 
 /// Generates a compile-time check with a hint, for handler return types that actix does not accept, such as tuples.
 fn response_check(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
-    let remedy = format!(
+    let hint = format!(
         "wrap a tuple or a type of your own: write `type Result = actix::MessageResult<{}>;`, and return \
          `MessageResult(answer)`",
         message.to_token_stream()
@@ -102,7 +102,7 @@ fn response_check(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
             #[diagnostic::on_unimplemented(
                 message = "a handler cannot return `{Self}` directly",
                 label = "this actor's handler of the message",
-                note = #remedy
+                note = #hint
             )]
             trait __StarlingAnswer {}
 
@@ -116,7 +116,7 @@ fn response_check(krate: &Path, actor: &Type, message: &Type) -> TokenStream {
     }
 }
 
-fn options_of(attributes: &[Attribute]) -> Result<MessageAttributeOptions> {
+fn parse_options(attributes: &[Attribute]) -> Result<MessageAttributeOptions> {
     let mut options = MessageAttributeOptions { krate: parse_quote!(::starling), version: 0, actors: Vec::new() };
     for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("remote")) {
         for option in attribute.parse_args_with(Punctuated::<MessageAttributeOption, Token![,]>::parse_terminated)? {
@@ -131,9 +131,9 @@ fn options_of(attributes: &[Attribute]) -> Result<MessageAttributeOptions> {
 }
 
 /// Hashes the source tokens that determine the encoding: the fields with their serde attributes, and the result type.
-fn schema_of(item: &DeriveInput) -> u64 {
+fn schema_hash(item: &DeriveInput) -> u64 {
     let mut item = item.clone();
-    let is_of_encoding = |attribute: &Attribute| attribute.path().is_ident("serde");
+    let affects_encoding = |attribute: &Attribute| attribute.path().is_ident("serde");
     let result = item.attrs.iter().filter(|attribute| attribute.path().is_ident("rtype"));
     let mut text: String = result
         .map(|attribute| match &attribute.meta {
@@ -141,16 +141,16 @@ fn schema_of(item: &DeriveInput) -> u64 {
             other => other.to_token_stream().to_string(),
         })
         .collect();
-    let keep = |attributes: &mut Vec<Attribute>| attributes.retain(is_of_encoding);
+    let retain_serde = |attributes: &mut Vec<Attribute>| attributes.retain(affects_encoding);
     match &mut item.data {
-        Data::Struct(data) => data.fields.iter_mut().for_each(|field| keep(&mut field.attrs)),
+        Data::Struct(data) => data.fields.iter_mut().for_each(|field| retain_serde(&mut field.attrs)),
         Data::Enum(data) => data.variants.iter_mut().for_each(|variant| {
-            keep(&mut variant.attrs);
-            variant.fields.iter_mut().for_each(|field| keep(&mut field.attrs));
+            retain_serde(&mut variant.attrs);
+            variant.fields.iter_mut().for_each(|field| retain_serde(&mut field.attrs));
         }),
         Data::Union(_) => {}
     }
-    item.attrs.retain(is_of_encoding);
+    item.attrs.retain(affects_encoding);
     item.vis = syn::Visibility::Inherited;
     text.push_str(&item.to_token_stream().to_string());
     // FNV-1a gives the same hash in every build.

@@ -25,12 +25,12 @@ const FORMAT_MACROS: [&str; 9] =
 const VALUE_METHODS: [&str; 9] =
     ["as_str", "binary_search", "contains", "contains_key", "ends_with", "is_empty", "iter", "len", "starts_with"];
 
-/// Fails for the first unlisted variable, with a hint on how to list it. `listed` are the names of the captures.
+/// Fails for the first unlisted variable, with a hint on how to list it. `captures` are the names of the captures.
 pub(crate) fn check<'a>(
     closure: &ExprClosure,
-    listed: impl Iterator<Item = &'a proc_macro2::Ident>,
+    captures: impl Iterator<Item = &'a proc_macro2::Ident>,
 ) -> syn::Result<()> {
-    let mut bound = BoundNames(listed.map(ToString::to_string).collect());
+    let mut bound = BoundNames(captures.map(ToString::to_string).collect());
     // Nothing is mutated. `VisitMut` is used because other dependencies already enable that feature of `syn`.
     let mut closure = closure.clone();
     bound.visit_expr_closure_mut(&mut closure);
@@ -116,11 +116,11 @@ impl UnlistedVariables {
     }
 
     /// Checks an expression in a position where a function makes no sense.
-    fn operand(&mut self, expression: &Expr) {
+    fn check_operand(&mut self, expression: &Expr) {
         match expression {
-            Expr::Paren(inner) => self.operand(&inner.expr),
-            Expr::Group(inner) => self.operand(&inner.expr),
-            Expr::Reference(inner) => self.operand(&inner.expr),
+            Expr::Paren(inner) => self.check_operand(&inner.expr),
+            Expr::Group(inner) => self.check_operand(&inner.expr),
+            Expr::Reference(inner) => self.check_operand(&inner.expr),
             Expr::Path(path) if path.qself.is_none() => {
                 if let Some(name) = path.path.get_ident() {
                     self.name(name.to_string(), name.span());
@@ -139,37 +139,40 @@ impl VisitMut for UnlistedVariables {
     }
 
     fn visit_expr_binary_mut(&mut self, binary: &mut ExprBinary) {
-        self.operand(&binary.left);
-        self.operand(&binary.right);
+        self.check_operand(&binary.left);
+        self.check_operand(&binary.right);
         visit_mut::visit_expr_binary_mut(self, binary);
     }
 
     fn visit_expr_unary_mut(&mut self, unary: &mut ExprUnary) {
-        self.operand(&unary.expr);
+        self.check_operand(&unary.expr);
         visit_mut::visit_expr_unary_mut(self, unary);
     }
 
     fn visit_expr_field_mut(&mut self, field: &mut ExprField) {
-        self.operand(&field.base);
+        self.check_operand(&field.base);
         visit_mut::visit_expr_field_mut(self, field);
     }
 
     fn visit_expr_index_mut(&mut self, index: &mut ExprIndex) {
-        self.operand(&index.expr);
-        self.operand(&index.index);
+        self.check_operand(&index.expr);
+        self.check_operand(&index.index);
         visit_mut::visit_expr_index_mut(self, index);
     }
 
     fn visit_expr_range_mut(&mut self, range: &mut ExprRange) {
-        range.start.iter().chain(&range.end).for_each(|end| self.operand(end));
+        range.start.iter().chain(&range.end).for_each(|end| self.check_operand(end));
         visit_mut::visit_expr_range_mut(self, range);
     }
 
     fn visit_expr_method_call_mut(&mut self, call: &mut ExprMethodCall) {
         if VALUE_METHODS.iter().any(|method| call.method == method) {
-            self.operand(&call.receiver);
+            self.check_operand(&call.receiver);
             // An argument by value may be a function, such as the one that selects characters for `str::contains`.
-            call.args.iter().filter(|argument| matches!(argument, Expr::Reference(_))).for_each(|it| self.operand(it));
+            call.args
+                .iter()
+                .filter(|argument| matches!(argument, Expr::Reference(_)))
+                .for_each(|argument| self.check_operand(argument));
         }
         visit_mut::visit_expr_method_call_mut(self, call);
     }
@@ -181,14 +184,14 @@ impl VisitMut for UnlistedVariables {
         for mut argument in format_arguments(call).into_iter().flatten() {
             match &mut argument {
                 Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) if !std::mem::replace(&mut has_format, true) => {
-                    names_in(&text.value()).into_iter().for_each(|name| self.name(name, text.span()));
+                    format_string_names(&text.value()).into_iter().for_each(|name| self.name(name, text.span()));
                 }
                 Expr::Assign(named) => {
-                    self.operand(&named.right);
+                    self.check_operand(&named.right);
                     self.visit_expr_mut(&mut named.right);
                 }
                 other => {
-                    self.operand(other);
+                    self.check_operand(other);
                     self.visit_expr_mut(other);
                 }
             }
@@ -207,11 +210,11 @@ fn format_arguments(call: &Macro) -> Option<Punctuated<Expr, Token![,]>> {
 }
 
 /// The names in the braces of a format string.
-fn names_in(text: &str) -> Vec<String> {
+fn format_string_names(text: &str) -> Vec<String> {
     let text = text.replace("{{", "");
-    let names = text.split('{').skip(1).map(|piece| {
-        let end = piece.find(|char: char| char != '_' && !char.is_alphanumeric()).unwrap_or(piece.len());
-        piece[..end].to_owned()
+    let names = text.split('{').skip(1).map(|segment| {
+        let end = segment.find(|char: char| char != '_' && !char.is_alphanumeric()).unwrap_or(segment.len());
+        segment[..end].to_owned()
     });
     names.collect()
 }
@@ -220,7 +223,7 @@ fn names_in(text: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn found(closure: &str) -> Option<String> {
+    fn diagnose(closure: &str) -> Option<String> {
         let closure: ExprClosure = syn::parse_str(closure).unwrap();
         check(&closure, [quote::format_ident!("listed")].iter()).err().map(|error| error.to_string())
     }
@@ -239,11 +242,11 @@ mod tests {
             r#"|line: &str| { let text = format!("{line:>5} {a}", a = min); text }"#,
             "|n: usize| (0..min).sum::<usize>() + n",
         ] {
-            let error = found(closure).unwrap_or_else(|| panic!("nothing is found in {closure}"));
+            let error = diagnose(closure).unwrap_or_else(|| panic!("nothing is found in {closure}"));
             assert!(error.starts_with("the variable `min` is not sent to the workers"), "{error}");
             assert!(error.contains("task!([min: u64] |..| ..)"), "{error}");
         }
-        assert!(found("|n: u64| n < self.limit").unwrap().contains("[limit: u64 = self.limit]"));
+        assert!(diagnose("|n: u64| n < self.limit").unwrap().contains("[limit: u64 = self.limit]"));
     }
 
     #[test]
@@ -262,7 +265,7 @@ mod tests {
             r#"|n: u64| format!("{}{n}{}", "{sum: ", "}")"#,
             "|items: Vec<u64>| items.iter().map(|item| item + 1).sum::<u64>()",
         ] {
-            assert_eq!(found(closure), None, "{closure}");
+            assert_eq!(diagnose(closure), None, "{closure}");
         }
     }
 }

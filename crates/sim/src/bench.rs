@@ -47,66 +47,69 @@ impl MergeBench {
     /// # Errors
     /// If the scheduler loses a task, returns a wrong result or leaks an output.
     pub fn run(self) -> Result<Cost, String> {
-        let MergeBench { tasks: n, workers, threads, is_recorded } = self;
+        let MergeBench { tasks: task_count, workers, threads, is_recorded } = self;
         let mut driver = BenchDriver::new();
         let job = driver.start(workers, threads)?;
         if is_recorded {
             driver.record();
         }
         // Worker registration is not part of the per-task cost.
-        driver.spent = Duration::ZERO;
+        driver.scheduler_time = Duration::ZERO;
         let before = resident_bytes();
         let mut index = 0;
-        while index < n {
-            let end = (index + SUBMIT_TASKS).min(n);
+        while index < task_count {
+            let end = (index + SUBMIT_TASKS).min(task_count);
             driver.submit(job, (index..end).map(|index| spec(job, index, 0..0)).collect())?;
             index = end;
         }
-        driver.submit(job, vec![spec(job, n, 0..n)])?;
+        driver.submit(job, vec![spec(job, task_count, 0..task_count)])?;
         let submitted = resident_bytes();
         while driver.step() {}
-        let grown = submitted.max(resident_bytes()).saturating_sub(before);
-        if driver.finished != n + 1 {
-            return Err(format!("{} of {} tasks have finished", driver.finished, n + 1));
+        let memory_growth = submitted.max(resident_bytes()).saturating_sub(before);
+        if driver.finished != task_count + 1 {
+            return Err(format!("{} of {} tasks have finished", driver.finished, task_count + 1));
         }
-        if driver.merged.as_deref() != Some(&n.to_le_bytes()[..]) {
+        if driver.merge_result.as_deref() != Some(&task_count.to_le_bytes()[..]) {
             return Err("the last task has a wrong result".to_owned());
         }
-        driver.release(job, n + 1);
-        if driver.freed != n + 1 {
-            return Err(format!("{} of {} outputs were freed", driver.freed, n + 1));
+        driver.release(job, task_count + 1);
+        if driver.freed != task_count + 1 {
+            return Err(format!("{} of {} outputs were freed", driver.freed, task_count + 1));
         }
-        let count = f64::from(n + 1);
-        Ok(Cost { us_per_task: driver.spent.as_secs_f64() * 1e6 / count, bytes_per_task: grown as f64 / count })
+        let count = f64::from(task_count + 1);
+        Ok(Cost {
+            us_per_task: driver.scheduler_time.as_secs_f64() * 1e6 / count,
+            bytes_per_task: memory_growth as f64 / count,
+        })
     }
 }
 
 /// The scheduler state machine with simulated workers and a client.
 struct BenchDriver {
-    machine: Scheduler,
+    scheduler_state: Scheduler,
     effects: Effects,
     /// The next messages of the workers.
     inbox: VecDeque<(WorkerId, FromWorker)>,
     now: u64,
-    spent: Duration,
+    scheduler_time: Duration,
     /// The number of `Finished` notifications that the client has received.
     finished: u32,
     freed: u32,
-    merged: Option<Bytes>,
+    merge_result: Option<Bytes>,
 }
 
 impl BenchDriver {
     fn new() -> BenchDriver {
         let kind = KindInfo { kind: KIND, name: "bench::noop".into(), signature: "() -> u32".into() };
         BenchDriver {
-            machine: Scheduler::new(Config { kinds: vec![kind], ..Config::default() }),
+            scheduler_state: Scheduler::new(Config { kinds: vec![kind], ..Config::default() }),
             effects: Effects::default(),
             inbox: VecDeque::new(),
             now: 0,
-            spent: Duration::ZERO,
+            scheduler_time: Duration::ZERO,
             finished: 0,
             freed: 0,
-            merged: None,
+            merge_result: None,
         }
     }
 
@@ -116,9 +119,9 @@ impl BenchDriver {
         let started = Instant::now();
         for event in events {
             self.now += 1;
-            self.machine.handle(Time(self.now), event, &mut self.effects);
+            self.scheduler_state.handle(Time(self.now), event, &mut self.effects);
         }
-        self.spent += started.elapsed();
+        self.scheduler_time += started.elapsed();
     }
 
     /// Lets the workers and a client join. Returns the client's job.
@@ -154,7 +157,7 @@ impl BenchDriver {
     fn submit(&mut self, job: JobId, tasks: Vec<TaskSpec>) -> Result<(), String> {
         let message = FromClient::Submit { job, token: 0, kinds: Vec::new(), tasks };
         self.handle([Event::FromClient { client: CLIENT, message }]);
-        self.perform();
+        self.apply_effects();
         let rejected = self.effects.to_clients.drain(..).find_map(|(_, message)| match message {
             ToClient::Rejected { error, .. } => Some(error),
             _ => None,
@@ -165,14 +168,14 @@ impl BenchDriver {
     /// Passes the waiting messages of the workers to the machine. Returns false if there were none.
     fn step(&mut self) -> bool {
         let messages = std::mem::take(&mut self.inbox);
-        let any = !messages.is_empty();
+        let had_messages = !messages.is_empty();
         self.handle(messages.into_iter().map(|(worker, message)| Event::FromWorker { worker, message }));
-        self.perform();
-        any
+        self.apply_effects();
+        had_messages
     }
 
     /// Performs the effects of the machine. Every assignment finishes at once.
-    fn perform(&mut self) {
+    fn apply_effects(&mut self) {
         for (worker, message) in self.effects.to_workers.drain(..) {
             match message {
                 ToWorker::Compute(assignment) => {
@@ -200,7 +203,7 @@ impl BenchDriver {
             ToClient::Finished { result, .. } => {
                 self.finished += 1;
                 if let ResultAt::Inline(bytes) = result {
-                    self.merged = Some(bytes.clone());
+                    self.merge_result = Some(bytes.clone());
                 }
                 false
             }
@@ -213,7 +216,7 @@ impl BenchDriver {
         for tasks in all.chunks(RELEASE_TASKS) {
             let message = FromClient::Release { tasks: tasks.to_vec() };
             self.handle([Event::FromClient { client: CLIENT, message }]);
-            self.perform();
+            self.apply_effects();
         }
     }
 }

@@ -41,13 +41,13 @@ enum SubmissionShape {
     Shuffle { producers: u32 },
 }
 
-/// A request to keep results after the client is gone.
+/// A request to persist ("keep") results, so that they outlive the client.
 #[derive(Clone, Debug)]
 pub(crate) struct KeepRequest {
     pub(crate) name: KeptName,
     pub(crate) wanted: Vec<u32>,
     /// True once the scheduler has confirmed the request.
-    pub(crate) is_promised: bool,
+    pub(crate) is_confirmed: bool,
 }
 
 /// A simulated client with one job.
@@ -63,14 +63,14 @@ pub struct SimClient {
     /// The submitted tasks by index.
     specs: BTreeMap<u32, TaskSpec>,
     /// The tokens of unacknowledged `Restore` batches.
-    restoring: BTreeSet<u64>,
+    pending_restores: BTreeSet<u64>,
     pub(crate) oracle: OutcomeOracle,
     pub(crate) requests: Requests,
     workers: BTreeSet<WorkerId>,
     /// Every worker that the scheduler has ever named to this client.
     workers_seen: BTreeSet<WorkerId>,
     /// The unacknowledged submissions, in order; true for those that the scheduler must reject.
-    unanswered: BTreeMap<u64, bool>,
+    pending_submissions: BTreeMap<u64, bool>,
     token: u64,
     /// The requests to keep results that the scheduler has not refused, by token.
     pub(crate) keep_requests: BTreeMap<u64, KeepRequest>,
@@ -88,12 +88,12 @@ impl SimClient {
             weight: None,
             next_index: 0,
             specs: BTreeMap::new(),
-            restoring: BTreeSet::new(),
+            pending_restores: BTreeSet::new(),
             oracle: OutcomeOracle::new(plan.allowed_failures, plan.store_bytes_max > 0),
             requests: Requests::default(),
             workers: BTreeSet::new(),
             workers_seen: BTreeSet::new(),
-            unanswered: BTreeMap::new(),
+            pending_submissions: BTreeMap::new(),
             token: 0,
             keep_requests: BTreeMap::new(),
             actions_left: plan.actions,
@@ -132,8 +132,8 @@ impl SimClient {
 
     fn submit(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
-        self.unanswered.insert(token, false);
-        let mut usable = self.oracle.held();
+        self.pending_submissions.insert(token, false);
+        let mut available_inputs = self.oracle.held();
         let count = rng.between(1, self.plan.tasks_max) as u32;
         let shape = match rng.below(12) {
             0..=3 => SubmissionShape::Random { is_wide: rng.chance(30) },
@@ -142,32 +142,32 @@ impl SimClient {
             _ => SubmissionShape::Tree { leaves: count / 2 + 1 },
         };
         let first = self.next_index;
-        let tasks = (0..count).map(|at| {
-            let mut inputs = inputs(shape, first, at, &usable, rng);
+        let tasks = (0..count).map(|position| {
+            let mut inputs = inputs(shape, first, position, &available_inputs, rng);
             if !matches!(shape, SubmissionShape::Random { .. }) && rng.chance(5) {
-                inputs.extend(rng.pick(&usable).copied());
+                inputs.extend(rng.pick(&available_inputs).copied());
             }
-            let is_last = at + 1 == count;
+            let is_last = position + 1 == count;
             let is_wanted =
                 rng.chance(if matches!(shape, SubmissionShape::Random { .. }) || is_last { 60 } else { 15 });
-            usable.push(first + at);
+            available_inputs.push(first + position);
             let part = match shape {
-                SubmissionShape::Shuffle { producers } => part(at.checked_sub(producers), count - producers),
+                SubmissionShape::Shuffle { producers } => part(position.checked_sub(producers), count - producers),
                 _ if rng.chance(self.plan.parts_percent) => {
-                    let of = rng.between(1, 5) as u32;
-                    part(Some(rng.below(u64::from(of)) as u32), of)
+                    let part_count = rng.between(1, 5) as u32;
+                    part(Some(rng.below(u64::from(part_count)) as u32), part_count)
                 }
                 _ => None,
             };
             let from = if rng.chance(30) { rng.below(inputs.len() as u64 + 1) as u32 } else { 0 };
             let part = part.map(|part| PartOf { from, ..part });
-            self.make_task(job, inputs, part, is_wanted, rng)
+            self.generate_task(job, inputs, part, is_wanted, rng)
         });
         let tasks = tasks.collect();
         FromClient::Submit { job, token, kinds: work::kinds(), tasks }
     }
 
-    fn make_task(
+    fn generate_task(
         &mut self,
         job: JobId,
         inputs: Vec<u32>,
@@ -183,7 +183,7 @@ impl SimClient {
         let nests = kind == MIX && rng.chance(self.plan.nesting_percent);
         let timeout_ms = match kind {
             HANG => HANG_TIMEOUT_MS,
-            MIX if !nests && rng.chance(self.plan.timed_percent) => rng.between(1, 30) as u32,
+            MIX if !nests && rng.chance(self.plan.timeout_percent) => rng.between(1, 30) as u32,
             _ => 0,
         };
         let options = TaskOptions {
@@ -192,13 +192,13 @@ impl SimClient {
             wanted,
             timeout_ms,
             requirements: rng
-                .chance(self.plan.demanding_percent)
-                .then(|| Arc::new(plan::some_requirements(self.plan.nodes, rng))),
+                .chance(self.plan.constrained_percent)
+                .then(|| Arc::new(plan::random_requirements(self.plan.nodes, rng))),
             part,
-            replicas: if rng.chance(self.plan.precious_percent) { rng.between(1, 4) as u8 } else { 0 },
+            replicas: if rng.chance(self.plan.replicated_percent) { rng.between(1, 4) as u8 } else { 0 },
         };
-        let takes = part.map(|part| (part.index, part.from));
-        let payload = Payload { salt: rng.bits(), failures, is_small: rng.chance(50), nests, takes };
+        let input_part = part.map(|part| (part.index, part.from));
+        let payload = Payload { salt: rng.bits(), failures, is_small: rng.chance(50), nests, input_part };
         self.add_task(job, kind, payload, inputs, options)
     }
 
@@ -218,7 +218,7 @@ impl SimClient {
             payload,
             inputs: inputs.clone(),
             timeout_ms: options.timeout_ms,
-            is_stuck: !options.requirements.as_ref().is_none_or(can_be_met),
+            is_unschedulable: !options.requirements.as_ref().is_none_or(can_be_met),
             is_held: options.wanted,
         };
         self.oracle.submit(index, submitted);
@@ -239,8 +239,8 @@ impl SimClient {
         self.id = id;
         self.workers.clear();
         self.workers_seen.clear();
-        self.unanswered.clear();
-        self.restoring.clear();
+        self.pending_submissions.clear();
+        self.pending_restores.clear();
         self.requests = Requests::default();
         let Some(job) = self.job else { return vec![self.hello()] };
         let needed = self.oracle.resume(rng);
@@ -253,7 +253,7 @@ impl SimClient {
         loop {
             let batch = batches.next().unwrap_or_default();
             let token = self.next_token();
-            self.restoring.insert(token);
+            self.pending_restores.insert(token);
             let (mut tasks, mut values, mut failed) = (Vec::new(), Vec::new(), Vec::new());
             for index in batch {
                 let is_held = self.oracle.is_held(*index);
@@ -288,9 +288,9 @@ impl SimClient {
     pub(crate) fn submit_nested(&mut self, rng: &mut Rng) -> Option<(u32, FromClient)> {
         let job = self.job?;
         let token = self.next_token();
-        self.unanswered.insert(token, false);
+        self.pending_submissions.insert(token, false);
         let index = self.next_index;
-        let payload = Payload { salt: rng.bits(), failures: 0, is_small: true, nests: false, takes: None };
+        let payload = Payload { salt: rng.bits(), failures: 0, is_small: true, nests: false, input_part: None };
         let options = TaskOptions { priority: 3, ..TaskOptions::default() };
         let task = self.add_task(job, MIX, payload, Vec::new(), options);
         Some((index, FromClient::Submit { job, token, kinds: work::kinds(), tasks: vec![task] }))
@@ -298,7 +298,7 @@ impl SimClient {
 
     fn submit_invalid(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
-        self.unanswered.insert(token, true);
+        self.pending_submissions.insert(token, true);
         let next = self.next_index;
         let mut options = TaskOptions::default();
         let (index, kind, input) = match rng.below(5) {
@@ -311,7 +311,7 @@ impl SimClient {
             }
             _ => (next, MIX, Some(u32::MAX - rng.below(1_000) as u32)),
         };
-        let payload = Payload { salt: 0, failures: 0, is_small: true, nests: false, takes: None }.encode();
+        let payload = Payload { salt: 0, failures: 0, is_small: true, nests: false, input_part: None }.encode();
         let inputs = input.into_iter().collect();
         let task = TaskSpec { task: TaskId::new(job, index), kind, payload, inputs, options };
         FromClient::Submit { job, token, kinds: Vec::new(), tasks: vec![task] }
@@ -359,7 +359,7 @@ impl SimClient {
     }
 
     /// Cancels the unschedulable tasks that block held results.
-    pub(crate) fn cancel_stuck(&mut self) -> Option<FromClient> {
+    pub(crate) fn cancel_unschedulable_tasks(&mut self) -> Option<FromClient> {
         let job = self.job?;
         let stuck = self.oracle.stuck();
         (!stuck.is_empty()).then(|| self.cancel(job, &stuck))
@@ -382,10 +382,12 @@ impl SimClient {
     /// Fails unless the shares show the weight that the client had set when it asked for them.
     fn check_shares(&mut self, token: u64, report: &Report) -> Result<(), String> {
         let shares = report.as_shares().unwrap_or_default();
-        let own = shares.iter().find(|share| Some(share.job) == self.job).map(|share| share.weight);
+        let reported_weight = shares.iter().find(|share| Some(share.job) == self.job).map(|share| share.weight);
         self.requests
-            .answer(token, |request| own.is_some_and(|weight| *request == ClientRequest::Shares(weight)))
-            .map_err(|error| format!("{error}; the job's weight is {own:?}"))
+            .record_response(token, |request| {
+                reported_weight.is_some_and(|weight| *request == ClientRequest::Shares(weight))
+            })
+            .map_err(|error| format!("{error}; the job's weight is {reported_weight:?}"))
     }
 
     /// Asks to cancel the job of another client.
@@ -415,7 +417,7 @@ impl SimClient {
     /// Sends a random administrative request: keep, replicate, rebalance or retire.
     fn random_admin_request(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
-        if rng.chance(self.plan.keeping_percent) {
+        if rng.chance(self.plan.keep_request_percent) {
             return self.keep(job, token, rng);
         }
         match rng.below(if self.plan.leaves > 0 { 3 } else { 2 }) {
@@ -440,23 +442,23 @@ impl SimClient {
     /// Asks to keep some results after the client is gone.
     fn keep(&mut self, job: JobId, token: u64, rng: &mut Rng) -> FromClient {
         // A failed task has no result to keep, and its inputs may be gone.
-        let held: Vec<u32> =
+        let keepable: Vec<u32> =
             self.oracle.held().into_iter().filter(|index| self.oracle.failure(*index).is_none()).collect();
-        let wanted: BTreeSet<u32> = (0..rng.between(1, 4)).filter_map(|_| rng.pick(&held).copied()).collect();
+        let wanted: BTreeSet<u32> = (0..rng.between(1, 4)).filter_map(|_| rng.pick(&keepable).copied()).collect();
         let wanted: Vec<u32> = wanted.into_iter().collect();
         let name = if rng.chance(50) { KeptName::Job(job) } else { KeptName::DataSet(format!("{}-{token}", job.0)) };
         self.oracle.may_rerun_failed = true;
         self.requests.insert(token, ClientRequest::Keep);
         self.keep_requests
-            .insert(token, KeepRequest { name: name.clone(), wanted: wanted.clone(), is_promised: false });
+            .insert(token, KeepRequest { name: name.clone(), wanted: wanted.clone(), is_confirmed: false });
         FromClient::Keep { token, name, job, wanted }
     }
 
     /// Handles the answer to a request.
     fn on_done(&mut self, token: u64, problem: &str) -> Result<(), String> {
         if let Some(keep) = self.keep_requests.get_mut(&token) {
-            keep.is_promised = problem.is_empty();
-            if !keep.is_promised {
+            keep.is_confirmed = problem.is_empty();
+            if !keep.is_confirmed {
                 self.keep_requests.remove(&token);
             }
         }
@@ -470,7 +472,7 @@ impl SimClient {
                     | ClientRequest::CancelOther
             )
         };
-        self.requests.answer(token, is_request)
+        self.requests.record_response(token, is_request)
     }
 
     /// Releases all results.
@@ -482,7 +484,7 @@ impl SimClient {
     }
 
     /// Handles a message from the scheduler. An error describes the violated property.
-    pub fn hear(&mut self, message: ToClient, rng: &mut Rng) -> Result<Option<ClientEffect>, String> {
+    pub fn on_scheduler_message(&mut self, message: ToClient, rng: &mut Rng) -> Result<Option<ClientEffect>, String> {
         match message {
             ToClient::Worker { worker, .. } => {
                 self.workers.insert(worker);
@@ -492,25 +494,27 @@ impl SimClient {
                 self.workers.remove(&worker);
             }
             ToClient::JobOpened { job, .. } => self.job = Some(job),
-            ToClient::Accepted { token } if self.restoring.remove(&token) => {}
+            ToClient::Accepted { token } if self.pending_restores.remove(&token) => {}
             ToClient::Accepted { token } => match self.on_submission_response(token)? {
                 false => {}
                 true => return Err(format!("submission {token} was accepted instead of refused")),
             },
             ToClient::Rejected { token, error } => match (self.on_submission_response(token)?, &error) {
                 (true, SubmitError::UnknownKinds(_) | SubmitError::Graph(_) | SubmitError::BadOptions { .. }) => {}
-                (must_be, _) => {
-                    return Err(format!("submission {token} was refused wrongly (it is invalid: {must_be}): {error}"));
+                (is_invalid, _) => {
+                    return Err(format!(
+                        "submission {token} was refused wrongly (it is invalid: {is_invalid}): {error}"
+                    ));
                 }
             },
             ToClient::Finished { task, nbytes, result } => {
                 self.oracle.finished(task, nbytes, result, &self.workers_seen)?;
-                return Ok(self.fetch_again(task, rng));
+                return Ok(self.fetch_result(task, rng));
             }
             ToClient::Failed { task, failure } => self.oracle.failed(task, &failure)?,
             ToClient::Recomputing { task } => self.oracle.recomputing(task)?,
             ToClient::Explained { token, explanation } => {
-                self.requests.answer(token, |request| *request == ClientRequest::Explain(explanation.task))?;
+                self.requests.record_response(token, |request| *request == ClientRequest::Explain(explanation.task))?;
             }
             ToClient::Done { token, problem, .. } => self.on_done(token, &problem)?,
             ToClient::Report { token, report } => self.check_shares(token, &report)?,
@@ -518,7 +522,7 @@ impl SimClient {
                 return Err(format!("an answer without a request: {message:?}"));
             }
             ToClient::WhoHas { token, holders } => {
-                self.requests.answer(token, |request| *request == ClientRequest::WhoHas)?;
+                self.requests.record_response(token, |request| *request == ClientRequest::WhoHas)?;
                 for (task, workers, _) in holders {
                     if !workers.iter().all(|worker| self.workers_seen.contains(worker)) {
                         return Err(format!("the scheduler names an unknown worker as a holder of {task}"));
@@ -529,16 +533,16 @@ impl SimClient {
         Ok(None)
     }
 
-    /// Handles the answer to a submission. Returns true if the scheduler must refuse it.
+    /// Handles the response to a submission. Returns true if the submission was invalid.
     fn on_submission_response(&mut self, token: u64) -> Result<bool, String> {
-        match self.unanswered.pop_first() {
-            Some((first, must_be_refused)) if first == token => Ok(must_be_refused),
+        match self.pending_submissions.pop_first() {
+            Some((first, must_be_rejected)) if first == token => Ok(must_be_rejected),
             first => Err(format!("submission {token} was answered before {first:?}")),
         }
     }
 
     /// Fetches a result from one of its holders, if the client still wants it.
-    fn fetch_again(&self, task: TaskId, rng: &mut Rng) -> Option<ClientEffect> {
+    fn fetch_result(&self, task: TaskId, rng: &mut Rng) -> Option<ClientEffect> {
         rng.pick(self.oracle.holders(task.index)).map(|worker| ClientEffect::Fetch(task, *worker))
     }
 
@@ -549,8 +553,8 @@ impl SimClient {
         from: WorkerId,
         value: Option<u64>,
     ) -> Result<Option<ClientEffect>, String> {
-        let has_reason = self.oracle.fetched(task, value)?;
-        Ok(has_reason.then(|| ClientEffect::Send(FromClient::Unreachable { task, holders: vec![from] })))
+        let is_unreachable = self.oracle.fetched(task, value)?;
+        Ok(is_unreachable.then(|| ClientEffect::Send(FromClient::Unreachable { task, holders: vec![from] })))
     }
 
     /// The held results without an outcome, each with a worker that has it if the scheduler has named one.
@@ -563,13 +567,13 @@ impl SimClient {
         if self.job.is_none() {
             return Err(format!("{:?} never got its job", self.id));
         }
-        if !self.restoring.is_empty() {
-            return Err(format!("{:?} has {} resubmitted pieces without an answer", self.id, self.restoring.len()));
+        if !self.pending_restores.is_empty() {
+            return Err(format!("{:?} has {} unacknowledged restore batches", self.id, self.pending_restores.len()));
         }
-        if !self.unanswered.is_empty() {
-            return Err(format!("{:?} has {} submissions without an answer", self.id, self.unanswered.len()));
+        if !self.pending_submissions.is_empty() {
+            return Err(format!("{:?} has {} unacknowledged submissions", self.id, self.pending_submissions.len()));
         }
-        match self.requests.unanswered() {
+        match self.requests.first_outstanding() {
             Some((token, request)) => Err(format!("{:?}: request {token} has no answer: {request:?}", self.id)),
             None => Ok(()),
         }
@@ -586,25 +590,25 @@ fn part(index: Option<u32>, of: u32) -> Option<PartOf> {
     Some(PartOf { index: index?, of: NonZeroU32::new(of)?, from: 0 })
 }
 
-/// The inputs of task number `at` of a submission whose first task has the index `first`.
-fn inputs(shape: SubmissionShape, first: u32, at: u32, usable: &[u32], rng: &mut Rng) -> Vec<u32> {
+/// The inputs of the task at `position` in a submission whose first task has the index `first`.
+fn inputs(shape: SubmissionShape, first: u32, position: u32, available_inputs: &[u32], rng: &mut Rng) -> Vec<u32> {
     match shape {
         SubmissionShape::Random { is_wide } => {
             let count = match rng.below(10) {
                 0..=2 => 0,
                 3..=8 => rng.between(1, 3),
-                _ if is_wide => usable.len() as u64,
+                _ if is_wide => available_inputs.len() as u64,
                 _ => 1,
             };
-            (0..count).filter_map(|_| rng.pick(usable).copied()).collect()
+            (0..count).filter_map(|_| rng.pick(available_inputs).copied()).collect()
         }
-        SubmissionShape::Chains { width } if at < width => {
-            rng.pick(usable).copied().filter(|_| rng.chance(30)).into_iter().collect()
+        SubmissionShape::Chains { width } if position < width => {
+            rng.pick(available_inputs).copied().filter(|_| rng.chance(30)).into_iter().collect()
         }
-        SubmissionShape::Chains { width } => vec![first + at - width],
-        SubmissionShape::Shuffle { producers } if at < producers => Vec::new(),
+        SubmissionShape::Chains { width } => vec![first + position - width],
+        SubmissionShape::Shuffle { producers } if position < producers => Vec::new(),
         SubmissionShape::Shuffle { producers } => (first..first + producers).collect(),
-        SubmissionShape::Tree { leaves } if at < leaves => Vec::new(),
-        SubmissionShape::Tree { leaves } => vec![first + 2 * (at - leaves), first + 2 * (at - leaves) + 1],
+        SubmissionShape::Tree { leaves } if position < leaves => Vec::new(),
+        SubmissionShape::Tree { leaves } => vec![first + 2 * (position - leaves), first + 2 * (position - leaves) + 1],
     }
 }

@@ -25,8 +25,8 @@ impl Clock {
         Time(now + self.ahead_us)
     }
 
-    /// A reading that is up to 5 minutes too early.
-    pub(crate) fn slipped(self, now: u64, rng: &mut Rng) -> Time {
+    /// A reading that has regressed by up to 5 minutes.
+    pub(crate) fn time_with_regression(self, now: u64, rng: &mut Rng) -> Time {
         Time((now + self.ahead_us).saturating_sub(rng.between(1, JUMP_US_MAX)))
     }
 }

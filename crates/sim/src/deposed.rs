@@ -29,7 +29,7 @@ impl SimCluster {
     }
 
     /// Lets the deposed scheduler notice a random loss or a tick.
-    pub(crate) fn deposed_acts(&mut self, term: u32) -> Result<(), String> {
+    pub(crate) fn run_deposed_event(&mut self, term: u32) -> Result<(), String> {
         let Some(deposed) = self.deposed.as_ref().filter(|deposed| deposed.term == term) else { return Ok(()) };
         let workers: Vec<WorkerId> = deposed.scheduler.workers().into_iter().map(|view| view.worker).collect();
         let clients: Vec<ClientId> = deposed.scheduler.jobs().into_iter().map(|view| view.client).collect();

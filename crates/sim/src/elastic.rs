@@ -35,7 +35,7 @@ pub fn run_seed(seed: u64) -> Result<usize, String> {
     for _ in 0..5 {
         (0..cluster.rng.between(1, 80)).for_each(|_| cluster.submit());
         if cluster.rng.chance(50) {
-            cluster.held_from = cluster.submitted;
+            cluster.first_held_index = cluster.submitted;
         }
         let pause = cluster.rng.between(1, 40);
         cluster.run(pause, 0)?;
@@ -50,11 +50,11 @@ pub fn run_seed(seed: u64) -> Result<usize, String> {
     if flaps > FLAPS_MAX {
         return Err(format!("a steady load has replaced {flaps} groups"));
     }
-    cluster.held_from = cluster.submitted;
+    cluster.first_held_index = cluster.submitted;
     cluster.run(200, 0)?;
-    let (unrun, size) = (cluster.submitted as usize - cluster.begun.len(), cluster.started - cluster.stopped);
-    if unrun > 0 || size != cluster.autoscaler.policy.minimum {
-        return Err(format!("at the end, {unrun} tasks have not run and {size} groups are left"));
+    let (not_executed, size) = (cluster.submitted as usize - cluster.executed.len(), cluster.started - cluster.stopped);
+    if not_executed > 0 || size != cluster.autoscaler.policy.minimum {
+        return Err(format!("at the end, {not_executed} tasks have not run and {size} groups are left"));
     }
     Ok(flaps)
 }
@@ -88,11 +88,11 @@ struct ElasticCluster {
     started: usize,
     stopped: usize,
     submitted: u32,
-    begun: BTreeSet<TaskId>,
+    executed: BTreeSet<TaskId>,
     /// The finished tasks that the client has not released.
     results: BTreeSet<TaskId>,
     /// The first task whose result the client keeps.
-    held_from: u32,
+    first_held_index: u32,
 }
 
 impl ElasticCluster {
@@ -115,9 +115,9 @@ impl ElasticCluster {
             started: 0,
             stopped: 0,
             submitted: 0,
-            begun: BTreeSet::new(),
+            executed: BTreeSet::new(),
             results: BTreeSet::new(),
-            held_from: 0,
+            first_held_index: 0,
             rng,
         }
     }
@@ -133,13 +133,13 @@ impl ElasticCluster {
         let spec = TaskSpec { task, kind: KIND, payload: Bytes::new(), inputs, options: TaskOptions::default() };
         self.send(FromClient::Submit { job: task.job, token: 0, kinds: Vec::new(), tasks: vec![spec] });
         self.submitted += 1;
-        self.held_from = self.held_from.max(self.submitted.saturating_sub(HELD_TASKS));
+        self.first_held_index = self.first_held_index.max(self.submitted.saturating_sub(HELD_TASKS));
     }
 
     /// Advances time. In each step, a task is submitted with a probability of `load_percent`.
     fn run(&mut self, seconds: u64, load_percent: u64) -> Result<(), String> {
         for _ in 0..seconds {
-            let tasks = self.results.extract_if(.., |task| task.index < self.held_from).collect();
+            let tasks = self.results.extract_if(.., |task| task.index < self.first_held_index).collect();
             self.send(FromClient::Release { tasks });
             let target_us = self.autoscaler.policy.target_duration.as_micros() as u64;
             self.send(FromClient::Query { token: 0, query: Query::demand(target_us) });
@@ -183,7 +183,7 @@ impl ElasticCluster {
             let info = WorkerInfo { node: NodeId(node), name, nthreads: self.nthreads, ..WorkerInfo::default() };
             Event::WorkerJoined { worker, info }
         };
-        self.starting.extract_if(.., |(_, at)| *at <= self.step).map(join).collect()
+        self.starting.extract_if(.., |(_, join_step)| *join_step <= self.step).map(join).collect()
     }
 
     fn scale(&mut self, demand: &Demand) -> Result<(), String> {
@@ -200,8 +200,8 @@ impl ElasticCluster {
             return Err(format!("{:?} are started above the maximum", plan.start));
         }
         for group in plan.start {
-            let at = self.step + self.rng.below(8 * SECOND);
-            self.starting.extend((0..self.group_workers).map(|_| (group.clone(), at + self.rng.below(SECOND))));
+            let join_step = self.step + self.rng.below(8 * SECOND);
+            self.starting.extend((0..self.group_workers).map(|_| (group.clone(), join_step + self.rng.below(SECOND))));
         }
         // The decision is out of date when it arrives.
         self.send(FromClient::shrink(plan.retire));
@@ -218,8 +218,8 @@ impl ElasticCluster {
                 worker.frees_heard += 1;
             }
             ToWorker::Steal { task, attempt } => {
-                let at = worker.queue.iter().position(|queued| queued.task == task);
-                let given = at.and_then(|at| worker.queue.remove(at)).is_some();
+                let index = worker.queue.iter().position(|queued| queued.task == task);
+                let given = index.and_then(|index| worker.queue.remove(index)).is_some();
                 let message = FromWorker::StealAnswer { task, attempt, given };
                 self.inbox.push(Event::FromWorker { worker: id, message });
             }
@@ -240,15 +240,15 @@ impl ElasticCluster {
                 worker.outputs.insert(task);
                 report(FromWorker::Replica { task, attempt, frees_heard: worker.frees_heard });
             }
-            for (ended, begin, end) in worker.running.extract_if(.., |(.., end)| *end <= self.step) {
-                let (task, attempt, run_us) = (ended.task, ended.attempt, (end - begin) * STEP_US);
+            for (completed, begin, end) in worker.running.extract_if(.., |(.., end)| *end <= self.step) {
+                let (task, attempt, run_us) = (completed.task, completed.attempt, (end - begin) * STEP_US);
                 worker.outputs.insert(task);
                 report(FromWorker::Finished { task, attempt, nbytes: 100, run_us, inline: None });
             }
             while worker.running.len() < self.nthreads as usize
                 && let Some(next) = worker.queue.pop_front()
             {
-                if !self.begun.insert(next.task) {
+                if !self.executed.insert(next.task) {
                     return Err(format!("task {} runs twice", next.task));
                 }
                 let steps = self.rng.between(self.run_steps / 2, self.run_steps * 3 / 2);
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn scaling_loses_nothing_and_settles() {
-        let broken: Vec<_> = (0..12).filter_map(|seed| Some((seed, run_seed(seed).err()?))).collect();
-        assert_eq!(broken, [], "replay: cargo run -p sim -- elastic --seed SEED");
+        let failures: Vec<_> = (0..12).filter_map(|seed| Some((seed, run_seed(seed).err()?))).collect();
+        assert_eq!(failures, [], "replay: cargo run -p sim -- elastic --seed SEED");
     }
 }

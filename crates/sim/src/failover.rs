@@ -46,22 +46,23 @@ impl SimCluster {
     /// A reading of a node's clock, which may be earlier than the one before.
     pub(crate) fn node_time(&mut self, node: usize) -> Time {
         let (clock, now) = (self.nodes[node].clock, self.now);
-        if self.slips() { clock.slipped(now, &mut self.rng) } else { clock.time(now) }
+        if self.clock_regresses() { clock.time_with_regression(now, &mut self.rng) } else { clock.time(now) }
     }
 
     /// A reading of the scheduler's clock, which may be earlier than the one before.
     pub(crate) fn scheduler_time(&mut self) -> Time {
         let (clock, now) = (self.clock, self.now);
-        if self.slips() { clock.slipped(now, &mut self.rng) } else { clock.time(now) }
+        if self.clock_regresses() { clock.time_with_regression(now, &mut self.rng) } else { clock.time(now) }
     }
 
-    fn slips(&mut self) -> bool {
-        let slips =
-            self.plan.clock_slips_percent > 0 && !self.is_healed && self.rng.chance(self.plan.clock_slips_percent);
-        if slips {
+    fn clock_regresses(&mut self) -> bool {
+        let clock_regresses = self.plan.clock_regression_percent > 0
+            && !self.is_healed
+            && self.rng.chance(self.plan.clock_regression_percent);
+        if clock_regresses {
             self.report.count("clock-slip");
         }
-        slips
+        clock_regresses
     }
 
     /// Moves the clock of the scheduler or of this node ahead.
@@ -77,21 +78,21 @@ impl SimCluster {
     /// Kills the scheduler and starts the one of the next term.
     pub(crate) fn fail_over(&mut self) -> Result<(), String> {
         self.report.count("fail-over");
-        let taken = self.rng.below(self.quorum.proposed.len() as u64 + 1) as usize;
-        for entry in self.quorum.proposed.drain(..).take(taken) {
+        let committed_count = self.rng.below(self.quorum.proposed.len() as u64 + 1) as usize;
+        for entry in self.quorum.proposed.drain(..).take(committed_count) {
             self.quorum.ledger.apply(entry);
         }
-        let first = self.quorum.ledger.jobs_below;
-        let next = new_scheduler(&self.plan, self.term + 1).first_job(first).recovering();
-        let last = std::mem::replace(&mut self.scheduler, next);
-        self.depose(last);
+        let first_job_id = self.quorum.ledger.jobs_below;
+        let next = new_scheduler(&self.plan, self.term + 1).first_job(first_job_id).recovering();
+        let previous = std::mem::replace(&mut self.scheduler, next);
+        self.depose(previous);
         self.term += 1;
         self.is_recovering = true;
         let kept_results: Vec<_> = self.quorum.ledger.kept.values().cloned().collect();
-        self.quorum.ledger.apply(Entry::JobsBelow(Scheduler::jobs_below(first)));
+        self.quorum.ledger.apply(Entry::JobsBelow(Scheduler::jobs_below(first_job_id)));
         self.orphans.clear();
-        self.acknowledged.lose_scheduler();
-        self.attempts.begin_term();
+        self.durability.on_scheduler_lost();
+        self.read_consistency.begin_term();
         for result in kept_results {
             self.step_scheduler(Event::Restored(result))?;
         }
@@ -99,7 +100,7 @@ impl SimCluster {
         let (term, delay) = (self.term, self.rng.between(1, recovery_max_us));
         self.schedule(delay, SimEvent::Recovered { term });
         for node in 0..self.nodes.len() {
-            let was_connected = self.lose_link_of(node).is_some();
+            let was_connected = self.break_link(node).is_some();
             self.perform_node_effects(node)?;
             if was_connected {
                 let delay = self.rng.between(1, 5 * self.plan.delay_max_us);
@@ -115,31 +116,31 @@ impl SimCluster {
     /// Connects a client again after the loss of its link, to the same scheduler or the next one. It resumes its job.
     fn reconnect(&mut self, old: ClientId) {
         let Some(mut client) = self.clients.remove(&old) else { return };
-        let id = ClientId(self.clients_next);
-        self.clients_next += 1;
+        let id = ClientId(self.next_client_id);
+        self.next_client_id += 1;
         let messages = client.resume(id, &mut self.rng);
         if client.has_weight() {
             self.report.count("weight-resent");
         }
         self.clients.insert(id, client);
         self.change_client_of_parents(old, id);
-        self.terms.rename_client(old, id);
+        self.term_fencing.rename_client(old, id);
         let term = self.term;
         // The client's messages arrive only after a pause.
         let pause = self.rng.between(1, 10 * self.plan.delay_max_us);
         self.links.insert(SimLink::FromClient(id), self.now + pause);
-        self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
+        self.send(SimLink::FromClient(id), SimEvent::ClientConnected { client: id, term });
         self.send_from_client(id, messages);
     }
 
     /// Breaks the link of a client. It returns before or after the scheduler notices.
-    pub(crate) fn lose_client_link(&mut self) {
+    pub(crate) fn disconnect_client(&mut self) {
         let ids: Vec<ClientId> = self.clients.keys().copied().collect();
         let Some(old) = self.rng.pick(&ids).copied() else { return };
         self.report.count("client-link");
         self.reconnect(old);
         let delay = self.rng.between(1, 60 * self.plan.delay_max_us);
         let term = self.term;
-        self.schedule(delay, SimEvent::OldClientIsDown { client: old, term });
+        self.schedule(delay, SimEvent::StaleClientDisconnected { client: old, term });
     }
 }

@@ -14,51 +14,74 @@ const FAULT_WINDOW_US: u64 = 60_000;
 impl SimCluster {
     /// Schedules the faults, pauses and departures of the plan.
     pub(crate) fn schedule_faults(&mut self) {
-        let SimPlan { crashes, link_losses, client_losses, client_link_losses, restarts, clock_jumps, lies, .. } =
-            *self.plan;
+        let SimPlan {
+            crashes,
+            worker_disconnects,
+            client_crashes,
+            client_disconnects,
+            failovers,
+            clock_jumps,
+            bogus_messages,
+            ..
+        } = *self.plan;
         let SimPlan { pauses, leaves, .. } = *self.plan;
-        for _ in 0..crashes + link_losses + client_losses + client_link_losses + restarts + clock_jumps + lies {
-            let at = self.rng.below(FAULT_WINDOW_US);
-            self.schedule(at, SimEvent::Fault);
+        for _ in 0..crashes
+            + worker_disconnects
+            + client_crashes
+            + client_disconnects
+            + failovers
+            + clock_jumps
+            + bogus_messages
+        {
+            let delay_us = self.rng.below(FAULT_WINDOW_US);
+            self.schedule(delay_us, SimEvent::Fault);
         }
         for _ in 0..pauses {
-            let (at, node) = (self.rng.below(FAULT_WINDOW_US), self.some_node());
-            self.schedule(at, SimEvent::NodePauses { node, is_paused: true });
-            let end = at + self.rng.between(1, FAULT_WINDOW_US);
+            let (delay_us, node) = (self.rng.below(FAULT_WINDOW_US), self.random_node());
+            self.schedule(delay_us, SimEvent::NodePauses { node, is_paused: true });
+            let end = delay_us + self.rng.between(1, FAULT_WINDOW_US);
             self.schedule(end, SimEvent::NodePauses { node, is_paused: false });
         }
         for _ in 0..leaves {
-            let (at, node) = (self.rng.below(FAULT_WINDOW_US), self.some_node());
-            self.schedule(at, SimEvent::NodeRequestsLeave { node });
+            let (delay_us, node) = (self.rng.below(FAULT_WINDOW_US), self.random_node());
+            self.schedule(delay_us, SimEvent::NodeRequestsLeave { node });
         }
     }
 
-    fn some_node(&mut self) -> usize {
+    fn random_node(&mut self) -> usize {
         self.rng.below(self.nodes.len() as u64) as usize
     }
 
     /// Injects a random fault of the plan.
     pub(crate) fn fault(&mut self) -> Result<(), String> {
         self.report.faults += 1;
-        let SimPlan { crashes, link_losses, client_losses, client_link_losses, restarts, clock_jumps, lies, .. } =
-            *self.plan;
-        let others = crashes + link_losses + client_losses + client_link_losses + restarts;
-        let roll = self.rng.below(others + clock_jumps + lies);
-        let node = self.some_node();
+        let SimPlan {
+            crashes,
+            worker_disconnects,
+            client_crashes,
+            client_disconnects,
+            failovers,
+            clock_jumps,
+            bogus_messages,
+            ..
+        } = *self.plan;
+        let failure_weight = crashes + worker_disconnects + client_crashes + client_disconnects + failovers;
+        let roll = self.rng.below(failure_weight + clock_jumps + bogus_messages);
+        let node = self.random_node();
         if roll < crashes {
             self.crash(node);
             Ok(())
-        } else if roll < crashes + link_losses {
-            self.lose_link(node)
-        } else if roll < crashes + link_losses + client_losses {
-            self.lose_client();
+        } else if roll < crashes + worker_disconnects {
+            self.disconnect(node)
+        } else if roll < crashes + worker_disconnects + client_crashes {
+            self.crash_client();
             Ok(())
-        } else if roll < crashes + link_losses + client_losses + client_link_losses {
-            self.lose_client_link();
+        } else if roll < crashes + worker_disconnects + client_crashes + client_disconnects {
+            self.disconnect_client();
             Ok(())
-        } else if roll < crashes + link_losses + client_losses + client_link_losses + restarts {
+        } else if roll < crashes + worker_disconnects + client_crashes + client_disconnects + failovers {
             self.fail_over()
-        } else if roll < others + clock_jumps {
+        } else if roll < failure_weight + clock_jumps {
             self.jump_clock(node);
             Ok(())
         } else {
@@ -68,20 +91,20 @@ impl SimCluster {
 
     fn crash(&mut self, node: usize) {
         let registration = self.nodes[node].crash(&self.plan, &mut self.rng);
-        self.terms.node_crashes(node);
-        self.after_loss(node, registration);
+        self.term_fencing.node_crashes(node);
+        self.schedule_reconnect(node, registration);
     }
 
-    fn lose_link(&mut self, node: usize) -> Result<(), String> {
-        let registration = self.lose_link_of(node);
+    fn disconnect(&mut self, node: usize) -> Result<(), String> {
+        let registration = self.break_link(node);
         self.perform_node_effects(node)?;
-        self.after_loss(node, registration);
+        self.schedule_reconnect(node, registration);
         Ok(())
     }
 
-    pub(crate) fn lose_link_of(&mut self, node: usize) -> Option<WorkerId> {
+    pub(crate) fn break_link(&mut self, node: usize) -> Option<WorkerId> {
         let now = self.node_time(node);
-        self.nodes[node].lose_link(now)
+        self.nodes[node].disconnect(now)
     }
 
     /// Stops a node that the scheduler has allowed to leave. It may restart later.
@@ -96,7 +119,7 @@ impl SimCluster {
     }
 
     /// The scheduler notices the loss, and the node registers again. Either may come first.
-    fn after_loss(&mut self, node: usize, registration: Option<WorkerId>) {
+    fn schedule_reconnect(&mut self, node: usize, registration: Option<WorkerId>) {
         self.schedule_worker_down(registration);
         let delay = self.rng.between(1, 20 * self.plan.delay_max_us);
         self.schedule(delay, SimEvent::NodeRegisters { node });
@@ -105,16 +128,16 @@ impl SimCluster {
     fn schedule_worker_down(&mut self, lost: Option<WorkerId>) {
         if let Some(worker) = lost {
             let delay = self.rng.between(1, 5 * self.plan.delay_max_us);
-            self.schedule(delay, SimEvent::WorkerIsDown { worker });
+            self.schedule(delay, SimEvent::WorkerDisconnected { worker });
         }
     }
 
-    fn lose_client(&mut self) {
+    fn crash_client(&mut self) {
         let ids: Vec<ClientId> = self.clients.keys().copied().collect();
         if let Some(client) = self.rng.pick(&ids).copied() {
             self.departed_clients.extend(self.clients.remove(&client));
             let delay = self.rng.between(1, self.plan.delay_max_us);
-            self.schedule(delay, SimEvent::ClientIsDown { client });
+            self.schedule(delay, SimEvent::ClientDisconnected { client });
             self.connect_client();
         }
     }

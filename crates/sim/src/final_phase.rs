@@ -28,9 +28,9 @@ impl SimCluster {
         for _ in 0..1_000 {
             let mut effects = Vec::new();
             for client in self.clients.values() {
-                let open = client.unresolved().into_iter();
+                let pending = client.unresolved().into_iter();
                 effects.extend(
-                    open.filter_map(|(task, from)| from.map(|from| (client.id, ClientEffect::Fetch(task, from)))),
+                    pending.filter_map(|(task, from)| from.map(|from| (client.id, ClientEffect::Fetch(task, from)))),
                 );
             }
             if effects.is_empty() {
@@ -55,7 +55,7 @@ impl SimCluster {
                 {
                     return Err(format!("{task} has no outcome: {}", self.scheduler.explain(*task)));
                 }
-                messages.extend(client.cancel_stuck().map(|message| (client.id, message)));
+                messages.extend(client.cancel_unschedulable_tasks().map(|message| (client.id, message)));
             }
             if messages.is_empty() {
                 return Ok(());
@@ -87,7 +87,7 @@ impl SimCluster {
             self.report.tasks += client.tasks_len() as u64;
         }
         if let Some(parent) = self.waiting_parents.first() {
-            return Err(format!("{} still waits for the nested task {}", parent.task, parent.awaited));
+            return Err(format!("{} still waits for the nested task {}", parent.task, parent.nested_index));
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl SimCluster {
         let checked = durability::check(&self.scheduler, self.clients.values(), node_of)?;
         self.report.count_many("acknowledged", checked);
         // The scheduler trusts a bogus message until a fetch fails.
-        if self.plan.lies == 0 {
+        if self.plan.bogus_messages == 0 {
             let checked = data_locations::check(&self.scheduler, &self.nodes, |task| self.orphans.contains(&task))?;
             self.report.count_many("agreed", checked);
         }
@@ -114,11 +114,11 @@ impl SimCluster {
     /// Gossips data locations until all registries agree.
     pub(crate) fn gossip_until_converged(&mut self) {
         let count = self.nodes.len();
-        let mut is_new = true;
-        while is_new {
-            is_new = false;
+        let mut has_changed = true;
+        while has_changed {
+            has_changed = false;
             for pair in 0..count * count {
-                is_new |= self.gossip(pair / count, pair % count);
+                has_changed |= self.gossip(pair / count, pair % count);
             }
         }
     }
@@ -128,7 +128,7 @@ impl SimCluster {
         for id in clients {
             if self.rng.chance(20) {
                 self.departed_clients.extend(self.clients.remove(&id));
-                self.schedule(1, SimEvent::ClientIsDown { client: id });
+                self.schedule(1, SimEvent::ClientDisconnected { client: id });
             } else if let Some(message) = self.clients.get_mut(&id).and_then(SimClient::release_all) {
                 self.send_from_client(id, vec![message]);
             }

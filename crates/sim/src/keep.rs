@@ -1,5 +1,5 @@
-//! Checks kept results, which outlive their client. At the end of a run a new client looks them up, verifies each
-//! task's outcome, and deletes them.
+//! Checks persisted ("kept") results, which outlive their client. At the end of a run a new client, the verifier, looks
+//! them up, checks each task's outcome, and deletes them.
 
 use std::collections::BTreeMap;
 
@@ -32,47 +32,49 @@ impl SimCluster {
         if keep_requests.is_empty() {
             return Ok(());
         }
-        let id = ClientId(self.clients_next);
-        self.clients_next += 1;
-        self.watcher = Some(KeptResultsClient { id, received: Vec::new() });
+        let id = ClientId(self.next_client_id);
+        self.next_client_id += 1;
+        self.verifier = Some(KeptResultsClient { id, received: Vec::new() });
         let term = self.term;
-        self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
-        let ask = |token: usize, keep: &KeepRequest| FromClient::Kept { token: token as u64, name: keep.name.clone() };
-        let listed = self
-            .watcher_request(keep_requests.iter().enumerate().map(|(token, (_, keep))| ask(token, keep)).collect())?;
-        let mut forgotten = Vec::new();
-        for message in listed {
+        self.send(SimLink::FromClient(id), SimEvent::ClientConnected { client: id, term });
+        let lookup =
+            |token: usize, keep: &KeepRequest| FromClient::Kept { token: token as u64, name: keep.name.clone() };
+        let responses = self.verifier_request(
+            keep_requests.iter().enumerate().map(|(token, (_, keep))| lookup(token, keep)).collect(),
+        )?;
+        let mut to_delete = Vec::new();
+        for message in responses {
             let ToClient::Kept { token, tasks } = message else { continue };
             let Some((owner, keep)) = keep_requests.get(token as usize) else { continue };
             match tasks {
                 // A later request may have reused the name of an earlier one.
-                Some(tasks) if forgotten.iter().all(|(_, name)| *name != keep.name) => {
-                    forgotten.push((token, keep.name.clone()));
+                Some(tasks) if to_delete.iter().all(|(_, name)| *name != keep.name) => {
+                    to_delete.push((token, keep.name.clone()));
                     self.check_kept_outcomes(&mut owners[*owner], keep, tasks)?;
                 }
-                None if keep.is_promised => {
+                None if keep.is_confirmed => {
                     return Err(format!("the scheduler has promised to keep {}, and has not kept it", keep.name));
                 }
                 _ => {}
             }
         }
-        let count = forgotten.len();
-        let messages = forgotten.into_iter().map(|(token, name)| FromClient::Forget { token, name }).collect();
-        let answers = self.watcher_request(messages)?;
+        let count = to_delete.len();
+        let messages = to_delete.into_iter().map(|(token, name)| FromClient::Forget { token, name }).collect();
+        let delete_responses = self.verifier_request(messages)?;
         let is_done = |message: &&ToClient| matches!(message, ToClient::Done { problem, .. } if problem.is_empty());
-        if answers.iter().filter(is_done).count() != count {
-            return Err(format!("{count} kept jobs or data sets should be forgotten: {answers:?}"));
+        if delete_responses.iter().filter(is_done).count() != count {
+            return Err(format!("{count} kept jobs or data sets should be forgotten: {delete_responses:?}"));
         }
         self.step_scheduler(scheduler::Event::ClientLost { client: id })?;
         self.run_until_idle()
     }
 
-    /// Sends messages of the watcher and returns the answers.
-    fn watcher_request(&mut self, messages: Vec<FromClient>) -> Result<Vec<ToClient>, String> {
-        let Some(id) = self.watcher.as_ref().map(|watcher| watcher.id) else { return Ok(Vec::new()) };
+    /// Sends the verifier's messages and returns the responses.
+    fn verifier_request(&mut self, messages: Vec<FromClient>) -> Result<Vec<ToClient>, String> {
+        let Some(id) = self.verifier.as_ref().map(|verifier| verifier.id) else { return Ok(Vec::new()) };
         self.send_from_client(id, messages);
         self.run_until_idle()?;
-        Ok(self.watcher.as_mut().map(|watcher| std::mem::take(&mut watcher.received)).unwrap_or_default())
+        Ok(self.verifier.as_mut().map(|verifier| std::mem::take(&mut verifier.received)).unwrap_or_default())
     }
 
     /// Checks that each kept task has a valid outcome: its value in some store, or a permitted failure.
@@ -83,19 +85,19 @@ impl SimCluster {
         tasks: Vec<TaskId>,
     ) -> Result<(), String> {
         let wanted: Vec<u32> = tasks.iter().map(|task| task.index).collect();
-        if keep.is_promised && wanted != keep.wanted {
+        if keep.is_confirmed && wanted != keep.wanted {
             return Err(format!("{} has the tasks {wanted:?} instead of {:?}", keep.name, keep.wanted));
         }
-        let mut ends: BTreeMap<TaskId, ToClient> = BTreeMap::new();
-        for message in self.watcher_request(vec![FromClient::Watch { tasks: tasks.clone() }])? {
+        let mut outcomes: BTreeMap<TaskId, ToClient> = BTreeMap::new();
+        for message in self.verifier_request(vec![FromClient::Watch { tasks: tasks.clone() }])? {
             if let ToClient::Finished { task, .. } | ToClient::Failed { task, .. } = &message {
-                ends.insert(*task, message);
+                outcomes.insert(*task, message);
             }
         }
         self.gossip_until_converged();
-        for (task, place) in tasks.into_iter().zip(0..) {
+        for (task, output_index) in tasks.into_iter().zip(0..) {
             owner.oracle.release(task.index);
-            match ends.get(&task) {
+            match outcomes.get(&task) {
                 Some(ToClient::Failed { failure, .. }) => {
                     owner.oracle.failed(task, failure).map_err(|error| format!("kept result: {error}"))?;
                     self.report.count("kept-failed");
@@ -103,13 +105,14 @@ impl SimCluster {
                 Some(_) => {
                     let holders = self.scheduler.who_has(task);
                     let value = owner.oracle.value(task.index);
-                    let has_it = |node: &usize| self.nodes[*node].store.get(&task).copied() == value;
-                    if value.is_none() || !holders.iter().filter_map(|holder| self.workers.get(holder)).any(has_it) {
+                    let has_output = |node: &usize| self.nodes[*node].store.get(&task).copied() == value;
+                    if value.is_none() || !holders.iter().filter_map(|holder| self.workers.get(holder)).any(has_output)
+                    {
                         return Err(format!("{task} is kept, but no worker of {holders:?} has it"));
                     }
                     // The scheduler trusts a bogus message until a fetch fails.
-                    if self.plan.lies == 0 {
-                        data_locations::check_placement(&self.nodes, &keep.name, place, task)?;
+                    if self.plan.bogus_messages == 0 {
+                        data_locations::check_placement(&self.nodes, &keep.name, output_index, task)?;
                     }
                     self.report.count("kept-output");
                 }

@@ -71,16 +71,16 @@ mod tests {
 
     #[test]
     fn all_properties_hold_under_crashes_losses_and_delays() {
-        let mut sum = SimReport::default();
+        let mut total = SimReport::default();
         for seed in 0..150 {
             match run_seed(seed) {
-                Ok(report) => sum.add(&report),
+                Ok(report) => total.add(&report),
                 Err(error) => panic!("seed {seed}: {error}\nreplay: cargo run -p sim -- --seed {seed}"),
             }
         }
-        assert!(sum.tasks > 5_000, "the seeds submit too little to mean anything: {sum:?}");
-        assert!(sum.faults > 200, "the seeds break too little to mean anything: {sum:?}");
-        let met = |what: &str| sum.counts.get(what).copied().unwrap_or(0);
+        assert!(total.tasks > 5_000, "too few tasks were submitted: {total:?}");
+        assert!(total.faults > 200, "too few faults were injected: {total:?}");
+        let coverage = |counter: &str| total.counts.get(counter).copied().unwrap_or(0);
         let common = [
             "cancel",
             "inputs-missing",
@@ -127,8 +127,8 @@ mod tests {
             "lost-without-blame",
             "shares",
         ];
-        for what in common {
-            assert!(met(what) > 10, "{what} was barely exercised: {sum:?}");
+        for counter in common {
+            assert!(coverage(counter) > 10, "{counter} was barely exercised: {total:?}");
         }
         let rare = [
             "workers-lost",
@@ -141,8 +141,8 @@ mod tests {
             "weight-resent",
             "cancel-other",
         ];
-        for what in rare {
-            assert!(met(what) > 2, "{what} was barely exercised: {sum:?}");
+        for counter in rare {
+            assert!(coverage(counter) > 2, "{counter} was barely exercised: {total:?}");
         }
     }
 

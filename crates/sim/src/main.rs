@@ -95,8 +95,8 @@ fn main() -> ExitCode {
         }
         Some(SimCommand::Mesh { nodes, seed, .. }) => measure_meshes(seed.unwrap_or(0), nodes),
         Some(SimCommand::Elastic { seeds, seed }) => {
-            let one = |seed| sim::elastic::run_seed(seed).map(|swings| swings as u64);
-            SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", one).report("elastic", "swings/seed", "")
+            let run_one = |seed| sim::elastic::run_seed(seed).map(|flaps| flaps as u64);
+            SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", run_one).report("elastic", "swings/seed", "")
         }
         Some(SimCommand::Shares { seeds, seed }) => {
             SeedRuns::run(seed, seeds, "cargo run -p sim -- shares", sim::shares::run_seed)
@@ -128,13 +128,13 @@ fn measure(tasks: u32, workers: u32, runs: usize, is_recorded: bool) {
     }
     let mut times: Vec<f64> = costs.iter().map(|cost| cost.us_per_task).collect();
     times.sort_by(f64::total_cmp);
-    let at = |part: usize| times.get(part.min(times.len().saturating_sub(1))).copied().unwrap_or(0.0);
+    let nth = |rank: usize| times.get(rank.min(times.len().saturating_sub(1))).copied().unwrap_or(0.0);
     // Only the first run shows the memory: later ones reuse it.
     let bytes = costs.first().map_or(0.0, |cost| cost.bytes_per_task);
     let recorded = if is_recorded { "-recorded" } else { "" };
     print_json(&json!({
         "bench": "tasks", "case": format!("core-{tasks}-on-{workers}{recorded}"), "system": "starling", "runs": runs, "unit": "us/task",
-        "median": at(times.len() / 2), "min": at(0), "max": at(usize::MAX),
+        "median": nth(times.len() / 2), "min": nth(0), "max": nth(usize::MAX),
         "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(), "ok": problem.is_empty(),
         "note": format!("{bytes:.0} bytes a task in the first run{problem}"),
     }));
@@ -158,27 +158,27 @@ fn measure_meshes(seed: u64, mut sizes: Vec<u32>) -> ExitCode {
 }
 
 fn simulate(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
-    let mut sum = SimReport::default();
-    let one = |seed| {
+    let mut total = SimReport::default();
+    let run_one = |seed| {
         let report = if is_traced { sim::trace_seed(seed, |line| eprintln!("{line}")) } else { sim::run_seed(seed) }?;
-        sum.add(&report);
+        total.add(&report);
         Ok(report.events)
     };
-    let seeds = SeedRuns::run(first, count, "cargo run -p sim --", one);
-    let note = format!("{} tasks, {} faults, {:?}", sum.tasks, sum.faults, sum.counts);
+    let seeds = SeedRuns::run(first, count, "cargo run -p sim --", run_one);
+    let note = format!("{} tasks, {} faults, {:?}", total.tasks, total.faults, total.counts);
     seeds.report("cluster", "events/seed", &note)
 }
 
 #[cfg(feature = "election")]
 fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -> ExitCode {
-    let mut sum = sim::election::ElectionReport::default();
-    let one = |seed| {
+    let mut total = sim::election::ElectionReport::default();
+    let run_one = |seed| {
         let report = sim::election::run_seed(seed, is_traced.then_some(|line: &str| eprintln!("{line}")))?;
-        sum.add(&report);
+        total.add(&report);
         Ok(report.terms)
     };
-    let seeds = SeedRuns::run(first, count, "cargo run -p sim --features election -- election", one);
-    let note = format!("{} entries, {} checks, {:?}", sum.committed, sum.checks, sum.faults);
+    let seeds = SeedRuns::run(first, count, "cargo run -p sim --features election -- election", run_one);
+    let note = format!("{} entries, {} checks, {:?}", total.committed, total.checks, total.faults);
     seeds.report("election", "terms/seed", &note)
 }
 
@@ -197,7 +197,7 @@ fn simulate_elections(first: Option<u64>, count: Option<u64>, is_traced: bool) -
 struct SeedRuns {
     count: u64,
     /// One metric per successful seed, sorted.
-    figures: Vec<u64>,
+    metrics: Vec<u64>,
     failed: Vec<u64>,
 }
 
@@ -206,14 +206,14 @@ impl SeedRuns {
         first: Option<u64>,
         count: Option<u64>,
         replay_command: &str,
-        mut one: impl FnMut(u64) -> Result<u64, String>,
+        mut run_one: impl FnMut(u64) -> Result<u64, String>,
     ) -> SeedRuns {
         let count = count.unwrap_or(if first.is_some() { 1 } else { 100 });
         let first = first.unwrap_or(0);
-        let (mut figures, mut failed) = (Vec::new(), Vec::new());
+        let (mut metrics, mut failed) = (Vec::new(), Vec::new());
         for seed in first..first.saturating_add(count) {
-            match one(seed) {
-                Ok(figure) => figures.push(figure),
+            match run_one(seed) {
+                Ok(metric) => metrics.push(metric),
                 Err(error) => {
                     eprintln!("seed {seed}: {error}");
                     eprintln!("replay: {replay_command} --seed {seed}");
@@ -221,16 +221,16 @@ impl SeedRuns {
                 }
             }
         }
-        figures.sort_unstable();
-        SeedRuns { count, figures, failed }
+        metrics.sort_unstable();
+        SeedRuns { count, metrics, failed }
     }
 
     fn report(self, case: &str, unit: &str, note: &str) -> ExitCode {
-        let SeedRuns { count, figures, failed } = self;
-        let at = |part: usize| figures.get(part.min(figures.len().saturating_sub(1))).copied().unwrap_or(0);
+        let SeedRuns { count, metrics, failed } = self;
+        let nth = |rank: usize| metrics.get(rank.min(metrics.len().saturating_sub(1))).copied().unwrap_or(0);
         print_json(&json!({
             "bench": "sim", "case": case, "system": "starling", "runs": count, "unit": unit,
-            "median": at(figures.len() / 2), "min": at(0), "max": at(usize::MAX),
+            "median": nth(metrics.len() / 2), "min": nth(0), "max": nth(usize::MAX),
             "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(), "ok": failed.is_empty(),
             "note": format!("{note}, failed seeds: {failed:?}"),
         }));

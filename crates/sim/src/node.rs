@@ -54,7 +54,7 @@ struct TimedExecution {
     execution: Execution,
     requirements: Option<Arc<Requirements>>,
     timeout_us: u64,
-    since: u64,
+    dispatched_at: u64,
 }
 
 /// A task on a thread. It took its inputs out of the store when it began.
@@ -86,12 +86,12 @@ pub(crate) struct SimNode {
     effects: Vec<Effect>,
     /// Messages to the scheduler that wait for the next batch.
     outbox: Vec<FromWorker>,
-    is_due: bool,
+    should_flush: bool,
     assignment_limits: BTreeMap<(TaskId, Attempt), AssignmentLimits>,
     /// Executions that wait for a thread.
     queue: VecDeque<TimedExecution>,
     threads: Vec<RunningTask>,
-    threads_next: u64,
+    next_thread_id: u64,
     pub(crate) store: BTreeMap<TaskId, u64>,
     /// The execution that produced each output that is, or was, in the store.
     origins: BTreeMap<TaskId, ValueOrigin>,
@@ -103,13 +103,13 @@ pub(crate) struct SimNode {
     store_bytes_max: u64,
     pub(crate) is_paused: bool,
     pub(crate) clock: Clock,
-    /// True if the clock may slip back, so that the worker sees tasks begin too early.
-    slips: bool,
+    /// True if the clock may regress, so that the worker records start times that are too early.
+    clock_may_regress: bool,
     /// True once the scheduler has let the node leave.
     pub(crate) may_leave: bool,
     pub(crate) is_alive: bool,
     /// The incarnation number, incremented at each crash. Actions of earlier incarnations are ignored.
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     /// The worker id of the current registration.
     pub(crate) registration: Option<WorkerId>,
 }
@@ -129,11 +129,11 @@ impl SimNode {
             config,
             effects: Vec::new(),
             outbox: Vec::new(),
-            is_due: false,
+            should_flush: false,
             assignment_limits: BTreeMap::new(),
             queue: VecDeque::new(),
             threads: Vec::new(),
-            threads_next: 0,
+            next_thread_id: 0,
             store: BTreeMap::new(),
             origins: BTreeMap::new(),
             consumed: Vec::new(),
@@ -142,10 +142,10 @@ impl SimNode {
             store_bytes_max: plan.store_bytes_max,
             is_paused: false,
             clock: Clock::default(),
-            slips: plan.clock_slips_percent > 0,
+            clock_may_regress: plan.clock_regression_percent > 0,
             may_leave: false,
             is_alive: false,
-            life: 0,
+            incarnation: 0,
             registration: None,
         }
     }
@@ -168,7 +168,12 @@ impl SimNode {
 
     /// True if ticks alone can change something here: a message waits for the next batch, or a task has a time limit.
     pub(crate) fn needs_ticks(&self) -> bool {
-        let has_deadlines = self.threads.iter().map(|it| &it.timed).chain(&self.queue).any(|it| it.timeout_us > 0);
+        let has_deadlines = self
+            .threads
+            .iter()
+            .map(|candidate| &candidate.timed)
+            .chain(&self.queue)
+            .any(|candidate| candidate.timeout_us > 0);
         has_deadlines || !self.outbox.is_empty()
     }
 
@@ -206,21 +211,23 @@ impl SimNode {
 
     /// Passes a tick. Fails if a task runs much longer than its time limit.
     pub(crate) fn tick(&mut self, now: Time) -> Result<(), String> {
-        self.is_due = true;
+        self.should_flush = true;
         if self.machine.needs_ticks() {
             self.handle(now, Event::Tick);
         }
-        let abandoned = |it: &RunningTask| {
+        let abandoned = |candidate: &RunningTask| {
             self.effects.iter().any(|effect| {
-                let (task, attempt) = (it.timed.execution.task, it.timed.execution.attempt);
+                let (task, attempt) = (candidate.timed.execution.task, candidate.timed.execution.attempt);
                 *effect == Effect::Abandon { task, attempt }
             })
         };
-        let is_overdue =
-            |it: &&RunningTask| it.timed.timeout_us > 0 && now.0 >= it.timed.since + it.timed.timeout_us + TICK_US;
-        match self.threads.iter().filter(is_overdue).find(|it| !abandoned(it)) {
-            Some(it) => {
-                Err(format!("node {}: {} still runs after its time limit", self.number, it.timed.execution.task))
+        let is_overdue = |candidate: &&RunningTask| {
+            candidate.timed.timeout_us > 0
+                && now.0 >= candidate.timed.dispatched_at + candidate.timed.timeout_us + TICK_US
+        };
+        match self.threads.iter().filter(is_overdue).find(|candidate| !abandoned(candidate)) {
+            Some(candidate) => {
+                Err(format!("node {}: {} still runs after its time limit", self.number, candidate.timed.execution.task))
             }
             None => Ok(()),
         }
@@ -272,14 +279,14 @@ impl SimNode {
                 match effect {
                     Effect::ToScheduler(message) => {
                         self.send_to_scheduler(message)?;
-                        self.is_due = true;
+                        self.should_flush = true;
                     }
                     Effect::ToSchedulerSoon(message) => self.send_to_scheduler(message)?,
                     Effect::Fetch { .. } if self.is_paused => {
                         return Err(format!("node {} fetches while it is paused", self.number));
                     }
                     Effect::Fetch { from, node, tasks } => {
-                        let delay = rng.between(1, plan.delay_max_us) * self.slowness(plan);
+                        let delay = rng.between(1, plan.delay_max_us) * self.slowdown(plan);
                         actions.push((delay, NodeAction::FetchRequest { from, peer: node, tasks }));
                     }
                     Effect::Execute(execution) => self.dispatch(now, execution)?,
@@ -306,7 +313,7 @@ impl SimNode {
                         if nodes.is_empty() {
                             self.handle(now, Event::Sought { task, nbytes: None });
                         } else {
-                            let delay = rng.between(1, plan.delay_max_us) * self.slowness(plan);
+                            let delay = rng.between(1, plan.delay_max_us) * self.slowdown(plan);
                             actions.push((delay, NodeAction::Seek { task, attempt, nodes }));
                         }
                     }
@@ -319,16 +326,16 @@ impl SimNode {
                 }
             }
         }
-        self.list_some(rng);
+        self.publish_random_outputs(rng);
         actions.extend(self.begin(plan, rng)?);
         // Batched messages are flushed by an urgent one, by a tick, or at random.
-        let is_due = std::mem::take(&mut self.is_due) || rng.chance(30);
-        let messages = if is_due { std::mem::take(&mut self.outbox) } else { Vec::new() };
+        let should_flush = std::mem::take(&mut self.should_flush) || rng.chance(30);
+        let messages = if should_flush { std::mem::take(&mut self.outbox) } else { Vec::new() };
         Ok((messages, actions))
     }
 
     /// Lists more outputs in the registry than the scheduler asks for, so that searches find something.
-    fn list_some(&mut self, rng: &mut Rng) {
+    fn publish_random_outputs(&mut self, rng: &mut Rng) {
         for message in &self.outbox {
             let (FromWorker::Finished { task, attempt, .. } | FromWorker::Replica { task, attempt, .. }) = message
             else {
@@ -352,8 +359,8 @@ impl SimNode {
         Ok(())
     }
 
-    fn slowness(&self, plan: &SimPlan) -> u64 {
-        plan.slowness[usize::from(self.number)]
+    fn slowdown(&self, plan: &SimPlan) -> u64 {
+        plan.slowdown[usize::from(self.number)]
     }
 
     fn dispatch(&mut self, now: Time, execution: Execution) -> Result<(), String> {
@@ -363,13 +370,16 @@ impl SimNode {
         self.expected_inventory.dispatch(execution.task, execution.attempt);
         let limits = self.assignment_limits.remove(&(execution.task, execution.attempt)).unwrap_or_default();
         let AssignmentLimits { requirements, timeout_us } = limits;
-        self.queue.push_back(TimedExecution { execution, requirements, timeout_us, since: now.0 });
+        self.queue.push_back(TimedExecution { execution, requirements, timeout_us, dispatched_at: now.0 });
         Ok(())
     }
 
     fn take_from_queue(&mut self, task: TaskId, attempt: Attempt) -> Option<Execution> {
-        let at = self.queue.iter().position(|it| it.execution.task == task && it.execution.attempt == attempt)?;
-        let TimedExecution { execution, requirements, timeout_us, .. } = self.queue.remove(at)?;
+        let index = self
+            .queue
+            .iter()
+            .position(|candidate| candidate.execution.task == task && candidate.execution.attempt == attempt)?;
+        let TimedExecution { execution, requirements, timeout_us, .. } = self.queue.remove(index)?;
         // The worker may hand the task out again.
         self.assignment_limits.insert((task, attempt), AssignmentLimits { requirements, timeout_us });
         Some(execution)
@@ -377,7 +387,9 @@ impl SimNode {
 
     /// Marks a running task as cancelled. Returns its thread.
     fn cancel_running(&mut self, task: TaskId, attempt: Attempt) -> Option<ThreadId> {
-        let is_match = |it: &&mut RunningTask| it.timed.execution.task == task && it.timed.execution.attempt == attempt;
+        let is_match = |candidate: &&mut RunningTask| {
+            candidate.timed.execution.task == task && candidate.timed.execution.attempt == attempt
+        };
         let running = self.threads.iter_mut().find(is_match)?;
         running.is_cancelled = true;
         Some(running.thread)
@@ -386,17 +398,20 @@ impl SimNode {
     /// Abandons the thread of a task that has timed out. If the task has already finished, its report is in flight.
     fn abandon(&mut self, now: Time, task: TaskId, attempt: Attempt) -> Result<(), String> {
         self.expected_inventory.abandon(task);
-        let is_match = |it: &TimedExecution| it.execution.task == task && it.execution.attempt == attempt;
-        let queued = self.queue.iter().position(is_match).and_then(|at| self.queue.remove(at));
-        let running = || self.threads.iter().position(|it| is_match(&it.timed));
+        let is_match =
+            |candidate: &TimedExecution| candidate.execution.task == task && candidate.execution.attempt == attempt;
+        let queued = self.queue.iter().position(is_match).and_then(|index| self.queue.remove(index));
+        let running = || self.threads.iter().position(|candidate| is_match(&candidate.timed));
         let abandoned = match queued {
             Some(timed) => Some((timed, false)),
-            None => running().map(|at| self.threads.remove(at)).map(|it| (it.timed, it.is_cancelled)),
+            None => running()
+                .map(|index| self.threads.remove(index))
+                .map(|candidate| (candidate.timed, candidate.is_cancelled)),
         };
-        if let Some((TimedExecution { timeout_us, since, .. }, is_cancelled)) = abandoned {
+        if let Some((TimedExecution { timeout_us, dispatched_at, .. }, is_cancelled)) = abandoned {
             if is_cancelled {
                 // The task was cancelled and did not stop in time, or it is wanted again.
-            } else if timeout_us == 0 || now.0 < since + timeout_us && !self.slips {
+            } else if timeout_us == 0 || now.0 < dispatched_at + timeout_us && !self.clock_may_regress {
                 return Err(format!("node {}: {task} was abandoned before its time limit", self.number));
             }
             let outcome = Outcome::Failed { name: String::new(), cause: FailureCause::Cancelled };
@@ -407,28 +422,28 @@ impl SimNode {
 
     /// The task on a thread; `None` once it is abandoned.
     pub(crate) fn runs(&self, thread: ThreadId) -> Option<TaskId> {
-        let running = self.threads.iter().find(|it| it.thread == thread)?;
+        let running = self.threads.iter().find(|candidate| candidate.thread == thread)?;
         Some(running.timed.execution.task)
     }
 
     /// The attempt on a thread; `None` once it is abandoned.
     pub(crate) fn attempt(&self, thread: ThreadId) -> Option<Attempt> {
-        let running = self.threads.iter().find(|it| it.thread == thread)?;
+        let running = self.threads.iter().find(|candidate| candidate.thread == thread)?;
         Some(running.timed.execution.attempt)
     }
 
     /// Starts queued tasks on free threads. Returns the actions that will end them.
     pub(crate) fn begin(&mut self, plan: &SimPlan, rng: &mut Rng) -> Result<Vec<ScheduledAction>, String> {
         let mut actions = Vec::new();
-        while self.threads.iter().filter(|it| !it.is_suspended).count() < self.config.nthreads as usize {
+        while self.threads.iter().filter(|candidate| !candidate.is_suspended).count() < self.config.nthreads as usize {
             let Some(timed) = self.queue.pop_front() else { break };
             let execution = &timed.execution;
-            let thread = ThreadId(self.threads_next);
-            self.threads_next += 1;
-            let payload = Payload::decode(&execution.payload).ok_or("a payload was changed on its way")?;
+            let thread = ThreadId(self.next_thread_id);
+            self.next_thread_id += 1;
+            let payload = Payload::decode(&execution.payload).ok_or("a payload was corrupted in transit")?;
             let inputs = self.inputs_of(thread, execution, payload)?;
-            let mut run_us = rng.between(0, plan.run_max_us) * self.slowness(plan);
-            if rng.chance(plan.long_percent) {
+            let mut run_us = rng.between(0, plan.run_max_us) * self.slowdown(plan);
+            if rng.chance(plan.straggler_percent) {
                 run_us *= 50;
             }
             if execution.kind == HANG {
@@ -441,13 +456,13 @@ impl SimNode {
                 actions.push((run_us / 2, NodeAction::Nest { thread }));
             } else {
                 actions.push((run_us, NodeAction::Compute { thread }));
-                if rng.chance(plan.waiting_percent) {
+                if rng.chance(plan.suspend_percent) {
                     actions.push((run_us / 4, NodeAction::Wait { thread, waits: true }));
                     actions.push((run_us / 2, NodeAction::Wait { thread, waits: false }));
                 }
             }
             self.threads.push(RunningTask { thread, timed, inputs, run_us, is_suspended: false, is_cancelled: false });
-            let required = self.threads.iter().filter_map(|it| it.timed.requirements.as_deref());
+            let required = self.threads.iter().filter_map(|candidate| candidate.timed.requirements.as_deref());
             resources::check_threads(self.number, &self.config.resources, required)?;
         }
         Ok(actions)
@@ -460,17 +475,17 @@ impl SimNode {
         execution: &Execution,
         payload: Payload,
     ) -> Result<Option<Vec<u64>>, String> {
-        let (mut taken, mut consumed) = (Vec::new(), Vec::new());
-        for (at, input) in execution.inputs.iter().enumerate() {
-            if input.is_part() && input.part_number() != payload.part_at(at) {
-                return Err(format!("{} was given {input} as its input {at}", execution.task));
+        let (mut input_values, mut consumed) = (Vec::new(), Vec::new());
+        for (index, input) in execution.inputs.iter().enumerate() {
+            if input.is_part() && input.part_number() != payload.part_at(index) {
+                return Err(format!("{} was given {input} as its input {index}", execution.task));
             }
             let Some(value) = self.store.get(input) else { return Ok(None) };
-            taken.push(if input.is_part() { *value } else { payload.take(at, *value) });
+            input_values.push(if input.is_part() { *value } else { payload.take(index, *value) });
             consumed.push((input.whole(), self.origin(*input)));
         }
         self.consumed.push((self.origin_of(thread), consumed));
-        Ok(Some(taken))
+        Ok(Some(input_values))
     }
 
     /// The value that a peer receives when it fetches an output or a part of one.
@@ -483,7 +498,7 @@ impl SimNode {
     }
 
     /// The value that a peer receives when it searches for the output of one attempt.
-    pub(crate) fn serve_try(&self, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
+    pub(crate) fn serve_attempt(&self, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
         if self.machine.holds_try(task, attempt) { self.serve(task) } else { None }
     }
 
@@ -499,13 +514,13 @@ impl SimNode {
 
     /// The unique origin of the output of a thread.
     fn origin_of(&self, thread: ThreadId) -> ValueOrigin {
-        ValueOrigin::of(self.number, self.life, thread.0)
+        ValueOrigin::of(self.number, self.incarnation, thread.0)
     }
 
     /// A running task begins to wait, or continues. Returns the report for the worker; `None` if the task is abandoned
     /// or its state does not change.
     pub(crate) fn wait(&mut self, thread: ThreadId, waits: bool) -> Option<NodeAction> {
-        let running = self.threads.iter_mut().find(|it| it.thread == thread)?;
+        let running = self.threads.iter_mut().find(|candidate| candidate.thread == thread)?;
         let (task, attempt) = (running.timed.execution.task, running.timed.execution.attempt);
         if std::mem::replace(&mut running.is_suspended, waits) == waits {
             return None;
@@ -521,11 +536,11 @@ impl SimNode {
         thread: ThreadId,
         runs: &mut BTreeMap<TaskId, u8>,
     ) -> Result<Option<NodeAction>, String> {
-        let Some(at) = self.threads.iter().position(|it| it.thread == thread) else { return Ok(None) };
-        let running = self.threads.remove(at);
+        let Some(index) = self.threads.iter().position(|candidate| candidate.thread == thread) else { return Ok(None) };
+        let running = self.threads.remove(index);
         let execution = running.timed.execution;
         let (task, attempt) = (execution.task, execution.attempt);
-        let payload = Payload::decode(&execution.payload).ok_or("a payload was changed on its way")?;
+        let payload = Payload::decode(&execution.payload).ok_or("a payload was corrupted in transit")?;
         let runs = runs.entry(task).or_default();
         *runs = runs.saturating_add(1);
         let fails = execution.kind == FAIL || (execution.kind == FLAKY && *runs <= payload.failures);
@@ -542,7 +557,10 @@ impl SimNode {
                     let inline = is_inline.then(|| Bytes::copy_from_slice(&value.to_le_bytes()));
                     Outcome::Stored { nbytes: work::nbytes(value), inline }
                 } else {
-                    Outcome::Failed { name: "mix".to_owned(), cause: FailureCause::Store { message: work::no_room() } }
+                    Outcome::Failed {
+                        name: "mix".to_owned(),
+                        cause: FailureCause::Store { message: work::store_full_message() },
+                    }
                 }
             }
             Some(_) => Outcome::Failed { name: "fail".to_owned(), cause: work::failure() },
@@ -564,7 +582,7 @@ impl SimNode {
             let bytes_max = self.store_bytes_max / 4;
             let is_stored = value.is_some_and(|(value, origin)| self.store_value(task, value, origin, bytes_max));
             if value.is_some() && !is_stored {
-                events.push(Event::NoRoom { task, message: work::no_room() });
+                events.push(Event::NoRoom { task, message: work::store_full_message() });
             }
             outcome.push((task, value.filter(|_| is_stored).map(|(value, _)| work::nbytes(value))));
         }
@@ -577,18 +595,19 @@ impl SimNode {
         let bytes_max = self.store_bytes_max / 4;
         let is_stored = value.is_some_and(|(value, origin)| self.store_value(task, value, origin, bytes_max));
         let nbytes = value.filter(|_| is_stored).map(|(value, _)| work::nbytes(value));
-        let no_room = (value.is_some() && !is_stored).then(|| Event::NoRoom { task, message: work::no_room() });
-        NodeAction::Report(no_room.into_iter().chain([Event::Sought { task, nbytes }]).collect())
+        let store_full_message =
+            (value.is_some() && !is_stored).then(|| Event::NoRoom { task, message: work::store_full_message() });
+        NodeAction::Report(store_full_message.into_iter().chain([Event::Sought { task, nbytes }]).collect())
     }
 
     /// Kills the node's process, or ends it. Returns the lost registration.
     pub(crate) fn crash(&mut self, plan: &SimPlan, rng: &mut Rng) -> Option<WorkerId> {
         let registration = self.registration.take();
-        let life = self.life + 1;
+        let incarnation = self.incarnation + 1;
         let clock = self.clock;
-        // The registry's counter starts above every value that an earlier life can have reached.
-        let registry = Registry::new(self.config.node, u64::from(life) << 32);
-        *self = SimNode { life, clock, registry, ..SimNode::new(self.number, plan, rng) };
+        // The registry's counter starts above every value that an earlier incarnation can have reached.
+        let registry = Registry::new(self.config.node, u64::from(incarnation) << 32);
+        *self = SimNode { incarnation, clock, registry, ..SimNode::new(self.number, plan, rng) };
         registration
     }
 
@@ -600,7 +619,7 @@ impl SimNode {
     }
 
     /// Breaks the link to the scheduler. The node keeps its data. Returns the lost registration.
-    pub(crate) fn lose_link(&mut self, now: Time) -> Option<WorkerId> {
+    pub(crate) fn disconnect(&mut self, now: Time) -> Option<WorkerId> {
         let registration = self.registration.take();
         if registration.is_some() {
             self.handle(now, Event::SchedulerLost);

@@ -7,14 +7,14 @@ use crate::rng::Rng;
 /// The parameters of one simulated run.
 #[derive(Clone, Debug)]
 pub struct SimPlan {
-    /// True if nothing fails. Then the scheduler must not compute anything again.
-    pub is_calm: bool,
+    /// True if no faults are injected. The scheduler must then not recompute anything.
+    pub is_fault_free: bool,
     /// The number of nodes with workers.
     pub nodes: usize,
     /// The abstract resources of each node.
     pub resources: Vec<Resources>,
     /// The factor by which each node is slower than normal.
-    pub slowness: Vec<u64>,
+    pub slowdown: Vec<u64>,
     /// The largest number of threads of a node.
     pub nthreads_max: u64,
     /// The capacity of each store in bytes; 0 for no limit.
@@ -35,28 +35,28 @@ pub struct SimPlan {
     pub steals: bool,
     /// The longest delay of a message, in microseconds.
     pub delay_max_us: u64,
-    /// The share of messages that are delayed, with all that follow on the same link.
+    /// The fraction of messages that stall their link (head-of-line blocking).
     pub stalls_permille: u64,
-    /// The share of messages with an attempt that arrive twice.
-    pub doubled_percent: u64,
+    /// The fraction of messages with an attempt that are duplicated.
+    pub duplicate_percent: u64,
     /// The longest execution of a task, in microseconds.
     pub run_max_us: u64,
     /// The share of executions that are stragglers, which take fifty times as long.
-    pub long_percent: u64,
+    pub straggler_percent: u64,
     /// The share of tasks with a time limit of some milliseconds, which may or may not suffice.
-    pub timed_percent: u64,
+    pub timeout_percent: u64,
     /// The work that a worker queues per thread before one is free, in microseconds.
     pub run_ahead_us: u64,
     /// The share of tasks that read only one part of each input.
     pub parts_percent: u64,
     /// The share of executions that suspend for a while and release their slot.
-    pub waiting_percent: u64,
+    pub suspend_percent: u64,
     /// The share of tasks that submit a nested task and wait for it.
     pub nesting_percent: u64,
     /// The share of tasks that require certain resources or workers.
-    pub demanding_percent: u64,
+    pub constrained_percent: u64,
     /// The share of tasks whose outputs have replicas.
-    pub precious_percent: u64,
+    pub replicated_percent: u64,
     /// The largest number of simultaneous fetches of a node.
     pub fetches_max: usize,
     /// The largest size of a fetch, in bytes.
@@ -74,35 +74,35 @@ pub struct SimPlan {
     /// The number of crashes of nodes.
     pub crashes: u64,
     /// The number of times that a node loses its link to the scheduler and keeps running.
-    pub link_losses: u64,
+    pub worker_disconnects: u64,
     /// The number of clients that disappear.
-    pub client_losses: u64,
+    pub client_crashes: u64,
     /// The number of times that a client loses its link and resumes its job over a new one.
-    pub client_link_losses: u64,
+    pub client_disconnects: u64,
     /// The number of fail-overs of the scheduler.
-    pub restarts: u64,
-    /// The share of clients' requests that ask to keep results.
-    pub keeping_percent: u64,
+    pub failovers: u64,
+    /// The fraction of administrative requests that persist results.
+    pub keep_request_percent: u64,
     /// The number of times that a clock jumps ahead by minutes.
     pub clock_jumps: u64,
     /// The share of clock readings that are minutes too early.
-    pub clock_slips_percent: u64,
+    pub clock_regression_percent: u64,
     /// The number of bogus messages from faulty peers.
-    pub lies: u64,
+    pub bogus_messages: u64,
 }
 
 impl SimPlan {
     /// Derives a plan from a seed. A third of the seeds have no faults, to expose bugs that need none.
     pub fn new(rng: &mut Rng) -> SimPlan {
-        let is_calm = rng.chance(33);
-        let faults = |rng: &mut Rng, most: u64| if is_calm { 0 } else { rng.below(most + 1) };
+        let is_fault_free = rng.chance(33);
+        let faults = |rng: &mut Rng, max: u64| if is_fault_free { 0 } else { rng.below(max + 1) };
         let nodes = rng.between(1, 6) as usize;
-        let has_slow_ones = rng.chance(40);
+        let has_slow_nodes = rng.chance(40);
         SimPlan {
-            is_calm,
+            is_fault_free,
             nodes,
-            resources: (0..nodes).map(|_| some_resources(rng)).collect(),
-            slowness: (0..nodes).map(|_| if has_slow_ones && rng.chance(40) { 10 } else { 1 }).collect(),
+            resources: (0..nodes).map(|_| random_resources(rng)).collect(),
+            slowdown: (0..nodes).map(|_| if has_slow_nodes && rng.chance(40) { 10 } else { 1 }).collect(),
             nthreads_max: rng.between(1, 4),
             store_bytes_max: if rng.chance(80) { 0 } else { rng.between(5_000_000, 60_000_000) },
             clients: rng.between(1, 3) as usize,
@@ -114,16 +114,16 @@ impl SimPlan {
             steals: rng.chance(85),
             delay_max_us: *rng.pick(&[20, 300, 5_000]).unwrap_or(&300),
             stalls_permille: *rng.pick(&[0, 0, 5, 50]).unwrap_or(&0),
-            doubled_percent: if rng.chance(60) { 0 } else { faults(rng, 30) },
+            duplicate_percent: if rng.chance(60) { 0 } else { faults(rng, 30) },
             run_max_us: *rng.pick(&[1, 100, 20_000]).unwrap_or(&100),
-            long_percent: *rng.pick(&[0, 1, 5]).unwrap_or(&0),
-            timed_percent: *rng.pick(&[0, 0, 5, 20]).unwrap_or(&0),
+            straggler_percent: *rng.pick(&[0, 1, 5]).unwrap_or(&0),
+            timeout_percent: *rng.pick(&[0, 0, 5, 20]).unwrap_or(&0),
             parts_percent: *rng.pick(&[0, 20, 60]).unwrap_or(&0),
             run_ahead_us: *rng.pick(&[0, 500, 50_000]).unwrap_or(&0),
-            waiting_percent: *rng.pick(&[0, 5, 50]).unwrap_or(&0),
+            suspend_percent: *rng.pick(&[0, 5, 50]).unwrap_or(&0),
             nesting_percent: *rng.pick(&[0, 0, 3, 10]).unwrap_or(&0),
-            demanding_percent: *rng.pick(&[0, 0, 10, 50]).unwrap_or(&0),
-            precious_percent: *rng.pick(&[0, 0, 10, 60]).unwrap_or(&0),
+            constrained_percent: *rng.pick(&[0, 0, 10, 50]).unwrap_or(&0),
+            replicated_percent: *rng.pick(&[0, 0, 10, 60]).unwrap_or(&0),
             fetches_max: rng.between(1, 4) as usize,
             fetch_bytes_max: *rng.pick(&[1, 5_000_000, 50_000_000]).unwrap_or(&5_000_000),
             allowed_failures: if rng.chance(30) { 1 } else { 1_000 },
@@ -132,14 +132,14 @@ impl SimPlan {
             pauses: if rng.chance(50) { 0 } else { rng.below(5) },
             leaves: if rng.chance(50) { 0 } else { rng.below(4) },
             crashes: faults(rng, 5),
-            link_losses: faults(rng, 5),
-            client_losses: faults(rng, 1),
-            client_link_losses: if rng.chance(50) { 0 } else { faults(rng, 3) },
-            restarts: if rng.chance(50) { 0 } else { faults(rng, 4) },
-            keeping_percent: if rng.chance(60) { 0 } else { 60 },
+            worker_disconnects: faults(rng, 5),
+            client_crashes: faults(rng, 1),
+            client_disconnects: if rng.chance(50) { 0 } else { faults(rng, 3) },
+            failovers: if rng.chance(50) { 0 } else { faults(rng, 4) },
+            keep_request_percent: if rng.chance(60) { 0 } else { 60 },
             clock_jumps: if rng.chance(70) { 0 } else { faults(rng, 4) },
-            clock_slips_percent: if rng.chance(70) { 0 } else { faults(rng, 20) },
-            lies: if rng.chance(60) { 0 } else { faults(rng, 20) },
+            clock_regression_percent: if rng.chance(70) { 0 } else { faults(rng, 20) },
+            bogus_messages: if rng.chance(60) { 0 } else { faults(rng, 20) },
         }
     }
 
@@ -157,8 +157,8 @@ impl SimPlan {
 
 /// Returns true if the resources suffice for the requirements.
 pub fn has_resources(resources: &Resources, requirements: &Requirements) -> bool {
-    let has = |name: &String| resources.get(name).copied().unwrap_or_default();
-    requirements.resources.iter().all(|(name, needed)| has(name) >= *needed)
+    let capacity = |name: &String| resources.get(name).copied().unwrap_or_default();
+    requirements.resources.iter().all(|(name, needed)| capacity(name) >= *needed)
 }
 
 /// The names by which tasks can require a node: its name, its host, which another node shares, and the beginning of its
@@ -167,7 +167,7 @@ pub fn names(number: u8) -> [String; 3] {
     [format!("node-{number}"), format!("host-{}", number / 2), format!("{number:02x}").repeat(3)]
 }
 
-fn some_resources(rng: &mut Rng) -> Resources {
+fn random_resources(rng: &mut Rng) -> Resources {
     let mut resources = Resources::new();
     for name in ["gpu", "licence"] {
         if rng.chance(60) {
@@ -178,7 +178,7 @@ fn some_resources(rng: &mut Rng) -> Resources {
 }
 
 /// Random requirements, most of which some node meets.
-pub fn some_requirements(nodes: usize, rng: &mut Rng) -> Requirements {
+pub fn random_requirements(nodes: usize, rng: &mut Rng) -> Requirements {
     let mut requirements = Requirements::default();
     if rng.chance(60) {
         for name in ["gpu", "licence"] {

@@ -38,7 +38,7 @@ impl SimReport {
     }
 }
 
-pub(crate) fn name_to_worker(message: &ToWorker) -> &'static str {
+pub(crate) fn to_worker_counter(message: &ToWorker) -> &'static str {
     match message {
         ToWorker::Worker { .. } => "peer",
         ToWorker::WorkerGone { .. } => "peer-gone",
@@ -52,7 +52,7 @@ pub(crate) fn name_to_worker(message: &ToWorker) -> &'static str {
     }
 }
 
-pub(crate) fn name_from_worker(message: &FromWorker) -> &'static str {
+pub(crate) fn from_worker_counter(message: &FromWorker) -> &'static str {
     match message {
         FromWorker::Finished { .. } => "finished",
         FromWorker::Failed { .. } => "failed",
@@ -73,7 +73,7 @@ pub(crate) fn name_from_worker(message: &FromWorker) -> &'static str {
     }
 }
 
-pub(crate) fn name_to_client(message: &ToClient) -> &'static str {
+pub(crate) fn to_client_counter(message: &ToClient) -> &'static str {
     match message {
         ToClient::Rejected { .. } => "rejected",
         ToClient::Recomputing { .. } => "recomputing",

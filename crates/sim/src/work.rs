@@ -38,8 +38,8 @@ pub struct Payload {
     pub is_small: bool,
     /// True if the task has its client submit a nested task and waits for it.
     pub nests: bool,
-    /// The part that the task takes of its inputs, and the first input to which this applies.
-    pub takes: Option<(u32, u32)>,
+    /// For a partial read: the part number, and the index of the first input to which it applies.
+    pub input_part: Option<(u32, u32)>,
 }
 
 impl Payload {
@@ -47,7 +47,7 @@ impl Payload {
     pub fn encode(self) -> Bytes {
         let mut bytes = self.salt.to_le_bytes().to_vec();
         bytes.extend([self.failures, u8::from(self.is_small), u8::from(self.nests)]);
-        for number in self.takes.into_iter().flat_map(|(index, from)| [index, from]) {
+        for number in self.input_part.into_iter().flat_map(|(index, from)| [index, from]) {
             bytes.extend(number.to_le_bytes());
         }
         Bytes::from(bytes)
@@ -56,33 +56,33 @@ impl Payload {
     /// Decodes the payload of an assignment; `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Payload> {
         let (salt, rest) = bytes.split_first_chunk::<8>()?;
-        let ([failures, is_small, nests], takes) = rest.split_first_chunk::<3>()?;
-        let takes = match takes.as_chunks::<4>() {
+        let ([failures, is_small, nests], input_part) = rest.split_first_chunk::<3>()?;
+        let input_part = match input_part.as_chunks::<4>() {
             ([], []) => None,
             ([index, from], []) => Some((u32::from_le_bytes(*index), u32::from_le_bytes(*from))),
             _ => return None,
         };
         let salt = u64::from_le_bytes(*salt);
-        Some(Payload { salt, failures: *failures, is_small: *is_small != 0, nests: *nests != 0, takes })
+        Some(Payload { salt, failures: *failures, is_small: *is_small != 0, nests: *nests != 0, input_part })
     }
 
-    /// The number of the part that the task takes of input number `at`; `None` if it takes the whole value.
-    pub fn part_at(self, at: usize) -> Option<u32> {
-        self.takes.filter(|(_, from)| at >= *from as usize).map(|(index, _)| index)
+    /// The part number that the task reads of this input; `None` if it reads the entire value.
+    pub fn part_at(self, input_index: usize) -> Option<u32> {
+        self.input_part.filter(|(_, from)| input_index >= *from as usize).map(|(index, _)| index)
     }
 
-    /// The value that the task takes of input number `at`, whose whole value is `whole`.
-    pub fn take(self, at: usize, whole: u64) -> u64 {
-        self.part_at(at).map_or(whole, |number| part(whole, number))
+    /// The value that the task reads of this input, given the input's entire value.
+    pub fn take(self, input_index: usize, full_value: u64) -> u64 {
+        self.part_at(input_index).map_or(full_value, |number| part(full_value, number))
     }
 }
 
 /// Part `number` of a value.
-pub fn part(whole: u64, number: u32) -> u64 {
-    mix(whole ^ u64::from(number).rotate_right(9))
+pub fn part(full_value: u64, number: u32) -> u64 {
+    mix(full_value ^ u64::from(number).rotate_right(9))
 }
 
-/// The result of a task that succeeds, from the values that it takes of its inputs.
+/// The result of a successful task with these input values.
 pub fn result(payload: Payload, inputs: &[u64]) -> u64 {
     inputs.iter().fold(mix(payload.salt), |sum, input| mix(sum.rotate_left(7) ^ input))
 }
@@ -102,6 +102,6 @@ pub fn failure() -> FailureCause {
 }
 
 /// The error message of a full store.
-pub fn no_room() -> String {
+pub fn store_full_message() -> String {
     "the store is full".to_owned()
 }

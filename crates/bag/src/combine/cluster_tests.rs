@@ -8,7 +8,7 @@ use starling_client::{Cluster, LocalOptions};
 use starling_runtime::store::MemoryConfig;
 use starling_runtime::value::Buffer;
 
-use crate::operation_tests::{bag, cluster, shapes};
+use crate::operation_tests::{bag, cluster, partitionings};
 use crate::{Bag, BagError};
 
 macro_rules! task {
@@ -18,14 +18,14 @@ macro_rules! task {
 #[tokio::test(flavor = "multi_thread")]
 async fn zip_pairs_items_by_position() {
     let cluster = cluster().await;
-    for (items, bag) in shapes(&cluster) {
+    for (items, bag) in partitionings(&cluster) {
         let squares = bag.clone().map(task!(|n: u64| n * n));
         let pairs = bag.zip(squares.map(task!(|n: u64| n.to_string())));
         let expected: Vec<(u64, String)> = items.iter().map(|n| (*n, (n * n).to_string())).collect();
         assert_eq!(pairs.take(2).await.unwrap(), expected[..expected.len().min(2)]);
         assert_eq!(pairs.starmap(task!(|n: u64, text: String| (n, text))).collect().await.unwrap(), expected);
     }
-    // Groupings store keys beside items. A pair of two such items holds both.
+    // Aggregations store keys separately from items. Zipping must keep both.
     let words = bag(&cluster, &[1, 1, 2], 2).frequencies();
     let pairs = words.clone().zip(words).collect().await.unwrap();
     assert_eq!(pairs, [((1, 2), (1, 2)), ((2, 1), (2, 1))]);
@@ -41,17 +41,17 @@ async fn zip_of_misaligned_bags_fails_with_advice() {
     let fewer = two.clone().filter(task!(|n: &u64| *n != 3));
     let error = two.clone().zip(fewer.clone()).count().await.unwrap_err();
     assert!(error.reason().contains("partition 1 has 1 items on the left and 0 on the right"), "{error}");
-    let whole = two.repartition(1).zip(three.repartition(1));
-    assert_eq!(whole.collect().await.unwrap(), [(1, 1), (2, 2), (3, 3)]);
+    let aligned = two.repartition(1).zip(three.repartition(1));
+    assert_eq!(aligned.collect().await.unwrap(), [(1, 1), (2, 2), (3, 3)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn product_yields_all_pairs() {
     let cluster = cluster().await;
-    for (left, bag_of_left) in shapes(&cluster) {
+    for (left, left_bag) in partitionings(&cluster) {
         for right in [vec![], vec!["a".to_owned(), "bb".to_owned(), "c".to_owned()]] {
             let other = Bag::from_sequence(&cluster, right.clone(), 2).unwrap();
-            let pairs = bag_of_left.clone().product(other);
+            let pairs = left_bag.clone().product(other);
             let mut found = pairs.collect().await.unwrap();
             assert_eq!(pairs.take(1).await.unwrap(), found[..found.len().min(1)]);
             found.sort();
@@ -65,7 +65,7 @@ async fn product_yields_all_pairs() {
 async fn concat_keeps_order() {
     let cluster = cluster().await;
     assert_eq!(Bag::<u64>::concat(&cluster, []).collect().await.unwrap(), [0_u64; 0]);
-    let (expected, bags): (Vec<_>, Vec<_>) = shapes(&cluster).into_iter().unzip();
+    let (expected, bags): (Vec<_>, Vec<_>) = partitionings(&cluster).into_iter().unzip();
     let all = Bag::concat(&cluster, bags.clone());
     let expected: Vec<u64> = expected.into_iter().flatten().collect();
     assert_eq!(all.collect().await.unwrap(), expected);
@@ -85,7 +85,7 @@ async fn concat_keeps_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn groupby_keeps_item_order_within_keys() {
     let cluster = cluster().await;
-    for (items, bag) in shapes(&cluster) {
+    for (items, bag) in partitionings(&cluster) {
         let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         items.iter().for_each(|n| expected.entry((n % 7).to_string()).or_default().push(*n));
         for parts in [None, Some(1), Some(5)] {
@@ -105,7 +105,7 @@ async fn groupby_keeps_item_order_within_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn distinct_by_keeps_the_first_item() {
     let cluster = cluster().await;
-    for (items, bag) in shapes(&cluster) {
+    for (items, bag) in partitionings(&cluster) {
         let mut expected: BTreeMap<u64, u64> = BTreeMap::new();
         items.iter().for_each(|n| {
             expected.entry(n / 2 % 7).or_insert(*n);
@@ -137,7 +137,7 @@ async fn a_range_is_counted_on_the_workers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repartition_merges_and_splits() {
     let cluster = cluster().await;
-    for (items, bag) in shapes(&cluster) {
+    for (items, bag) in partitionings(&cluster) {
         for partitions in [1, 11, 50] {
             let other = bag.clone().repartition(partitions);
             assert_eq!(other.npartitions().await.unwrap(), partitions);
@@ -161,7 +161,7 @@ async fn repartition_merges_and_splits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn accumulate_carries_state_across_partitions() {
     let cluster = cluster().await;
-    for (items, bag) in shapes(&cluster) {
+    for (items, bag) in partitionings(&cluster) {
         let running = |mut state: u64, items: &[u64]| -> Vec<u64> {
             items
                 .iter()
@@ -195,7 +195,7 @@ async fn accumulate_carries_state_across_partitions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bags_convert_to_and_from_futures() {
     let cluster = cluster().await;
-    for (items, bag) in shapes(&cluster) {
+    for (items, bag) in partitionings(&cluster) {
         let futures = bag.map(task!(|n: u64| (n, Buffer::from(vec![n as u8; 3])))).to_futures().await.unwrap();
         let mut found = Vec::new();
         for partition in &futures {
@@ -221,8 +221,8 @@ async fn bags_convert_to_and_from_futures() {
 #[tokio::test(flavor = "multi_thread")]
 async fn untyped_records_can_be_sampled_but_not_combined() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rows.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("rows.csv");
     let rows: String = (0..50).map(|n| format!("{n},row {n}\n")).collect();
     std::fs::write(&path, format!("id,text\n{rows}")).unwrap();
     let rows =
@@ -253,19 +253,19 @@ async fn capture_encoding_error_propagates_through_combinators() {
         }
     }
     let cluster = cluster().await;
-    let fine = bag(&cluster, &[1], 1);
-    let wrong = fine.clone().map(task!([stubborn: Unserializable = Unserializable] |n: u64| {
-        let _ = &stubborn;
+    let valid = bag(&cluster, &[1], 1);
+    let invalid = valid.clone().map(task!([capture: Unserializable = Unserializable] |n: u64| {
+        let _ = &capture;
         n
     }));
-    let met = [
-        fine.clone().chain(wrong.clone()),
-        wrong.clone().chain(fine.clone()),
-        Bag::concat(&cluster, [fine.clone(), wrong.clone()]),
-        fine.clone().zip(wrong.clone()).map(task!(|pair: (u64, u64)| pair.0)),
-        wrong.repartition(2),
+    let combined = [
+        valid.clone().chain(invalid.clone()),
+        invalid.clone().chain(valid.clone()),
+        Bag::concat(&cluster, [valid.clone(), invalid.clone()]),
+        valid.clone().zip(invalid.clone()).map(task!(|pair: (u64, u64)| pair.0)),
+        invalid.repartition(2),
     ];
-    for bag in met {
+    for bag in combined {
         assert!(matches!(bag.count().await, Err(BagError::Codec(_))));
     }
 }
@@ -274,8 +274,8 @@ async fn capture_encoding_error_propagates_through_combinators() {
 async fn groupby_larger_than_memory_spills() {
     const LIMIT: u64 = 4 << 20;
     const ITEMS: u64 = 1536;
-    let folder = tempfile::tempdir().unwrap();
-    let memory = MemoryConfig { spill_directory: Some(folder.path().to_owned()), ..MemoryConfig::limited(LIMIT) };
+    let directory = tempfile::tempdir().unwrap();
+    let memory = MemoryConfig { spill_directory: Some(directory.path().to_owned()), ..MemoryConfig::limited(LIMIT) };
     let cluster = Cluster::local_with(LocalOptions { memory, nthreads: 1, ..LocalOptions::new(2) }).await.unwrap();
     // The items take 24 MiB, three times what both workers may hold.
     let numbers: Vec<u64> = (0..ITEMS).collect();
@@ -283,45 +283,45 @@ async fn groupby_larger_than_memory_spills() {
     let groups = large.groupby(task!(|item: &(u64, Buffer)| item.0 % 96)).persist().await.unwrap();
     assert_eq!(groups.npartitions().await.unwrap(), 48);
     let sums = groups.starmap(task!(|key: u64, items: Vec<(u64, Buffer)>| {
-        let is_whole =
+        let is_intact =
             items.iter().all(|(n, bytes)| bytes.len() == 16 << 10 && bytes.iter().all(|byte| *byte == *n as u8));
-        (key, items.len() as u64, is_whole)
+        (key, items.len() as u64, is_intact)
     }));
     let mut found = sums.collect().await.unwrap();
     found.sort_unstable();
     assert_eq!(found, (0..96).map(|key| (key, ITEMS / 96, true)).collect::<Vec<_>>());
-    let held = || cluster.nodes().iter().map(|node| (node.store().nbytes(), node.store().spilled_bytes()));
-    let (memory, spilled) = held().fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1));
+    let memory_usage = || cluster.nodes().iter().map(|node| (node.store().nbytes(), node.store().spilled_bytes()));
+    let (memory, spilled) = memory_usage().fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1));
     assert!(memory <= 2 * LIMIT && spilled >= (16 << 20), "{memory} in memory, {spilled} on disk");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_grouping_survives_the_loss_of_a_worker() {
-    static OPEN: AtomicBool = AtomicBool::new(false);
+    static RELEASED: AtomicBool = AtomicBool::new(false);
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(2) }).await.unwrap();
     let numbers: Vec<u64> = (0..40_000).collect();
     let slow = bag(&cluster, &numbers, 4).map(task!(|n: u64| {
         let deadline = Instant::now() + Duration::from_secs(30);
         // The last partition waits. Meanwhile both workers hold split partitions, and then one worker is lost.
-        while n >= 30_000 && !OPEN.load(Ordering::Acquire) && Instant::now() < deadline {
+        while n >= 30_000 && !RELEASED.load(Ordering::Acquire) && Instant::now() < deadline {
             std::thread::yield_now();
         }
         n
     }));
-    let lossy = cluster.clone();
+    let cluster_handle = cluster.clone();
     let lost = AtomicBool::new(false);
     let slow = slow.on_progress(move |done, _| {
         if done >= 2 && !lost.swap(true, Ordering::Relaxed) {
-            let cluster = lossy.clone();
+            let cluster = cluster_handle.clone();
             tokio::spawn(async move {
                 cluster.nodes()[2].mesh().shutdown().await;
-                OPEN.store(true, Ordering::Release);
+                RELEASED.store(true, Ordering::Release);
             });
         }
     });
     let groups = slow.groupby(task!(|n: &u64| n % 10)).collect().await.unwrap();
     let found: BTreeMap<u64, Vec<u64>> = groups.into_iter().collect();
     let expected: BTreeMap<u64, Vec<u64>> = (0..10).map(|key| (key, (key..40_000).step_by(10).collect())).collect();
-    assert!(OPEN.load(Ordering::Acquire), "no worker was lost");
+    assert!(RELEASED.load(Ordering::Acquire), "no worker was lost");
     assert_eq!(found, expected);
 }

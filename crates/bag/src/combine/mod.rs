@@ -33,29 +33,29 @@ impl<'a> BagRun<'a> {
                 BagSource::Ranges(ranges) => ranges.len(),
                 BagSource::Outputs(futures) => futures.len(),
                 BagSource::Values(futures) => futures.len(),
-                BagSource::Grouped { parts, .. } | BagSource::Joined { parts, .. } => *parts as usize,
-                BagSource::Gathered { input, parts, grows, .. } => {
-                    let inputs = if *grows { self.partitions(input).await? } else { 0 };
+                BagSource::Aggregate { parts, .. } | BagSource::HashJoin { parts, .. } => *parts as usize,
+                BagSource::GroupBy { input, parts, matches_input_count, .. } => {
+                    let inputs = if *matches_input_count { self.partitions(input).await? } else { 0 };
                     groupby_partitions(*parts, inputs) as usize
                 }
-                BagSource::Zipped { left, .. } => self.partitions(left).await?,
+                BagSource::Zip { left, .. } => self.partitions(left).await?,
                 BagSource::Product { left, right } => {
                     let left = self.partitions(left).await?;
                     left.saturating_mul(self.partitions(right).await?)
                 }
                 BagSource::Concat(plans) => {
-                    let mut all = 0;
+                    let mut total = 0;
                     for plan in plans {
-                        all += self.partitions(plan).await?;
+                        total += self.partitions(plan).await?;
                     }
-                    all
+                    total
                 }
-                BagSource::Repartitioned { to: Repartition::Count(count), .. } => *count,
-                BagSource::Repartitioned { .. } => {
+                BagSource::Repartition { to: Repartition::Count(count), .. } => *count,
+                BagSource::Repartition { .. } => {
                     let source = BagPlan { source: plan.source.clone(), steps: Vec::new() };
                     self.lower(&source, &ALL, &PartitionSelection::All).await?.len()
                 }
-                BagSource::Accumulated { input, initial, .. } => {
+                BagSource::Accumulate { input, initial, .. } => {
                     self.partitions(input).await?.max(usize::from(initial.is_some()))
                 }
             })
@@ -76,7 +76,7 @@ impl<'a> BagRun<'a> {
                 | BagSource::Ranges(_)
                 | BagSource::Outputs(_)
                 | BagSource::Values(_) => return Ok(plan.clone()),
-                BagSource::Zipped { left, right } => BagSource::Zipped {
+                BagSource::Zip { left, right } => BagSource::Zip {
                     left: self.materialize_shuffles(left).await?,
                     right: self.materialize_shuffles(right).await?,
                 },
@@ -85,17 +85,17 @@ impl<'a> BagRun<'a> {
                     right: self.materialize_shuffles(right).await?,
                 },
                 BagSource::Concat(plans) => {
-                    let mut settled = Vec::new();
+                    let mut materialized = Vec::new();
                     for plan in plans {
-                        settled.push(self.materialize_shuffles(plan).await?);
+                        materialized.push(self.materialize_shuffles(plan).await?);
                     }
-                    BagSource::Concat(settled)
+                    BagSource::Concat(materialized)
                 }
-                BagSource::Grouped { .. }
-                | BagSource::Joined { .. }
-                | BagSource::Gathered { .. }
-                | BagSource::Repartitioned { .. }
-                | BagSource::Accumulated { .. } => {
+                BagSource::Aggregate { .. }
+                | BagSource::HashJoin { .. }
+                | BagSource::GroupBy { .. }
+                | BagSource::Repartition { .. }
+                | BagSource::Accumulate { .. } => {
                     let source = BagPlan { source: plan.source.clone(), steps: Vec::new() };
                     BagSource::Outputs(self.lower(&source, &ALL, &PartitionSelection::All).await?)
                 }
@@ -108,12 +108,12 @@ impl<'a> BagRun<'a> {
     async fn submit_encoded(
         &mut self,
         plan: &BagPlan,
-        only: &PartitionSelection,
+        selection: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         if plan.is_untyped() {
             return Err(BagError::Untyped);
         }
-        self.lower(plan, &ALL, only).await
+        self.lower(plan, &ALL, selection).await
     }
 
     /// Submits a concatenation, with `steps` appended to each input plan.
@@ -122,19 +122,20 @@ impl<'a> BagRun<'a> {
         plans: &[BagPlan],
         steps: &[BagStep],
         end: &StageEnd,
-        only: &PartitionSelection,
+        selection: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         let (mut outputs, mut base) = (Vec::new(), 0);
         for plan in plans {
             let plan = self.materialize_shuffles(plan).await?;
             let partitions = self.partitions(&plan).await?;
-            let only = only.within(base, partitions);
-            let later = steps.iter().map(|step| step.numbered_from(base as u64));
-            let plan = BagPlan { steps: plan.steps.iter().cloned().chain(later).collect(), source: plan.source };
+            let selection = selection.slice(base, partitions);
+            let appended_steps = steps.iter().map(|step| step.with_partition_offset(base as u64));
+            let plan =
+                BagPlan { steps: plan.steps.iter().cloned().chain(appended_steps).collect(), source: plan.source };
             if plan.is_untyped() && matches!(end, StageEnd::Collect { .. } | StageEnd::Places) {
                 return Err(BagError::Untyped);
             }
-            outputs.extend(self.lower(&plan, end, &only).await?);
+            outputs.extend(self.lower(&plan, end, &selection).await?);
             base += partitions;
         }
         Ok(outputs)
@@ -145,18 +146,19 @@ impl<'a> BagRun<'a> {
         &mut self,
         left: &BagPlan,
         right: &BagPlan,
-        only: &PartitionSelection,
+        selection: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         let (left, right) = (self.materialize_shuffles(left).await?, self.materialize_shuffles(right).await?);
         let (left_count, right_count) = (self.partitions(&left).await?, self.partitions(&right).await?);
         if left_count != right_count {
             return Err(BagError::Unaligned { left: left_count, right: right_count });
         }
-        let numbers: Vec<u64> =
-            (0..left_count).filter(|&number| only.has(number)).map(|number| number as u64).collect();
-        let (left, right) = (self.submit_encoded(&left, only).await?, self.submit_encoded(&right, only).await?);
-        let pairs = left.into_iter().zip(right).zip(numbers);
-        Ok(pairs.map(|((left, right), number)| self.submit(zip_call(left, right, number))).collect())
+        let indices: Vec<u64> =
+            (0..left_count).filter(|&index| selection.contains(index)).map(|index| index as u64).collect();
+        let (left, right) =
+            (self.submit_encoded(&left, selection).await?, self.submit_encoded(&right, selection).await?);
+        let pairs = left.into_iter().zip(right).zip(indices);
+        Ok(pairs.map(|((left, right), index)| self.submit(zip_call(left, right, index))).collect())
     }
 
     /// Submits a Cartesian product: one task per pair of partitions.
@@ -164,14 +166,14 @@ impl<'a> BagRun<'a> {
         &mut self,
         left: &BagPlan,
         right: &BagPlan,
-        only: &PartitionSelection,
+        selection: &PartitionSelection,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         let (left, right) = (
             self.submit_encoded(left, &PartitionSelection::All).await?,
             self.submit_encoded(right, &PartitionSelection::All).await?,
         );
         let pairs = left.iter().flat_map(|left| right.iter().map(move |right| (left, right)));
-        let pairs = pairs.enumerate().filter(|(number, _)| only.has(*number));
+        let pairs = pairs.enumerate().filter(|(index, _)| selection.contains(*index));
         Ok(pairs.map(|(_, (left, right))| self.submit(product_call(left.clone(), right.clone()))).collect())
     }
 
@@ -193,10 +195,10 @@ impl<'a> BagRun<'a> {
         input: &BagPlan,
         key: &FnRef,
         parts: u32,
-        grows: bool,
+        matches_input_count: bool,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         let input = self.materialize_shuffles(input).await?;
-        let inputs = if grows { self.partitions(&input).await? } else { 0 };
+        let inputs = if matches_input_count { self.partitions(&input).await? } else { 0 };
         let parts = groupby_partitions(parts, inputs);
         let outputs = self.split(&input, key, parts).await?;
         Ok((0..parts).map(|part| self.submit(gather_call(outputs.clone(), part, parts))).collect())
@@ -213,22 +215,22 @@ impl<'a> BagRun<'a> {
         to: Repartition,
     ) -> Result<Vec<Future<Buckets>>, BagError> {
         let outputs = self.submit_encoded(input, &PartitionSelection::All).await?;
-        let shape = match to {
+        let layout = match to {
             Repartition::Count(count) => plan_by_count(outputs.len(), count),
             Repartition::Bytes(limit) => {
                 let sizes: Vec<_> = outputs.iter().map(|output| self.cluster().submit(size::task(output))).collect();
                 plan_by_size(&self.cluster().gather(&sizes).await?, limit)
             }
         };
-        let all = self.program(&[], &ALL);
+        let collect_all = self.program(&[], &ALL);
         let mut outputs = outputs.into_iter();
         let mut result = Vec::new();
-        for group in shape {
+        for group in layout {
             match group {
                 RepartitionStep::Merge(1) => result.extend(outputs.next()),
                 RepartitionStep::Merge(count) => {
-                    let few: Vec<_> = outputs.by_ref().take(count).collect();
-                    result.push(self.submit(stage_call(StageSource::Inputs, &all, few)));
+                    let group_inputs: Vec<_> = outputs.by_ref().take(count).collect();
+                    result.push(self.submit(stage_call(StageSource::Inputs, &collect_all, group_inputs)));
                 }
                 RepartitionStep::Split(pieces) => {
                     let Some(output) = outputs.next() else { continue };
@@ -251,8 +253,8 @@ impl<'a> BagRun<'a> {
         let mut outputs = self.submit_encoded(input, &PartitionSelection::All).await?;
         if outputs.is_empty() && initial.is_some() {
             // A bag without partitions still has the initial state.
-            let all = self.program(&[], &ALL);
-            outputs.push(self.submit(stage_call(StageSource::Inputs, &all, Vec::<Future<Buckets>>::new())));
+            let collect_all = self.program(&[], &ALL);
+            outputs.push(self.submit(stage_call(StageSource::Inputs, &collect_all, Vec::<Future<Buckets>>::new())));
         }
         let program = self.program(&[], &StageEnd::Scan { op: op.clone(), initial: initial.clone() });
         let mut carry = None;
@@ -280,40 +282,45 @@ enum RepartitionStep {
     Split(usize),
 }
 
-/// Plans `before` partitions into `after`, by merging adjacent ones or splitting each.
-fn plan_by_count(before: usize, after: usize) -> Vec<RepartitionStep> {
-    let share = |number: usize, of: usize, all: usize| (number * all) / of;
-    if after <= before || before == 0 {
-        return (0..after)
-            .map(|at| RepartitionStep::Merge(share(at + 1, after, before) - share(at, after, before)))
+/// Plans `input_count` partitions into `output_count`, by merging adjacent ones or splitting each.
+fn plan_by_count(input_count: usize, output_count: usize) -> Vec<RepartitionStep> {
+    let boundary = |number: usize, divisor: usize, total: usize| (number * total) / divisor;
+    if output_count <= input_count || input_count == 0 {
+        return (0..output_count)
+            .map(|index| {
+                RepartitionStep::Merge(
+                    boundary(index + 1, output_count, input_count) - boundary(index, output_count, input_count),
+                )
+            })
             .collect();
     }
-    let pieces = |at| match share(at + 1, before, after) - share(at, before, after) {
-        1 => RepartitionStep::Merge(1),
-        pieces => RepartitionStep::Split(pieces),
-    };
-    (0..before).map(pieces).collect()
+    let pieces =
+        |index| match boundary(index + 1, input_count, output_count) - boundary(index, input_count, output_count) {
+            1 => RepartitionStep::Merge(1),
+            pieces => RepartitionStep::Split(pieces),
+        };
+    (0..input_count).map(pieces).collect()
 }
 
 /// Plans partitions of at most about `limit` bytes, or of one item. `sizes` holds (items, bytes) per input partition.
 fn plan_by_size(sizes: &[(u64, u64)], limit: u64) -> Vec<RepartitionStep> {
     let limit = limit.max(1);
     let mut result = Vec::new();
-    let (mut together, mut nbytes) = (0, 0_u64);
+    let (mut pending_merges, mut nbytes) = (0, 0_u64);
     for &(count, size) in sizes {
-        if together > 0 && nbytes.saturating_add(size) > limit {
-            result.push(RepartitionStep::Merge(std::mem::take(&mut together)));
+        if pending_merges > 0 && nbytes.saturating_add(size) > limit {
+            result.push(RepartitionStep::Merge(std::mem::take(&mut pending_merges)));
             nbytes = 0;
         }
         if size > limit && count > 1 {
             result.push(RepartitionStep::Split(usize::try_from(size.div_ceil(limit).min(count)).unwrap_or(usize::MAX)));
         } else {
-            together += 1;
+            pending_merges += 1;
             nbytes = nbytes.saturating_add(size);
         }
     }
-    if together > 0 {
-        result.push(RepartitionStep::Merge(together));
+    if pending_merges > 0 {
+        result.push(RepartitionStep::Merge(pending_merges));
     }
     result
 }
@@ -330,11 +337,11 @@ mod tests {
         assert_eq!(plan_by_count(2, 5), [Split(2), Split(3)]);
         assert_eq!(plan_by_count(2, 3), [Merge(1), Split(2)]);
         assert_eq!(plan_by_count(0, 2), [Merge(0), Merge(0)]);
-        for (before, after) in [(1, 7), (7, 1), (10, 3), (3, 10), (0, 4), (8, 8)] {
-            let shape = plan_by_count(before, after);
+        for (input_count, output_count) in [(1, 7), (7, 1), (10, 3), (3, 10), (0, 4), (8, 8)] {
+            let shape = plan_by_count(input_count, output_count);
             let result: usize = shape.iter().map(|group| if let Split(pieces) = group { *pieces } else { 1 }).sum();
             let used: usize = shape.iter().map(|group| if let Merge(count) = group { *count } else { 1 }).sum();
-            assert_eq!((used, result), (before, after));
+            assert_eq!((used, result), (input_count, output_count));
         }
     }
 

@@ -15,15 +15,20 @@ use crate::run::SharedProgram;
 use crate::stage::{entries, feed_inputs, fold_fns, invalid_plan, stop_to_result};
 
 /// Joins hash partition `part` of the left and right shuffle outputs.
-pub(crate) fn join_call(left: Vec<Future<Buckets>>, right: Vec<Future<Buckets>>, part: u32, of: u32) -> Call<Buckets> {
+pub(crate) fn join_call(
+    left: Vec<Future<Buckets>>,
+    right: Vec<Future<Buckets>>,
+    part: u32,
+    part_count: u32,
+) -> Call<Buckets> {
     let call = Call::new(&JOIN).arg::<Vec<Arc<Buckets>>>(left).arg::<Vec<Arc<Buckets>>>(right);
-    call.arg::<u32>(part).part(part as usize, of as usize, 0)
+    call.arg::<u32>(part).part(part as usize, part_count as usize, 0)
 }
 
 /// Groups hash partition `part` of the shuffle outputs by key.
-pub(crate) fn gather_call(outputs: Vec<Future<Buckets>>, part: u32, of: u32) -> Call<Buckets> {
+pub(crate) fn gather_call(outputs: Vec<Future<Buckets>>, part: u32, part_count: u32) -> Call<Buckets> {
     let call = Call::new(&GATHER).arg::<Vec<Arc<Buckets>>>(outputs);
-    call.arg::<u32>(part).part(part as usize, of as usize, 0)
+    call.arg::<u32>(part).part(part as usize, part_count as usize, 0)
 }
 
 /// Pairs items by position. `number` is the partition index, for error messages.
@@ -76,7 +81,7 @@ pub(crate) fn size(buckets: &Buckets) -> (u64, u64) {
     (count(buckets), buckets.0.iter().map(|bucket| bucket.items.nbytes() + keys(bucket)).sum())
 }
 
-// The attribute cannot express the failure causes of these tasks.
+// These tasks are registered by hand, since `#[task]` cannot return a `FailureCause` directly.
 static JOIN: TaskDef = TaskDef {
     name: "starling_collections::bag::meet_tasks::join",
     signature: "(Vec<Parts>,Vec<Parts>,u32) -> Buckets",
@@ -146,22 +151,22 @@ type ItemSlices<'a> = (&'a [u8], &'a [u8]);
 
 /// Iterates over the encoded items: (key, value) if the bucket is keyed, otherwise (item, empty).
 fn item_slices(buckets: &Buckets) -> Result<impl Iterator<Item = ItemSlices<'_>>, FailureCause> {
-    let mut all: Vec<Box<dyn Iterator<Item = ItemSlices<'_>> + '_>> = Vec::new();
+    let mut iterators: Vec<Box<dyn Iterator<Item = ItemSlices<'_>> + '_>> = Vec::new();
     for bucket in &buckets.0 {
         match bucket.keys {
-            Some(_) => all.push(Box::new(bucket.pairs()?)),
-            None => all.push(Box::new(bucket.items.items()?.map(|item| (item, [].as_slice())))),
+            Some(_) => iterators.push(Box::new(bucket.pairs()?)),
+            None => iterators.push(Box::new(bucket.items.items()?.map(|item| (item, [].as_slice())))),
         }
     }
-    Ok(all.into_iter().flatten())
+    Ok(iterators.into_iter().flatten())
 }
 
 fn count(buckets: &Buckets) -> u64 {
     buckets.0.iter().map(Bucket::count).sum()
 }
 
-/// Part `part` of each output.
-fn parts_of(outputs: &[Arc<Parts>], part: u32) -> Result<Vec<Arc<Buckets>>, FailureCause> {
+/// Extracts hash partition `part` from each shuffle output.
+fn hash_partitions(outputs: &[Arc<Parts>], part: u32) -> Result<Vec<Arc<Buckets>>, FailureCause> {
     let missing = || FailureCause::Codec { message: format!("part {part} of an output is missing") };
     let part_of = |output: &Arc<Parts>| {
         let part = output.get::<Buckets>(part as usize);
@@ -172,7 +177,7 @@ fn parts_of(outputs: &[Arc<Parts>], part: u32) -> Result<Vec<Arc<Buckets>>, Fail
 
 /// Pairs each left item with each right item of the same key, in the order of the left items.
 fn join(left: &[Arc<Parts>], right: &[Arc<Parts>], part: u32) -> Result<Buckets, FailureCause> {
-    let (left, right) = (parts_of(left, part)?, parts_of(right, part)?);
+    let (left, right) = (hash_partitions(left, part)?, hash_partitions(right, part)?);
     let mut by_key: KeyTable<Vec<&[u8]>> = KeyTable::default();
     for bucket in right.iter().flat_map(|buckets| &buckets.0) {
         for (key, item) in bucket.pairs()? {
@@ -192,7 +197,7 @@ fn join(left: &[Arc<Parts>], right: &[Arc<Parts>], part: u32) -> Result<Buckets,
 
 /// Lists the items of each key in their order.
 fn gather(outputs: &[Arc<Parts>], part: u32) -> Result<Buckets, FailureCause> {
-    let outputs = parts_of(outputs, part)?;
+    let outputs = hash_partitions(outputs, part)?;
     let mut by_key: KeyTable<Vec<&[u8]>> = KeyTable::default();
     for bucket in outputs.iter().flat_map(|buckets| &buckets.0) {
         for (key, item) in bucket.pairs()? {
@@ -256,14 +261,14 @@ fn cut(items: &Buckets, pieces: u64) -> Result<Buckets, FailureCause> {
     let (total, pieces) = (count(items), pieces.max(1));
     let mut items = item_slices(items)?;
     let mut buckets = Vec::new();
-    let mut taken = 0;
+    let mut emitted = 0;
     for piece in 1..=pieces {
         let end = (u128::from(total) * u128::from(piece) / u128::from(pieces)) as u64;
         let mut block = BlockBuilder::default();
-        for (key, item) in items.by_ref().take((end - taken) as usize) {
+        for (key, item) in items.by_ref().take((end - emitted) as usize) {
             block.push_pair(key, item)?;
         }
-        taken = end;
+        emitted = end;
         buckets.push(Bucket { keys: None, items: block.finish() });
     }
     Ok(Buckets(buckets))
@@ -273,11 +278,11 @@ fn cut(items: &Buckets, pieces: u64) -> Result<Buckets, FailureCause> {
 fn accumulate(program: &Program, inputs: &[Arc<Buckets>]) -> Result<Buckets, FailureCause> {
     let StageEnd::Scan { op, initial } = &program.end else { return Err(invalid_plan("keep the states of a fold")) };
     let (items, carry) = inputs.split_at(inputs.len().min(1));
-    let mut carried = None;
+    let mut carried_state = None;
     for buckets in carry {
-        carried = item_slices(buckets)?.last().map(|(state, _)| state);
+        carried_state = item_slices(buckets)?.last().map(|(state, _)| state);
     }
-    let zero = if carry.is_empty() { initial.as_deref() } else { carried };
+    let zero = if carry.is_empty() { initial.as_deref() } else { carried_state };
     let sink = (fold_fns(op)?.scan)(&op.captures, zero, carry.is_empty())?;
     let mut sink = op.resolve()?.takes.ok_or_else(|| invalid_plan("take items"))?.decode(sink)?;
     stop_to_result(feed_inputs(&mut *sink, items))?;

@@ -8,35 +8,35 @@ use starling_files::csv_parse::{CsvError, find_column, find_columns};
 
 /// The columns that a row's type needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WantedColumns {
+pub(crate) enum ColumnProjection {
     /// All columns, for types such as maps and sequences.
     All,
     /// The columns with these names, which include the aliases of fields.
     Named(&'static [&'static str]),
 }
 
-impl WantedColumns {
+impl ColumnProjection {
     /// The columns that `T` needs.
-    pub(crate) fn of<T: DeserializeOwned>() -> WantedColumns {
-        let mut wanted = WantedColumns::All;
+    pub(crate) fn of<T: DeserializeOwned>() -> ColumnProjection {
+        let mut projection = ColumnProjection::All;
         // The probe always returns an error, since it only asks the type for its fields.
-        let _ = T::deserialize(FieldProbe { wanted: &mut wanted });
-        wanted
+        let _ = T::deserialize(FieldProbe { projection: &mut projection });
+        projection
     }
 
     /// Resolves the projection against `columns`, the header of the file at `path`. Returns the column indices and the
-    /// matching field names. A missing column is an error unless `missing` is set.
+    /// matching field names. A missing column is an error unless `allow_missing` is set.
     pub(crate) fn select(
         self,
         columns: &[String],
         path: &str,
-        missing: bool,
+        allow_missing: bool,
     ) -> Result<(Vec<u32>, Vec<String>), CsvError> {
         let names = match self {
-            WantedColumns::All => return Ok(((0..columns.len() as u32).collect(), columns.to_vec())),
-            WantedColumns::Named(names) => names,
+            ColumnProjection::All => return Ok(((0..columns.len() as u32).collect(), columns.to_vec())),
+            ColumnProjection::Named(names) => names,
         };
-        if !missing && let Some(column) = names.iter().find(|name| find_column(columns, name).is_none()) {
+        if !allow_missing && let Some(column) = names.iter().find(|name| find_column(columns, name).is_none()) {
             return Err(CsvError::UnknownColumn {
                 path: path.to_owned(),
                 column: (*column).to_owned(),
@@ -44,12 +44,12 @@ impl WantedColumns {
             });
         }
         let found = find_columns(columns, names.iter().copied());
-        Ok(found.into_iter().map(|(number, name)| (number, name.to_owned())).unzip())
+        Ok(found.into_iter().map(|(index, name)| (index, name.to_owned())).unzip())
     }
 }
 
 struct FieldProbe<'a> {
-    wanted: &'a mut WantedColumns,
+    projection: &'a mut ColumnProjection,
 }
 
 impl<'de> Deserializer<'de> for FieldProbe<'_> {
@@ -65,7 +65,7 @@ impl<'de> Deserializer<'de> for FieldProbe<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ProbeError> {
-        *self.wanted = WantedColumns::Named(fields);
+        *self.projection = ColumnProjection::Named(fields);
         self.deserialize_any(visitor)
     }
 

@@ -17,12 +17,12 @@ macro_rules! task {
 }
 
 /// Writes a file twice: uncompressed, so that it is split into blocks, and compressed, so that it is streamed.
-fn written(folder: &TempDir, name: &str, bytes: &[u8]) -> [String; 2] {
-    let mut packer = Compression::Gzip.pack().unwrap();
-    packer.write_all(bytes).unwrap();
-    let files = [(format!("{name}.csv"), bytes.to_vec()), (format!("{name}.csv.gz"), packer.finish().unwrap())];
+fn write_plain_and_gzip(directory: &TempDir, name: &str, bytes: &[u8]) -> [String; 2] {
+    let mut compressor = Compression::Gzip.pack().unwrap();
+    compressor.write_all(bytes).unwrap();
+    let files = [(format!("{name}.csv"), bytes.to_vec()), (format!("{name}.csv.gz"), compressor.finish().unwrap())];
     files.map(|(name, bytes)| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         fs::write(&path, bytes).unwrap();
         path.display().to_string()
     })
@@ -42,11 +42,11 @@ fn row(id: u32, name: &str, sum: Option<f64>) -> Row {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_dialect_gives_the_same_rows() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let plain = "id,name,sum\n1,\"Müller, A\n\",2.5\n2,Åse,\n";
     let with_semicolons = "id;name;sum\n1;\"Müller, A\n\";2,5\n2;Åse;\n";
     let utf_16 = format!("\u{feff}{with_semicolons}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-    let forms: [(&str, Vec<u8>); 8] = [
+    let dialects: [(&str, Vec<u8>); 8] = [
         ("plain", plain.into()),
         ("semicolons", with_semicolons.into()),
         ("sep", format!("sep=;\r\n{with_semicolons}").into()),
@@ -56,8 +56,8 @@ async fn every_dialect_gives_the_same_rows() {
         ("utf-16", utf_16),
         ("latin-1", plain.chars().map(|letter| letter as u8).collect()),
     ];
-    for (what, bytes) in forms {
-        for path in written(&folder, what, &bytes) {
+    for (label, bytes) in dialects {
+        for path in write_plain_and_gzip(&directory, label, &bytes) {
             let rows = Bag::<Row>::read_csv(&cluster, &path, CsvOptions::default());
             let rows = rows.collect().await.unwrap();
             assert_eq!(rows, [row(1, "Müller, A\n", Some(2.5)), row(2, "Åse", None)], "{path}");
@@ -75,7 +75,7 @@ struct Stock {
 #[tokio::test(flavor = "multi_thread")]
 async fn options_override_detection() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let options = CsvFileOptions {
         has_header: false,
         delimiter: Some(b'|'),
@@ -90,17 +90,17 @@ async fn options_override_detection() {
     };
     let stock = |column_1, column_2, column_3: &str| Stock { column_1, column_2, column_3: column_3.to_owned() };
     let expected = [stock(1, None, "a|\n'b"), stock(2, Some(1200.5), "c"), stock(3, None, "")];
-    for path in written(&folder, "stock", b"# stock\n1|N/A|'a|\n\\'b'\n# more\n2|1.200,5|c\n3\n") {
+    for path in write_plain_and_gzip(&directory, "stock", b"# stock\n1|N/A|'a|\n\\'b'\n# more\n2|1.200,5|c\n3\n") {
         let rows = Bag::<Stock>::read_csv_with(&cluster, &path, options.clone());
         assert_eq!(rows.collect().await.unwrap(), expected, "{path}");
         assert_eq!(rows.map(task!(|row: Stock| row)).collect().await.unwrap(), expected, "{path}");
     }
 
-    let as_written = |encoding: &str| CsvFileOptions { encoding: Some(encoding.to_owned()), ..Default::default() };
-    for path in written(&folder, "towns", b"id,name,sum\n1,\xa3\xf3d\x9f,\n") {
-        let rows = Bag::<Row>::read_csv_with(&cluster, &path, as_written("windows-1250"));
+    let with_encoding = |encoding: &str| CsvFileOptions { encoding: Some(encoding.to_owned()), ..Default::default() };
+    for path in write_plain_and_gzip(&directory, "towns", b"id,name,sum\n1,\xa3\xf3d\x9f,\n") {
+        let rows = Bag::<Row>::read_csv_with(&cluster, &path, with_encoding("windows-1250"));
         assert_eq!(rows.collect().await.unwrap(), [row(1, "Łódź", None)], "{path}");
-        let error = Bag::<Row>::read_csv_with(&cluster, &path, as_written("polish")).count().await.unwrap_err();
+        let error = Bag::<Row>::read_csv_with(&cluster, &path, with_encoding("polish")).count().await.unwrap_err();
         let expected = "the option encoding is \"polish\"; it may be the name of an encoding, such as utf-8";
         assert!(error.reason().contains(expected), "{error}");
     }
@@ -109,10 +109,10 @@ async fn options_override_detection() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_records_can_be_skipped() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let skipping = CsvFileOptions { on_bad_row: OnBadRow::Skip, ..CsvFileOptions::default() };
     let expected = [row(1, "a", Some(2.0)), row(4, "d", None), row(5, "e", None)];
-    for path in written(&folder, "log", b"id,name,sum\n1,a,2\n2,b\nrestarted,,\n4,d,\n5,e,\n") {
+    for path in write_plain_and_gzip(&directory, "log", b"id,name,sum\n1,a,2\n2,b\nrestarted,,\n4,d,\n5,e,\n") {
         let rows = Bag::<Row>::read_csv_with(&cluster, &path, skipping.clone());
         assert_eq!(rows.collect().await.unwrap(), expected, "{path}");
         assert_eq!(rows.take(2).await.unwrap(), expected[..2], "{path}");
@@ -125,8 +125,8 @@ async fn bad_records_can_be_skipped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stray_quote_is_text() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    for path in written(&folder, "pipes", b"id,name,sum\n1,5\" pipe,2\n2,\"6\"\" pipe\",3\n") {
+    let directory = tempfile::tempdir().unwrap();
+    for path in write_plain_and_gzip(&directory, "pipes", b"id,name,sum\n1,5\" pipe,2\n2,\"6\"\" pipe\",3\n") {
         let rows = Bag::<Row>::read_csv(&cluster, &path, CsvOptions::default()).collect().await.unwrap();
         assert_eq!(rows, [row(1, "5\" pipe", Some(2.0)), row(2, "6\" pipe", Some(3.0))], "{path}");
     }
@@ -135,8 +135,8 @@ async fn a_stray_quote_is_text() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_files_of_any_dialect_are_split() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.csv");
     fs::write(&path, format!("Numbers\n\nid;name;sum\n{}", "1;\"x;\n\";2,5\n".repeat(10_000))).unwrap();
     let options = CsvOptions { block_bytes: 16 << 10, ..CsvOptions::default() };
     let files = CsvFiles::new(&cluster, &path.display().to_string(), options);
@@ -150,8 +150,8 @@ async fn large_files_of_any_dialect_are_split() {
 #[tokio::test(flavor = "multi_thread")]
 async fn non_utf8_is_detected_beyond_the_sample() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("late.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("late.csv");
     let mut bytes = format!("id,name,sum\n{}", "1,x,\n".repeat(20_000)).into_bytes();
     bytes.extend(b"2,caf\xe9,\n");
     fs::write(&path, bytes).unwrap();
@@ -174,8 +174,8 @@ struct SpacedNumber {
 #[tokio::test(flavor = "multi_thread")]
 async fn items_keep_column_names_and_values() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    for path in written(&folder, "spaces", b"id, sum,\n 1 ,1.200,\n2,3,\n") {
+    let directory = tempfile::tempdir().unwrap();
+    for path in write_plain_and_gzip(&directory, "spaces", b"id, sum,\n 1 ,1.200,\n2,3,\n") {
         let texts = Bag::<Vec<String>>::read_csv(&cluster, &path, CsvOptions::default()).collect().await.unwrap();
         assert_eq!(texts, [[" 1 ", "1.200", ""], ["2", "3", ""]], "{path}");
         let maps = Bag::<BTreeMap<String, String>>::read_csv(&cluster, &path, CsvOptions::default());
@@ -191,7 +191,7 @@ async fn items_keep_column_names_and_values() {
     }
     // The sample has no value in the last column, and a later record does.
     let late = format!("id,sum,\n{}2,3,x\n4,5\n", "1,2,\n".repeat(300));
-    for path in written(&folder, "late", late.as_bytes()) {
+    for path in write_plain_and_gzip(&directory, "late", late.as_bytes()) {
         let texts = Bag::<Vec<String>>::read_csv(&cluster, &path, CsvOptions::default()).collect().await.unwrap();
         assert_eq!(texts[300..], [["2", "3", "x"], ["4", "5", ""]], "{path}");
     }
@@ -200,9 +200,9 @@ async fn items_keep_column_names_and_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_utf8_fails_only_in_projected_columns() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let number = |id: &str, sum| Number { id: id.to_owned(), sum };
-    for path in written(&folder, "early", b"id,name,sum\n1,Zo\xc3\xab,2\n2,Zo\xeb,3\n") {
+    for path in write_plain_and_gzip(&directory, "early", b"id,name,sum\n1,Zo\xc3\xab,2\n2,Zo\xeb,3\n") {
         let numbers = Bag::<Number>::read_csv(&cluster, &path, CsvOptions::default());
         assert_eq!(numbers.collect().await.unwrap(), [number("1", 2.0), number("2", 3.0)], "{path}");
         let rows = Bag::<Row>::read_csv(&cluster, &path, CsvOptions::default());
@@ -212,7 +212,7 @@ async fn invalid_utf8_fails_only_in_projected_columns() {
             assert!(error.reason().ends_with(expected), "{error}");
         }
     }
-    let path = folder.path().join("late.csv");
+    let path = directory.path().join("late.csv");
     let rows = format!("id,name,sum\n{}", "1,Zoë,\n".repeat(20_000));
     fs::write(&path, [rows.as_bytes(), b"2,Zo\xeb,\n"].concat()).unwrap();
     let skipping = CsvFileOptions { on_bad_row: OnBadRow::Skip, ..CsvFileOptions::default() };
@@ -223,13 +223,13 @@ async fn invalid_utf8_fails_only_in_projected_columns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_a_table_are_matched_by_name() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
     write("1.csv", "id,name\n1,a\n");
     write("2.csv", "sum;name;id\n1,5;b;2\n");
     write("3.csv", "name,id\n");
     write("4.csv", "");
-    let pattern = folder.path().join("*.csv").display().to_string();
+    let pattern = directory.path().join("*.csv").display().to_string();
     let rows = Bag::<Row>::read_csv(&cluster, &pattern, CsvOptions::default()).collect().await.unwrap();
     assert_eq!(rows, [row(1, "a", None), row(2, "b", Some(1.5))]);
     write("5.csv", "id,sum\n3,4\n");

@@ -34,8 +34,8 @@ pub struct CsvFiles {
 struct CsvFilesState {
     pattern: String,
     options: CsvFileOptions,
-    given: Arc<Given>,
-    known: Mutex<Option<ScanResult>>,
+    dialect_options: Arc<Given>,
+    cached_scan: Mutex<Option<ScanResult>>,
 }
 
 /// The result of the boundary scan: the columns, and the byte ranges of each file.
@@ -73,8 +73,8 @@ impl CsvFiles {
     /// As [`new`](CsvFiles::new), with all options. The files must not be compressed.
     pub fn with_options(cluster: &Cluster, pattern: &str, options: CsvFileOptions) -> CsvFiles {
         let options = CsvFileOptions { block_bytes: options.block_bytes.max(BLOCK_BYTES_MIN), ..options };
-        let (pattern, given) = (absolute(pattern), Arc::new(options.given()));
-        let shared = CsvFilesState { pattern, options, given, known: Mutex::new(None) };
+        let (pattern, dialect_options) = (absolute(pattern), Arc::new(options.dialect_options()));
+        let shared = CsvFilesState { pattern, options, dialect_options, cached_scan: Mutex::new(None) };
         CsvFiles { cluster: cluster.clone(), shared: Arc::new(shared) }
     }
 
@@ -86,16 +86,16 @@ impl CsvFiles {
     /// As [`scan`](CsvFiles::scan), with the layouts of the files.
     #[inline(never)]
     pub(crate) fn scan_with_layouts(&self) -> BoxFuture<'_, Result<ScanResult, BagError>> {
-        Box::pin(self.scan_once())
+        Box::pin(self.scan_cached())
     }
 
-    async fn scan_once(&self) -> Result<ScanResult, BagError> {
-        let mut known = self.shared.known.lock().await;
-        if let Some(known) = &*known {
-            return Ok(known.clone());
+    async fn scan_cached(&self) -> Result<ScanResult, BagError> {
+        let mut cached_scan = self.shared.cached_scan.lock().await;
+        if let Some(cached_scan) = &*cached_scan {
+            return Ok(cached_scan.clone());
         }
-        let found = self.scan_now().await?;
-        *known = Some(found.clone());
+        let found = self.run_scan().await?;
+        *cached_scan = Some(found.clone());
         Ok(found)
     }
 
@@ -113,15 +113,15 @@ impl CsvFiles {
     }
 
     /// The user's options for the dialect of the files.
-    pub(crate) fn given(&self) -> &Arc<Given> {
-        &self.shared.given
+    pub(crate) fn dialect_options(&self) -> &Arc<Given> {
+        &self.shared.dialect_options
     }
 
     pub(crate) fn skips_bad_rows(&self) -> bool {
         self.shared.options.on_bad_row == OnBadRow::Skip
     }
 
-    async fn scan_now(&self) -> Result<ScanResult, BagError> {
+    async fn run_scan(&self) -> Result<ScanResult, BagError> {
         let mut files = self.cluster.submit(tasks::find::task(self.shared.pattern.clone())).result().await?;
         if let Some(empty) = files.first().filter(|_| files.iter().all(|file| file.len == 0)) {
             return Err(CsvError::Empty { path: empty.path.clone() }.into());
@@ -137,18 +137,18 @@ impl CsvFiles {
         if files.iter().any(|file| file.columns != files[0].columns) {
             files.iter_mut().for_each(ScannedFile::drop_unnamed);
         }
-        let columns = self.union(&files)?;
+        let columns = self.union_columns(&files)?;
         let (files, layouts): (Vec<_>, Vec<_>) = files.into_iter().map(|file| file.map_columns(&columns)).unzip();
         Ok(ScanResult { scanned: Arc::new(Scanned { columns, files }), layouts: layouts.into() })
     }
 
-    /// The columns of all files, by name: those of the first file, and then those that others add.
-    fn union(&self, files: &[ScannedFile]) -> Result<Vec<String>, CsvError> {
+    /// The union of all files' columns by name, in order of first appearance.
+    fn union_columns(&self, files: &[ScannedFile]) -> Result<Vec<String>, CsvError> {
         let Some(first) = files.first() else { return Ok(Vec::new()) };
         let mut columns = first.columns.clone();
         for file in files {
-            let has = |column: &String| find_column(&file.columns, column).is_some();
-            if !self.missing_columns() && !first.columns.iter().all(has) {
+            let has_column = |column: &String| find_column(&file.columns, column).is_some();
+            if !self.missing_columns() && !first.columns.iter().all(has_column) {
                 let (path, first) = (file.stamp.path.clone(), first.stamp.path.clone());
                 return Err(CsvError::HeaderDiffers { path, first });
             }
@@ -160,36 +160,36 @@ impl CsvFiles {
     }
 
     async fn scan_file(&self, file: FileStamp) -> Result<ScannedFile, BagError> {
-        let (dialect, beginning) = if *self.shared.given == Given::default() {
+        let (dialect, sniffed_columns) = if *self.shared.dialect_options == Given::default() {
             self.cluster.submit(tasks::look::task(file.clone())).result().await?
         } else {
-            let (dialect, beginning) = self.sniff_with_options(&file).await?;
-            (dialect, Some(beginning))
+            let (dialect, sniffed_columns) = self.sniff_with_options(&file).await?;
+            (dialect, Some(sniffed_columns))
         };
         let block_bytes = self.shared.options.block_bytes.min(file.len);
-        match beginning {
-            Some(beginning) if block_bytes == file.len || !dialect.is_cuttable() => {
-                Ok(self.describe_with_dialect(file, dialect, beginning, &[]))
+        match sniffed_columns {
+            Some(sniffed_columns) if block_bytes == file.len || !dialect.is_cuttable() => {
+                Ok(self.describe_with_dialect(file, dialect, sniffed_columns, &[]))
             }
-            beginning => match self.record_ends(&file, dialect.marks, block_bytes).await? {
-                Ok(ends) => match beginning {
-                    Some(beginning) => Ok(self.describe_with_dialect(file, dialect, beginning, &ends)),
+            sniffed_columns => match self.record_ends(&file, dialect.marks, block_bytes).await? {
+                Ok(ends) => match sniffed_columns {
+                    Some(sniffed_columns) => Ok(self.describe_with_dialect(file, dialect, sniffed_columns, &ends)),
                     None => self.describe_default(file, dialect, ends).await,
                 },
                 Err(warning) => {
                     if block_bytes < file.len {
                         tracing::warn!("{warning}");
                     }
-                    let (dialect, beginning) = self.sniff_with_options(&file).await?;
-                    Ok(self.describe_with_dialect(file, dialect, beginning, &[]))
+                    let (dialect, sniffed_columns) = self.sniff_with_options(&file).await?;
+                    Ok(self.describe_with_dialect(file, dialect, sniffed_columns, &[]))
                 }
             },
         }
     }
 
     async fn sniff_with_options(&self, file: &FileStamp) -> Result<(Dialect, Beginning), BagError> {
-        let given = Given::clone(&self.shared.given);
-        Ok(self.cluster.submit(tasks::look_as::task(file.clone(), given)).result().await?)
+        let dialect_options = Given::clone(&self.shared.dialect_options);
+        Ok(self.cluster.submit(tasks::look_as::task(file.clone(), dialect_options)).result().await?)
     }
 
     /// Scans for the end of the first record in each block. The inner error explains why the file cannot be split.
@@ -199,10 +199,12 @@ impl CsvFiles {
         marks: Marks,
         block_bytes: u64,
     ) -> Result<Result<Vec<u64>, String>, BagError> {
-        let together = (SCAN_BYTES / block_bytes).max(1);
+        let blocks_per_task = (SCAN_BYTES / block_bytes).max(1);
         let scans = (0..file.len.div_ceil(block_bytes))
-            .step_by(together as usize)
-            .map(|first| self.cluster.submit(tasks::scan::task(file.clone(), marks, block_bytes, first, together)))
+            .step_by(blocks_per_task as usize)
+            .map(|first| {
+                self.cluster.submit(tasks::scan::task(file.clone(), marks, block_bytes, first, blocks_per_task))
+            })
             .collect::<Vec<_>>();
         let scans = self.cluster.gather(&scans).await?.concat();
         Ok(trusted_ends(&file.path, marks, block_bytes, &scans))
@@ -225,22 +227,22 @@ impl CsvFiles {
         &self,
         file: FileStamp,
         dialect: Dialect,
-        beginning: Beginning,
+        sniffed_columns: Beginning,
         ends: &[u64],
     ) -> ScannedFile {
-        let given = &self.shared.given;
-        if dialect.encoding.is_western() && given.encoding.is_none() {
+        let dialect_options = &self.shared.dialect_options;
+        if dialect.encoding.is_western() && dialect_options.encoding.is_none() {
             tracing::warn!("{}", western_note(&file.path));
         }
         // The header lies in the first [`LOOK_BYTES`] of the file, so later record ends are those of rows.
         let ends = ends.iter().copied().filter(|end| *end >= LOOK_BYTES);
         let offsets: Vec<u64> = [0].into_iter().chain(ends).chain([file.len]).collect();
-        let Beginning { mut names, unnamed, commas, .. } = beginning;
+        let Beginning { mut names, unnamed, commas, .. } = sniffed_columns;
         names.resize(names.len() + unnamed as usize, String::new());
         ScannedFile {
             stamp: file,
             split: Split { header_end: 0, ranges: ranges(&offsets) },
-            columns: if given.has_header { unique(names) } else { numbered(names.len()) },
+            columns: if dialect_options.has_header { unique(names) } else { numbered(names.len()) },
             unnamed,
             dialect,
             commas,
@@ -275,11 +277,11 @@ impl ScannedFile {
         if self.is_plain && self.columns == columns {
             return ((self.stamp, self.split), None);
         }
-        let place = |column: &String| find_column(&self.columns, column).map(|place| place as u32);
+        let file_index = |column: &String| find_column(&self.columns, column).map(|file_index| file_index as u32);
         let layout = CsvLayout {
             columns: self.columns.len() as u32,
             unnamed: self.unnamed,
-            places: columns.iter().map(place).collect(),
+            places: columns.iter().map(file_index).collect(),
             dialect: self.dialect,
             commas: self.commas,
         };

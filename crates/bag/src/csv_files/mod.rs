@@ -25,7 +25,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use columns::WantedColumns;
+pub(crate) use columns::ColumnProjection;
 pub(crate) use files::ScanResult;
 pub use files::{CsvFiles, Scanned};
 pub use options::{CsvFileOptions, CsvOptions, OnBadRow};

@@ -92,7 +92,7 @@ impl From<CsvOptions> for CsvFileOptions {
 
 impl CsvFileOptions {
     /// The options for the dialect of the files. An unknown encoding becomes an error when a file is inspected.
-    pub(crate) fn given(&self) -> Given {
+    pub(crate) fn dialect_options(&self) -> Given {
         let encoding = |name: &String| Encoding::of_name(name).unwrap_or_else(|| Encoding::Other(name.clone()));
         Given {
             encoding: self.encoding.as_ref().map(encoding),

@@ -42,11 +42,11 @@ impl BlockScan {
         if starts_inside { self.stray_if_inside } else { self.stray_if_outside }
     }
 
-    /// Scans the next bytes of the block. The first of them is at `at` in the block.
+    /// Scans the next bytes of the block. The first of them is at `offset` in the block.
     ///
     /// If the block starts outside quotes, a newline after an even number of quotes ends a record. If it starts in a
     /// quoted field, a newline after an odd number does. Once both ends are known, only quotes matter.
-    pub fn update(&mut self, marks: Marks, at: u64, bytes: &[u8]) {
+    pub fn update(&mut self, marks: Marks, offset: u64, bytes: &[u8]) {
         let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return };
         match self.last {
             // This byte follows the quote that ended the previous chunk.
@@ -56,8 +56,8 @@ impl BlockScan {
         }
         let mut from = 0;
         while self.end_if_outside.is_none() || self.end_if_inside.is_none() {
-            let looked_for = if self.quotes_odd { &mut self.end_if_inside } else { &mut self.end_if_outside };
-            let found = match looked_for {
+            let record_end = if self.quotes_odd { &mut self.end_if_inside } else { &mut self.end_if_outside };
+            let found = match record_end {
                 // The end for this state is known, so only a quote can change anything.
                 Some(_) => memchr(marks.quote, &bytes[from..]),
                 None => memchr2(marks.quote, b'\n', &bytes[from..]),
@@ -68,7 +68,7 @@ impl BlockScan {
             };
             from = found + 1;
             if bytes[found] == b'\n' {
-                *looked_for = Some(at + from as u64);
+                *record_end = Some(offset + from as u64);
             } else {
                 self.scan_quote(marks, bytes, found);
             }
@@ -80,16 +80,16 @@ impl BlockScan {
     /// Scans all quotes from `from` on.
     fn scan_quotes(&mut self, marks: Marks, bytes: &[u8], from: usize) {
         let (windows, rest) = bytes[from..].as_chunks::<WINDOW>();
-        for (number, window) in windows.iter().enumerate() {
-            let at = from + number * WINDOW;
+        for (window_index, window) in windows.iter().enumerate() {
+            let offset = from + window_index * WINDOW;
             let mut quotes = mask(window, marks.quote);
             while quotes != 0 {
                 let index = quotes.trailing_zeros();
                 if quotes >> index & 3 == 3 {
-                    self.scan_quote_pair(marks, bytes, at + index as usize);
+                    self.scan_quote_pair(marks, bytes, offset + index as usize);
                     quotes &= !(3 << index);
                 } else {
-                    self.scan_quote(marks, bytes, at + index as usize);
+                    self.scan_quote(marks, bytes, offset + index as usize);
                     quotes &= quotes - 1;
                 }
             }
@@ -126,10 +126,10 @@ impl BlockScan {
         }
     }
 
-    /// Records a stray quote unless `by_edge` is set, which means that the next byte may follow a closing quote.
-    fn check_after_quote(&mut self, by_edge: bool) {
+    /// Records a stray quote unless the next byte may follow a closing quote.
+    fn check_after_quote(&mut self, is_followed_by_boundary: bool) {
         let stray = if self.quotes_odd { &mut self.stray_if_inside } else { &mut self.stray_if_outside };
-        *stray |= !by_edge;
+        *stray |= !is_followed_by_boundary;
     }
 }
 
@@ -139,7 +139,7 @@ pub struct BlocksScanner {
     block_bytes: u64,
     range: Range<u64>,
     /// The offset of the next byte within the range.
-    at: u64,
+    offset: u64,
     scans: Vec<BlockScan>,
 }
 
@@ -147,29 +147,29 @@ impl BlocksScanner {
     /// Creates a scanner for `range`, which must start at a block boundary.
     pub fn new(marks: Marks, block_bytes: u64, range: Range<u64>) -> BlocksScanner {
         let scans = vec![BlockScan::default(); (range.end - range.start).div_ceil(block_bytes) as usize];
-        BlocksScanner { marks, block_bytes, range, at: 0, scans }
+        BlocksScanner { marks, block_bytes, range, offset: 0, scans }
     }
 
     /// Scans the next bytes of the range.
     pub fn update(&mut self, mut bytes: &[u8]) {
-        if self.range.start + self.at == 0 && bytes.starts_with(BYTE_ORDER_MARK) {
+        if self.range.start + self.offset == 0 && bytes.starts_with(BYTE_ORDER_MARK) {
             // A byte-order mark is ignored, since a quote may follow it.
-            self.at = BYTE_ORDER_MARK.len() as u64;
+            self.offset = BYTE_ORDER_MARK.len() as u64;
             bytes = &bytes[BYTE_ORDER_MARK.len()..];
         }
         while !bytes.is_empty() {
-            let (block, in_block) = (self.at / self.block_bytes, self.at % self.block_bytes);
-            let here = usize::try_from(self.block_bytes - in_block).unwrap_or(usize::MAX).min(bytes.len());
+            let (block, in_block) = (self.offset / self.block_bytes, self.offset % self.block_bytes);
+            let chunk_len = usize::try_from(self.block_bytes - in_block).unwrap_or(usize::MAX).min(bytes.len());
             if let Some(scan) = self.scans.get_mut(block as usize) {
-                scan.update(self.marks, in_block, &bytes[..here]);
+                scan.update(self.marks, in_block, &bytes[..chunk_len]);
             }
-            self.at += here as u64;
-            bytes = &bytes[here..];
+            self.offset += chunk_len as u64;
+            bytes = &bytes[chunk_len..];
         }
     }
 
     /// The result for each block; `None` if there were not as many bytes as the range has.
     pub fn finish(self) -> Option<Vec<BlockScan>> {
-        (self.range.start + self.at == self.range.end).then_some(self.scans)
+        (self.range.start + self.offset == self.range.end).then_some(self.scans)
     }
 }

@@ -38,7 +38,7 @@ pub struct Split {
 
 /// The file ends inside a quoted field, judging by the number of its quotes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OddQuotes;
+pub(super) struct UnclosedQuote;
 
 /// Cuts a file of `len` bytes at these record ends. The first one is the end of the header.
 pub(crate) fn split(len: u64, mut ends: Vec<u64>) -> Split {
@@ -58,47 +58,47 @@ pub(super) fn ranges(offsets: &[u64]) -> Vec<Range> {
 /// # Errors
 /// A warning for the user if it is not. The file must then be read as one range.
 pub fn trusted_ends(path: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u64>, String> {
-    let (block, what) = match (first_stray(marks, scans), record_ends(block_bytes, scans)) {
+    let (block, problem) = match (first_stray(marks, scans), record_ends(block_bytes, scans)) {
         (None, Ok(ends)) => return Ok(ends),
         (Some(block), _) => (block, "a stray quote; put the field in quotes and write each quote in it twice"),
-        (None, Err(OddQuotes)) => {
+        (None, Err(UnclosedQuote)) => {
             (scans.len().saturating_sub(1), "a quote that is never closed; close it, or double it if it is text")
         }
     };
     Err(format!(
-        "{path}, near byte {}: {what}, or set the option escape if there is a backslash before it; until then the file is read \
+        "{path}, near byte {}: {problem}, or set the option escape if there is a backslash before it; until then the file is read \
          in one piece, not in parallel",
         block as u64 * block_bytes,
     ))
 }
 
 /// The end of the first record in each block in which a record ends.
-pub(super) fn record_ends(block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u64>, OddQuotes> {
-    let mut inside = false;
+pub(super) fn record_ends(block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u64>, UnclosedQuote> {
+    let mut in_quotes = false;
     let mut ends = Vec::with_capacity(scans.len() + 1);
-    for (number, scan) in scans.iter().enumerate() {
-        if let Some(end) = scan.end(inside) {
-            ends.push(number as u64 * block_bytes + end);
+    for (block_index, scan) in scans.iter().enumerate() {
+        if let Some(end) = scan.end(in_quotes) {
+            ends.push(block_index as u64 * block_bytes + end);
         }
-        inside ^= scan.quotes_odd;
+        in_quotes ^= scan.quotes_odd;
     }
-    if inside { Err(OddQuotes) } else { Ok(ends) }
+    if in_quotes { Err(UnclosedQuote) } else { Ok(ends) }
 }
 
 /// The number of the block with the file's first stray quote. Parity is right up to there.
 fn first_stray(marks: Marks, scans: &[BlockScan]) -> Option<usize> {
-    let mut inside = false;
-    // The first field of a file may open there, as after a newline.
-    let mut before = b'\n';
-    for (number, scan) in scans.iter().enumerate() {
+    let mut in_quotes = false;
+    // The start of the file counts as a record boundary.
+    let mut previous_byte = b'\n';
+    for (block_index, scan) in scans.iter().enumerate() {
         let Some(first) = scan.first else { continue };
-        let closed = before == marks.quote && !inside && !marks.is_edge(first);
-        let opens = first == marks.quote && !inside && !marks.is_edge(before);
-        if closed || opens || scan.is_stray(inside) {
-            return Some(number);
+        let is_stray_close = previous_byte == marks.quote && !in_quotes && !marks.is_edge(first);
+        let is_stray_open = first == marks.quote && !in_quotes && !marks.is_edge(previous_byte);
+        if is_stray_close || is_stray_open || scan.is_stray(in_quotes) {
+            return Some(block_index);
         }
-        inside ^= scan.quotes_odd;
-        before = scan.last.unwrap_or(before);
+        in_quotes ^= scan.quotes_odd;
+        previous_byte = scan.last.unwrap_or(previous_byte);
     }
     None
 }

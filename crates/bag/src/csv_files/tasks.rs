@@ -54,9 +54,9 @@ pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), Csv
     let InspectedFile { first, dialect, beginning } = sniff_file(file, &Given::default())?;
     // The boundary scan would mistake a leading empty line for the header, and does not recognize bare carriage
     // returns as line terminators.
-    let begins_at_once = !matches!(first.get(dialect.mark as usize), Some(b'\n' | b'\r'));
+    let starts_with_header = !matches!(first.get(dialect.mark as usize), Some(b'\n' | b'\r'));
     let has_newlines = first.contains(&b'\n') || !first.contains(&b'\r');
-    let is_plain = dialect.is_plain() && beginning.is_plain() && begins_at_once && has_newlines;
+    let is_plain = dialect.is_plain() && beginning.is_plain() && starts_with_header && has_newlines;
     Ok((dialect, Some(beginning).filter(|_| !is_plain)))
 }
 
@@ -70,14 +70,14 @@ pub(super) fn look_as(file: &FileStamp, given: &Given) -> Result<(Dialect, Begin
 fn sniff_file(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError> {
     let io = |source| CsvError::Io { path: file.path.clone(), source };
     let sniffed = Dialect::look_into(&file.path, &mut file.open(0, file.len)?, given).map_err(io)??;
-    let is_all = sniffed.first.len() as u64 >= file.len;
-    let may_change = given.encoding.is_none() && sniffed.dialect.encoding == Encoding::Utf8;
-    if is_all || !may_change || file.len > FULL_SNIFF_BYTES_MAX {
+    let is_entire_file = sniffed.first.len() as u64 >= file.len;
+    let encoding_is_tentative = given.encoding.is_none() && sniffed.dialect.encoding == Encoding::Utf8;
+    if is_entire_file || !encoding_is_tentative || file.len > FULL_SNIFF_BYTES_MAX {
         return Ok(sniffed);
     }
-    let mut all = Vec::new();
-    file.open(0, file.len)?.read_to_end(&mut all).map_err(io)?;
-    if std::str::from_utf8(&all).is_ok() || !could_be_western(&all) {
+    let mut contents = Vec::new();
+    file.open(0, file.len)?.read_to_end(&mut contents).map_err(io)?;
+    if std::str::from_utf8(&contents).is_ok() || !could_be_western(&contents) {
         // An invalid sequence in otherwise valid UTF-8 does not change the encoding. Parsing its record reports it.
         return Ok(sniffed);
     }

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-/// A posts file, and the facts that `counts.json` beside it lists.
+/// A posts file, and its expected statistics from the adjacent `counts.json`.
 #[allow(clippy::exhaustive_structs)]
 pub struct KnownPosts {
     pub path: String,
@@ -14,18 +14,18 @@ pub struct KnownPosts {
 
 /// The posts in `tests/posts`, and those of a real site if they lie next to the repository.
 pub fn known_posts() -> Vec<KnownPosts> {
-    let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/tests/posts")];
-    let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data");
-    if Path::new(real).is_dir() {
-        folders.push(real);
+    let mut directories = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/tests/posts")];
+    let real_site = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../shared/data");
+    if Path::new(real_site).is_dir() {
+        directories.push(real_site);
     } else {
-        starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
+        starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real_site}"));
     }
-    let known = |folder: &str| {
-        let truths = fs::read(format!("{folder}/counts.json")).unwrap();
-        KnownPosts { path: format!("{folder}/posts.csv"), truths: serde_json::from_slice(&truths).unwrap() }
+    let load = |directory: &str| {
+        let truths = fs::read(format!("{directory}/counts.json")).unwrap();
+        KnownPosts { path: format!("{directory}/posts.csv"), truths: serde_json::from_slice(&truths).unwrap() }
     };
-    folders.into_iter().map(known).collect()
+    directories.into_iter().map(load).collect()
 }
 
 /// The rows as a CSV file.

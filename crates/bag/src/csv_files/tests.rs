@@ -16,8 +16,8 @@ fn scan_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Vec<Block
         .chunks(block_bytes)
         .map(|block| {
             let mut scan = BlockScan::default();
-            for (number, piece) in block.chunks(read_bytes).enumerate() {
-                scan.update(Marks::default(), (number * read_bytes) as u64, piece);
+            for (number, chunk) in block.chunks(read_bytes).enumerate() {
+                scan.update(Marks::default(), (number * read_bytes) as u64, chunk);
             }
             scan
         })
@@ -27,20 +27,20 @@ fn scan_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Vec<Block
 type Rows = Vec<Vec<Vec<u8>>>;
 
 #[derive(Debug)]
-enum Broken {
+enum ReadFailure {
     Quotes,
     Malformed,
 }
 
-/// The `wanted` fields of the records in `bytes`, a range at `offset` in a file of `total` columns.
-fn rows_of(
+/// The `projection` fields of the records in `bytes`, a range at `offset` in a file of `column_count` columns.
+fn read_rows(
     bytes: &[u8],
     offset: u64,
-    total: usize,
-    wanted: impl IntoIterator<Item = usize>,
+    column_count: usize,
+    projection: impl IntoIterator<Item = usize>,
 ) -> Result<Rows, Malformed> {
-    let (input, layout) = (Box::new(Cursor::new(bytes.to_vec())), CsvLayout::plain(total as u32));
-    let mut records = RowReader::new(input, &layout, &Given::default(), offset, wanted.into_iter());
+    let (input, layout) = (Box::new(Cursor::new(bytes.to_vec())), CsvLayout::plain(column_count as u32));
+    let mut records = RowReader::new(input, &layout, &Given::default(), offset, projection.into_iter());
     let mut rows = Rows::new();
     while records.advance()? {
         rows.push(records.fields().iter().map(<[u8]>::to_vec).collect());
@@ -48,17 +48,17 @@ fn rows_of(
     Ok(rows)
 }
 
-fn read_in_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Result<(Split, Rows), Broken> {
+fn read_in_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Result<(Split, Rows), ReadFailure> {
     let scans = scan_blocks(bytes, block_bytes, read_bytes);
-    let ends = trusted_ends("a.csv", Marks::default(), block_bytes as u64, &scans).map_err(|_| Broken::Quotes)?;
-    let cut = split(bytes.len() as u64, ends);
-    let mut rows = oracle(&bytes[..cut.header_end as usize]);
-    let total = rows.first().map_or(0, Vec::len);
-    for range in &cut.ranges {
+    let ends = trusted_ends("a.csv", Marks::default(), block_bytes as u64, &scans).map_err(|_| ReadFailure::Quotes)?;
+    let file_split = split(bytes.len() as u64, ends);
+    let mut rows = oracle(&bytes[..file_split.header_end as usize]);
+    let column_count = rows.first().map_or(0, Vec::len);
+    for range in &file_split.ranges {
         let bytes = &bytes[range.start as usize..range.end as usize];
-        rows.extend(rows_of(bytes, range.start, total, 0..total).map_err(|_| Broken::Malformed)?);
+        rows.extend(read_rows(bytes, range.start, column_count, 0..column_count).map_err(|_| ReadFailure::Malformed)?);
     }
-    Ok((cut, rows))
+    Ok((file_split, rows))
 }
 
 /// The records that the csv crate reads from the whole file.
@@ -91,15 +91,15 @@ proptest! {
         let expected: Rows =
             rows.iter().map(|row| row.iter().map(|field| field.clone().into_bytes()).collect()).collect();
         for block_bytes in 1..=bytes.len() + 1 {
-            let (cut, found) = read_in_blocks(&bytes, block_bytes, read_bytes).unwrap();
+            let (file_split, found) = read_in_blocks(&bytes, block_bytes, read_bytes).unwrap();
             prop_assert_eq!(&found, &expected, "blocks of {}", block_bytes);
-            let mut at = cut.header_end;
-            for range in &cut.ranges {
-                prop_assert_eq!(range.start, at);
+            let mut expected_start = file_split.header_end;
+            for range in &file_split.ranges {
+                prop_assert_eq!(range.start, expected_start);
                 prop_assert!(range.end > range.start);
-                at = range.end;
+                expected_start = range.end;
             }
-            prop_assert_eq!(at, bytes.len() as u64);
+            prop_assert_eq!(expected_start, bytes.len() as u64);
         }
     }
 
@@ -108,17 +108,17 @@ proptest! {
         text in "[a\"\n\r,]{1,24}",
     ) {
         let bytes = text.as_bytes();
-        let whole = read_in_blocks(bytes, bytes.len(), 1024);
+        let sequential = read_in_blocks(bytes, bytes.len(), 1024);
         for block_bytes in 1..=bytes.len() {
-            let cut = read_in_blocks(bytes, block_bytes, 7);
-            match (&whole, cut) {
+            let file_split = read_in_blocks(bytes, block_bytes, 7);
+            match (&sequential, file_split) {
                 (Ok((_, expected)), Ok((_, found))) => {
                     prop_assert_eq!(&found, expected);
                     // If this reader accepts a file, it agrees with the csv crate.
                     prop_assert_eq!(without_trailing_empty_fields(found), without_trailing_empty_fields(oracle(bytes)));
                 }
                 (Err(_), Err(_)) => {}
-                (whole, cut) => prop_assert!(false, "whole {:?}, blocks of {} {:?}", whole, block_bytes, cut),
+                (expected, found) => prop_assert!(false, "{:?}, but in blocks of {} {:?}", expected, block_bytes, found),
             }
         }
     }
@@ -128,10 +128,10 @@ proptest! {
 fn a_record_that_spans_many_blocks_leaves_no_range_for_them() {
     let body = "x,\n\"\"".repeat(100);
     let bytes = format!("id,body\n1,\"{body}\"\n2,b\n");
-    let (cut, rows) = read_in_blocks(bytes.as_bytes(), 16, 5).unwrap();
+    let (file_split, rows) = read_in_blocks(bytes.as_bytes(), 16, 5).unwrap();
     assert_eq!(rows.len(), 3);
     assert_eq!(rows[1][1], "x,\n\"".repeat(100).as_bytes());
-    assert!(cut.ranges.len() <= 2, "{cut:?}");
+    assert!(file_split.ranges.len() <= 2, "{file_split:?}");
 }
 
 #[test]
@@ -146,26 +146,26 @@ fn a_record_longer_than_the_read_buffer_is_read() {
 #[test]
 fn only_wanted_columns_are_given_and_empty_fields_stay() {
     let bytes = b"1,,c\r\n2,\"b\"\"\",c\n\n3,b,\n";
-    let only = |wanted: &[usize]| rows_of(bytes, 9, 3, wanted.iter().copied()).unwrap();
-    assert_eq!(only(&[1]), [[b"".to_vec()], [b"b\"".to_vec()], [b"b".to_vec()]]);
-    assert_eq!(only(&[0, 2]), [[b"1", b"c".as_slice()], [b"2", b"c"], [b"3", b""]]);
-    assert_eq!(only(&[]).len(), 3);
+    let project = |projection: &[usize]| read_rows(bytes, 9, 3, projection.iter().copied()).unwrap();
+    assert_eq!(project(&[1]), [[b"".to_vec()], [b"b\"".to_vec()], [b"b".to_vec()]]);
+    assert_eq!(project(&[0, 2]), [[b"1", b"c".as_slice()], [b"2", b"c"], [b"3", b""]]);
+    assert_eq!(project(&[]).len(), 3);
 }
 
 #[test]
 fn trailing_commas_and_lines_of_spaces_are_ignored_and_a_carriage_return_ends_a_record() {
-    let rows = rows_of(b"1,a,,\n  \n2,b\r3,c\n", 9, 2, 0..2).unwrap();
+    let rows = read_rows(b"1,a,,\n  \n2,b\r3,c\n", 9, 2, 0..2).unwrap();
     assert_eq!(rows, oracle(b"1,a\n2,b\n3,c\n"));
 }
 
 #[test]
 fn a_field_that_begins_like_a_byte_order_mark_is_kept() {
     let bytes = "\u{feff}a,b\n".as_bytes();
-    assert_eq!(rows_of(bytes, 9, 2, 0..2).unwrap()[0][0], "\u{feff}a".as_bytes());
+    assert_eq!(read_rows(bytes, 9, 2, 0..2).unwrap()[0][0], "\u{feff}a".as_bytes());
 }
 
 fn fault(bytes: &[u8]) -> (u64, RecordFault) {
-    let malformed = rows_of(bytes, 100, 2, 0..2).unwrap_err();
+    let malformed = read_rows(bytes, 100, 2, 0..2).unwrap_err();
     (malformed.offset, malformed.fault)
 }
 
@@ -179,7 +179,7 @@ fn a_malformed_record_is_an_error_at_its_offset() {
 #[test]
 fn an_odd_number_of_quotes_is_an_error_of_the_split() {
     let bytes = b"a,b\n1,\"x\n2,y\n";
-    assert!(matches!(read_in_blocks(bytes, 4, 4), Err(Broken::Quotes)));
+    assert!(matches!(read_in_blocks(bytes, 4, 4), Err(ReadFailure::Quotes)));
 }
 
 #[test]
@@ -195,37 +195,38 @@ fn ambiguous_quotes_are_reported_with_offset() {
 
 #[test]
 fn mtime_truncated_to_seconds_matches_but_older_mtime_does_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.csv").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.csv").display().to_string();
     fs::write(&path, "a\n1\n").unwrap();
-    let set = |nanos| {
+    let set_mtime = |nanos| {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_nanos(nanos);
         fs::File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
         FileStamp::of(path.clone()).unwrap()
     };
-    let (second, fine, whole) = (1_700_000_000_000_000_000, 1_700_000_000_123_456_789, 1_700_000_000_000_000_000);
-    let found = set(fine);
+    let (second, precise, truncated) =
+        (1_700_000_000_000_000_000, 1_700_000_000_123_456_789, 1_700_000_000_000_000_000);
+    let found = set_mtime(precise);
     assert!(found.open(0, 1).is_ok());
     // Either the reader's or the lister's copy may have an mtime truncated to seconds.
-    set(whole);
+    set_mtime(truncated);
     assert!(found.open(0, 1).is_ok());
-    let found = set(second);
-    set(fine);
+    let found = set_mtime(second);
+    set_mtime(precise);
     assert!(found.open(0, 1).is_ok());
     for other in [1_700_000_001_000_000_000, 1_699_999_999_999_999_999] {
-        set(other);
+        set_mtime(other);
         let error = found.open(0, 1).unwrap_err().to_string();
         assert!(error.contains("is not the file that was found"), "{error}");
     }
     // Two times with fractions differ, even in the same second.
-    let found = set(fine);
-    set(fine + 1);
+    let found = set_mtime(precise);
+    set_mtime(precise + 1);
     assert!(found.open(0, 1).is_err());
     // If nodes have copies with several times, any time up to the newest is accepted.
-    let found = FileStamp { or_older: true, ..set(fine) };
-    set(fine - 5_000_000_000);
+    let found = FileStamp { or_older: true, ..set_mtime(precise) };
+    set_mtime(precise - 5_000_000_000);
     assert!(found.open(0, 1).is_ok());
-    set(fine + 1);
+    set_mtime(precise + 1);
     assert!(found.open(0, 1).is_err());
 }
 

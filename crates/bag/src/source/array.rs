@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use starling_runtime::executor::Cancellation;
 use starling_runtime::task::items::{Content, RawSink, Record, RecordPlace, Stop};
 
-use super::read::{FeedError, Skipped};
+use super::read::{FeedError, SkippedRecords};
 use super::{FileRange, Unfit};
 use crate::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
@@ -21,7 +21,7 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Feed
     let compression = reading.compression_of(file);
     let io = |source| file.io_error(compression, source);
     let mut items = ArrayItems::new(file.unpacked(compression)?, reading.line_bytes_max);
-    let mut skipped = Skipped::default();
+    let mut skipped = SkippedRecords::default();
     let cancellation = Cancellation::current();
     while let Some((offset, item)) = items.next().map_err(io)? {
         cancellation.stop_if_cancelled();
@@ -55,12 +55,12 @@ enum ArrayState {
 /// An item's byte offset and its bytes, or an error message. No items follow an error.
 type ArrayItem<'a> = (u64, Result<&'a [u8], String>);
 
-/// Reads the items of a string that is one JSON array.
+/// An incremental parser that yields the items of one JSON array.
 pub(super) struct ArrayItems<R> {
     input: R,
     buffer: Vec<u8>,
     /// The read position in `buffer`.
-    at: usize,
+    cursor: usize,
     /// The input offset of the buffer's first byte.
     offset: u64,
     state: ArrayState,
@@ -69,7 +69,7 @@ pub(super) struct ArrayItems<R> {
 
 impl<R: Read> ArrayItems<R> {
     pub(super) fn new(input: R, item_bytes_max: u64) -> ArrayItems<R> {
-        ArrayItems { input, buffer: Vec::new(), at: 0, offset: 0, state: ArrayState::Start, item_bytes_max }
+        ArrayItems { input, buffer: Vec::new(), cursor: 0, offset: 0, state: ArrayState::Start, item_bytes_max }
     }
 
     pub(super) fn next(&mut self) -> io::Result<Option<ArrayItem<'_>>> {
@@ -82,7 +82,7 @@ impl<R: Read> ArrayItems<R> {
                 (ArrayState::Start, _) => return Ok(Some(self.error_here("the file is not a JSON array"))),
                 (ArrayState::End, _) => return Ok(Some(self.error_here("there is something after the JSON array"))),
             }
-            self.at += 1;
+            self.cursor += 1;
         }
         let is_open = self.state == ArrayState::Items;
         Ok(is_open.then(|| self.error_here("the JSON array is not closed")))
@@ -91,15 +91,15 @@ impl<R: Read> ArrayItems<R> {
     /// Skips white space and returns the next byte without consuming it; `None` at the end.
     fn peek(&mut self) -> io::Result<Option<u8>> {
         loop {
-            if self.offset == 0 && self.at == 0 && self.buffer.starts_with(BYTE_ORDER_MARK) {
-                self.at = BYTE_ORDER_MARK.len();
+            if self.offset == 0 && self.cursor == 0 && self.buffer.starts_with(BYTE_ORDER_MARK) {
+                self.cursor = BYTE_ORDER_MARK.len();
             }
-            let rest = self.buffer.get(self.at..).unwrap_or_default();
+            let rest = self.buffer.get(self.cursor..).unwrap_or_default();
             if let Some(space) = rest.iter().position(|byte| !byte.is_ascii_whitespace()) {
-                self.at += space;
-                return Ok(self.buffer.get(self.at).copied());
+                self.cursor += space;
+                return Ok(self.buffer.get(self.cursor).copied());
             }
-            self.at = self.buffer.len();
+            self.cursor = self.buffer.len();
             if !self.fill()? {
                 return Ok(None);
             }
@@ -108,27 +108,29 @@ impl<R: Read> ArrayItems<R> {
 
     /// Reads more into the buffer. Returns `false` at the end of the input.
     fn fill(&mut self) -> io::Result<bool> {
-        self.buffer.drain(..self.at);
-        self.offset += self.at as u64;
-        self.at = 0;
+        self.buffer.drain(..self.cursor);
+        self.offset += self.cursor as u64;
+        self.cursor = 0;
         Ok(self.input.by_ref().take(READ_BYTES).read_to_end(&mut self.buffer)? > 0)
     }
 
     /// Reads the item that begins here.
     fn item(&mut self) -> io::Result<ArrayItem<'_>> {
-        let start = self.offset + self.at as u64;
+        let start = self.offset + self.cursor as u64;
         let (mut scan, mut scanned) = (ItemScan::default(), 0);
-        let why = loop {
-            match scan.end(&self.buffer[self.at + scanned..]) {
+        let problem_text = loop {
+            match scan.end(&self.buffer[self.cursor + scanned..]) {
                 ItemEnd::At(end) => {
-                    let item = self.at..self.at + scanned + end;
-                    self.at = item.end;
+                    let item = self.cursor..self.cursor + scanned + end;
+                    self.cursor = item.end;
                     return Ok((start, Ok(self.buffer[item].trim_ascii_end())));
                 }
-                ItemEnd::Lost(why) => {
-                    break format!("not valid JSON: the array's next item cannot be found after this one, since {why}");
+                ItemEnd::Lost(problem_text) => {
+                    break format!(
+                        "not valid JSON: the array's next item cannot be found after this one, since {problem_text}"
+                    );
                 }
-                ItemEnd::ToCome => scanned = self.buffer.len() - self.at,
+                ItemEnd::ToCome => scanned = self.buffer.len() - self.cursor,
             }
             if scanned as u64 > self.item_bytes_max {
                 let limit = self.item_bytes_max;
@@ -138,11 +140,11 @@ impl<R: Read> ArrayItems<R> {
                 break "not valid JSON: the file ends in the item".to_owned();
             }
         };
-        Ok((start, Err(why)))
+        Ok((start, Err(problem_text)))
     }
 
-    fn error_here(&self, what: &str) -> ArrayItem<'_> {
-        (self.offset + self.at as u64, Err(what.to_owned()))
+    fn error_here(&self, problem: &str) -> ArrayItem<'_> {
+        (self.offset + self.cursor as u64, Err(problem.to_owned()))
     }
 }
 
@@ -160,8 +162,8 @@ mod tests {
     impl Read for SlowReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let nbytes = self.0.len().min(buffer.len()).min(3);
-            let (piece, rest) = self.0.split_at(nbytes);
-            buffer[..nbytes].copy_from_slice(piece);
+            let (chunk, rest) = self.0.split_at(nbytes);
+            buffer[..nbytes].copy_from_slice(chunk);
             self.0 = rest;
             Ok(nbytes)
         }
@@ -180,7 +182,7 @@ mod tests {
 
     #[test]
     fn array_items_are_split_across_reads() {
-        let item = |at, text: &str| (at, text.to_owned());
+        let item = |cursor, text: &str| (cursor, text.to_owned());
         let found = items("\u{feff} [{\"a\": \"], \\\"\"} ,\n7,[1, 2]\n,{bro ken}]\n", 100).unwrap();
         assert_eq!(found, [item(5, "{\"a\": \"], \\\"\"}"), item(22, "7"), item(24, "[1, 2]"), item(32, "{bro ken}")]);
         assert!(items("[]", 100).unwrap().is_empty() && items(" \n", 100).unwrap().is_empty());
@@ -191,16 +193,16 @@ mod tests {
 
     #[test]
     fn invalid_array_error_has_offset() {
-        let wrong = [
+        let cases = [
             ("{\"a\": 1}", 0, "is not a JSON array"),
             ("[1] 2", 4, "something after"),
             ("[1, 2", 4, "the file ends in the item"),
             ("[1, ", 4, "is not closed"),
             ("[1, {\"a\": [}, 2]", 4, "cannot be found after this one, since its brackets do not match"),
         ];
-        for (text, place, what) in wrong {
+        for (text, place, problem) in cases {
             let (offset, message) = items(text, 100).unwrap_err();
-            assert!(offset == place && message.contains(what), "{text}: {offset}: {message}");
+            assert!(offset == place && message.contains(problem), "{text}: {offset}: {message}");
         }
         let long = format!("[\"{}\", 1]", "x".repeat(300 << 10));
         assert!(items(&long, 1000).unwrap_err().1.contains("longer than 1000 bytes"));
@@ -214,8 +216,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn skip_drops_only_the_invalid_item() {
         let cluster = Cluster::local(1).await.unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("accounts.json").display().to_string();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("accounts.json").display().to_string();
         std::fs::write(&path, "[\n  {\"id\": 1},\n  {bro ken},\n  {\"id\": -2},\n  {\"id\": 3}\n]\n").unwrap();
         let read =
             |errors| Bag::<Account>::read_json_array(&cluster, &path, JsonOptions { errors, ..JsonOptions::default() });

@@ -12,18 +12,18 @@ use starling_files::input::ReadError;
 pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), FeedError> {
     let compression = range.reading.compression_of(&range.file);
     let input = std::io::BufReader::with_capacity(1 << 18, range.file.unpacked(compression)?);
-    let failed = |number: u64, error: apache_avro::Error| {
-        let at = if number == 0 { String::new() } else { format!("record {number}: ") };
-        ReadError::Format { path: range.file.path().to_owned(), format: "Avro", message: format!("{at}{error}") }
+    let to_error = |number: u64, error: apache_avro::Error| {
+        let location = if number == 0 { String::new() } else { format!("record {number}: ") };
+        ReadError::Format { path: range.file.path().to_owned(), format: "Avro", message: format!("{location}{error}") }
     };
-    let reader = Reader::new(input).map_err(|error| failed(0, error))?;
+    let reader = Reader::new(input).map_err(|error| to_error(0, error))?;
     for (record, number) in reader.zip(1..) {
-        let record = record.map_err(|error| failed(number, error))?;
+        let record = record.map_err(|error| to_error(number, error))?;
         let cell = match record {
             Value::Record(fields) => {
-                let is_wanted =
+                let is_projected =
                     |name: &String| range.reading.wanted.as_ref().is_none_or(|wanted| wanted.contains(name));
-                let fields = fields.into_iter().filter(|(name, _)| is_wanted(name));
+                let fields = fields.into_iter().filter(|(name, _)| is_projected(name));
                 Cell::Fields(fields.map(|(name, value)| (name, cell(value))).collect())
             }
             other => cell(other),

@@ -33,15 +33,15 @@ impl From<CsvError> for CsvFeedError {
 pub(super) fn feed(
     path: &str,
     mut input: impl Read + Send + 'static,
-    wanted: Option<&[String]>,
+    projection: Option<&[String]>,
     missing_columns: bool,
-    given: &Given,
+    options: &Given,
     mut push: impl FnMut(u64, Result<Cell, String>) -> Result<(), FeedError>,
 ) -> Result<(), CsvFeedError> {
-    let sniffed = Dialect::look_into(path, &mut input, given);
+    let sniffed = Dialect::look_into(path, &mut input, options);
     let sniffed = sniffed.map_err(|source| Malformed { offset: 0, fault: RecordFault::Io(source) })?;
     let InspectedFile { first, dialect, beginning } = sniffed?;
-    if dialect.encoding.is_western() && given.encoding.is_none() {
+    if dialect.encoding.is_western() && options.encoding.is_none() {
         tracing::warn!("{}", western_note(path));
     }
     let Beginning { mut names, unnamed, commas, .. } = beginning;
@@ -49,27 +49,27 @@ pub(super) fn feed(
         return Err(CsvError::Empty { path: path.to_owned() }.into());
     }
     names.resize(names.len() + unnamed as usize, String::new());
-    let columns = if given.has_header { unique(names) } else { numbered(names.len()) };
+    let columns = if options.has_header { unique(names) } else { numbered(names.len()) };
     let is_missing = |name: &&String| find_column(&columns, name).is_none();
-    if !missing_columns && let Some(column) = wanted.into_iter().flatten().find(is_missing) {
+    if !missing_columns && let Some(column) = projection.into_iter().flatten().find(is_missing) {
         let unknown = CsvError::UnknownColumn { path: path.to_owned(), column: column.clone(), known: columns };
         return Err(unknown.into());
     }
-    let selected: Vec<(u32, &str)> = match wanted {
+    let selected: Vec<(u32, &str)> = match projection {
         None => (0..).zip(columns.iter().map(String::as_str)).collect(),
-        Some(wanted) => find_columns(&columns, wanted.iter().map(String::as_str)),
+        Some(projection) => find_columns(&columns, projection.iter().map(String::as_str)),
     };
-    let (numbers, header): (Vec<usize>, Vec<&str>) =
-        selected.into_iter().map(|(number, name)| (number as usize, name)).unzip();
+    let (indices, header): (Vec<usize>, Vec<&str>) =
+        selected.into_iter().map(|(index, name)| (index as usize, name)).unzip();
     let layout = CsvLayout { dialect, unnamed, commas, ..CsvLayout::plain(columns.len() as u32) };
     let input = Box::new(io::Cursor::new(first).chain(input));
-    let mut rows = RowReader::new(input, &layout, given, 0, numbers.iter().copied());
-    let nothing = ByteRecord::new();
+    let mut rows = RowReader::new(input, &layout, options, 0, indices.iter().copied());
+    let empty_record = ByteRecord::new();
     loop {
         match rows.advance() {
             Ok(true) => {}
             Ok(false) => return Ok(()),
-            Err(malformed) if given.skips_bad_rows && malformed.is_misfit() => {
+            Err(malformed) if options.skips_bad_rows && malformed.is_misfit() => {
                 let message = "it has the wrong number of fields".to_owned();
                 push(malformed.offset, Err(message)).map_err(CsvFeedError::Other)?;
                 continue;
@@ -77,7 +77,7 @@ pub(super) fn feed(
             Err(malformed) => return Err(malformed.into()),
         }
         let offset = rows.record_offset();
-        let record = if numbers.is_empty() { &nothing } else { rows.fields() };
+        let record = if indices.is_empty() { &empty_record } else { rows.fields() };
         push(offset, cell(&header, record)).map_err(CsvFeedError::Other)?;
     }
 }

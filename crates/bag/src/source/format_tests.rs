@@ -1,4 +1,4 @@
-//! Avro and Parquet records, and files that bags write.
+//! Tests reading Avro and Parquet, and writing files.
 
 use std::fs;
 
@@ -18,13 +18,13 @@ async fn cluster() -> Cluster {
     Cluster::local(2).await.unwrap()
 }
 
-fn text(folder: &TempDir, name: &str) -> String {
-    folder.path().join(name).display().to_string()
+fn path_in(temp_dir: &TempDir, name: &str) -> String {
+    temp_dir.path().join(name).display().to_string()
 }
 
-/// The sorted names of all files in a folder, including hidden ones.
-fn names(folder: &str) -> Vec<String> {
-    let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+/// The sorted names of all files in a directory, including hidden ones.
+fn names(temp_dir: &str) -> Vec<String> {
+    let names = fs::read_dir(temp_dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let mut names: Vec<_> = names.collect();
     names.sort_unstable();
     names
@@ -50,10 +50,10 @@ fn items(count: u64) -> Vec<Item> {
 #[tokio::test(flavor = "multi_thread")]
 async fn text_round_trips_with_one_file_per_partition() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let lines: Vec<String> = (0..1000).map(|n| format!("line {n}")).collect();
     let bag = Bag::from_sequence(&cluster, lines.clone(), 4).unwrap();
-    let out = text(&folder, "new/out");
+    let out = path_in(&temp_dir, "new/out");
     let files = bag.to_text_files(&out, WriteOptions::default()).await.unwrap();
     assert_eq!(names(&out), ["00000.txt", "00001.txt", "00002.txt", "00003.txt"]);
     assert_eq!(files.iter().map(|file| file.items).collect::<Vec<_>>(), [250; 4]);
@@ -62,26 +62,26 @@ async fn text_round_trips_with_one_file_per_partition() {
     assert_eq!(Bag::read_text(&cluster, format!("{out}/*")).collect().await.unwrap(), lines);
     // Both runs write compressed files through a closure. The second replaces the files of the first.
     for _ in 0..2 {
-        let path = text(&folder, "packed/part-*.txt.gz");
+        let path = path_in(&temp_dir, "packed/part-*.txt.gz");
         let upper = bag.clone().map(task!(|line: String| line.to_uppercase()));
         upper.to_text_files(&path, WriteOptions::default()).await.unwrap();
-        assert_eq!(names(&text(&folder, "packed"))[3], "part-00003.txt.gz");
+        assert_eq!(names(&path_in(&temp_dir, "packed"))[3], "part-00003.txt.gz");
         let first = Bag::read_text(&cluster, &path).take(2).await.unwrap();
         assert_eq!(first, ["LINE 0", "LINE 1"]);
     }
     let options = WriteOptions { compression: Compression::Gzip };
-    bag.to_text_files(&text(&folder, "g"), options).await.unwrap();
-    assert_eq!(names(&text(&folder, "g"))[0], "00000.txt.gz");
-    let error = bag.to_text_files(&text(&folder, "*/a*"), WriteOptions::default()).await.unwrap_err();
+    bag.to_text_files(&path_in(&temp_dir, "g"), options).await.unwrap();
+    assert_eq!(names(&path_in(&temp_dir, "g"))[0], "00000.txt.gz");
+    let error = bag.to_text_files(&path_in(&temp_dir, "*/a*"), WriteOptions::default()).await.unwrap_err();
     assert!(error.to_string().contains("one * in its last part"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_lines_are_written_from_closures_and_strings() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let bag = Bag::from_sequence(&cluster, items(100), 3).unwrap();
-    let path = text(&folder, "j/*.jsonl");
+    let path = path_in(&temp_dir, "j/*.jsonl");
     let error = bag.to_json_lines(&path, WriteOptions::default()).await.unwrap_err().reason();
     assert!(error.contains("put a map(task!"), "{error}");
     let typed = bag.map(task!(|item: Item| item));
@@ -90,7 +90,7 @@ async fn json_lines_are_written_from_closures_and_strings() {
     let read = Bag::<Item>::read_json_lines(&cluster, &path, JsonOptions::default());
     assert_eq!(read.collect().await.unwrap(), items(100));
     // JSON lines can be written as JSON without a closure.
-    let copy = text(&folder, "copy");
+    let copy = path_in(&temp_dir, "copy");
     Bag::<Json>::read_json_lines(&cluster, &path, JsonOptions::default())
         .to_json_lines(&copy, WriteOptions::default())
         .await
@@ -98,7 +98,7 @@ async fn json_lines_are_written_from_closures_and_strings() {
     let read = Bag::<Item>::read_json_lines(&cluster, format!("{copy}/*.jsonl"), JsonOptions::default());
     assert_eq!(read.collect().await.unwrap(), items(100));
     let words = Bag::from_sequence(&cluster, ["a", "b", "a"].map(str::to_owned).to_vec(), 2).unwrap();
-    let counts = text(&folder, "counts");
+    let counts = path_in(&temp_dir, "counts");
     words.frequencies().to_json_lines(&counts, WriteOptions::default()).await.unwrap();
     let mut read =
         fs::read_to_string(format!("{counts}/00000.jsonl")).unwrap().lines().map(str::to_owned).collect::<Vec<_>>();
@@ -109,10 +109,10 @@ async fn json_lines_are_written_from_closures_and_strings() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_output_is_rejected_or_replaced() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let numbers = |partitions| Bag::range(&cluster, 0..80, partitions);
     let options = WriteOptions::default;
-    for path in [text(&folder, "pattern/*.jsonl"), text(&folder, "directory")] {
+    for path in [path_in(&temp_dir, "pattern/*.jsonl"), path_in(&temp_dir, "directory")] {
         let out = path.trim_end_matches("/*.jsonl");
         let sum = async || -> u64 {
             let read = Bag::<u64>::read_json_lines(&cluster, format!("{out}/*.jsonl"), JsonOptions::default());
@@ -138,18 +138,18 @@ async fn stale_output_is_rejected_or_replaced() {
         json(6).to_json_lines(&path, options()).await.unwrap();
         assert_eq!((names(out).len(), sum().await), (7, 79 * 40));
     }
-    let pattern = text(&folder, "pattern/*.jsonl");
-    fs::write(text(&folder, "pattern/notes.jsonl"), "1\n").unwrap();
+    let pattern = path_in(&temp_dir, "pattern/*.jsonl");
+    fs::write(path_in(&temp_dir, "pattern/notes.jsonl"), "1\n").unwrap();
     let bag = numbers(6).map(task!(|n: u64| n)).replace_files();
     let error = bag.to_json_lines(&pattern, options()).await.unwrap_err().to_string();
     assert!(error.contains("notes.jsonl exists, which would be read with the new files"), "{error}");
-    assert_eq!(names(&text(&folder, "pattern")).len(), 8);
+    assert_eq!(names(&path_in(&temp_dir, "pattern")).len(), 8);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_output_is_found_before_the_client_knows_any_worker() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = text(&folder, "out");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let out = path_in(&temp_dir, "out");
     fs::create_dir(&out).unwrap();
     fs::write(format!("{out}/00007.txt"), "old\n").unwrap();
     let node = |role| {
@@ -172,34 +172,34 @@ async fn stale_output_is_found_before_the_client_knows_any_worker() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_write_leaves_no_partial_files() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let numbers = Bag::from_sequence(&cluster, (0..100_u64).collect(), 2).unwrap();
-    let out = text(&folder, "out");
+    let out = path_in(&temp_dir, "out");
     fs::create_dir(&out).unwrap();
     let failing =
         numbers.clone().try_map(task!(|n: u64| if n == 99 { Err("no".to_owned()) } else { Ok(n.to_string()) }));
     failing.to_text_files(&out, WriteOptions::default()).await.unwrap_err();
     assert!(names(&out).iter().all(|name| name == "00000.txt"), "{:?}", names(&out));
     // A directory occupies a file's path.
-    let there = text(&folder, "there");
-    fs::create_dir_all(format!("{there}/00001.txt")).unwrap();
+    let occupied = path_in(&temp_dir, "there");
+    fs::create_dir_all(format!("{occupied}/00001.txt")).unwrap();
     let lines = numbers.map(task!(|n: u64| n.to_string()));
-    let error = lines.to_text_files(&there, WriteOptions::default()).await.unwrap_err().reason();
+    let error = lines.to_text_files(&occupied, WriteOptions::default()).await.unwrap_err().reason();
     assert!(error.contains("00001.txt cannot be written"), "{error}");
-    assert!(names(&there).iter().all(|name| !name.starts_with('.')), "{:?}", names(&there));
+    assert!(names(&occupied).iter().all(|name| !name.starts_with('.')), "{:?}", names(&occupied));
 }
 
 #[cfg(feature = "avro")]
 #[tokio::test(flavor = "multi_thread")]
 async fn avro_records_are_written_and_read_again() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let schema = r#"{"type": "record", "name": "item", "fields": [
         {"name": "number", "type": "long"}, {"name": "name", "type": ["null", "string"]},
         {"name": "ratio", "type": "double"}, {"name": "tags", "type": {"type": "array", "items": "string"}}]}"#;
     let bag = Bag::from_sequence(&cluster, items(10_000), 2).unwrap().map(task!(|item: Item| item));
     for (number, compression) in [Compression::ByName, Compression::Gzip, Compression::Zstd].into_iter().enumerate() {
-        let out = text(&folder, &format!("a{number}"));
+        let out = path_in(&temp_dir, &format!("a{number}"));
         let files = bag.to_avro(&out, schema, WriteOptions { compression }).await.unwrap();
         assert_eq!(files.iter().map(|file| file.items).sum::<u64>(), 10_000);
         let pattern = format!("{out}/*.avro");
@@ -211,24 +211,25 @@ async fn avro_records_are_written_and_read_again() {
         assert_eq!(named, items(10_000).iter().filter(|item| item.name.is_some()).count() as u64);
     }
     // A partition without records gives a file, too.
-    let none = Bag::from_sequence(&cluster, items(3), 1).unwrap().filter(task!(|item: &Item| item.number > 5));
-    none.to_avro(&text(&folder, "none"), schema, WriteOptions::default()).await.unwrap();
-    let read = Bag::<Item>::read_avro(&cluster, text(&folder, "none/*"));
+    let empty = Bag::from_sequence(&cluster, items(3), 1).unwrap().filter(task!(|item: &Item| item.number > 5));
+    empty.to_avro(&path_in(&temp_dir, "none"), schema, WriteOptions::default()).await.unwrap();
+    let read = Bag::<Item>::read_avro(&cluster, path_in(&temp_dir, "none/*"));
     assert_eq!(read.count().await.unwrap(), 0);
-    let error = bag.to_avro(&text(&folder, "x"), "{}", WriteOptions::default()).await.unwrap_err().to_string();
+    let error = bag.to_avro(&path_in(&temp_dir, "x"), "{}", WriteOptions::default()).await.unwrap_err().to_string();
     assert!(error.contains("the schema is invalid"), "{error}");
-    fs::write(text(&folder, "no.avro"), "no avro").unwrap();
-    let error = Bag::<Item>::read_avro(&cluster, text(&folder, "no.avro")).count().await.unwrap_err().reason();
+    fs::write(path_in(&temp_dir, "no.avro"), "no avro").unwrap();
+    let error = Bag::<Item>::read_avro(&cluster, path_in(&temp_dir, "no.avro")).count().await.unwrap_err().reason();
     assert!(error.contains("no.avro cannot be read as Avro"), "{error}");
-    let wrong = Bag::<Wrong>::read_avro(&cluster, text(&folder, "a0/*")).map(task!(|wrong: Wrong| wrong.name));
-    let error = wrong.collect().await.unwrap_err().reason();
+    let mismatched = Bag::<MismatchedRow>::read_avro(&cluster, path_in(&temp_dir, "a0/*"))
+        .map(task!(|mismatched: MismatchedRow| mismatched.name));
+    let error = mismatched.collect().await.unwrap_err().reason();
     // Either partition may fail first.
     assert!(error.contains("a0/0000") && error.contains(".avro, row 1: field name: "), "{error}");
 }
 
 #[cfg(any(feature = "avro", feature = "parquet"))]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Wrong {
+struct MismatchedRow {
     name: u32,
 }
 
@@ -255,7 +256,7 @@ mod parquet_files {
         Row { number, name: item(number).name, ratio: number as f32 / 4.0 }
     }
 
-    /// Writes row groups of these lengths. Rows are numbered from `number`, and one column is not wanted.
+    /// Writes row groups of these lengths. Rows are numbered from `number`, and one column is not projected.
     fn write(path: &str, groups: &[u64], mut number: u64) {
         let schema = "message rows { required int64 number; required binary unwanted (UTF8); optional binary name (UTF8); \
                       required double ratio; }";
@@ -277,8 +278,8 @@ mod parquet_files {
             let mut column = group.next_column().unwrap().unwrap();
             let names: Vec<ByteArray> =
                 rows.iter().filter_map(|row| row.name.as_deref()).map(ByteArray::from).collect();
-            let there: Vec<i16> = rows.iter().map(|row| i16::from(row.name.is_some())).collect();
-            column.typed::<ByteArrayType>().write_batch(&names, Some(&there), None).unwrap();
+            let definition_levels: Vec<i16> = rows.iter().map(|row| i16::from(row.name.is_some())).collect();
+            column.typed::<ByteArrayType>().write_batch(&names, Some(&definition_levels), None).unwrap();
             column.close().unwrap();
             let mut column = group.next_column().unwrap().unwrap();
             let ratios: Vec<f64> = rows.iter().map(|row| row.ratio.into()).collect();
@@ -292,27 +293,30 @@ mod parquet_files {
     #[tokio::test(flavor = "multi_thread")]
     async fn parquet_has_one_partition_per_row_group() {
         let cluster = cluster().await;
-        let folder = tempfile::tempdir().unwrap();
-        write(&text(&folder, "a.parquet"), &[1000, 500], 0);
-        write(&text(&folder, "b.parquet"), &[100], 1500);
-        let rows = Bag::<Row>::read_parquet(&cluster, text(&folder, "*.parquet"));
+        let temp_dir = tempfile::tempdir().unwrap();
+        write(&path_in(&temp_dir, "a.parquet"), &[1000, 500], 0);
+        write(&path_in(&temp_dir, "b.parquet"), &[100], 1500);
+        let rows = Bag::<Row>::read_parquet(&cluster, path_in(&temp_dir, "*.parquet"));
         assert!(rows.collect().await.unwrap() == (0..1600).map(row).collect::<Vec<_>>());
         assert_eq!(rows.count().await.unwrap(), 1600);
         let sum = rows.map(task!(|row: Row| row.number));
         let sum = sum.fold(0, task!(|a: u64, b: u64| a + b), task!(|a: u64, b: u64| a + b)).await.unwrap();
         assert_eq!(sum, (0..1600).sum::<u64>());
-        let values = Bag::<Json>::read_parquet(&cluster, text(&folder, "b.parquet"));
+        let values = Bag::<Json>::read_parquet(&cluster, path_in(&temp_dir, "b.parquet"));
         let expected = serde_json::json!({"number": 1500, "unwanted": "x", "name": null, "ratio": 375.0});
         assert_eq!(values.take(1).await.unwrap()[0].0, expected);
 
-        let wrong = Bag::<Wrong>::read_parquet(&cluster, text(&folder, "b.parquet")).filter(task!(|_: &Wrong| true));
-        let error = wrong.collect().await.unwrap_err().reason();
+        let mismatched = Bag::<MismatchedRow>::read_parquet(&cluster, path_in(&temp_dir, "b.parquet"))
+            .filter(task!(|_: &MismatchedRow| true));
+        let error = mismatched.collect().await.unwrap_err().reason();
         assert!(error.contains("b.parquet, row 1: field name: invalid type"), "{error}");
-        let missing = Bag::<Item>::read_parquet(&cluster, text(&folder, "b.parquet")).map(task!(|item: Item| item));
+        let missing =
+            Bag::<Item>::read_parquet(&cluster, path_in(&temp_dir, "b.parquet")).map(task!(|item: Item| item));
         let error = missing.collect().await.unwrap_err().reason();
         assert!(error.contains("b.parquet, row 1: missing field `tags`"), "{error}");
-        fs::write(text(&folder, "no.parquet"), "no parquet").unwrap();
-        let error = Bag::<Row>::read_parquet(&cluster, text(&folder, "no.parquet")).count().await.unwrap_err().reason();
+        fs::write(path_in(&temp_dir, "no.parquet"), "no parquet").unwrap();
+        let error =
+            Bag::<Row>::read_parquet(&cluster, path_in(&temp_dir, "no.parquet")).count().await.unwrap_err().reason();
         assert!(error.contains("no.parquet cannot be read as Parquet"), "{error}");
     }
 }

@@ -14,9 +14,9 @@ decoder!(json_array, "text", ["\u{feff}[]", r#" [{"a": [1, {"b": "]\"}"}]}, "c" 
 
 fn json_array(bytes: &[u8]) {
     let (mut items, mut count) = (ArrayItems::new(bytes, 1 << 20), 0);
-    while let Ok(Some((at, Ok(item)))) = items.next() {
+    while let Ok(Some((offset, Ok(item)))) = items.next() {
         count += 1;
-        assert!(count <= bytes.len() && bytes[at as usize..].starts_with(item));
+        assert!(count <= bytes.len() && bytes[offset as usize..].starts_with(item));
     }
     if let Ok(valid) = serde_json::from_slice::<Vec<serde::de::IgnoredAny>>(bytes) {
         assert_eq!(count, valid.len());
@@ -42,7 +42,7 @@ decoder!(csv_cuts, "text", ["\u{feff}a,b\r\n\"one\ntwo\",\"\"\"\"\n3,4\n\"five, 
 fn csv_cuts(bytes: &[u8]) {
     const BLOCK_BYTES: u64 = 7;
     let mut scanner = BlocksScanner::new(Marks::default(), BLOCK_BYTES, 0..bytes.len() as u64);
-    bytes.chunks(16).for_each(|piece| scanner.update(piece));
+    bytes.chunks(16).for_each(|chunk| scanner.update(chunk));
     let scans = scanner.finish().expect("the whole range was scanned");
     for end in trusted_ends("file", Marks::default(), BLOCK_BYTES, &scans).unwrap_or_default() {
         let quotes = bytes[..end as usize].iter().filter(|byte| **byte == b'"').count();

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use starling_client::Cluster;
 use starling_macros::task;
 
-pub(super) use read::{Skipped, cause};
+pub(super) use read::{SkippedRecords, cause};
 
 use super::BagError;
 use crate::partition_size::partition_bytes_max;
@@ -49,7 +49,7 @@ const BLOCKS_PER_THREAD: u64 = 8;
 pub(crate) struct SourceFiles {
     paths: Paths,
     pub(crate) reading: Arc<Reading>,
-    found: Arc<Mutex<Option<Arc<Vec<FileRange>>>>>,
+    cached_ranges: Arc<Mutex<Option<Arc<Vec<FileRange>>>>>,
 }
 
 /// The options for reading a bag's files.
@@ -61,7 +61,7 @@ pub(crate) struct Reading {
     pub(crate) compression: Compression,
     pub(crate) line_bytes_max: u64,
     pub(crate) unfit: Unfit,
-    /// The fields that the records' type needs; `None` for all.
+    /// The projection: the fields that the record type needs; `None` for all.
     pub(crate) wanted: Option<Vec<String>>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) enum SourceFormat {
     CsvAs { missing_columns: bool, given: Given },
 }
 
-/// How to handle a record that cannot be deserialized into the item type.
+/// The policy for bad records, which cannot be deserialized into the item type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unfit {
     /// The computation fails.
@@ -131,7 +131,7 @@ pub(crate) enum Span {
 
 impl SourceFiles {
     pub(crate) fn new(paths: Paths, reading: Reading) -> SourceFiles {
-        SourceFiles { paths, reading: Arc::new(reading), found: Arc::default() }
+        SourceFiles { paths, reading: Arc::new(reading), cached_ranges: Arc::default() }
     }
 
     /// Returns true if the items are records, which have no type until a closure takes them.
@@ -145,8 +145,8 @@ impl SourceFiles {
     }
 
     async fn find_ranges(&self, cluster: &Cluster) -> Result<Arc<Vec<FileRange>>, BagError> {
-        let mut found = self.found.lock().await;
-        if let Some(ranges) = &*found {
+        let mut cached_ranges = self.cached_ranges.lock().await;
+        if let Some(ranges) = &*cached_ranges {
             return Ok(ranges.clone());
         }
         // The partition size depends on the workers, whose list may be empty during a scheduler failover.
@@ -157,12 +157,12 @@ impl SourceFiles {
         if let Some(max_bytes) = max_bytes {
             reading.block_bytes = max_bytes.min(BLOCK_BYTES.0);
         }
-        let found_by = find::task(self.paths.0.clone(), reading, nthreads);
-        let files = cluster.submit(found_by).result().await?;
+        let find_call = find::task(self.paths.0.clone(), reading, nthreads);
+        let files = cluster.submit(find_call).result().await?;
         let range = |file: &InputFile, span| FileRange { file: file.clone(), span, reading: self.reading.clone() };
         let ranges = files.iter().flat_map(|(file, spans)| spans.iter().map(|span| range(file, *span)));
         let ranges = Arc::new(ranges.collect::<Vec<_>>());
-        *found = Some(ranges.clone());
+        *cached_ranges = Some(ranges.clone());
         Ok(ranges)
     }
 }
@@ -176,8 +176,8 @@ fn find(names: Vec<String>, mut reading: Reading, nthreads: u32) -> Result<Vec<(
     }
     if reading.block_bytes == 0 {
         let total: u64 = files.iter().map(InputFile::len).sum();
-        let wanted = u64::from(nthreads.max(1)) * BLOCKS_PER_THREAD;
-        reading.block_bytes = (total / wanted).clamp(BLOCK_BYTES.0, BLOCK_BYTES.1);
+        let target_partitions = u64::from(nthreads.max(1)) * BLOCKS_PER_THREAD;
+        reading.block_bytes = (total / target_partitions).clamp(BLOCK_BYTES.0, BLOCK_BYTES.1);
     }
     let spans = |file: InputFile| reading.spans(&file).map(|spans| (file, spans));
     files.into_iter().map(spans).collect()

@@ -23,7 +23,7 @@ impl Length for ParquetInput {
     }
 }
 
-fn external(error: ReadError) -> ParquetError {
+fn to_parquet_error(error: ReadError) -> ParquetError {
     ParquetError::External(Box::new(error))
 }
 
@@ -31,7 +31,7 @@ impl ChunkReader for ParquetInput {
     type T = BufReader<Box<dyn Read + Send>>;
 
     fn get_read(&self, start: u64) -> parquet::errors::Result<Self::T> {
-        Ok(BufReader::new(self.0.open(start, start).map_err(external)?))
+        Ok(BufReader::new(self.0.open(start, start).map_err(to_parquet_error)?))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> parquet::errors::Result<Bytes> {
@@ -41,7 +41,7 @@ impl ChunkReader for ParquetInput {
             return Err(ParquetError::EOF(format!("bytes {start} to {end} are beyond the file's end")));
         }
         let mut bytes = Vec::with_capacity(length);
-        let read = self.0.open(start, end).map_err(external)?.take(length as u64).read_to_end(&mut bytes);
+        let read = self.0.open(start, end).map_err(to_parquet_error)?.take(length as u64).read_to_end(&mut bytes);
         if read.map_err(|error| ParquetError::External(Box::new(error)))? != length {
             return Err(ParquetError::EOF(format!("the file ends before byte {end}")));
         }
@@ -49,10 +49,10 @@ impl ChunkReader for ParquetInput {
     }
 }
 
-fn failed(file: &InputFile, error: ParquetError) -> ReadError {
+fn to_read_error(file: &InputFile, error: ParquetError) -> ReadError {
     let error = match error {
         ParquetError::External(inner) => match inner.downcast::<ReadError>() {
-            Ok(own) => return *own,
+            Ok(read_error) => return *read_error,
             Err(other) => ParquetError::External(other),
         },
         other => other,
@@ -61,7 +61,7 @@ fn failed(file: &InputFile, error: ParquetError) -> ReadError {
 }
 
 fn open(file: &InputFile) -> Result<SerializedFileReader<ParquetInput>, ReadError> {
-    SerializedFileReader::new(ParquetInput(file.clone())).map_err(|error| failed(file, error))
+    SerializedFileReader::new(ParquetInput(file.clone())).map_err(|error| to_read_error(file, error))
 }
 
 /// A span for each row group of the file.
@@ -94,15 +94,15 @@ fn projection(schema: &Type, wanted: Option<&[String]>) -> Option<Type> {
 /// Pushes each record of a row group to `sink`.
 pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), FeedError> {
     let Span::RowGroup { number, rows_before } = range.span else { return Ok(()) };
-    let failed = |error| failed(&range.file, error);
+    let to_read_error = |error| to_read_error(&range.file, error);
     let reader = open(&range.file)?;
     if number >= reader.num_row_groups() as u64 {
         return Err(crate::csv_files::CsvError::Changed { path: range.file.path().to_owned() }.into());
     }
     let wanted = projection(reader.metadata().file_metadata().schema(), range.reading.wanted.as_deref());
-    let group = reader.get_row_group(number as usize).map_err(failed)?;
-    for (row, number) in group.get_row_iter(wanted).map_err(failed)?.zip(rows_before + 1..) {
-        range.push_cell(sink, &record(row.map_err(failed)?), RecordPlace::Row(number))?;
+    let group = reader.get_row_group(number as usize).map_err(to_read_error)?;
+    for (row, number) in group.get_row_iter(wanted).map_err(to_read_error)?.zip(rows_before + 1..) {
+        range.push_cell(sink, &record(row.map_err(to_read_error)?), RecordPlace::Row(number))?;
     }
     Ok(())
 }

@@ -48,12 +48,12 @@ impl From<FailureCause> for FeedError {
 
 /// The number of skipped records in a partition, and a description of the first.
 #[derive(Default)]
-pub(crate) struct Skipped {
+pub(crate) struct SkippedRecords {
     count: u64,
     first: String,
 }
 
-impl Skipped {
+impl SkippedRecords {
     pub(crate) fn add(&mut self, first: impl FnOnce() -> String) {
         if self.count == 0 {
             self.first = first();
@@ -71,7 +71,7 @@ impl Skipped {
 impl FileRange {
     /// Pushes each item to `sink`.
     pub(crate) fn feed(&self, sink: &mut dyn RawSink) -> Result<(), FailureCause> {
-        let fed = match &self.reading.format {
+        let result = match &self.reading.format {
             SourceFormat::Text { not_utf8, with_path } => self.feed_text(sink, *not_utf8, *with_path),
             SourceFormat::JsonLines => self.feed_json(sink),
             SourceFormat::XmlRows { element } => self.feed_xml(sink, element),
@@ -81,7 +81,7 @@ impl FileRange {
             SourceFormat::Parquet => self.feed_parquet(sink),
             SourceFormat::JsonArray => super::array::feed(self, sink),
         };
-        match fed {
+        match result {
             // The items are valid only if the file was not modified during the read.
             Ok(()) => self.file.check().map_err(|error| cause(&error)),
             Err(FeedError::Stop(Stop::Enough)) => Ok(()),
@@ -93,7 +93,7 @@ impl FileRange {
     }
 
     fn feed_text(&self, sink: &mut dyn RawSink, not_utf8: TextErrors, with_path: bool) -> Result<(), FeedError> {
-        let mut skipped = Skipped::default();
+        let mut skipped = SkippedRecords::default();
         let mut scratch = Vec::new();
         let mut push = |line: &str| {
             if !with_path {
@@ -120,7 +120,7 @@ impl FileRange {
     }
 
     fn feed_json(&self, sink: &mut dyn RawSink) -> Result<(), FeedError> {
-        let mut skipped = Skipped::default();
+        let mut skipped = SkippedRecords::default();
         self.for_each_line(|offset, line| {
             if line.iter().all(u8::is_ascii_whitespace) {
                 return Ok(());
@@ -182,16 +182,16 @@ impl FileRange {
         self.file.line_of(self.reading.compression_of(&self.file), offset)
     }
 
-    /// Calls `take` with each line's offset and bytes, without the line terminator.
-    fn for_each_line(&self, mut take: impl FnMut(u64, &[u8]) -> Result<(), FeedError>) -> Result<(), FeedError> {
+    /// Calls `on_line` with each line's offset and bytes, without the line terminator.
+    fn for_each_line(&self, mut on_line: impl FnMut(u64, &[u8]) -> Result<(), FeedError>) -> Result<(), FeedError> {
         let compression = self.reading.compression_of(&self.file);
         let limit = self.reading.line_bytes_max;
         let io = |source| self.file.io_error(compression, source);
         let (mut lines, end) = match self.span {
             Span::Bytes { start, end } => {
                 // The byte before the range shows if a line starts with the range.
-                let before = start.saturating_sub(1);
-                let mut lines = LineReader::new(self.file.open(before, end)?, before, limit);
+                let previous_byte = start.saturating_sub(1);
+                let mut lines = LineReader::new(self.file.open(previous_byte, end)?, previous_byte, limit);
                 if start > 0 {
                     // If no line starts in this range, the search for a newline may stop at its end.
                     lines.skip_line(end).map_err(io)?;
@@ -207,9 +207,9 @@ impl FileRange {
             cancellation.stop_if_cancelled();
             match lines.next().map_err(io)? {
                 LineRead::Whole(0, line) if !matches!(self.reading.format, SourceFormat::Text { .. }) => {
-                    take(0, line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line))?;
+                    on_line(0, line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line))?;
                 }
-                LineRead::Whole(offset, line) => take(offset, line)?,
+                LineRead::Whole(offset, line) => on_line(offset, line)?,
                 LineRead::TooLong(offset) => {
                     let path = self.file.path().to_owned();
                     return Err(ReadError::LongLine { path, line: self.line_of(offset), offset, limit }.into());
@@ -221,20 +221,20 @@ impl FileRange {
         Ok(())
     }
 
-    fn feed_csv(&self, sink: &mut dyn RawSink, missing_columns: bool, given: &Given) -> Result<(), FeedError> {
+    fn feed_csv(&self, sink: &mut dyn RawSink, missing_columns: bool, options: &Given) -> Result<(), FeedError> {
         let compression = self.reading.compression_of(&self.file);
         let input = BufReader::with_capacity(1 << 18, self.file.unpacked(compression)?);
         let wanted = self.reading.wanted.as_deref();
-        let mut skipped = Skipped::default();
+        let mut skipped = SkippedRecords::default();
         let push = |offset, cell: Result<Cell, String>| -> Result<(), FeedError> {
             stop_if_cancelled();
             let place = RecordPlace::Byte(offset);
-            let pushed = match &cell {
+            let push_result = match &cell {
                 Ok(cell) => sink.push_record(&self.record(Content::Cell(cell), place)),
                 Err(message) => Err(Stop::Unfit(message.as_str().into())),
             };
-            match pushed {
-                Err(Stop::Unfit(message)) if given.skips_bad_rows => {
+            match push_result {
+                Err(Stop::Unfit(message)) if options.skips_bad_rows => {
                     skipped.add(|| format!("byte {offset}: {message}"));
                     Ok(())
                 }
@@ -242,9 +242,9 @@ impl FileRange {
                 outcome => Ok(outcome?),
             }
         };
-        let fed = super::csv::feed(self.file.path(), input, wanted, missing_columns, given, push);
+        let result = super::csv::feed(self.file.path(), input, wanted, missing_columns, options, push);
         skipped.log(self.file.path());
-        fed.map_err(|halt| match halt {
+        result.map_err(|csv_error| match csv_error {
             super::csv::CsvFeedError::Malformed(malformed) => {
                 let line = self.line_of(malformed.offset);
                 let number = line.trim_start_matches("line ").trim_end_matches(", ").parse().unwrap_or(0);
@@ -253,7 +253,7 @@ impl FileRange {
                     _ => CsvError::malformed(self.file.path(), malformed, |_| number).into(),
                 }
             }
-            super::csv::CsvFeedError::Other(halt) => halt,
+            super::csv::CsvFeedError::Other(csv_error) => csv_error,
         })
     }
 

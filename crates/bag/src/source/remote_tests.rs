@@ -186,14 +186,14 @@ async fn cancelled_read_does_not_wait_for_the_server() {
     server.put("/t.txt", "one\n");
     server.refuse(1, "503 Service Unavailable", &[("retry-after", "250")], "");
     let bag = Bag::read_text(&cluster, format!("{}/t.txt", server.url));
-    let asked = async {
+    let request_received = async {
         while server.log().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     tokio::select! {
-        count = bag.count() => panic!("the server had no time, and yet there is {count:?}"),
-        () = asked => {}
+        count = bag.count() => panic!("the throttled read returned {count:?}"),
+        () = request_received => {}
     }
     // This needs the only thread, which must be free again.
     let other = Bag::range(&cluster, 0..10, 1);
@@ -206,13 +206,13 @@ async fn csv_files_are_read_from_urls_with_and_without_tls() {
     let cluster = cluster().await;
     let text: String =
         std::iter::once("id,name\n".to_owned()).chain((0..5000).map(|id| format!("{id},\"name\n{id}\"\n"))).collect();
-    let mut packer = Compression::Gzip.pack().unwrap();
-    packer.write_all(text.as_bytes()).unwrap();
-    let packed = packer.finish().unwrap();
+    let mut compressor = Compression::Gzip.pack().unwrap();
+    compressor.write_all(text.as_bytes()).unwrap();
+    let compressed = compressor.finish().unwrap();
 
     let (secure, certificate) = Server::s3_with_tls();
-    let authority = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(authority.path(), certificate).unwrap();
+    let ca_file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(ca_file.path(), certificate).unwrap();
     set_environment(
         "secure",
         &[
@@ -220,13 +220,13 @@ async fn csv_files_are_read_from_urls_with_and_without_tls() {
             ("AWS_REGION", "here"),
             ("AWS_ACCESS_KEY_ID", KEY),
             ("AWS_SECRET_ACCESS_KEY", "very-secret"),
-            ("AWS_CA_BUNDLE", authority.path().to_str().unwrap()),
+            ("AWS_CA_BUNDLE", ca_file.path().to_str().unwrap()),
         ],
     );
     let web = Server::http();
     for (server, root, url) in [(&secure, "/secure", "s3://secure".to_owned()), (&web, "", web.url.clone())] {
         server.put(&format!("{root}/t.csv"), text.clone());
-        server.put(&format!("{root}/t.csv.gz"), packed.clone());
+        server.put(&format!("{root}/t.csv.gz"), compressed.clone());
         for name in ["t.csv", "t.csv.gz"] {
             let accounts = Bag::<Account>::read_csv(&cluster, &format!("{url}/{name}"), CsvOptions::default());
             let ids: Vec<u64> = accounts.collect().await.unwrap().iter().map(|account| account.id).collect();

@@ -22,14 +22,14 @@ async fn cluster() -> Cluster {
     Cluster::local(2).await.unwrap()
 }
 
-fn text(folder: &TempDir, name: &str) -> String {
-    folder.path().join(name).display().to_string()
+fn path_in(temp_dir: &TempDir, name: &str) -> String {
+    temp_dir.path().join(name).display().to_string()
 }
 
 fn compress(compression: Compression, bytes: &[u8]) -> Vec<u8> {
-    let mut packer = compression.pack().unwrap();
-    packer.write_all(bytes).unwrap();
-    packer.finish().unwrap()
+    let mut compressor = compression.pack().unwrap();
+    compressor.write_all(bytes).unwrap();
+    compressor.finish().unwrap()
 }
 
 const COMPRESSIONS: &[(&str, Compression)] = &[
@@ -45,34 +45,34 @@ const COMPRESSIONS: &[(&str, Compression)] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn multi_member_compressed_files_are_read_fully() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let lines: Vec<String> = (0..20_000).map(|n| format!("line {n} é")).collect();
     let all = lines.join("\n");
     let (one, other) = all.as_bytes().split_at(100_001);
     for (extension, compression) in COMPRESSIONS {
-        let path = text(&folder, &format!("lines.{extension}"));
+        let path = path_in(&temp_dir, &format!("lines.{extension}"));
         fs::write(&path, [compress(*compression, one), compress(*compression, other)].concat()).unwrap();
         let bag = Bag::read_text_in_blocks(&cluster, &path, 1000);
         assert!(bag.collect().await.unwrap() == lines, "{extension}");
         assert_eq!(bag.count().await.unwrap(), 20_000, "{extension}");
         // The options name the compression, so the file's name need not.
-        let unnamed = text(&folder, "unnamed");
+        let unnamed = path_in(&temp_dir, "unnamed");
         fs::copy(&path, &unnamed).unwrap();
         let options = TextOptions { compression: *compression, ..TextOptions::default() };
         assert_eq!(Bag::read_text_with(&cluster, &unnamed, options).count().await.unwrap(), 20_000);
-        // Without its last 20 bytes a compressed file is not whole.
+        // Without its last 20 bytes a compressed file is truncated.
         let bytes = fs::read(&path).unwrap();
         fs::write(&path, &bytes[..bytes.len() - 20]).unwrap();
         let error = bag_error(Bag::read_text(&cluster, &path).count().await);
         assert!(error.contains(&format!("lines.{extension} is not a complete {} file", compression.name())), "{error}");
     }
     // Several paths with different compressions.
-    fs::write(text(&folder, "plain.txt"), "plain").unwrap();
-    fs::write(text(&folder, "ok.txt.gz"), compress(Compression::Gzip, b"packed\n")).unwrap();
-    let both = Bag::read_text(&cluster, [text(&folder, "plain.txt"), text(&folder, "ok*.gz")]);
+    fs::write(path_in(&temp_dir, "plain.txt"), "plain").unwrap();
+    fs::write(path_in(&temp_dir, "ok.txt.gz"), compress(Compression::Gzip, b"packed\n")).unwrap();
+    let both = Bag::read_text(&cluster, [path_in(&temp_dir, "plain.txt"), path_in(&temp_dir, "ok*.gz")]);
     assert_eq!(both.collect().await.unwrap(), ["plain", "packed"]);
-    let named = Bag::read_text_and_paths(&cluster, text(&folder, "*.txt"), TextOptions::default());
-    assert_eq!(named.collect().await.unwrap(), [("plain".to_owned(), text(&folder, "plain.txt"))]);
+    let named = Bag::read_text_and_paths(&cluster, path_in(&temp_dir, "*.txt"), TextOptions::default());
+    assert_eq!(named.collect().await.unwrap(), [("plain".to_owned(), path_in(&temp_dir, "plain.txt"))]);
 }
 
 fn bag_error<T: std::fmt::Debug>(outcome: Result<T, BagError>) -> String {
@@ -82,8 +82,8 @@ fn bag_error<T: std::fmt::Debug>(outcome: Result<T, BagError>) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_utf8_fails_or_is_replaced_or_skipped() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = text(&folder, "t.txt");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = path_in(&temp_dir, "t.txt");
     let bytes = b"one\ntw\xff\nthree\n";
     fs::write(&path, bytes).unwrap();
     fs::write(format!("{path}.gz"), compress(Compression::Gzip, bytes)).unwrap();
@@ -104,8 +104,8 @@ async fn invalid_utf8_fails_or_is_replaced_or_skipped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_line_of_absurd_length_is_an_error() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = text(&folder, "t.txt");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = path_in(&temp_dir, "t.txt");
     fs::write(&path, format!("short\n{}\nshort\n", "x".repeat(5000))).unwrap();
     let options = TextOptions { line_bytes_max: 4999, ..TextOptions::default() };
     let error = bag_error(Bag::read_text_with(&cluster, &path, options).count().await);
@@ -133,30 +133,30 @@ fn json_line(account: &Account) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn json_lines_become_values_in_blocks_of_any_size() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let accounts: Vec<Account> = (0..100).map(account).collect();
     let lines: Vec<String> = accounts.iter().map(json_line).collect();
     fs::write(
-        text(&folder, "a.jsonl"),
+        path_in(&temp_dir, "a.jsonl"),
         format!("\u{feff}{}\r\n\n  \n{}", lines[..40].join("\n"), lines[40..].join("\n")),
     )
     .unwrap();
-    fs::write(text(&folder, "a.jsonl.gz"), compress(Compression::Gzip, lines.join("\n").as_bytes())).unwrap();
+    fs::write(path_in(&temp_dir, "a.jsonl.gz"), compress(Compression::Gzip, lines.join("\n").as_bytes())).unwrap();
     for name in ["a.jsonl", "a.jsonl.gz"] {
         for block_bytes in [7, 100, 1 << 20] {
             let options = JsonOptions { block_bytes, ..JsonOptions::default() };
-            let bag = Bag::<Account>::read_json_lines(&cluster, text(&folder, name), options.clone());
+            let bag = Bag::<Account>::read_json_lines(&cluster, path_in(&temp_dir, name), options.clone());
             assert_eq!(bag.collect().await.unwrap(), accounts, "{name}, blocks of {block_bytes}");
             assert_eq!(bag.count().await.unwrap(), 100);
             assert_eq!(bag.take(3).await.unwrap(), accounts[..3]);
             let sum = bag.map(task!(|account: Account| account.balance.unwrap_or(0)));
             let sum = sum.fold(0, task!(|a: i64, b: i64| a + b), task!(|a: i64, b: i64| a + b)).await.unwrap();
             assert_eq!(sum, accounts.iter().filter_map(|account| account.balance).sum::<i64>());
-            let values = Bag::<Json>::read_json_lines(&cluster, text(&folder, name), options);
+            let values = Bag::<Json>::read_json_lines(&cluster, path_in(&temp_dir, name), options);
             assert_eq!(values.take(1).await.unwrap()[0]["unknown"][1], serde_json::json!({"a": null}));
             let values = values.map(task!(|value: Json| Json(value["id"].clone())));
-            let kept = values.persist().await.unwrap();
-            assert_eq!(kept.collect().await.unwrap()[99].0, 99);
+            let persisted = values.persist().await.unwrap();
+            assert_eq!(persisted.collect().await.unwrap()[99].0, 99);
         }
     }
 }
@@ -164,11 +164,16 @@ async fn json_lines_become_values_in_blocks_of_any_size() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_json_lines_fail_or_are_skipped_or_kept() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = text(&folder, "a.jsonl");
-    let good = |id| json_line(&account(id));
-    let lines =
-        [good(1), r#"{"id": 2, "owner": "hal"#.to_owned(), good(3), r#"{"id": -4, "owner": ""}"#.to_owned(), good(5)];
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = path_in(&temp_dir, "a.jsonl");
+    let valid_line = |id| json_line(&account(id));
+    let lines = [
+        valid_line(1),
+        r#"{"id": 2, "owner": "hal"#.to_owned(),
+        valid_line(3),
+        r#"{"id": -4, "owner": ""}"#.to_owned(),
+        valid_line(5),
+    ];
     fs::write(&path, lines.join("\n")).unwrap();
     let typed = |bag: Bag<Account>| bag.map(task!(|account: Account| account));
     for block_bytes in [1, 20, 1 << 20] {
@@ -215,7 +220,7 @@ async fn bad_json_lines_fail_or_are_skipped_or_kept() {
 }
 
 /// The same posts as XML, with all entities.
-fn xml_of(csv: &[u8]) -> String {
+fn csv_to_xml(csv: &[u8]) -> String {
     let escaped = |text: &str| {
         let mut out = String::new();
         for c in text.chars() {
@@ -279,29 +284,32 @@ async fn compare_posts(cluster: &Cluster, csv: &str, xml: &str, block_bytes: u64
 #[tokio::test(flavor = "multi_thread")]
 async fn posts_from_xml_are_those_from_csv() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let mut csv = Vec::new();
     generate(&GenerateOptions { size: 300_000, ..GenerateOptions::default() }, &mut csv).unwrap();
-    fs::write(text(&folder, "posts.csv"), &csv).unwrap();
-    fs::write(text(&folder, "Posts.xml"), xml_of(&csv)).unwrap();
+    fs::write(path_in(&temp_dir, "posts.csv"), &csv).unwrap();
+    fs::write(path_in(&temp_dir, "Posts.xml"), csv_to_xml(&csv)).unwrap();
     for block_bytes in [5000, 16 << 20] {
         let counts =
-            compare_posts(&cluster, &text(&folder, "posts.csv"), &text(&folder, "Posts.xml"), block_bytes).await;
+            compare_posts(&cluster, &path_in(&temp_dir, "posts.csv"), &path_in(&temp_dir, "Posts.xml"), block_bytes)
+                .await;
         assert!(counts.len() > 100);
     }
     // Compressed files are read from start to end.
     for name in ["posts.csv", "Posts.xml"] {
         fs::write(
-            text(&folder, &format!("{name}.gz")),
-            compress(Compression::Gzip, &fs::read(text(&folder, name)).unwrap()),
+            path_in(&temp_dir, &format!("{name}.gz")),
+            compress(Compression::Gzip, &fs::read(path_in(&temp_dir, name)).unwrap()),
         )
         .unwrap();
     }
-    compare_posts(&cluster, &text(&folder, "posts.csv.gz"), &text(&folder, "Posts.xml.gz"), 5000).await;
-    let count =
-        Bag::<Post>::read_csv(&cluster, &text(&folder, "posts.csv.gz"), CsvOptions::default()).count().await.unwrap();
+    compare_posts(&cluster, &path_in(&temp_dir, "posts.csv.gz"), &path_in(&temp_dir, "Posts.xml.gz"), 5000).await;
+    let count = Bag::<Post>::read_csv(&cluster, &path_in(&temp_dir, "posts.csv.gz"), CsvOptions::default())
+        .count()
+        .await
+        .unwrap();
     assert_eq!(count, csv::Reader::from_reader(&*csv).records().count() as u64);
-    assert_eq!(Bag::read_posts_xml(&cluster, text(&folder, "Posts.xml")).count().await.unwrap(), count);
+    assert_eq!(Bag::read_posts_xml(&cluster, path_in(&temp_dir, "Posts.xml")).count().await.unwrap(), count);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -327,13 +335,13 @@ async fn known_posts_have_the_same_words_in_xml_and_csv() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_record_errors_name_the_location() {
     let cluster = cluster().await;
-    let folder = tempfile::tempdir().unwrap();
-    let path = text(&folder, "p.xml");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = path_in(&temp_dir, "p.xml");
     fs::write(&path, "<posts>\n<row Body=\"a\" />\n<row Id=\"1\" />\n</posts>\n").unwrap();
     let bodies = Bag::<Body>::read_xml_rows(&cluster, &path, TextOptions::default()).map(task!(|body: Body| body.body));
     let error = bag_error(bodies.collect().await);
     assert!(error.contains(&format!("{path}, line 3: missing field `Body`")), "{error}");
-    let path = text(&folder, "p.csv.gz");
+    let path = path_in(&temp_dir, "p.csv.gz");
     fs::write(&path, compress(Compression::Gzip, b"id,owner,balance\n1,a,\n2,b\n")).unwrap();
     let accounts = Bag::<Account>::read_csv(&cluster, &path, CsvOptions::default());
     let error = bag_error(accounts.collect().await);

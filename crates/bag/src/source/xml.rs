@@ -7,9 +7,9 @@ use starling_runtime::task::items::Cell;
 /// Whitespace other than a space that may occur within a line.
 const WHITESPACE: &[u8] = b"\t\r";
 
-/// The attributes of the element on `line`, or only the `wanted` ones. Returns `None` for a line around the elements.
-/// The error says what is wrong with the line.
-pub(super) fn row(line: &[u8], element: &str, wanted: Option<&[String]>) -> Result<Option<Cell>, String> {
+/// Parses the attributes of the element on `line`, restricted to `projection`. Returns `None` for enclosing tags and
+/// declarations. The error describes the malformed line.
+pub(super) fn row(line: &[u8], element: &str, projection: Option<&[String]>) -> Result<Option<Cell>, String> {
     let line = std::str::from_utf8(line)
         .map_err(|error| format!("the text is not UTF-8 at column {}", error.valid_up_to() + 1))?;
     let line = line.trim();
@@ -17,15 +17,15 @@ pub(super) fn row(line: &[u8], element: &str, wanted: Option<&[String]>) -> Resu
         return skip_non_row(line, element);
     }
     let mut reader = Reader::from_str(line);
-    let one = || format!("<{element} .../> must be one element on a line of its own");
-    let event = reader.read_event().map_err(|error| format!("{error}; {}", one()))?;
-    let Event::Empty(start) = event else { return Err(one()) };
+    let single_element_hint = || format!("<{element} .../> must be one element on a line of its own");
+    let event = reader.read_event().map_err(|error| format!("{error}; {}", single_element_hint()))?;
+    let Event::Empty(start) = event else { return Err(single_element_hint()) };
     let mut fields = Vec::new();
     for attribute in start.attributes() {
         let mut attribute = attribute.map_err(|error| error.to_string())?;
         let name =
             std::str::from_utf8(attribute.key.as_ref()).map_err(|_| "an attribute's name is not UTF-8".to_owned())?;
-        if wanted.is_some_and(|wanted| !wanted.iter().any(|wanted| wanted == name)) {
+        if projection.is_some_and(|projection| !projection.iter().any(|projection| projection == name)) {
             continue;
         }
         // By XML's rules for attributes, a tab or newline without an entity counts as a space.
@@ -37,7 +37,7 @@ pub(super) fn row(line: &[u8], element: &str, wanted: Option<&[String]>) -> Resu
     }
     match reader.read_event().map_err(|error| format!("{error}"))? {
         Event::Eof => Ok(Some(Cell::Fields(fields))),
-        _ => Err(one()),
+        _ => Err(single_element_hint()),
     }
 }
 
@@ -72,8 +72,8 @@ mod tests {
         let found = row(line.as_bytes(), "row", None).unwrap();
         let all = vec![("Id".to_owned(), text("7")), ("Body".to_owned(), body.clone()), ("Tags".to_owned(), text(""))];
         assert_eq!(found, Some(Cell::Fields(all)));
-        let wanted = ["Body".to_owned()];
-        let found = row(line.as_bytes(), "row", Some(&wanted)).unwrap();
+        let projection = ["Body".to_owned()];
+        let found = row(line.as_bytes(), "row", Some(&projection)).unwrap();
         assert_eq!(found, Some(Cell::Fields(vec![("Body".to_owned(), body)])));
     }
 

@@ -42,27 +42,27 @@ impl Default for GenerateOptions {
     }
 }
 
-/// Returns the path of the file with these options in `folder`, and whether this call generated it. The file is renamed
-/// into place once complete.
-pub fn cached_posts(folder: &Path, options: &GenerateOptions) -> io::Result<(PathBuf, bool)> {
+/// Returns the path of the file with these options in `directory`, and whether this call generated it. The file is
+/// renamed into place once complete.
+pub fn cached_posts(directory: &Path, options: &GenerateOptions) -> io::Result<(PathBuf, bool)> {
     let GenerateOptions { size, seed, clean } = options;
     let kind = if *clean { "clean" } else { "posts" };
     let name = format!("starling-{kind}-v{VERSION}-{size}-{seed}.csv");
-    let path = folder.join(&name);
+    let path = directory.join(&name);
     if path.is_file() {
         return Ok((path, false));
     }
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(directory)?;
     // Another process may make the same file. Each writes to its own path, and either may be renamed.
-    let partial = folder.join(format!(".{name}.{}", std::process::id()));
-    let made = File::create(&partial)
+    let temporary = directory.join(format!(".{name}.{}", std::process::id()));
+    let result = File::create(&temporary)
         .and_then(|mut file| generate(options, &mut file))
-        .and_then(|_| whole_file::put_in_place(&partial, &path));
-    if made.is_err() {
+        .and_then(|_| whole_file::put_in_place(&temporary, &path));
+    if result.is_err() {
         // Best-effort cleanup: the write error is the one to report.
-        let _ = fs::remove_file(&partial);
+        let _ = fs::remove_file(&temporary);
     }
-    made.map(|()| (path, true))
+    result.map(|()| (path, true))
 }
 
 /// Writes a file, and returns the facts that a report on it must find.

@@ -17,8 +17,8 @@ impl Moment {
         let bytes = text.as_bytes();
         let (date, rest) = bytes.split_at_checked(19)?;
         let number = |range: std::ops::Range<usize>| digits(&date[range]);
-        let marks = [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')];
-        if !marks.iter().all(|&(at, mark)| date[at] == mark) {
+        let separators = [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')];
+        if !separators.iter().all(|&(index, separator)| date[index] == separator) {
             return None;
         }
         let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
@@ -42,8 +42,8 @@ impl Moment {
     /// Appends the time in the notation that [`parse`](Moment::parse) reads.
     pub fn write(self, text: &mut Vec<u8>) {
         let (year, month, day) = self.civil();
-        let in_day = self.0.rem_euclid(86_400_000);
-        let (seconds, millis) = (in_day / 1000, in_day % 1000);
+        let millis_of_day = self.0.rem_euclid(86_400_000);
+        let (seconds, millis) = (millis_of_day / 1000, millis_of_day % 1000);
         let parts = [
             (year, 4, b'-'),
             (month, 2, b'-'),
@@ -51,9 +51,9 @@ impl Moment {
             (seconds / 3600, 2, b':'),
             (seconds / 60 % 60, 2, b':'),
         ];
-        for (number, width, mark) in parts {
+        for (number, width, separator) in parts {
             push_number(text, number, width);
-            text.push(mark);
+            text.push(separator);
         }
         push_number(text, seconds % 60, 2);
         text.push(b'.');
@@ -120,7 +120,7 @@ fn digits(bytes: &[u8]) -> Option<i64> {
 }
 
 fn push_number(text: &mut Vec<u8>, number: i64, width: u32) {
-    for place in (0..width).rev() {
-        text.push(b'0' + (number / 10_i64.pow(place) % 10) as u8);
+    for exponent in (0..width).rev() {
+        text.push(b'0' + (number / 10_i64.pow(exponent) % 10) as u8);
     }
 }

@@ -24,7 +24,7 @@ pub const LOOK_BYTES: u64 = 64 << 10;
 const SAMPLE_BYTES_MAX: u64 = 16 << 20;
 
 /// The maximum number of sampled records.
-const LINES_MAX: usize = 200;
+const SAMPLE_RECORDS_MAX: usize = 200;
 
 /// The maximum number of title lines above the header.
 const TITLE_LINES_MAX: usize = 10;
@@ -80,9 +80,9 @@ impl Given {
             (decimal, thousands) => {
                 let mut number = Vec::new();
                 let is_number = |value: &&[u8]| {
-                    let is_other = normalize_number(value, decimal, thousands, &mut number);
-                    let plain = if is_other { number.as_slice() } else { *value };
-                    std::str::from_utf8(plain).is_ok_and(|plain| plain.parse::<f64>().is_ok())
+                    let was_normalized = normalize_number(value, decimal, thousands, &mut number);
+                    let normalized = if was_normalized { number.as_slice() } else { *value };
+                    std::str::from_utf8(normalized).is_ok_and(|normalized| normalized.parse::<f64>().is_ok())
                 };
                 Some(values.iter().all(is_number))
             }
@@ -102,7 +102,8 @@ pub struct Dialect {
     pub comment: Option<u8>,
     /// The length of the byte-order mark in the file.
     pub mark: u64,
-    /// The number of bytes between the mark and the header, in UTF-8: a title, `sep=;`, or lines of spaces.
+    /// The length in UTF-8 of the preamble between the byte-order mark and the header: a title, `sep=;`, or blank
+    /// lines.
     pub head: u64,
 }
 
@@ -138,17 +139,21 @@ pub struct InspectedFile {
 impl Dialect {
     /// As [`look`](Dialect::look), but reads enough of `input` to include the first record. Invalid UTF-8 after the
     /// header is not an error here, since the affected columns may not be projected.
-    pub fn look_into(path: &str, input: &mut impl Read, given: &Given) -> io::Result<Result<InspectedFile, CsvError>> {
+    pub fn look_into(
+        path: &str,
+        input: &mut impl Read,
+        options: &Given,
+    ) -> io::Result<Result<InspectedFile, CsvError>> {
         let mut first = Vec::new();
         let mut sample_bytes = LOOK_BYTES;
         loop {
             input.by_ref().take(sample_bytes - first.len() as u64).read_to_end(&mut first)?;
-            let is_all = (first.len() as u64) < sample_bytes;
-            let (dialect, beginning) = match Dialect::sniff_leniently(path, &first, is_all, given) {
+            let is_entire_file = (first.len() as u64) < sample_bytes;
+            let (dialect, beginning) = match Dialect::sniff_leniently(path, &first, is_entire_file, options) {
                 Ok(sniffed) => sniffed,
                 Err(error) => return Ok(Err(error)),
             };
-            if is_all || !beginning.names.is_empty() || sample_bytes >= SAMPLE_BYTES_MAX {
+            if is_entire_file || !beginning.names.is_empty() || sample_bytes >= SAMPLE_BYTES_MAX {
                 return Ok(Ok(InspectedFile { first, dialect, beginning }));
             }
             sample_bytes *= 4;
@@ -158,39 +163,45 @@ impl Dialect {
     /// As [`look`](Dialect::look), but falls back to UTF-8 if the encoding is unknown and the header is valid UTF-8.
     fn sniff_leniently(
         path: &str,
-        first: &[u8],
-        is_all: bool,
-        given: &Given,
+        prefix: &[u8],
+        is_entire_file: bool,
+        options: &Given,
     ) -> Result<(Dialect, Beginning), CsvError> {
-        let error = match Dialect::look(path, first, is_all, given) {
-            Err(error @ CsvError::NotUtf8 { .. }) if given.encoding.is_none() => error,
+        let error = match Dialect::look(path, prefix, is_entire_file, options) {
+            Err(error @ CsvError::NotUtf8 { .. }) if options.encoding.is_none() => error,
             sniffed => return sniffed,
         };
-        let given = Given { encoding: Some(Encoding::Utf8), ..given.clone() };
-        let (dialect, beginning) = Dialect::look(path, first, is_all, &given)?;
-        let is_broken = beginning.names.iter().any(|name| name.contains(char::REPLACEMENT_CHARACTER));
-        if is_broken { Err(error) } else { Ok((dialect, beginning)) }
+        let options = Given { encoding: Some(Encoding::Utf8), ..options.clone() };
+        let (dialect, sniffed_columns) = Dialect::look(path, prefix, is_entire_file, &options)?;
+        let has_invalid_names = sniffed_columns.names.iter().any(|name| name.contains(char::REPLACEMENT_CHARACTER));
+        if has_invalid_names { Err(error) } else { Ok((dialect, sniffed_columns)) }
     }
 
-    /// Sniffs the dialect and columns of the file at `path` from `first`, its first bytes. `is_all` is set if they are
-    /// the entire file. Options in `given` override detection.
-    pub fn look(path: &str, first: &[u8], is_all: bool, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
-        if let Some(name) = given.encoding.as_ref().and_then(Encoding::unknown) {
+    /// Sniffs the dialect and columns of the file at `path` from `prefix`, its first bytes. `is_entire_file` is set if
+    /// they are the entire file. Options in `options` override detection.
+    pub fn look(
+        path: &str,
+        prefix: &[u8],
+        is_entire_file: bool,
+        options: &Given,
+    ) -> Result<(Dialect, Beginning), CsvError> {
+        if let Some(name) = options.encoding.as_ref().and_then(Encoding::unknown) {
             let message = format!("the option encoding is {name:?}; it may be {ENCODING_NAMES}");
             return Err(CsvError::Row { path: path.to_owned(), line: 1, message });
         }
-        let encoding = match &given.encoding {
-            Some(encoding) => encoding.clone().with_byte_order(first),
-            None => Encoding::find(first, is_all).map_err(|UnknownEncoding| undetected_encoding_error(path, first))?,
+        let encoding = match &options.encoding {
+            Some(encoding) => encoding.clone().with_byte_order(prefix),
+            None => Encoding::find(prefix, is_entire_file)
+                .map_err(|UnknownEncoding| undetected_encoding_error(path, prefix))?,
         };
-        let mark = match (&encoding, encoding_rs::Encoding::for_bom(first)) {
-            (found, Some((marked, length))) if *found == Encoding::of(marked) => length as u64,
+        let mark = match (&encoding, encoding_rs::Encoding::for_bom(prefix)) {
+            (found, Some((bom_encoding, length))) if *found == Encoding::of(bom_encoding) => length as u64,
             _ => 0,
         };
-        let text = decode_sample(first, is_all, &encoding);
-        let marks = Marks { quote: given.quote, delimiter: given.delimiter.unwrap_or(b',') };
-        let mut dialect = Dialect { encoding, marks, escape: given.escape, comment: given.comment, mark, head: 0 };
-        let mut delimiter = given.delimiter;
+        let text = decode_sample(prefix, is_entire_file, &encoding);
+        let marks = Marks { quote: options.quote, delimiter: options.delimiter.unwrap_or(b',') };
+        let mut dialect = Dialect { encoding, marks, escape: options.escape, comment: options.comment, mark, head: 0 };
+        let mut delimiter = options.delimiter;
         if let Some((declared, length)) = declared_delimiter(&text) {
             delimiter = delimiter.or(Some(declared));
             dialect.head = length as u64;
@@ -200,8 +211,8 @@ impl Dialect {
         let mut best: Option<(RecordSample, TableCandidate)> = None;
         for separator in separators {
             dialect.marks.delimiter = separator;
-            let sample = RecordSample::of(text, is_all, &dialect);
-            let Some(table) = sample.table(given.has_header) else { continue };
+            let sample = RecordSample::of(text, is_entire_file, &dialect);
+            let Some(table) = sample.table(options.has_header) else { continue };
             if best.as_ref().is_none_or(|(other, best)| table.is_better(separator, best, other.separator)) {
                 best = Some((sample, table));
             }
@@ -212,21 +223,21 @@ impl Dialect {
         }
         let (sample, table) = best.unwrap_or_else(|| {
             dialect.marks.delimiter = delimiter.unwrap_or(b',');
-            (RecordSample::of(text, is_all, &dialect), TableCandidate { header: 0, width: 1, mismatches: 0 })
+            (RecordSample::of(text, is_entire_file, &dialect), TableCandidate { header: 0, width: 1, mismatches: 0 })
         });
         dialect.marks.delimiter = sample.separator;
-        let beginning = sample.beginning(&table, given);
-        if given.has_header {
+        let sniffed_columns = sample.beginning(&table, options);
+        if options.has_header {
             dialect.head += sample.lines.get(table.header).map_or(0, |header| header.start);
         }
-        if given.escape.is_none()
+        if options.escape.is_none()
             && memmem::find(text, b"\\\"").is_some()
-            && dialect.count_stray_quotes(text, is_all, None) > 0
+            && dialect.count_stray_quotes(text, is_entire_file, None) > 0
         {
             let escape = Some(b'\\');
-            dialect.escape = escape.filter(|_| dialect.count_stray_quotes(text, is_all, escape) == 0);
+            dialect.escape = escape.filter(|_| dialect.count_stray_quotes(text, is_entire_file, escape) == 0);
         }
-        Ok((dialect, beginning))
+        Ok((dialect, sniffed_columns))
     }
 
     /// Returns true if quote parity determines record boundaries, so that an uncompressed file can be split.
@@ -243,7 +254,7 @@ impl Dialect {
     pub fn records<R: Read>(&self, text: R) -> csv::Reader<R> {
         csv::ReaderBuilder::new()
             .has_headers(false)
-            // The reader of the whole file reports records of another length.
+            // The row reader validates field counts itself.
             .flexible(true)
             .delimiter(self.marks.delimiter)
             .quote(self.marks.quote)
@@ -253,20 +264,20 @@ impl Dialect {
     }
 
     /// Counts the fields with misplaced quotes.
-    fn count_stray_quotes(&self, text: &[u8], is_all: bool, escape: Option<u8>) -> usize {
+    fn count_stray_quotes(&self, text: &[u8], is_entire_file: bool, escape: Option<u8>) -> usize {
         const COLUMNS_MAX: usize = 1000;
         let columns: Vec<usize> = (0..COLUMNS_MAX).collect();
         let splitter = Splitter::new(self.marks, escape, self.comment, &columns);
         let mut spans = vec![FieldSpan::default(); COLUMNS_MAX];
-        let (mut at, mut strays) = (0, 0);
+        let (mut offset, mut stray_quotes) = (0, 0);
         loop {
-            match splitter.record(text.get(at..).unwrap_or_default(), is_all, &mut spans) {
+            match splitter.record(text.get(offset..).unwrap_or_default(), is_entire_file, &mut spans) {
                 FoundRecord::Record { end, fields, .. } => {
-                    strays += spans.iter().take(fields).filter(|span| span.form == Form::Tailed).count();
-                    at += end;
+                    stray_quotes += spans.iter().take(fields).filter(|span| span.form == Form::Tailed).count();
+                    offset += end;
                 }
-                FoundRecord::Unclosed(_) => return strays + 1,
-                FoundRecord::Nothing(_) | FoundRecord::More(_) => return strays,
+                FoundRecord::Unclosed(_) => return stray_quotes + 1,
+                FoundRecord::Nothing(_) | FoundRecord::More(_) => return stray_quotes,
             }
         }
     }
@@ -295,22 +306,22 @@ const BINARY_FORMATS: [(&[u8], &str); 6] = [
 ];
 
 /// The error for a file with these first bytes, whose encoding cannot be detected.
-fn undetected_encoding_error(path: &str, first: &[u8]) -> CsvError {
-    if let Some((_, message)) = BINARY_FORMATS.iter().find(|(begin, _)| first.starts_with(begin)) {
+fn undetected_encoding_error(path: &str, prefix: &[u8]) -> CsvError {
+    if let Some((_, message)) = BINARY_FORMATS.iter().find(|(begin, _)| prefix.starts_with(begin)) {
         return CsvError::Row { path: path.to_owned(), line: 1, message: (*message).to_owned() };
     }
-    let valid = std::str::from_utf8(first).map_or_else(|error| error.valid_up_to(), str::len);
-    let line = 1 + memchr::memchr_iter(b'\n', &first[..valid]).count() as u64;
+    let valid = std::str::from_utf8(prefix).map_or_else(|error| error.valid_up_to(), str::len);
+    let line = 1 + memchr::memchr_iter(b'\n', &prefix[..valid]).count() as u64;
     CsvError::NotUtf8 { path: path.to_owned(), line }
 }
 
 /// Decodes the sample to UTF-8, without the byte-order mark.
-fn decode_sample<'a>(first: &'a [u8], is_all: bool, encoding: &Encoding) -> Cow<'a, [u8]> {
+fn decode_sample<'a>(prefix: &'a [u8], is_entire_file: bool, encoding: &Encoding) -> Cow<'a, [u8]> {
     match encoding.transcoder() {
-        None => Cow::Borrowed(first.strip_prefix(BYTE_ORDER_MARK).unwrap_or(first)),
+        None => Cow::Borrowed(prefix.strip_prefix(BYTE_ORDER_MARK).unwrap_or(prefix)),
         Some(mut transcoder) => {
             let mut text = Vec::new();
-            transcoder.push(first, is_all, &mut text);
+            transcoder.push(prefix, is_entire_file, &mut text);
             Cow::Owned(text)
         }
     }
@@ -340,21 +351,22 @@ struct SampleLine {
     start: u64,
     fields: ByteRecord,
     /// The number of fields up to the last non-blank one.
-    filled: usize,
+    used_fields: usize,
     /// True if an empty line precedes this one.
-    is_after_gap: bool,
+    follows_blank_line: bool,
 }
 
 impl SampleLine {
     /// Returns true if this could be a record under `header`.
     fn fits(&self, header: &SampleLine) -> bool {
         let (columns, fields) = (header.fields.len(), self.fields.len());
-        fields == columns || (fields > columns || header.filled < columns) && self.filled <= header.filled
+        fields == columns
+            || (fields > columns || header.used_fields < columns) && self.used_fields <= header.used_fields
     }
 
     /// Returns true if an empty field lies between two non-blank ones.
     fn has_gap(&self) -> bool {
-        let mut fields = self.fields.iter().take(self.filled).skip_while(|field| field.trim_ascii().is_empty());
+        let mut fields = self.fields.iter().take(self.used_fields).skip_while(|field| field.trim_ascii().is_empty());
         fields.any(|field| field.trim_ascii().is_empty())
     }
 }
@@ -369,35 +381,36 @@ struct TableCandidate {
 }
 
 impl TableCandidate {
-    fn is_better(&self, separator: u8, other: &TableCandidate, others: u8) -> bool {
-        let is_wider = self.width > other.width && others != b',' && separator != b',';
+    fn is_better(&self, separator: u8, other: &TableCandidate, other_separator: u8) -> bool {
+        let is_wider = self.width > other.width && other_separator != b',' && separator != b',';
         self.header < other.header || self.header == other.header && is_wider
     }
 }
 
 impl RecordSample {
-    fn of(text: &[u8], is_all: bool, dialect: &Dialect) -> RecordSample {
+    fn of(text: &[u8], is_entire_file: bool, dialect: &Dialect) -> RecordSample {
         let mut reader = dialect.records(text);
         let mut lines: Vec<SampleLine> = Vec::new();
         let mut fields = ByteRecord::new();
-        let mut is_after_gap = false;
-        while lines.len() < LINES_MAX {
+        let mut follows_blank_line = false;
+        while lines.len() < SAMPLE_RECORDS_MAX {
             let start = reader.position().byte();
             if !reader.read_byte_record(&mut fields).unwrap_or(false) {
                 break;
             }
-            if !is_all && reader.position().byte() >= text.len() as u64 {
+            if !is_entire_file && reader.position().byte() >= text.len() as u64 {
                 // The record may continue after the inspected bytes.
                 break;
             }
-            is_after_gap |= has_gap(text, start as usize);
-            let filled = fields.iter().rposition(|field| !field.trim_ascii().is_empty()).map_or(0, |last| last + 1);
-            if filled == 0 {
-                is_after_gap = true;
+            follows_blank_line |= has_gap(text, start as usize);
+            let used_fields =
+                fields.iter().rposition(|field| !field.trim_ascii().is_empty()).map_or(0, |last| last + 1);
+            if used_fields == 0 {
+                follows_blank_line = true;
                 continue;
             }
-            lines.push(SampleLine { start, fields: fields.clone(), filled, is_after_gap });
-            is_after_gap = false;
+            lines.push(SampleLine { start, fields: fields.clone(), used_fields, follows_blank_line });
+            follows_blank_line = false;
         }
         RecordSample { separator: dialect.marks.delimiter, lines }
     }
@@ -405,46 +418,46 @@ impl RecordSample {
     /// The first table with several columns, if most of its records have as many fields as its header.
     fn table(&self, has_header: bool) -> Option<TableCandidate> {
         let titles_max = if has_header { TITLE_LINES_MAX } else { 0 };
-        for (number, header) in self.lines.iter().enumerate().take(titles_max + 1) {
-            let rest = &self.lines[number + 1..];
+        for (line_index, header) in self.lines.iter().enumerate().take(titles_max + 1) {
+            let rest = &self.lines[line_index + 1..];
             let mismatches = rest.iter().filter(|line| !line.fits(header)).count();
-            if header.filled < 2 || mismatches * 4 > rest.len() {
+            if header.used_fields < 2 || mismatches * 4 > rest.len() {
                 continue;
             }
-            let is_header = match number {
+            let is_header = match line_index {
                 // A line of column group names may precede the header.
                 0 => !has_header || !header.has_gap() || !self.is_below_titles(1),
-                _ => self.is_below_titles(number),
+                _ => self.is_below_titles(line_index),
             };
             if is_header {
-                return Some(TableCandidate { header: number, width: header.filled, mismatches });
+                return Some(TableCandidate { header: line_index, width: header.used_fields, mismatches });
             }
         }
         None
     }
 
-    /// Returns true if the line of this number is a header, and the lines above it do not belong to its table.
-    fn is_below_titles(&self, number: usize) -> bool {
-        let (titles, table) = self.lines.split_at(number.min(self.lines.len()));
+    /// Returns true if the line at `line_index` is a header that is preceded only by title lines.
+    fn is_below_titles(&self, line_index: usize) -> bool {
+        let (titles, table) = self.lines.split_at(line_index.min(self.lines.len()));
         table.split_first().is_some_and(|(header, rest)| is_below_title(titles, header, rest))
     }
 
-    fn beginning(&self, table: &TableCandidate, given: &Given) -> Beginning {
+    fn beginning(&self, table: &TableCandidate, options: &Given) -> Beginning {
         let Some(header) = self.lines.get(table.header) else { return Beginning::default() };
-        let rest = &self.lines[table.header + usize::from(given.has_header)..];
+        let rest = &self.lines[table.header + usize::from(options.has_header)..];
         // Column names may be missing at the end, but only if no record has a value there.
-        let filled = rest.iter().map(|line| line.filled).max().unwrap_or(0);
-        let columns = match given.has_header {
-            true => header.filled.max(filled.min(header.fields.len())),
+        let used_fields = rest.iter().map(|line| line.used_fields).max().unwrap_or(0);
+        let columns = match options.has_header {
+            true => header.used_fields.max(used_fields.min(header.fields.len())),
             false => header.fields.len(),
         };
         let names = header.fields.iter().take(columns).map(|name| String::from_utf8_lossy(name).into_owned());
-        let has_commas = |column: &u32| {
+        let needs_normalizing = |column: &u32| {
             let values = rest.iter().filter_map(|line| line.fields.get(*column as usize));
             let is_null =
-                |value: &&[u8]| value.is_empty() || given.null_values.iter().any(|null| null.as_bytes() == *value);
+                |value: &&[u8]| value.is_empty() || options.null_values.iter().any(|null| null.as_bytes() == *value);
             let values: Vec<&[u8]> = values.filter(|value| !is_null(value)).collect();
-            if let Some(are_numbers) = given.are_numbers(&values) {
+            if let Some(are_numbers) = options.are_numbers(&values) {
                 return are_numbers;
             }
             let is_number = |text: &[u8]| {
@@ -453,45 +466,45 @@ impl RecordSample {
             values.iter().any(|text| commas(text) == Some(Commas::Decimals))
                 && values.iter().all(|text| is_number(text))
         };
-        let has_separators = given.decimal.is_some() || given.thousands.is_some();
+        let has_separators = options.decimal.is_some() || options.thousands.is_some();
         let numbers = if self.separator == b',' && !has_separators { 0..0 } else { 0..columns as u32 };
         Beginning {
             names: names.collect(),
             unnamed: (header.fields.len() - columns) as u32,
             has_trailing: header.fields.len() > columns || rest.iter().any(|line| line.fields.len() > columns),
-            commas: numbers.filter(has_commas).collect(),
+            commas: numbers.filter(needs_normalizing).collect(),
         }
     }
 }
 
-/// Returns true if an empty line follows `at`, which may be within the previous line's terminator.
-fn has_gap(text: &[u8], at: usize) -> bool {
-    let ends = text.get(at..).unwrap_or_default().iter().take_while(|byte| matches!(byte, b'\n' | b'\r'));
-    let is_within_end = at > 0 && text.get(at - 1) == Some(&b'\r');
-    ends.filter(|byte| **byte == b'\n').count() > usize::from(is_within_end)
+/// Returns true if an empty line follows `offset`, which may be within the previous line's terminator.
+fn has_gap(text: &[u8], offset: usize) -> bool {
+    let ends = text.get(offset..).unwrap_or_default().iter().take_while(|byte| matches!(byte, b'\n' | b'\r'));
+    let is_within_crlf = offset > 0 && text.get(offset - 1) == Some(&b'\r');
+    ends.filter(|byte| **byte == b'\n').count() > usize::from(is_within_crlf)
 }
 
 /// Returns true if `titles` are title lines above the table that starts with `header`. They must have fewer fields.
 /// The header must hold names, and either follow an empty line or head a numeric column.
 fn is_below_title(titles: &[SampleLine], header: &SampleLine, rest: &[SampleLine]) -> bool {
     let is_narrower = |title: &SampleLine| {
-        title.filled < header.filled && (title.fields.len() < header.fields.len() || header.fields.len() > 2)
+        title.used_fields < header.used_fields && (title.fields.len() < header.fields.len() || header.fields.len() > 2)
     };
-    let mut names = header.fields.iter().take(header.filled);
+    let mut names = header.fields.iter().take(header.used_fields);
     let has_names = names.all(|name| !name.trim_ascii().is_empty() && !is_number(name));
-    let is_of_numbers = |column: usize| {
+    let is_numeric_column = |column: usize| {
         let values = rest.iter().filter_map(|line| line.fields.get(column));
         let values: Vec<&[u8]> = values.filter(|value| !value.is_empty()).collect();
         !values.is_empty() && values.iter().all(|value| is_number(value))
     };
-    let has_others_below = header.is_after_gap || (0..header.filled).any(is_of_numbers);
-    !rest.is_empty() && titles.iter().all(is_narrower) && has_names && has_others_below
+    let differs_from_rows = header.follows_blank_line || (0..header.used_fields).any(is_numeric_column);
+    !rest.is_empty() && titles.iter().all(is_narrower) && has_names && differs_from_rows
 }
 
 /// Returns true if a string looks like a number, a date or a time, in any notation.
 fn is_number(text: &[u8]) -> bool {
-    let is_part = |byte: &u8| byte.is_ascii_digit() || b"+-.,:/% ".contains(byte);
-    text.iter().any(u8::is_ascii_digit) && text.iter().all(is_part)
+    let is_numeric_byte = |byte: &u8| byte.is_ascii_digit() || b"+-.,:/% ".contains(byte);
+    text.iter().any(u8::is_ascii_digit) && text.iter().all(is_numeric_byte)
 }
 
 #[cfg(test)]
@@ -518,8 +531,8 @@ mod tests {
         assert_eq!(delimiter("text\nfirst; second\nthird\n"), ',');
         assert_eq!(delimiter("a,b\n1\n2,x\n"), ',');
         assert_eq!(delimiter("data;1USD;1EUR\n1;3,9432;4,3434\n2;3,9909;4,3646\n"), ';');
-        let given = Given { delimiter: Some(b','), ..Given::default() };
-        assert_eq!(Dialect::look("a", b"a;b\n1;2\n", true, &given).unwrap().0.marks.delimiter, b',');
+        let options = Given { delimiter: Some(b','), ..Given::default() };
+        assert_eq!(Dialect::look("a", b"a;b\n1;2\n", true, &options).unwrap().0.marks.delimiter, b',');
     }
 
     #[test]
@@ -527,9 +540,12 @@ mod tests {
         for text in
             ["a,b\n1,x\n", "\u{feff}a,b\n1,x\n", "a\n1\n\n2\n", "", "\n\na,b\n1,2\n", "a,b\n", "a,b\r\n1,\"x\r\n\"\r\n"]
         {
-            let (dialect, beginning) = look(text);
+            let (dialect, sniffed_columns) = look(text);
             assert!(dialect.is_plain(), "{text:?}: {dialect:?}");
-            assert!(!beginning.has_trailing && beginning.commas.is_empty(), "{text:?}: {beginning:?}");
+            assert!(
+                !sniffed_columns.has_trailing && sniffed_columns.commas.is_empty(),
+                "{text:?}: {sniffed_columns:?}"
+            );
         }
     }
 
@@ -560,7 +576,7 @@ mod tests {
 
     #[test]
     fn binary_formats_are_named_in_the_error() {
-        let error = |first: &[u8]| Dialect::look("a.csv", first, true, &Given::default()).unwrap_err().to_string();
+        let error = |prefix: &[u8]| Dialect::look("a.csv", prefix, true, &Given::default()).unwrap_err().to_string();
         assert!(error(b"\x1f\x8b\x08\0\0\0\0\0\0\xff\x4b\x04").contains("option compression=gzip"));
         assert!(error(b"PK\x03\x04\x14\0\x06\0\x08\0\0\0!\0\xff").contains("the file is a workbook or an archive"));
         assert!(error(b"a,b\n1,\xa3\xf3d\x9f\n").contains("a.csv, line 2: the text is not UTF-8"));
@@ -575,27 +591,30 @@ mod tests {
 
     #[test]
     fn decimal_commas_are_detected_per_column() {
-        let (_, beginning) = look("a;b;c;d\n1,5;1,200;x;1,5\n2;2,300;y;none\n");
-        assert_eq!(beginning.commas, [0]);
+        let (_, sniffed_columns) = look("a;b;c;d\n1,5;1,200;x;1,5\n2;2,300;y;none\n");
+        assert_eq!(sniffed_columns.commas, [0]);
         assert_eq!(look("a;b\n1,200;1\n0,5;2\n").1.commas, [0]);
     }
 
     #[test]
     fn trailing_empty_columns_are_dropped() {
-        let (_, beginning) = look("a,b,\n1,2,\n");
+        let (_, sniffed_columns) = look("a,b,\n1,2,\n");
         assert_eq!(
-            (beginning.names.as_slice(), beginning.has_trailing),
+            (sniffed_columns.names.as_slice(), sniffed_columns.has_trailing),
             (["a", "b"].map(String::from).as_slice(), true)
         );
-        assert_eq!(beginning.unnamed, 1);
+        assert_eq!(sniffed_columns.unnamed, 1);
         assert!(look("a,b\n1,2,\n3,4,\n").1.has_trailing);
-        let (_, beginning) = look("a,b,\n1,2,3\n");
-        assert_eq!((beginning.names.as_slice(), beginning.unnamed), (["a", "b", ""].map(String::from).as_slice(), 0));
+        let (_, sniffed_columns) = look("a,b,\n1,2,3\n");
+        assert_eq!(
+            (sniffed_columns.names.as_slice(), sniffed_columns.unnamed),
+            (["a", "b", ""].map(String::from).as_slice(), 0)
+        );
     }
 
     #[test]
     fn invalid_utf8_after_the_header_is_left_to_the_reader() {
-        let look = |mut first: &[u8]| Dialect::look_into("a.csv", &mut first, &Given::default()).unwrap();
+        let look = |mut prefix: &[u8]| Dialect::look_into("a.csv", &mut prefix, &Given::default()).unwrap();
         let sniffed = look("name;n\nZoë;1\n".as_bytes()).map(|sniffed| sniffed.dialect).unwrap();
         assert_eq!(look(b"name;n\nZo\xc3\xab;1\nZo\xeb;2\n").map(|sniffed| sniffed.dialect).unwrap(), sniffed);
         assert!(matches!(look(b"Zo\xc3\xab;Zo\xeb\n1;2\n"), Err(CsvError::NotUtf8 { line: 1, .. })));

@@ -58,7 +58,7 @@ impl Encoding {
         }
     }
 
-    /// Windows-1252.
+    /// Windows-1252, the Western European code page.
     pub fn western() -> Encoding {
         Encoding::of(encoding_rs::WINDOWS_1252)
     }
@@ -68,28 +68,29 @@ impl Encoding {
         *self == Encoding::western()
     }
 
-    /// Detects the encoding of a file that begins with the bytes `first`. `is_all` is set if these are the whole file.
-    pub(super) fn find(first: &[u8], is_all: bool) -> Result<Encoding, UnknownEncoding> {
-        if let Some((marked, _)) = encoding_rs::Encoding::for_bom(first) {
-            return Ok(Encoding::of(marked));
+    /// Detects the encoding of a file that begins with the bytes `prefix`. `is_entire_file` is set if these are the
+    /// whole file.
+    pub(super) fn find(prefix: &[u8], is_entire_file: bool) -> Result<Encoding, UnknownEncoding> {
+        if let Some((bom_encoding, _)) = encoding_rs::Encoding::for_bom(prefix) {
+            return Ok(Encoding::of(bom_encoding));
         }
-        if let Some(found) = detect_utf_16(first) {
+        if let Some(found) = detect_utf_16(prefix) {
             return Ok(Encoding::of(found));
         }
-        match std::str::from_utf8(first) {
+        match std::str::from_utf8(prefix) {
             Ok(_) => Ok(Encoding::Utf8),
             // The sample ends in the middle of a character.
-            Err(error) if error.error_len().is_none() && !is_all => Ok(Encoding::Utf8),
-            Err(_) if could_be_western(first) => Ok(Encoding::western()),
+            Err(error) if error.error_len().is_none() && !is_entire_file => Ok(Encoding::Utf8),
+            Err(_) if could_be_western(prefix) => Ok(Encoding::western()),
             Err(_) => Err(UnknownEncoding),
         }
     }
 
     /// Resolves the byte order of `utf-16` from the file's byte-order mark.
-    pub(super) fn with_byte_order(self, first: &[u8]) -> Encoding {
+    pub(super) fn with_byte_order(self, prefix: &[u8]) -> Encoding {
         let is_utf_16 = matches!(&self, Encoding::Other(name) if name.starts_with("UTF-16"));
-        match encoding_rs::Encoding::for_bom(first) {
-            Some((marked, _)) if is_utf_16 => Encoding::of(marked),
+        match encoding_rs::Encoding::for_bom(prefix) {
+            Some((bom_encoding, _)) if is_utf_16 => Encoding::of(bom_encoding),
             _ => self,
         }
     }
@@ -118,21 +119,21 @@ impl Encoding {
 
     /// The encoded length in the file of the UTF-8 `text`. For variable-width encodings this is an estimate.
     pub(super) fn len_of(&self, text: &[u8]) -> u64 {
-        let letters = || text.iter().filter(|byte| **byte & 0xc0 != 0x80).count() as u64;
+        let char_count = || text.iter().filter(|byte| **byte & 0xc0 != 0x80).count() as u64;
         match self {
             Encoding::Utf8 => text.len() as u64,
             // A four-byte UTF-8 character is a surrogate pair in UTF-16.
             Encoding::Other(name) if name.starts_with("UTF-16") => {
-                2 * (letters() + text.iter().filter(|byte| **byte >= 0xf0).count() as u64)
+                2 * (char_count() + text.iter().filter(|byte| **byte >= 0xf0).count() as u64)
             }
-            Encoding::Other(_) => letters(),
+            Encoding::Other(_) => char_count(),
         }
     }
 }
 
 /// Detects UTF-16 without a byte-order mark: most code units have a zero byte, always in the same position.
-fn detect_utf_16(first: &[u8]) -> Option<&'static encoding_rs::Encoding> {
-    let (pairs, _) = first.get(..UTF_16_SAMPLE_BYTES).unwrap_or(first).as_chunks::<2>();
+fn detect_utf_16(prefix: &[u8]) -> Option<&'static encoding_rs::Encoding> {
+    let (pairs, _) = prefix.get(..UTF_16_SAMPLE_BYTES).unwrap_or(prefix).as_chunks::<2>();
     let zeros = |index: usize| pairs.iter().filter(|pair| pair[index] == 0).count();
     let (high, low) = (zeros(0), zeros(1));
     if low * 2 > pairs.len() && high == 0 {
@@ -156,7 +157,7 @@ pub fn could_be_western(bytes: &[u8]) -> bool {
         let before = index.checked_sub(1).and_then(|index| bytes.get(index)).copied().unwrap_or(b' ');
         let after = bytes.get(index + 1).copied().unwrap_or(b' ');
         accents = if byte >= 0xc0 { accents + 1 } else { 0 };
-        let is_wrong = match byte {
+        let is_implausible = match byte {
             // Control characters, and bytes that are undefined in Windows-1252.
             0..=8 | 0x0e..=0x1a | 0x1c..=0x1f | 0x7f | 0x81 | 0x8d | 0x8f | 0x90 | 0x9d => true,
             // A capital Y with diaeresis does not follow a letter.
@@ -167,7 +168,7 @@ pub fn could_be_western(bytes: &[u8]) -> bool {
             }
             _ => accents > 3,
         };
-        if is_wrong {
+        if is_implausible {
             return false;
         }
     }
@@ -263,8 +264,8 @@ mod tests {
         let text = "id,name\n1,Łódź\n2,𝄞\n";
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
             let bytes = utf_16(text, to_bytes);
-            let marked = [to_bytes(0xfeff).to_vec(), bytes.clone()].concat();
-            for file in [&bytes, &marked] {
+            let bom_encoding = [to_bytes(0xfeff).to_vec(), bytes.clone()].concat();
+            for file in [&bytes, &bom_encoding] {
                 let (encoding, found) = read(file);
                 assert_eq!(found, text);
                 assert_eq!(encoding.len_of(text.as_bytes()), bytes.len() as u64);

@@ -64,14 +64,14 @@ impl FoundRecord {
 enum ClosingQuote {
     /// The quote's offset, and the form of the text before it.
     At(usize, Form),
-    /// The last byte may be the quote. The next one decides.
+    /// The last byte is a quote, and the next one determines whether it is escaped.
     Undecided,
-    /// The bytes do not hold the quote.
+    /// The input has no closing quote.
     Missing,
 }
 
 /// The span index of a column that is not projected.
-const UNWANTED: u32 = u32::MAX;
+const NOT_PROJECTED: u32 = u32::MAX;
 
 /// Finds the fields of records.
 #[derive(Clone, Debug)]
@@ -80,15 +80,15 @@ pub struct Splitter {
     quote: u8,
     escape: Option<u8>,
     comment: Option<u8>,
-    /// The span index of each column; [`UNWANTED`] if it is not projected.
+    /// The span index of each column; [`NOT_PROJECTED`] if it is not projected.
     span_indices: Vec<u32>,
 }
 
 impl Splitter {
-    /// Creates a splitter that projects the distinct column indices `wanted`.
-    pub fn new(marks: Marks, escape: Option<u8>, comment: Option<u8>, wanted: &[usize]) -> Splitter {
-        let mut span_indices = vec![UNWANTED; wanted.iter().max().map_or(0, |last| last + 1)];
-        for (index, &column) in (0..).zip(wanted) {
+    /// Creates a splitter that projects the distinct column indices `projection`.
+    pub fn new(marks: Marks, escape: Option<u8>, comment: Option<u8>, projection: &[usize]) -> Splitter {
+        let mut span_indices = vec![NOT_PROJECTED; projection.iter().max().map_or(0, |last| last + 1)];
+        for (index, &column) in (0..).zip(projection) {
             span_indices[column] = index;
         }
         Splitter {
@@ -100,7 +100,7 @@ impl Splitter {
         }
     }
 
-    /// Finds the first record in `bytes`, and stores the spans of its wanted fields in `spans`. The spans of missing
+    /// Finds the first record in `bytes`, and stores the spans of its projected fields in `spans`. The spans of missing
     /// fields keep their old values. `at_end` is set if the file ends with `bytes`.
     #[inline]
     pub fn record(&self, bytes: &[u8], at_end: bool, spans: &mut [FieldSpan]) -> FoundRecord {
@@ -108,20 +108,20 @@ impl Splitter {
             Ok(start) => start,
             Err(found) => return found,
         };
-        let mut at = start;
+        let mut cursor = start;
         let mut fields = 0;
         loop {
-            let mut span = FieldSpan { start: at, end: at, form: Form::Plain };
-            if bytes.get(at) == Some(&self.quote) {
-                at = match self.scan_quoted(bytes, at, at_end, start, &mut span) {
+            let mut span = FieldSpan { start: cursor, end: cursor, form: Form::Plain };
+            if bytes.get(cursor) == Some(&self.quote) {
+                cursor = match self.scan_quoted(bytes, cursor, at_end, start, &mut span) {
                     Ok(after) => after,
                     Err(found) => return found,
                 };
             } else {
-                at = self.unquoted_end(bytes, at);
-                span.end = at;
+                cursor = self.unquoted_end(bytes, cursor);
+                span.end = cursor;
             }
-            let byte = bytes.get(at);
+            let byte = bytes.get(cursor);
             if byte.is_none() && !at_end {
                 return FoundRecord::More(start);
             }
@@ -131,11 +131,11 @@ impl Splitter {
                 *slot = span;
             }
             fields += 1;
-            at += 1;
+            cursor += 1;
             match byte {
                 Some(byte) if *byte == self.delimiter => {}
-                Some(_) => return FoundRecord::Record { start, end: at, fields },
-                None => return FoundRecord::Record { start, end: at - 1, fields },
+                Some(_) => return FoundRecord::Record { start, end: cursor, fields },
+                None => return FoundRecord::Record { start, end: cursor - 1, fields },
             }
         }
     }
@@ -161,18 +161,18 @@ impl Splitter {
     /// Skips empty lines and comments.
     #[inline]
     fn record_start(&self, bytes: &[u8], at_end: bool) -> Result<usize, FoundRecord> {
-        let mut at = 0;
+        let mut cursor = 0;
         loop {
-            match bytes.get(at) {
-                Some(b'\n' | b'\r') => at += 1,
-                Some(byte) if self.comment == Some(*byte) => match memchr(b'\n', &bytes[at..]) {
-                    Some(end) => at += end + 1,
+            match bytes.get(cursor) {
+                Some(b'\n' | b'\r') => cursor += 1,
+                Some(byte) if self.comment == Some(*byte) => match memchr(b'\n', &bytes[cursor..]) {
+                    Some(end) => cursor += end + 1,
                     None if at_end => return Err(FoundRecord::Nothing(bytes.len())),
-                    None => return Err(FoundRecord::More(at)),
+                    None => return Err(FoundRecord::More(cursor)),
                 },
-                Some(_) => return Ok(at),
-                None if at_end => return Err(FoundRecord::Nothing(at)),
-                None => return Err(FoundRecord::More(at)),
+                Some(_) => return Ok(cursor),
+                None if at_end => return Err(FoundRecord::Nothing(cursor)),
+                None => return Err(FoundRecord::More(cursor)),
             }
         }
     }
@@ -213,20 +213,20 @@ impl Splitter {
         Ok(end)
     }
 
-    /// Finds the closing quote of a field whose text begins at `at`.
+    /// Finds the closing quote of a field whose text begins at `cursor`.
     #[inline]
-    fn closing_quote(&self, bytes: &[u8], mut at: usize, at_end: bool) -> ClosingQuote {
+    fn closing_quote(&self, bytes: &[u8], mut cursor: usize, at_end: bool) -> ClosingQuote {
         let mut form = Form::Plain;
-        while let Some(window) = bytes.get(at..).and_then(|rest| rest.first_chunk::<WINDOW>()) {
+        while let Some(window) = bytes.get(cursor..).and_then(|rest| rest.first_chunk::<WINDOW>()) {
             let mut quotes = mask(window, self.quote);
-            let mut next = at + WINDOW;
+            let mut next = cursor + WINDOW;
             while quotes != 0 {
                 let index = quotes.trailing_zeros();
                 if quotes >> index & 3 == 3 {
                     form = Form::Escaped;
                     quotes &= !(3 << index);
                 } else if index as usize + 1 < WINDOW {
-                    return ClosingQuote::At(at + index as usize, form);
+                    return ClosingQuote::At(cursor + index as usize, form);
                 } else {
                     // The last byte of the window is a quote, and the next byte decides what it is.
                     match bytes.get(next) {
@@ -235,40 +235,40 @@ impl Splitter {
                             next += 1;
                         }
                         None if !at_end => return ClosingQuote::Undecided,
-                        _ => return ClosingQuote::At(at + index as usize, form),
+                        _ => return ClosingQuote::At(cursor + index as usize, form),
                     }
                     quotes = 0;
                 }
             }
-            at = next;
+            cursor = next;
         }
         loop {
-            let Some(found) = bytes.get(at..).and_then(|rest| memchr(self.quote, rest)) else {
+            let Some(found) = bytes.get(cursor..).and_then(|rest| memchr(self.quote, rest)) else {
                 return ClosingQuote::Missing;
             };
-            match bytes.get(at + found + 1) {
+            match bytes.get(cursor + found + 1) {
                 Some(byte) if *byte == self.quote => {
                     form = Form::Escaped;
-                    at += found + 2;
+                    cursor += found + 2;
                 }
                 // This may be the first half of a doubled quote.
                 None if !at_end => return ClosingQuote::Undecided,
-                _ => return ClosingQuote::At(at + found, form),
+                _ => return ClosingQuote::At(cursor + found, form),
             }
         }
     }
 
     /// Finds the closing quote of a field that uses the escape character `escape`.
-    fn closing_quote_escaped(&self, bytes: &[u8], mut at: usize, at_end: bool, escape: u8) -> ClosingQuote {
+    fn closing_quote_escaped(&self, bytes: &[u8], mut cursor: usize, at_end: bool, escape: u8) -> ClosingQuote {
         let mut form = Form::Plain;
         loop {
-            let found = bytes.get(at..).and_then(|rest| memchr2(self.quote, escape, rest));
-            let Some(found) = found.map(|found| at + found) else { return ClosingQuote::Missing };
+            let found = bytes.get(cursor..).and_then(|rest| memchr2(self.quote, escape, rest));
+            let Some(found) = found.map(|found| cursor + found) else { return ClosingQuote::Missing };
             let is_quote = bytes[found] == self.quote;
             match bytes.get(found + 1) {
                 Some(&next) if !is_quote || next == self.quote => {
                     form = Form::Escaped;
-                    at = found + 2;
+                    cursor = found + 2;
                 }
                 None if !at_end => return ClosingQuote::Undecided,
                 None if !is_quote => return ClosingQuote::Missing,
@@ -279,20 +279,20 @@ impl Splitter {
 
     /// The offset of the next delimiter or line end, or the length of `bytes`.
     #[inline]
-    fn unquoted_end(&self, bytes: &[u8], mut at: usize) -> usize {
+    fn unquoted_end(&self, bytes: &[u8], mut cursor: usize) -> usize {
         let delimiters = u64::from(self.delimiter) * ONES;
-        while let Some(word) = word(bytes, at) {
-            let marks = zero_byte_mask(word ^ delimiters)
+        while let Some(word) = word(bytes, cursor) {
+            let matches = zero_byte_mask(word ^ delimiters)
                 | zero_byte_mask(word ^ (b'\n' as u64 * ONES))
                 | zero_byte_mask(word ^ (b'\r' as u64 * ONES));
-            if marks != 0 {
-                return at + marks.trailing_zeros() as usize / 8;
+            if matches != 0 {
+                return cursor + matches.trailing_zeros() as usize / 8;
             }
-            at += 8;
+            cursor += 8;
         }
-        let rest = bytes.get(at..).unwrap_or_default();
-        let is_mark = |byte: &u8| *byte == self.delimiter || *byte == b'\n' || *byte == b'\r';
-        rest.iter().position(is_mark).map_or(bytes.len(), |found| at + found)
+        let rest = bytes.get(cursor..).unwrap_or_default();
+        let is_terminator = |byte: &u8| *byte == self.delimiter || *byte == b'\n' || *byte == b'\r';
+        rest.iter().position(is_terminator).map_or(bytes.len(), |found| cursor + found)
     }
 
     /// Appends a field's text to `text`.
@@ -324,21 +324,21 @@ impl Splitter {
     /// Appends the text up to the closing quote of `field`. Returns the offset after that quote, or the field's length
     /// if there is none.
     fn unescape_quoted(&self, field: &[u8], text: &mut Vec<u8>) -> usize {
-        let mut at = 0;
-        while let Some(&byte) = field.get(at) {
-            let next = field.get(at + 1);
+        let mut cursor = 0;
+        while let Some(&byte) = field.get(cursor) {
+            let next = field.get(cursor + 1);
             if byte == self.quote && next != Some(&self.quote) {
-                return at + 1;
+                return cursor + 1;
             }
-            let doubled = byte == self.quote || self.escape == Some(byte);
+            let is_escape = byte == self.quote || self.escape == Some(byte);
             match next {
-                Some(&next) if doubled => {
+                Some(&next) if is_escape => {
                     text.push(next);
-                    at += 2;
+                    cursor += 2;
                 }
                 _ => {
                     text.push(byte);
-                    at += 1;
+                    cursor += 1;
                 }
             }
         }
@@ -349,10 +349,10 @@ impl Splitter {
 /// The number of fields in a record, without empty ones after the first `expected`. Spreadsheets write such fields if
 /// the sheet is wider than the table.
 pub fn fields_but_trailing(record: &[u8], fields: usize, expected: usize, delimiter: u8) -> usize {
-    let more = fields.saturating_sub(expected);
+    let extra_fields = fields.saturating_sub(expected);
     let end = record.iter().rposition(|byte| !matches!(byte, b'\n' | b'\r')).map_or(0, |last| last + 1);
-    let tail = end.checked_sub(more).and_then(|start| record.get(start..end));
-    if tail.is_some_and(|tail| tail.iter().all(|byte| *byte == delimiter)) { fields - more } else { fields }
+    let tail = end.checked_sub(extra_fields).and_then(|start| record.get(start..end));
+    if tail.is_some_and(|tail| tail.iter().all(|byte| *byte == delimiter)) { fields - extra_fields } else { fields }
 }
 
 /// Returns true if a line holds only white space.
@@ -363,10 +363,10 @@ pub fn is_blank(record: &[u8]) -> bool {
 const ONES: u64 = u64::from_le_bytes([1; 8]);
 const HIGH_BITS: u64 = u64::from_le_bytes([0x80; 8]);
 
-/// The eight bytes from `at` on, if there are as many.
+/// The eight bytes from `cursor` on, if there are as many.
 #[inline(always)]
-fn word(bytes: &[u8], at: usize) -> Option<u64> {
-    let bytes = bytes.get(at..)?.first_chunk::<8>()?;
+fn word(bytes: &[u8], cursor: usize) -> Option<u64> {
+    let bytes = bytes.get(cursor..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*bytes))
 }
 

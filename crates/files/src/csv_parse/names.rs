@@ -13,33 +13,33 @@ pub fn find_column(columns: &[String], name: &str) -> Option<usize> {
     exact.or_else(|| columns.iter().position(|column| trimmed(column) == trimmed(name)))
 }
 
-/// Resolves the `wanted` names with [`find_column`]. Returns (column index, wanted name) in file order.
-pub fn find_columns<'a>(columns: &[String], wanted: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
+/// Resolves the `projected` names with [`find_column`]. Returns (column index, wanted name) in file order.
+pub fn find_columns<'a>(columns: &[String], projected: impl Iterator<Item = &'a str>) -> Vec<(u32, &'a str)> {
     let find = |name: &'a str| Some((find_column(columns, name)? as u32, name));
-    let mut found: Vec<(u32, &'a str)> = wanted.filter_map(find).collect();
-    found.sort_by_key(|(number, _)| *number);
-    found.dedup_by_key(|(number, _)| *number);
+    let mut found: Vec<(u32, &'a str)> = projected.filter_map(find).collect();
+    found.sort_by_key(|(index, _)| *index);
+    found.dedup_by_key(|(index, _)| *index);
     found
 }
 
 /// Deduplicates column names with a suffix: `phone`, `phone_1`. Empty names after the first are named by position:
 /// `column_3`.
 pub fn unique(names: Vec<String>) -> Vec<String> {
-    let mut taken: HashSet<String> = HashSet::with_capacity(names.len());
-    let written: HashSet<String> = names.iter().cloned().collect();
+    let mut used_names: HashSet<String> = HashSet::with_capacity(names.len());
+    let original_names: HashSet<String> = names.iter().cloned().collect();
     let mut position = 0;
     let name = |name: String| {
         position += 1;
-        if taken.insert(name.clone()) {
+        if used_names.insert(name.clone()) {
             return name;
         }
         let stem = if name.is_empty() { "column" } else { name.as_str() };
         let first = if name.is_empty() { position } else { 1 };
         let mut number = first;
         loop {
-            let other = format!("{stem}_{number}");
-            if !written.contains(&other) && taken.insert(other.clone()) {
-                return other;
+            let candidate = format!("{stem}_{number}");
+            if !original_names.contains(&candidate) && used_names.insert(candidate.clone()) {
+                return candidate;
             }
             number += 1;
         }
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(find_column(&columns, " town"), Some(1));
         assert_eq!(find_column(&columns, "town"), Some(3));
         assert_eq!(find_column(&columns, "name"), None);
-        let wanted = ["town", "sum", "first name", "id"].into_iter();
-        assert_eq!(find_columns(&columns, wanted), [(0, "id"), (2, "first name"), (3, "town")]);
+        let projected = ["town", "sum", "first name", "id"].into_iter();
+        assert_eq!(find_columns(&columns, projected), [(0, "id"), (2, "first name"), (3, "town")]);
     }
 }

@@ -1,7 +1,7 @@
 //! A sans-I/O buffer that splits CSV text into records, for both bags and tables.
 //!
-//! The caller fills [`RecordBuffer::room`] whenever [`RecordBuffer::advance`] needs more input. Field counts and
-//! conversions are left to the caller.
+//! Whenever [`RecordBuffer::advance`] needs more input, the caller reads into the spare capacity that
+//! [`RecordBuffer::room`] returns. Field counts and conversions are left to the caller.
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ pub struct RecordBuffer {
     splitter: Splitter,
     spans: Vec<FieldSpan>,
     buffer: Vec<u8>,
-    /// The index from which `spans` count.
+    /// The buffer index to which `spans` are relative.
     spans_start: usize,
     /// `buffer[start..end]` is filled and not yet split.
     start: usize,
@@ -24,7 +24,7 @@ pub struct RecordBuffer {
     at_end: bool,
     /// The length of the unfinished record when it was last scanned.
     scanned_bytes: usize,
-    /// True until a long unfinished record has doubled. Scanning it after each short read would take quadratic time.
+    /// True until a long unfinished record has doubled in size. Rescanning after each short read would be quadratic.
     defers_rescan: bool,
     preamble: Preamble,
     title_bytes: usize,
@@ -49,20 +49,26 @@ pub enum NextRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Preamble {
     /// A byte-order mark, if there is one.
-    Mark,
+    ByteOrderMark,
     /// This many bytes of titles and empty lines.
     Title(usize),
     Header,
-    Passed,
+    Skipped,
 }
 
 impl RecordBuffer {
-    /// Creates a buffer that projects the distinct column indices `wanted`. The text starts at byte `offset` of its
+    /// Creates a buffer that projects the distinct column indices `projection`. The text starts at byte `offset` of its
     /// file, which is a record boundary or 0. `buffer` is an allocation to reuse.
-    pub fn new(dialect: &Dialect, has_header: bool, wanted: &[usize], offset: u64, buffer: Vec<u8>) -> RecordBuffer {
+    pub fn new(
+        dialect: &Dialect,
+        has_header: bool,
+        projection: &[usize],
+        offset: u64,
+        buffer: Vec<u8>,
+    ) -> RecordBuffer {
         RecordBuffer {
-            splitter: Splitter::new(dialect.marks, dialect.escape, dialect.comment, wanted),
-            spans: vec![FieldSpan::default(); wanted.len()],
+            splitter: Splitter::new(dialect.marks, dialect.escape, dialect.comment, projection),
+            spans: vec![FieldSpan::default(); projection.len()],
             buffer,
             spans_start: 0,
             start: 0,
@@ -70,7 +76,7 @@ impl RecordBuffer {
             at_end: false,
             scanned_bytes: 0,
             defers_rescan: false,
-            preamble: if offset == 0 { Preamble::Mark } else { Preamble::Passed },
+            preamble: if offset == 0 { Preamble::ByteOrderMark } else { Preamble::Skipped },
             title_bytes: usize::try_from(dialect.head).unwrap_or(usize::MAX),
             has_header,
         }
@@ -82,7 +88,7 @@ impl RecordBuffer {
         if self.defers_rescan {
             return NextRecord::More;
         }
-        if self.preamble != Preamble::Passed
+        if self.preamble != Preamble::Skipped
             && let Some(stop) = self.skip_preamble()
         {
             return stop;
@@ -109,7 +115,7 @@ impl RecordBuffer {
                 self.scanned_bytes = self.end - base - nbytes;
                 (nbytes, NextRecord::More)
             }
-            FoundRecord::Unclosed(at) => (0, NextRecord::Unclosed(base + at)),
+            FoundRecord::Unclosed(index) => (0, NextRecord::Unclosed(base + index)),
         };
         self.start += nbytes;
         next
@@ -121,35 +127,37 @@ impl RecordBuffer {
         loop {
             let bytes = &self.buffer[self.start..self.end];
             match self.preamble {
-                Preamble::Mark if bytes.len() < BYTE_ORDER_MARK.len() && !self.at_end => return Some(NextRecord::More),
-                Preamble::Mark => {
+                Preamble::ByteOrderMark if bytes.len() < BYTE_ORDER_MARK.len() && !self.at_end => {
+                    return Some(NextRecord::More);
+                }
+                Preamble::ByteOrderMark => {
                     if bytes.starts_with(BYTE_ORDER_MARK) {
                         self.start += BYTE_ORDER_MARK.len();
                     }
                     self.preamble = Preamble::Title(self.title_bytes);
                 }
-                Preamble::Title(left) => {
-                    let nbytes = left.min(bytes.len());
+                Preamble::Title(remaining) => {
+                    let nbytes = remaining.min(bytes.len());
                     self.start += nbytes;
-                    if nbytes < left && !self.at_end {
-                        self.preamble = Preamble::Title(left - nbytes);
+                    if nbytes < remaining && !self.at_end {
+                        self.preamble = Preamble::Title(remaining - nbytes);
                         return Some(NextRecord::More);
                     }
-                    self.preamble = if self.has_header { Preamble::Header } else { Preamble::Passed };
+                    self.preamble = if self.has_header { Preamble::Header } else { Preamble::Skipped };
                 }
                 Preamble::Header => {
                     let found = self.splitter.record(bytes, self.at_end, &mut self.spans);
                     match self.consume(found.with_line_end(bytes, self.at_end)) {
-                        NextRecord::Record { .. } | NextRecord::Done => self.preamble = Preamble::Passed,
+                        NextRecord::Record { .. } | NextRecord::Done => self.preamble = Preamble::Skipped,
                         stop => return Some(stop),
                     }
                 }
-                Preamble::Passed => return None,
+                Preamble::Skipped => return None,
             }
         }
     }
 
-    /// The spans of the current record's wanted fields, and the bytes to which they refer. A field that the record
+    /// The spans of the current record's projected fields, and the bytes to which they refer. A field that the record
     /// lacks has the span of an earlier record.
     #[inline(always)]
     pub fn fields(&self) -> (&[FieldSpan], &[u8]) {
@@ -211,14 +219,14 @@ mod tests {
     fn split(text: &str) -> (Vec<usize>, NextRecord) {
         let (dialect, _) = Dialect::look("a.csv", b"a,b\n1,2\n", true, &Given::default()).unwrap();
         let mut records = RecordBuffer::new(&dialect, true, &[0, 1], 0, Vec::new());
-        let (mut pieces, mut lengths) = (text.as_bytes().chunks(1024), Vec::new());
+        let (mut chunks, mut lengths) = (text.as_bytes().chunks(1024), Vec::new());
         loop {
             match records.advance::<false>() {
                 NextRecord::Record { bytes, .. } => lengths.push(bytes.len()),
                 NextRecord::More => {
-                    let piece = pieces.next().unwrap_or_default();
-                    records.room()[..piece.len()].copy_from_slice(piece);
-                    records.filled(piece.len());
+                    let chunk = chunks.next().unwrap_or_default();
+                    records.room()[..chunk.len()].copy_from_slice(chunk);
+                    records.filled(chunk.len());
                 }
                 stop => return (lengths, stop),
             }

@@ -37,11 +37,11 @@ impl CsvLayout {
     }
 }
 
-/// A wanted column of the table.
-struct WantedField {
-    /// The column's index in the file, and that of its span; `None` if the file lacks it.
+/// A projected column of the table.
+struct ProjectedField {
+    /// The column's index in the file and its span index; `None` if the file lacks it.
     found: Option<(usize, usize)>,
-    has_commas: bool,
+    needs_normalizing: bool,
 }
 
 /// Reads the records of a file one by one.
@@ -49,12 +49,12 @@ pub struct RowReader {
     /// The text of the file, in UTF-8.
     input: Box<dyn Read + Send>,
     layout: CsvLayout,
-    given: Given,
+    options: Given,
     records: RecordBuffer,
-    wanted: Vec<WantedField>,
-    /// The offset in the file of the byte with the index `counted` in the text of `records`.
+    projected: Vec<ProjectedField>,
+    /// The file offset that corresponds to `offset_index` in the buffer of `records`.
     offset: u64,
-    counted: usize,
+    offset_index: usize,
     /// The number of fields in the current record.
     record_fields: usize,
     fields: ByteRecord,
@@ -62,37 +62,39 @@ pub struct RowReader {
 }
 
 impl RowReader {
-    /// Reads `input`, which holds the file from byte `start`, a record boundary or 0. `given` holds the user's options.
-    /// `numbers` are the table indices of the projected columns.
+    /// Reads `input`, which holds the file from byte `start`, a record boundary or 0. `options` are the user's.
+    /// `projection` are the table indices of the projected columns.
     pub fn new(
         input: Box<dyn Read + Send>,
         layout: &CsvLayout,
-        given: &Given,
+        options: &Given,
         start: u64,
-        numbers: impl Iterator<Item = usize>,
+        projection: impl Iterator<Item = usize>,
     ) -> RowReader {
         let mut columns = Vec::new();
-        let mut wanted = Vec::new();
-        for number in numbers {
-            let column = layout.places.get(number).copied().flatten();
+        let mut projected = Vec::new();
+        for table_index in projection {
+            let column = layout.places.get(table_index).copied().flatten();
             let found = column.map(|column| (column as usize, columns.len()));
             columns.extend(found.map(|(column, _)| column));
-            wanted
-                .push(WantedField { found, has_commas: column.is_some_and(|column| layout.commas.contains(&column)) });
+            projected.push(ProjectedField {
+                found,
+                needs_normalizing: column.is_some_and(|column| layout.commas.contains(&column)),
+            });
         }
         let dialect = &layout.dialect;
         RowReader {
             input: dialect.encoding.text(input),
-            records: RecordBuffer::new(dialect, given.has_header, &columns, start, scratch::take()),
-            wanted,
+            records: RecordBuffer::new(dialect, options.has_header, &columns, start, scratch::take()),
+            projected,
             // A transcoder removes the byte-order mark.
             offset: if start == 0 && dialect.encoding != Encoding::Utf8 { dialect.mark } else { start },
-            counted: 0,
+            offset_index: 0,
             record_fields: 0,
             fields: ByteRecord::new(),
             unescaped: Vec::new(),
             layout: layout.clone(),
-            given: given.clone(),
+            options: options.clone(),
         }
     }
 
@@ -106,7 +108,7 @@ impl RowReader {
         loop {
             match self.records.advance::<false>() {
                 NextRecord::Record { bytes, fields } => {
-                    self.count_up_to(bytes.start);
+                    self.advance_offset_to(bytes.start);
                     self.record_fields = fields;
                     let expected = self.layout.columns as usize;
                     if fields == expected {
@@ -117,8 +119,9 @@ impl RowReader {
                     if found != expected && is_blank(record) {
                         continue;
                     }
-                    let may_lack = if self.given.truncated_rows { expected } else { self.layout.unnamed as usize };
-                    if !(expected.saturating_sub(may_lack)..=expected).contains(&found) {
+                    let optional_fields =
+                        if self.options.truncated_rows { expected } else { self.layout.unnamed as usize };
+                    if !(expected.saturating_sub(optional_fields)..=expected).contains(&found) {
                         return Err(self.fault(RecordFault::FieldCount { expected, found }));
                     }
                     return Ok(true);
@@ -126,7 +129,7 @@ impl RowReader {
                 NextRecord::More => self.fill()?,
                 NextRecord::Done => return Ok(false),
                 NextRecord::Unclosed(at) => {
-                    self.count_up_to(at);
+                    self.advance_offset_to(at);
                     return Err(self.fault(RecordFault::Unclosed));
                 }
             }
@@ -137,9 +140,9 @@ impl RowReader {
     pub fn fields(&mut self) -> &ByteRecord {
         self.fields.clear();
         let (spans, bytes) = self.records.fields();
-        for wanted in &self.wanted {
+        for projected in &self.projected {
             // A missing field would still have the span of an earlier record.
-            let found = wanted.found.filter(|(column, _)| *column < self.record_fields);
+            let found = projected.found.filter(|(column, _)| *column < self.record_fields);
             let Some(span) = found.and_then(|(_, index)| spans.get(index)) else {
                 self.fields.push_field(b"");
                 continue;
@@ -151,10 +154,12 @@ impl RowReader {
                 field = &self.unescaped;
             }
             let mut number = Vec::new();
-            if wanted.has_commas && normalize_number(field, self.given.decimal, self.given.thousands, &mut number) {
+            if projected.needs_normalizing
+                && normalize_number(field, self.options.decimal, self.options.thousands, &mut number)
+            {
                 field = &number;
             }
-            if self.given.null_values.iter().any(|null| null.as_bytes() == field) {
+            if self.options.null_values.iter().any(|null| null.as_bytes() == field) {
                 field = b"";
             }
             self.fields.push_field(field);
@@ -167,16 +172,16 @@ impl RowReader {
     }
 
     /// Moves `offset` to the byte with this index in the text of `records`.
-    fn count_up_to(&mut self, index: usize) {
-        self.offset += self.layout.dialect.encoding.len_of(&self.records.text()[self.counted..index]);
-        self.counted = index;
+    fn advance_offset_to(&mut self, index: usize) {
+        self.offset += self.layout.dialect.encoding.len_of(&self.records.text()[self.offset_index..index]);
+        self.offset_index = index;
     }
 
     /// Reads more into the buffer.
     fn fill(&mut self) -> Result<(), Malformed> {
         stop_if_cancelled();
-        self.count_up_to(self.records.consumed().len());
-        self.counted = 0;
+        self.advance_offset_to(self.records.consumed().len());
+        self.offset_index = 0;
         loop {
             match self.input.read(self.records.room()) {
                 Ok(nbytes) => {
@@ -200,16 +205,22 @@ impl Drop for RowReader {
 mod tests {
     use super::*;
 
-    /// The records of a file in the table's columns `places`, with their lines.
-    fn read(bytes: &[u8], places: &[Option<u32>]) -> Result<Vec<(u64, Vec<String>)>, Malformed> {
-        read_as(bytes, places, &Given::default())
+    /// The records of a file in the table's columns `column_indices`, with their lines.
+    fn read(bytes: &[u8], column_indices: &[Option<u32>]) -> Result<Vec<(u64, Vec<String>)>, Malformed> {
+        read_as(bytes, column_indices, &Given::default())
     }
 
-    fn read_as(bytes: &[u8], places: &[Option<u32>], given: &Given) -> Result<Vec<(u64, Vec<String>)>, Malformed> {
-        let (dialect, beginning) = Dialect::look("a.csv", bytes, true, given).unwrap();
+    fn read_as(
+        bytes: &[u8],
+        column_indices: &[Option<u32>],
+        options: &Given,
+    ) -> Result<Vec<(u64, Vec<String>)>, Malformed> {
+        let (dialect, beginning) = Dialect::look("a.csv", bytes, true, options).unwrap();
         let columns = beginning.names.len() as u32;
-        let layout = CsvLayout { dialect, columns, unnamed: 0, places: places.to_vec(), commas: beginning.commas };
-        let mut rows = RowReader::new(Box::new(io::Cursor::new(bytes.to_vec())), &layout, given, 0, 0..places.len());
+        let layout =
+            CsvLayout { dialect, columns, unnamed: 0, places: column_indices.to_vec(), commas: beginning.commas };
+        let mut rows =
+            RowReader::new(Box::new(io::Cursor::new(bytes.to_vec())), &layout, options, 0, 0..column_indices.len());
         let mut read = Vec::new();
         while rows.advance()? {
             let offset = rows.record_offset() as usize;
@@ -252,21 +263,21 @@ mod tests {
     #[test]
     fn user_options_are_applied() {
         let places = [Some(0), Some(1), Some(2)];
-        let given = Given { has_header: false, null_values: vec!["N/A".into(), "-".into()], ..Given::default() };
-        let read_rows = |text: &str, given: &Given| read_as(text.as_bytes(), &places, given);
+        let options = Given { has_header: false, null_values: vec!["N/A".into(), "-".into()], ..Given::default() };
+        let read_rows = |text: &str, options: &Given| read_as(text.as_bytes(), &places, options);
         let expected = [row(1, &["1", "", "x"]), row(2, &["", "3.5", "\"N/A\""])];
-        assert_eq!(read_rows("1;N/A;x\n-;3,5;\"\"\"N/A\"\"\"\n", &given).unwrap(), expected);
+        assert_eq!(read_rows("1;N/A;x\n-;3,5;\"\"\"N/A\"\"\"\n", &options).unwrap(), expected);
 
-        let given = Given { truncated_rows: true, ..Given::default() };
+        let options = Given { truncated_rows: true, ..Given::default() };
         let expected = [row(2, &["1", "x", "y"]), row(3, &["2", "", ""]), row(4, &["3", "z", ""])];
-        assert_eq!(read_rows("a,b,c\n1,x,y\n2\n3,z\n", &given).unwrap(), expected);
-        let malformed = read_rows("a,b,c\n1,x,y\n2,x,y,z\n", &given).unwrap_err();
+        assert_eq!(read_rows("a,b,c\n1,x,y\n2\n3,z\n", &options).unwrap(), expected);
+        let malformed = read_rows("a,b,c\n1,x,y\n2,x,y,z\n", &options).unwrap_err();
         assert!(matches!(malformed.fault, RecordFault::FieldCount { expected: 3, found: 4 }));
 
-        let given = Given { thousands: Some(b','), ..Given::default() };
+        let options = Given { thousands: Some(b','), ..Given::default() };
         let expected = [row(2, &["1200.5", "1,200 or so", "7"]), row(3, &["80", "1,300", "1000"])];
         let text = "a,b,c\n\"1,200.5\",\"1,200 or so\",7\n80,\"1,300\",\"1,000\"\n";
-        assert_eq!(read_rows(text, &given).unwrap(), expected);
+        assert_eq!(read_rows(text, &options).unwrap(), expected);
     }
 
     #[test]

@@ -16,12 +16,12 @@ pub enum Commas {
 pub fn commas(text: &[u8]) -> Option<Commas> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let comma = memchr::memchr(b',', digits)?;
-    let (whole, decimals) = (&digits[..comma], &digits[comma + 1..]);
-    if decimals.is_empty() || !whole.iter().chain(decimals).all(u8::is_ascii_digit) {
+    let (integer_part, decimals) = (&digits[..comma], &digits[comma + 1..]);
+    if decimals.is_empty() || !integer_part.iter().chain(decimals).all(u8::is_ascii_digit) {
         return None;
     }
-    let is_either = decimals.len() == 3 && (1..=3).contains(&whole.len()) && whole[0] != b'0';
-    Some(if is_either { Commas::Either } else { Commas::Decimals })
+    let is_ambiguous = decimals.len() == 3 && (1..=3).contains(&integer_part.len()) && integer_part[0] != b'0';
+    Some(if is_ambiguous { Commas::Either } else { Commas::Decimals })
 }
 
 /// Writes the number with a point instead of its comma. Returns false if the text already has a point, and so is no
@@ -40,15 +40,15 @@ pub(super) fn normalize_number(text: &[u8], decimal: Option<u8>, thousands: Opti
         Some(b' ' | b'\'') if !text.contains(&b',') => b'.',
         _ => b',',
     });
-    let mut joined = Vec::new();
-    let is_joined = thousands.is_some_and(|separator| without_thousands(text, separator, decimal, &mut joined));
-    let text = if is_joined { joined.as_slice() } else { text };
+    let mut ungrouped = Vec::new();
+    let had_separators = thousands.is_some_and(|separator| without_thousands(text, separator, decimal, &mut ungrouped));
+    let text = if had_separators { ungrouped.as_slice() } else { text };
     if decimal == b',' && commas(text).is_some() {
         return with_point(text, number);
     }
     number.clear();
     number.extend_from_slice(text);
-    is_joined
+    had_separators
 }
 
 /// Writes the number without the separators between its thousands. Returns false if these do not separate groups of
@@ -57,10 +57,10 @@ pub fn without_thousands(text: &[u8], separator: u8, decimal: u8, number: &mut V
     number.clear();
     let unsigned = text.strip_prefix(b"-").unwrap_or(text);
     let end = memchr::memchr(decimal, unsigned).unwrap_or(unsigned.len());
-    let (whole, rest) = unsigned.split_at(end);
+    let (integer_part, rest) = unsigned.split_at(end);
     let mut groups = 0;
     number.extend_from_slice(&text[..text.len() - unsigned.len()]);
-    for group in whole.split(|byte| *byte == separator) {
+    for group in integer_part.split(|byte| *byte == separator) {
         let is_group = if groups == 0 { (1..=3).contains(&group.len()) } else { group.len() == 3 };
         if !is_group || !group.iter().all(u8::is_ascii_digit) {
             return false;
@@ -87,13 +87,13 @@ pub fn respelled(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return Cow::Borrowed(text);
     }
-    let plain = |letter: char| match letter {
+    let to_ascii = |character: char| match character {
         '\u{2212}' => '-',
         '\u{a0}' | '\u{2009}' | '\u{202f}' => ' ',
         '\u{2019}' => '\'',
         other => other,
     };
-    Cow::Owned(text.chars().map(plain).collect())
+    Cow::Owned(text.chars().map(to_ascii).collect())
 }
 
 /// Turns `2024/2/1` into `2024-02-01`, and `2024-02-01 8:30` into `2024-02-01 08:30:00`. A date that does not begin
@@ -109,11 +109,11 @@ fn iso_8601(text: &str) -> Option<String> {
     let mut parts = date.split(separator);
     let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
     let is_year = year.len() == 4 && year.starts_with(['1', '2']) && is_number(year);
-    let within = |part: &str, most: u8| {
+    let parse_in_range = |part: &str, max: u8| {
         let is_short = is_number(part) && (digits_min..=2).contains(&part.len());
-        part.parse::<u8>().ok().filter(|number| is_short && (1..=most).contains(number))
+        part.parse::<u8>().ok().filter(|number| is_short && (1..=max).contains(number))
     };
-    let (month, day) = (within(month, 12)?, within(day, 31)?);
+    let (month, day) = (parse_in_range(month, 12)?, parse_in_range(day, 31)?);
     if !is_year || parts.next().is_some() {
         return None;
     }
@@ -147,21 +147,21 @@ mod tests {
 
     #[test]
     fn numbers_are_normalized_with_user_separators() {
-        let plain = |text: &str, decimal: Option<u8>, thousands: Option<u8>| {
+        let normalize = |text: &str, decimal: Option<u8>, thousands: Option<u8>| {
             let mut number = Vec::new();
-            let is_other = normalize_number(text.as_bytes(), decimal, thousands, &mut number);
-            is_other.then(|| String::from_utf8(number).unwrap())
+            let was_normalized = normalize_number(text.as_bytes(), decimal, thousands, &mut number);
+            was_normalized.then(|| String::from_utf8(number).unwrap())
         };
-        assert_eq!(plain("1.200,50", Some(b','), Some(b'.')).as_deref(), Some("1200.50"));
-        assert_eq!(plain("1.200,50", None, Some(b'.')).as_deref(), Some("1200.50"));
-        assert_eq!(plain("1,200.50", None, Some(b',')).as_deref(), Some("1200.50"));
-        assert_eq!(plain("1 200,5", None, Some(b' ')).as_deref(), Some("1200.5"));
-        assert_eq!(plain("1'200.5", None, Some(b'\'')).as_deref(), Some("1200.5"));
-        assert_eq!(plain("1,200", Some(b','), None).as_deref(), Some("1.200"));
+        assert_eq!(normalize("1.200,50", Some(b','), Some(b'.')).as_deref(), Some("1200.50"));
+        assert_eq!(normalize("1.200,50", None, Some(b'.')).as_deref(), Some("1200.50"));
+        assert_eq!(normalize("1,200.50", None, Some(b',')).as_deref(), Some("1200.50"));
+        assert_eq!(normalize("1 200,5", None, Some(b' ')).as_deref(), Some("1200.5"));
+        assert_eq!(normalize("1'200.5", None, Some(b'\'')).as_deref(), Some("1200.5"));
+        assert_eq!(normalize("1,200", Some(b','), None).as_deref(), Some("1.200"));
         for text in ["12", "a,5", "1,2,3", ""] {
-            assert_eq!(plain(text, Some(b','), Some(b'.')), None, "{text}");
+            assert_eq!(normalize(text, Some(b','), Some(b'.')), None, "{text}");
         }
-        assert_eq!(plain("2.5", Some(b'.'), Some(b',')), None);
+        assert_eq!(normalize("2.5", Some(b'.'), Some(b',')), None);
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn unambiguous_numbers_and_times_are_normalized() {
-        let spelled = [
+        let cases = [
             (" 12.50 ", "12.50"),
             ("\u{2212}0.75", "-0.75"),
             ("1\u{a0}234,25", "1 234,25"),
@@ -193,7 +193,7 @@ mod tests {
             (" Tom Hill", "Tom Hill"),
             ("   ", ""),
         ];
-        for (text, expected) in spelled {
+        for (text, expected) in cases {
             assert_eq!(respelled(text), expected, "{text}");
         }
         for text in

@@ -68,9 +68,9 @@ impl Compression {
     /// Strips a compression extension from `name`.
     #[doc(hidden)]
     pub fn without_extension(name: &str) -> &str {
-        let end = |compression: Compression| Some(compression.extension()).filter(|end| !end.is_empty());
-        let all = [Compression::Gzip, Compression::Zstd, Compression::Bzip2, Compression::Xz];
-        all.into_iter().filter_map(end).find_map(|end| name.strip_suffix(end)).unwrap_or(name)
+        let suffix = |compression: Compression| Some(compression.extension()).filter(|suffix| !suffix.is_empty());
+        let codecs = [Compression::Gzip, Compression::Zstd, Compression::Bzip2, Compression::Xz];
+        codecs.into_iter().filter_map(suffix).find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name)
     }
 
     /// Creates a compressor that writes to memory.

@@ -38,7 +38,7 @@ impl Compression {
     pub fn io_error(self, path: &str, source: io::Error) -> ReadError {
         let path = path.to_owned();
         let source = match source.downcast::<ReadError>() {
-            Ok(own) => return own,
+            Ok(read_error) => return read_error,
             Err(other) => other,
         };
         match self {
@@ -55,7 +55,7 @@ impl Compression {
 /// A multi-member gzip decoder. Ignores trailing zeros, which tapes and disks add as padding.
 struct MultiGzDecoder<R> {
     decoder: flate2::bufread::GzDecoder<MemberInput<R>>,
-    is_between: bool,
+    is_between_members: bool,
 }
 
 /// An input that can be taken out of one member's decoder for the next one.
@@ -81,7 +81,7 @@ impl<R: BufRead> BufRead for MemberInput<R> {
 
 impl<R: BufRead> MultiGzDecoder<R> {
     fn new(input: R) -> MultiGzDecoder<R> {
-        MultiGzDecoder { decoder: flate2::bufread::GzDecoder::new(MemberInput(Some(input))), is_between: false }
+        MultiGzDecoder { decoder: flate2::bufread::GzDecoder::new(MemberInput(Some(input))), is_between_members: false }
     }
 
     /// Moves to the next member. Returns false if there is none.
@@ -99,7 +99,7 @@ impl<R: BufRead> MultiGzDecoder<R> {
         }
         let input = MemberInput(input.0.take());
         self.decoder.reset(input);
-        self.is_between = false;
+        self.is_between_members = false;
         Ok(true)
     }
 }
@@ -107,11 +107,11 @@ impl<R: BufRead> MultiGzDecoder<R> {
 impl<R: BufRead> Read for MultiGzDecoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !buffer.is_empty() {
-            if self.is_between && !self.next_member()? {
+            if self.is_between_members && !self.next_member()? {
                 return Ok(0);
             }
             match self.decoder.read(buffer)? {
-                0 => self.is_between = true,
+                0 => self.is_between_members = true,
                 nread => return Ok(nread),
             }
         }
@@ -160,8 +160,12 @@ impl Read for LazyZstdDecoder<'_> {
         }
         match self {
             LazyZstdDecoder::Started { decoder, window_log_max } => decoder.read(buffer).map_err(|error| {
-                let is_long = error.to_string().contains("too much memory");
-                if is_long { io::Error::other(WindowTooLarge { window_log_max: *window_log_max }) } else { error }
+                let is_window_too_large = error.to_string().contains("too much memory");
+                if is_window_too_large {
+                    io::Error::other(WindowTooLarge { window_log_max: *window_log_max })
+                } else {
+                    error
+                }
             }),
             LazyZstdDecoder::Waiting { .. } => Err(io::Error::other("the decoder could not be started")),
         }
@@ -177,7 +181,7 @@ pub fn unpacked<E: From<io::Error> + Send + 'static>(
     const OUTPUT_BYTES: usize = 256 << 10;
     let next_chunk = ChunkSlot::default();
     let decoder = compression.unpack(ChunkReader { next_chunk: next_chunk.clone(), chunk: Bytes::new() })?;
-    let unpacked = stream::try_unfold((compressed, decoder), move |(mut compressed, mut decoder)| {
+    let decompressed = stream::try_unfold((compressed, decoder), move |(mut compressed, mut decoder)| {
         let next_chunk = next_chunk.clone();
         async move {
             let mut buffer = BytesMut::zeroed(OUTPUT_BYTES);
@@ -196,7 +200,7 @@ pub fn unpacked<E: From<io::Error> + Send + 'static>(
             }
         }
     });
-    Ok(unpacked.boxed())
+    Ok(decompressed.boxed())
 }
 
 /// The next chunk for the decoder: `None` until one arrives, and an empty chunk at the end of the stream.
@@ -258,9 +262,9 @@ mod tests {
     #[test]
     fn gzip_ignores_only_trailing_zeros() {
         let member = |text: &[u8]| {
-            let mut packer = Compression::Gzip.pack().unwrap();
-            packer.write_all(text).unwrap();
-            packer.finish().unwrap()
+            let mut compressor = Compression::Gzip.pack().unwrap();
+            compressor.write_all(text).unwrap();
+            compressor.finish().unwrap()
         };
         let unpack = |compressed: &[u8]| {
             let mut text = Vec::new();

@@ -99,16 +99,16 @@ impl InputFile {
     /// The physical line of the decompressed file that holds byte `offset`, from 1, as `line 2, `. Empty if the file
     /// would have to be read too far. For errors only.
     pub fn line_of(&self, compression: Compression, offset: u64) -> String {
-        let is_far = !matches!(self, InputFile::Local(_)) && offset > 16 << 20;
-        if is_far || offset > LINE_SCAN_BYTES_MAX {
+        let is_too_costly = !matches!(self, InputFile::Local(_)) && offset > 16 << 20;
+        if is_too_costly || offset > LINE_SCAN_BYTES_MAX {
             return String::new();
         }
         let Ok(input) = self.unpacked(compression) else { return String::new() };
         let mut lines = 1;
-        let counted = for_each_piece(input.take(offset), |bytes| {
+        let scan_result = for_each_piece(input.take(offset), |bytes| {
             lines += memchr::memchr_iter(b'\n', bytes).count() as u64;
         });
-        if counted.is_ok_and(|nread| nread == offset) { format!("line {lines}, ") } else { String::new() }
+        if scan_result.is_ok_and(|nread| nread == offset) { format!("line {lines}, ") } else { String::new() }
     }
 
     /// Converts an error that occurred while the file was read.

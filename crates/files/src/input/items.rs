@@ -4,8 +4,8 @@
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ItemScan {
     /// The stack of expected closing brackets.
-    closing: Vec<u8>,
-    last: ScanState,
+    expected_brackets: Vec<u8>,
+    state: ScanState,
 }
 
 /// The kind of the last byte.
@@ -13,11 +13,11 @@ pub struct ItemScan {
 enum ScanState {
     /// Whitespace, a bracket, a comma or a colon. A string may begin after it.
     #[default]
-    Between,
+    BetweenTokens,
     /// Part of a number or a name, or of something invalid.
     Word,
     /// Part of a string.
-    Text,
+    InString,
     /// A backslash in a string.
     Escape,
     /// The quote that closes a string.
@@ -36,34 +36,34 @@ pub enum ItemEnd {
     Lost(&'static str),
 }
 
-const BRACKETS: &str = "its brackets do not match";
-const QUOTES: &str = "it has a quote that neither opens nor closes a string";
-const OPEN: &str = "a string in it is not closed";
+const MISMATCHED_BRACKETS: &str = "its brackets do not match";
+const STRAY_QUOTE: &str = "it has a quote that neither opens nor closes a string";
+const UNCLOSED_STRING: &str = "a string in it is not closed";
 
 impl ItemScan {
     /// Scans the next bytes of the item and looks for its end.
     pub fn end(&mut self, bytes: &[u8]) -> ItemEnd {
-        for (at, &byte) in bytes.iter().enumerate() {
-            self.last = match (self.last, byte) {
-                (ScanState::Text | ScanState::Escape, b'\n') => return ItemEnd::Lost(OPEN),
-                (ScanState::Text, b'\\') => ScanState::Escape,
-                (ScanState::Text, b'"') => ScanState::Quote,
-                (ScanState::Text | ScanState::Escape, _) => ScanState::Text,
-                (ScanState::Between, b'"') => ScanState::Text,
-                (_, b'"') => return ItemEnd::Lost(QUOTES),
-                (_, b',' | b']') if self.closing.is_empty() => return ItemEnd::At(at),
+        for (offset, &byte) in bytes.iter().enumerate() {
+            self.state = match (self.state, byte) {
+                (ScanState::InString | ScanState::Escape, b'\n') => return ItemEnd::Lost(UNCLOSED_STRING),
+                (ScanState::InString, b'\\') => ScanState::Escape,
+                (ScanState::InString, b'"') => ScanState::Quote,
+                (ScanState::InString | ScanState::Escape, _) => ScanState::InString,
+                (ScanState::BetweenTokens, b'"') => ScanState::InString,
+                (_, b'"') => return ItemEnd::Lost(STRAY_QUOTE),
+                (_, b',' | b']') if self.expected_brackets.is_empty() => return ItemEnd::At(offset),
                 (_, b'{' | b'[') => {
-                    self.closing.push(if byte == b'{' { b'}' } else { b']' });
-                    ScanState::Between
+                    self.expected_brackets.push(if byte == b'{' { b'}' } else { b']' });
+                    ScanState::BetweenTokens
                 }
                 (_, b'}' | b']') => {
-                    if self.closing.pop() != Some(byte) {
-                        return ItemEnd::Lost(BRACKETS);
+                    if self.expected_brackets.pop() != Some(byte) {
+                        return ItemEnd::Lost(MISMATCHED_BRACKETS);
                     }
-                    ScanState::Between
+                    ScanState::BetweenTokens
                 }
-                (_, b',' | b':' | b' ' | b'\t' | b'\r' | b'\n') => ScanState::Between,
-                (ScanState::Quote, _) => return ItemEnd::Lost(QUOTES),
+                (_, b',' | b':' | b' ' | b'\t' | b'\r' | b'\n') => ScanState::BetweenTokens,
+                (ScanState::Quote, _) => return ItemEnd::Lost(STRAY_QUOTE),
                 _ => ScanState::Word,
             };
         }
@@ -75,14 +75,14 @@ impl ItemScan {
 mod tests {
     use super::*;
 
-    /// Finds the end of the item at the beginning of a string, in pieces of `step` bytes.
-    fn end(text: &str, step: usize) -> ItemEnd {
+    /// Finds the end of the item at the beginning of a string, in pieces of `chunk_size` bytes.
+    fn end(text: &str, chunk_size: usize) -> ItemEnd {
         let mut scan = ItemScan::default();
-        for (number, piece) in text.as_bytes().chunks(step).enumerate() {
-            match scan.end(piece) {
-                ItemEnd::At(at) => return ItemEnd::At(number * step + at),
+        for (number, chunk) in text.as_bytes().chunks(chunk_size).enumerate() {
+            match scan.end(chunk) {
+                ItemEnd::At(offset) => return ItemEnd::At(number * chunk_size + offset),
                 ItemEnd::ToCome => {}
-                lost => return lost,
+                error => return error,
             }
         }
         ItemEnd::ToCome
@@ -104,8 +104,12 @@ mod tests {
         ];
         for item in items {
             for rest in [", {\"n\": 1}]", "]"] {
-                for step in [1, 3, 1000] {
-                    assert_eq!(end(&format!("{item}{rest}"), step), ItemEnd::At(item.len()), "{item} by {step}");
+                for chunk_size in [1, 3, 1000] {
+                    assert_eq!(
+                        end(&format!("{item}{rest}"), chunk_size),
+                        ItemEnd::At(item.len()),
+                        "{item} by {chunk_size}"
+                    );
                 }
             }
             assert_eq!(end(item, 2), ItemEnd::ToCome, "{item}");
@@ -114,17 +118,17 @@ mod tests {
 
     #[test]
     fn unbalanced_items_are_errors() {
-        let wrong = [
-            (r#"{"a": 1, {"a": 2}, {"a": 3}]"#, BRACKETS),
-            (r#"}, {"a": 2}]"#, BRACKETS),
-            ("{\"a\": \"x}, {\"a\": 2}]", QUOTES),
-            ("{\"a\": x\"}, {\"a\": \"y\"}]", QUOTES),
-            ("{\"a\": \"say \"hi\"\"}, {}]", QUOTES),
-            ("{\"a\": \"x},\n{\"a\": 2}]", OPEN),
+        let cases = [
+            (r#"{"a": 1, {"a": 2}, {"a": 3}]"#, MISMATCHED_BRACKETS),
+            (r#"}, {"a": 2}]"#, MISMATCHED_BRACKETS),
+            ("{\"a\": \"x}, {\"a\": 2}]", STRAY_QUOTE),
+            ("{\"a\": x\"}, {\"a\": \"y\"}]", STRAY_QUOTE),
+            ("{\"a\": \"say \"hi\"\"}, {}]", STRAY_QUOTE),
+            ("{\"a\": \"x},\n{\"a\": 2}]", UNCLOSED_STRING),
         ];
-        for (text, why) in wrong {
-            for step in [1, 1000] {
-                assert_eq!(end(text, step), ItemEnd::Lost(why), "{text}");
+        for (text, reason) in cases {
+            for chunk_size in [1, 1000] {
+                assert_eq!(end(text, chunk_size), ItemEnd::Lost(reason), "{text}");
             }
         }
     }

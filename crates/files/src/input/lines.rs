@@ -6,12 +6,12 @@ use std::io::{self, BufRead, BufReader, Read};
 pub struct LineReader<R> {
     input: BufReader<R>,
     /// The offset of the next line in the decompressed file.
-    at: u64,
+    offset: u64,
     line_bytes_max: u64,
     /// A copy of a line that spans refills of the input's buffer.
     line: Vec<u8>,
     /// The buffered length of the last line, which the next call consumes.
-    taken: usize,
+    pending_consume: usize,
 }
 
 /// The result of reading a line.
@@ -26,32 +26,38 @@ pub enum LineRead<'a> {
 }
 
 impl<R: Read> LineReader<R> {
-    /// Reads the lines of `input`, which starts at offset `at` of the decompressed file.
-    pub fn new(input: R, at: u64, line_bytes_max: u64) -> LineReader<R> {
-        LineReader { input: BufReader::with_capacity(1 << 18, input), at, line_bytes_max, line: Vec::new(), taken: 0 }
+    /// Reads the lines of `input`, which starts at offset `offset` of the decompressed file.
+    pub fn new(input: R, offset: u64, line_bytes_max: u64) -> LineReader<R> {
+        LineReader {
+            input: BufReader::with_capacity(1 << 18, input),
+            offset,
+            line_bytes_max,
+            line: Vec::new(),
+            pending_consume: 0,
+        }
     }
 
     /// The offset of the next line in the decompressed file.
     pub fn at(&self) -> u64 {
-        self.at
+        self.offset
     }
 
     /// Skips the next newline and everything before it, but stops at byte `end`.
     pub fn skip_line(&mut self, end: u64) -> io::Result<()> {
-        self.input.consume(std::mem::take(&mut self.taken));
-        let rest = end.saturating_sub(self.at);
-        self.at += self.input.by_ref().take(rest).skip_until(b'\n')? as u64;
+        self.input.consume(std::mem::take(&mut self.pending_consume));
+        let rest = end.saturating_sub(self.offset);
+        self.offset += self.input.by_ref().take(rest).skip_until(b'\n')? as u64;
         Ok(())
     }
 
     /// Reads the next line. `\n` or `\r\n` at its end is not part of it.
     #[allow(clippy::should_implement_trait, reason = "a line borrows from the reader")]
     pub fn next(&mut self) -> io::Result<LineRead<'_>> {
-        self.input.consume(std::mem::take(&mut self.taken));
-        let start = self.at;
+        self.input.consume(std::mem::take(&mut self.pending_consume));
+        let start = self.offset;
         if let Some(newline) = memchr::memchr(b'\n', self.input.fill_buf()?) {
-            self.taken = newline + 1;
-            self.at += self.taken as u64;
+            self.pending_consume = newline + 1;
+            self.offset += self.pending_consume as u64;
             let line = &self.input.buffer()[..newline];
             return Ok(self.check_length(start, line));
         }
@@ -62,7 +68,7 @@ impl<R: Read> LineReader<R> {
         if nread == 0 {
             return Ok(LineRead::End);
         }
-        self.at += nread;
+        self.offset += nread;
         let line = self.line.strip_suffix(b"\n").unwrap_or(&self.line);
         Ok(self.check_length(start, line))
     }
@@ -78,17 +84,17 @@ impl<R: Read> LineReader<R> {
 mod tests {
     use super::*;
 
-    fn all(text: &str, max: u64) -> Vec<Option<String>> {
+    fn read_lines(text: &str, max: u64) -> Vec<Option<String>> {
         let mut lines = LineReader::new(text.as_bytes(), 0, max);
-        let mut all = Vec::new();
+        let mut read_lines = Vec::new();
         loop {
             match lines.next().unwrap() {
-                LineRead::Whole(_, line) => all.push(Some(String::from_utf8(line.to_vec()).unwrap())),
+                LineRead::Whole(_, line) => read_lines.push(Some(String::from_utf8(line.to_vec()).unwrap())),
                 LineRead::TooLong(_) => {
-                    all.push(None);
-                    return all;
+                    read_lines.push(None);
+                    return read_lines;
                 }
-                LineRead::End => return all,
+                LineRead::End => return read_lines,
             }
         }
     }
@@ -96,12 +102,15 @@ mod tests {
     #[test]
     fn line_length_limit_is_inclusive() {
         for end in ["", "\n", "\r\n"] {
-            assert_eq!(all(&format!("12345{end}"), 5), [Some("12345".to_owned())], "{end:?}");
-            assert_eq!(all(&format!("123456{end}"), 5), [None], "{end:?}");
+            assert_eq!(read_lines(&format!("12345{end}"), 5), [Some("12345".to_owned())], "{end:?}");
+            assert_eq!(read_lines(&format!("123456{end}"), 5), [None], "{end:?}");
         }
         // This line is longer than the buffer.
         let long = "x".repeat(1 << 19);
-        assert_eq!(all(&format!("a\n{long}\r\nb"), 1 << 20), ["a", &long, "b"].map(|line| Some(line.to_owned())));
-        assert_eq!(all("\n\na", 5), [Some(String::new()), Some(String::new()), Some("a".to_owned())]);
+        assert_eq!(
+            read_lines(&format!("a\n{long}\r\nb"), 1 << 20),
+            ["a", &long, "b"].map(|line| Some(line.to_owned()))
+        );
+        assert_eq!(read_lines("\n\na", 5), [Some(String::new()), Some(String::new()), Some("a".to_owned())]);
     }
 }

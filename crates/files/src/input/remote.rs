@@ -54,17 +54,17 @@ impl RemoteStamp {
                 },
             });
         }
-        let located = locate(url)?;
-        let (store, path) = (located.remote.store.clone(), located.path.clone());
+        let store_path = locate(url)?;
+        let (store, path) = (store_path.remote.store.clone(), store_path.path.clone());
         let found = block_on_store(async move {
             let meta = store.head(&path).await?;
             let has_ranges = meta.size == 0 || store.has_ranges(&path).await?;
             Ok((meta, has_ranges))
         })?;
         match found {
-            Ok((meta, has_ranges)) => Ok(vec![RemoteStamp::of(located.url, &meta, has_ranges)]),
-            Err(Error::NotFound { .. }) => Err(CsvError::NotFound { pattern: located.url }.into()),
-            Err(error) => Err(located.failed(&error)),
+            Ok((meta, has_ranges)) => Ok(vec![RemoteStamp::of(store_path.url, &meta, has_ranges)]),
+            Err(Error::NotFound { .. }) => Err(CsvError::NotFound { pattern: store_path.url }.into()),
+            Err(error) => Err(store_path.to_error(&error)),
         }
     }
 
@@ -80,28 +80,35 @@ impl RemoteStamp {
 
     /// Opens the object at byte `start`. One request prefetches everything before `prefetch_end`.
     pub(super) fn open(&self, start: u64, prefetch_end: u64) -> Result<RemoteReader, ReadError> {
-        let located = locate(&self.url)?;
-        Ok(RemoteReader { located, stamp: self.clone(), at: start, prefetch_end, open: None, chunks: VecDeque::new() })
+        let store_path = locate(&self.url)?;
+        Ok(RemoteReader {
+            store_path,
+            stamp: self.clone(),
+            position: start,
+            prefetch_end,
+            open: None,
+            chunks: VecDeque::new(),
+        })
     }
 }
 
 fn list_matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
     let (scheme, bucket, pattern) = split_url(url)?;
-    let shown = format!("{scheme}://{bucket}/{pattern}");
-    let invalid = |message: String| ReadError::from(CsvError::Pattern { pattern: shown.clone(), message });
+    let redacted_url = format!("{scheme}://{bucket}/{pattern}");
+    let invalid = |message: String| ReadError::from(CsvError::Pattern { pattern: redacted_url.clone(), message });
     let glob = glob::Pattern::new(pattern).map_err(|error| invalid(error.to_string()))?;
-    let fixed = &pattern[..pattern.find(['*', '?', '[']).unwrap_or(pattern.len())];
-    let folder = fixed.rsplit_once('/').map_or("", |(folder, _)| folder);
-    let below = pattern[folder.len()..].trim_start_matches('/');
-    // A recursive listing would fail if the user may not read one of the folders below.
-    let is_flat = scheme == "hdfs" && !below.contains('/') && !below.contains("**");
+    let literal_prefix = &pattern[..pattern.find(['*', '?', '[']).unwrap_or(pattern.len())];
+    let directory = literal_prefix.rsplit_once('/').map_or("", |(directory, _)| directory);
+    let suffix_pattern = pattern[directory.len()..].trim_start_matches('/');
+    // A recursive listing would fail if the user may not read one of the directories below.
+    let is_flat = scheme == "hdfs" && !suffix_pattern.contains('/') && !suffix_pattern.contains("**");
     // Any path in the bucket gives its store.
-    let located = StorePath {
-        url: shown.clone(),
-        ..locate(&format!("{scheme}://{bucket}/{}", if folder.is_empty() { "x" } else { folder }))?
+    let store_path = StorePath {
+        url: redacted_url.clone(),
+        ..locate(&format!("{scheme}://{bucket}/{}", if directory.is_empty() { "x" } else { directory }))?
     };
-    let store = located.remote.store.clone();
-    let prefix = (!folder.is_empty()).then(|| located.path.clone());
+    let store = store_path.remote.store.clone();
+    let prefix = (!directory.is_empty()).then(|| store_path.path.clone());
     let listed = block_on_store(async move {
         let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
         let mut listing: BoxStream<'static, object_store::Result<ObjectMeta>> = if is_flat {
@@ -121,12 +128,12 @@ fn list_matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
         }
         Ok::<_, Error>(found)
     })?;
-    let mut found = listed.map_err(|error| located.refused(&error, &located.remote.list_remedy))?;
+    let mut found = listed.map_err(|error| store_path.error_with_remedy(&error, &store_path.remote.list_remedy))?;
     if found.len() > FILES_MAX {
         return Err(invalid(format!("it matches more than {FILES_MAX} files; name fewer")));
     }
     if found.is_empty() {
-        return Err(CsvError::NotFound { pattern: shown }.into());
+        return Err(CsvError::NotFound { pattern: redacted_url }.into());
     }
     found.sort_unstable_by(|a, b| a.location.cmp(&b.location));
     let stamp = |meta: &ObjectMeta| RemoteStamp::of(format!("{scheme}://{bucket}/{}", meta.location), meta, true);
@@ -135,10 +142,10 @@ fn list_matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
 
 /// A blocking reader of an object.
 pub(super) struct RemoteReader {
-    located: StorePath,
+    store_path: StorePath,
     stamp: RemoteStamp,
     /// The offset of the next byte to return.
-    at: u64,
+    position: u64,
     prefetch_end: u64,
     open: Option<ObjectStream>,
     chunks: VecDeque<Bytes>,
@@ -148,31 +155,34 @@ pub(super) struct RemoteReader {
 struct ObjectStream {
     stream: BoxStream<'static, object_store::Result<Bytes>>,
     /// The number of remaining bytes.
-    left: u64,
+    remaining_bytes: u64,
 }
 
 impl RemoteReader {
-    fn changed(&self) -> ReadError {
+    fn changed_error(&self) -> ReadError {
         CsvError::Changed { path: self.stamp.url.clone() }.into()
     }
 
     fn request(&self) -> Result<ObjectStream, ReadError> {
         let len = self.stamp.len;
-        let end =
-            if self.at < self.prefetch_end { self.prefetch_end.min(len) } else { (self.at + TAIL_BYTES).min(len) };
+        let end = if self.position < self.prefetch_end {
+            self.prefetch_end.min(len)
+        } else {
+            (self.position + TAIL_BYTES).min(len)
+        };
         let end = if self.stamp.has_ranges { end } else { len };
         let options = GetOptions {
-            range: self.stamp.has_ranges.then_some(GetRange::Bounded(self.at..end)),
+            range: self.stamp.has_ranges.then_some(GetRange::Bounded(self.position..end)),
             if_match: self.stamp.etag.clone(),
             ..GetOptions::default()
         };
-        let (store, path) = (self.located.remote.store.clone(), self.located.path.clone());
+        let (store, path) = (self.store_path.remote.store.clone(), self.store_path.path.clone());
         let result = block_on_store(async move { store.get_opts(&path, options).await })?;
-        let result = result.map_err(|error| self.refused(&error))?;
+        let result = result.map_err(|error| self.read_error(&error))?;
         if !self.stamp.matches(&result.meta) {
-            return Err(self.changed());
+            return Err(self.changed_error());
         }
-        Ok(ObjectStream { stream: result.into_stream(), left: end - self.at })
+        Ok(ObjectStream { stream: result.into_stream(), remaining_bytes: end - self.position })
     }
 
     fn next_chunks(&mut self) -> Result<(), ReadError> {
@@ -193,43 +203,44 @@ impl RemoteReader {
                     None => break,
                 }
             }
-            open.left = open.left.checked_sub(nbytes).filter(|_| nbytes > 0).ok_or(Error::Precondition {
-                path: String::new(),
-                source: "the response and the file differ in length".into(),
-            })?;
+            open.remaining_bytes =
+                open.remaining_bytes.checked_sub(nbytes).filter(|_| nbytes > 0).ok_or(Error::Precondition {
+                    path: String::new(),
+                    source: "the response and the file differ in length".into(),
+                })?;
             Ok((chunks, open))
         })?;
-        let (chunks, open) = received.map_err(|error| self.refused(&error))?;
+        let (chunks, open) = received.map_err(|error| self.read_error(&error))?;
         self.chunks = chunks;
-        self.open = Some(open).filter(|open| open.left > 0);
+        self.open = Some(open).filter(|open| open.remaining_bytes > 0);
         Ok(())
     }
 
-    fn refused(&self, error: &Error) -> ReadError {
+    fn read_error(&self, error: &Error) -> ReadError {
         match error {
-            Error::Precondition { .. } | Error::NotModified { .. } => self.changed(),
+            Error::Precondition { .. } | Error::NotModified { .. } => self.changed_error(),
             Error::NotFound { .. } => CsvError::NotFound { pattern: self.stamp.url.clone() }.into(),
-            error => self.located.failed(error),
+            error => self.store_path.to_error(error),
         }
     }
 }
 
 impl Read for RemoteReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if buffer.is_empty() || self.at >= self.stamp.len {
+        if buffer.is_empty() || self.position >= self.stamp.len {
             return Ok(0);
         }
         if self.chunks.is_empty() {
             self.next_chunks().map_err(io::Error::other)?;
         }
         let Some(chunk) = self.chunks.front_mut() else { return Ok(0) };
-        let given = chunk.split_to(buffer.len().min(chunk.len()));
+        let bytes_read = chunk.split_to(buffer.len().min(chunk.len()));
         if chunk.is_empty() {
             self.chunks.pop_front();
         }
-        buffer[..given.len()].copy_from_slice(&given);
-        self.at += given.len() as u64;
-        Ok(given.len())
+        buffer[..bytes_read.len()].copy_from_slice(&bytes_read);
+        self.position += bytes_read.len() as u64;
+        Ok(bytes_read.len())
     }
 }
 
@@ -248,78 +259,77 @@ pub fn check_writable(url: &str) -> Result<(), ReadError> {
 /// Writes an object atomically.
 pub fn put(url: &str, bytes: impl Into<PutPayload>) -> Result<(), ReadError> {
     check_writable(url)?;
-    let located = locate(url)?;
-    let (store, path, bytes) = (located.remote.store.clone(), located.path.clone(), bytes.into());
+    let store_path = locate(url)?;
+    let (store, path, bytes) = (store_path.remote.store.clone(), store_path.path.clone(), bytes.into());
     let put = block_on_store(async move { store.put(&path, bytes).await })?;
-    put.map(drop).map_err(|error| located.failed(&error))
+    put.map(drop).map_err(|error| store_path.to_error(&error))
 }
 
-/// The bytes of an object, or a range of them; `None` if there is no such object. Fewer bytes come if the object ends
-/// within the range.
+/// Reads an object or a range of it; `None` if it does not exist. The range is truncated at the end of the object.
 pub(crate) fn get(url: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, ReadError> {
-    let located = locate(url)?;
-    let (store, path) = (located.remote.store.clone(), located.path.clone());
+    let store_path = locate(url)?;
+    let (store, path) = (store_path.remote.store.clone(), store_path.path.clone());
     let options = GetOptions { range: range.map(GetRange::Bounded), ..GetOptions::default() };
     match block_on_store(async move { store.get_opts(&path, options).await?.bytes().await })? {
         Ok(bytes) => Ok(Some(bytes)),
         Err(Error::NotFound { .. }) => Ok(None),
-        Err(error) => Err(located.failed(&error)),
+        Err(error) => Err(store_path.to_error(&error)),
     }
 }
 
 /// The size of an object in bytes; `None` if there is no such object.
 pub(crate) fn size(url: &str) -> Result<Option<u64>, ReadError> {
-    let located = locate(url)?;
-    let (store, path) = (located.remote.store.clone(), located.path.clone());
+    let store_path = locate(url)?;
+    let (store, path) = (store_path.remote.store.clone(), store_path.path.clone());
     match block_on_store(async move { store.head(&path).await })? {
         Ok(meta) => Ok(Some(meta.size)),
         Err(Error::NotFound { .. }) => Ok(None),
-        Err(error) => Err(located.failed(&error)),
+        Err(error) => Err(store_path.to_error(&error)),
     }
 }
 
-/// The names directly below a folder. Those of folders end with a slash. The list is empty if the user may not list the
-/// folder.
+/// Lists a directory's direct children. Directory names end with a slash. The list is empty if listing is forbidden.
 pub(crate) fn names(url: &str) -> Result<Vec<String>, ReadError> {
-    let located = locate(url)?;
-    let (store, folder) = (located.remote.store.clone(), located.path.clone());
-    match block_on_store(async move { store.list_with_delimiter(Some(&folder)).await })? {
+    let store_path = locate(url)?;
+    let (store, directory) = (store_path.remote.store.clone(), store_path.path.clone());
+    match block_on_store(async move { store.list_with_delimiter(Some(&directory)).await })? {
         Ok(found) => {
-            let folders = found.common_prefixes.iter().filter_map(|path| Some(format!("{}/", path.filename()?)));
+            let directories = found.common_prefixes.iter().filter_map(|path| Some(format!("{}/", path.filename()?)));
             let files = found.objects.iter().filter_map(|meta| Some(meta.location.filename()?.to_owned()));
-            Ok(folders.chain(files).collect())
+            Ok(directories.chain(files).collect())
         }
         Err(Error::NotFound { .. }) => Ok(Vec::new()),
         // `object_store` has no error kind for a forbidden listing.
         Err(error) if error.to_string().contains("403 Forbidden") => Ok(Vec::new()),
-        Err(error) => Err(located.refused(&error, &located.remote.list_remedy)),
+        Err(error) => Err(store_path.error_with_remedy(&error, &store_path.remote.list_remedy)),
     }
 }
 
-/// Removes all objects below a folder.
+/// Removes all objects below a directory.
 pub(crate) fn remove_below(url: &str) -> Result<(), ReadError> {
-    let located = locate(url)?;
-    let (store, folder) = (located.remote.store.clone(), located.path.clone());
+    let store_path = locate(url)?;
+    let (store, directory) = (store_path.remote.store.clone(), store_path.path.clone());
     let removed = block_on_store(async move {
-        let found = store.list(Some(&folder)).map_ok(|meta| meta.location).boxed();
+        let found = store.list(Some(&directory)).map_ok(|meta| meta.location).boxed();
         store.delete_stream(found).try_for_each(|_| async { Ok(()) }).await
     })?;
     match removed {
         Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-        Err(error) => Err(located.failed(&error)),
+        Err(error) => Err(store_path.to_error(&error)),
     }
 }
 
-/// The URLs of the objects in the same folder as this one. The list is empty if the user may write to the folder but
-/// not list it.
+/// Lists the URLs of an object's siblings. The list is empty if the user may write to the directory but not list it.
 pub fn beside(url: &str) -> Result<Vec<String>, ReadError> {
     let (scheme, bucket, path) = split_url(url)?;
-    let located = locate(url)?;
-    let folder =
-        path.rsplit_once('/').map(|(folder, _)| locate(&format!("{scheme}://{bucket}/{folder}"))).transpose()?;
-    let (store, prefix) = (located.remote.store.clone(), folder.map(|folder| folder.path));
+    let store_path = locate(url)?;
+    let directory =
+        path.rsplit_once('/').map(|(directory, _)| locate(&format!("{scheme}://{bucket}/{directory}"))).transpose()?;
+    let (store, prefix) = (store_path.remote.store.clone(), directory.map(|directory| directory.path));
     match block_on_store(async move { store.list_with_delimiter(prefix.as_ref()).await })? {
-        Ok(found) => Ok(found.objects.iter().map(|it| format!("{scheme}://{bucket}/{}", it.location)).collect()),
+        Ok(found) => {
+            Ok(found.objects.iter().map(|object| format!("{scheme}://{bucket}/{}", object.location)).collect())
+        }
         // `object_store` has no error kind for a forbidden listing.
         Err(error) if error.to_string().contains("403 Forbidden") => {
             tracing::warn!(
@@ -328,18 +338,18 @@ pub fn beside(url: &str) -> Result<Vec<String>, ReadError> {
             );
             Ok(Vec::new())
         }
-        Err(error) => Err(located.refused(&error, &located.remote.list_remedy)),
+        Err(error) => Err(store_path.error_with_remedy(&error, &store_path.remote.list_remedy)),
     }
 }
 
 /// Removes objects, if they still exist.
 pub fn remove(urls: &[String]) -> Result<(), ReadError> {
     for url in urls {
-        let located = locate(url)?;
-        let (store, path) = (located.remote.store.clone(), located.path.clone());
+        let store_path = locate(url)?;
+        let (store, path) = (store_path.remote.store.clone(), store_path.path.clone());
         match block_on_store(async move { store.delete(&path).await })? {
             Ok(()) | Err(Error::NotFound { .. }) => {}
-            Err(error) => return Err(located.failed(&error)),
+            Err(error) => return Err(store_path.to_error(&error)),
         }
     }
     Ok(())

@@ -30,11 +30,11 @@ pub(super) struct StorePath {
 
 impl StorePath {
     /// Converts an error of the store, and adds the remedy.
-    pub(super) fn failed(&self, error: &object_store::Error) -> ReadError {
-        self.refused(error, &self.remote.remedy)
+    pub(super) fn to_error(&self, error: &object_store::Error) -> ReadError {
+        self.error_with_remedy(error, &self.remote.remedy)
     }
 
-    pub(super) fn refused(&self, error: &object_store::Error, remedy: &str) -> ReadError {
+    pub(super) fn error_with_remedy(&self, error: &object_store::Error, remedy: &str) -> ReadError {
         let mut message = error.to_string();
         if message.len() > 500 {
             message.truncate(message.floor_char_boundary(500));
@@ -81,12 +81,12 @@ pub(super) fn locate(url: &str) -> Result<StorePath, ReadError> {
     let remote = match stores.get(&key) {
         Some(remote) => remote.clone(),
         None => {
-            let made = open(scheme, host, &environment()).map_err(|error| match error {
+            let created = open(scheme, host, &environment()).map_err(|error| match error {
                 MakeError::Environment(problem) => bad_url(url, format!("{problem}, on this node")),
                 other => bad_url(url, other.to_string()),
             })?;
-            stores.insert(key, made.clone());
-            made
+            stores.insert(key, created.clone());
+            created
         }
     };
     Ok(StorePath { remote, path: location, url: shown_url(url) })
@@ -97,21 +97,21 @@ pub(super) fn locate(url: &str) -> Result<StorePath, ReadError> {
 #[allow(clippy::unwrap_used)]
 pub fn set_environment(bucket: &str, environment: &[(&str, &str)]) {
     let environment: Vec<_> = environment.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    let made = open("s3", bucket, &environment).unwrap();
-    STORES.lock().get_or_insert_default().insert(format!("s3://{bucket}"), made);
+    let created = open("s3", bucket, &environment).unwrap();
+    STORES.lock().get_or_insert_default().insert(format!("s3://{bucket}"), created);
 }
 
 /// Blocks on a store operation, which runs on the stores' I/O runtime, so the caller may be on any thread. Cancelling
 /// the task aborts the operation, since a throttling server may delay a retry by minutes.
 pub(super) fn block_on_store<T: Send + 'static>(
-    work: impl Future<Output = T> + Send + 'static,
+    operation: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, ReadError> {
     let (sender, receiver) = sync_channel(1);
-    let threads =
+    let runtime =
         io_runtime().map_err(|source| ReadError::Write { path: "the threads for remote files".into(), source })?;
-    let _work = AbortOnDrop(threads.spawn(async move {
+    let _task = AbortOnDrop(runtime.spawn(async move {
         // The receiver is gone if the task was cancelled.
-        let _ = sender.send(work.await);
+        let _ = sender.send(operation.await);
     }));
     loop {
         match receiver.recv_timeout(POLL_INTERVAL) {
@@ -135,10 +135,10 @@ mod tests {
 
     #[test]
     fn a_url_of_hdfs_names_a_store_and_a_path_there() {
-        let located = locate("hdfs://namenode.example:8020/logs/a b/1%2.txt").unwrap();
-        assert_eq!((located.remote.name, located.path.as_ref()), ("HDFS", "logs/a b/1%2.txt"));
+        let store_path = locate("hdfs://namenode.example:8020/logs/a b/1%2.txt").unwrap();
+        assert_eq!((store_path.remote.name, store_path.path.as_ref()), ("HDFS", "logs/a b/1%2.txt"));
         let other = locate("hdfs://namenode.example:8020/logs/c.txt").unwrap();
-        assert!(Arc::ptr_eq(&located.remote.store, &other.remote.store));
+        assert!(Arc::ptr_eq(&store_path.remote.store, &other.remote.store));
         for (url, expected) in [
             ("hdfs:///logs/a.txt", "write it as hdfs://HOST/PATH"),
             ("hdfs://me@namenode/a.txt", "it contains a user name"),

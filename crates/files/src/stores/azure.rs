@@ -15,7 +15,7 @@ use super::factory::{MakeError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
-// The names of each setting.
+// The environment variables of each setting, in order of precedence.
 const ACCOUNT: &[&str] = &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT"];
 const KEY: &[&str] =
     &["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_MASTER_KEY", "AZURE_STORAGE_KEY"];
@@ -24,7 +24,8 @@ const ENDPOINT: &[&str] = &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"];
 const CLIENT: &[&str] = &["AZURE_CLIENT_ID", "AZURE_STORAGE_CLIENT_ID"];
 const TENANT: &[&str] =
     &["AZURE_TENANT_ID", "AZURE_STORAGE_TENANT_ID", "AZURE_AUTHORITY_ID", "AZURE_STORAGE_AUTHORITY_ID"];
-const CLIENT_PROOF: &[&str] = &["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET"];
+const CLIENT_CREDENTIAL: &[&str] =
+    &["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET"];
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
 
 /// The domains that a URL may name. With any other, a query could send the node's token to a host of its choice.
@@ -62,7 +63,7 @@ pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, Strin
         .with_account(account)
         .with_container_name(address.container)
         .with_endpoint(endpoint.clone())
-        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Azure })
+        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Azure })
         .with_retry(bucket_retries(credentials.is_some()));
     let credentials = match credentials {
         Some(name) => format!("access is by {name}"),
@@ -75,7 +76,7 @@ pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, Strin
         "{scheme}://{authority} is accessed with each node's own environment; here the server is {endpoint}, and \
          {credentials}"
     );
-    Remote::of_bucket(store, StoreKind::Container, "Azure", &remedy)
+    Remote::for_bucket(store, StoreKind::Container, "Azure", &remedy)
 }
 
 /// Removes a shared access signature from the URL in an error. `object_store` does so except when it deletes files.
@@ -110,13 +111,13 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
-/// The variable that decides the access; `None` for the machine's managed identity.
+/// The variable that selects the authentication method; `None` for the machine's managed identity.
 fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, MakeError> {
     let flag = |name: &'static str| variables.is_true(name).then_some(name);
-    let names = [&["AZURE_STORAGE_TOKEN", CONNECTION_STRING], KEY, CLIENT_PROOF, SAS].concat();
+    let names = [&["AZURE_STORAGE_TOKEN", CONNECTION_STRING], KEY, CLIENT_CREDENTIAL, SAS].concat();
     let name = flag("AZURE_SKIP_SIGNATURE").or(variables.first_of(&names).map(|(name, _)| name));
     // With an incomplete service principal, `object_store` would fall back to the managed identity.
-    if let Some(name) = name.filter(|name| CLIENT_PROOF.contains(name))
+    if let Some(name) = name.filter(|name| CLIENT_CREDENTIAL.contains(name))
         && let Some(missing) = [CLIENT, TENANT].into_iter().find(|names| variables.first_of(names).is_none())
     {
         return Err(MakeError::Environment(format!("{name} is set, and {} is not", missing[0])));
@@ -138,11 +139,12 @@ fn apply_connection_string(variables: &mut Variables) -> Result<(), MakeError> {
             "{CONNECTION_STRING} is incomplete: it needs AccountName, and AccountKey or SharedAccessSignature"
         )));
     };
-    let usual = format!("https://{account}.blob.{}", field("EndpointSuffix").unwrap_or(DOMAINS[0]));
-    let endpoint =
-        field("BlobEndpoint").or(variables.first_of(ENDPOINT).map(|(_, url)| url)).map_or(usual, str::to_owned);
+    let default_endpoint = format!("https://{account}.blob.{}", field("EndpointSuffix").unwrap_or(DOMAINS[0]));
+    let endpoint = field("BlobEndpoint")
+        .or(variables.first_of(ENDPOINT).map(|(_, url)| url))
+        .map_or(default_endpoint, str::to_owned);
     for (names, value) in
-        [(ACCOUNT, Some(account)), (KEY, key), (SAS, sas), (ENDPOINT, Some(&endpoint)), (CLIENT_PROOF, None)]
+        [(ACCOUNT, Some(account)), (KEY, key), (SAS, sas), (ENDPOINT, Some(&endpoint)), (CLIENT_CREDENTIAL, None)]
     {
         names.iter().for_each(|name| variables.set(name, value));
     }
@@ -152,9 +154,9 @@ fn apply_connection_string(variables: &mut Variables) -> Result<(), MakeError> {
     Ok(())
 }
 
-fn choose_account<'a>(of_url: Option<&'a str>, variables: &'a Variables) -> Result<&'a str, MakeError> {
+fn choose_account<'a>(url_account: Option<&'a str>, variables: &'a Variables) -> Result<&'a str, MakeError> {
     let is_for_one_account = variables.first_of(&[KEY, SAS, ENDPOINT].concat()).is_some();
-    let problem = match (of_url, variables.first_of(ACCOUNT)) {
+    let problem = match (url_account, variables.first_of(ACCOUNT)) {
         (Some(account), Some((_, other))) if account != other && is_for_one_account => format!(
             "the URL names the account {account}, but the key or endpoint is that of {other}: correct the URL, or use \
              a service principal (AZURE_CLIENT_ID) for several accounts"

@@ -46,13 +46,13 @@ pub(super) const UNKNOWN_SIZE: u64 = u64::MAX;
 
 /// The I/O runtime for remote files, started on first use.
 pub(crate) fn io_runtime() -> io::Result<Handle> {
-    let mut threads = IO_RUNTIME.lock();
-    if let Some(runtime) = threads.as_ref() {
+    let mut slot = IO_RUNTIME.lock();
+    if let Some(runtime) = slot.as_ref() {
         return Ok(runtime.handle().clone());
     }
     let runtime =
         Builder::new_multi_thread().worker_threads(IO_THREADS).thread_name("remote-files").enable_all().build()?;
-    Ok(threads.insert(runtime).handle().clone())
+    Ok(slot.insert(runtime).handle().clone())
 }
 
 /// A request extension that exposes the status and body error, which `object_store` hides. With it, a broken connection
@@ -60,7 +60,7 @@ pub(crate) fn io_runtime() -> io::Result<Handle> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RequestOutcome {
     status: Arc<AtomicU16>,
-    fault: Arc<OnceLock<String>>,
+    body_error: Arc<OnceLock<String>>,
 }
 
 impl RequestOutcome {
@@ -70,8 +70,8 @@ impl RequestOutcome {
     }
 
     /// The error that ended the body too early, if any.
-    pub(super) fn fault(&self) -> Option<&str> {
-        self.fault.get().map(String::as_str)
+    pub(super) fn body_error(&self) -> Option<&str> {
+        self.body_error.get().map(String::as_str)
     }
 }
 
@@ -100,7 +100,7 @@ pub(super) enum StoreProtocol {
 /// Creates HTTP clients that run on the I/O runtime.
 #[derive(Debug)]
 pub(super) struct Connector {
-    pub(super) threads: Handle,
+    pub(super) runtime: Handle,
     pub(super) protocol: StoreProtocol,
 }
 
@@ -108,14 +108,14 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = ReqwestConnector::default().connect(options)?;
         let server = ServerClient { client, protocol: self.protocol.clone(), reachability: Arc::default() };
-        Ok(HttpClient::new(ThreadedService { server, threads: self.threads.clone() }))
+        Ok(HttpClient::new(ThreadedService { server, runtime: self.runtime.clone() }))
     }
 }
 
 #[derive(Debug)]
 struct ThreadedService {
     server: ServerClient,
-    threads: Handle,
+    runtime: Handle,
 }
 
 #[derive(Clone, Debug)]
@@ -140,7 +140,7 @@ enum ResponseError {
     #[error("the server has sent nothing for {} s", .0.as_secs())]
     Idle(Duration),
     #[error("the thread for remote files has ended")]
-    Ended,
+    RuntimeStopped,
     /// An error with all its causes, since the outermost one only says that a request failed.
     #[error("{0}")]
     WithCauses(String),
@@ -170,7 +170,7 @@ impl HttpService for ThreadedService {
         let outcome = request.extensions().get::<RequestOutcome>().cloned();
         let (head_sender, head_receiver) = oneshot::channel();
         let (chunk_sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
-        let work = AbortOnDrop(self.threads.spawn(async move {
+        let task = AbortOnDrop(self.runtime.spawn(async move {
             let (head, body) = match server.send(request).await {
                 Ok(response) => response.into_parts(),
                 Err(error) => {
@@ -189,9 +189,9 @@ impl HttpService for ThreadedService {
                     Ok(None) => return,
                     Err(_) => Err(idle_error(IDLE_TIMEOUT)),
                 };
-                if let (Err(fault), Some(outcome)) = (&chunk, &outcome) {
+                if let (Err(body_error), Some(outcome)) = (&chunk, &outcome) {
                     // Such a request has a single body, so this is set once.
-                    let _ = outcome.fault.set(fault.to_string());
+                    let _ = outcome.body_error.set(body_error.to_string());
                     return;
                 }
                 let is_last = chunk.is_err();
@@ -200,16 +200,16 @@ impl HttpService for ThreadedService {
                 }
             }
         }));
-        let ended = || HttpError::new(HttpErrorKind::Interrupted, ResponseError::Ended);
-        let head = head_receiver.await.map_err(|_| ended())??;
-        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(ResponseBody { chunks, _work: work })))
+        let runtime_stopped = || HttpError::new(HttpErrorKind::Interrupted, ResponseError::RuntimeStopped);
+        let head = head_receiver.await.map_err(|_| runtime_stopped())??;
+        Ok(HttpResponse::from_parts(head, HttpResponseBody::new(ResponseBody { chunks, _task: task })))
     }
 }
 
 /// The body of a response.
 struct ResponseBody {
     chunks: mpsc::Receiver<Result<Bytes, HttpError>>,
-    _work: AbortOnDrop,
+    _task: AbortOnDrop,
 }
 
 impl Body for ResponseBody {
@@ -227,12 +227,12 @@ impl Body for ResponseBody {
 impl ServerClient {
     /// Sends the request, retrying while the server throttles it.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let to_send = request.body().content_length() as u64;
-        let time_limit = IDLE_TIMEOUT + Duration::from_secs(to_send / UPLOAD_BYTES_PER_SECOND_MIN);
+        let body_bytes = request.body().content_length() as u64;
+        let time_limit = IDLE_TIMEOUT + Duration::from_secs(body_bytes / UPLOAD_BYTES_PER_SECOND_MIN);
         let mut total_delay = Duration::ZERO;
         loop {
-            let executed = timeout(time_limit, self.client.execute(request.clone())).await;
-            let response = match executed {
+            let result = timeout(time_limit, self.client.execute(request.clone())).await;
+            let response = match result {
                 Ok(response) => response.map_err(|error| with_causes(&error)),
                 Err(_) => Err(idle_error(time_limit)),
             };
@@ -251,7 +251,7 @@ impl ServerClient {
             if response.status().is_success() && !response.headers().contains_key("content-length") {
                 response.headers_mut().insert("content-length", HeaderValue::from(UNKNOWN_SIZE));
             }
-            return self.without_permanent_error(response).await;
+            return self.check_permanent_error(response).await;
         }
     }
 
@@ -285,7 +285,7 @@ impl ServerClient {
     }
 
     /// Returns the response, or the permanent error that it shows.
-    async fn without_permanent_error(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    async fn check_permanent_error(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let (code, missing) = match self.protocol {
             StoreProtocol::Http => return Ok(response),
             StoreProtocol::S3 { .. } => ("NoSuchBucket", PermanentError::Bucket),

@@ -36,8 +36,8 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Wraps the store of a cloud, whose errors all have one remedy.
-    pub(super) fn of_bucket(
+    /// Wraps a cloud store, with the same hint for all its errors.
+    pub(super) fn for_bucket(
         store: impl ObjectStore,
         kind: StoreKind,
         name: &'static str,
@@ -92,14 +92,14 @@ pub fn is_writable(scheme: &str) -> bool {
 }
 
 fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<Ranged>> {
-    Ok(Arc::new(Ranged { store: Arc::new(store), threads: io_runtime()?, service }))
+    Ok(Arc::new(Ranged { store: Arc::new(store), runtime: io_runtime()?, service }))
 }
 
 fn retries(max_retries: usize) -> RetryConfig {
     RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() }
 }
 
-/// Without credentials `object_store` asks for the machine's identity. On most machines nothing answers, so a few
+/// Without credentials, `object_store` queries the instance metadata service. Most machines have none, so a few
 /// retries are enough.
 pub(super) fn bucket_retries(has_credentials: bool) -> RetryConfig {
     retries(if has_credentials { RETRIES_MAX } else { 2 })
@@ -112,7 +112,7 @@ pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
     let store = HttpBuilder::new()
         .with_url(base)
         .with_client_options(options)
-        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Http })
+        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Http })
         .with_retry(retries(RETRIES_MAX))
         .build()?;
     Ok(Remote {

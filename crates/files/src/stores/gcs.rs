@@ -50,7 +50,7 @@ pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remo
     let credentials = describe_credentials(&variables);
     let builder = builder
         .with_bucket_name(bucket)
-        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::Gcs })
+        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Gcs })
         .with_retry(bucket_retries(credentials.is_some()));
     let credentials = credentials.as_deref().unwrap_or(
         "the machine's service account is used: set GOOGLE_APPLICATION_CREDENTIALS, or GOOGLE_SKIP_SIGNATURE=true for \
@@ -59,7 +59,7 @@ pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remo
     let store = builder.build().map_err(|error| MakeError::Environment(format!("{error}; {credentials}")))?;
     let endpoint = endpoint.map(|(name, url)| format!("{name} is {url}, and ")).unwrap_or_default();
     let remedy = format!("gs://{bucket} is accessed with each node's own environment; here {endpoint}{credentials}");
-    Remote::of_bucket(store, StoreKind::Bucket, "GCS", &remedy)
+    Remote::for_bucket(store, StoreKind::Bucket, "GCS", &remedy)
 }
 
 /// The source of the credentials for error messages; `None` for the machine's service account.

@@ -12,13 +12,13 @@ use futures::FutureExt;
 use object_store::{MultipartUpload, PutPayload, PutResult, Result, UploadPart};
 use tokio::sync::Semaphore;
 
-/// The number of parts that are sent as they come. Some stores accept only parts of equal size.
-pub(super) const UNCHANGED_PARTS: usize = 5_000;
+/// The number of parts that are sent without coalescing. Some stores accept only parts of equal size.
+pub(super) const UNCOALESCED_PARTS: usize = 5_000;
 const GROWTH_DIVISOR: u64 = 1024;
-/// The size at which parts stop growing. Azure accepts 4,000 MiB, and a part may exceed this by one piece.
-const JOINED_BYTES_MAX: u64 = 3_500 << 20;
-/// The number of joined parts that are sent at the same time.
-const JOINED_AT_ONCE: usize = 2;
+/// The size at which parts stop growing. Azure accepts 4,000 MiB, and a part may exceed this by one chunk.
+const COALESCED_BYTES_MAX: u64 = 3_500 << 20;
+/// The maximum number of concurrent uploads of coalesced parts.
+const COALESCED_PARTS_IN_FLIGHT: usize = 2;
 
 /// An upload whose parts grow with the file.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct GrowingParts {
     upload: Box<dyn MultipartUpload>,
     sent_parts: usize,
     sent_bytes: u64,
-    /// The pieces of the next part.
+    /// The buffered chunks of the next part.
     pending: Vec<Bytes>,
     pending_bytes: u64,
     permits: Arc<Semaphore>,
@@ -34,7 +34,7 @@ pub(super) struct GrowingParts {
 
 impl GrowingParts {
     pub(super) fn new(upload: Box<dyn MultipartUpload>) -> GrowingParts {
-        let permits = Arc::new(Semaphore::new(JOINED_AT_ONCE));
+        let permits = Arc::new(Semaphore::new(COALESCED_PARTS_IN_FLIGHT));
         GrowingParts { upload, sent_parts: 0, sent_bytes: 0, pending: Vec::new(), pending_bytes: 0, permits }
     }
 
@@ -50,10 +50,10 @@ impl MultipartUpload for GrowingParts {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
         self.pending_bytes += data.content_length() as u64;
         self.pending.extend(data);
-        if self.sent_parts < UNCHANGED_PARTS {
+        if self.sent_parts < UNCOALESCED_PARTS {
             return self.send_pending();
         }
-        let is_full = self.pending_bytes >= (self.sent_bytes / GROWTH_DIVISOR).min(JOINED_BYTES_MAX);
+        let is_full = self.pending_bytes >= (self.sent_bytes / GROWTH_DIVISOR).min(COALESCED_BYTES_MAX);
         let part = is_full.then(|| self.send_pending());
         let permits = Arc::clone(&self.permits);
         async move {
@@ -104,12 +104,12 @@ mod tests {
 
     #[test]
     fn large_files_stay_within_the_limits_of_stores() {
-        let piece = PutPayload::from(vec![0; 10 << 20]);
+        let chunk = PutPayload::from(vec![0; 10 << 20]);
         for (file_bytes, part_bytes_max) in [(40 << 30, 10 << 20), (200 << 30, 210 << 20), (5_usize << 40, 4000 << 20)]
         {
             let store = StalledUpload::default();
             let mut upload = GrowingParts::new(Box::new(store.clone()));
-            (0..file_bytes / piece.content_length()).for_each(|_| drop(upload.put_part(piece.clone())));
+            (0..file_bytes / chunk.content_length()).for_each(|_| drop(upload.put_part(chunk.clone())));
             upload.complete().now_or_never();
             let sizes = store.0.lock().unwrap();
             assert_eq!(sizes.iter().sum::<usize>(), file_bytes);
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn the_writer_waits_while_two_joined_parts_are_sent() {
         let mut upload = GrowingParts::new(Box::new(StalledUpload::default()));
-        (0..UNCHANGED_PARTS).for_each(|_| drop(upload.put_part("x".into())));
-        let mut pieces: Vec<UploadPart> = (0..10).map(|_| upload.put_part("x".into())).collect();
-        let waiting: Vec<usize> = (0..10).filter(|index| (&mut pieces[*index]).now_or_never().is_none()).collect();
+        (0..UNCOALESCED_PARTS).for_each(|_| drop(upload.put_part("x".into())));
+        let mut chunks: Vec<UploadPart> = (0..10).map(|_| upload.put_part("x".into())).collect();
+        let waiting: Vec<usize> = (0..10).filter(|index| (&mut chunks[*index]).now_or_never().is_none()).collect();
         assert_eq!(waiting, [3, 7, 8, 9]);
     }
 }

@@ -1,10 +1,9 @@
 //! An `ObjectStore` wrapper that reads with bounded range requests and read-ahead.
 //!
 //! ```text
-//!  get        ranges of 1, 2, 4, 8, 8, ... MiB: the reader has one, and the next one is requested or ready
-//!  a range    of up to 8 MiB: one request
-//!  no ranges  (the server sends only whole files): the file is streamed, everything before the range is skipped, and
-//!             the server waits for the reader
+//!  entire file       ranges of 1, 2, 4, 8, 8, ... MiB, with one range of read-ahead
+//!  a range           one request, if it has at most 8 MiB
+//!  no range support  the file is streamed with backpressure, and everything before the range is skipped
 //! ```
 //!
 //! If a connection breaks, the rest of its range is requested again. The ETag, size and modification time of each
@@ -36,9 +35,9 @@ use super::upload::{self, GuardedUpload};
 /// The largest range of one request.
 pub(super) const RANGE_BYTES: u64 = 8 << 20;
 /// The first range. It is smaller, since some readers need only the beginning of a file.
-const FIRST_BYTES: u64 = 1 << 20;
+const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// The maximum number of consecutive retries of a range without progress. Each request also has its own retries.
-const TRIES: u32 = 4;
+const RANGE_RETRIES_MAX: u32 = 4;
 
 /// The service behind a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +62,7 @@ impl StoreKind {
 #[derive(Debug)]
 pub struct Ranged {
     pub(super) store: Arc<dyn ObjectStore>,
-    pub(super) threads: Handle,
+    pub(super) runtime: Handle,
     pub(super) service: StoreKind,
 }
 
@@ -86,13 +85,13 @@ impl Ranged {
 
     /// Distinguishes a missing file from a missing bucket with a list request, since a `HEAD` response has no error
     /// body.
-    async fn explain_not_found(&self, location: &Path, absent: Error) -> Error {
+    async fn explain_not_found(&self, location: &Path, not_found: Error) -> Error {
         if !self.service.is_cloud() {
-            return absent;
+            return not_found;
         }
         match self.store.list(Some(location)).next().await {
             Some(Err(error)) if is_permanent(&error) => error,
-            _ => absent,
+            _ => not_found,
         }
     }
 
@@ -103,7 +102,7 @@ impl Ranged {
             Ok(_) => {}
             // This server does not support `HEAD` requests.
             Err(_) if matches!(outcome.status(), 405 | 501) => {}
-            Err(absent @ Error::NotFound { .. }) => return Err(self.explain_not_found(location, absent).await),
+            Err(not_found @ Error::NotFound { .. }) => return Err(self.explain_not_found(location, not_found).await),
             Err(error) => return Err(error),
         }
         options.head = false;
@@ -120,8 +119,8 @@ impl ObjectStore for Ranged {
             return self.store.get_opts(location, options).await;
         }
         // Servers reject a weak ETag in `If-Match`, so it is compared here instead.
-        let weak = options.if_match.take_if(|tag| tag.starts_with("W/"));
-        let got = if options.head {
+        let weak_etag = options.if_match.take_if(|tag| tag.starts_with("W/"));
+        let response = if options.head {
             self.head(location, options).await?
         } else {
             let mut requested = options.range.take();
@@ -130,11 +129,13 @@ impl ObjectStore for Ranged {
                 requested = (meta.size > *nbytes).then(|| GetRange::Offset(meta.size - nbytes));
                 options.if_match = meta.e_tag;
             }
-            RangeReader::open(&self.store, location, options, requested).await?.into_result(&self.threads)
+            RangeReader::open(&self.store, location, options, requested).await?.into_result(&self.runtime)
         };
-        match &weak {
-            Some(weak) if !is_same_etag(Some(weak), got.meta.e_tag.as_deref()) => Err(changed_error(location)),
-            _ => Ok(got),
+        match &weak_etag {
+            Some(weak_etag) if !is_same_etag(Some(weak_etag), response.meta.e_tag.as_deref()) => {
+                Err(changed_error(location))
+            }
+            _ => Ok(response),
         }
     }
 
@@ -156,7 +157,7 @@ impl ObjectStore for Ranged {
         if self.service.is_cloud() {
             upload = Box::new(GrowingParts::new(upload));
         }
-        Ok(Box::new(GuardedUpload::new(upload, self.threads.clone())))
+        Ok(Box::new(GuardedUpload::new(upload, self.runtime.clone())))
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -227,7 +228,7 @@ struct RangeReader {
     store: Arc<dyn ObjectStore>,
     /// The options of each request, apart from its range.
     options: GetOptions,
-    /// The description of the file in the first response.
+    /// The object's metadata from the first response.
     meta: ObjectMeta,
     attributes: Attributes,
     /// The bytes that are still to be read.
@@ -235,7 +236,7 @@ struct RangeReader {
     /// True if the server sends only whole files.
     lacks_ranges: bool,
     /// True if the server sent no length, so that it was measured by reading the file.
-    is_counted: bool,
+    size_was_measured: bool,
     open: Option<OpenRange>,
 }
 
@@ -248,14 +249,14 @@ struct OpenRange {
 }
 
 impl OpenRange {
-    fn new(got: GetResult, outcome: RequestOutcome) -> OpenRange {
-        OpenRange { remaining: got.range.clone(), stream: got.into_stream(), outcome }
+    fn new(response: GetResult, outcome: RequestOutcome) -> OpenRange {
+        OpenRange { remaining: response.range.clone(), stream: response.into_stream(), outcome }
     }
 
     /// Reads the next bytes; `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>> {
-        match (self.stream.try_next().await?, self.outcome.fault()) {
-            (None, Some(fault)) => Err(transfer_error(fault)),
+        match (self.stream.try_next().await?, self.outcome.body_error()) {
+            (None, Some(body_error)) => Err(transfer_error(body_error)),
             (chunk, _) => Ok(chunk),
         }
     }
@@ -278,7 +279,7 @@ impl RangeReader {
         options: GetOptions,
         requested: Option<GetRange>,
     ) -> Result<RangeReader> {
-        let first = |start: u64| GetRange::Bounded(start..start.saturating_add(FIRST_BYTES));
+        let first = |start: u64| GetRange::Bounded(start..start.saturating_add(FIRST_RANGE_BYTES));
         let range = match &requested {
             None => first(0),
             Some(GetRange::Offset(start)) => first(*start),
@@ -286,8 +287,8 @@ impl RangeReader {
             Some(range) => range.clone(),
         };
         let ranged = GetOptions { range: Some(range), ..options.clone() };
-        let (mut got, mut outcome) = get_with_outcome(store, location, ranged).await;
-        let lacks_ranges = match (&got, outcome.status()) {
+        let (mut response, mut outcome) = get_with_outcome(store, location, ranged).await;
+        let lacks_ranges = match (&response, outcome.status()) {
             (Ok(_), _) => false,
             // The server does not support ranges, or does not say which range it sent.
             (Err(_), 200 | 206) => true,
@@ -296,27 +297,27 @@ impl RangeReader {
             (Err(_), _) => false,
         };
         if lacks_ranges {
-            (got, outcome) = get_with_outcome(store, location, options.clone()).await;
+            (response, outcome) = get_with_outcome(store, location, options.clone()).await;
         }
-        let mut got = got?;
-        let is_counted = got.meta.size == UNKNOWN_SIZE;
-        if is_counted {
+        let mut response = response?;
+        let size_was_measured = response.meta.size == UNKNOWN_SIZE;
+        if size_was_measured {
             // The server sent no length, so read the file once to measure it.
-            let mut open = OpenRange::new(got, outcome);
+            let mut open = OpenRange::new(response, outcome);
             let mut size = 0;
             while let Some(bytes) = open.next().await? {
                 size += bytes.len() as u64;
             }
             let (second, second_outcome) = get_with_outcome(store, location, options.clone()).await;
-            got = second?;
+            response = second?;
             outcome = second_outcome;
-            got.meta.size = size;
-            got.range = 0..size;
+            response.meta.size = size;
+            response.range = 0..size;
         }
         let invalid = |source| Error::Generic { store: "remote files", source: Box::new(source) };
         let remaining =
-            requested.map_or(Ok(0..got.meta.size), |range| range.as_range(got.meta.size)).map_err(invalid)?;
-        let tag = got.meta.e_tag.clone().filter(|tag| !tag.starts_with("W/"));
+            requested.map_or(Ok(0..response.meta.size), |range| range.as_range(response.meta.size)).map_err(invalid)?;
+        let tag = response.meta.e_tag.clone().filter(|tag| !tag.starts_with("W/"));
         let options = GetOptions {
             if_match: tag,
             version: options.version,
@@ -326,21 +327,21 @@ impl RangeReader {
         Ok(RangeReader {
             store: Arc::clone(store),
             options,
-            meta: got.meta.clone(),
-            attributes: std::mem::take(&mut got.attributes),
+            meta: response.meta.clone(),
+            attributes: std::mem::take(&mut response.attributes),
             remaining,
             lacks_ranges,
-            is_counted,
-            open: Some(OpenRange::new(got, outcome)),
+            size_was_measured,
+            open: Some(OpenRange::new(response, outcome)),
         })
     }
 
-    /// The rest of the file, read ahead on `threads`.
-    fn into_result(self, threads: &Handle) -> GetResult {
+    /// The rest of the file, read ahead on `runtime`.
+    fn into_result(self, runtime: &Handle) -> GetResult {
         let (meta, range, attributes) = (self.meta.clone(), self.remaining.clone(), self.attributes.clone());
         let (sender, receiver) = mpsc::channel(1);
-        let work = AbortOnDrop(threads.spawn(self.read_ahead(sender)));
-        let chunks = ReadAhead { ranges: Some(receiver), current: Vec::new().into_iter(), _work: work };
+        let task = AbortOnDrop(runtime.spawn(self.read_ahead(sender)));
+        let chunks = ReadAhead { ranges: Some(receiver), current: Vec::new().into_iter(), _task: task };
         let payload = stream::unfold(chunks, |mut chunks| async { chunks.next().await.map(|next| (next, chunks)) });
         GetResult { payload: GetResultPayload::Stream(payload.fuse().boxed()), meta, range, attributes }
     }
@@ -348,7 +349,7 @@ impl RangeReader {
     /// Sends the rest of the file range by range, then an empty range. A range is read only once the channel has
     /// capacity for it, so that no connection stalls mid-response.
     async fn read_ahead(mut self, sender: mpsc::Sender<Result<Vec<Bytes>>>) {
-        let mut nbytes = FIRST_BYTES;
+        let mut nbytes = FIRST_RANGE_BYTES;
         while let Ok(permit) = sender.reserve().await {
             let read = self.range(nbytes).await;
             let is_last = read.as_ref().map_or(true, Vec::is_empty);
@@ -362,8 +363,9 @@ impl RangeReader {
 
     /// Reads all of the next `nbytes` bytes, or all that the current response holds.
     async fn range(&mut self, nbytes: u64) -> Result<Vec<Bytes>> {
-        let answered = self.open.as_ref().map_or(0, |open| open.remaining.end.min(self.remaining.start + RANGE_BYTES));
-        let end = (self.remaining.start + nbytes).max(answered).min(self.remaining.end);
+        let response_end =
+            self.open.as_ref().map_or(0, |open| open.remaining.end.min(self.remaining.start + RANGE_BYTES));
+        let end = (self.remaining.start + nbytes).max(response_end).min(self.remaining.end);
         let mut chunks = Vec::new();
         let mut failures = 0;
         while self.remaining.start < end {
@@ -372,7 +374,7 @@ impl RangeReader {
                     failures = 0;
                     chunks.push(chunk);
                 }
-                Err(error @ Error::Generic { .. }) if failures < TRIES => {
+                Err(error @ Error::Generic { .. }) if failures < RANGE_RETRIES_MAX => {
                     tracing::info!(file = %self.meta.location, byte = self.remaining.start, %error, "retrying a range");
                     self.open = None;
                     tokio::time::sleep(Duration::from_millis(100 << failures)).await;
@@ -401,7 +403,7 @@ impl RangeReader {
             open.remaining.start += nbytes;
             chunk.truncate((self.remaining.end - self.remaining.start).min(chunk.len() as u64) as usize);
             if open.remaining.is_empty() {
-                if self.is_counted && open.is_longer().await? {
+                if self.size_was_measured && open.is_longer().await? {
                     return Err(changed_error(&self.meta.location));
                 }
                 self.open = None;
@@ -423,25 +425,25 @@ async fn request_range(
     lacks_ranges: bool,
 ) -> Result<OpenRange> {
     let range = (!lacks_ranges).then_some(GetRange::Bounded(range));
-    let (got, outcome) = get_with_outcome(store, &meta.location, GetOptions { range, ..options.clone() }).await;
-    let got = got?;
-    let is_same = (got.meta.size == meta.size || got.meta.size == UNKNOWN_SIZE)
-        && got.meta.last_modified == meta.last_modified
-        && is_same_etag(got.meta.e_tag.as_deref(), meta.e_tag.as_deref());
+    let (response, outcome) = get_with_outcome(store, &meta.location, GetOptions { range, ..options.clone() }).await;
+    let response = response?;
+    let is_same = (response.meta.size == meta.size || response.meta.size == UNKNOWN_SIZE)
+        && response.meta.last_modified == meta.last_modified
+        && is_same_etag(response.meta.e_tag.as_deref(), meta.e_tag.as_deref());
     if !is_same {
         return Err(changed_error(&meta.location));
     }
-    let mut open = OpenRange::new(got, outcome);
+    let mut open = OpenRange::new(response, outcome);
     open.remaining.end = open.remaining.end.min(meta.size);
     Ok(open)
 }
 
-/// The reader's end of the ranges that are read ahead.
+/// The receiving side of the read-ahead channel.
 struct ReadAhead {
     /// `None` after an error.
     ranges: Option<mpsc::Receiver<Result<Vec<Bytes>>>>,
     current: std::vec::IntoIter<Bytes>,
-    _work: AbortOnDrop,
+    _task: AbortOnDrop,
 }
 
 impl ReadAhead {

@@ -17,7 +17,7 @@ const DEFAULT_REGION: &str = "us-east-1";
 pub(super) enum PermanentError {
     #[error(
         "the bucket is in region {actual}, and AWS_REGION {}: set it to {actual} on every node",
-        shown(.configured.as_deref())
+        describe_region(.configured.as_deref())
     )]
     Region { actual: String, configured: Option<String> },
     #[error("there is no such bucket: correct its name, or AWS_ENDPOINT_URL, which names the server of the bucket")]
@@ -28,7 +28,7 @@ pub(super) enum PermanentError {
     Container,
 }
 
-fn shown(configured: Option<&str>) -> String {
+fn describe_region(configured: Option<&str>) -> String {
     configured.map_or("is not set".to_owned(), |region| format!("is {region}"))
 }
 
@@ -40,8 +40,8 @@ impl PermanentError {
         configured: Option<&str>,
     ) -> Option<PermanentError> {
         let actual = headers.get("x-amz-bucket-region")?.to_str().ok()?;
-        let is_other = matches!(status, 301 | 307 | 400) && configured.unwrap_or(DEFAULT_REGION) != actual;
-        is_other
+        let is_wrong_region = matches!(status, 301 | 307 | 400) && configured.unwrap_or(DEFAULT_REGION) != actual;
+        is_wrong_region
             .then(|| PermanentError::Region { actual: actual.to_owned(), configured: configured.map(str::to_owned) })
     }
 }
@@ -63,8 +63,8 @@ pub(super) fn throttle_backoff(
         Some(pause) => (pause, RETRY_AFTER_DELAY_MAX),
         None if status == 429 || is_cloud => {
             // Jitter spreads out the retries of rejected requests.
-            let spread = rand::random_range(0.5..1.0);
-            ((total_delay + Duration::from_millis(500)).mul_f64(spread), BACKOFF_DELAY_MAX)
+            let jitter = rand::random_range(0.5..1.0);
+            ((total_delay + Duration::from_millis(500)).mul_f64(jitter), BACKOFF_DELAY_MAX)
         }
         None => return None,
     };
@@ -92,8 +92,13 @@ mod tests {
     fn wrong_region_is_reported_only_if_it_differs() {
         let headers: HeaderMap =
             [("x-amz-bucket-region".parse().unwrap(), "us-east-1".parse().unwrap())].into_iter().collect();
-        for (here, is_elsewhere) in [(None, false), (Some("us-east-1"), false), (Some("eu-west-1"), true)] {
-            assert_eq!(PermanentError::from_s3_response(400, &headers, here).is_some(), is_elsewhere, "{here:?}");
+        for (configured_region, is_elsewhere) in [(None, false), (Some("us-east-1"), false), (Some("eu-west-1"), true)]
+        {
+            assert_eq!(
+                PermanentError::from_s3_response(400, &headers, configured_region).is_some(),
+                is_elsewhere,
+                "{configured_region:?}"
+            );
         }
     }
 

@@ -52,12 +52,12 @@ pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remot
     let region = variables.first_of(REGION).map(|(_, region)| region.to_owned());
     let store = builder
         .with_bucket_name(bucket)
-        .with_http_connector(Connector { threads: io_runtime()?, protocol: StoreProtocol::S3 { region } })
+        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::S3 { region } })
         .with_retry(bucket_retries(has_credentials))
         .build()?;
     let remedy =
         format!("s3://{bucket} is accessed with each node's own environment{origin}; {}", describe(&variables));
-    Remote::of_bucket(store, StoreKind::Bucket, "S3", &remedy)
+    Remote::for_bucket(store, StoreKind::Bucket, "S3", &remedy)
 }
 
 /// Fills in unset variables from a profile.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 pub const KEY: &str = "starling-test";
 
 /// The chunk size of response bodies.
-const SENT_BYTES: usize = 64 << 10;
+const BODY_CHUNK_BYTES: usize = 64 << 10;
 /// The server counts as blocked if a client reads nothing for this long.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 
@@ -45,7 +45,7 @@ struct ServerData {
     is_blocked: bool,
 }
 
-/// The capabilities and injected faults of a server.
+/// The behavior of a mock server: its capabilities and injected faults.
 #[derive(Clone, Default)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Manner {
@@ -161,20 +161,20 @@ impl Server {
 
     /// An S3 server with TLS, and the certificate of its authority in PEM.
     pub fn s3_with_tls() -> (Server, String) {
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.key_pair.serialize_der().into());
+        let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(certified.key_pair.serialize_der().into());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
+            .with_single_cert(vec![certified.cert.der().clone()], key)
             .unwrap();
         let config = Arc::new(config);
         let server = Server::start(ServerKind::S3, "https", move |stream| {
             Some(rustls::StreamOwned::new(rustls::ServerConnection::new(Arc::clone(&config)).ok()?, stream))
         });
-        (server, made.cert.pem())
+        (server, certified.cert.pem())
     }
 
     fn start<S: Read + Write>(
@@ -264,8 +264,9 @@ impl Server {
         let deadline = Instant::now() + Duration::from_secs(60);
         let mut state = self.shared.state.lock().unwrap();
         while !state.is_blocked {
-            let left = deadline.checked_duration_since(Instant::now()).expect("everything was taken");
-            state = self.shared.blocked.wait_timeout(state, left).unwrap().0;
+            let remaining =
+                deadline.checked_duration_since(Instant::now()).expect("the client read the entire response");
+            state = self.shared.blocked.wait_timeout(state, remaining).unwrap().0;
         }
     }
 }
@@ -278,11 +279,11 @@ fn put(state: &mut ServerData, path: &str, content: ObjectContent, time: u8) {
 fn serve(stream: impl Read + Write, kind: ServerKind, shared: &SharedServer) {
     let mut stream = BufReader::new(stream);
     while let Some(request) = read_request(&mut stream) {
-        let (response, manner) = {
+        let (response, behavior) = {
             let mut state = shared.state.lock().unwrap();
             (handle_request(&request, kind, &mut state), state.manner.clone())
         };
-        if send(stream.get_mut(), &request, &response, &manner, shared).is_err() {
+        if send(stream.get_mut(), &request, &response, &behavior, shared).is_err() {
             return;
         }
     }
@@ -292,14 +293,14 @@ fn send(
     stream: &mut impl Write,
     request: &ReceivedRequest,
     response: &Response,
-    manner: &Manner,
+    behavior: &Manner,
     shared: &SharedServer,
 ) -> io::Result<()> {
     let (mut start, end) = response.range;
     let is_file = response.status.starts_with("20") && request.method == "GET";
-    let is_endless = manner.is_endless && response.status.starts_with("200") && response.body.len() > 0;
+    let is_chunked = behavior.is_endless && response.status.starts_with("200") && response.body.len() > 0;
     let mut head = format!("HTTP/1.1 {}\r\n", response.status);
-    match is_endless {
+    match is_chunked {
         true => head += "transfer-encoding: chunked\r\n",
         false => _ = write!(head, "content-length: {}\r\n", end - start),
     }
@@ -311,17 +312,17 @@ fn send(
     if request.method == "HEAD" {
         return Ok(());
     }
-    let breaks_at = manner.breaks_after.filter(|_| is_file).map(|nbytes| start + nbytes);
+    let disconnect_offset = behavior.breaks_after.filter(|_| is_file).map(|nbytes| start + nbytes);
     while start < end {
-        if breaks_at.is_some_and(|place| start >= place) {
+        if disconnect_offset.is_some_and(|offset| start >= offset) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         if is_file {
-            std::thread::sleep(manner.pause);
+            std::thread::sleep(behavior.pause);
         }
-        let next = end.min(start + SENT_BYTES as u64).min(breaks_at.unwrap_or(u64::MAX));
+        let next = end.min(start + BODY_CHUNK_BYTES as u64).min(disconnect_offset.unwrap_or(u64::MAX));
         let mut chunk = response.body.part(start, next);
-        if is_endless {
+        if is_chunked {
             chunk = [format!("{:x}\r\n", chunk.len()).as_bytes(), &chunk, b"\r\n"].concat();
         }
         write_all(stream, &chunk, shared)?;
@@ -330,7 +331,7 @@ fn send(
         }
         start = next;
     }
-    if is_endless {
+    if is_chunked {
         write_all(stream, b"0\r\n\r\n", shared)?;
     }
     stream.flush()
@@ -399,8 +400,8 @@ fn handle_request(request: &ReceivedRequest, kind: ServerKind, state: &mut Serve
             return list(request, state);
         }
     }
-    if let Some(refusal) = state.canned_responses.pop_front() {
-        return refusal;
+    if let Some(canned) = state.canned_responses.pop_front() {
+        return canned;
     }
     match (request.method.as_str(), kind) {
         ("GET" | "HEAD", _) => get(request, state),
@@ -416,7 +417,7 @@ fn get(request: &ReceivedRequest, state: &ServerData) -> Response {
     let tag = format!("\"{}\"", object.version);
     let conditions = request.headers.get("if-match");
     match state.manner.tags {
-        Tags::Strong if conditions.is_some_and(|wanted| *wanted != tag) => {
+        Tags::Strong if conditions.is_some_and(|expected| *expected != tag) => {
             return response("412 Precondition Failed", "");
         }
         Tags::Strong => headers.push(("etag", tag)),
@@ -502,13 +503,13 @@ fn handle_write(request: &ReceivedRequest, state: &mut ServerData) -> Response {
 /// Answers `ListObjectsV2`, with two objects a page, so that clients must follow the pages.
 fn list(request: &ReceivedRequest, state: &ServerData) -> Response {
     const PAGE: usize = 2;
-    let of = |name: &str| request.query.get(name).cloned().unwrap_or_default();
+    let parameter = |name: &str| request.query.get(name).cloned().unwrap_or_default();
     let root = format!("{}/", request.path);
-    let after = of("continuation-token");
+    let after = parameter("continuation-token");
     let matching = state.objects.iter().filter_map(|(path, object)| {
         let key = path.strip_prefix(&root)?;
-        let name = key.strip_prefix(&*of("prefix"))?;
-        let is_listed = of("delimiter").is_empty() || !name.contains('/');
+        let name = key.strip_prefix(&*parameter("prefix"))?;
+        let is_listed = parameter("delimiter").is_empty() || !name.contains('/');
         (is_listed && key > after.as_str()).then_some((key, object))
     });
     let matching: Vec<_> = matching.collect();

@@ -55,11 +55,11 @@ fn creating_a_store_sends_no_request() {
         ("s3a", "bucket", "S3", "s3://bucket is accessed with"),
         ("hdfs", "namenode.example:8020", "HDFS", "hdfs://namenode.example:8020 and its data nodes"),
     ] {
-        let made = open(scheme, host, &[]).unwrap();
-        assert_eq!(made.name, name, "{scheme}://{host}");
-        assert!(made.remedy.contains(remedy), "{}", made.remedy);
+        let remote = open(scheme, host, &[]).unwrap();
+        assert_eq!(remote.name, name, "{scheme}://{host}");
+        assert!(remote.remedy.contains(remedy), "{}", remote.remedy);
     }
-    // The name of a name service, which only a configuration explains.
+    // An HDFS name service cannot be resolved without a configuration.
     let error = open("hdfs", "service", &[]).unwrap_err().to_string();
     assert!(error.contains("needs HADOOP_CONF_DIR"), "{error}");
     for scheme in ["http", "s3", "hdfs"] {
@@ -74,21 +74,21 @@ async fn read_ahead_is_at_most_two_ranges() {
     let server = Server::s3();
     let nbytes = 5 * RANGE_BYTES + 12_345;
     server.put_made("/bucket/large", nbytes);
-    let got = bucket(&server).get(&Path::from("large")).await.unwrap();
-    assert_eq!(got.meta.size, nbytes);
-    let mut stream = got.into_stream();
-    let mut taken = 0;
-    while let Some(piece) = stream.try_next().await.unwrap() {
-        let head = &piece[..piece.len().min(100)];
-        assert_eq!(head, made(taken, taken + head.len() as u64));
-        taken += piece.len() as u64;
+    let response = bucket(&server).get(&Path::from("large")).await.unwrap();
+    assert_eq!(response.meta.size, nbytes);
+    let mut stream = response.into_stream();
+    let mut consumed = 0;
+    while let Some(chunk) = stream.try_next().await.unwrap() {
+        let head = &chunk[..chunk.len().min(100)];
+        assert_eq!(head, made(consumed, consumed + head.len() as u64));
+        consumed += chunk.len() as u64;
         assert!(
-            requested_end(&server) <= taken + 2 * RANGE_BYTES,
-            "{taken} taken, {} asked for",
+            requested_end(&server) <= consumed + 2 * RANGE_BYTES,
+            "{consumed} consumed, {} requested",
             requested_end(&server)
         );
     }
-    assert_eq!(taken, nbytes);
+    assert_eq!(consumed, nbytes);
     assert!(server.log().iter().all(|line| line.contains("bytes=")), "{:?}", server.log());
 }
 
@@ -102,7 +102,7 @@ async fn server_without_ranges_gets_backpressure() {
     let mut stream = store.get(&Path::from("large")).await.unwrap().into_stream();
     assert_eq!(stream.next().await.unwrap().unwrap()[..16], made(0, 16));
     server.wait_until_blocked();
-    // The data that the reader has not taken fits into two ranges and the buffers of both systems.
+    // Unconsumed data is bounded by two ranges and the socket buffers.
     assert!(server.sent() < 512 * MIB, "{} MiB were sent", server.sent() / MIB);
 }
 
@@ -126,12 +126,15 @@ async fn every_kind_of_range_is_read_from_every_kind_of_server() {
             let found = store.head(&Path::from("file")).await.unwrap();
             assert_eq!(found.size, nbytes);
             for range in ranges.clone() {
-                let of = range.as_ref().map_or(0..nbytes, |range| range.as_range(nbytes).unwrap());
+                let expected_range = range.as_ref().map_or(0..nbytes, |range| range.as_range(nbytes).unwrap());
                 // Readers send the tag that was found.
                 let options = GetOptions { range, if_match: found.e_tag.clone(), ..GetOptions::default() };
-                let got = store.get_opts(&Path::from("file"), options).await.unwrap();
-                assert_eq!((got.meta.size, got.range.clone()), (nbytes, of.clone()));
-                assert!(got.bytes().await.unwrap() == made(of.start, of.end), "{of:?}");
+                let response = store.get_opts(&Path::from("file"), options).await.unwrap();
+                assert_eq!((response.meta.size, response.range.clone()), (nbytes, expected_range.clone()));
+                assert!(
+                    response.bytes().await.unwrap() == made(expected_range.start, expected_range.end),
+                    "{expected_range:?}"
+                );
             }
             assert_eq!(store.head(&Path::from("empty")).await.unwrap().size, 0);
             assert!(read(&store, "empty", None).await.unwrap().is_empty());
@@ -154,8 +157,8 @@ async fn broken_connection_resumes_the_range() {
     server.set_manner(Manner { breaks_after: Some(400_000), is_whole: true, ..Manner::default() });
     let error = read(&bucket(&server), "file", None).await.unwrap_err();
     assert!(matches!(error, Error::Generic { .. }), "{error}");
-    let got = read(&bucket(&server), "file", Some(GetRange::Bounded(10..300_000))).await.unwrap();
-    assert!(got == made(10, 300_000));
+    let response = read(&bucket(&server), "file", Some(GetRange::Bounded(10..300_000))).await.unwrap();
+    assert!(response == made(10, 300_000));
 }
 
 #[tokio::test]
@@ -187,7 +190,7 @@ async fn a_file_that_changes_while_it_is_read_is_an_error() {
         stream.next().await.unwrap().unwrap();
         server.put_later("/file", made(0, 4 * RANGE_BYTES));
         let error = loop {
-            match stream.next().await.expect("the file ended as if it were one") {
+            match stream.next().await.expect("the change was not detected") {
                 Ok(_) => {}
                 Err(error) => break error,
             }
@@ -245,9 +248,9 @@ async fn upload_may_have_more_chunks_than_the_part_limit() {
     let bytes = made(0, 16 * 12_000);
     let upload = bucket(&server).put_multipart(&Path::from("long")).await.unwrap();
     let mut writer = object_store::WriteMultipart::new_with_chunk_size(upload, 16);
-    for piece in bytes.chunks(16) {
+    for chunk in bytes.chunks(16) {
         writer.wait_for_capacity(8).await.unwrap();
-        writer.write(piece);
+        writer.write(chunk);
     }
     writer.finish().await.unwrap();
     assert!(server.bytes("/bucket/long") == bytes);

@@ -9,12 +9,12 @@ use object_store::{MultipartUpload, PutPayload, PutResult, Result, UploadPart};
 use tokio::runtime::Handle;
 use tokio::sync::RwLock;
 
-use super::growing_parts::UNCHANGED_PARTS;
+use super::growing_parts::UNCOALESCED_PARTS;
 
 /// The smallest size of a part. S3 accepts only the last part below 5 MiB.
 const PART_BYTES: usize = 8 << 20;
 /// The number of parts that are sent at the same time.
-const PARTS_AT_ONCE: usize = 2;
+const PARTS_IN_FLIGHT: usize = 2;
 
 /// Returns true if a file should be sent in parts, since each of them can be retried by itself.
 pub(super) fn is_large(payload: &PutPayload) -> bool {
@@ -23,10 +23,10 @@ pub(super) fn is_large(payload: &PutPayload) -> bool {
 
 /// Sends a file in parts. Aborts the upload after a failure, so that no part stays.
 pub(super) async fn put_multipart(mut upload: Box<dyn MultipartUpload>, payload: PutPayload) -> Result<PutResult> {
-    let part_bytes = payload.content_length().div_ceil(UNCHANGED_PARTS).max(PART_BYTES);
+    let part_bytes = payload.content_length().div_ceil(UNCOALESCED_PARTS).max(PART_BYTES);
     let parts: Vec<UploadPart> =
         split_payload(payload, part_bytes).into_iter().map(|part| upload.put_part(part)).collect();
-    let sent = stream::iter(parts).buffer_unordered(PARTS_AT_ONCE).try_collect::<()>().await;
+    let sent = stream::iter(parts).buffer_unordered(PARTS_IN_FLIGHT).try_collect::<()>().await;
     let outcome = match sent {
         Ok(()) => upload.complete().await,
         Err(error) => Err(error),
@@ -45,9 +45,9 @@ fn split_payload(payload: PutPayload, part_bytes: usize) -> Vec<PutPayload> {
     let mut free = part_bytes;
     for mut chunk in payload {
         while !chunk.is_empty() {
-            let taken = chunk.split_to(chunk.len().min(free));
-            free -= taken.len();
-            part.push(taken);
+            let slice = chunk.split_to(chunk.len().min(free));
+            free -= slice.len();
+            part.push(slice);
             if free == 0 {
                 parts.push(PutPayload::from_iter(std::mem::take(&mut part)));
                 free = part_bytes;
@@ -65,15 +65,15 @@ fn split_payload(payload: PutPayload, part_bytes: usize) -> Vec<PutPayload> {
 pub(super) struct GuardedUpload {
     /// `None` once it is complete or aborted.
     upload: Option<Box<dyn MultipartUpload>>,
-    /// Each part that is being sent holds this for reading. The abort waits for them, since a part that arrives later
-    /// would stay.
-    sending: Arc<RwLock<()>>,
-    threads: Handle,
+    /// In-flight parts hold the read lock. An abort takes the write lock, since a part that arrived after the abort
+    /// would be orphaned.
+    in_flight_lock: Arc<RwLock<()>>,
+    runtime: Handle,
 }
 
 impl GuardedUpload {
-    pub(super) fn new(upload: Box<dyn MultipartUpload>, threads: Handle) -> GuardedUpload {
-        GuardedUpload { upload: Some(upload), sending: Arc::default(), threads }
+    pub(super) fn new(upload: Box<dyn MultipartUpload>, runtime: Handle) -> GuardedUpload {
+        GuardedUpload { upload: Some(upload), in_flight_lock: Arc::default(), runtime }
     }
 }
 
@@ -86,9 +86,9 @@ impl MultipartUpload for GuardedUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
         let Some(upload) = &mut self.upload else { return async { Err(finished_error()) }.boxed() };
         let part = upload.put_part(data);
-        let sending = Arc::clone(&self.sending);
+        let in_flight_lock = Arc::clone(&self.in_flight_lock);
         async move {
-            let _sending = sending.read().await;
+            let _shared = in_flight_lock.read().await;
             part.await
         }
         .boxed()
@@ -102,7 +102,7 @@ impl MultipartUpload for GuardedUpload {
 
     async fn abort(&mut self) -> Result<()> {
         let Some(mut upload) = self.upload.take() else { return Ok(()) };
-        let _none = self.sending.write().await;
+        let _exclusive = self.in_flight_lock.write().await;
         upload.abort().await
     }
 }
@@ -110,9 +110,9 @@ impl MultipartUpload for GuardedUpload {
 impl Drop for GuardedUpload {
     fn drop(&mut self) {
         let Some(mut upload) = self.upload.take() else { return };
-        let sending = Arc::clone(&self.sending);
-        self.threads.spawn(async move {
-            let _none = sending.write().await;
+        let in_flight_lock = Arc::clone(&self.in_flight_lock);
+        self.runtime.spawn(async move {
+            let _exclusive = in_flight_lock.write().await;
             if let Err(error) = upload.abort().await {
                 tracing::warn!(%error, "parts of an incomplete file may be left in its store");
             }

@@ -87,19 +87,19 @@ impl DurabilityCheck {
     }
 
     /// Drops the copies of a worker that is lost.
-    pub(crate) fn lose_worker(&mut self, worker: WorkerId) {
+    pub(crate) fn on_worker_lost(&mut self, worker: WorkerId) {
         for task in self.holders.keys().copied().collect::<Vec<_>>() {
             self.drop_holder(task, worker);
         }
     }
 
     /// Drops all copies, since the next scheduler knows of none.
-    pub(crate) fn lose_scheduler(&mut self) {
+    pub(crate) fn on_scheduler_lost(&mut self) {
         self.holders.clear();
     }
 
     /// Stops tracking the results of a job whose client has disconnected.
-    pub(crate) fn leave(&mut self, job: JobId) {
+    pub(crate) fn forget_job(&mut self, job: JobId) {
         self.acknowledged.retain(|task| task.job != job);
     }
 
@@ -107,9 +107,9 @@ impl DurabilityCheck {
     /// client still holds, according to `is_held`.
     pub(crate) fn free(&mut self, task: TaskId, worker: WorkerId, is_held: impl Fn(TaskId) -> bool) -> bool {
         let is_last = self.holders.get(&task).is_some_and(|holders| holders.len() == 1 && holders.contains(&worker));
-        let is_early = is_last && self.acknowledged.contains(&task) && is_held(task);
+        let is_premature = is_last && self.acknowledged.contains(&task) && is_held(task);
         self.drop_holder(task, worker);
-        is_early
+        is_premature
     }
 
     /// Records a message to a client. Returns the report counter to increment if it revokes an announced result.
@@ -141,8 +141,9 @@ pub(crate) fn check<'a>(
         for (index, value) in client.oracle.acknowledged() {
             let task = TaskId::new(job, index);
             let holders = scheduler.who_has(task);
-            let has_it = |worker: &WorkerId| node_of(*worker).is_some_and(|node| node.store.get(&task) == Some(&value));
-            if !holders.iter().any(has_it) {
+            let has_output =
+                |worker: &WorkerId| node_of(*worker).is_some_and(|node| node.store.get(&task) == Some(&value));
+            if !holders.iter().any(has_output) {
                 let state = scheduler.state(task);
                 return Err(format!(
                     "{task} was announced to the client, but no worker of {holders:?} has it; its state is {state:?}"

@@ -10,7 +10,7 @@ use crate::work;
 /// The cancellation state of an execution, as seen by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExecutionState {
-    Wanted,
+    Active,
     /// The scheduler has cancelled the task, perhaps meaning an earlier attempt. A new assignment of the task does not
     /// revive a cancelled execution.
     MaybeCancelled,
@@ -38,13 +38,13 @@ impl ExpectedInventory {
         }
     }
 
-    /// Notes a scattered value that the machine has accepted.
+    /// Records a scattered value that the worker has accepted.
     pub(crate) fn put(&mut self, task: TaskId) {
         self.reported.insert(task);
     }
 
     pub(crate) fn dispatch(&mut self, task: TaskId, attempt: Attempt) {
-        self.running.insert(task, (attempt, ExecutionState::Wanted));
+        self.running.insert(task, (attempt, ExecutionState::Active));
     }
 
     pub(crate) fn abandon(&mut self, task: TaskId) {
@@ -57,7 +57,9 @@ impl ExpectedInventory {
     }
 
     fn set_state(&mut self, task: TaskId, state: ExecutionState) {
-        if let Some((_, current)) = self.running.get_mut(&task).filter(|it| it.1 != ExecutionState::Abandoned) {
+        if let Some((_, current)) =
+            self.running.get_mut(&task).filter(|execution| execution.1 != ExecutionState::Abandoned)
+        {
             *current = state;
         }
     }
@@ -94,8 +96,9 @@ impl ExpectedInventory {
             }
         }
         for running in &inventory.running {
-            let is_consistent =
-                |it: &&(Attempt, ExecutionState)| it.0 <= running.attempt && it.1 != ExecutionState::Abandoned;
+            let is_consistent = |execution: &&(Attempt, ExecutionState)| {
+                execution.0 <= running.attempt && execution.1 != ExecutionState::Abandoned
+            };
             if self.running.get(&running.task).filter(is_consistent).is_none() {
                 return Err(format!("the inventory lists {running:?}, which does not run"));
             }
@@ -108,8 +111,8 @@ impl ExpectedInventory {
         if let Some(task) = self.reported.iter().find(|task| !outputs.contains(*task) && !running.contains(*task)) {
             return Err(format!("the inventory lacks the output {task}"));
         }
-        let mut wanted = self.running.iter().filter(|it| it.1.1 == ExecutionState::Wanted);
-        match wanted.find(|it| !running.contains(it.0)) {
+        let mut active = self.running.iter().filter(|execution| execution.1.1 == ExecutionState::Active);
+        match active.find(|execution| !running.contains(execution.0)) {
             Some((task, _)) => Err(format!("the inventory lacks the running task {task}")),
             None => Ok(()),
         }

@@ -12,9 +12,9 @@ pub(crate) fn check(
     nodes: &[SimNode],
     is_orphan: impl Fn(TaskId) -> bool,
 ) -> Result<(), String> {
-    let left = scheduler.counts();
-    if left.total() > 0 {
-        return Err(format!("the scheduler still knows tasks: {left:?}"));
+    let remaining = scheduler.counts();
+    if remaining.total() > 0 {
+        return Err(format!("the scheduler still knows tasks: {remaining:?}"));
     }
     for view in scheduler.workers() {
         if view.processing + view.queued + view.outputs > 0 || view.nbytes + view.occupancy_us > 0 {

@@ -15,9 +15,9 @@ use starling_core::wire::FromWorker;
 pub(crate) struct ValueOrigin(u64);
 
 impl ValueOrigin {
-    /// The origin for a thread in one incarnation (`life`) of a node.
-    pub(crate) fn of(node: u8, life: u32, thread: u64) -> ValueOrigin {
-        ValueOrigin(u64::from(node) << 56 | u64::from(life) << 40 | (thread + 1))
+    /// The origin for a thread in one incarnation of a node.
+    pub(crate) fn of(node: u8, incarnation: u32, thread: u64) -> ValueOrigin {
+        ValueOrigin(u64::from(node) << 56 | u64::from(incarnation) << 40 | (thread + 1))
     }
 
     fn node(self) -> u64 {
@@ -30,17 +30,17 @@ impl ValueOrigin {
 struct SeenOrigins {
     origins: BTreeSet<ValueOrigin>,
     /// The number of reruns after the scheduler knew of an output or lost the worker that ran the task.
-    losses: usize,
+    reruns: usize,
     /// True while the task runs again.
-    is_run_again: bool,
+    is_rerunning: bool,
     /// The worker of the last assignment.
-    at: Option<WorkerId>,
+    assigned_worker: Option<WorkerId>,
 }
 
 impl SeenOrigins {
-    /// Returns true if readers may see no further execution.
-    fn is_full(&self) -> bool {
-        self.origins.len() > self.losses
+    /// Returns true if readers have already seen as many executions as the reruns allow.
+    fn is_at_limit(&self) -> bool {
+        self.origins.len() > self.reruns
     }
 }
 
@@ -51,35 +51,36 @@ pub(crate) struct ReadConsistencyCheck {
     /// The attempt of each output that a worker has reported in this term.
     reported: BTreeMap<TaskId, BTreeMap<WorkerId, Attempt>>,
     /// The inputs of each execution that has begun in this term.
-    inputs_taken: BTreeMap<ValueOrigin, Vec<(TaskId, ValueOrigin)>>,
+    execution_inputs: BTreeMap<ValueOrigin, Vec<(TaskId, ValueOrigin)>>,
 }
 
 impl ReadConsistencyCheck {
-    /// An execution begins with these inputs.
+    /// Records the inputs of a starting execution.
     pub(crate) fn record_inputs(&mut self, execution: ValueOrigin, inputs: Vec<(TaskId, ValueOrigin)>) {
-        self.inputs_taken.insert(execution, inputs);
+        self.execution_inputs.insert(execution, inputs);
     }
 
-    /// The scheduler accepts the output of an execution. Returns the number of its inputs, and of those that fall under
-    /// the exception for cancelled tasks on the same node.
+    /// Checks the inputs of an execution whose output the scheduler has accepted. Returns the number of inputs, and
+    /// how many of them are exempt because a cancelled task on the same node produced them.
     pub(crate) fn check_inputs(&mut self, execution: ValueOrigin) -> Result<(u64, u64), String> {
-        let inputs = self.inputs_taken.remove(&execution).unwrap_or_default();
-        let mut own = 0;
+        let inputs = self.execution_inputs.remove(&execution).unwrap_or_default();
+        let mut exempt = 0;
         for (task, origin) in &inputs {
-            let is_seen = self.seen.get(task).is_none_or(|seen| seen.origins.contains(origin) || !seen.is_full());
-            if !is_seen && origin.node() == execution.node() {
-                own += 1;
+            let is_consistent =
+                self.seen.get(task).is_none_or(|seen| seen.origins.contains(origin) || !seen.is_at_limit());
+            if !is_consistent && origin.node() == execution.node() {
+                exempt += 1;
             } else {
                 self.observe(*task, *origin)?;
             }
         }
-        Ok((inputs.len() as u64, own))
+        Ok((inputs.len() as u64, exempt))
     }
 
-    /// A reader sees the output of this execution. Fails if others have seen another one.
+    /// Records a read of this execution's output. Fails if other readers have seen a different execution.
     pub(crate) fn observe(&mut self, task: TaskId, origin: ValueOrigin) -> Result<(), String> {
         let seen = self.seen.entry(task).or_default();
-        if !seen.origins.contains(&origin) && seen.is_full() {
+        if !seen.origins.contains(&origin) && seen.is_at_limit() {
             return Err(format!("a reader sees another execution of {task}, {origin:?}: {seen:?}"));
         }
         seen.origins.insert(origin);
@@ -89,23 +90,23 @@ impl ReadConsistencyCheck {
     /// The scheduler learns from an inventory that the output of an unfinished task exists.
     pub(crate) fn adopt_output(&mut self, task: TaskId) {
         let seen = self.seen.entry(task).or_default();
-        seen.losses += usize::from(!std::mem::replace(&mut seen.is_run_again, false));
+        seen.reruns += usize::from(!std::mem::replace(&mut seen.is_rerunning, false));
     }
 
     /// The scheduler assigns a task to a worker.
     pub(crate) fn assign(&mut self, task: TaskId, worker: WorkerId) {
         let is_reported = self.reported.contains_key(&task);
         let seen = self.seen.entry(task).or_default();
-        seen.at = Some(worker);
+        seen.assigned_worker = Some(worker);
         if is_reported {
-            seen.losses += usize::from(!std::mem::replace(&mut seen.is_run_again, true));
+            seen.reruns += usize::from(!std::mem::replace(&mut seen.is_rerunning, true));
         }
     }
 
     /// The scheduler accepts the output of a task.
     pub(crate) fn finish(&mut self, task: TaskId) {
         if let Some(seen) = self.seen.get_mut(&task) {
-            seen.is_run_again = false;
+            seen.is_rerunning = false;
         }
     }
 
@@ -113,10 +114,10 @@ impl ReadConsistencyCheck {
     pub(crate) fn begin_term(&mut self) {
         self.seen.clear();
         self.reported.clear();
-        self.inputs_taken.clear();
+        self.execution_inputs.clear();
     }
 
-    /// Notes a message of a worker before the scheduler handles it.
+    /// Records a worker's message before the scheduler handles it.
     pub(crate) fn on_worker_message(&mut self, worker: WorkerId, message: &FromWorker) {
         match message {
             FromWorker::Finished { task, attempt, .. } => {
@@ -131,16 +132,16 @@ impl ReadConsistencyCheck {
         }
     }
 
-    /// Notes that a worker frees an output, or with `None` is lost.
+    /// Records that a worker frees the output of `task`, or, for `None`, that the worker is lost.
     pub(crate) fn forget_outputs(&mut self, worker: WorkerId, task: Option<TaskId>) {
         match task {
             Some(task) => {
                 self.reported.get_mut(&task).map(|reported| reported.remove(&worker));
             }
             None => {
-                for (task, seen) in self.seen.iter_mut().filter(|(_, seen)| seen.at == Some(worker)) {
+                for (task, seen) in self.seen.iter_mut().filter(|(_, seen)| seen.assigned_worker == Some(worker)) {
                     self.reported.entry(*task).or_default();
-                    (seen.at, seen.is_run_again) = (None, false);
+                    (seen.assigned_worker, seen.is_rerunning) = (None, false);
                 }
                 for reported in self.reported.values_mut() {
                     reported.remove(&worker);
@@ -160,14 +161,14 @@ impl ReadConsistencyCheck {
         self.reported.keys().copied().collect()
     }
 
-    /// Fails if the scheduler takes a restored output from a worker that has an earlier attempt than the last.
-    pub(crate) fn check_claimed(&self, task: TaskId, last: Attempt, holders: &[WorkerId]) -> Result<(), String> {
+    /// Fails if the scheduler adopts a restored output that is not from the latest attempt.
+    pub(crate) fn check_adopted(&self, task: TaskId, last: Attempt, holders: &[WorkerId]) -> Result<(), String> {
         let reported = self.reported.get(&task);
-        let attempt_at = |worker: &WorkerId| reported.and_then(|reported| reported.get(worker)).copied();
-        match holders.iter().find(|worker| attempt_at(worker) != Some(last)) {
+        let attempt_on = |worker: &WorkerId| reported.and_then(|reported| reported.get(worker)).copied();
+        match holders.iter().find(|worker| attempt_on(worker) != Some(last)) {
             Some(worker) => Err(format!(
                 "{task} is taken from {worker:?}, which has attempt {:?} instead of {last:?}",
-                attempt_at(worker)
+                attempt_on(worker)
             )),
             None => Ok(()),
         }

@@ -26,29 +26,33 @@ pub(crate) enum ClientRequest {
 /// A client's outstanding requests, by token.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    open: BTreeMap<u64, ClientRequest>,
+    outstanding: BTreeMap<u64, ClientRequest>,
 }
 
 impl Requests {
     pub(crate) fn insert(&mut self, token: u64, request: ClientRequest) {
-        self.open.insert(token, request);
+        self.outstanding.insert(token, request);
     }
 
     pub(crate) fn get(&self, token: u64) -> Option<&ClientRequest> {
-        self.open.get(&token)
+        self.outstanding.get(&token)
     }
 
     /// Records a response. Fails if no outstanding request matches, for example because it is a duplicate.
-    pub(crate) fn answer(&mut self, token: u64, fits: impl Fn(&ClientRequest) -> bool) -> Result<(), String> {
-        match self.open.remove(&token) {
-            Some(request) if fits(&request) => Ok(()),
-            other => Err(format!("request {token} has a wrong or second answer: {other:?}")),
+    pub(crate) fn record_response(
+        &mut self,
+        token: u64,
+        is_expected: impl Fn(&ClientRequest) -> bool,
+    ) -> Result<(), String> {
+        match self.outstanding.remove(&token) {
+            Some(request) if is_expected(&request) => Ok(()),
+            other => Err(format!("request {token} has a wrong or duplicate response: {other:?}")),
         }
     }
 
     /// The first open request.
-    pub(crate) fn unanswered(&self) -> Option<(&u64, &ClientRequest)> {
-        self.open.first_key_value()
+    pub(crate) fn first_outstanding(&self) -> Option<(&u64, &ClientRequest)> {
+        self.outstanding.first_key_value()
     }
 }
 
@@ -57,7 +61,7 @@ pub(crate) fn check_explanation(scheduler: &Scheduler, explanation: &Explanation
     let task = explanation.task;
     let state = scheduler.state(task);
     let name_of = |worker: WorkerId| scheduler.worker(worker).map(|view| view.info.name).unwrap_or_default();
-    let agrees = match &explanation.why {
+    let is_accurate = match &explanation.why {
         Why::Forgotten | Why::Kept { .. } => state == TaskState::Forgotten,
         Why::Released => state == TaskState::Released,
         Why::Waiting { inputs, .. } => {
@@ -66,7 +70,7 @@ pub(crate) fn check_explanation(scheduler: &Scheduler, explanation: &Explanation
             };
             state == TaskState::Waiting
                 && !inputs.is_empty()
-                && inputs.iter().all(|it| is_consistent(it.task, it.state))
+                && inputs.iter().all(|input_state| is_consistent(input_state.task, input_state.state))
         }
         Why::Queued { queue_len, next, obstacles, .. } => {
             let is_full = obstacles.iter().all(|obstacle| obstacle.what != ObstacleKind::Free);
@@ -78,8 +82,9 @@ pub(crate) fn check_explanation(scheduler: &Scheduler, explanation: &Explanation
             state == TaskState::NoWorker && obstacles.iter().all(|obstacle| is_excluded(&obstacle.what))
         }
         Why::Processing { worker, attempt, processing, .. } => {
-            let on = scheduler.processing_on(task);
-            on.is_some_and(|(id, at)| name_of(id) == *worker && at == *attempt) && *processing > 0
+            let assignment = scheduler.processing_on(task);
+            assignment.is_some_and(|(id, current_attempt)| name_of(id) == *worker && current_attempt == *attempt)
+                && *processing > 0
         }
         Why::Memory { workers, nbytes } => {
             let mut reported = workers.clone();
@@ -90,7 +95,7 @@ pub(crate) fn check_explanation(scheduler: &Scheduler, explanation: &Explanation
         }
         Why::Erred(failure) => scheduler.failure(task) == Some(failure),
     };
-    if agrees { Ok(()) } else { Err(format!("{task} is {state:?}, but its explanation is {explanation:?}")) }
+    if is_accurate { Ok(()) } else { Err(format!("{task} is {state:?}, but its explanation is {explanation:?}")) }
 }
 
 /// Fails if a task that a client has just cancelled is still pending.
@@ -98,19 +103,19 @@ pub(crate) fn check_cancelled(scheduler: &Scheduler, message: &FromClient) -> Re
     let is_pending = |state: &TaskState| {
         matches!(state, TaskState::Waiting | TaskState::Queued | TaskState::NoWorker | TaskState::Processing)
     };
-    let is_left = match message {
+    let still_pending = match message {
         FromClient::Cancel { tasks } => tasks.iter().find(|task| is_pending(&scheduler.state(**task))).copied(),
-        FromClient::CancelJob { job } => pending_in(scheduler, *job).then(|| TaskId::new(*job, u32::MAX)),
+        FromClient::CancelJob { job } => has_pending_tasks(scheduler, *job).then(|| TaskId::new(*job, u32::MAX)),
         _ => None,
     };
-    match is_left {
+    match still_pending {
         Some(task) => Err(format!("{task} was cancelled, and is {:?}", scheduler.state(task))),
         None => Ok(()),
     }
 }
 
 /// Returns true if the job has an unfinished task.
-pub(crate) fn pending_in(scheduler: &Scheduler, job: JobId) -> bool {
+pub(crate) fn has_pending_tasks(scheduler: &Scheduler, job: JobId) -> bool {
     let pending = [TaskState::Waiting, TaskState::Queued, TaskState::NoWorker, TaskState::Processing];
     let jobs = scheduler.jobs();
     let view = jobs.iter().find(|view| view.job == job);

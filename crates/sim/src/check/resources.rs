@@ -16,14 +16,14 @@ pub(crate) fn check_threads<'a>(
     resources: &Resources,
     running: impl Iterator<Item = &'a Requirements>,
 ) -> Result<(), String> {
-    let mut taken: BTreeMap<&String, u64> = BTreeMap::new();
+    let mut used: BTreeMap<&String, u64> = BTreeMap::new();
     for (name, amount) in running.flat_map(|requirements| &requirements.resources) {
-        *taken.entry(name).or_default() += amount.0;
+        *used.entry(name).or_default() += amount.0;
     }
-    for (name, taken) in taken {
-        let has = resources.get(name).map_or(0, |amount| amount.0);
-        if taken > has {
-            return Err(format!("node {number} uses {taken} of {name} and has {has}"));
+    for (name, used) in used {
+        let capacity = resources.get(name).map_or(0, |amount| amount.0);
+        if used > capacity {
+            return Err(format!("node {number} uses {used} of {name} and has {capacity}"));
         }
     }
     Ok(())
@@ -43,10 +43,12 @@ pub(crate) fn check_assignment(
     if !has_resources(&view.info.resources, requirements) {
         return Err(format!("{task} needs more than {worker:?} has"));
     }
-    if requirements.workers.is_empty() || is_named(&view.info, requirements) {
+    if requirements.workers.is_empty() || matches_worker_restriction(&view.info, requirements) {
         return Ok(());
     }
-    let could_run = |info: &WorkerInfo| is_named(info, requirements) && has_resources(&info.resources, requirements);
+    let could_run = |info: &WorkerInfo| {
+        matches_worker_restriction(info, requirements) && has_resources(&info.resources, requirements)
+    };
     if requirements.allow_other_workers && (has_failed || !scheduler.workers().iter().any(|view| could_run(&view.info)))
     {
         return Ok(());
@@ -54,7 +56,7 @@ pub(crate) fn check_assignment(
     Err(format!("{task} is restricted to {:?} and was assigned to {}", requirements.workers, view.info.name))
 }
 
-fn is_named(info: &WorkerInfo, requirements: &Requirements) -> bool {
+fn matches_worker_restriction(info: &WorkerInfo, requirements: &Requirements) -> bool {
     let id = info.node.hex();
     let is_match = |name: &String| *name == info.name || *name == info.host || id.starts_with(name.as_str());
     requirements.workers.iter().any(is_match)

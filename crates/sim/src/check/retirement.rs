@@ -14,7 +14,7 @@ pub(crate) struct RetirementCheck {
     /// The workers allowed to leave, with the fault count at that time; `None` if data loss was unavoidable.
     granted: BTreeMap<WorkerId, Option<u64>>,
     /// True once a worker has retired with data that no other worker could accept.
-    has_lost: bool,
+    has_lost_data: bool,
 }
 
 impl RetirementCheck {
@@ -28,18 +28,18 @@ impl RetirementCheck {
     }
 
     /// Returns true once a worker has retired with data that no other worker could accept.
-    pub(crate) fn has_lost(&self) -> bool {
-        self.has_lost
+    pub(crate) fn has_lost_data(&self) -> bool {
+        self.has_lost_data
     }
 
-    /// Checks that the scheduler may allow this worker to leave. A new scheduler (`is_new`) may not yet know all of the
-    /// worker's data, which is then lost with the last worker.
+    /// Checks that the scheduler may allow this worker to leave. A new scheduler (`is_after_failover`) may not yet know
+    /// all of the worker's data, which is then lost with the last worker.
     pub(crate) fn grant(
         &mut self,
         scheduler: &Scheduler,
         worker: WorkerId,
         faults: u64,
-        is_new: bool,
+        is_after_failover: bool,
     ) -> Result<(), String> {
         let Some(view) = scheduler.worker(worker) else {
             return Err(format!("{worker:?} is allowed to leave, but is unknown"));
@@ -47,31 +47,31 @@ impl RetirementCheck {
         if !self.requested.contains(&worker) {
             return Err(format!("{worker:?} is allowed to leave without a request"));
         }
-        let is_clean = view.outputs == 0 && view.processing == 0;
-        let is_alone =
+        let is_drained = view.outputs == 0 && view.processing == 0;
+        let is_last_worker =
             scheduler.workers().iter().all(|view| view.worker == worker || self.requested.contains(&view.worker));
-        if !is_clean && !is_alone {
+        if !is_drained && !is_last_worker {
             return Err(format!(
                 "{worker:?} is allowed to leave with {} tasks and {} outputs",
                 view.processing, view.outputs
             ));
         }
-        self.has_lost |= !is_clean;
-        let takes_nothing = is_clean && !(is_new && is_alone);
-        self.granted.insert(worker, takes_nothing.then_some(faults));
+        self.has_lost_data |= !is_drained;
+        let is_lossless = is_drained && !(is_after_failover && is_last_worker);
+        self.granted.insert(worker, is_lossless.then_some(faults));
         Ok(())
     }
 
     /// Checks a worker's exit: if it retired and no fault has occurred since, no output may be lost.
     pub(crate) fn check_lost(&self, scheduler: &Scheduler, worker: WorkerId, faults: u64) -> Result<(), String> {
-        let Some(Some(faults_then)) = self.granted.get(&worker) else { return Ok(()) };
-        if *faults_then != faults {
+        let Some(Some(faults_at_grant)) = self.granted.get(&worker) else { return Ok(()) };
+        if *faults_at_grant != faults {
             return Ok(());
         }
-        let only_here = |task: &TaskId| scheduler.who_has(*task).len() < 2;
+        let is_sole_copy = |task: &TaskId| scheduler.who_has(*task).len() < 2;
         // A value that a client has just scattered there may be lost.
-        let is_put = |task: &TaskId| scheduler.explain(*task).name == "scattered value";
-        match scheduler.has_what(worker).into_iter().find(|task| only_here(task) && !is_put(task)) {
+        let is_scattered = |task: &TaskId| scheduler.explain(*task).name == "scattered value";
+        match scheduler.has_what(worker).into_iter().find(|task| is_sole_copy(task) && !is_scattered(task)) {
             Some(task) => Err(format!("{worker:?} retired with the only copy of {task}")),
             None => Ok(()),
         }

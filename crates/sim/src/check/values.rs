@@ -23,7 +23,7 @@ pub(crate) struct ExpectedTask {
     /// True once another client has cancelled the task's job. The task's own client does not repeat that.
     is_cancelled_by_other: bool,
     /// True if no node may ever run the task.
-    is_stuck: bool,
+    is_unschedulable: bool,
     /// True while the client holds the result and may pass it to other tasks.
     is_held: bool,
     state: ResultState,
@@ -53,7 +53,7 @@ pub(crate) struct SubmittedTask {
     pub(crate) payload: Payload,
     pub(crate) inputs: Vec<u32>,
     pub(crate) timeout_ms: u32,
-    pub(crate) is_stuck: bool,
+    pub(crate) is_unschedulable: bool,
     pub(crate) is_held: bool,
 }
 
@@ -91,11 +91,14 @@ impl OutcomeOracle {
     /// Adds a task that the client submits.
     pub(crate) fn submit(&mut self, index: u32, task: SubmittedTask) {
         let inputs: Option<Vec<u64>> = task.inputs.iter().map(|input| self.tasks.get(input)?.value).collect();
-        let may_end_well = task.kind != FAIL && task.kind != HANG;
-        let value = inputs.filter(|_| may_end_well).map(|wholes| {
-            let taken: Vec<u64> =
-                wholes.into_iter().enumerate().map(|(at, whole)| task.payload.take(at, whole)).collect();
-            work::result(task.payload, &taken)
+        let can_succeed = task.kind != FAIL && task.kind != HANG;
+        let value = inputs.filter(|_| can_succeed).map(|full_values| {
+            let input_values: Vec<u64> = full_values
+                .into_iter()
+                .enumerate()
+                .map(|(position, full_value)| task.payload.take(position, full_value))
+                .collect();
+            work::result(task.payload, &input_values)
         });
         let expected = ExpectedTask {
             value,
@@ -104,7 +107,7 @@ impl OutcomeOracle {
             timeout_ms: task.timeout_ms,
             is_cancelled: false,
             is_cancelled_by_other: false,
-            is_stuck: task.is_stuck,
+            is_unschedulable: task.is_unschedulable,
             is_held: task.is_held,
             state: ResultState::Pending,
             attempt: Attempt(0),
@@ -123,7 +126,7 @@ impl OutcomeOracle {
             timeout_ms: 0,
             is_cancelled: false,
             is_cancelled_by_other: false,
-            is_stuck: false,
+            is_unschedulable: false,
             is_held: true,
             state: ResultState::Stored(holders),
             attempt: Attempt(0),
@@ -192,38 +195,38 @@ impl OutcomeOracle {
     /// be able to fail for that cause.
     pub(crate) fn failed(&mut self, task: TaskId, failure: &TaskFailure) -> Result<(), String> {
         let expected = self.tasks.get(&task.index).ok_or("an unknown task has failed")?;
-        if failure.task.job != task.job || !self.needs(task.index, failure.task.index) {
+        if failure.task.job != task.job || !self.depends_on(task.index, failure.task.index) {
             return Err(format!("{task} has failed because of {}, which it does not need", failure.task));
         }
-        let at_fault = self.tasks.get(&failure.task.index).ok_or("a task has failed because of an unknown one")?;
-        let is_full = self.has_full_stores;
-        let may_be = match &failure.cause {
-            FailureCause::Error { .. } => match at_fault.kind {
+        let culprit = self.tasks.get(&failure.task.index).ok_or("a task has failed because of an unknown one")?;
+        let stores_may_be_full = self.has_full_stores;
+        let is_permitted = match &failure.cause {
+            FailureCause::Error { .. } => match culprit.kind {
                 Some(FAIL) => true,
                 // Attempts that fail for a full store use up retries.
-                Some(FLAKY) => is_full,
+                Some(FLAKY) => stores_may_be_full,
                 _ => false,
             },
-            FailureCause::TimedOut { timeout_ms } => *timeout_ms > 0 && at_fault.timeout_ms == *timeout_ms,
-            FailureCause::WorkersLost { count } => at_fault.kind.is_some() && *count > self.allowed_failures,
-            FailureCause::DataLost { input } => at_fault.kind.is_none() && *input == failure.task,
-            FailureCause::Cancelled => at_fault.is_cancelled || at_fault.is_cancelled_by_other,
-            FailureCause::Store { .. } => at_fault.kind.is_some() && is_full,
+            FailureCause::TimedOut { timeout_ms } => *timeout_ms > 0 && culprit.timeout_ms == *timeout_ms,
+            FailureCause::WorkersLost { count } => culprit.kind.is_some() && *count > self.allowed_failures,
+            FailureCause::DataLost { input } => culprit.kind.is_none() && *input == failure.task,
+            FailureCause::Cancelled => culprit.is_cancelled || culprit.is_cancelled_by_other,
+            FailureCause::Store { .. } => culprit.kind.is_some() && stores_may_be_full,
             FailureCause::Panicked { .. }
             | FailureCause::UnknownKind
             | FailureCause::Codec { .. }
             | FailureCause::Raised { .. } => false,
         };
-        if !may_be {
+        if !is_permitted {
             return Err(format!("{task} cannot fail for this cause: {failure}"));
         }
-        let is_had = match expected.state {
+        let has_outcome = match expected.state {
             ResultState::Failed => !self.may_rerun_failed,
             // A scattered value may fail after it was there.
             ResultState::Received | ResultState::Stored(_) => expected.kind.is_some(),
             ResultState::Pending | ResultState::Unreachable => false,
         };
-        if expected.is_held && is_had {
+        if expected.is_held && has_outcome {
             return Err(format!("{task} has failed although it had an outcome: {:?}", expected.state));
         }
         if let Some(expected) = self.tasks.get_mut(&task.index) {
@@ -274,15 +277,16 @@ impl OutcomeOracle {
     }
 
     /// Returns true if `input` is the task `index` or one of its direct or indirect inputs.
-    fn needs(&self, index: u32, input: u32) -> bool {
+    fn depends_on(&self, index: u32, input: u32) -> bool {
         let mut seen = BTreeSet::new();
         let mut stack = vec![index];
-        while let Some(at) = stack.pop() {
-            if at == input {
+        while let Some(position) = stack.pop() {
+            if position == input {
                 return true;
             }
-            if at > input && seen.insert(at) {
-                stack.extend(self.tasks.get(&at).into_iter().flat_map(|expected| expected.inputs.iter().copied()));
+            if position > input && seen.insert(position) {
+                stack
+                    .extend(self.tasks.get(&position).into_iter().flat_map(|expected| expected.inputs.iter().copied()));
             }
         }
         false
@@ -352,29 +356,32 @@ impl OutcomeOracle {
 
     /// The held results that the client has fetched or knows the holders of, with their values.
     pub(crate) fn acknowledged(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        let is_had = |expected: &&ExpectedTask| {
+        let is_acknowledged = |expected: &&ExpectedTask| {
             expected.is_held && matches!(expected.state, ResultState::Received | ResultState::Stored(_))
         };
-        let held = self.tasks.iter().filter(move |(_, expected)| is_had(expected));
+        let held = self.tasks.iter().filter(move |(_, expected)| is_acknowledged(expected));
         held.filter_map(|(index, expected)| Some((*index, expected.value?)))
     }
 
     /// The held results without an outcome, each with a worker that has it if the scheduler has named one.
     pub(crate) fn unresolved(&self, job: JobId) -> Vec<(TaskId, Option<WorkerId>)> {
-        let open = self.tasks.keys().copied().filter(|index| !self.is_resolved(*index));
-        open.map(|index| (TaskId::new(job, index), self.holders(index).first().copied())).collect()
+        let pending = self.tasks.keys().copied().filter(|index| !self.is_resolved(*index));
+        pending.map(|index| (TaskId::new(job, index), self.holders(index).first().copied())).collect()
     }
 
     /// The unschedulable tasks that block held results.
     pub(crate) fn stuck(&self) -> Vec<u32> {
-        let open: Vec<u32> = self.tasks.keys().copied().filter(|index| !self.is_resolved(*index)).collect();
-        let stuck =
-            self.tasks.iter().filter(|(_, expected)| expected.is_stuck && !expected.is_cancelled).map(|task| *task.0);
-        stuck.filter(|stuck| open.iter().any(|index| self.needs(*index, *stuck))).collect()
+        let pending: Vec<u32> = self.tasks.keys().copied().filter(|index| !self.is_resolved(*index)).collect();
+        let stuck = self
+            .tasks
+            .iter()
+            .filter(|(_, expected)| expected.is_unschedulable && !expected.is_cancelled)
+            .map(|task| *task.0);
+        stuck.filter(|stuck| pending.iter().any(|index| self.depends_on(*index, *stuck))).collect()
     }
 
     /// Returns true if the task or one of its dependencies is unschedulable.
     pub(crate) fn is_blocked(&self, index: u32) -> bool {
-        self.tasks.iter().any(|(stuck, expected)| expected.is_stuck && self.needs(index, *stuck))
+        self.tasks.iter().any(|(stuck, expected)| expected.is_unschedulable && self.depends_on(index, *stuck))
     }
 }

@@ -9,13 +9,13 @@ use crate::client::{ClientEffect, SimClient};
 
 impl SimCluster {
     pub(crate) fn connect_client(&mut self) {
-        let id = ClientId(self.clients_next);
-        self.clients_next += 1;
+        let id = ClientId(self.next_client_id);
+        self.next_client_id += 1;
         let client = SimClient::new(id, &self.plan);
         let hello = client.hello();
         self.clients.insert(id, client);
         let term = self.term;
-        self.send(SimLink::FromClient(id), SimEvent::ClientIsUp { client: id, term });
+        self.send(SimLink::FromClient(id), SimEvent::ClientConnected { client: id, term });
         self.send_from_client(id, vec![hello]);
     }
 
@@ -27,8 +27,8 @@ impl SimCluster {
     }
 
     pub(super) fn deliver_to_client(&mut self, client: ClientId, batch: &[u8], term: u32) -> Result<(), String> {
-        if let Some(watcher) = self.watcher.as_mut().filter(|watcher| watcher.id == client) {
-            watcher.received.extend(decode::<ToClient>(batch)?);
+        if let Some(verifier) = self.verifier.as_mut().filter(|verifier| verifier.id == client) {
+            verifier.received.extend(decode::<ToClient>(batch)?);
             return Ok(());
         }
         for message in decode::<ToClient>(batch)? {
@@ -38,18 +38,18 @@ impl SimCluster {
                 }
                 break;
             };
-            self.terms.client_accepts(client, term)?;
-            let opens = matches!(message, ToClient::JobOpened { .. });
-            let effect = client_state.hear(message, &mut self.rng)?;
+            self.term_fencing.client_accepts(client, term)?;
+            let is_job_opened = matches!(message, ToClient::JobOpened { .. });
+            let effect = client_state.on_scheduler_message(message, &mut self.rng)?;
             self.perform_client_effect(client, effect)?;
-            if opens {
+            if is_job_opened {
                 self.schedule(1, SimEvent::ClientActs { client });
             }
         }
         Ok(())
     }
 
-    pub(super) fn client_acts(&mut self, id: ClientId) -> Result<(), String> {
+    pub(super) fn run_client_action(&mut self, id: ClientId) -> Result<(), String> {
         if self.clients.get(&id).is_none_or(|client| client.actions_left == 0) {
             return Ok(());
         }
@@ -91,11 +91,11 @@ impl SimCluster {
         Ok(())
     }
 
-    pub(super) fn client_fetches(&mut self, client: ClientId, task: TaskId, from: WorkerId) -> Result<(), String> {
+    pub(super) fn run_client_fetch(&mut self, client: ClientId, task: TaskId, from: WorkerId) -> Result<(), String> {
         let node = self.workers.get(&from).copied().filter(|node| self.nodes[*node].registration == Some(from));
-        let fails = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
+        let failure_percent = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
         let value = node.and_then(|node| self.nodes[node].store.get(&task).copied());
-        let value = value.filter(|_| !self.rng.chance(fails));
+        let value = value.filter(|_| !self.rng.chance(failure_percent));
         let origin = node.map(|node| self.nodes[node].origin(task));
         let mut found = value.zip(origin);
         let attempt = self.clients.get(&client).and_then(|client_state| client_state.oracle.attempt(task.index));
@@ -104,7 +104,7 @@ impl SimCluster {
         }
         let Some(client_state) = self.clients.get_mut(&client) else { return Ok(()) };
         if let Some((_, origin)) = found.filter(|_| client_state.oracle.is_held(task.index)) {
-            self.attempts.observe(task, origin)?;
+            self.read_consistency.observe(task, origin)?;
         }
         let effect = client_state.fetched(task, from, found.map(|found| found.0))?;
         self.perform_client_effect(client, effect)
@@ -112,9 +112,9 @@ impl SimCluster {
 
     /// Looks up other replicas of an output in a random node's registry, as a client does after a failed fetch.
     fn find_replica(&mut self, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
-        let asked_node = self.rng.below(self.nodes.len() as u64) as usize;
-        let named = self.nodes.get(asked_node).filter(|node| node.is_alive)?.registry.who_has_try(task, attempt);
-        let found = named.into_iter().find_map(|peer| self.serve_search(peer, task, attempt));
+        let registry_node = self.rng.below(self.nodes.len() as u64) as usize;
+        let holders = self.nodes.get(registry_node).filter(|node| node.is_alive)?.registry.who_has_try(task, attempt);
+        let found = holders.into_iter().find_map(|peer| self.serve_search(peer, task, attempt));
         self.report.count(if found.is_some() { "client-found" } else { "client-not-found" });
         found
     }

@@ -28,22 +28,22 @@ pub(crate) enum SimEvent {
         batch: Vec<u8>,
         term: u32,
     },
-    WorkerIsUp {
+    WorkerConnected {
         worker: WorkerId,
         term: u32,
     },
-    WorkerIsDown {
+    WorkerDisconnected {
         worker: WorkerId,
     },
-    ClientIsUp {
+    ClientConnected {
         client: ClientId,
         term: u32,
     },
-    ClientIsDown {
+    ClientDisconnected {
         client: ClientId,
     },
     /// The scheduler notices the loss of a link that its client has replaced by another one.
-    OldClientIsDown {
+    StaleClientDisconnected {
         client: ClientId,
         term: u32,
     },
@@ -60,7 +60,7 @@ pub(crate) enum SimEvent {
     },
     NodeActs {
         node: usize,
-        life: u32,
+        incarnation: u32,
         action: NodeAction,
     },
     NodePauses {

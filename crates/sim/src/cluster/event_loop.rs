@@ -27,8 +27,8 @@ impl SimCluster {
             if self.report.events > EVENTS_MAX {
                 return Err(format!("the run does not end after {EVENTS_MAX} events: {event:?}"));
             }
-            if let Some(tell) = self.tracer {
-                tell(&format!("{} {}", self.now, event.describe()));
+            if let Some(emit) = self.tracer {
+                emit(&format!("{} {}", self.now, event.describe()));
             }
             self.handle_event(event)?;
         }
@@ -49,20 +49,21 @@ impl SimCluster {
         if self.event_queue.is_empty() {
             let nodes = &self.nodes;
             let scheduler = &self.scheduler;
-            let is_wanted = |it: &WaitingParent| {
-                let on = scheduler.processing_on(it.task);
-                on.is_some_and(|(worker, attempt)| {
-                    nodes[it.node].registration == Some(worker) && nodes[it.node].attempt(it.thread) == Some(attempt)
+            let is_still_assigned = |parent: &WaitingParent| {
+                let assignment = scheduler.processing_on(parent.task);
+                assignment.is_some_and(|(worker, attempt)| {
+                    nodes[parent.node].registration == Some(worker)
+                        && nodes[parent.node].attempt(parent.thread) == Some(attempt)
                 })
             };
-            let (wanted, idle): (Vec<WaitingParent>, Vec<WaitingParent>) =
-                std::mem::take(&mut self.waiting_parents).into_iter().partition(is_wanted);
-            self.waiting_parents = wanted;
-            if !idle.is_empty() {
+            let (still_assigned, orphaned): (Vec<WaitingParent>, Vec<WaitingParent>) =
+                std::mem::take(&mut self.waiting_parents).into_iter().partition(is_still_assigned);
+            self.waiting_parents = still_assigned;
+            if !orphaned.is_empty() {
                 self.start_ticking();
             }
-            for WaitingParent { node, life, thread, .. } in idle {
-                self.resume_parent(node, life, thread);
+            for WaitingParent { node, incarnation, thread, .. } in orphaned {
+                self.resume_parent(node, incarnation, thread);
             }
         }
         self.event_queue.pop_first()
@@ -85,37 +86,37 @@ impl SimCluster {
                 self.deliver_to_client(client, &batch, term)?;
                 self.wake_parents();
             }
-            SimEvent::WorkerIsUp { worker, term } => self.worker_is_up(worker, term)?,
-            SimEvent::WorkerIsDown { worker } => {
+            SimEvent::WorkerConnected { worker, term } => self.on_worker_connected(worker, term)?,
+            SimEvent::WorkerDisconnected { worker } => {
                 let node = self.workers.remove(&worker);
                 if let Some(node) = node.filter(|node| !self.nodes[*node].is_alive) {
                     self.announce_node(node);
                 }
-                self.leaving.check_lost(&self.scheduler, worker, self.report.faults)?;
-                self.acknowledged.lose_worker(worker);
-                self.attempts.forget_outputs(worker, None);
-                self.scheduler_loses_worker(worker)?;
+                self.retirement.check_lost(&self.scheduler, worker, self.report.faults)?;
+                self.durability.on_worker_lost(worker);
+                self.read_consistency.forget_outputs(worker, None);
+                self.report_worker_lost(worker)?;
             }
-            SimEvent::ClientIsUp { client, term } => {
-                let is_watcher = self.watcher.as_ref().is_some_and(|watcher| watcher.id == client);
-                if term == self.term && (is_watcher || self.clients.contains_key(&client)) {
+            SimEvent::ClientConnected { client, term } => {
+                let is_verifier = self.verifier.as_ref().is_some_and(|verifier| verifier.id == client);
+                if term == self.term && (is_verifier || self.clients.contains_key(&client)) {
                     self.step_scheduler(scheduler::Event::ClientJoined { client })?;
                 }
             }
-            SimEvent::ClientIsDown { client } => {
-                self.scheduler_loses_client(client)?;
+            SimEvent::ClientDisconnected { client } => {
+                self.report_client_lost(client)?;
                 self.wake_parents();
             }
-            SimEvent::OldClientIsDown { client, term } => {
+            SimEvent::StaleClientDisconnected { client, term } => {
                 if term == self.term {
-                    self.scheduler_loses_client(client)?;
+                    self.report_client_lost(client)?;
                 }
             }
             SimEvent::Logged { term } if term == self.term => self.logged()?,
             SimEvent::Recovered { term } if term == self.term => self.recovered()?,
             SimEvent::Logged { .. } | SimEvent::Recovered { .. } => {}
             SimEvent::NodeRegisters { node } => self.register(node)?,
-            SimEvent::NodeActs { node, life, action } => self.run_node_action(node, life, action)?,
+            SimEvent::NodeActs { node, incarnation, action } => self.run_node_action(node, incarnation, action)?,
             SimEvent::NodePauses { node, is_paused } => {
                 let now = self.node_time(node);
                 self.nodes[node].set_paused(now, is_paused);
@@ -128,13 +129,13 @@ impl SimCluster {
                     self.perform_node_effects(node)?;
                 }
             }
-            SimEvent::ClientActs { client } => self.client_acts(client)?,
+            SimEvent::ClientActs { client } => self.run_client_action(client)?,
             SimEvent::ClientFetches { client, task, from } => {
-                self.client_fetches(client, task, from)?;
+                self.run_client_fetch(client, task, from)?;
                 self.wake_parents();
             }
             SimEvent::Fault => self.fault()?,
-            SimEvent::DeposedActs { term } => self.deposed_acts(term)?,
+            SimEvent::DeposedActs { term } => self.run_deposed_event(term)?,
             SimEvent::SchedulerTick => {
                 self.step_scheduler(scheduler::Event::Tick)?;
                 if self.is_busy() {

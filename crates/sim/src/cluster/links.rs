@@ -46,20 +46,20 @@ impl SimCluster {
     }
 
     /// The number of times to deliver a message now: 2 for an immediate duplicate. For a delayed duplicate, calls
-    /// `again` to resend it.
+    /// `resend` to resend it.
     pub(super) fn delivery_count(
         &mut self,
         may_duplicate: bool,
-        again: impl FnOnce(&mut SimCluster) -> Result<(), String>,
+        resend: impl FnOnce(&mut SimCluster) -> Result<(), String>,
     ) -> Result<u32, String> {
-        if !may_duplicate || self.is_healed || !self.rng.chance(self.plan.doubled_percent) {
+        if !may_duplicate || self.is_healed || !self.rng.chance(self.plan.duplicate_percent) {
             return Ok(1);
         }
         self.report.count("doubled");
         if self.rng.chance(40) {
             return Ok(2);
         }
-        again(self)?;
+        resend(self)?;
         Ok(1)
     }
 

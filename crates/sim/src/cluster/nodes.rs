@@ -16,11 +16,11 @@ impl SimCluster {
         if self.nodes[node].registration.is_some() {
             return Ok(());
         }
-        let worker = WorkerId(self.workers_next);
-        self.workers_next += 1;
+        let worker = WorkerId(self.next_worker_id);
+        self.next_worker_id += 1;
         self.workers.insert(worker, node);
         let term = self.term;
-        self.send(SimLink::FromWorker(worker), SimEvent::WorkerIsUp { worker, term });
+        self.send(SimLink::FromWorker(worker), SimEvent::WorkerConnected { worker, term });
         let now = self.node_time(node);
         self.nodes[node].register(now, worker);
         self.announce_node(node);
@@ -36,15 +36,15 @@ impl SimCluster {
                 }
                 break;
             }
-            self.terms.node_accepts(node, term)?;
-            let names_attempt =
+            self.term_fencing.node_accepts(node, term)?;
+            let carries_attempt =
                 matches!(message, ToWorker::Compute(_) | ToWorker::Cancel { .. } | ToWorker::Steal { .. });
-            let times = self.delivery_count(names_attempt, |cluster| {
+            let deliveries = self.delivery_count(carries_attempt, |cluster| {
                 let batch = encode(&vec![&message])?;
                 cluster.schedule_delayed(SimEvent::ToWorker { worker, batch, term });
                 Ok(())
             })?;
-            for _ in 0..times {
+            for _ in 0..deliveries {
                 let now = self.node_time(node);
                 self.nodes[node].on_scheduler_message(now, message.clone());
                 self.perform_node_effects(node)?;
@@ -69,12 +69,12 @@ impl SimCluster {
     }
 
     fn schedule_actions(&mut self, node: usize, actions: Vec<ScheduledAction>) -> Result<(), String> {
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         for (delay, action) in actions {
-            self.schedule(delay, SimEvent::NodeActs { node, life, action });
+            self.schedule(delay, SimEvent::NodeActs { node, incarnation, action });
         }
         for (execution, inputs) in self.nodes[node].take_consumed() {
-            self.attempts.record_inputs(execution, inputs);
+            self.read_consistency.record_inputs(execution, inputs);
         }
         Ok(())
     }
@@ -85,14 +85,14 @@ impl SimCluster {
         self.schedule_actions(node, actions)
     }
 
-    pub(super) fn run_node_action(&mut self, node: usize, life: u32, action: NodeAction) -> Result<(), String> {
-        if self.nodes[node].life != life {
+    pub(super) fn run_node_action(&mut self, node: usize, incarnation: u32, action: NodeAction) -> Result<(), String> {
+        if self.nodes[node].incarnation != incarnation {
             return Ok(());
         }
         let delay = self.rng.between(1, self.plan.delay_max_us);
         let next = match action {
             NodeAction::FetchRequest { from, peer, tasks } => {
-                let fails = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
+                let failure_percent = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
                 let peer =
                     self.nodes.iter().position(|node| node.id() == peer).filter(|peer| self.nodes[*peer].is_alive);
                 let values = tasks
@@ -102,7 +102,7 @@ impl SimCluster {
                         if task.is_part() && value.is_some() {
                             self.report.count("part");
                         }
-                        (task, value.filter(|_| !self.rng.chance(fails)))
+                        (task, value.filter(|_| !self.rng.chance(failure_percent)))
                     })
                     .collect();
                 Some(NodeAction::Store { from, values })
@@ -115,9 +115,9 @@ impl SimCluster {
             }
             NodeAction::Found { task, value } => Some(self.nodes[node].store_found(task, value)),
             NodeAction::Compute { thread } => {
-                let ended = self.nodes[node].compute(thread, &mut self.runs)?;
+                let report_action = self.nodes[node].compute(thread, &mut self.runs)?;
                 self.begin(node)?;
-                ended
+                report_action
             }
             NodeAction::Wait { thread, waits } => {
                 let event = self.nodes[node].wait(thread, waits);
@@ -148,8 +148,10 @@ impl SimCluster {
             // The worker learns of changes in its store a little later.
             match action {
                 // Reports keep their order, like messages in a mailbox.
-                NodeAction::Report(_) => self.send(SimLink::NodeLocal(node), SimEvent::NodeActs { node, life, action }),
-                _ => self.schedule(delay, SimEvent::NodeActs { node, life, action }),
+                NodeAction::Report(_) => {
+                    self.send(SimLink::NodeLocal(node), SimEvent::NodeActs { node, incarnation, action })
+                }
+                _ => self.schedule(delay, SimEvent::NodeActs { node, incarnation, action }),
             }
         }
         Ok(())
@@ -157,8 +159,8 @@ impl SimCluster {
 
     /// The copy of an output that a search finds on the node `peer`.
     pub(super) fn serve_search(&mut self, peer: NodeId, task: TaskId, attempt: Attempt) -> Option<(u64, ValueOrigin)> {
-        let fails = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
+        let failure_percent = if self.is_healed { 0 } else { self.plan.fetch_failures_percent };
         let node = self.nodes.iter().find(|node| node.id() == peer && node.is_alive)?;
-        node.serve_try(task, attempt).filter(|_| !self.rng.chance(fails))
+        node.serve_attempt(task, attempt).filter(|_| !self.rng.chance(failure_percent))
     }
 }

@@ -8,10 +8,10 @@ use starling_core::wire::{FromClient, FromWorker};
 
 use super::{SimCluster, SimEvent, decode, encode};
 use crate::check::requests;
-use crate::report::name_from_worker;
+use crate::report::from_worker_counter;
 
 /// The probability in percent that the loss of a worker does not count against its tasks.
-const WITHOUT_BLAME_PERCENT: u64 = 25;
+const BLAMELESS_LOSS_PERCENT: u64 = 25;
 
 impl SimCluster {
     pub(super) fn deliver_from_worker(&mut self, worker: WorkerId, batch: &[u8]) -> Result<(), String> {
@@ -19,7 +19,7 @@ impl SimCluster {
             return self.deliver_stale_from_worker(worker, batch);
         }
         for message in decode::<FromWorker>(batch)? {
-            let names_attempt = matches!(
+            let carries_attempt = matches!(
                 message,
                 FromWorker::Finished { .. }
                     | FromWorker::Failed { .. }
@@ -28,16 +28,16 @@ impl SimCluster {
                     | FromWorker::Suspended { .. }
                     | FromWorker::Resumed { .. }
             );
-            let times = self.delivery_count(names_attempt, |cluster| {
+            let deliveries = self.delivery_count(carries_attempt, |cluster| {
                 let batch = encode(&vec![&message])?;
                 cluster.schedule_delayed(SimEvent::FromWorker { worker, batch });
                 Ok(())
             })?;
             if message == FromWorker::Leaving {
-                self.leaving.request(worker);
+                self.retirement.request(worker);
             }
-            for _ in 0..times {
-                self.report.count(name_from_worker(&message));
+            for _ in 0..deliveries {
+                self.report.count(from_worker_counter(&message));
                 self.handle_worker_message(worker, message.clone())?;
             }
         }
@@ -49,26 +49,27 @@ impl SimCluster {
         // A worker that is gone had the output when it sent the message.
         let is_present =
             |task| node.is_none_or(|node| node.registration != Some(worker) || node.store.contains_key(&task));
-        self.acknowledged.on_worker_message(worker, &message, is_present);
-        self.attempts.on_worker_message(worker, &message);
+        self.durability.on_worker_message(worker, &message, is_present);
+        self.read_consistency.on_worker_message(worker, &message);
         if let FromWorker::Failed { task, .. } = &message {
             self.failed.insert(*task);
         }
-        let is_there_for_scheduler = |cluster: &SimCluster, task| cluster.scheduler.who_has(task).contains(&worker);
+        let is_known_holder = |cluster: &SimCluster, task| cluster.scheduler.who_has(task).contains(&worker);
         match &message {
             FromWorker::Finished { task, attempt, inline, .. } => {
                 let (task, is_inline) = (*task, inline.is_some());
-                let is_taken = self.scheduler.processing_on(task) == Some((worker, *attempt));
+                let is_accepted = self.scheduler.processing_on(task) == Some((worker, *attempt));
                 self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
-                if is_taken { self.on_task_finished(worker, task, is_inline) } else { Ok(()) }
+                if is_accepted { self.on_task_finished(worker, task, is_inline) } else { Ok(()) }
             }
             FromWorker::Inventory(inventory) => {
                 let tasks = inventory.outputs.iter().map(|output| output.0);
-                let lacking: Vec<TaskId> = tasks.filter(|task| self.scheduler.who_has(*task).is_empty()).collect();
+                let without_holders: Vec<TaskId> =
+                    tasks.filter(|task| self.scheduler.who_has(*task).is_empty()).collect();
                 self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
-                for task in lacking {
-                    if is_there_for_scheduler(self, task) {
-                        self.attempts.adopt_output(task);
+                for task in without_holders {
+                    if is_known_holder(self, task) {
+                        self.read_consistency.adopt_output(task);
                     }
                 }
                 Ok(())
@@ -76,8 +77,8 @@ impl SimCluster {
             FromWorker::Replica { task, .. } => {
                 let task = *task;
                 self.step_scheduler(scheduler::Event::FromWorker { worker, message })?;
-                if !is_there_for_scheduler(self, task) {
-                    self.acknowledged.drop_holder(task, worker);
+                if !is_known_holder(self, task) {
+                    self.durability.drop_holder(task, worker);
                 }
                 Ok(())
             }
@@ -87,34 +88,34 @@ impl SimCluster {
 
     /// The scheduler has accepted the completion of a task.
     fn on_task_finished(&mut self, worker: WorkerId, task: TaskId, is_inline: bool) -> Result<(), String> {
-        self.attempts.finish(task);
+        self.read_consistency.finish(task);
         let node = self.workers.get(&worker).map(|node| &self.nodes[*node]);
         let Some(node) = node.filter(|node| node.registration == Some(worker) && node.store.contains_key(&task)) else {
             return Ok(());
         };
-        let (consumed, own) = self.attempts.check_inputs(node.origin(task))?;
+        let (consumed, exempt) = self.read_consistency.check_inputs(node.origin(task))?;
         self.report.count_many("consumed", consumed);
-        self.report.count_many("consumed-own", own);
-        if is_inline { self.attempts.observe(task, node.origin(task)) } else { Ok(()) }
+        self.report.count_many("consumed-own", exempt);
+        if is_inline { self.read_consistency.observe(task, node.origin(task)) } else { Ok(()) }
     }
 
-    /// The scheduler notices the loss of a worker. Its node may find that the worker's tasks are not to blame, as when
-    /// several workers are lost together.
-    pub(super) fn scheduler_loses_worker(&mut self, worker: WorkerId) -> Result<(), String> {
-        if self.scheduler.worker(worker).is_some() && self.rng.chance(WITHOUT_BLAME_PERCENT) {
-            self.lose_without_blame(worker)?;
+    /// Reports a lost worker to the scheduler. Some losses are blameless: they do not count against the worker's tasks,
+    /// as when several workers are lost together.
+    pub(super) fn report_worker_lost(&mut self, worker: WorkerId) -> Result<(), String> {
+        if self.scheduler.worker(worker).is_some() && self.rng.chance(BLAMELESS_LOSS_PERCENT) {
+            self.remove_blameless_worker(worker)?;
         }
         self.step_scheduler(scheduler::Event::WorkerLost { worker })
     }
 
     /// Fails if the scheduler retains the worker, or fails one of its tasks because of this loss.
-    fn lose_without_blame(&mut self, worker: WorkerId) -> Result<(), String> {
+    fn remove_blameless_worker(&mut self, worker: WorkerId) -> Result<(), String> {
         let mut tasks = Vec::new();
         for client in self.clients.values().chain(&self.departed_clients) {
             let Some(job) = client.job() else { continue };
             tasks.extend(client.oracle.indices().into_iter().map(|index| TaskId::new(job, index)));
         }
-        tasks.retain(|task| self.scheduler.processing_on(*task).is_some_and(|(on, _)| on == worker));
+        tasks.retain(|task| self.scheduler.processing_on(*task).is_some_and(|(assignee, _)| assignee == worker));
         self.report.count("lost-without-blame");
         self.report.count_many("task-without-blame", tasks.len() as u64);
         self.step_scheduler(scheduler::Event::FromWorker { worker, message: FromWorker::LOST_WITHOUT_BLAME })?;
@@ -124,16 +125,16 @@ impl SimCluster {
         for task in tasks {
             let own_failure = self.scheduler.failure(task).filter(|failure| failure.task == task);
             if own_failure.is_some_and(|failure| matches!(failure.cause, FailureCause::WorkersLost { .. })) {
-                return Err(format!("{task} is given up although {worker:?} was lost without blame"));
+                return Err(format!("{task} has failed although {worker:?} was lost without blame"));
             }
         }
         Ok(())
     }
 
     /// Reports a lost client to the scheduler. Its jobs end, and their results are no longer checked.
-    pub(super) fn scheduler_loses_client(&mut self, client: ClientId) -> Result<(), String> {
+    pub(super) fn report_client_lost(&mut self, client: ClientId) -> Result<(), String> {
         let jobs = self.scheduler.jobs();
-        jobs.iter().filter(|job| job.client == client).for_each(|job| self.acknowledged.leave(job.job));
+        jobs.iter().filter(|job| job.client == client).for_each(|job| self.durability.forget_job(job.job));
         self.step_scheduler(scheduler::Event::ClientLost { client })
     }
 
@@ -149,16 +150,18 @@ impl SimCluster {
                 FromClient::Scattered { job, values } if is_known => values.iter().for_each(|value| {
                     self.orphans.remove(&TaskId::new(*job, value.0));
                 }),
-                FromClient::Retire { workers, .. } => workers.iter().for_each(|worker| self.leaving.request(*worker)),
+                FromClient::Retire { workers, .. } => {
+                    workers.iter().for_each(|worker| self.retirement.request(*worker))
+                }
                 _ => {}
             }
-            // A weight travels as `Unreachable`. A late repetition would replace a newer weight.
+            // A weight is encoded as `Unreachable`. A late duplicate would overwrite a newer weight.
             let may_duplicate = message.as_set_weight().is_none()
                 && matches!(
                     message,
                     FromClient::Release { .. } | FromClient::Cancel { .. } | FromClient::Unreachable { .. }
                 );
-            let times = self.delivery_count(may_duplicate, |cluster| {
+            let deliveries = self.delivery_count(may_duplicate, |cluster| {
                 if let FromClient::Unreachable { task, .. } = &message {
                     // A late duplicate may blame holders that are healthy by then.
                     cluster.report.faults += 1;
@@ -170,13 +173,13 @@ impl SimCluster {
                 cluster.schedule_delayed(SimEvent::FromClient { client, batch, term });
                 Ok(())
             })?;
-            if times > 1
+            if deliveries > 1
                 && let FromClient::Unreachable { task, .. } = &message
                 && let Some(client_state) = self.clients.get_mut(&client)
             {
                 client_state.oracle.record_duplicate_unreachable(task.index);
             }
-            for _ in 0..times {
+            for _ in 0..deliveries {
                 self.handle_client_message(client, message.clone())?;
             }
         }
@@ -190,12 +193,12 @@ impl SimCluster {
         let nodes = (&self.workers, &self.nodes);
         let is_present = |worker: WorkerId, task: TaskId| {
             let node = nodes.0.get(&worker).map(|node| &nodes.1[*node]);
-            let stays = !self.leaving.is_granted(worker);
-            stays && node.is_some_and(|node| node.registration == Some(worker) && node.store.contains_key(&task))
+            let is_staying = !self.retirement.is_granted(worker);
+            is_staying && node.is_some_and(|node| node.registration == Some(worker) && node.store.contains_key(&task))
         };
-        self.acknowledged.on_client_message(&message, is_present);
-        let claimed = match &message {
-            FromClient::Restore { tasks, .. } => self.claimed(tasks.iter().map(|spec| spec.task)),
+        self.durability.on_client_message(&message, is_present);
+        let adoptable = match &message {
+            FromClient::Restore { tasks, .. } => self.adoptable(tasks.iter().map(|spec| spec.task)),
             _ => Vec::new(),
         };
         let values: Vec<TaskId> = match &message {
@@ -208,39 +211,41 @@ impl SimCluster {
             (is_cancel && !self.is_recovering && self.clients.contains_key(&client)).then(|| message.clone());
         let cancels_other = message.as_cancel_any_job();
         if let Some((token, job)) = cancels_other {
-            self.note_cancel_request(client, token, job);
+            self.record_cancel_request(client, token, job);
         }
         self.step_scheduler(scheduler::Event::FromClient { client, message })?;
         if let Some((token, _)) = cancels_other {
             self.check_cancel_request(client, token)?;
         }
-        let taken = values.into_iter().filter(|task| !self.scheduler.who_has(*task).is_empty());
-        taken.for_each(|task| self.acknowledged.on_scattered(task));
-        self.check_claimed(claimed)?;
+        let accepted = values.into_iter().filter(|task| !self.scheduler.who_has(*task).is_empty());
+        accepted.for_each(|task| self.durability.on_scattered(task));
+        self.check_adopted(adoptable)?;
         cancelled.map_or(Ok(()), |message| requests::check_cancelled(&self.scheduler, &message))
     }
 
     /// Selects the tasks that the scheduler does not know but whose outputs workers have reported, each with its latest
     /// attempt and the number of attempts.
-    fn claimed(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<(TaskId, Attempt, usize)> {
+    fn adoptable(&self, tasks: impl Iterator<Item = TaskId>) -> Vec<(TaskId, Attempt, usize)> {
         let unknown = tasks.filter(|task| self.scheduler.state(*task) == TaskState::Forgotten);
         unknown
-            .filter_map(|task| self.attempts.last_attempt_reported(task).map(|(last, attempts)| (task, last, attempts)))
+            .filter_map(|task| {
+                self.read_consistency.last_attempt_reported(task).map(|(last, attempts)| (task, last, attempts))
+            })
             .collect()
     }
 
     /// The scheduler takes over the jobs that clients have resumed so far.
     pub(super) fn recovered(&mut self) -> Result<(), String> {
-        let claimed = self.claimed(self.attempts.reported().into_iter());
+        let adoptable = self.adoptable(self.read_consistency.reported().into_iter());
         self.is_recovering = false;
         self.step_scheduler(scheduler::Event::Recovered)?;
-        self.check_claimed(claimed)
+        self.check_adopted(adoptable)
     }
 
-    fn check_claimed(&mut self, claimed: Vec<(TaskId, Attempt, usize)>) -> Result<(), String> {
-        for (task, last, attempts) in claimed {
+    fn check_adopted(&mut self, adoptable: Vec<(TaskId, Attempt, usize)>) -> Result<(), String> {
+        for (task, last, attempts) in adoptable {
             let holders = self.scheduler.who_has(task);
-            self.attempts.check_claimed(task, last, &holders)?;
+            self.read_consistency.check_adopted(task, last, &holders)?;
             if !holders.is_empty() {
                 self.report.count(if attempts > 1 { "claimed-last" } else { "claimed" });
             }
@@ -248,7 +253,7 @@ impl SimCluster {
         Ok(())
     }
 
-    pub(super) fn worker_is_up(&mut self, worker: WorkerId, term: u32) -> Result<(), String> {
+    pub(super) fn on_worker_connected(&mut self, worker: WorkerId, term: u32) -> Result<(), String> {
         let Some(node) = self.workers.get(&worker).copied().filter(|_| term == self.term) else { return Ok(()) };
         let info = self.nodes[node].info();
         self.step_scheduler(scheduler::Event::WorkerJoined { worker, info })

@@ -9,7 +9,7 @@ use starling_core::wire::{ToClient, ToWorker};
 use super::{SimCluster, SimEvent, SimLink, encode};
 use crate::check::requests::ClientRequest;
 use crate::check::{requests, resources};
-use crate::report::{name_to_client, name_to_worker};
+use crate::report::{to_client_counter, to_worker_counter};
 
 impl SimCluster {
     /// Passes an event to the scheduler and sends the messages that follow.
@@ -27,7 +27,7 @@ impl SimCluster {
         }
         let mut to_workers: BTreeMap<WorkerId, Vec<ToWorker>> = BTreeMap::new();
         for (worker, message) in effects.to_workers {
-            self.report.count(name_to_worker(&message));
+            self.report.count(to_worker_counter(&message));
             match &message {
                 ToWorker::Compute(assignment) => {
                     resources::check_assignment(
@@ -36,7 +36,7 @@ impl SimCluster {
                         assignment,
                         self.failed.contains(&assignment.task),
                     )?;
-                    self.attempts.assign(assignment.task, worker);
+                    self.read_consistency.assign(assignment.task, worker);
                 }
                 ToWorker::Free { task, .. } => {
                     let clients = &self.clients;
@@ -45,17 +45,17 @@ impl SimCluster {
                         let job = self.scheduler.jobs().into_iter().find(|job| job.job == task.job);
                         owner.is_some_and(|client| {
                             // The next scheduler may restore a kept job before its client returns.
-                            let has_come = job.is_none_or(|job| job.client == client.id);
-                            has_come && client.oracle.is_held(task.index)
+                            let has_reconnected = job.is_none_or(|job| job.client == client.id);
+                            has_reconnected && client.oracle.is_held(task.index)
                         })
                     };
-                    if self.acknowledged.free(*task, worker, is_held) {
+                    if self.durability.free(*task, worker, is_held) {
                         self.report.count("acknowledged-given-up-early");
                     }
-                    self.attempts.forget_outputs(worker, Some(*task));
+                    self.read_consistency.forget_outputs(worker, Some(*task));
                 }
                 ToWorker::Leave => {
-                    self.leaving.grant(&self.scheduler, worker, self.report.faults, self.term > 0)?;
+                    self.retirement.grant(&self.scheduler, worker, self.report.faults, self.term > 0)?;
                 }
                 _ => {}
             }
@@ -68,10 +68,10 @@ impl SimCluster {
         }
         let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
         for (client, message) in effects.to_clients {
-            self.report.count(name_to_client(&message));
+            self.report.count(to_client_counter(&message));
             self.check_message(client, &message)?;
-            self.note_cancel_answer(client, &message);
-            if let Some(name) = self.acknowledged.on_message_to_client(&message) {
+            self.record_cancel_response(client, &message);
+            if let Some(name) = self.durability.on_message_to_client(&message) {
                 self.report.count(name);
             }
             to_clients.entry(client).or_default().push(message);
@@ -91,15 +91,15 @@ impl SimCluster {
                 let request = self.clients.get(&client).and_then(|client_state| client_state.requests.get(*token));
                 let Some(ClientRequest::Retire(workers)) = request else { return Ok(()) };
                 let is_present = |worker: &&WorkerId| self.scheduler.worker(**worker).is_some();
-                match workers.iter().filter(is_present).find(|worker| !self.leaving.is_granted(**worker)) {
+                match workers.iter().filter(is_present).find(|worker| !self.retirement.is_granted(**worker)) {
                     Some(worker) => {
-                        Err(format!("the scheduler reports that {worker:?} may leave, and has not let it go"))
+                        Err(format!("the scheduler reports that {worker:?} may leave, but has not sent `Leave`"))
                     }
                     None => Ok(()),
                 }
             }
             ToClient::Explained { explanation, .. } => requests::check_explanation(&self.scheduler, explanation),
-            ToClient::Recomputing { task } if self.plan.is_calm && !self.leaving.has_lost() => {
+            ToClient::Recomputing { task } if self.plan.is_fault_free && !self.retirement.has_lost_data() => {
                 Err(format!("{task} is computed again although nothing has failed"))
             }
             _ => Ok(()),

@@ -28,7 +28,7 @@ pub(super) struct CancelRequest {
 impl SimCluster {
     /// With some probability, makes a client set its weight or cancel another client's job.
     pub(super) fn run_sharing_actions(&mut self, id: ClientId) {
-        let others: Vec<JobId> =
+        let other_jobs: Vec<JobId> =
             self.clients.values().filter(|client| client.id != id).filter_map(SimClient::job).collect();
         let Some(client) = self.clients.get_mut(&id) else { return };
         let mut messages = Vec::new();
@@ -36,20 +36,20 @@ impl SimCluster {
             messages.extend(client.set_weight(&mut self.rng));
         }
         if self.rng.chance(CANCEL_OTHER_PERCENT) {
-            messages.extend(self.rng.pick(&others).map(|job| client.cancel_other(*job)));
+            messages.extend(self.rng.pick(&other_jobs).map(|job| client.cancel_other(*job)));
         }
         if !messages.is_empty() {
             self.send_from_client(id, messages);
         }
     }
 
-    /// Notes a request to cancel a job before the scheduler handles it. A scheduler that recovers answers it later.
-    pub(super) fn note_cancel_request(&mut self, client: ClientId, token: u64, job: JobId) {
+    /// Records a cancel request before the scheduler handles it. A recovering scheduler responds later.
+    pub(super) fn record_cancel_request(&mut self, client: ClientId, token: u64, job: JobId) {
         self.cancel_requests.insert((client, token), CancelRequest { job, is_granted: false });
     }
 
     /// If a message grants a request to cancel a job, the tasks that the job has by now may fail as cancelled.
-    pub(super) fn note_cancel_answer(&mut self, client: ClientId, message: &ToClient) {
+    pub(super) fn record_cancel_response(&mut self, client: ClientId, message: &ToClient) {
         let ToClient::Done { token, moved: cancelled, problem } = message else { return };
         let Some(request) = self.cancel_requests.get_mut(&(client, *token)) else { return };
         if !problem.is_empty() {
@@ -71,7 +71,7 @@ impl SimCluster {
     /// Fails if the scheduler has just granted this request, and the job still has a pending task.
     pub(super) fn check_cancel_request(&self, client: ClientId, token: u64) -> Result<(), String> {
         match self.cancel_requests.get(&(client, token)) {
-            Some(request) if request.is_granted && requests::pending_in(&self.scheduler, request.job) => {
+            Some(request) if request.is_granted && requests::has_pending_tasks(&self.scheduler, request.job) => {
                 Err(format!("{client:?} has cancelled {:?}, which still has pending tasks", request.job))
             }
             _ => Ok(()),

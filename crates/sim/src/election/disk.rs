@@ -16,26 +16,26 @@ pub(crate) struct SimDisk {
 #[derive(Debug, Default)]
 struct SimDiskState {
     /// The incarnation of the node that may write.
-    start: u64,
+    incarnation: u64,
     /// The number of writes before the one in which the node dies.
     writes_left: Option<u64>,
     /// The share of that last write that is completed.
     written_percent: u64,
-    has_died: bool,
+    has_crashed: bool,
 }
 
 /// A disk as mounted by one incarnation of a node.
 pub(crate) struct MountedDisk {
     disk: SimDisk,
-    start: u64,
+    incarnation: u64,
 }
 
 impl SimDisk {
     /// Mounts the disk for a starting node. Earlier incarnations can no longer write.
     pub(crate) fn mount(&self) -> MountedDisk {
         let mut state = self.state();
-        *state = SimDiskState { start: state.start + 1, ..SimDiskState::default() };
-        MountedDisk { disk: self.clone(), start: state.start }
+        *state = SimDiskState { incarnation: state.incarnation + 1, ..SimDiskState::default() };
+        MountedDisk { disk: self.clone(), incarnation: state.incarnation }
     }
 
     /// Closes the disk of a node that is dead.
@@ -44,7 +44,7 @@ impl SimDisk {
     }
 
     /// Schedules a crash after `after` complete writes, when `written_percent` of the next one is on disk.
-    pub(crate) fn die_in_write(&self, after: u64, written_percent: u64) {
+    pub(crate) fn crash_during_write(&self, after: u64, written_percent: u64) {
         let mut state = self.state();
         (state.writes_left, state.written_percent) = (Some(after), written_percent);
     }
@@ -55,8 +55,8 @@ impl SimDisk {
     }
 
     /// Returns true once the node has died in a write.
-    pub(crate) fn has_died(&self) -> bool {
-        self.state().has_died
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.state().has_crashed
     }
 
     fn state(&self) -> MutexGuard<'_, SimDiskState> {
@@ -68,23 +68,23 @@ impl MountedDisk {
     /// The share of this write that is completed, in percent; an error if the node is dead.
     fn write(&self) -> io::Result<u64> {
         let mut state = self.disk.state();
-        if state.start != self.start || state.has_died {
+        if state.incarnation != self.incarnation || state.has_crashed {
             return Err(io::Error::other("the node is dead"));
         }
         match state.writes_left {
             None => Ok(100),
             Some(0) => {
-                state.has_died = true;
+                state.has_crashed = true;
                 Ok(state.written_percent)
             }
-            Some(left) => {
-                state.writes_left = Some(left - 1);
+            Some(remaining) => {
+                state.writes_left = Some(remaining - 1);
                 Ok(100)
             }
         }
     }
 
-    fn all_or_dead(written_percent: u64) -> io::Result<()> {
+    fn fail_if_torn(written_percent: u64) -> io::Result<()> {
         if written_percent == 100 { Ok(()) } else { Err(io::Error::other("the node has died in this write")) }
     }
 }
@@ -100,14 +100,14 @@ impl Disk for MountedDisk {
         if written_percent >= 50 {
             self.disk.files.replace(name, content)?;
         }
-        MountedDisk::all_or_dead(written_percent)
+        MountedDisk::fail_if_torn(written_percent)
     }
 
-    fn append(&mut self, name: &str, more: &[u8]) -> io::Result<()> {
+    fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let written_percent = self.write()?;
-        let len = more.len() * written_percent as usize / 100;
-        self.disk.files.append(name, &more[..len])?;
-        MountedDisk::all_or_dead(written_percent)
+        let len = bytes.len() * written_percent as usize / 100;
+        self.disk.files.append(name, &bytes[..len])?;
+        MountedDisk::fail_if_torn(written_percent)
     }
 
     fn cut(&mut self, name: &str, len: u64) -> io::Result<()> {
@@ -115,7 +115,7 @@ impl Disk for MountedDisk {
         if written_percent >= 50 {
             self.disk.files.cut(name, len)?;
         }
-        MountedDisk::all_or_dead(written_percent)
+        MountedDisk::fail_if_torn(written_percent)
     }
 
     fn place(&self, name: &str) -> String {

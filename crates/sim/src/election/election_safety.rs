@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_core::ids::{NodeId, Term};
 
-use super::world::ElectionCluster;
+use super::cluster::ElectionCluster;
 
 /// The leader of each term.
 #[derive(Default)]
@@ -14,13 +14,15 @@ pub(crate) struct ElectionSafetyCheck {
 
 impl ElectionSafetyCheck {
     /// Checks all nodes at one moment.
-    pub(crate) fn check(&mut self, world: &ElectionCluster) -> Result<(), String> {
-        let leading: Vec<_> =
-            world.running().filter_map(|(node, quorum)| Some((quorum.still_leads()?, (node.id, node.start)))).collect();
-        if leading.len() > 1 {
-            return Err(format!("two nodes lead at once: {leading:?}"));
+    pub(crate) fn check(&mut self, cluster: &ElectionCluster) -> Result<(), String> {
+        let current_leaders: Vec<_> = cluster
+            .running()
+            .filter_map(|(node, quorum)| Some((quorum.still_leads()?, (node.id, node.incarnation))))
+            .collect();
+        if current_leaders.len() > 1 {
+            return Err(format!("two nodes lead at once: {current_leaders:?}"));
         }
-        for (term, leader) in leading {
+        for (term, leader) in current_leaders {
             let first = *self.leaders.entry(term).or_insert(leader);
             if first != leader {
                 return Err(format!("term {} has two leaders, {first:?} and {leader:?}", term.0));

@@ -8,7 +8,7 @@ use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::ledger::{Entry, KeptEntry, Ledger};
 use starling_core::wire::KeptName;
 
-use super::world::ElectionCluster;
+use super::cluster::ElectionCluster;
 
 /// The proposed and the acknowledged entries.
 #[derive(Clone, Default)]
@@ -48,12 +48,12 @@ impl LedgerOracle {
     }
 
     /// Compares the ledger of each current leader with the acknowledged entries.
-    pub(crate) fn check(&self, world: &ElectionCluster) -> Result<(), String> {
-        for (node, quorum) in world.running() {
+    pub(crate) fn check(&self, cluster: &ElectionCluster) -> Result<(), String> {
+        for (node, quorum) in cluster.running() {
             let Some(term) = quorum.still_leads() else { continue };
             let mut state = self.state();
             let count = state.acknowledged.len();
-            if state.compared.insert((node.id, node.start, term), count) != Some(count) {
+            if state.compared.insert((node.id, node.incarnation, term), count) != Some(count) {
                 state.compare(&quorum.ledger()).map_err(|error| format!("leader {} of {term:?}: {error}", node.id))?;
             }
         }
@@ -76,7 +76,7 @@ impl OracleState {
         if let Some(number) = lost {
             return Err(format!("entry {number} was acknowledged and is gone"));
         }
-        let invented = ledger.kept.values().find(|kept| kept.job.0 == 0 || kept.job.0 > self.proposed);
-        invented.map_or(Ok(()), |kept| Err(format!("nobody has proposed {:?}", kept.name)))
+        let unproposed = ledger.kept.values().find(|kept| kept.job.0 == 0 || kept.job.0 > self.proposed);
+        unproposed.map_or(Ok(()), |kept| Err(format!("nobody has proposed {:?}", kept.name)))
     }
 }

@@ -4,10 +4,11 @@
 //! A seed determines every fault, delay and proposal. It does not determine the random choices inside tokio and
 //! openraft, such as the order in which ready branches are polled, so a replay may differ a little.
 //!
-//! - `plan`: the parameters derived from a seed; `world`: the nodes; `net`: the network; `disk`: the disks; `run`:
+//! - `plan`: the parameters derived from a seed; `cluster`: the nodes; `net`: the network; `disk`: the disks; `run`:
 //!   fault injection and checks.
 //! - The checked properties: `election_safety`, `leader_completeness`, `convergence`.
 
+mod cluster;
 mod convergence;
 mod disk;
 mod election_safety;
@@ -15,7 +16,6 @@ mod leader_completeness;
 mod net;
 mod plan;
 mod run;
-mod world;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -77,7 +77,7 @@ mod tests {
                 ),
             }
         }
-        assert!(sum.terms > 50 && sum.committed > 200, "the seeds do too little to mean anything: {sum:?}");
+        assert!(sum.terms > 50 && sum.committed > 200, "too few elections or commits: {sum:?}");
         for fault in ["crash", "torn-write", "restart", "partition", "one-way", "heal", "lost", "doubled", "wrong-hint"]
         {
             assert!(sum.faults.get(fault).is_some_and(|count| *count > 3), "{fault} was barely exercised: {sum:?}");

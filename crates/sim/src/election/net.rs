@@ -23,18 +23,18 @@ pub(crate) struct SimNetwork(Arc<Mutex<NetworkState>>);
 
 struct NetworkState {
     rng: Rng,
-    hosts: BTreeMap<NodeId, AttachedNode>,
+    attached: BTreeMap<NodeId, AttachedNode>,
     /// The cut links, each from its first node to its second.
-    cuts: BTreeSet<(NodeId, NodeId)>,
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     delay_ms: u64,
-    lost_permille: u64,
-    doubled_permille: u64,
+    drop_permille: u64,
+    duplicate_permille: u64,
     report: ElectionReport,
 }
 
 /// A running node with its in-flight request handlers.
 struct AttachedNode {
-    start: u64,
+    incarnation: u64,
     quorum: Quorum,
     handlers: JoinSet<()>,
 }
@@ -43,49 +43,49 @@ struct AttachedNode {
 pub(crate) struct NetworkPort {
     pub(crate) net: SimNetwork,
     pub(crate) node: NodeId,
-    pub(crate) start: u64,
+    pub(crate) incarnation: u64,
 }
 
 impl SimNetwork {
-    pub(crate) fn new(rng: Rng, delay_ms: u64, lost_permille: u64, doubled_permille: u64) -> SimNetwork {
-        let (hosts, cuts, report) = (BTreeMap::new(), BTreeSet::new(), ElectionReport::default());
+    pub(crate) fn new(rng: Rng, delay_ms: u64, drop_permille: u64, duplicate_permille: u64) -> SimNetwork {
+        let (attached, cut_links, report) = (BTreeMap::new(), BTreeSet::new(), ElectionReport::default());
         SimNetwork(Arc::new(Mutex::new(NetworkState {
             rng,
-            hosts,
-            cuts,
+            attached,
+            cut_links,
             delay_ms,
-            lost_permille,
-            doubled_permille,
+            drop_permille,
+            duplicate_permille,
             report,
         })))
     }
 
-    pub(crate) fn attach(&self, node: NodeId, start: u64, quorum: Quorum) {
-        self.state().hosts.insert(node, AttachedNode { start, quorum, handlers: JoinSet::new() });
+    pub(crate) fn attach(&self, node: NodeId, incarnation: u64, quorum: Quorum) {
+        self.state().attached.insert(node, AttachedNode { incarnation, quorum, handlers: JoinSet::new() });
     }
 
     /// Removes a node and aborts its request handlers.
     pub(crate) fn detach(&self, node: NodeId) {
-        let host = self.state().hosts.remove(&node);
+        let host = self.state().attached.remove(&node);
         drop(host);
     }
 
     pub(crate) fn cut(&self, from: NodeId, to: NodeId) {
-        self.state().cuts.insert((from, to));
+        self.state().cut_links.insert((from, to));
     }
 
     pub(crate) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
-        self.state().cuts.contains(&(from, to))
+        self.state().cut_links.contains(&(from, to))
     }
 
     pub(crate) fn heal(&self) {
-        self.state().cuts.clear();
+        self.state().cut_links.clear();
     }
 
     /// Stops dropping and duplicating messages, and shortens all delays.
-    pub(crate) fn calm(&self) {
+    pub(crate) fn disable_faults(&self) {
         let mut state = self.state();
-        (state.lost_permille, state.doubled_permille, state.delay_ms) = (0, 0, 10);
+        (state.drop_permille, state.duplicate_permille, state.delay_ms) = (0, 0, 10);
     }
 
     /// The number of lost and repeated messages.
@@ -103,7 +103,7 @@ impl SimNetwork {
             let mut state = self.state();
             let spike = if state.rng.chance(1) { 10 } else { 1 };
             let delay_ms = state.delay_ms * spike;
-            let is_lost = state.rng.below(1_000) < state.lost_permille;
+            let is_lost = state.rng.below(1_000) < state.drop_permille;
             if is_lost {
                 state.report.fault("lost");
             }
@@ -118,14 +118,14 @@ impl SimNetwork {
 
     /// Handles a request on node `to`, in a task that is aborted if the node crashes. `None` if the node is down.
     fn answer(&self, from: NodeId, to: NodeId, request: Bytes) -> Option<oneshot::Receiver<Bytes>> {
-        let (answered, answer) = oneshot::channel();
+        let (response_sender, answer) = oneshot::channel();
         let mut state = self.state();
-        let host = state.hosts.get_mut(&to)?;
+        let host = state.attached.get_mut(&to)?;
         while host.handlers.try_join_next().is_some() {}
         let quorum = host.quorum.clone();
         host.handlers.spawn(async move {
             // The asking node may be gone.
-            let _ = answered.send(quorum.answer(from, request).await);
+            let _ = response_sender.send(quorum.answer(from, request).await);
         });
         Some(answer)
     }
@@ -133,17 +133,17 @@ impl SimNetwork {
 
 impl Transport for NetworkPort {
     fn call(&self, to: NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (net, from, start) = (self.net.clone(), self.node, self.start);
+        let (net, from, incarnation) = (self.net.clone(), self.node, self.incarnation);
         async move {
-            let is_alive = net.state().hosts.get(&from).is_some_and(|host| host.start == start);
+            let is_alive = net.state().attached.get(&from).is_some_and(|host| host.incarnation == incarnation);
             if !is_alive {
                 std::future::pending::<()>().await;
             }
-            let is_doubled = {
+            let is_duplicated = {
                 let mut state = net.state();
-                state.rng.below(1_000) < state.doubled_permille
+                state.rng.below(1_000) < state.duplicate_permille
             };
-            if is_doubled {
+            if is_duplicated {
                 net.state().report.fault("doubled");
                 let (net, request) = (net.clone(), request.clone());
                 tokio::spawn(async move {
@@ -153,7 +153,7 @@ impl Transport for NetworkPort {
             }
             net.transit(from, to).await;
             let answer = net.answer(from, to, request);
-            let answer = answer.ok_or_else(|| TransportError("nobody is there".to_owned()))?;
+            let answer = answer.ok_or_else(|| TransportError("the node is down".to_owned()))?;
             let Ok(answer) = answer.await else { return std::future::pending().await };
             net.transit(to, from).await;
             Ok(answer)

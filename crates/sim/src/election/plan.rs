@@ -16,9 +16,9 @@ pub(crate) struct ElectionPlan {
     pub(crate) pause_ms: u64,
     /// The normal longest delay of a message, in milliseconds.
     pub(crate) delay_ms: u64,
-    /// The shares of messages that are lost and that arrive twice.
-    pub(crate) lost_permille: u64,
-    pub(crate) doubled_permille: u64,
+    /// The fractions of messages that are dropped and duplicated.
+    pub(crate) drop_permille: u64,
+    pub(crate) duplicate_permille: u64,
     /// The size of the log after which a node makes a snapshot, in bytes.
     pub(crate) log_bytes_max: u64,
 }
@@ -38,8 +38,8 @@ impl ElectionPlan {
             faults_ms: rng.between(15_000, 60_000),
             pause_ms: rng.between(500, 8_000),
             delay_ms: *rng.pick(&[2, 10, 40, 150]).unwrap_or(&10),
-            lost_permille: *rng.pick(&[0, 0, 5, 50, 200]).unwrap_or(&0),
-            doubled_permille: *rng.pick(&[0, 5, 50]).unwrap_or(&0),
+            drop_permille: *rng.pick(&[0, 0, 5, 50, 200]).unwrap_or(&0),
+            duplicate_permille: *rng.pick(&[0, 5, 50]).unwrap_or(&0),
             log_bytes_max: *rng.pick(&[700, 4_000, 1_000_000]).unwrap_or(&4_000),
         }
     }

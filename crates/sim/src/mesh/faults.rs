@@ -13,7 +13,7 @@ pub fn run_seed(seed: u64) -> Result<u64, String> {
     let mut mesh = SimMesh::new(seed);
     mesh.start(MemberKind::Candidate, true);
     for _ in 0..mesh.rng.between(2, 30) {
-        start_any(&mut mesh);
+        start_random_node(&mut mesh);
     }
     for _ in 0..FAULTS {
         inject_fault(&mut mesh);
@@ -24,18 +24,18 @@ pub fn run_seed(seed: u64) -> Result<u64, String> {
     (mesh.loss_percent, mesh.drop_percent) = (0, 0);
     mesh.cut_pairs.clear();
     mesh.nodes.iter_mut().for_each(|node| node.side = 0);
-    let took = mesh.converge()?;
+    let convergence_time = mesh.converge()?;
     // Stalls and suspicions from before may still be running.
     mesh.run(Duration::from_secs(40));
     (mesh.suspicions, mesh.verdicts) = (0, Vec::new());
     mesh.run(Duration::from_secs(20));
     if mesh.suspicions > 0 || !mesh.verdicts.is_empty() || mesh.converge()? > Duration::ZERO {
-        return Err(format!("the healed mesh is not at rest: {} suspicions, {:?}", mesh.suspicions, mesh.verdicts));
+        return Err(format!("the healed mesh is not stable: {} suspicions, {:?}", mesh.suspicions, mesh.verdicts));
     }
-    Ok(took.as_millis() as u64)
+    Ok(convergence_time.as_millis() as u64)
 }
 
-fn start_any(mesh: &mut SimMesh) {
+fn start_random_node(mesh: &mut SimMesh) {
     let kind = match mesh.rng.below(6) {
         0 => MemberKind::Client,
         1 => MemberKind::Candidate,
@@ -48,15 +48,15 @@ fn start_any(mesh: &mut SimMesh) {
 fn inject_fault(mesh: &mut SimMesh) {
     // The first node never stops, since it is the others' seed node.
     let node = mesh.rng.between(1, mesh.nodes.len() as u64 - 1) as usize;
-    let earlier = mesh.rng.below(node as u64) as usize;
+    let older_node = mesh.rng.below(node as u64) as usize;
     match mesh.rng.below(8) {
-        0 => start_any(mesh),
+        0 => start_random_node(mesh),
         1 | 2 if mesh.nodes[node].is_running => {
             let departure = [Departure::Left, Departure::Ended, Departure::Silent][mesh.rng.below(3) as usize];
             mesh.end(node, departure);
         }
-        3 => mesh.nodes[earlier].stalled_until = mesh.now + Duration::from_millis(mesh.rng.below(20_000)),
-        4 => drop(mesh.cut_pairs.insert((earlier, node))),
+        3 => mesh.nodes[older_node].stalled_until = mesh.now + Duration::from_millis(mesh.rng.below(20_000)),
+        4 => drop(mesh.cut_pairs.insert((older_node, node))),
         5 => (mesh.loss_percent, mesh.drop_percent) = (mesh.rng.below(11), mesh.rng.below(40)),
         _ => {
             let sides = mesh.rng.between(1, 3);

@@ -8,12 +8,12 @@ use starling_membership::Departure;
 use super::network::SimMesh;
 
 /// The time after which the connections opened at startup have been released.
-const SETTLING: Duration = Duration::from_secs(35);
+const SETTLE_TIME: Duration = Duration::from_secs(35);
 const IDLE_SECONDS: u64 = 10;
 
 /// The metrics of one mesh, in simulated time. Per-worker values are means.
 #[derive(Clone, Debug, Serialize)]
-pub struct MeshFigures {
+pub struct MeshMetrics {
     /// The number of nodes.
     pub nodes: u32,
     /// The time from the last start until every node knows all.
@@ -39,11 +39,11 @@ pub struct MeshFigures {
 }
 
 /// Measures a mesh of at least four nodes that start within one second. Fails if their views do not converge.
-pub fn measure(seed: u64, nodes: u32) -> Result<MeshFigures, String> {
+pub fn measure(seed: u64, nodes: u32) -> Result<MeshMetrics, String> {
     let mut mesh = SimMesh::cluster(seed, nodes);
     let full_view_s = mesh.converge()?.as_secs_f64();
 
-    mesh.run(SETTLING);
+    mesh.run(SETTLE_TIME);
     mesh.nodes.iter_mut().for_each(|node| node.sent_bytes = 0);
     mesh.run(Duration::from_secs(IDLE_SECONDS));
     let workers = &mesh.nodes[1..];
@@ -62,7 +62,7 @@ pub fn measure(seed: u64, nodes: u32) -> Result<MeshFigures, String> {
 
     (mesh.loss_percent, mesh.suspicions, mesh.verdicts) = (10, 0, Vec::new());
     mesh.run(Duration::from_secs(60));
-    Ok(MeshFigures {
+    Ok(MeshMetrics {
         nodes,
         full_view_s,
         connections,

@@ -9,4 +9,4 @@ mod network;
 mod tests;
 
 pub use faults::run_seed;
-pub use metrics::{MeshFigures, measure};
+pub use metrics::{MeshMetrics, measure};

@@ -52,13 +52,13 @@ pub(super) struct MeshNode {
     pub(super) stalled_until: Duration,
     /// The node's side of a network partition. Only nodes on the same side reach each other.
     pub(super) side: u8,
-    pub(super) conns: BTreeMap<usize, ConnEnd>,
+    pub(super) conns: BTreeMap<usize, ConnectionState>,
     pub(super) sent_bytes: u64,
     started: Duration,
     tick_at: Option<Duration>,
 }
 
-pub(super) struct ConnEnd {
+pub(super) struct ConnectionState {
     /// The arrival of the last message, which no later one overtakes.
     arrival: Duration,
     last_needed: Duration,
@@ -69,7 +69,7 @@ enum NetEvent {
     Dial,
     Message(usize, Rc<Message<SimProfile>>),
     HangUp(usize),
-    CloseUnlessBack(usize),
+    CloseUnlessRejoined(usize),
 }
 
 pub(super) struct SimMesh {
@@ -159,7 +159,7 @@ impl SimMesh {
                 self.events.insert((self.nodes[node].stalled_until, order), (node, event));
             } else if self.nodes[node].is_running {
                 self.handle(node, event);
-                self.perform(node);
+                self.apply_effects(node);
             }
         }
         self.now = end;
@@ -167,14 +167,14 @@ impl SimMesh {
 
     /// Runs until every running node knows the running nodes and no others. Returns the time that this took.
     pub(super) fn converge(&mut self) -> Result<Duration, String> {
-        let begun = self.now;
+        let start_time = self.now;
         while let Some(node) = self.find_wrong_view() {
-            if self.now - begun > Duration::from_secs(180) {
+            if self.now - start_time > Duration::from_secs(180) {
                 return Err(format!("node {node} has a wrong view after three minutes"));
             }
             self.run(Duration::from_millis(50));
         }
-        Ok(self.now - begun)
+        Ok(self.now - start_time)
     }
 
     fn find_wrong_view(&self) -> Option<usize> {
@@ -214,21 +214,21 @@ impl SimMesh {
             // TCP resets a connection that it does not know.
             NetEvent::Message(sender, _) => self.schedule(self.now + LATENCY, sender, NetEvent::HangUp(node)),
             NetEvent::HangUp(peer) => self.close(node, peer, Disconnect::HungUp),
-            NetEvent::CloseUnlessBack(peer) if !self.knows(node, peer) => {
+            NetEvent::CloseUnlessRejoined(peer) if !self.knows(node, peer) => {
                 self.transmit(node, peer, NetEvent::HangUp(node));
                 self.close(node, peer, Disconnect::Broken);
             }
-            NetEvent::CloseUnlessBack(_) => {}
+            NetEvent::CloseUnlessRejoined(_) => {}
         }
     }
 
-    fn perform(&mut self, node: usize) {
+    fn apply_effects(&mut self, node: usize) {
         for effect in self.nodes[node].machine.take_effects() {
             match effect {
-                Effect::Send { to, message } => self.send(node, to.into_iter().map(number_of), message),
+                Effect::Send { to, message } => self.send(node, to.into_iter().map(node_index), message),
                 Effect::Down(member, departure) => {
-                    self.verdicts.push((node, number_of(member), departure));
-                    self.schedule(self.now + RETURN_LINGER, node, NetEvent::CloseUnlessBack(number_of(member)));
+                    self.verdicts.push((node, node_index(member), departure));
+                    self.schedule(self.now + RETURN_LINGER, node, NetEvent::CloseUnlessRejoined(node_index(member)));
                 }
                 Effect::Suspected(_) => self.suspicions += 1,
                 Effect::Up(_) | Effect::ClientReleased(_) | Effect::Rejoined | Effect::OverlayChanged => {}
@@ -242,21 +242,21 @@ impl SimMesh {
     }
 
     fn wanted(&self, node: usize) -> impl Iterator<Item = usize> {
-        self.nodes[node].machine.wanted().map(|ident| number_of(ident.node())).chain((node != 0).then_some(0))
+        self.nodes[node].machine.wanted().map(|ident| node_index(ident.node())).chain((node != 0).then_some(0))
     }
 
     fn dial_wanted(&mut self, node: usize) {
         for peer in self.wanted(node).collect::<Vec<_>>() {
-            let answers = self.reaches(node, peer) && self.nodes[peer].stalled_until <= self.now;
-            if !answers || self.nodes[node].conns.contains_key(&peer) {
+            let is_responsive = self.reaches(node, peer) && self.nodes[peer].stalled_until <= self.now;
+            if !is_responsive || self.nodes[node].conns.contains_key(&peer) {
                 continue;
             }
             let is_join = peer == 0 && !self.knows(node, peer);
-            for (near, far) in [(node, peer), (peer, node)] {
-                let (id, end) = (self.id(far), &mut self.nodes[near]);
-                end.conns.insert(far, ConnEnd { arrival: self.now, last_needed: self.now });
-                end.machine.connected(self.now - end.started, id, is_join && near == node);
-                self.perform(near);
+            for (local, remote) in [(node, peer), (peer, node)] {
+                let (id, end) = (self.id(remote), &mut self.nodes[local]);
+                end.conns.insert(remote, ConnectionState { arrival: self.now, last_needed: self.now });
+                end.machine.connected(self.now - end.started, id, is_join && local == node);
+                self.apply_effects(local);
             }
         }
     }
@@ -266,7 +266,9 @@ impl SimMesh {
         for peer in old.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             if !self.reaches(node, peer) {
                 self.close(node, peer, Disconnect::Broken);
-            } else if self.wanted(node).any(|it| it == peer) || self.wanted(peer).any(|it| it == node) {
+            } else if self.wanted(node).any(|wanted_peer| wanted_peer == peer)
+                || self.wanted(peer).any(|wanted_peer| wanted_peer == node)
+            {
                 self.nodes[node].conns.entry(peer).and_modify(|end| end.last_needed = self.now);
             } else if self.nodes[peer].stalled_until <= self.now {
                 self.close(node, peer, Disconnect::Released);
@@ -319,7 +321,7 @@ impl SimMesh {
     }
 }
 
-fn number_of(node: NodeId) -> usize {
+fn node_index(node: NodeId) -> usize {
     let [.., a, b, c, d] = node.0;
     u32::from_le_bytes([a, b, c, d]) as usize
 }

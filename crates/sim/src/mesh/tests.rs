@@ -29,12 +29,12 @@ fn an_idle_worker_costs_the_same_in_a_mesh_of_ten_times_the_size() {
 #[test]
 fn departure_reason_spreads_without_the_hub() {
     for departure in [Departure::Left, Departure::Ended, Departure::Silent] {
-        for gone in [0, 5] {
+        for departed in [0, 5] {
             let mut mesh = settled(30);
-            mesh.end(gone, departure);
+            mesh.end(departed, departure);
             mesh.run(seconds(20));
             mesh.verdicts.sort_by_key(|(node, ..)| *node);
-            let expected = (0..30).filter(|node| *node != gone).map(|node| (node, gone, departure));
+            let expected = (0..30).filter(|node| *node != departed).map(|node| (node, departed, departure));
             assert_eq!(mesh.verdicts, expected.collect::<Vec<_>>());
         }
     }

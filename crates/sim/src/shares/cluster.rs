@@ -54,7 +54,7 @@ struct LoadClient {
     submitted: u32,
     /// The chain of each unfinished task, and the last task of each chain.
     chain_of: BTreeMap<u32, u64>,
-    last_of: BTreeMap<u64, u32>,
+    chain_tails: BTreeMap<u64, u32>,
     running: u64,
     used_us: u64,
 }
@@ -64,7 +64,7 @@ enum Delivery {
     Worker(WorkerId, worker::Event),
 }
 
-pub(super) struct SharedCluster {
+pub(super) struct FairShareCluster {
     pub(super) threads: u64,
     rng: Rng,
     now: u64,
@@ -80,11 +80,11 @@ fn licences(count: u64) -> Resources {
     [("licence".to_owned(), Amount::whole(count))].into()
 }
 
-impl SharedCluster {
-    pub(super) fn new(rng: Rng, workers: u32, nthreads: u32) -> SharedCluster {
+impl FairShareCluster {
+    pub(super) fn new(rng: Rng, workers: u32, nthreads: u32) -> FairShareCluster {
         let kind = |number| KindInfo { kind: KindId(number), name: "sleep".into(), signature: "()".into() };
         let kinds = (0..CLIENTS_MAX).map(kind).collect();
-        let mut cluster = SharedCluster {
+        let mut cluster = FairShareCluster {
             threads: u64::from(workers * nthreads),
             rng,
             now: 0,
@@ -107,8 +107,8 @@ impl SharedCluster {
 
     pub(super) fn add_client(&mut self, load: Workload) {
         let job = JobId(self.clients.len() as u32);
-        let (chain_of, last_of) = Default::default();
-        self.clients.push(LoadClient { load, submitted: 0, chain_of, last_of, running: 0, used_us: 0 });
+        let (chain_of, chain_tails) = Default::default();
+        self.clients.push(LoadClient { load, submitted: 0, chain_of, chain_tails, running: 0, used_us: 0 });
         self.send_to_scheduler(scheduler::Event::ClientJoined { client: ClientId(job.0) });
         self.send(job, FromClient::OpenJob { name: String::new(), token: 0 });
         self.send(job, FromClient::set_weight(job, load.weight.try_into().unwrap_or_default()));
@@ -159,18 +159,18 @@ impl SharedCluster {
         client.submitted += 1;
         client.chain_of.insert(index, chain);
         let input = match shape {
-            GraphShape::Chains => client.last_of.insert(chain, index),
+            GraphShape::Chains => client.chain_tails.insert(chain, index),
             GraphShape::OneInput if index > 0 => Some(0),
             _ => None,
         };
-        let needs = || Arc::new(Requirements { resources: licences(1), ..Requirements::default() });
+        let requirements_of_task = || Arc::new(Requirements { resources: licences(1), ..Requirements::default() });
         let spec = TaskSpec {
             task: TaskId::new(job, index),
             kind: KindId(job.0.into()),
             payload: Bytes::new(),
             inputs: input.into_iter().collect(),
             options: TaskOptions {
-                requirements: (shape == GraphShape::Resource).then(needs),
+                requirements: (shape == GraphShape::Resource).then(requirements_of_task),
                 ..TaskOptions::default()
             },
         };

@@ -6,7 +6,7 @@
 
 mod cluster;
 
-use self::cluster::{DELAY_US, GraphShape, SharedCluster, Workload};
+use self::cluster::{DELAY_US, FairShareCluster, GraphShape, Workload};
 use crate::rng::Rng;
 
 const SECOND_US: u64 = 1_000_000;
@@ -23,11 +23,11 @@ pub fn run_seed(seed: u64) -> Result<u64, String> {
         shape: [GraphShape::Map, GraphShape::Chains, GraphShape::OneInput, GraphShape::Resource][rng.below(4) as usize],
     };
     let loads: Vec<Workload> = (0..rng.between(2, 3)).map(|_| load(&mut rng)).collect();
-    let cluster = SharedCluster::new(rng, workers, nthreads);
+    let cluster = FairShareCluster::new(rng, workers, nthreads);
     check(cluster, &loads).map_err(|problem| format!("{problem}: {workers} workers of {nthreads} threads, {loads:?}"))
 }
 
-fn check(mut cluster: SharedCluster, loads: &[Workload]) -> Result<u64, String> {
+fn check(mut cluster: FairShareCluster, loads: &[Workload]) -> Result<u64, String> {
     let longest_us = loads.iter().map(Workload::run_us_max).max().unwrap_or(0);
     for load in loads {
         cluster.add_client(*load);
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn clients_get_their_shares_and_a_new_one_waits_for_one_task() {
-        let broken: Vec<_> = (0..20).filter_map(|seed| Some((seed, run_seed(seed).err()?))).collect();
-        assert_eq!(broken, [], "replay: cargo run -p sim -- shares --seed SEED");
+        let failures: Vec<_> = (0..20).filter_map(|seed| Some((seed, run_seed(seed).err()?))).collect();
+        assert_eq!(failures, [], "replay: cargo run -p sim -- shares --seed SEED");
     }
 }

@@ -1,5 +1,5 @@
-//! Notices allocations by a length that the input only claims. libFuzzer's `-malloc_limit_mb` needs a sanitizer, and so
-//! a nightly compiler.
+//! Detects oversized allocations, as caused by trusting a length field in the input. libFuzzer's `-malloc_limit_mb`
+//! needs a sanitizer, and so a nightly compiler.
 
 #![allow(unsafe_code, reason = "an allocator cannot be written without it")]
 
@@ -18,7 +18,7 @@ pub(crate) fn take_oversized() -> Option<usize> {
     OVERSIZED.take()
 }
 
-fn note_size(nbytes: usize) {
+fn record_size(nbytes: usize) {
     if nbytes > ALLOCATION_BYTES_MAX {
         OVERSIZED.set(Some(nbytes));
     }
@@ -44,22 +44,22 @@ macro_rules! watch_allocations {
 /// The system's allocator, which also records oversized allocations.
 pub struct WatchedAllocator;
 
-// SAFETY: every call goes to `System` unchanged, and `note_size` neither allocates nor unwinds.
+// SAFETY: every call goes to `System` unchanged, and `record_size` neither allocates nor unwinds.
 unsafe impl GlobalAlloc for WatchedAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note_size(layout.size());
+        record_size(layout.size());
         // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note_size(layout.size());
+        record_size(layout.size());
         // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        note_size(new_size);
+        record_size(new_size);
         // SAFETY: the caller upholds the same contract.
         unsafe { System.realloc(pointer, layout, new_size) }
     }

@@ -1,4 +1,4 @@
-//! Samples and checks for types that postcard encodes.
+//! Sample generation and round-trip checks for postcard-encoded types.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::mutation::Rng;
 
-/// More than any message has variants.
+/// An upper bound on the number of variants of a message.
 const VARIANTS_MAX: u8 = 32;
 
-/// The number of invented values with the same first byte, and of the attempts to find them.
+/// The number of generated values per variant tag, and the number of attempts to find them.
 const VALUES_PER_VARIANT: usize = 8;
 const ATTEMPTS_PER_VARIANT: usize = 300;
 
@@ -31,11 +31,11 @@ pub fn encode_all<T: Serialize>(values: impl IntoIterator<Item = T>) -> Vec<u8> 
 pub fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let value: T = postcard::from_bytes(bytes).ok()?;
     let encoded = encode(&value);
-    assert_eq!(postcard::from_bytes(&encoded).map(|again: T| encode(&again)), Ok(encoded));
+    assert_eq!(postcard::from_bytes(&encoded).map(|decoded_again: T| encode(&decoded_again)), Ok(encoded));
     Some(value)
 }
 
-/// Decodes values up to the first damaged one.
+/// Decodes consecutive values, stopping at the first invalid one.
 pub fn sequence<'a, T: Deserialize<'a>>(mut bytes: &'a [u8]) -> impl Iterator<Item = T> {
     std::iter::from_fn(move || {
         let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
@@ -44,8 +44,8 @@ pub fn sequence<'a, T: Deserialize<'a>>(mut bytes: &'a [u8]) -> impl Iterator<It
     })
 }
 
-/// Values of a type, with several of each variant. They are decoded from random bytes that are mostly 0 or 1, so their
-/// lists are short and their ids often equal.
+/// Generates several values of each variant of a type. They are decoded from random bytes that are mostly 0 or 1, so
+/// their lists are short and their ids often collide.
 pub fn invent<T: DeserializeOwned>() -> Vec<T> {
     let mut rng = Rng::default();
     let mut small_byte = || {
@@ -53,10 +53,10 @@ pub fn invent<T: DeserializeOwned>() -> Vec<T> {
         rng.below(end) as u8
     };
     let (mut values, mut seen) = (Vec::new(), BTreeSet::new());
-    for first in 0..VARIANTS_MAX {
+    for variant_tag in 0..VARIANTS_MAX {
         let mut pool: Vec<u8> = (0..ATTEMPTS_PER_VARIANT + 512).map(|_| small_byte()).collect();
         let decoded = (0..ATTEMPTS_PER_VARIANT).filter_map(|start| {
-            pool[start] = first;
+            pool[start] = variant_tag;
             let (value, rest) = postcard::take_from_bytes(&pool[start..]).ok()?;
             seen.insert(pool[start..pool.len() - rest.len()].to_vec()).then_some(value)
         });
@@ -71,13 +71,13 @@ pub fn invent_encoded<T: Serialize + DeserializeOwned>() -> Vec<Vec<u8>> {
     invent::<T>().iter().map(encode).collect()
 }
 
-/// Inputs for a machine: the steps of a sound run, with a few of the others at random places.
-pub fn sessions<T: Serialize>(sound: &[T], others: &[T]) -> Vec<Vec<u8>> {
+/// Input sequences for a state machine: a valid run, with a few extra steps inserted at random positions.
+pub fn sessions<T: Serialize>(valid_steps: &[T], extra_steps: &[T]) -> Vec<Vec<u8>> {
     let mut rng = Rng::default();
-    let session = |others: &[T]| {
-        let mut steps: Vec<&T> = sound.iter().collect();
-        others.iter().for_each(|other| steps.insert(steps.len() - rng.below(sound.len()), other));
+    let session = |extra_steps: &[T]| {
+        let mut steps: Vec<&T> = valid_steps.iter().collect();
+        extra_steps.iter().for_each(|extra| steps.insert(steps.len() - rng.below(valid_steps.len()), extra));
         encode_all(steps)
     };
-    others.chunks(4).map(session).chain([encode_all(sound)]).collect()
+    extra_steps.chunks(4).map(session).chain([encode_all(valid_steps)]).collect()
 }

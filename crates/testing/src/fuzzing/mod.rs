@@ -1,4 +1,4 @@
-//! Tests decoders with damaged input.
+//! Fuzzing and property tests for decoders of untrusted input.
 //!
 //! [`decoder!`] takes a function that reads any bytes, and valid samples for it. It defines a property test, which
 //! mutates the samples, and adds the function to a fuzz target, whose corpus begins with the samples. Both fail if the
@@ -62,7 +62,7 @@ pub struct Decoder {
     pub target: &'static str,
     /// Reads the bytes, and asserts what must hold for the result.
     pub decode: fn(&[u8]),
-    /// Makes valid inputs.
+    /// Generates the valid seed inputs.
     pub samples: fn() -> Vec<Vec<u8>>,
 }
 
@@ -103,7 +103,7 @@ impl Decoder {
     }
 }
 
-/// A socket from which the first 64 KiB of these bytes can be read, and then its end.
+/// A socket that yields the first 64 KiB of `bytes`, followed by EOF.
 pub fn socket_with(bytes: &[u8]) -> UnixStream {
     let (mut writer, reader) = UnixStream::pair().expect("there are file descriptors");
     writer.write_all(&bytes[..bytes.len().min(64 << 10)]).expect("the socket's buffer has room");

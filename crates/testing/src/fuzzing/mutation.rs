@@ -1,7 +1,7 @@
-//! Damages samples, in the same way on every machine.
+//! Deterministic mutation of fuzzing samples.
 
 /// The largest numbers as varints of 32 and 64 bits, with fixed widths, and as text.
-const EXTREMES: [&[u8]; 7] = [
+const BOUNDARY_VALUES: [&[u8]; 7] = [
     b"\xff\xff\xff\xff\x0f",
     b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",
     b"\xff\xff\xff\x7f",
@@ -28,25 +28,25 @@ impl Rng {
     }
 }
 
-/// One of the samples with one to three changes.
+/// A random sample with one to three mutations.
 pub(crate) fn mutate(samples: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
     let mut bytes = rng.choose(samples).clone();
     for _ in 0..=rng.below(3) {
-        let at = rng.below(bytes.len() + 1);
-        let extreme = rng.choose(&EXTREMES).to_vec();
+        let offset = rng.below(bytes.len() + 1);
+        let boundary_value = rng.choose(&BOUNDARY_VALUES).to_vec();
         let (removed, inserted) = match rng.below(8) {
             0 => (bytes.len(), Vec::new()),
             1 => (1 + rng.below(8), Vec::new()),
             2 => (1, vec![rng.below(256) as u8]),
             3 => (1, vec![rng.below(4) as u8]),
-            4 => (extreme.len(), extreme),
-            5 | 6 => (1, extreme),
+            4 => (boundary_value.len(), boundary_value),
+            5 | 6 => (1, boundary_value),
             _ => {
-                let other = rng.choose(samples);
-                (0, other.iter().copied().skip(rng.below(other.len() + 1)).take(1 + rng.below(64)).collect())
+                let donor = rng.choose(samples);
+                (0, donor.iter().copied().skip(rng.below(donor.len() + 1)).take(1 + rng.below(64)).collect())
             }
         };
-        bytes.splice(at..bytes.len().min(at + removed), inserted);
+        bytes.splice(offset..bytes.len().min(offset + removed), inserted);
     }
     bytes
 }

@@ -24,12 +24,12 @@ pub fn init(target: &str) {
     assert!(!decoders.is_empty(), "no decoder belongs to the target {target}");
     decoders.sort_by_key(|decoder| decoder.name);
     let corpus = std::env::args_os().skip(1).map(PathBuf::from).find(|path| path.is_dir());
-    for (first, decoder) in (0..).zip(DECODERS.get_or_init(|| decoders)) {
-        eprintln!("first byte {first}: {}", decoder.name);
+    for (selector, decoder) in (0..).zip(DECODERS.get_or_init(|| decoders)) {
+        eprintln!("first byte {selector}: {}", decoder.name);
         let Some(corpus) = &corpus else { continue };
         for (number, sample) in (decoder.samples)().into_iter().enumerate() {
             let written =
-                std::fs::write(corpus.join(format!("sample-{first}-{number}")), [vec![first], sample].concat());
+                std::fs::write(corpus.join(format!("sample-{selector}-{number}")), [vec![selector], sample].concat());
             written.expect("the corpus can be written");
         }
     }
@@ -38,7 +38,7 @@ pub fn init(target: &str) {
 /// Runs one input.
 pub fn run(input: &[u8]) {
     let decoders = DECODERS.get().expect("the target has called `init`");
-    if let Some((first, rest)) = input.split_first() {
-        decoders[usize::from(*first) % decoders.len()].run(rest);
+    if let Some((selector, rest)) = input.split_first() {
+        decoders[usize::from(*selector) % decoders.len()].run(rest);
     }
 }

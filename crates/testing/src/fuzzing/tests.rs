@@ -1,4 +1,4 @@
-//! The checks fail for decoders with typical faults.
+//! Tests that the fuzzing harness detects typical decoder bugs.
 
 use super::*;
 

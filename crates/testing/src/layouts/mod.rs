@@ -1,4 +1,4 @@
-//! Compares the layouts of messages between nodes with golden files.
+//! Golden-file tests for the wire layouts of messages between nodes.
 //!
 //! `golden/` has a file for each crate that defines messages. A line is a struct or a variant, after the protocol that
 //! introduced it. The lines of earlier protocols must stay, because nodes of the previous protocol still send and read
@@ -12,7 +12,7 @@ use std::path::Path;
 pub use self::tracer::layout_of;
 
 /// The environment variable with which [`assert_layouts`] writes the golden file.
-const UPDATE: &str = "STARLING_UPDATE_LAYOUTS";
+const UPDATE_VARIABLE: &str = "STARLING_UPDATE_LAYOUTS";
 
 /// Compares lines from [`layout_of`] with `golden/{name}.txt`. `protocol` is the current protocol version.
 ///
@@ -21,43 +21,44 @@ const UPDATE: &str = "STARLING_UPDATE_LAYOUTS";
 pub fn assert_layouts(name: &str, protocol: u32, layouts: impl IntoIterator<Item = BTreeSet<String>>) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/{name}.txt"));
     let text = std::fs::read_to_string(&path).unwrap_or_default();
-    let present = layouts.into_iter().flatten().collect();
-    let updated = update(&text, &present, protocol).unwrap_or_else(|broken| {
+    let current = layouts.into_iter().flatten().collect();
+    let updated = update(&text, &current, protocol).unwrap_or_else(|missing| {
         panic!(
             "nodes of the previous protocol need these layouts of {}. Restore them and add a variant to an envelope instead, or \
              edit the file if only names have changed:\n{}",
             path.display(),
-            broken.join("\n")
+            missing.join("\n")
         )
     });
-    if std::env::var_os(UPDATE).is_some() {
+    if std::env::var_os(UPDATE_VARIABLE).is_some() {
         return std::fs::write(&path, updated).expect("the golden file can be written");
     }
     let (before, after): (BTreeSet<_>, BTreeSet<_>) = (text.lines().collect(), updated.lines().collect());
-    let signed = |line: &&str| format!("{} {line}\n", if before.contains(line) { '-' } else { '+' });
-    let changes: String = before.symmetric_difference(&after).map(signed).collect();
+    let diff_line = |line: &&str| format!("{} {line}\n", if before.contains(line) { '-' } else { '+' });
+    let changes: String = before.symmetric_difference(&after).map(diff_line).collect();
     assert!(
         changes.is_empty(),
         "messages have changed. Raise PROTOCOL_VERSION if protocol {protocol} is released, send what is new only \
-         where `Link::protocol` allows it, and run `{UPDATE}=1 ./test --no-doc keep_their_layouts`:\n{changes}"
+         where `Link::protocol` allows it, and run `{UPDATE_VARIABLE}=1 ./test --no-doc keep_their_layouts`:\n{changes}"
     );
 }
 
-/// The text of a golden file for the `present` layouts, in which all new lines are of `protocol`. The error has the
-/// lines of earlier protocols that are not present.
-fn update(golden: &str, present: &BTreeSet<String>, protocol: u32) -> Result<String, Vec<String>> {
-    let earlier: BTreeMap<&str, u32> = golden
+/// Renders the golden file for the `current` layouts, attributing new lines to `protocol`. Fails with the layouts of
+/// earlier protocols that are missing.
+fn update(golden: &str, current: &BTreeSet<String>, protocol: u32) -> Result<String, Vec<String>> {
+    let released: BTreeMap<&str, u32> = golden
         .lines()
         .filter_map(|line| line.split_once(' '))
         .map(|(since, layout)| (layout, since.parse().expect("a line begins with its protocol")))
         .filter(|(_, since)| *since < protocol)
         .collect();
-    let broken: Vec<_> = earlier.keys().filter(|layout| !present.contains(**layout)).map(ToString::to_string).collect();
-    if !broken.is_empty() {
-        return Err(broken);
+    let missing: Vec<_> =
+        released.keys().filter(|layout| !current.contains(**layout)).map(ToString::to_string).collect();
+    if !missing.is_empty() {
+        return Err(missing);
     }
-    let since = |layout: &str| earlier.get(layout).copied().unwrap_or(protocol);
-    let lines: BTreeSet<_> = present.iter().map(|layout| (since(layout), layout)).collect();
+    let since = |layout: &str| released.get(layout).copied().unwrap_or(protocol);
+    let lines: BTreeSet<_> = current.iter().map(|layout| (since(layout), layout)).collect();
     Ok(lines.into_iter().map(|(since, layout)| format!("{since} {layout}\n")).collect())
 }
 
@@ -110,8 +111,8 @@ mod tests {
             Ping,
             Report(Load),
         }
-        let present = layout_of::<Message>();
-        assert_eq!(update(GOLDEN, &present, 2), Err(vec!["Load { tasks: u32 }".to_owned()]));
-        assert_eq!(update(GOLDEN, &present, 1), Ok(GOLDEN.replace("u32", "u32, bytes: u64")));
+        let current = layout_of::<Message>();
+        assert_eq!(update(GOLDEN, &current, 2), Err(vec!["Load { tasks: u32 }".to_owned()]));
+        assert_eq!(update(GOLDEN, &current, 1), Ok(GOLDEN.replace("u32", "u32, bytes: u64")));
     }
 }

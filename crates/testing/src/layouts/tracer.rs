@@ -1,4 +1,4 @@
-//! Finds the layout of a type: a deserializer invents values, and records what the type asks for.
+//! Traces the serde layout of a type, with a deserializer that supplies dummy values and records each request.
 //!
 //! `serde-reflection` 0.6 cannot replace this module. It identifies types by their unqualified names, so it rejects a
 //! message with two types of one name, such as the quorum's `Entry`, or with two different `Result`s. And it visits all
@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, Visitor};
 
-/// The depth from which collections are empty, so that recursive types end.
+/// The depth from which collections are empty, so that recursion terminates.
 const DEPTH_MAX: usize = 24;
 
-type Names = &'static [&'static str];
+type FieldNames = &'static [&'static str];
 
 /// One line for each struct and each variant in `T`, however deeply nested.
 ///
 /// # Panics
-/// If `T` has no fixed layout, or refuses the invented values.
+/// If `T` has no fixed layout, or rejects the dummy values.
 pub fn layout_of<T: Deserialize<'static>>() -> BTreeSet<String> {
     let mut tracer = Tracer::default();
     for _ in 0..100_000 {
@@ -33,7 +33,7 @@ pub fn layout_of<T: Deserialize<'static>>() -> BTreeSet<String> {
 #[derive(Default)]
 struct Tracer {
     lines: BTreeSet<String>,
-    /// For each enum the numbers of its visits and its variants. Each visit takes the next variant.
+    /// The visit count and variant count of each enum. Each visit takes the next variant.
     visits: BTreeMap<&'static str, (usize, usize)>,
     /// The types that have been read inside of the current one.
     types: Vec<String>,
@@ -42,25 +42,26 @@ struct Tracer {
 
 impl Tracer {
     /// Reads a value, and returns it with a description of its parts, which may have names.
-    fn parts<T>(&mut self, names: Names, read: impl FnOnce(&mut Tracer) -> T) -> (T, String) {
+    fn parts<T>(&mut self, names: FieldNames, read: impl FnOnce(&mut Tracer) -> T) -> (T, String) {
         let start = self.types.len();
         self.depth += 1;
         let value = read(self);
         self.depth -= 1;
-        let named =
-            |(at, part): (usize, &str)| names.get(at).map_or_else(String::new, |name| format!("{name}: ")) + part;
+        let named = |(position, part): (usize, &str)| {
+            names.get(position).map_or_else(String::new, |name| format!("{name}: ")) + part
+        };
         let parts = self.types.split_off(start);
         (value, parts.iter().map(String::as_str).enumerate().map(named).collect::<Vec<_>>().join(", "))
     }
 
-    /// Reads a value whose type is written where it is used.
+    /// Reads a value of an anonymous type, which is described inline.
     fn inline<T>(&mut self, name: &str, read: impl FnOnce(&mut Tracer) -> T) -> T {
         let (value, parts) = self.parts(&[], read);
         self.types.push(format!("{name}({parts})"));
         value
     }
 
-    /// Reads a value whose type has a line of its own.
+    /// Reads a value of a named type, which gets its own line.
     fn named<T>(&mut self, name: &str, read: impl FnOnce(&mut Tracer) -> T) -> T {
         let (value, parts) = self.parts(&[], read);
         self.lines.insert(format!("{name} {parts}"));
@@ -68,15 +69,15 @@ impl Tracer {
         value
     }
 
-    fn fields<'de, V: Visitor<'de>>(&mut self, names: Names, visitor: V) -> Result<V::Value, Error> {
-        let (value, parts) = self.parts(names, |tracer| visitor.visit_seq(Items(tracer, names.len())));
+    fn fields<'de, V: Visitor<'de>>(&mut self, names: FieldNames, visitor: V) -> Result<V::Value, Error> {
+        let (value, parts) = self.parts(names, |tracer| visitor.visit_seq(ItemAccess(tracer, names.len())));
         self.types.push(format!("{{ {parts} }}"));
         value
     }
 
-    fn collection(&mut self) -> Items<'_> {
+    fn collection(&mut self) -> ItemAccess<'_> {
         let len = usize::from(self.depth < DEPTH_MAX);
-        Items(self, len)
+        ItemAccess(self, len)
     }
 }
 
@@ -125,7 +126,7 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        self.inline("", |tracer| visitor.visit_seq(Items(tracer, len)))
+        self.inline("", |tracer| visitor.visit_seq(ItemAccess(tracer, len)))
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &str, visitor: V) -> Result<V::Value, Error> {
@@ -136,36 +137,46 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         self.named(name, |tracer| tracer.deserialize_tuple(len, visitor))
     }
 
-    fn deserialize_struct<V: Visitor<'de>>(self, name: &str, fields: Names, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &str,
+        fields: FieldNames,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         self.named(name, |tracer| tracer.fields(fields, visitor))
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(self, name: &str, variants: Names, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &str,
+        variants: FieldNames,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
         let (visits, _) = self.visits.entry(std::any::type_name::<V::Value>()).or_insert((0, variants.len()));
         let index = *visits % variants.len();
         *visits += 1;
         self.named(name, |tracer| {
             tracer.inline(&format!("{index:02} {}", variants[index]), |tracer| {
-                visitor.visit_enum(Variant(tracer, index as u32))
+                visitor.visit_enum(VariantTracer(tracer, index as u32))
             })
         })
     }
 }
 
 /// A list or map with this many items left.
-struct Items<'a>(&'a mut Tracer, usize);
+struct ItemAccess<'a>(&'a mut Tracer, usize);
 
-impl<'de> de::SeqAccess<'de> for Items<'_> {
+impl<'de> de::SeqAccess<'de> for ItemAccess<'_> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.1.checked_sub(1) else { return Ok(None) };
-        self.1 = left;
+        let Some(remaining) = self.1.checked_sub(1) else { return Ok(None) };
+        self.1 = remaining;
         seed.deserialize(&mut *self.0).map(Some)
     }
 }
 
-impl<'de> de::MapAccess<'de> for Items<'_> {
+impl<'de> de::MapAccess<'de> for ItemAccess<'_> {
     type Error = Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
@@ -178,9 +189,9 @@ impl<'de> de::MapAccess<'de> for Items<'_> {
 }
 
 /// The variant with this index.
-struct Variant<'a>(&'a mut Tracer, u32);
+struct VariantTracer<'a>(&'a mut Tracer, u32);
 
-impl<'de> de::EnumAccess<'de> for Variant<'_> {
+impl<'de> de::EnumAccess<'de> for VariantTracer<'_> {
     type Error = Error;
     type Variant = Self;
 
@@ -189,7 +200,7 @@ impl<'de> de::EnumAccess<'de> for Variant<'_> {
     }
 }
 
-impl<'de> de::VariantAccess<'de> for Variant<'_> {
+impl<'de> de::VariantAccess<'de> for VariantTracer<'_> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
@@ -201,10 +212,10 @@ impl<'de> de::VariantAccess<'de> for Variant<'_> {
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Items(self.0, len))
+        visitor.visit_seq(ItemAccess(self.0, len))
     }
 
-    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, Error> {
+    fn struct_variant<V: Visitor<'de>>(self, fields: FieldNames, visitor: V) -> Result<V::Value, Error> {
         self.0.fields(fields, visitor)
     }
 }

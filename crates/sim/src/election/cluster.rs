@@ -18,7 +18,7 @@ pub(crate) struct ElectionNode {
     pub(crate) id: NodeId,
     pub(crate) disk: SimDisk,
     /// The incarnation number, incremented at each start.
-    pub(crate) start: u64,
+    pub(crate) incarnation: u64,
     pub(crate) quorum: Option<Quorum>,
     /// The proposals without an answer.
     pub(crate) proposals: JoinSet<()>,
@@ -32,7 +32,7 @@ pub(crate) struct ElectionCluster {
 }
 
 /// The default timing, with a shorter grace period for lost nodes than the usual half minute.
-pub(crate) fn pace() -> RaftTimeouts {
+pub(crate) fn raft_timeouts() -> RaftTimeouts {
     RaftTimeouts {
         replace_voter_after: Duration::from_secs(10),
         hand_over_after: Duration::from_secs(3),
@@ -46,7 +46,7 @@ impl ElectionCluster {
         let node = |number| ElectionNode {
             id: id(number),
             disk: SimDisk::default(),
-            start: 0,
+            incarnation: 0,
             quorum: None,
             proposals: JoinSet::new(),
         };
@@ -57,18 +57,18 @@ impl ElectionCluster {
     /// Starts a node on its disk.
     pub(crate) async fn start(&mut self, number: usize) -> Result<(), String> {
         let node = &mut self.nodes[number];
-        node.start += 1;
+        node.incarnation += 1;
         let config = QuorumConfig {
             rank: self.plan.ranks[number],
             voters_max: self.plan.voters_max,
-            timeouts: pace(),
+            timeouts: raft_timeouts(),
             log_bytes_max: self.plan.log_bytes_max,
             ..QuorumConfig::new(node.id)
         };
-        let port = NetworkPort { net: self.net.clone(), node: node.id, start: node.start };
+        let port = NetworkPort { net: self.net.clone(), node: node.id, incarnation: node.incarnation };
         let started = Quorum::start_on(config, Arc::new(port), Box::new(node.disk.mount())).await;
         let quorum = started.map_err(|error| format!("node {} does not start: {error}", node.id))?;
-        self.net.attach(node.id, node.start, quorum.clone());
+        self.net.attach(node.id, node.incarnation, quorum.clone());
         node.quorum = Some(quorum);
         Ok(())
     }
@@ -89,17 +89,17 @@ impl ElectionCluster {
         self.nodes.iter().filter_map(|node| Some((node, node.quorum.as_ref()?)))
     }
 
-    /// The indices of the running nodes, or of the stopped ones if `run` is false.
-    pub(crate) fn numbers(&self, run: bool) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|number| self.nodes[*number].quorum.is_some() == run).collect()
+    /// The indices of the running nodes, or of the stopped ones if `is_running` is false.
+    pub(crate) fn node_indices(&self, is_running: bool) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|number| self.nodes[*number].quorum.is_some() == is_running).collect()
     }
 
     /// Notifies each running node of the reachable live nodes, as the mesh does.
     pub(crate) fn notify_membership(&self) {
         for (node, quorum) in self.running() {
-            let heard = |other: NodeId| !self.net.is_cut(other, node.id) && !self.net.is_cut(node.id, other);
+            let is_reachable = |other: NodeId| !self.net.is_cut(other, node.id) && !self.net.is_cut(node.id, other);
             let live: BTreeSet<NodeId> =
-                self.running().map(|(other, _)| other.id).filter(|other| heard(*other)).collect();
+                self.running().map(|(other, _)| other.id).filter(|other| is_reachable(*other)).collect();
             for other in &self.nodes {
                 if !live.contains(&other.id) {
                     quorum.is_down(other.id);
