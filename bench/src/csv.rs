@@ -148,8 +148,8 @@ impl CsvQuery {
 
     /// Converts rows of SQL to an answer.
     fn answer(self, rows: &[Vec<String>]) -> anyhow::Result<Value> {
-        let cell = |row: &[String], number: usize| row.get(number).cloned().context("the answer has too few columns");
-        let number = |row: &[String], at: usize| Ok::<i64, anyhow::Error>(cell(row, at)?.parse()?);
+        let cell = |row: &[String], column: usize| row.get(column).cloned().context("the answer has too few columns");
+        let number = |row: &[String], column: usize| Ok::<i64, anyhow::Error>(cell(row, column)?.parse()?);
         let mut pairs = Vec::with_capacity(rows.len());
         for row in rows.iter().filter(|row| row.len() > 1) {
             pairs.push((cell(row, 0)?, number(row, 1)?));
@@ -271,22 +271,22 @@ struct CsvInput {
 impl CsvInput {
     /// The file of about this size. It is created unless the cache has it.
     fn cached(name: &'static str, clean: bool, size: u64) -> anyhow::Result<CsvInput> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench/csv");
-        fs::create_dir_all(&folder)?;
-        let folder = folder.canonicalize()?;
-        let path = folder.join(format!("posts-{name}-{size}.csv"));
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench/csv");
+        fs::create_dir_all(&directory)?;
+        let directory = directory.canonicalize()?;
+        let path = directory.join(format!("posts-{name}-{size}.csv"));
         let expected_path = path.with_extension("json");
         if !path.is_file() || !expected_path.is_file() {
-            eprint_line(format_args!("{BENCH}: making {}", path.display()));
+            eprint_line(format_args!("{BENCH}: generating {}", path.display()));
             let options = GenerateOptions { size, clean, ..GenerateOptions::default() };
-            let new = NewFile::create(&path)?;
-            let mut file = BufWriter::new(new.file());
+            let new_file = NewFile::create(&path)?;
+            let mut file = BufWriter::new(new_file.file());
             let facts = generate(&options, &mut file)?;
             file.flush()?;
             drop(file);
             // The expected answers are written first, so that a file is only used with the answers generated with it.
             fs::write(&expected_path, serde_json::to_string(&facts)?)?;
-            new.put_in_place()?;
+            new_file.put_in_place()?;
         }
         let facts = serde_json::from_str(&fs::read_to_string(&expected_path)?)
             .with_context(|| format!("{} holds no expected answers: remove it", expected_path.display()))?;
@@ -339,13 +339,13 @@ async fn measure_all(plan: &BenchPlan, inputs: &[CsvInput], report: &mut BenchRe
         // Each system runs one query before the measurements.
         for system in CsvInterface::ALL {
             let warm = tokio::time::timeout(plan.timeout(), CsvQuery::Count.run(system, &cluster, first.path_text()?));
-            warm.await.context("the first query did not end in time")??;
+            warm.await.context("the first query did not finish in time")??;
         }
     }
     for input in inputs {
         for query in CsvQuery::ALL {
             let case = input.case(query);
-            if !plan.wants(&case) {
+            if !plan.is_selected(&case) {
                 continue;
             }
             for system in CsvInterface::ALL {
@@ -370,10 +370,10 @@ async fn measure(
     let path = input.path_text()?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut answer = Value::Null;
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         let started = Instant::now();
-        let asked = tokio::time::timeout(plan.timeout(), query.run(system, cluster, path));
-        answer = asked.await.context("the query did not end in time")??;
+        let timed_query = tokio::time::timeout(plan.timeout(), query.run(system, cluster, path));
+        answer = timed_query.await.context("the query did not finish in time")??;
         repeat.add(input.nbytes as f64 / started.elapsed().as_secs_f64() / 1e9);
     }
     let wrong = answer != query.expected(&input.facts);
@@ -416,10 +416,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_query_matches_the_generator_on_both_kinds_of_file() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::local(2).await.unwrap();
         for clean in [true, false] {
-            let path = folder.path().join(format!("{clean}.csv"));
+            let path = directory.path().join(format!("{clean}.csv"));
             let options = GenerateOptions { size: 300_000, clean, ..GenerateOptions::default() };
             let facts = generate(&options, &mut File::create(&path).unwrap()).unwrap();
             // The facts go through JSON, as those beside a cached file do.
@@ -427,8 +427,8 @@ mod tests {
             for (query, system) in
                 CsvQuery::ALL.into_iter().flat_map(|query| CsvInterface::ALL.map(|system| (query, system)))
             {
-                let asked = query.run(system, &cluster, path.to_str().unwrap());
-                let answer = tokio::time::timeout(Duration::from_secs(60), asked).await.unwrap().unwrap();
+                let query_future = query.run(system, &cluster, path.to_str().unwrap());
+                let answer = tokio::time::timeout(Duration::from_secs(60), query_future).await.unwrap().unwrap();
                 assert_eq!(answer, query.expected(&facts), "{query:?}, {system:?}, clean: {clean}");
             }
         }

@@ -89,45 +89,45 @@ struct FailoverRun {
 pub(crate) fn run(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     for case in FailoverCase::ALL {
-        if !plan.wants(case.name()) || plan.is_over() {
+        if !plan.is_selected(case.name()) || plan.is_out_of_time() {
             continue;
         }
-        let mut seen = Vec::new();
+        let mut runs = Vec::new();
         for run in 0..plan.runs {
-            if plan.is_over() {
+            if plan.is_out_of_time() {
                 break;
             }
             match runtime.block_on(measure_once(plan, case)) {
-                Ok(one) => {
-                    eprint_line(format_args!("{} {run}: {one:?}", case.name()));
-                    seen.push(one);
+                Ok(measurement) => {
+                    eprint_line(format_args!("{} {run}: {measurement:?}", case.name()));
+                    runs.push(measurement);
                 }
                 Err(error) => {
                     report.push(ResultLine::failed(BENCH, case.name(), STARLING, UNIT, error));
-                    seen.clear();
+                    runs.clear();
                     break;
                 }
             }
         }
-        if !seen.is_empty() {
-            report.push(line(case, &seen));
+        if !runs.is_empty() {
+            report.push(line(case, &runs));
         }
     }
     Ok(())
 }
 
-fn line(case: FailoverCase, seen: &[FailoverRun]) -> ResultLine {
-    let values = seen.iter().map(|seen| seen.resumed.as_secs_f64()).collect();
-    let sum = |of: fn(&FailoverRun) -> u64| seen.iter().map(of).sum::<u64>();
-    let (lost, wrong) = (sum(|seen| seen.lost), sum(|seen| seen.wrong));
+fn line(case: FailoverCase, runs: &[FailoverRun]) -> ResultLine {
+    let values = runs.iter().map(|run| run.resumed.as_secs_f64()).collect();
+    let sum = |field: fn(&FailoverRun) -> u64| runs.iter().map(field).sum::<u64>();
+    let (lost, wrong) = (sum(|run| run.lost), sum(|run| run.wrong));
     let measured = Measurements { values, ..Measurements::default() };
     let mut line = ResultLine::new(BENCH, case.name(), STARLING, UNIT, &measured)
         .without_usage()
         .with("lost", lost)
         .with("wrong", wrong)
-        .with_figure("rerun", sum(|seen| seen.rerun) as f64 / seen.len() as f64)
+        .with_figure("rerun", sum(|run| run.rerun) as f64 / runs.len() as f64)
         .wrong(lost + wrong > 0);
-    let elected: Vec<f64> = seen.iter().filter_map(|seen| seen.elected).map(|time| time.as_secs_f64()).collect();
+    let elected: Vec<f64> = runs.iter().filter_map(|run| run.elected).map(|time| time.as_secs_f64()).collect();
     if let Some(median) = crate::measure::median(&elected) {
         line = line.with_figure("elected_median_s", median);
         line = line.with_figure("elected_max_s", elected.iter().copied().fold(0.0, f64::max));
@@ -172,8 +172,8 @@ impl FailoverCluster {
         ConnectOptions { secret: Some(self.secret.clone()), name: Some("bench".into()), ..ConnectOptions::default() }
     }
 
-    async fn status(&self, of: usize) -> anyhow::Result<NodeStatus> {
-        let address = self.addresses.get(of).context("there is no such node")?;
+    async fn status(&self, index: usize) -> anyhow::Result<NodeStatus> {
+        let address = self.addresses.get(index).context("there is no such node")?;
         Ok(Cluster::status_of(address, self.options()).await?)
     }
 
@@ -197,12 +197,12 @@ impl FailoverCluster {
 async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<FailoverRun> {
     let mut nodes = FailoverCluster::start(plan)?;
     let leader = nodes.leader().await?;
-    let other = nodes.addresses[(leader + 1) % SCHEDULERS].clone();
-    let cluster = Cluster::connect_with(&other, nodes.options()).await?;
+    let follower = nodes.addresses[(leader + 1) % SCHEDULERS].clone();
+    let cluster = Cluster::connect_with(&follower, nodes.options()).await?;
     tokio::time::timeout(STEP_TIMEOUT, cluster.wait_for_workers(nodes.workers.len()))
         .await
-        .context("no workers came")??;
-    let term = Cluster::status_of(&other, nodes.options()).await?.term;
+        .context("no workers joined")??;
+    let term = Cluster::status_of(&follower, nodes.options()).await?.term;
     let marks = nodes.directory.path().join("marks");
     std::fs::create_dir(&marks)?;
     let tasks = if plan.quick { TASKS_QUICK } else { TASKS };
@@ -211,28 +211,28 @@ async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<Fa
     let mut results: FuturesUnordered<_> =
         futures.iter().zip(0..).map(|(future, number)| async move { (number, future.result().await) }).collect();
 
-    let mut seen = FailoverRun::default();
-    let mut watch = None;
+    let mut run = FailoverRun::default();
+    let mut election_timer = None;
     let mut fault_at: Option<Instant> = None;
     let mut last = Instant::now();
-    let mut longest = Duration::ZERO;
+    let mut longest_gap = Duration::ZERO;
     for count in 1..=tasks as usize {
         let next = tokio::time::timeout(STEP_TIMEOUT, results.next()).await;
-        let (number, result) = next.ok().flatten().ok_or_else(|| anyhow!("only {} results came", count - 1))?;
+        let (number, result) = next.ok().flatten().ok_or_else(|| anyhow!("only {} results arrived", count - 1))?;
         match result {
             Ok(value) if value == expected(number) => {}
-            Ok(_) => seen.wrong += 1,
+            Ok(_) => run.wrong += 1,
             Err(error) => {
                 eprint_line(format_args!("result {number} is lost: {error}"));
-                seen.lost += 1;
+                run.lost += 1;
             }
         }
         let now = Instant::now();
         if let Some(fault_at) = fault_at
-            && now.duration_since(last) > longest
+            && now.duration_since(last) > longest_gap
         {
-            longest = now.duration_since(last);
-            seen.resumed = now.duration_since(fault_at);
+            longest_gap = now.duration_since(last);
+            run.resumed = now.duration_since(fault_at);
         }
         last = now;
         if count == RESULTS_BEFORE_FAULT {
@@ -240,19 +240,19 @@ async fn measure_once(plan: &BenchPlan, case: FailoverCase) -> anyhow::Result<Fa
             last = Instant::now();
             fault_at = Some(last);
             if case.loses_scheduler() {
-                watch = Some(tokio::spawn(time_to_next_term(other.clone(), nodes.options(), term, last)));
+                election_timer = Some(tokio::spawn(time_to_next_term(follower.clone(), nodes.options(), term, last)));
             }
         }
     }
-    if let Some(watch) = watch {
-        seen.elected = watch.await?;
+    if let Some(election_timer) = election_timer {
+        run.elected = election_timer.await?;
     }
     if case == FailoverCase::Pause {
         signal(&nodes.schedulers[leader], "-CONT")?;
     }
-    seen.rerun = count_runs(&marks)?.checked_sub(tasks).context("some tasks left no mark")?;
+    run.rerun = count_runs(&marks)?.checked_sub(tasks).context("some tasks left no mark")?;
     cluster.shutdown().await;
-    Ok(seen)
+    Ok(run)
 }
 
 impl FailoverCluster {
@@ -291,9 +291,9 @@ async fn time_to_next_term(
 }
 
 /// The number of times that tasks ran, which is the number of bytes in all files.
-fn count_runs(folder: &Path) -> anyhow::Result<u64> {
+fn count_runs(dir: &Path) -> anyhow::Result<u64> {
     let mut runs = 0;
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         runs += entry?.metadata()?.len();
     }
     Ok(runs)

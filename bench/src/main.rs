@@ -201,7 +201,7 @@ struct CommonOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     peer: Vec<PeerSystem>,
 
-    /// The number of runs of each case. Long cases stop earlier, and say so.
+    /// The number of runs of each case. Long cases stop earlier, which their note reports.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
 
@@ -333,7 +333,7 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
             if *table {
                 report.table();
             }
-            return outcome.map(|()| report.starling_is_right());
+            return outcome.map(|()| report.starling_is_correct());
         }
         #[cfg(feature = "queries")]
         BenchCommand::DatafusionAlone { threads } => return queries::alone::serve(*threads).map(|()| true),
@@ -357,7 +357,7 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
         report.table();
     }
     outcome?;
-    Ok(report.starling_is_right())
+    Ok(report.starling_is_correct())
 }
 
 #[cfg(test)]

@@ -23,13 +23,13 @@ const QUICK_TOTAL: Duration = Duration::from_secs(52);
 
 impl BenchPlan {
     /// True if the case is to be measured.
-    pub(crate) fn wants(&self, case: &str) -> bool {
+    pub(crate) fn is_selected(&self, case: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|text| case.contains(text.as_str()))
     }
 
     /// The time for all runs of one case. A run that has started is not interrupted.
     pub(crate) fn budget(&self) -> Duration {
-        if self.quick { Duration::from_millis(2500).min(self.left()) } else { Duration::from_secs(45) }
+        if self.quick { Duration::from_millis(2500).min(self.remaining()) } else { Duration::from_secs(45) }
     }
 
     /// The time for all runs of one case of a peer. Peers have many more cases in total.
@@ -40,18 +40,18 @@ impl BenchPlan {
     /// The timeout of one run.
     pub(crate) fn timeout(&self) -> Duration {
         if self.quick {
-            Duration::from_secs(10).min(self.left()).max(Duration::from_secs(1))
+            Duration::from_secs(10).min(self.remaining()).max(Duration::from_secs(1))
         } else {
             Duration::from_secs(180)
         }
     }
 
     /// True if there is no time left for another case.
-    pub(crate) fn is_over(&self) -> bool {
-        self.quick && self.left().is_zero()
+    pub(crate) fn is_out_of_time(&self) -> bool {
+        self.quick && self.remaining().is_zero()
     }
 
-    fn left(&self) -> Duration {
+    fn remaining(&self) -> Duration {
         QUICK_TOTAL.saturating_sub(self.started.elapsed())
     }
 
@@ -86,13 +86,13 @@ impl Repeat {
     }
 
     /// True for the first run, and while more runs are requested and the next is expected to fit the budget.
-    pub(crate) fn wants_more(&self) -> bool {
+    pub(crate) fn should_continue(&self) -> bool {
         let done = self.values.len() as u32;
         if done == 0 {
             return true;
         }
-        let spent = self.started.elapsed();
-        done < self.runs && spent + spent / done <= self.budget
+        let elapsed = self.started.elapsed();
+        done < self.runs && elapsed + elapsed / done <= self.budget
     }
 
     /// Records the value of a finished run.
@@ -119,11 +119,11 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
 }
 
 /// The value that is not exceeded by this share of the values, from 0 to 1. `None` without values.
-pub(crate) fn percentile(values: &[f64], share: f64) -> Option<f64> {
+pub(crate) fn percentile(values: &[f64], fraction: f64) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let last = sorted.len().checked_sub(1)?;
-    Some(sorted[((sorted.len() as f64 * share) as usize).min(last)])
+    Some(sorted[((sorted.len() as f64 * fraction) as usize).min(last)])
 }
 
 #[cfg(test)]
@@ -149,9 +149,9 @@ mod tests {
     #[test]
     fn an_exhausted_budget_still_allows_the_first_run() {
         let mut repeat = Repeat::start(5, Duration::ZERO);
-        assert!(repeat.wants_more());
+        assert!(repeat.should_continue());
         repeat.add(1.0);
-        assert!(!repeat.wants_more());
+        assert!(!repeat.should_continue());
         assert_eq!(repeat.finish().values, [1.0]);
     }
 
@@ -159,7 +159,7 @@ mod tests {
     fn runs_stop_at_the_requested_count() {
         let mut repeat = Repeat::start(2, Duration::from_secs(3600));
         let mut runs = 0;
-        while repeat.wants_more() {
+        while repeat.should_continue() {
             repeat.add(0.0);
             runs += 1;
         }
@@ -177,9 +177,9 @@ mod tests {
             only: Vec::new(),
             started: Instant::now(),
         };
-        assert!(plan.wants("merge-10k"));
+        assert!(plan.is_selected("merge-10k"));
         plan.only = vec!["chain".into(), "core".into()];
-        assert!(!plan.wants("merge-10k"));
-        assert!(plan.wants("core-1m"));
+        assert!(!plan.is_selected("merge-10k"));
+        assert!(plan.is_selected("core-1m"));
     }
 }

@@ -27,7 +27,7 @@ const TAIL_LINES: usize = 12;
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The path of this program.
-pub(crate) fn own_program() -> anyhow::Result<PathBuf> {
+pub(crate) fn current_program() -> anyhow::Result<PathBuf> {
     std::env::current_exe().context("the program's own file cannot be found")
 }
 
@@ -61,8 +61,8 @@ struct StderrLines {
 struct StderrState {
     tail: VecDeque<String>,
     /// The first match of `matcher`.
-    found: Option<String>,
-    ended: bool,
+    first_match: Option<String>,
+    is_closed: bool,
 }
 
 impl StderrLines {
@@ -78,8 +78,8 @@ impl StderrLines {
             let text = String::from_utf8_lossy(&line).trim_end().to_owned();
             line.clear();
             let mut state = self.lock();
-            if state.found.is_none() {
-                state.found = matcher(&text);
+            if state.first_match.is_none() {
+                state.first_match = matcher(&text);
             }
             if state.tail.len() == TAIL_LINES {
                 state.tail.pop_front();
@@ -87,7 +87,7 @@ impl StderrLines {
             state.tail.push_back(text);
             self.changed.notify_all();
         }
-        self.lock().ended = true;
+        self.lock().is_closed = true;
         self.changed.notify_all();
     }
 }
@@ -139,15 +139,15 @@ impl OwnedProcess {
         let deadline = Instant::now() + timeout;
         let mut state = self.stderr.lock();
         loop {
-            if let Some(found) = &state.found {
-                return Ok(found.clone());
+            if let Some(first_match) = &state.first_match {
+                return Ok(first_match.clone());
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if state.ended || left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if state.is_closed || remaining.is_zero() {
                 drop(state);
                 bail!("{} did not start{}", self.name, self.last_output());
             }
-            self.stderr.changed.wait_for(&mut state, left);
+            self.stderr.changed.wait_for(&mut state, remaining);
         }
     }
 
@@ -173,7 +173,7 @@ impl OwnedProcess {
 impl Drop for OwnedProcess {
     fn drop(&mut self) {
         // Descendants are reparented when the process exits. Their start times guard against pid reuse.
-        let started: Vec<(u32, Option<u64>)> =
+        let descendants: Vec<(u32, Option<u64>)> =
             usage::tree(self.pid()).into_iter().map(|pid| (pid, usage::start_time(pid))).collect();
         self.stdin.take();
         let deadline = Instant::now() + self.grace;
@@ -183,7 +183,7 @@ impl Drop for OwnedProcess {
         // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        for (pid, start_time) in started {
+        for (pid, start_time) in descendants {
             if pid != self.child.id() && start_time.is_some() && usage::start_time(pid) == start_time {
                 let _ = Command::new("kill").args(["-9", &pid.to_string()]).stderr(Stdio::null()).status();
             }
@@ -302,7 +302,7 @@ fn worker_name(number: usize) -> String {
 
 /// Starts a node on loopback. Its first match is the address on which it listens.
 pub(crate) fn node(directory: &TempDir, name: &str, args: &[&str]) -> anyhow::Result<OwnedProcess> {
-    let mut command = Command::new(own_program()?);
+    let mut command = Command::new(current_program()?);
     command.arg("node").args(["--listen", "/ip4/127.0.0.1/tcp/0", "--name", name]).args(args);
     if !args.contains(&"--dashboard-address") {
         command.arg("--no-dashboard");

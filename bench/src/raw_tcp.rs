@@ -13,7 +13,7 @@ use anyhow::{Context, anyhow};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::measure::median;
-use crate::processes::{OwnedProcess, own_program};
+use crate::processes::{OwnedProcess, current_program};
 
 /// The name of the raw sockets in the output.
 pub(crate) const RAW_TCP: &str = "raw-tcp";
@@ -34,18 +34,18 @@ pub(crate) fn serve() -> anyhow::Result<()> {
     crate::report::eprint_line(format_args!("listening on {}", listener.local_addr()?));
     for stream in listener.incoming() {
         // A broken connection means that the client has exited.
-        let _ = stream.and_then(answer);
+        let _ = stream.and_then(handle_connection);
     }
     Ok(())
 }
 
 /// Serves one connection. Its first byte is the kind of measurement, its second the core for a ping-pong.
-fn answer(mut stream: TcpStream) -> io::Result<()> {
+fn handle_connection(mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let mut what = [0; 2];
-    stream.read_exact(&mut what)?;
-    if what[0] == PING_PONG {
-        pin(what[1].into())?;
+    let mut mode = [0; 2];
+    stream.read_exact(&mut mode)?;
+    if mode[0] == PING_PONG {
+        pin(mode[1].into())?;
         let mut ping = [0; PING_BYTES];
         loop {
             match stream.read_exact(&mut ping) {
@@ -63,11 +63,11 @@ fn answer(mut stream: TcpStream) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(()),
             Err(error) => return Err(error),
         }
-        let mut left = u64::from_le_bytes(nbytes);
-        while left > 0 {
-            let now = left.min(BLOCK_BYTES as u64);
-            stream.write_all(&block[..now as usize])?;
-            left -= now;
+        let mut remaining = u64::from_le_bytes(nbytes);
+        while remaining > 0 {
+            let write_len = remaining.min(BLOCK_BYTES as u64);
+            stream.write_all(&block[..write_len as usize])?;
+            remaining -= write_len;
         }
     }
 }
@@ -106,7 +106,7 @@ pub(crate) struct RawTcp {
 impl RawTcp {
     /// Starts the other process.
     pub(crate) fn start() -> anyhow::Result<RawTcp> {
-        let mut command = Command::new(own_program()?);
+        let mut command = Command::new(current_program()?);
         command.arg("raw-tcp").stdout(Stdio::null());
         let process = OwnedProcess::spawn("raw-tcp", command, listening_on)?;
         let address = process.wait_for_match(SERVER_TIMEOUT)?;
@@ -116,20 +116,20 @@ impl RawTcp {
     /// The median time of `trips` ping-pongs in seconds. `None` if two cores are needed and there is only one.
     pub(crate) fn ping_pong(&self, cores: Cores, trips: u32) -> anyhow::Result<Option<f64>> {
         let available = available_cores()?;
-        let own = *available.first().context("no core may be used")?;
-        let other = match cores {
-            Cores::One => own,
+        let client_core = *available.first().context("no core may be used")?;
+        let server_core = match cores {
+            Cores::One => client_core,
             Cores::Two => match available.get(1) {
-                Some(other) => *other,
+                Some(server_core) => *server_core,
                 None => return Ok(None),
             },
         };
-        let other = u8::try_from(other).context("the core's number is too large")?;
+        let server_core = u8::try_from(server_core).context("the core's number is too large")?;
         let address = self.address.clone();
         // Only this thread is pinned.
         let pinned = std::thread::spawn(move || {
-            pin(own)?;
-            ping_pong(&mut connect(&address, PING_PONG, other)?, trips)
+            pin(client_core)?;
+            ping_pong(&mut connect(&address, PING_PONG, server_core)?, trips)
         });
         let median = pinned.join().map_err(|_| anyhow!("the pinging thread panicked"))?;
         Ok(Some(median.context("the raw TCP process does not answer")?))
@@ -146,11 +146,11 @@ pub(crate) fn listening_on(line: &str) -> Option<String> {
     line.split_once("listening on ").map(|(_, address)| address.trim().to_owned())
 }
 
-fn connect(address: &str, what: u8, core: u8) -> io::Result<TcpStream> {
+fn connect(address: &str, mode: u8, core: u8) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(SERVER_TIMEOUT))?;
-    stream.write_all(&[what, core])?;
+    stream.write_all(&[mode, core])?;
     Ok(stream)
 }
 
@@ -188,7 +188,7 @@ mod tests {
     fn serve_one() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        std::thread::spawn(move || answer(listener.accept().unwrap().0));
+        std::thread::spawn(move || handle_connection(listener.accept().unwrap().0));
         address
     }
 

@@ -42,7 +42,7 @@ pub(crate) struct ResultLine {
 }
 
 impl ResultLine {
-    /// A measurement. Its answers count as right, unless [`wrong`](ResultLine::wrong) says otherwise.
+    /// A measurement. Its answers count as correct unless [`wrong`](ResultLine::wrong) marks them.
     pub(crate) fn new(
         bench: &'static str,
         case: impl Into<String>,
@@ -51,8 +51,8 @@ impl ResultLine {
         measured: &Measurements,
     ) -> ResultLine {
         let values = &measured.values;
-        let least = values.iter().copied().reduce(f64::min);
-        let most = values.iter().copied().reduce(f64::max);
+        let min = values.iter().copied().reduce(f64::min);
+        let max = values.iter().copied().reduce(f64::max);
         let runs = values.len();
         ResultLine {
             bench,
@@ -60,10 +60,10 @@ impl ResultLine {
             system: system.into(),
             runs,
             unit,
-            median: median(values).map(rounded),
-            min: least.map(rounded),
-            max: most.map(rounded),
-            cpu_s: (runs > 0).then(|| rounded(measured.used.cpu_s / runs as f64)),
+            median: median(values).map(round_significant),
+            min: min.map(round_significant),
+            max: max.map(round_significant),
+            cpu_s: (runs > 0).then(|| round_significant(measured.used.cpu_s / runs as f64)),
             peak_rss_mb: (runs > 0).then_some(measured.used.peak_rss_mb),
             ok: runs > 0,
             note: String::new(),
@@ -104,7 +104,7 @@ impl ResultLine {
 
     /// Adds a numeric field, rounded like the others.
     pub(crate) fn with_figure(self, field: &'static str, value: f64) -> ResultLine {
-        self.with(field, rounded(value))
+        self.with(field, round_significant(value))
     }
 
     /// Clears CPU time and memory, which were not measured.
@@ -122,7 +122,7 @@ impl ResultLine {
 }
 
 /// Rounds to four digits. Runs differ by more than that.
-fn rounded(value: f64) -> f64 {
+fn round_significant(value: f64) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return 0.0;
     }
@@ -136,7 +136,7 @@ fn rounded(value: f64) -> f64 {
 pub(crate) struct BenchReport {
     lines: Vec<ResultLine>,
     /// A note for every line, if other programs kept the machine busy when the measurements began.
-    busy: String,
+    load_note: String,
 }
 
 impl BenchReport {
@@ -144,12 +144,12 @@ impl BenchReport {
     pub(crate) fn new() -> BenchReport {
         let machine = MachineInfo::detect();
         eprint_line(format_args!("{machine}"));
-        BenchReport { lines: Vec::new(), busy: machine.load_warning() }
+        BenchReport { lines: Vec::new(), load_note: machine.load_warning() }
     }
 
     /// Prints a line, and stores it for the table.
     pub(crate) fn push(&mut self, line: ResultLine) {
-        let line = line.note(&self.busy);
+        let line = line.note(&self.load_note);
         match serde_json::to_string(&line) {
             Ok(text) => {
                 let mut stdout = std::io::stdout().lock();
@@ -169,11 +169,11 @@ impl BenchReport {
         case: &str,
         system: &str,
         unit: &'static str,
-        of: &[&str],
+        cases: &[&str],
     ) -> ResultLine {
         let mut total = ResultLine::new(bench, case, system, unit, &Measurements::default());
         let (mut sums, mut cpu_s) = ([0.0; 3], 0.0);
-        for name in of {
+        for name in cases {
             let line = self.lines.iter().find(|line| line.system == system && line.case == *name && line.ok);
             let Some((line, [median, min, max])) =
                 line.and_then(|line| Some((line, [line.median?, line.min?, line.max?])))
@@ -185,14 +185,14 @@ impl BenchReport {
             cpu_s += line.cpu_s.unwrap_or(0.0);
             total.peak_rss_mb = total.peak_rss_mb.max(line.peak_rss_mb);
         }
-        [total.median, total.min, total.max] = sums.map(|sum| Some(rounded(sum)));
-        total.cpu_s = Some(rounded(cpu_s));
-        total.ok = !of.is_empty();
+        [total.median, total.min, total.max] = sums.map(|sum| Some(round_significant(sum)));
+        total.cpu_s = Some(round_significant(cpu_s));
+        total.ok = !cases.is_empty();
         total
     }
 
     /// True if all answers of Starling were right.
-    pub(crate) fn starling_is_right(&self) -> bool {
+    pub(crate) fn starling_is_correct(&self) -> bool {
         self.lines.iter().filter(|line| line.system == STARLING).all(|line| line.ok)
     }
 
@@ -209,16 +209,20 @@ impl BenchReport {
         if other.system == STARLING || !other.ok {
             return None;
         }
-        let own = self.lines.iter().find(|line| line.system == STARLING && line.case == other.case && line.ok)?;
-        let (mine, theirs) = (own.median?, other.median?);
+        let starling = self.lines.iter().find(|line| line.system == STARLING && line.case == other.case && line.ok)?;
+        let (starling_median, peer_median) = (starling.median?, other.median?);
         // A higher rate is better, and a shorter time.
-        let ratio = if own.unit.ends_with("/s") { mine / theirs } else { theirs / mine };
-        let unit = own.unit;
-        let sizes = match (own.extra.get(SIZE), other.extra.get(SIZE)) {
-            (Some(own), Some(other)) if own != other => format!(" (at sizes {own} and {other})"),
+        let ratio =
+            if starling.unit.ends_with("/s") { starling_median / peer_median } else { peer_median / starling_median };
+        let unit = starling.unit;
+        let sizes = match (starling.extra.get(SIZE), other.extra.get(SIZE)) {
+            (Some(ours), Some(theirs)) if ours != theirs => format!(" (at sizes {ours} and {theirs})"),
             _ => String::new(),
         };
-        Some(format!("{}: starling {mine} {unit}, {} {theirs} {unit}: {ratio:.2}x{sizes}", own.case, other.system))
+        Some(format!(
+            "{}: starling {starling_median} {unit}, {} {peer_median} {unit}: {ratio:.2}x{sizes}",
+            starling.case, other.system
+        ))
     }
 
     /// Prints all lines as a table.
@@ -346,10 +350,10 @@ mod tests {
 
     #[test]
     fn figures_are_rounded_to_four_digits() {
-        assert_eq!(rounded(123_456.0), 123_500.0);
-        assert_eq!(rounded(0.001_234_56), 0.001_235);
-        assert_eq!(rounded(0.0), 0.0);
-        assert_eq!(rounded(f64::NAN), 0.0);
+        assert_eq!(round_significant(123_456.0), 123_500.0);
+        assert_eq!(round_significant(0.001_234_56), 0.001_235);
+        assert_eq!(round_significant(0.0), 0.0);
+        assert_eq!(round_significant(f64::NAN), 0.0);
     }
 
     #[test]

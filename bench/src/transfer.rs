@@ -81,8 +81,8 @@ struct ReceivedValue {
 }
 
 /// The word at this index of a value. Words near each other differ.
-fn word(at: usize) -> u64 {
-    (at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+fn word(index: usize) -> u64 {
+    (index as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
 /// A value of `nbytes` bytes: the id of this process, then words that can be checked.
@@ -98,7 +98,7 @@ fn words(nbytes: u64) -> Vec<u64> {
 fn check_words(count: usize, word_at: impl Fn(usize) -> u64, in_place: bool) -> ReceivedValue {
     let producer = if count > 0 { word_at(0) as u32 } else { 0 };
     let checked = (0..count).step_by(CHECKED_WORDS).skip(1);
-    let wrong = checked.filter(|at| word_at(*at) != word(*at)).count() as u64;
+    let wrong = checked.filter(|index| word_at(*index) != word(*index)).count() as u64;
     ReceivedValue { producer, consumer: std::process::id(), words: count as u64, wrong, in_place }
 }
 
@@ -119,8 +119,8 @@ fn make_vec(_seed: &u64, nbytes: u64) -> Buffer {
 /// The anchor only makes the scheduler run this task on the worker that has it.
 #[starling::task]
 fn take_bytes(value: &Buffer, _anchor: &Buffer) -> ReceivedValue {
-    let word_at = |at: usize| {
-        let bytes = value[at * 8..].first_chunk::<8>();
+    let word_at = |index: usize| {
+        let bytes = value[index * 8..].first_chunk::<8>();
         bytes.map_or(0, |bytes| u64::from_le_bytes(*bytes))
     };
     check_words(value.len() / 8, word_at, true)
@@ -148,7 +148,7 @@ fn take_arrow(value: &Buffer, _anchor: &Buffer) -> Result<ReceivedValue, ArrowEr
     let column = batch.column(0).as_primitive_opt::<UInt64Type>();
     let column = column.ok_or_else(|| ArrowError::SchemaError("the column holds no words".into()))?;
     let in_place = stored.contains(&column.values().inner().as_ptr());
-    Ok(check_words(column.len(), |at| column.value(at), in_place))
+    Ok(check_words(column.len(), |index| column.value(index), in_place))
 }
 
 /// Measures the selected cases.
@@ -156,7 +156,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     ensure!(plan.workers >= 2, "a transfer needs two workers: give --workers 2 or more");
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let nbytes = if plan.quick { NBYTES_QUICK } else { NBYTES };
-    for case in TransferCase::ALL.into_iter().filter(|case| plan.wants(case.name())) {
+    for case in TransferCase::ALL.into_iter().filter(|case| plan.is_selected(case.name())) {
         eprint_line(format_args!("{BENCH}: {}", case.name()));
         let line = runtime.block_on(measure(plan, case, nbytes));
         report.push(
@@ -196,13 +196,13 @@ async fn measure(plan: &BenchPlan, case: TransferCase, nbytes: u64) -> anyhow::R
     let anchors = TransferAnchors::new(&cluster, nbytes).await.context("the two anchor values")?;
     // A warm-up transfer opens the connection and touches the memory.
     let warm = tokio::time::timeout(plan.timeout(), anchors.transfer(&cluster, case, nbytes));
-    warm.await.context("the first transfer did not end in time")??;
+    warm.await.context("the first transfer did not finish in time")??;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut in_place = true;
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         let transfer = tokio::time::timeout(plan.timeout(), anchors.transfer(&cluster, case, nbytes));
-        let (seconds, seen) = transfer.await.context("a transfer did not end in time")??;
-        in_place &= seen.in_place;
+        let (seconds, received) = transfer.await.context("a transfer did not finish in time")??;
+        in_place &= received.in_place;
         repeat.add(rate(nbytes, seconds));
     }
     let note = "from the consumer's submission to its result, on one host; the value is made before, cpu_s counts both";
@@ -238,20 +238,24 @@ impl TransferAnchors {
         };
         value.wait().await?;
         let started = Instant::now();
-        let taken = match case {
+        let consumer_future = match case {
             TransferCase::Bytes | TransferCase::Vec => {
                 cluster.submit(take_bytes::task(value.clone(), self.anchor.clone()))
             }
             TransferCase::Arrow => cluster.submit(take_arrow::task(value.clone(), self.anchor.clone())),
         };
-        let seen = taken.result().await?;
+        let received = consumer_future.result().await?;
         let seconds = started.elapsed().as_secs_f64();
         ensure!(
-            seen.words == nbytes / 8 && seen.wrong == 0,
-            "the value that arrived is not the one that was made: {seen:?}"
+            received.words == nbytes / 8 && received.wrong == 0,
+            "the value that arrived is not the one that was made: {received:?}"
         );
-        ensure!(seen.producer != seen.consumer, "the value was not moved: process {} made and took it", seen.consumer);
-        Ok((seconds, seen))
+        ensure!(
+            received.producer != received.consumer,
+            "the value was not moved: process {} made and took it",
+            received.consumer
+        );
+        Ok((seconds, received))
     }
 }
 
@@ -262,7 +266,7 @@ fn measure_raw(plan: &BenchPlan, case: TransferCase, nbytes: u64) -> anyhow::Res
     let mut buffer = vec![0_u8; nbytes as usize];
     raw_tcp::receive(&mut stream, &mut buffer)?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         repeat.add(rate(nbytes, raw_tcp::receive(&mut stream, &mut buffer)?));
     }
     let measured: Measurements = repeat.finish();
@@ -277,9 +281,9 @@ mod tests {
     #[test]
     fn arrow_columns_are_read_without_a_copy() {
         let value = make_arrow(&1, 1 << 20).unwrap();
-        let seen = take_arrow(&value, &Buffer::default()).unwrap();
-        assert!(seen.in_place);
-        assert_eq!((seen.words, seen.wrong, seen.producer), (1 << 17, 0, std::process::id()));
+        let received = take_arrow(&value, &Buffer::default()).unwrap();
+        assert!(received.in_place);
+        assert_eq!((received.words, received.wrong, received.producer), (1 << 17, 0, std::process::id()));
     }
 
     #[test]

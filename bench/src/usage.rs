@@ -91,11 +91,11 @@ pub(crate) fn tree(root: u32) -> BTreeSet<u32> {
         }
     }
     let mut found = BTreeSet::from([root]);
-    let mut open = vec![root];
-    while let Some(pid) = open.pop() {
+    let mut pending = vec![root];
+    while let Some(pid) = pending.pop() {
         for &child in children.get(&pid).into_iter().flatten() {
             if found.insert(child) {
-                open.push(child);
+                pending.push(child);
             }
         }
     }

@@ -16,7 +16,7 @@ use starling_runtime::value::{Buffer, Encoded};
 use tokio::sync::mpsc;
 
 use crate::measure::{BenchPlan, Measurements, Repeat, median, percentile};
-use crate::processes::{OwnedProcess, exit_with_parent, own_program};
+use crate::processes::{OwnedProcess, current_program, exit_with_parent};
 use crate::raw_tcp::{self, Cores, RAW_TCP, RawTcp, listening_on};
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
@@ -97,18 +97,18 @@ impl BlockStore for OneBlock {
     }
 
     fn put(&self, _: TaskId, _: Encoded) -> Result<(), String> {
-        Err("this node takes no blocks".to_owned())
+        Err("this node does not accept blocks".to_owned())
     }
 }
 
 /// The byte at this offset of the block.
-fn byte(at: usize) -> u8 {
-    (at / PAGE_BYTES % 251) as u8
+fn byte_at(offset: usize) -> u8 {
+    (offset / PAGE_BYTES % 251) as u8
 }
 
 fn block(nbytes: usize) -> anyhow::Result<Encoded> {
     let buffer = Buffer::written(|out| {
-        (0..nbytes).step_by(PAGE_BYTES).try_for_each(|at| out.write_all(&[byte(at); PAGE_BYTES]))
+        (0..nbytes).step_by(PAGE_BYTES).try_for_each(|offset| out.write_all(&[byte_at(offset); PAGE_BYTES]))
     });
     Ok(Encoded { head: Bytes::new(), buffers: vec![buffer?.0] })
 }
@@ -143,7 +143,7 @@ pub(crate) fn host(nbytes: usize) -> anyhow::Result<()> {
         eprint_line(format_args!("listening on {addr}"));
         while let Some(event) = events.recv().await {
             if let MeshEvent::Link { link, hello } = event {
-                tokio::spawn(answer(link, hello));
+                tokio::spawn(serve_link(link, hello));
             }
         }
         Ok(())
@@ -151,10 +151,10 @@ pub(crate) fn host(nbytes: usize) -> anyhow::Result<()> {
 }
 
 /// Echoes frames, or counts them.
-async fn answer(mut link: Link, hello: Bytes) {
+async fn serve_link(mut link: Link, hello: Bytes) {
     let mut count = 0_u64;
     while let Some(frame) = link.rx.recv().await {
-        let answer = match &hello[..] {
+        let reply = match &hello[..] {
             ASK => frame,
             _ if frame.is_empty() => Bytes::copy_from_slice(&count.to_le_bytes()),
             _ => {
@@ -162,7 +162,7 @@ async fn answer(mut link: Link, hello: Bytes) {
                 continue;
             }
         };
-        if link.tx.send(answer).await.is_err() {
+        if link.tx.send(reply).await.is_err() {
             return;
         }
     }
@@ -171,35 +171,35 @@ async fn answer(mut link: Link, hello: Bytes) {
 /// A node in this process that has joined the other one.
 struct WireClient {
     mesh: Mesh,
-    far: NodeId,
+    server: NodeId,
     _events: mpsc::Receiver<MeshEvent>,
 }
 
 impl WireClient {
     async fn join(secret: &ClusterSecret, address: &str, limits: MeshLimits) -> anyhow::Result<WireClient> {
         let (mesh, events) = start(secret.clone(), limits, Encoded::default()).await?;
-        let far = mesh.join(&parse_addr(address)?).await?;
-        Ok(WireClient { mesh, far, _events: events })
+        let server = mesh.join(&parse_addr(address)?).await?;
+        Ok(WireClient { mesh, server, _events: events })
     }
 
     /// The round-trip time of each of `count` messages, in seconds.
     async fn asks(&self, count: u32) -> anyhow::Result<Vec<f64>> {
-        let mut link = self.mesh.open_link(self.far, Bytes::from_static(ASK)).await?;
+        let mut link = self.mesh.open_link(self.server, Bytes::from_static(ASK)).await?;
         let mut seconds = Vec::with_capacity(count as usize);
         for number in 0..count {
             let ask = Bytes::from(vec![number as u8; FRAME_BYTES]);
             let started = Instant::now();
             link.tx.send(ask.clone()).await?;
-            let answer = link.rx.recv().await.context("the link closed")?;
+            let reply = link.rx.recv().await.context("the link closed")?;
             seconds.push(started.elapsed().as_secs_f64());
-            ensure!(answer == ask, "an answer differs from its message");
+            ensure!(reply == ask, "an answer differs from its message");
         }
         Ok(seconds)
     }
 
     /// The seconds until `count` messages are counted.
     async fn tells(&self, count: u64) -> anyhow::Result<f64> {
-        let mut link = self.mesh.open_link(self.far, Bytes::from_static(TELL)).await?;
+        let mut link = self.mesh.open_link(self.server, Bytes::from_static(TELL)).await?;
         let tell = Bytes::from(vec![7; FRAME_BYTES]);
         let started = Instant::now();
         for _ in 0..count {
@@ -214,19 +214,19 @@ impl WireClient {
 
     /// The seconds until a block of `nbytes` bytes is here and each of its pages was read.
     async fn fetch(&self, nbytes: usize) -> anyhow::Result<f64> {
-        let mut found = None;
+        let mut fetched = None;
         let started = Instant::now();
         let tasks = [TaskId::new(JobId(1), 1)];
-        self.mesh.fetch(self.far, &tasks, &mut |_, block| found = block).await?;
-        let buffer = found.and_then(|mut block| block.buffers.pop()).context("there is no block")?;
-        let is_right = (0..buffer.len()).step_by(PAGE_BYTES).all(|at| buffer[at] == byte(at));
+        self.mesh.fetch(self.server, &tasks, &mut |_, block| fetched = block).await?;
+        let buffer = fetched.and_then(|mut block| block.buffers.pop()).context("there is no block")?;
+        let is_correct = (0..buffer.len()).step_by(PAGE_BYTES).all(|offset| buffer[offset] == byte_at(offset));
         let seconds = started.elapsed().as_secs_f64();
-        ensure!(is_right && buffer.len() == nbytes, "the block that arrived is not the one that was sent");
+        ensure!(is_correct && buffer.len() == nbytes, "the block that arrived is not the one that was sent");
         Ok(seconds)
     }
 
     /// Fetches blocks until one fails.
-    async fn fetch_for_ever(&self, nbytes: usize) -> anyhow::Result<Infallible> {
+    async fn fetch_forever(&self, nbytes: usize) -> anyhow::Result<Infallible> {
         loop {
             self.fetch(nbytes).await?;
         }
@@ -235,16 +235,16 @@ impl WireClient {
     /// The 99th percentile of round-trip times in seconds, while blocks are fetched.
     async fn busy_ask(&self, count: u32, nbytes: usize) -> anyhow::Result<f64> {
         let seconds = tokio::select! {
-            asked = self.asks(count) => asked?,
-            failed = self.fetch_for_ever(nbytes) => match failed? {},
+            round_trips = self.asks(count) => round_trips?,
+            failed = self.fetch_forever(nbytes) => match failed? {},
         };
-        percentile(&seconds, 0.99).context("nothing was asked")
+        percentile(&seconds, 0.99).context("no request was sent")
     }
 }
 
 /// Starts the other process, and returns it with its address.
 fn start_host(secret: &ClusterSecret, nbytes: usize) -> anyhow::Result<(OwnedProcess, String)> {
-    let mut command = Command::new(own_program()?);
+    let mut command = Command::new(current_program()?);
     command.args(["wire-host", &nbytes.to_string()]).env(SECRET_ENV, secret.to_text()).stdout(Stdio::null());
     let process = OwnedProcess::spawn("wire-host", command, listening_on)?;
     let address = process.wait_for_match(HOST_TIMEOUT)?;
@@ -257,7 +257,7 @@ pub(crate) fn run(plan: &BenchPlan, report: &mut BenchReport) -> anyhow::Result<
     let secret = ClusterSecret::generate();
     let (_host, address) = start_host(&secret, nbytes)?;
     let runtime = runtime()?;
-    for case in WireCase::ALL.into_iter().filter(|case| plan.wants(case.name())) {
+    for case in WireCase::ALL.into_iter().filter(|case| plan.is_selected(case.name())) {
         eprint_line(format_args!("{BENCH}: {}", case.name()));
         let measured = runtime.block_on(measure(plan, case, nbytes, &secret, &address));
         report.push(line(case, STARLING, case.note(), measured));
@@ -290,22 +290,22 @@ async fn measure(
     let default = MeshLimits::default();
     // Without shared memory, blocks are transferred as between hosts.
     let shared_bytes_min = if case == WireCase::SameHost { default.shared_bytes_min } else { u64::MAX };
-    let near = WireClient::join(secret, address, MeshLimits { shared_bytes_min, ..default }).await?;
-    let part = if plan.quick { QUICK_DIVISOR } else { 1 };
-    let (asks, tells) = (ASKS / part, TELLS / u64::from(part));
-    let one = async || {
+    let client = WireClient::join(secret, address, MeshLimits { shared_bytes_min, ..default }).await?;
+    let divisor = if plan.quick { QUICK_DIVISOR } else { 1 };
+    let (asks, tells) = (ASKS / divisor, TELLS / u64::from(divisor));
+    let run_once = async || {
         anyhow::Ok(match case {
-            WireCase::Ask => median(&near.asks(asks).await?).context("nothing was asked")? * 1e6,
-            WireCase::Tell => tells as f64 / near.tells(tells).await? / 1e3,
-            WireCase::Bulk | WireCase::SameHost => nbytes as f64 / near.fetch(nbytes).await? / 1e9,
-            WireCase::BusyAsk => near.busy_ask(asks / 10, nbytes).await? * 1e6,
+            WireCase::Ask => median(&client.asks(asks).await?).context("no request was sent")? * 1e6,
+            WireCase::Tell => tells as f64 / client.tells(tells).await? / 1e3,
+            WireCase::Bulk | WireCase::SameHost => nbytes as f64 / client.fetch(nbytes).await? / 1e9,
+            WireCase::BusyAsk => client.busy_ask(asks / 10, nbytes).await? * 1e6,
         })
     };
     // A warm-up run opens the connections.
-    tokio::time::timeout(plan.timeout(), one()).await.context("the first run did not end in time")??;
+    tokio::time::timeout(plan.timeout(), run_once()).await.context("the first run did not finish in time")??;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    while repeat.wants_more() {
-        repeat.add(tokio::time::timeout(plan.timeout(), one()).await.context("a run did not end in time")??);
+    while repeat.should_continue() {
+        repeat.add(tokio::time::timeout(plan.timeout(), run_once()).await.context("a run did not finish in time")??);
     }
     Ok(repeat.finish())
 }
@@ -313,8 +313,8 @@ async fn measure(
 fn raw_asks(plan: &BenchPlan) -> anyhow::Result<Measurements> {
     let raw = RawTcp::start()?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    while repeat.wants_more() {
-        repeat.add(raw.ping_pong(Cores::Two, ASKS / QUICK_DIVISOR)?.context("there are no two cores")? * 1e6);
+    while repeat.should_continue() {
+        repeat.add(raw.ping_pong(Cores::Two, ASKS / QUICK_DIVISOR)?.context("two cores are needed")? * 1e6);
     }
     Ok(repeat.finish())
 }
@@ -324,7 +324,7 @@ fn raw_blocks(plan: &BenchPlan, nbytes: usize) -> anyhow::Result<Measurements> {
     let (mut stream, mut buffer) = (raw.stream()?, vec![0; nbytes]);
     raw_tcp::receive(&mut stream, &mut buffer)?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         repeat.add(nbytes as f64 / raw_tcp::receive(&mut stream, &mut buffer)? / 1e9);
     }
     Ok(repeat.finish())
@@ -338,18 +338,19 @@ mod tests {
     async fn every_case_is_answered_by_another_node() {
         const LENGTH: usize = 1 << 20;
         let secret = ClusterSecret::generate();
-        let (far, mut events) = start(secret.clone(), MeshLimits::default(), block(LENGTH).unwrap()).await.unwrap();
+        let (server, mut events) = start(secret.clone(), MeshLimits::default(), block(LENGTH).unwrap()).await.unwrap();
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 if let MeshEvent::Link { link, hello } = event {
-                    tokio::spawn(answer(link, hello));
+                    tokio::spawn(serve_link(link, hello));
                 }
             }
         });
-        let near = WireClient::join(&secret, &far.listen_addrs()[0].to_string(), MeshLimits::default()).await.unwrap();
-        assert_eq!(near.asks(5).await.unwrap().len(), 5);
-        near.tells(5).await.unwrap();
-        near.fetch(LENGTH).await.unwrap();
-        near.busy_ask(5, LENGTH).await.unwrap();
+        let client =
+            WireClient::join(&secret, &server.listen_addrs()[0].to_string(), MeshLimits::default()).await.unwrap();
+        assert_eq!(client.asks(5).await.unwrap().len(), 5);
+        client.tells(5).await.unwrap();
+        client.fetch(LENGTH).await.unwrap();
+        client.busy_ask(5, LENGTH).await.unwrap();
     }
 }

@@ -90,10 +90,10 @@ impl Handler<Steps> for Record {
 }
 
 fn steps_from(number: u64) -> u64 {
-    let mut at = number.max(1);
+    let mut value = number.max(1);
     let mut steps = 0;
-    while at != 1 {
-        at = if at.is_multiple_of(2) { at / 2 } else { 3 * at + 1 };
+    while value != 1 {
+        value = if value.is_multiple_of(2) { value / 2 } else { 3 * value + 1 };
         steps += 1;
     }
     steps
@@ -123,8 +123,8 @@ async fn main() -> Result<()> {
     let (number, steps) = record.send(Found { number: 1, steps: 0 }).await?;
     println!("below a million {number} has the longest sequence: {steps} steps");
 
-    let around = record.send(Steps((number - 1..=number + 1).collect())).await?.map_err(anyhow::Error::msg)?;
-    println!("and its neighbours: {around:?}");
+    let neighbours = record.send(Steps((number - 1..=number + 1).collect())).await?.map_err(anyhow::Error::msg)?;
+    println!("and its neighbours: {neighbours:?}");
     cluster.shutdown().await;
     Ok(())
 }

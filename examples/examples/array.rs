@@ -56,8 +56,8 @@ async fn main() -> Result<()> {
         Some(address) => Cluster::connect(address).await?,
         None => Cluster::local(2).await?,
     };
-    let folder = tempfile::tempdir()?;
-    let data = args.data.unwrap_or_else(|| folder.path().join("temperature.zarr").display().to_string());
+    let directory = tempfile::tempdir()?;
+    let data = args.data.unwrap_or_else(|| directory.path().join("temperature.zarr").display().to_string());
     let mut started = Instant::now();
 
     if let Err(ArrayError::Missing { .. }) = Array::<f32>::from_zarr(&cluster, &data).await {
@@ -142,9 +142,9 @@ fn draw(map: &ArrayD<f64>, path: &Path) -> Result<f64> {
     let mut pixels = Vec::with_capacity(3 * rows * columns * scale * scale);
     for row in 0..rows * scale {
         for column in 0..columns * scale {
-            let part = map[[row / scale, column / scale]] / largest;
-            let darkest = if part < 0.0 { BLUE } else { RED };
-            pixels.extend(darkest.map(|darkest| (255.0 + (darkest - 255.0) * part.abs()) as u8));
+            let fraction = map[[row / scale, column / scale]] / largest;
+            let darkest = if fraction < 0.0 { BLUE } else { RED };
+            pixels.extend(darkest.map(|darkest| (255.0 + (darkest - 255.0) * fraction.abs()) as u8));
         }
     }
 

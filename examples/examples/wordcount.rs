@@ -16,9 +16,9 @@ async fn main() -> Result<()> {
     let words = Bag::read_text(&cluster, &pattern)
         .flat_map(task!(|line: String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()))
         .frequencies();
-    let most =
+    let top_words =
         words.topk(10, task!(|word: &(String, u64)| word.1)).await.map_err(|error| anyhow!("{}", error.reason()))?;
-    for (word, count) in most {
+    for (word, count) in top_words {
         println!("{count:>9} {word}");
     }
     cluster.shutdown().await;

@@ -32,7 +32,10 @@ impl Hosts {
         let hosts = Hosts { prefix, count };
         let switch = hosts.switch();
         if let Err(reason) = ip(&format!("netns add {switch}")) {
-            starling_testing::skip("network-namespaces", &format!("network namespaces cannot be made here: {reason}"));
+            starling_testing::skip(
+                "network-namespaces",
+                &format!("network namespaces cannot be created here: {reason}"),
+            );
             return Ok(None);
         }
         for bridge in ["main", "apart"] {
@@ -77,8 +80,8 @@ impl Hosts {
     /// Runs `run` on a thread of a host. Tasks that it spawns run there, too.
     pub fn run_on<T: Send>(&self, host: usize, run: impl AsyncFnOnce() -> T + Send) -> Result<T> {
         std::thread::scope(|scope| {
-            let ran = scope.spawn(|| Ok(self.runtime(host)?.runtime()?.block_on(run())));
-            ran.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            let thread_handle = scope.spawn(|| Ok(self.runtime(host)?.runtime()?.block_on(run())));
+            thread_handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 
@@ -94,20 +97,20 @@ impl Hosts {
     /// A runtime on a host, for tasks of another thread.
     pub fn runtime_on(&self, host: usize) -> Result<HostRuntime> {
         std::thread::scope(|scope| {
-            let made = scope.spawn(|| self.runtime(host)).join();
-            made.map_err(|_| anyhow!("the thread that makes a runtime has panicked"))?
+            let joined = scope.spawn(|| self.runtime(host)).join();
+            joined.map_err(|_| anyhow!("the thread that creates a runtime has panicked"))?
         })
     }
 
     /// Cuts these hosts off from all others. They still reach each other.
-    pub fn split(&self, apart: &[usize]) -> Result<()> {
-        self.plug(apart, "apart")
+    pub fn split(&self, isolated: &[usize]) -> Result<()> {
+        self.attach_to_bridge(isolated, "apart")
     }
 
     /// Undoes [`split`](Hosts::split), [`block_inbound`](Hosts::block_inbound) and
     /// [`drop_connection`](Hosts::drop_connection).
     pub fn heal(&self) -> Result<()> {
-        self.plug(&(0..self.count).collect::<Vec<_>>(), "main")?;
+        self.attach_to_bridge(&(0..self.count).collect::<Vec<_>>(), "main")?;
         for host in 0..self.count {
             // Deleting fails once no such rule is left.
             while ip(&format!("-n {} rule del pref 10", self.name(host))).is_ok() {}
@@ -115,14 +118,14 @@ impl Hosts {
         Ok(())
     }
 
-    fn plug(&self, hosts: &[usize], bridge: &str) -> Result<()> {
+    fn attach_to_bridge(&self, hosts: &[usize], bridge: &str) -> Result<()> {
         let switch = self.switch();
         hosts.iter().try_for_each(|host| ip(&format!("-n {switch} link set port-{host} master {bridge}")))
     }
 
-    /// Drops all packets from `to` that arrive at `host`. Packets in the other direction pass.
-    pub fn block_inbound(&self, host: usize, to: usize) -> Result<()> {
-        let (name, addr) = (self.name(host), self.addr(to));
+    /// Drops all packets from `source` that arrive at `host`. Packets in the other direction pass.
+    pub fn block_inbound(&self, host: usize, source: usize) -> Result<()> {
+        let (name, addr) = (self.name(host), self.addr(source));
         ip(&format!("-n {name} rule add pref 10 iif eth0 from {addr} blackhole"))
     }
 
@@ -135,15 +138,15 @@ impl Hosts {
         let connections = text.lines().map(|line| {
             let ports: Vec<u16> =
                 line.split_whitespace().filter_map(|word| word.rsplit_once(':')?.1.parse().ok()).collect();
-            let [own, others] = ports[..] else { return Err(anyhow!("ss said {line:?}")) };
-            Ok((own, others))
+            let [local_port, remote_port] = ports[..] else { return Err(anyhow!("unexpected output of ss: {line:?}")) };
+            Ok((local_port, remote_port))
         });
         connections.collect()
     }
 
     /// Drops all packets of one connection, as a NAT does after it has forgotten the connection.
-    pub fn drop_connection(&self, host: usize, other: usize, (port, others): (u16, u16)) -> Result<()> {
-        for (to, to_port, from, from_port) in [(host, port, other, others), (other, others, host, port)] {
+    pub fn drop_connection(&self, host: usize, other: usize, (port, remote_port): (u16, u16)) -> Result<()> {
+        for (to, to_port, from, from_port) in [(host, port, other, remote_port), (other, remote_port, host, port)] {
             let (name, addr) = (self.name(to), self.addr(from));
             let connection = format!("from {addr} ipproto tcp sport {from_port} dport {to_port}");
             ip(&format!("-n {name} rule add pref 10 iif eth0 {connection} blackhole"))?;
@@ -155,11 +158,11 @@ impl Hosts {
     pub fn impair_link(&self, host: usize) -> Result<&'static str> {
         const IMPAIRMENTS: [&str; 2] = ["netem delay 100ms 50ms loss 5%", "tbf rate 400kbit burst 3200 limit 12000"];
         let (switch, name) = (self.switch(), self.name(host));
-        let set = |impairment: &&&str| {
-            let to = tc(&switch, &format!("qdisc replace dev port-{host} root {impairment}"));
-            to.and_then(|()| tc(&name, &format!("qdisc replace dev eth0 root {impairment}"))).is_ok()
+        let try_apply = |impairment: &&&str| {
+            let switch_side = tc(&switch, &format!("qdisc replace dev port-{host} root {impairment}"));
+            switch_side.and_then(|()| tc(&name, &format!("qdisc replace dev eth0 root {impairment}"))).is_ok()
         };
-        IMPAIRMENTS.iter().find(set).copied().context("the kernel has neither netem nor tbf")
+        IMPAIRMENTS.iter().find(try_apply).copied().context("the kernel has neither netem nor tbf")
     }
 }
 

@@ -27,7 +27,7 @@ pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -71,11 +71,11 @@ impl ChildProcess {
             if let Some(found) = lines.iter().find_map(|line| find(line)) {
                 return Ok(found);
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                bail!("the line did not come; standard error was:\n{}", lines.join("\n"));
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
+                bail!("the expected line did not appear; standard error was:\n{}", lines.join("\n"));
             }
-            self.lines.1.wait_for(&mut lines, left);
+            self.lines.1.wait_for(&mut lines, remaining);
         }
     }
 
@@ -115,7 +115,7 @@ impl ChildProcess {
                 return Ok(status);
             }
             if Instant::now() > deadline {
-                bail!("the process did not end; standard error was:\n{}", self.output());
+                bail!("the process did not exit; standard error was:\n{}", self.output());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -133,7 +133,7 @@ impl Drop for ChildProcess {
 /// A pinned scheduler and workers, each in a process of its own.
 pub struct ProcessCluster {
     binary: PathBuf,
-    folder: TempDir,
+    directory: TempDir,
     /// The scheduler's process.
     pub scheduler: ChildProcess,
     /// The scheduler's address.
@@ -150,8 +150,8 @@ impl ProcessCluster {
 
     /// Starts a cluster like [`start`](ProcessCluster::start), with more arguments for the scheduler.
     pub fn start_with(binary: &str, workers: usize, scheduler_args: &[&OsStr]) -> Result<ProcessCluster> {
-        let folder = TempDir::new()?;
-        let secret_file = folder.path().join("secret");
+        let directory = TempDir::new()?;
+        let secret_file = directory.path().join("secret");
         write_secret(&secret_file)?;
         let mut command = Command::new(binary);
         command.args(["--role", "scheduler", "--listen", &reserve_addr(), "--secret-file"]).arg(&secret_file);
@@ -161,7 +161,7 @@ impl ProcessCluster {
         }
         let scheduler = ChildProcess::start(&mut command)?;
         let addr = scheduler.wait_for_line(|line| line.strip_prefix("listening on ").map(str::to_owned))?;
-        let mut processes = ProcessCluster { binary: binary.into(), folder, scheduler, addr, workers: Vec::new() };
+        let mut processes = ProcessCluster { binary: binary.into(), directory, scheduler, addr, workers: Vec::new() };
         for _ in 0..workers {
             processes.start_worker(&[])?;
         }
@@ -203,7 +203,7 @@ impl ProcessCluster {
 
     /// The file with the cluster's secret.
     pub fn secret_file(&self) -> PathBuf {
-        self.folder.path().join("secret")
+        self.directory.path().join("secret")
     }
 
     /// Connects a client and waits until it knows all workers.
@@ -245,7 +245,7 @@ impl NodeLauncher for LocalLauncher {
 /// Nodes of the role `auto`, which elect a leader. Each is a process with a data directory and one thread.
 pub struct AutoCluster {
     launcher: Box<dyn NodeLauncher>,
-    folder: TempDir,
+    directory: TempDir,
     /// The nodes by number; `None` for one that is down.
     pub nodes: Vec<Option<AutoNode>>,
 }
@@ -266,9 +266,9 @@ impl AutoCluster {
 
     /// Starts `count` nodes by a launcher. Each joins those before it.
     pub fn start_at(launcher: impl NodeLauncher + 'static, count: usize) -> Result<AutoCluster> {
-        let folder = TempDir::new()?;
-        write_secret(&folder.path().join("secret"))?;
-        let mut auto = AutoCluster { launcher: Box::new(launcher), folder, nodes: Vec::new() };
+        let directory = TempDir::new()?;
+        write_secret(&directory.path().join("secret"))?;
+        let mut auto = AutoCluster { launcher: Box::new(launcher), directory, nodes: Vec::new() };
         for number in 0..count {
             auto.nodes.push(None);
             auto.start_one(number)?;
@@ -322,12 +322,12 @@ impl AutoCluster {
 
     /// The path of a node's data directory, as the node sees it.
     pub fn data_dir(&self, number: usize) -> PathBuf {
-        self.folder.path().join(format!("node-{number}"))
+        self.directory.path().join(format!("node-{number}"))
     }
 
     /// The file with the address on which a node has listened.
     fn addr_file(&self, number: usize) -> PathBuf {
-        self.folder.path().join(format!("{number}.addr"))
+        self.directory.path().join(format!("{number}.addr"))
     }
 
     /// The process of a node that is up.
@@ -347,7 +347,7 @@ impl AutoCluster {
 
     /// The file with the cluster's secret.
     pub fn secret_file(&self) -> PathBuf {
-        self.folder.path().join("secret")
+        self.directory.path().join("secret")
     }
 
     /// The options with which clients connect.
@@ -357,10 +357,10 @@ impl AutoCluster {
 
     /// Connects a client to the newest running node and waits until it knows all workers.
     pub async fn connect(&self) -> Result<Cluster> {
-        let up: Vec<&AutoNode> = self.nodes.iter().flatten().collect();
-        let addr = &up.last().context("no node is up")?.addr;
+        let running: Vec<&AutoNode> = self.nodes.iter().flatten().collect();
+        let addr = &running.last().context("no node is up")?.addr;
         let cluster = Cluster::connect_with(addr, self.options()).await?;
-        cluster.wait_for_workers(up.len()).await?;
+        cluster.wait_for_workers(running.len()).await?;
         Ok(cluster)
     }
 
@@ -385,27 +385,27 @@ impl AutoCluster {
         }
     }
 
-    /// The number of the leader, according to node `seen_by`.
-    pub async fn leader(&self, seen_by: usize) -> Result<usize> {
-        let status = self.wait_for_status(seen_by, |status| status.leader.is_some()).await?;
-        number_of(&status, status.leader.context("nobody leads")?)
+    /// The number of the leader, according to node `observer`.
+    pub async fn leader(&self, observer: usize) -> Result<usize> {
+        let status = self.wait_for_status(observer, |status| status.leader.is_some()).await?;
+        number_of(&status, status.leader.context("there is no leader")?)
     }
 
     /// Waits until these nodes agree on the leader and the term. Returns the leader's number and the term.
-    pub async fn agreed_leader(&self, seen_by: &[usize]) -> Result<(usize, Term)> {
+    pub async fn agreed_leader(&self, observers: &[usize]) -> Result<(usize, Term)> {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let seen = try_join_all(seen_by.iter().map(|number| self.status(*number))).await?;
-            let views: Vec<_> = seen.iter().map(|status| status.leader.zip(status.term)).collect();
+            let statuses = try_join_all(observers.iter().map(|number| self.status(*number))).await?;
+            let views: Vec<_> = statuses.iter().map(|status| status.leader.zip(status.term)).collect();
             if let Some(&Some((leader, term))) = views.first()
                 && views.iter().all(|view| *view == views[0])
                 // A node that has just gone may still count as the leader for a moment.
-                && let Ok(leader) = number_of(&seen[0], leader)
+                && let Ok(leader) = number_of(&statuses[0], leader)
             {
                 return Ok((leader, term));
             }
             if Instant::now() > deadline {
-                bail!("the nodes know different leaders: {views:?}");
+                bail!("the nodes disagree on the leader: {views:?}");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -413,9 +413,9 @@ impl AutoCluster {
 }
 
 /// The number of a node of an [`AutoCluster`], taken from its name.
-pub fn number_of(seen: &NodeStatus, node: NodeId) -> Result<usize> {
-    let member = seen.members.iter().find(|member| member.node == node).context("the node is no member")?;
-    member.name.strip_prefix("node-").and_then(|number| number.parse().ok()).context("the node has another name")
+pub fn number_of(status: &NodeStatus, node: NodeId) -> Result<usize> {
+    let member = status.members.iter().find(|member| member.node == node).context("the node is not a member")?;
+    member.name.strip_prefix("node-").and_then(|number| number.parse().ok()).context("the node's name is not `node-N`")
 }
 
 /// Reserves a loopback address that no other test uses, even while its node is down.

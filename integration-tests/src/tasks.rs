@@ -129,11 +129,11 @@ pub fn compute_until_cancelled(begun: PathBuf, stopped: PathBuf) -> anyhow::Resu
 
 /// An endless bag whose filter passes no item. The file exists once the first task runs.
 pub fn endless_items(cluster: &Cluster, begun: PathBuf) -> Bag<u64> {
-    let make = starling::prelude::task!([begun: PathBuf] |_: u64| {
+    let generate = starling::prelude::task!([begun: PathBuf] |_: u64| {
         let is_written = std::fs::write(&begun, "").is_ok();
         0..if is_written { u64::MAX } else { 0 }
     });
-    Bag::range(cluster, 0..1, 1).flat_map(make).filter(starling::prelude::task!(|_: &u64| false))
+    Bag::range(cluster, 0..1, 1).flat_map(generate).filter(starling::prelude::task!(|_: &u64| false))
 }
 
 /// A recursively nested list.
@@ -269,11 +269,11 @@ pub fn submits_a_failure(record: u64) -> anyhow::Result<u64> {
 #[task]
 pub fn sums_large(length: u64) -> anyhow::Result<u64> {
     let cluster = Cluster::current()?;
-    let made = cluster.submit(bytes::task(length, 1_u8));
+    let nested_value = cluster.submit(bytes::task(length, 1_u8));
     block_on(async {
-        let fetched: u64 = made.result().await?.iter().map(|&byte| u64::from(byte)).sum();
+        let fetched: u64 = nested_value.result().await?.iter().map(|&byte| u64::from(byte)).sum();
         let scattered = cluster.scatter(Buffer::from(vec![2; length as usize])).await?;
-        Ok(fetched + cluster.submit(sum_bytes::task(&made, &scattered)).result().await?)
+        Ok(fetched + cluster.submit(sum_bytes::task(&nested_value, &scattered)).result().await?)
     })
 }
 
@@ -328,7 +328,7 @@ pub struct PartsGiven {
     pub part: Option<(u8, usize)>,
 }
 
-fn parts_given(parts: &Parts, number: usize) -> anyhow::Result<PartsGiven> {
+fn received_parts(parts: &Parts, number: usize) -> anyhow::Result<PartsGiven> {
     let part = parts.get::<Buffer>(number)?;
     let part = part.map(|part| part.iter().all(|byte| *byte == part[0]).then(|| (part[0], part.len())));
     let part = part.map(|part| part.ok_or_else(|| anyhow::anyhow!("a part is mixed up"))).transpose()?;
@@ -339,13 +339,13 @@ fn parts_given(parts: &Parts, number: usize) -> anyhow::Result<PartsGiven> {
 #[task]
 pub fn take_part(values: Vec<Arc<Parts>>, number: u64, millis: u64) -> anyhow::Result<Vec<PartsGiven>> {
     std::thread::sleep(Duration::from_millis(millis));
-    values.iter().map(|parts| parts_given(parts, number as usize)).collect()
+    values.iter().map(|parts| received_parts(parts, number as usize)).collect()
 }
 
 /// Returns the length of the first value and the received parts of the second.
 #[task]
 pub fn take_after(first: &Buffer, second: &Parts, number: u64) -> anyhow::Result<(usize, PartsGiven)> {
-    Ok((first.len(), parts_given(second, number as usize)?))
+    Ok((first.len(), received_parts(second, number as usize)?))
 }
 
 /// The number of groups that [`group_texts`] makes.

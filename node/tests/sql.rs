@@ -113,8 +113,8 @@ fn rows_round_trip_through_every_format() {
     for name in ["rows.csv", "rows.json", "rows.parquet"] {
         let printed = home.sql(&[ALL, TABLE[0], TABLE[1], "--output-file", name, "--quiet"]).expect_success();
         assert_eq!(printed, "");
-        let back = home.sql(&[ALL, "--table", &format!("posts={name}"), "--output", "csv"]).expect_success();
-        assert_eq!(back, POSTS, "{name}");
+        let round_tripped = home.sql(&[ALL, "--table", &format!("posts={name}"), "--output", "csv"]).expect_success();
+        assert_eq!(round_tripped, POSTS, "{name}");
     }
     assert_eq!(home.files(), ["posts.csv", "rows.csv", "rows.json", "rows.parquet"]);
 }
@@ -160,11 +160,11 @@ fn long_tables_are_truncated_at_the_limit() {
 #[test]
 fn an_invalid_statement_shows_its_position_and_a_hint_after_earlier_statements_ran() {
     let home = Home::new();
-    let ran = home.sql(&["SELECT 1 AS one;\nSELECT id\nFROM posts", TABLE[0], TABLE[1], "--output", "csv"]);
-    assert_eq!((ran.code, ran.stdout.as_str()), (Some(1), "one\n1\n"), "{}", ran.stderr);
+    let result = home.sql(&["SELECT 1 AS one;\nSELECT id\nFROM posts", TABLE[0], TABLE[1], "--output", "csv"]);
+    assert_eq!((result.code, result.stdout.as_str()), (Some(1), "one\n1\n"), "{}", result.stderr);
     let expected = " --> line 2, column 8\n  |\n2 | SELECT id\n  |        ^^\n  = hint: write \"Id\": names with upper case \
                     letters are found only in double quotes\n";
-    assert!(ran.stderr.starts_with("error: ") && ran.stderr.ends_with(expected), "{}", ran.stderr);
+    assert!(result.stderr.starts_with("error: ") && result.stderr.ends_with(expected), "{}", result.stderr);
     let syntax = home.sql(&["SELECT FROM WHERE"]).expect_failure(1);
     assert!(syntax.contains("--> line 1, column "), "{syntax}");
     let table = home.sql(&["SELECT * FROM post", TABLE[0], TABLE[1]]).expect_failure(1);
@@ -174,14 +174,14 @@ fn an_invalid_statement_shows_its_position_and_a_hint_after_earlier_statements_r
 #[test]
 fn usage_errors_include_a_hint() {
     let home = Home::new();
-    let wrong = |args: &[&str]| home.sql(&[&["SELECT 1"], args].concat()).expect_failure(2);
-    assert!(wrong(&["--table", "posts.csv"]).contains("write it as --table posts=posts.csv"));
-    assert!(wrong(&["--table", "a=posts.csv,a=posts.csv"]).contains("--table names a twice"));
-    assert!(wrong(&["--table", "a=none.csv"]).contains("table a: there is no file at none.csv"));
+    let usage_error = |args: &[&str]| home.sql(&[&["SELECT 1"], args].concat()).expect_failure(2);
+    assert!(usage_error(&["--table", "posts.csv"]).contains("write it as --table posts=posts.csv"));
+    assert!(usage_error(&["--table", "a=posts.csv,a=posts.csv"]).contains("--table names a twice"));
+    assert!(usage_error(&["--table", "a=none.csv"]).contains("table a: there is no file at none.csv"));
     fs::write(home.path("x.doc"), "x").unwrap();
-    assert!(wrong(&["--table", "a=x.doc"]).contains("x.doc has no known extension: it should end in .csv"));
-    assert!(wrong(&["--output", "parquet"]).contains("give --output-file FILE.parquet"));
-    assert!(wrong(&["--workers", "0"]).contains("give at least 1"));
+    assert!(usage_error(&["--table", "a=x.doc"]).contains("x.doc has no known extension: it should end in .csv"));
+    assert!(usage_error(&["--output", "parquet"]).contains("give --output-file FILE.parquet"));
+    assert!(usage_error(&["--workers", "0"]).contains("give at least 1"));
     assert!(
         home.sql(&["SELECT 1; SELECT 2", "--output-file", "x.csv"])
             .expect_failure(2)
@@ -217,12 +217,12 @@ fn a_closed_pipe_is_not_an_error() {
 #[test]
 fn known_posts_are_counted() {
     let home = Home::new();
-    let count = |folder: &str| {
+    let count = |directory: &str| {
         let query = "SELECT \"PostTypeId\", count(*) AS n, sum(\"Score\") AS score FROM posts GROUP BY 1 ORDER BY 1";
-        home.sql(&[query, "--table", &format!("posts={folder}/posts.csv"), "--output", "csv"]).expect_success()
+        home.sql(&[query, "--table", &format!("posts={directory}/posts.csv"), "--output", "csv"]).expect_success()
     };
-    let made_up = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts");
-    assert_eq!(count(made_up), "PostTypeId,n,score\n1,23,148\n2,34,164\n4,1,0\n5,2,0\n");
+    let synthetic = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts");
+    assert_eq!(count(synthetic), "PostTypeId,n,score\n1,23,148\n2,34,164\n4,1,0\n5,2,0\n");
     let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
     if !Path::new(real).is_dir() {
         starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
@@ -239,9 +239,9 @@ fn skipped_files_in_a_table_directory_are_reported() {
         fs::write(home.path(&format!("logs/{name}")), "{\"n\": 1}\n").unwrap();
     }
     let query = "CREATE EXTERNAL TABLE t STORED AS JSON LOCATION 'logs'; SELECT sum(n) AS n FROM t";
-    let ran = home.sql(&[query, "--output", "csv"]);
-    assert!(ran.stderr.contains("which are skipped: notes.txt\n"), "{}", ran.stderr);
-    assert_eq!(ran.expect_success(), "n\n2\n");
+    let result = home.sql(&[query, "--output", "csv"]);
+    assert!(result.stderr.contains("which are skipped: notes.txt\n"), "{}", result.stderr);
+    assert_eq!(result.expect_success(), "n\n2\n");
 }
 
 #[test]
@@ -249,12 +249,12 @@ fn queries_run_on_a_joined_cluster() {
     let home = Home::new();
     let mut command = home.command(env!("CARGO_BIN_EXE_node"));
     command.args(["--role", "scheduler", "--listen", "/ip4/127.0.0.1/tcp/0"]);
-    let scheduler = Running::start(command, |child| Box::new(child.stderr.take().unwrap()));
+    let scheduler = ChildProcess::start(command, |child| Box::new(child.stderr.take().unwrap()));
     let addr = scheduler.wait_for("is ready");
     let addr = addr.split("listening on ").nth(1).unwrap().lines().next().unwrap().to_owned();
     let mut command = home.command(env!("CARGO_BIN_EXE_node"));
     command.args(["--join", &addr, "--no-listen"]);
-    let worker = Running::start(command, |child| Box::new(child.stderr.take().unwrap()));
+    let worker = ChildProcess::start(command, |child| Box::new(child.stderr.take().unwrap()));
     worker.wait_for("is ready");
     let printed = home.sql(&[
         "SELECT sum(score) AS s FROM posts",
@@ -269,19 +269,19 @@ fn queries_run_on_a_joined_cluster() {
 }
 
 /// A process that runs until this value is dropped, with its output.
-struct Running {
+struct ChildProcess {
     child: Child,
-    logged: Receiver<Vec<u8>>,
+    chunks: Receiver<Vec<u8>>,
 }
 
 /// The pause between two repetitions of an action.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-impl Running {
-    fn start(mut command: Command, output: impl FnOnce(&mut Child) -> Box<dyn Read + Send>) -> Running {
+impl ChildProcess {
+    fn start(mut command: Command, output: impl FnOnce(&mut Child) -> Box<dyn Read + Send>) -> ChildProcess {
         let mut child = command.spawn().unwrap();
         let mut output = output(&mut child);
-        let (tx, logged) = sync_channel(10_000);
+        let (tx, chunks) = sync_channel(10_000);
         std::thread::spawn(move || {
             let mut buffer = [0; 4_096];
             while let Ok(read @ 1..) = output.read(&mut buffer) {
@@ -290,7 +290,7 @@ impl Running {
                 }
             }
         });
-        Running { child, logged }
+        ChildProcess { child, chunks }
     }
 
     /// Waits until the output contains `text`, and returns the output so far.
@@ -302,36 +302,38 @@ impl Running {
     /// the output so far.
     fn wait_for_prompt_after(&self, text: &str) -> String {
         const PROMPT_ESCAPE: &str = "\x1b[?2004h";
-        let mut seen = self.wait_for(text);
-        if !seen.split(text).last().unwrap().contains(PROMPT_ESCAPE) {
-            seen += &self.wait_for(PROMPT_ESCAPE);
+        let mut received = self.wait_for(text);
+        if !received.split(text).last().unwrap().contains(PROMPT_ESCAPE) {
+            received += &self.wait_for(PROMPT_ESCAPE);
         }
-        seen
+        received
     }
 
     /// Like `wait_for`, but repeats an action until the text comes.
-    fn retry_until(&self, text: &str, mut again: impl FnMut()) -> String {
+    fn retry_until(&self, text: &str, mut action: impl FnMut()) -> String {
         let deadline = Instant::now() + TEST_TIMEOUT;
-        let mut seen = String::new();
-        let mut done = Instant::now();
-        while !seen.contains(text) {
-            assert!(Instant::now() < deadline, "no {text:?} came, but:\n{seen}");
-            match self.logged.recv_timeout(RETRY_INTERVAL) {
-                Ok(bytes) => seen.push_str(&String::from_utf8_lossy(&bytes)),
+        let mut received = String::new();
+        let mut last_action = Instant::now();
+        while !received.contains(text) {
+            assert!(Instant::now() < deadline, "timed out waiting for {text:?}; the output was:\n{received}");
+            match self.chunks.recv_timeout(RETRY_INTERVAL) {
+                Ok(bytes) => received.push_str(&String::from_utf8_lossy(&bytes)),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => panic!("it ended without {text:?}:\n{seen}"),
+                Err(RecvTimeoutError::Disconnected) => {
+                    panic!("the process exited without printing {text:?}:\n{received}")
+                }
             }
             // Output may arrive all the time, such as a query's progress.
-            if done.elapsed() >= RETRY_INTERVAL {
-                again();
-                done = Instant::now();
+            if last_action.elapsed() >= RETRY_INTERVAL {
+                action();
+                last_action = Instant::now();
             }
         }
-        seen
+        received
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -351,7 +353,7 @@ fn the_shell_answers_completes_survives_errors_and_ctrl_c_and_keeps_a_private_hi
     let shell = format!("exec '{}' sql --table posts=posts.csv", env!("CARGO_BIN_EXE_node"));
     command.args(["--quiet", "--flush", "--return", "--command", &shell, "/dev/null"]);
     command.stdin(Stdio::piped()).env("TERM", "xterm");
-    let mut shell = Running::start(command, |child| Box::new(child.stdout.take().unwrap()));
+    let mut shell = ChildProcess::start(command, |child| Box::new(child.stdout.take().unwrap()));
     let mut keys = shell.child.stdin.take().unwrap();
     let mut press = |text: &str| keys.write_all(text.as_bytes()).unwrap();
 
@@ -381,13 +383,13 @@ fn the_shell_answers_completes_survives_errors_and_ctrl_c_and_keeps_a_private_hi
         assert!(Instant::now() < deadline, "the shell does not end");
         // The shell may exit before it reads this.
         let _ = keys.write_all(b"\\q\r");
-        let _ = shell.logged.recv_timeout(Duration::from_millis(300));
+        let _ = shell.chunks.recv_timeout(Duration::from_millis(300));
     };
     assert!(status.success(), "{status}");
 
     let history = home.0.path().join(".local/state/starling/sql_history");
-    let kept = fs::read_to_string(&history).unwrap();
-    assert!(kept.contains("SELECT x FROM posts;") && kept.contains("FROM posts;"), "{kept}");
+    let saved = fs::read_to_string(&history).unwrap();
+    assert!(saved.contains("SELECT x FROM posts;") && saved.contains("FROM posts;"), "{saved}");
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt;

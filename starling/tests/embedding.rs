@@ -16,7 +16,7 @@ fn double(x: u64) -> u64 {
 
 /// The numbers of threads and open files of this process; `None` where the OS does not report them.
 fn threads_and_files() -> Option<(usize, usize)> {
-    let count = |folder: &str| Some(std::fs::read_dir(folder).ok()?.count());
+    let count = |directory: &str| Some(std::fs::read_dir(directory).ok()?.count());
     Some((count("/proc/self/task")?, count("/proc/self/fd")?))
 }
 
@@ -78,7 +78,7 @@ async fn two_clusters_in_one_process_are_isolated() {
     let results = (one.submit(double::task(3)), other.submit(double::task(4)));
     assert_eq!((results.0.result().await.unwrap(), results.1.result().await.unwrap()), (6, 8));
     let job = other.job();
-    assert!(one.jobs().await.unwrap().iter().all(|known| known.job != job));
+    assert!(one.jobs().await.unwrap().iter().all(|listed| listed.job != job));
     one.shutdown().await;
     assert_eq!(other.submit(double::task(5)).result().await.unwrap(), 10);
     other.shutdown().await;

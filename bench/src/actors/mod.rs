@@ -12,7 +12,7 @@ use starling::ClusterSecret;
 
 use crate::measure::{BenchPlan, Measurements, Repeat, median};
 use crate::peers::{self, PeerCase, PeerSystem};
-use crate::processes::{OwnedProcess, exit_with_parent, own_program};
+use crate::processes::{OwnedProcess, current_program, exit_with_parent};
 use crate::raw_tcp::{Cores, RAW_TCP, RawTcp, available_cores, listening_on, pin};
 use crate::report::{BenchReport, ResultLine, SIZE, STARLING, eprint_line};
 
@@ -68,16 +68,16 @@ impl ActorCase {
     }
 
     /// The number of messages of a peer's run. A slow peer gets fewer, so that its run takes about the same time.
-    fn messages_of(self, peer: PeerSystem, plan: &BenchPlan) -> u64 {
-        let most = match (self, peer) {
+    fn peer_messages(self, peer: PeerSystem, plan: &BenchPlan) -> u64 {
+        let limit = match (self, peer) {
             (ActorCase::Ask, PeerSystem::Kameo) => 2_000,
             (ActorCase::Ask, _) => 5_000,
             (ActorCase::TellRemote, PeerSystem::Kameo) => 20_000,
             (ActorCase::TellRemote, _) => 200_000,
             (ActorCase::TellLocal, _) => TELLS,
         };
-        let most = if plan.quick { most / 4 } else { most };
-        most.min(self.messages(plan))
+        let limit = if plan.quick { limit / 4 } else { limit };
+        limit.min(self.messages(plan))
     }
 
     /// The note on Starling's result line.
@@ -102,7 +102,7 @@ pub(crate) fn host(core: Option<usize>) -> anyhow::Result<()> {
 
 /// Starts the host process, and returns it with its address.
 fn start_host(secret: &ClusterSecret, core: Option<usize>) -> anyhow::Result<(OwnedProcess, String)> {
-    let mut command = Command::new(own_program()?);
+    let mut command = Command::new(current_program()?);
     command.arg("actor-host").env(SECRET_ENV, secret.to_text()).stdout(Stdio::null());
     if let Some(core) = core {
         command.args(["--core", &core.to_string()]);
@@ -120,7 +120,7 @@ fn two_cores() -> anyhow::Result<Option<(usize, usize)>> {
 
 /// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
-    let cases: Vec<ActorCase> = ActorCase::ALL.into_iter().filter(|case| plan.wants(case.name())).collect();
+    let cases: Vec<ActorCase> = ActorCase::ALL.into_iter().filter(|case| plan.is_selected(case.name())).collect();
     let cores = two_cores()?;
     if cores.is_none() {
         eprint_line(format_args!("{BENCH}: only one core may be used, so nothing is pinned"));
@@ -130,7 +130,7 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
     let half = BenchPlan { runs: plan.runs.div_ceil(2), ..plan.clone() };
     let raw = if has_ask && cores.is_some() { Some(RawTcp::start()?) } else { None };
     let before = raw.as_ref().map(|raw| ping_pongs(&half, raw)).transpose();
-    let size = ActorLoad {
+    let load = ActorLoad {
         asks: ActorCase::Ask.messages(plan) as u32,
         tells: ActorCase::TellRemote.messages(plan),
         runs: plan.runs,
@@ -138,10 +138,10 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         timeout: plan.timeout(),
     };
     eprint_line(format_args!("{BENCH}: {STARLING}"));
-    let measured = measure(&cases, size, cores);
+    let measured = measure(&cases, load, cores);
     let after = raw.as_ref().map(|raw| ping_pongs(&half, raw)).transpose();
     let raw = before.and_then(|before| Ok(before.zip(after?).map(|(before, after)| merge_measurements(before, after))));
-    let unpinned = if has_ask && cores.is_some() { Some(unpinned_ask(size)) } else { None };
+    let unpinned = if has_ask && cores.is_some() { Some(unpinned_ask(load)) } else { None };
     match measured {
         Ok(measured) => {
             for (case, measured) in measured {
@@ -183,39 +183,39 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
 /// Measures Starling, with the host in a child process and the sender on a dedicated thread.
 fn measure(
     cases: &[ActorCase],
-    size: ActorLoad,
+    load: ActorLoad,
     cores: Option<(usize, usize)>,
 ) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measurements>)>> {
-    let (own, other) = cores.unzip();
+    let (sender_core, host_core) = cores.unzip();
     let secret = ClusterSecret::generate();
-    let (_host, address) = start_host(&secret, other)?;
+    let (_host, address) = start_host(&secret, host_core)?;
     let cases = cases.to_vec();
-    parts::on_thread(own, move || parts::measure(&address, secret, &cases, size, other))
+    parts::on_thread(sender_core, move || parts::measure(&address, secret, &cases, load, host_core))
 }
 
 /// The median time of an ask in seconds, with neither end pinned to a core.
-fn unpinned_ask(size: ActorLoad) -> anyhow::Result<f64> {
-    let mut measured = measure(&[ActorCase::Ask], size, None)?;
+fn unpinned_ask(load: ActorLoad) -> anyhow::Result<f64> {
+    let mut measured = measure(&[ActorCase::Ask], load, None)?;
     let (_, measured) = measured.pop().context("nothing was measured")?;
-    median(&measured?.values).context("nothing was asked")
+    median(&measured?.values).context("no request was sent")
 }
 
 /// The median times of raw ping-pongs in microseconds.
 fn ping_pongs(plan: &BenchPlan, raw: &RawTcp) -> anyhow::Result<Measurements> {
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    while repeat.wants_more() {
-        let trips = ActorCase::Ask.messages(plan) as u32;
-        repeat.add(raw.ping_pong(Cores::Two, trips)?.context("there are no two cores")? * 1e6);
+    while repeat.should_continue() {
+        let round_trips = ActorCase::Ask.messages(plan) as u32;
+        repeat.add(raw.ping_pong(Cores::Two, round_trips)?.context("two cores are needed")? * 1e6);
     }
     Ok(repeat.finish())
 }
 
 /// Merges two measurements of the same thing.
-fn merge_measurements(mut one: Measurements, other: Measurements) -> Measurements {
-    one.values.extend(other.values);
-    one.used.cpu_s += other.used.cpu_s;
-    one.used.peak_rss_mb = one.used.peak_rss_mb.max(other.used.peak_rss_mb);
-    one
+fn merge_measurements(mut first: Measurements, second: Measurements) -> Measurements {
+    first.values.extend(second.values);
+    first.used.cpu_s += second.used.cpu_s;
+    first.used.peak_rss_mb = first.used.peak_rss_mb.max(second.used.peak_rss_mb);
+    first
 }
 
 /// Starling's result line for a case.
@@ -240,7 +240,7 @@ fn result_line(
         return line;
     }
     let line = match (median(&measured.values), raw.and_then(|raw| median(&raw.values))) {
-        (Some(own), Some(raw)) => line.with_figure("of_raw_tcp", own / raw),
+        (Some(starling_us), Some(raw)) => line.with_figure("of_raw_tcp", starling_us / raw),
         _ => line,
     };
     match unpinned {
@@ -253,17 +253,17 @@ fn result_line(
 /// The cases for a peer.
 fn peer_cases(peer: PeerSystem, cases: &[ActorCase], plan: &BenchPlan) -> Vec<PeerCase> {
     let peer_cases = cases.iter().map(|&case| {
-        let n = case.messages_of(peer, plan);
+        let n = case.peer_messages(peer, plan);
         let figure = move |seconds: f64| if case == ActorCase::Ask { seconds * 1e6 } else { n as f64 / seconds / 1e3 };
         let mut peer_case = PeerCase::new(case.name(), case.unit(), case.driver_case(), n, figure);
         peer_case.reports_size = true;
-        let own = case.messages(plan);
+        let starling_messages = case.messages(plan);
         peer_case.note = match case {
             ActorCase::Ask | ActorCase::TellRemote => "one thread and one core for each process".to_owned(),
             ActorCase::TellLocal => "two threads, not pinned".to_owned(),
         };
-        if n < own {
-            peer_case.note.push_str(&format!("; {n} messages a run instead of {own}"));
+        if n < starling_messages {
+            peer_case.note.push_str(&format!("; {n} messages a run instead of {starling_messages}"));
         }
         peer_case
     });
@@ -289,7 +289,7 @@ mod tests {
     }
 
     /// Runs the host in a thread that ends with the test's process.
-    fn host_of(secret: &ClusterSecret) -> String {
+    fn spawn_host(secret: &ClusterSecret) -> String {
         let (ready, address) = std::sync::mpsc::sync_channel(1);
         let secret = secret.clone();
         std::thread::spawn(move || parts::host(secret, move |address| ready.send(address).unwrap()));
@@ -299,11 +299,11 @@ mod tests {
     #[test]
     fn asks_are_echoed_and_tells_are_counted() {
         let secret = ClusterSecret::generate();
-        let address = host_of(&secret);
+        let address = spawn_host(&secret);
         let (budget, timeout) = (Duration::ZERO, Duration::from_secs(60));
-        let size = ActorLoad { asks: 20, tells: 3_000, runs: 1, budget, timeout };
+        let load = ActorLoad { asks: 20, tells: 3_000, runs: 1, budget, timeout };
         let measured =
-            parts::on_thread(None, move || parts::measure(&address, secret, &ActorCase::ALL, size, None)).unwrap();
+            parts::on_thread(None, move || parts::measure(&address, secret, &ActorCase::ALL, load, None)).unwrap();
         assert_eq!(measured.iter().map(|(case, _)| *case).collect::<Vec<_>>(), ActorCase::ALL);
         for (case, measured) in measured {
             let values = measured.unwrap().values;

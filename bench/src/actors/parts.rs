@@ -108,7 +108,7 @@ pub(super) fn host(secret: ClusterSecret, ready: impl FnOnce(String)) -> anyhow:
     actix::System::new().block_on(async {
         let node = node(None, secret).await?;
         node.register(NAME, EchoCounter::new().start()).await?;
-        let addr = node.listen_addrs().first().context("the node listens nowhere")?.to_string();
+        let addr = node.listen_addrs().first().context("the node has no listen address")?.to_string();
         ready(addr);
         node.stopped().await;
         Ok(())
@@ -133,25 +133,25 @@ pub(super) fn measure(
     addr: &str,
     secret: ClusterSecret,
     cases: &[ActorCase],
-    size: ActorLoad,
+    load: ActorLoad,
     core: Option<usize>,
 ) -> anyhow::Result<Vec<(ActorCase, anyhow::Result<Measurements>)>> {
     actix::System::new().block_on(async {
         let node = node(Some(addr), secret).await?;
-        let mut all = Vec::new();
+        let mut results = Vec::new();
         for &case in cases {
             let counter = match case {
                 ActorCase::TellLocal => start_local_actor(&node, core).await,
                 ActorCase::Ask | ActorCase::TellRemote => Ok(node.lookup::<EchoCounter>(NAME).await?),
             };
             let measured = match counter {
-                Ok(counter) => repeat_case(case, &counter, size).await,
+                Ok(counter) => repeat_case(case, &counter, load).await,
                 Err(error) => Err(error),
             };
-            all.push((case, measured));
+            results.push((case, measured));
         }
         node.shutdown().await;
-        Ok(all)
+        Ok(results)
     })
 }
 
@@ -171,18 +171,18 @@ async fn start_local_actor(node: &Node, core: Option<usize>) -> anyhow::Result<R
 async fn repeat_case(
     case: ActorCase,
     counter: &RemoteAddr<EchoCounter>,
-    size: ActorLoad,
+    load: ActorLoad,
 ) -> anyhow::Result<Measurements> {
-    let mut repeat = Repeat::start(size.runs, size.budget);
-    while repeat.wants_more() {
+    let mut repeat = Repeat::start(load.runs, load.budget);
+    while repeat.should_continue() {
         let run = async {
             match case {
-                ActorCase::Ask => median_ask(counter, size.asks).await,
-                ActorCase::TellRemote | ActorCase::TellLocal => tell_rate(counter, size.tells).await,
+                ActorCase::Ask => median_ask(counter, load.asks).await,
+                ActorCase::TellRemote | ActorCase::TellLocal => tell_rate(counter, load.tells).await,
             }
         };
-        let value = tokio::time::timeout(size.timeout, run).await;
-        repeat.add(value.with_context(|| format!("a run did not end within {} s", size.timeout.as_secs()))??);
+        let value = tokio::time::timeout(load.timeout, run).await;
+        repeat.add(value.with_context(|| format!("a run did not finish within {} s", load.timeout.as_secs()))??);
     }
     Ok(repeat.finish())
 }
@@ -199,7 +199,7 @@ async fn median_ask(counter: &RemoteAddr<EchoCounter>, asks: u32) -> anyhow::Res
         }
         ensure!(pong == ping, "the answer differs from the message");
     }
-    median(&seconds).context("nothing was asked")
+    median(&seconds).context("no request was sent")
 }
 
 async fn tell_rate(counter: &RemoteAddr<EchoCounter>, tells: u64) -> anyhow::Result<f64> {

@@ -9,7 +9,7 @@ use starling_kernels::{
     Chunk, DType, Kernel, KernelError, Op, Operand, ProgramBuilder, Reduction, Region, Scalar, Src,
 };
 
-use super::numbers::{self, ExpectedAnswer, ROUNDING, for_each_row};
+use super::numbers::{self, ExpectedAnswer, ROUNDING_TOLERANCE, for_each_row};
 use super::{ArrayCase, BENCH};
 use crate::measure::{BenchPlan, Repeat};
 use crate::report::{BenchReport, ResultLine, SIZE, eprint_line};
@@ -54,7 +54,9 @@ impl Baseline {
     /// The expected answer.
     pub(super) fn expected(self, case: ArrayCase, size: usize) -> ExpectedAnswer {
         match self {
-            Baseline::ReadOnly => ExpectedAnswer { values: vec![numbers::sum(size, |x| x)], difference: ROUNDING },
+            Baseline::ReadOnly => {
+                ExpectedAnswer { values: vec![numbers::sum(size, |x| x)], tolerance: ROUNDING_TOLERANCE }
+            }
             _ => numbers::expected(case, size),
         }
     }
@@ -66,24 +68,24 @@ pub(super) fn measure(plan: &BenchPlan, case: ArrayCase, report: &mut BenchRepor
         return Ok(());
     }
     let (size, threads) = (case.size(plan.quick), plan.parallelism() as usize);
-    let loops = BaselineInput::new(case, size, threads)?;
+    let input = BaselineInput::new(case, size, threads)?;
     for baseline in baselines(case) {
         eprint_line(format_args!("{BENCH}: {} by {}", case.name(), baseline.name()));
         let expected = baseline.expected(case, size);
         // The first run is a warm-up, as for the cluster.
-        let mut is_right = expected.allows(&loops.run(*baseline)?);
+        let mut is_correct = expected.accepts(&input.run(*baseline)?);
         let mut repeat = Repeat::start(plan.runs, plan.budget());
-        while repeat.wants_more() {
+        while repeat.should_continue() {
             let started = std::time::Instant::now();
-            let answer = loops.run(*baseline)?;
+            let answer = input.run(*baseline)?;
             repeat.add(started.elapsed().as_secs_f64());
-            is_right &= expected.allows(&answer);
+            is_correct &= expected.accepts(&answer);
         }
         report.push(
             ResultLine::new(BENCH, case.name(), baseline.name(), case.unit(), &repeat.finish())
                 .with(SIZE, size)
-                .wrong(!is_right)
-                .note(if is_right { "" } else { "the answer is wrong" })
+                .wrong(!is_correct)
+                .note(if is_correct { "" } else { "the answer is wrong" })
                 .note(format!("{threads} threads of this process, without a cluster")),
         );
     }
@@ -118,12 +120,12 @@ impl BaselineInput {
         match baseline {
             Baseline::ReadOnly => self.sum(|x| x),
             Baseline::Handwritten => self.sum(|x| (x * 2.0 + 1.0) * x - 0.5),
-            Baseline::Kernels => self.by_kernels(),
+            Baseline::Kernels => self.run_kernels(),
         }
     }
 
     /// The results of `work` for the rows of each thread.
-    fn in_threads<R: Send>(&self, work: impl Fn(Range<usize>) -> R + Sync) -> anyhow::Result<Vec<R>> {
+    fn map_row_ranges<R: Send>(&self, work: impl Fn(Range<usize>) -> R + Sync) -> anyhow::Result<Vec<R>> {
         let rows = self.size.div_ceil(self.threads);
         let end = |thread: usize| (thread * rows).min(self.size);
         let ranges = (0..self.threads).map(|thread| end(thread)..end(thread + 1));
@@ -136,14 +138,14 @@ impl BaselineInput {
 
     fn sum(&self, function: impl Fn(f64) -> f64 + Copy + Sync) -> anyhow::Result<Vec<f64>> {
         let elements = self.matrix.elements::<f64>().context("the elements are not contiguous")?;
-        let sums = self.in_threads(|rows| {
+        let sums = self.map_row_ranges(|rows| {
             let elements = &elements[rows.start * self.size..rows.end * self.size];
             pulp::Arch::new().dispatch(|| sum(elements, function))
         })?;
         Ok(vec![sums.into_iter().sum()])
     }
 
-    fn by_kernels(&self) -> anyhow::Result<Vec<f64>> {
+    fn run_kernels(&self) -> anyhow::Result<Vec<f64>> {
         let reductions: Vec<Reduction> = match self.case {
             ArrayCase::MeanStd => vec![Fold::Mean, Fold::Std { correction: 0.0 }],
             ArrayCase::ChainSum | ArrayCase::SinCos => vec![Fold::Sum],
@@ -154,7 +156,7 @@ impl BaselineInput {
         .collect();
         let axes = [true, self.case != ArrayCase::MeanStd];
         let kernel = self.kernel(reductions.len())?;
-        let blocks = self.in_threads(|rows| -> Result<Vec<Vec<Partial>>, KernelError> {
+        let blocks = self.map_row_ranges(|rows| -> Result<Vec<Vec<Partial>>, KernelError> {
             let (end, starts) = (rows.end, rows.step_by(ROWS));
             let reduced = starts.map(|start| {
                 let shape = [ROWS.min(end - start), self.size];
@@ -166,9 +168,9 @@ impl BaselineInput {
         })?;
         let blocks = blocks.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
         let mut results = Vec::new();
-        for (number, reduction) in reductions.iter().enumerate() {
-            let parts: Vec<&Partial> = blocks.iter().filter_map(|block| block.get(number)).collect();
-            results.push(reduction.finish(DType::Float64, &reduction.merge(&parts)?)?);
+        for (index, reduction) in reductions.iter().enumerate() {
+            let partials: Vec<&Partial> = blocks.iter().filter_map(|block| block.get(index)).collect();
+            results.push(reduction.finish(DType::Float64, &reduction.merge(&partials)?)?);
         }
         let columns = if self.case == ArrayCase::MeanStd { vec![1, self.size - 1] } else { vec![0] };
         let values = columns.iter().flat_map(|column| results.iter().map(move |result| result.get(&[0, *column])));
@@ -183,8 +185,8 @@ impl BaselineInput {
             ArrayCase::ChainSum => {
                 let [two, one, half] = [2.0, 1.0, 0.5].map(|number| program.constant(Scalar::new(number)));
                 let doubled = program.push(Op::Mul, &[x, two?])?;
-                let more = program.push(Op::Add, &[doubled, one?])?;
-                let product = program.push(Op::Mul, &[more, x])?;
+                let shifted = program.push(Op::Add, &[doubled, one?])?;
+                let product = program.push(Op::Mul, &[shifted, x])?;
                 program.push(Op::Sub, &[product, half?])?
             }
             ArrayCase::SinCos => {
@@ -207,9 +209,13 @@ impl BaselineInput {
     /// The inputs of the program for some rows.
     fn operands(&self, start: usize, rows: usize) -> Result<Vec<Operand>, KernelError> {
         if self.case == ArrayCase::NormalMean {
-            let steps = [self.size as i64, 1].into_iter().collect();
-            let source =
-                Source { seed: 1, distribution: Distribution::Normal, start: (start * self.size) as u64, steps };
+            let strides = [self.size as i64, 1].into_iter().collect();
+            let source = Source {
+                seed: 1,
+                distribution: Distribution::Normal,
+                start: (start * self.size) as u64,
+                steps: strides,
+            };
             return Ok(vec![Operand::Random(source)]);
         }
         let mut operands = vec![Operand::Chunk(self.matrix.select(0, start, 1, rows)?)];

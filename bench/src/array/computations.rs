@@ -9,7 +9,7 @@ use starling::array::{compute_all, random};
 use starling::prelude::*;
 use tempfile::TempDir;
 
-use super::numbers::{FIRST, PERIOD, SECOND, SWEEPS, Steps, sample_positions};
+use super::numbers::{FIRST_STRIDES, PERIOD, SECOND_STRIDES, SWEEPS, Strides, sample_positions};
 use super::{ArrayCase, SMALL_BLOCK, TALL_COLUMNS};
 
 /// A case on a cluster.
@@ -21,7 +21,7 @@ pub(super) struct Computation {
     inputs: Vec<Array<f64>>,
     /// The file that is read.
     file: String,
-    /// The folder of the Zarr array.
+    /// The directory of the Zarr array.
     zarr: TempDir,
 }
 
@@ -41,37 +41,37 @@ async fn persist_and_wait(array: &Array<f64>) -> anyhow::Result<Array<f64>> {
 }
 
 /// A matrix with the elements of `numbers`.
-async fn matrix(cluster: &Cluster, shape: [usize; 2], steps: Steps, blocks: Blocks) -> anyhow::Result<Array<f64>> {
+async fn matrix(cluster: &Cluster, shape: [usize; 2], strides: Strides, blocks: Blocks) -> anyhow::Result<Array<f64>> {
     let [rows, columns] = shape.map(|len| Array::arange(cluster, 0_i64, len as i64, 1, Blocks::Auto));
-    let indices = rows.expand_dims(-1) * steps.0 as i64 + columns * steps.1 as i64;
+    let indices = rows.expand_dims(-1) * strides.0 as i64 + columns * strides.1 as i64;
     let numbers = (indices % PERIOD as i64).astype::<f64>() / PERIOD as f64;
     persist_and_wait(&numbers.rechunk(blocks)).await
 }
 
 impl Computation {
-    /// Creates the inputs. The case writes its files into `folder`; they are removed afterwards.
+    /// Creates the inputs. The case writes its files into `directory`; they are removed afterwards.
     pub(super) async fn new(
         cluster: &Cluster,
         case: ArrayCase,
         size: usize,
         file: &Path,
-        folder: &Path,
+        directory: &Path,
     ) -> anyhow::Result<Computation> {
         let square = [size, size];
         let inputs = match case {
             ArrayCase::NormalMean | ArrayCase::SmallBlocks | ArrayCase::BeyondMemory => Vec::new(),
             ArrayCase::Matmul => vec![
-                matrix(cluster, square, FIRST, Blocks::Auto).await?,
-                matrix(cluster, square, SECOND, Blocks::Auto).await?,
+                matrix(cluster, square, FIRST_STRIDES, Blocks::Auto).await?,
+                matrix(cluster, square, SECOND_STRIDES, Blocks::Auto).await?,
             ],
             ArrayCase::Qr | ArrayCase::Svd => {
-                vec![matrix(cluster, [size, TALL_COLUMNS], FIRST, Blocks::Whole(vec![1])).await?]
+                vec![matrix(cluster, [size, TALL_COLUMNS], FIRST_STRIDES, Blocks::Whole(vec![1])).await?]
             }
-            ArrayCase::Rechunk => vec![matrix(cluster, square, FIRST, Blocks::Whole(vec![1])).await?],
-            _ => vec![matrix(cluster, square, FIRST, Blocks::Auto).await?],
+            ArrayCase::Rechunk => vec![matrix(cluster, square, FIRST_STRIDES, Blocks::Whole(vec![1])).await?],
+            _ => vec![matrix(cluster, square, FIRST_STRIDES, Blocks::Auto).await?],
         };
         let file = file.to_str().context("the cache's path is not UTF-8")?.to_owned();
-        let zarr = tempfile::tempdir_in(folder)?;
+        let zarr = tempfile::tempdir_in(directory)?;
         let computation = Computation { cluster: cluster.clone(), case, size, inputs, file, zarr };
         if let (ArrayCase::ZarrRead, [x, ..]) = (case, computation.inputs.as_slice()) {
             computation.write_zarr(x).await?;
@@ -96,15 +96,15 @@ impl Computation {
             (ArrayCase::SinCos, [x, ..]) => vec![(x.sin().square() + x.cos().square()).sum(All).value().await?],
             (ArrayCase::TransposeMean, [x, ..]) => vec![(x + x.t()).mean(All).value().await?],
             (ArrayCase::MeanStd, [x, ..]) => {
-                let both = compute_all([&x.mean(0), &x.std(0)]).await?;
+                let statistics = compute_all([&x.mean(0), &x.std(0)]).await?;
                 let indices = [1, size - 1].into_iter();
-                indices.flat_map(|column| both.iter().map(move |values| values[[column]])).collect()
+                indices.flat_map(|column| statistics.iter().map(move |values| values[[column]])).collect()
             }
             (ArrayCase::Stencil, [x, ..]) => {
                 let mut x = x.clone();
                 for _ in 0..SWEEPS {
-                    let around = x.roll(1, 0) + x.roll(-1, 0) + x.roll(1, 1) + x.roll(-1, 1);
-                    x = x * 0.5 + around * 0.125;
+                    let neighbors = x.roll(1, 0) + x.roll(-1, 0) + x.roll(1, 1) + x.roll(-1, 1);
+                    x = x * 0.5 + neighbors * 0.125;
                 }
                 return Ok(RunOutput::Persisted(persist_and_wait(&x).await?));
             }
@@ -149,8 +149,8 @@ impl Computation {
     }
 
     /// The answer of a run. For an array result, only a few elements are sampled.
-    pub(super) async fn answer(&self, computed: RunOutput) -> anyhow::Result<Vec<f64>> {
-        let array = match computed {
+    pub(super) async fn answer(&self, output: RunOutput) -> anyhow::Result<Vec<f64>> {
+        let array = match output {
             RunOutput::Values(values) => return Ok(values),
             RunOutput::Persisted(array) => array,
         };

@@ -149,9 +149,9 @@ impl ArrayCase {
 
 /// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
-    let cases: Vec<ArrayCase> = ArrayCase::ALL.into_iter().filter(|case| plan.wants(case.name())).collect();
+    let cases: Vec<ArrayCase> = ArrayCase::ALL.into_iter().filter(|case| plan.is_selected(case.name())).collect();
     let file = match cases.contains(&ArrayCase::BeyondMemory) {
-        true => numbers::file(&folder()?, ArrayCase::BeyondMemory.size(plan.quick))?,
+        true => numbers::file(&directory()?, ArrayCase::BeyondMemory.size(plan.quick))?,
         false => PathBuf::new(),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -169,11 +169,11 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
             continue;
         }
         // The workers of the last case have less memory.
-        let (limited, others): (Vec<ArrayCase>, Vec<ArrayCase>) =
+        let (out_of_core, in_memory): (Vec<ArrayCase>, Vec<ArrayCase>) =
             cases.iter().copied().partition(|case| *case == ArrayCase::BeyondMemory);
-        peers::measure(peer, BENCH, peer_cases(peer, &others, plan, &file)?, false, plan, report);
-        if peer == PeerSystem::Dask && !limited.is_empty() {
-            let cases = peer_cases(peer, &limited, plan, &file)?;
+        peers::measure(peer, BENCH, peer_cases(peer, &in_memory, plan, &file)?, false, plan, report);
+        if peer == PeerSystem::Dask && !out_of_core.is_empty() {
+            let cases = peer_cases(peer, &out_of_core, plan, &file)?;
             peers::measure(peer, BENCH, cases, false, &ArrayCase::BeyondMemory.plan(plan), report);
         }
     }
@@ -181,10 +181,10 @@ pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
 }
 
 /// The directory for cached inputs and for files that cases write.
-fn folder() -> anyhow::Result<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench").join(BENCH);
-    std::fs::create_dir_all(&folder)?;
-    Ok(folder.canonicalize()?)
+fn directory() -> anyhow::Result<PathBuf> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench").join(BENCH);
+    std::fs::create_dir_all(&directory)?;
+    Ok(directory.canonicalize()?)
 }
 
 async fn measure(plan: &BenchPlan, case: ArrayCase, file: &Path) -> anyhow::Result<ResultLine> {
@@ -201,17 +201,17 @@ async fn measure_on(
 ) -> anyhow::Result<ResultLine> {
     let (cluster, size) = (nodes.connect().await?, case.size(plan.quick));
     let expected = numbers::expected(case, size);
-    let computation = Computation::new(&cluster, case, size, file, &folder()?).await.context("the input")?;
-    let late = || format!("no answer within {} s", plan.timeout().as_secs());
+    let computation = Computation::new(&cluster, case, size, file, &directory()?).await.context("the input")?;
+    let timeout_message = || format!("no answer within {} s", plan.timeout().as_secs());
     // The first run is a warm-up: first-touch page faults are slow.
-    drop(tokio::time::timeout(plan.timeout(), computation.run()).await.with_context(late)??);
+    drop(tokio::time::timeout(plan.timeout(), computation.run()).await.with_context(timeout_message)??);
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut is_wrong = false;
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         let started = Instant::now();
-        let result = tokio::time::timeout(plan.timeout(), computation.run()).await.with_context(late)??;
+        let result = tokio::time::timeout(plan.timeout(), computation.run()).await.with_context(timeout_message)??;
         repeat.add(case.figure(size, started.elapsed().as_secs_f64()));
-        is_wrong |= !expected.allows(&computation.answer(result).await?);
+        is_wrong |= !expected.accepts(&computation.answer(result).await?);
     }
     let line = ResultLine::new(BENCH, case.name(), STARLING, case.unit(), &repeat.finish())
         .with(SIZE, size)
@@ -251,12 +251,12 @@ fn peer_cases(peer: PeerSystem, cases: &[ArrayCase], plan: &BenchPlan, file: &Pa
         let path = file.to_str().context("the cache's path is not UTF-8")?;
         peer_case.request = Map::from_iter([
             ("path".to_owned(), json!(path)),
-            ("folder".to_owned(), json!(folder()?.display().to_string())),
+            ("folder".to_owned(), json!(directory()?.display().to_string())),
             ("places".to_owned(), json!(numbers::sample_positions(size))),
         ]);
         let expected = numbers::expected(case, size);
         peer_case.check = Box::new(move |answer: &Value| {
-            serde_json::from_value::<Vec<f64>>(answer.clone()).is_ok_and(|answer| expected.allows(&answer))
+            serde_json::from_value::<Vec<f64>>(answer.clone()).is_ok_and(|answer| expected.accepts(&answer))
         });
         peer_case.reports_size = true;
         peer_case.note = case.note(size);
@@ -273,7 +273,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_case_is_correct_on_a_cluster_and_in_the_baselines() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::local(2).await.unwrap();
         for case in ArrayCase::ALL {
             let is_tall = matches!(case, ArrayCase::Qr | ArrayCase::Svd);
@@ -281,15 +281,15 @@ mod tests {
                 continue;
             }
             let size = if is_tall { 5000 } else { 300 };
-            let file = numbers::file(folder.path(), size).unwrap();
+            let file = numbers::file(directory.path(), size).unwrap();
             let expected = numbers::expected(case, size);
-            let computation = Computation::new(&cluster, case, size, &file, folder.path()).await.unwrap();
+            let computation = Computation::new(&cluster, case, size, &file, directory.path()).await.unwrap();
             let answer = computation.answer(computation.run().await.unwrap()).await.unwrap();
-            assert!(expected.allows(&answer), "{case:?}: {answer:?} instead of {expected:?}");
+            assert!(expected.accepts(&answer), "{case:?}: {answer:?} instead of {expected:?}");
             for baseline in baselines::baselines(case) {
                 let answer = baselines::BaselineInput::new(case, size, 3).unwrap().run(*baseline).unwrap();
                 let expected = baseline.expected(case, size);
-                assert!(expected.allows(&answer), "{case:?} by {baseline:?}: {answer:?} instead of {expected:?}");
+                assert!(expected.accepts(&answer), "{case:?} by {baseline:?}: {answer:?} instead of {expected:?}");
             }
         }
     }

@@ -40,18 +40,18 @@ pub(super) struct BagInput {
 impl BagInput {
     /// The case's file of about this size. It is created unless the cache has it.
     pub(super) fn cached(case: BagCase, size: u64) -> anyhow::Result<BagInput> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench").join(BENCH);
-        fs::create_dir_all(&folder)?;
-        BagInput::in_folder(&folder.canonicalize()?, case, size)
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench").join(BENCH);
+        fs::create_dir_all(&directory)?;
+        BagInput::in_directory(&directory.canonicalize()?, case, size)
     }
 
-    pub(super) fn in_folder(folder: &Path, case: BagCase, size: u64) -> anyhow::Result<BagInput> {
-        let path = folder.join(format!("{}-{size}.{}", case.file(), case.extension()));
+    pub(super) fn in_directory(directory: &Path, case: BagCase, size: u64) -> anyhow::Result<BagInput> {
+        let path = directory.join(format!("{}-{size}.{}", case.file(), case.extension()));
         let expected_path = path.with_extension("truth.json");
         if !path.is_file() || !expected_path.is_file() {
-            eprint_line(format_args!("{BENCH}: making {}", path.display()));
-            let new = NewFile::create(&path)?;
-            let mut file = BufWriter::with_capacity(1 << 20, new.file());
+            eprint_line(format_args!("{BENCH}: generating {}", path.display()));
+            let new_file = NewFile::create(&path)?;
+            let mut file = BufWriter::with_capacity(1 << 20, new_file.file());
             let expected = match case {
                 BagCase::WordCount => write_words(&mut file, size)?,
                 BagCase::Accounts => write_accounts(&mut file, size)?,
@@ -60,7 +60,7 @@ impl BagInput {
             drop(file);
             // The expected answer is written first, so that a file is only ever used with the answer generated with it.
             fs::write(&expected_path, expected.to_string())?;
-            new.put_in_place()?;
+            new_file.put_in_place()?;
         }
         let expected = serde_json::from_str(&fs::read_to_string(&expected_path)?)
             .with_context(|| format!("{} holds no expected answers: remove it", expected_path.display()))?;
@@ -83,7 +83,7 @@ impl BagInput {
 fn write_words(file: &mut impl Write, size: u64) -> anyhow::Result<Value> {
     let mut random = ChaCha8Rng::seed_from_u64(SEED);
     let vocabulary = vocabulary(&mut random);
-    let law = Zipf::of(vocabulary.len());
+    let zipf = Zipf::of(vocabulary.len());
     let mut counts = vec![0_u64; vocabulary.len()];
     let (mut nbytes, mut line) = (0_u64, Vec::new());
     while nbytes < size {
@@ -92,7 +92,7 @@ fn write_words(file: &mut impl Write, size: u64) -> anyhow::Result<Value> {
             if !line.is_empty() {
                 line.push(b' ');
             }
-            let rank = law.draw(&mut random);
+            let rank = zipf.draw(&mut random);
             counts[rank] += 1;
             line.extend_from_slice(vocabulary[rank].as_bytes());
         }
@@ -114,9 +114,9 @@ fn vocabulary(random: &mut ChaCha8Rng) -> Vec<String> {
         let letters = (1.5 + 0.8 * rank.log10()) as usize + random.random_range(0..3);
         let mut word = String::new();
         let begins_with_vowel = random.random_range(0..2);
-        for at in 0..letters {
-            let among = if (at + begins_with_vowel) % 2 == 0 { CONSONANTS } else { VOWELS };
-            word.push(char::from(among[random.random_range(0..among.len())]));
+        for position in 0..letters {
+            let alphabet = if (position + begins_with_vowel) % 2 == 0 { CONSONANTS } else { VOWELS };
+            word.push(char::from(alphabet[random.random_range(0..alphabet.len())]));
         }
         if random.random_range(0..100) == 0 {
             word.push('é');
@@ -141,14 +141,14 @@ impl Zipf {
         let weights = (1..=ranks).map(|rank| 1.0 / rank as f64);
         let mean = weights.clone().sum::<f64>() / ranks as f64;
         let mut shares: Vec<f64> = weights.map(|weight| weight / mean).collect();
-        let (mut poor, mut rich): (Vec<usize>, Vec<usize>) = (0..ranks).partition(|&rank| shares[rank] < 1.0);
+        let (mut underfull, mut overfull): (Vec<usize>, Vec<usize>) = (0..ranks).partition(|&rank| shares[rank] < 1.0);
         let mut columns: Vec<(u32, u32)> = (0..ranks).map(|rank| (u32::MAX, rank as u32)).collect();
-        while let (Some(small), Some(&large)) = (poor.pop(), rich.last()) {
+        while let (Some(small), Some(&large)) = (underfull.pop(), overfull.last()) {
             columns[small] = ((shares[small] * f64::from(u32::MAX)) as u32, large as u32);
             shares[large] -= 1.0 - shares[small];
             if shares[large] < 1.0 {
-                rich.pop();
-                poor.push(large);
+                overfull.pop();
+                underfull.push(large);
             }
         }
         Zipf { columns }
@@ -156,8 +156,8 @@ impl Zipf {
 
     fn draw(&self, random: &mut ChaCha8Rng) -> usize {
         let column = random.random_range(0..self.columns.len());
-        let (own, other) = self.columns[column];
-        if random.random::<u32>() <= own { column } else { other as usize }
+        let (threshold, alias) = self.columns[column];
+        if random.random::<u32>() <= threshold { column } else { alias as usize }
     }
 }
 
@@ -181,14 +181,14 @@ fn write_accounts(file: &mut impl Write, size: u64) -> anyhow::Result<Value> {
     let mut sums = vec![(0_u64, 0_i64); NAMES.len()];
     let (mut nbytes, mut id, mut transaction_id, mut line) = (0_u64, 0_u64, 0_u64, Vec::new());
     while nbytes < size {
-        let number = random.random_range(0..NAMES.len());
+        let name_index = random.random_range(0..NAMES.len());
         let transactions = (0..random.random_range(0..=TRANSACTIONS_MAX)).map(|_| {
             transaction_id += random.random_range(1..10_u64);
             GeneratedTransaction { transaction_id, amount: random.random_range(-2_000..5_000) }
         });
-        let account = GeneratedAccount { id, name: NAMES[number], transactions: transactions.collect() };
-        sums[number].0 += account.transactions.len() as u64;
-        sums[number].1 += account.transactions.iter().map(|transaction| transaction.amount).sum::<i64>();
+        let account = GeneratedAccount { id, name: NAMES[name_index], transactions: transactions.collect() };
+        sums[name_index].0 += account.transactions.len() as u64;
+        sums[name_index].1 += account.transactions.iter().map(|transaction| transaction.amount).sum::<i64>();
         line.clear();
         serde_json::to_writer(&mut line, &account)?;
         line.push(b'\n');
@@ -196,8 +196,8 @@ fn write_accounts(file: &mut impl Write, size: u64) -> anyhow::Result<Value> {
         nbytes += line.len() as u64;
         id += 1;
     }
-    let wanted = NAMES.iter().zip(sums).filter(|(name, _)| super::is_wanted(name));
-    Ok(accounts_answer(wanted.map(|(name, sums)| ((*name).to_owned(), sums)).collect()))
+    let selected = NAMES.iter().zip(sums).filter(|(name, _)| super::is_wanted(name));
+    Ok(accounts_answer(selected.map(|(name, sums)| ((*name).to_owned(), sums)).collect()))
 }
 
 /// The answer of word count: the number of words, the number of distinct ones, and a checksum of all counts in the
@@ -218,10 +218,10 @@ mod tests {
 
     #[test]
     fn the_first_rank_comes_twice_as_often_as_the_second() {
-        let law = Zipf::of(1_000);
+        let zipf = Zipf::of(1_000);
         let mut random = ChaCha8Rng::seed_from_u64(1);
         let mut counts = vec![0_u32; 1_000];
-        (0..1_000_000).for_each(|_| counts[law.draw(&mut random)] += 1);
+        (0..1_000_000).for_each(|_| counts[zipf.draw(&mut random)] += 1);
         // 1 / (1 + 1/2 + ... + 1/1000) of a million is 133,600.
         assert!(counts[0].abs_diff(133_600) < 3_000 && counts[1].abs_diff(66_800) < 3_000, "{:?}", &counts[..4]);
         assert!(counts[999] < 300);

@@ -166,7 +166,7 @@ impl BagCase {
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let size = if plan.quick { NBYTES_QUICK } else { NBYTES };
     let mut inputs = Vec::new();
-    for case in BagCase::ALL.into_iter().filter(|case| plan.wants(case.name())) {
+    for case in BagCase::ALL.into_iter().filter(|case| plan.is_selected(case.name())) {
         let input = BagInput::cached(case, size)?;
         input.warm()?;
         inputs.push((case, input));
@@ -221,8 +221,8 @@ impl SystemRuns {
         let started = Instant::now();
         let output = match self.system {
             BagSystem::Starling => {
-                let asked = tokio::time::timeout(plan.timeout(), case.on_starling(cluster, path));
-                asked.await.context("the bag was not computed in time")??
+                let timed_job = tokio::time::timeout(plan.timeout(), case.on_starling(cluster, path));
+                timed_job.await.context("the bag was not computed in time")??
             }
             BagSystem::Handwritten => {
                 let (path, threads) = (input.path.clone(), plan.parallelism() as usize);
@@ -258,18 +258,18 @@ async fn measure(
     for system in BagSystem::ALL {
         runs(system).run_once(plan, cluster, case, input).await?;
     }
-    let mut all = BagSystem::ALL.map(runs);
-    let (began, budget) = (Instant::now(), plan.budget() * BagSystem::ALL.len() as u32);
-    for done in 0..plan.runs {
-        let spent = began.elapsed();
-        if done > 0 && spent + spent / done > budget {
+    let mut system_runs = BagSystem::ALL.map(runs);
+    let (started, budget) = (Instant::now(), plan.budget() * BagSystem::ALL.len() as u32);
+    for completed in 0..plan.runs {
+        let elapsed = started.elapsed();
+        if completed > 0 && elapsed + elapsed / completed > budget {
             break;
         }
-        for runs in &mut all {
+        for runs in &mut system_runs {
             runs.run_once(plan, cluster, case, input).await?;
         }
     }
-    Ok(all.map(|runs| runs.line(case, input)).into())
+    Ok(system_runs.map(|runs| runs.line(case, input)).into())
 }
 
 fn peer_cases(inputs: &[(BagCase, BagInput)]) -> anyhow::Result<Vec<PeerCase>> {
@@ -291,10 +291,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn both_jobs_are_correct_on_a_cluster_and_in_the_baseline() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let cluster = Cluster::local(2).await.unwrap();
         for case in BagCase::ALL {
-            let input = BagInput::in_folder(folder.path(), case, 2_000_000).unwrap();
+            let input = BagInput::in_directory(directory.path(), case, 2_000_000).unwrap();
             let path = input.path_text().unwrap();
             assert_eq!(case.on_starling(&cluster, path).await.unwrap().answer(), input.expected, "{case:?}");
             assert_eq!(case.by_hand(&input.path, 3).unwrap().answer(), input.expected, "{case:?} by hand");

@@ -24,21 +24,21 @@ const BATCH_ROWS: usize = 8_192;
 
 /// The directory of all tables of this size.
 pub(super) fn cached(rows: u64) -> anyhow::Result<PathBuf> {
-    parquet::cached(BENCH, &format!("rows-{rows}"), |folder| write(folder, rows))
+    parquet::cached(BENCH, &format!("rows-{rows}"), |directory| write(directory, rows))
 }
 
 /// The tables of a directory.
-pub(super) fn tables(folder: &Path) -> Vec<ParquetTable> {
-    TABLES.iter().map(|name| parquet::table(folder, name)).collect()
+pub(super) fn tables(directory: &Path) -> Vec<ParquetTable> {
+    TABLES.iter().map(|name| parquet::table(directory, name)).collect()
 }
 
 /// Creates all tables.
-pub(super) fn write(folder: &Path, rows: u64) -> anyhow::Result<()> {
-    write_groups(folder, rows)?;
-    write_joins(folder, rows)
+pub(super) fn write(directory: &Path, rows: u64) -> anyhow::Result<()> {
+    write_groups(directory, rows)?;
+    write_joins(directory, rows)
 }
 
-fn write_groups(folder: &Path, rows: u64) -> anyhow::Result<()> {
+fn write_groups(directory: &Path, rows: u64) -> anyhow::Result<()> {
     let schema = schema(&[
         ("id1", DataType::Utf8),
         ("id2", DataType::Utf8),
@@ -51,19 +51,20 @@ fn write_groups(folder: &Path, rows: u64) -> anyhow::Result<()> {
         ("v3", DataType::Float64),
     ]);
     let mut random = rng_for_table("x");
-    let many = (rows / GROUPS).max(1);
+    let large_groups = (rows / GROUPS).max(1);
     let batches = batch_lengths(rows).map(|length| {
-        let mut below = |most: u64| (0..length).map(|_| 1 + random.random_range(0..most) as i64).collect::<Vec<_>>();
-        let texts: [ArrayRef; 3] = [
-            string_array(below(GROUPS).iter().map(|key| format!("id{key:03}"))),
-            string_array(below(GROUPS).iter().map(|key| format!("id{key:03}"))),
-            string_array(below(many).iter().map(|key| format!("id{key:010}"))),
+        let mut random_keys =
+            |max: u64| (0..length).map(|_| 1 + random.random_range(0..max) as i64).collect::<Vec<_>>();
+        let strings: [ArrayRef; 3] = [
+            string_array(random_keys(GROUPS).iter().map(|key| format!("id{key:03}"))),
+            string_array(random_keys(GROUPS).iter().map(|key| format!("id{key:03}"))),
+            string_array(random_keys(large_groups).iter().map(|key| format!("id{key:010}"))),
         ];
-        let numbers = [GROUPS, GROUPS, many, 5, 15].map(|most| int_array(below(most).into_iter()));
-        let columns = texts.into_iter().chain(numbers).chain([random_floats(&mut random, length)]);
+        let numbers = [GROUPS, GROUPS, large_groups, 5, 15].map(|max| int_array(random_keys(max).into_iter()));
+        let columns = strings.into_iter().chain(numbers).chain([random_floats(&mut random, length)]);
         RecordBatch::try_new(Arc::clone(&schema), columns.collect())
     });
-    parquet::write(folder, "x", Arc::clone(&schema), batches)
+    parquet::write(directory, "x", Arc::clone(&schema), batches)
 }
 
 /// The keys of the two sides of a join, which partly overlap.
@@ -75,12 +76,12 @@ struct JoinKeys {
 impl JoinKeys {
     /// Creates `number` keys for each side. A tenth of them is missing on the other side.
     fn split(number: u64, random: &mut ChaCha8Rng) -> JoinKeys {
-        let own = (number / 10).max(1);
-        let mut keys: Vec<i64> = (1..=(number + own) as i64).collect();
+        let exclusive = (number / 10).max(1);
+        let mut keys: Vec<i64> = (1..=(number + exclusive) as i64).collect();
         keys.shuffle(random);
-        let (both, own_keys) = keys.split_at((number - own) as usize);
-        let (left, right) = own_keys.split_at(own as usize);
-        JoinKeys { left: [both, left].concat(), right: [both, right].concat() }
+        let (shared, exclusive_keys) = keys.split_at((number - exclusive) as usize);
+        let (left, right) = exclusive_keys.split_at(exclusive as usize);
+        JoinKeys { left: [shared, left].concat(), right: [shared, right].concat() }
     }
 }
 
@@ -92,38 +93,39 @@ fn sample_all(keys: &[i64], rows: u64, random: &mut ChaCha8Rng) -> Vec<i64> {
     sample
 }
 
-fn write_joins(folder: &Path, rows: u64) -> anyhow::Result<()> {
+fn write_joins(directory: &Path, rows: u64) -> anyhow::Result<()> {
     let mut random = rng_for_table("keys");
     let sizes = [(rows / 1_000_000).max(10), (rows / 1_000).max(10), rows];
     let keys = sizes.map(|size| JoinKeys::split(size, &mut random));
     let left = keys.each_ref().map(|keys| keys.left.as_slice());
     let right = keys.each_ref().map(|keys| keys.right.as_slice());
-    write_join(folder, "lhs", rows, &left, "v1")?;
+    write_join(directory, "lhs", rows, &left, "v1")?;
     for (number, name) in (1..).zip(["small", "medium", "big"]) {
-        write_join(folder, name, sizes[number - 1], &right[..number], "v2")?;
+        write_join(directory, name, sizes[number - 1], &right[..number], "v2")?;
     }
     Ok(())
 }
 
 /// Writes a table with an integer column and a string column for each of these keys, and a value column.
-fn write_join(folder: &Path, name: &str, rows: u64, keys: &[&[i64]], value: &str) -> anyhow::Result<()> {
+fn write_join(directory: &Path, name: &str, rows: u64, keys: &[&[i64]], value: &str) -> anyhow::Result<()> {
     let mut random = rng_for_table(name);
-    let numbered = (1..=keys.len()).map(|number| (format!("id{number}"), DataType::Int64));
-    let texted = (4..4 + keys.len()).map(|number| (format!("id{number}"), DataType::Utf8));
+    let int_fields = (1..=keys.len()).map(|number| (format!("id{number}"), DataType::Int64));
+    let string_fields = (4..4 + keys.len()).map(|number| (format!("id{number}"), DataType::Utf8));
     let fields: Vec<(String, DataType)> =
-        numbered.chain(texted).chain([(value.to_owned(), DataType::Float64)]).collect();
+        int_fields.chain(string_fields).chain([(value.to_owned(), DataType::Float64)]).collect();
     let schema = schema(&fields.iter().map(|(name, kind)| (name.as_str(), kind.clone())).collect::<Vec<_>>());
     let samples: Vec<Vec<i64>> = keys.iter().map(|keys| sample_all(keys, rows, &mut random)).collect();
     let mut begin = 0;
     let batches = batch_lengths(rows).map(|length| {
-        let parts: Vec<&[i64]> = samples.iter().map(|sample| &sample[begin..begin + length]).collect();
+        let slices: Vec<&[i64]> = samples.iter().map(|sample| &sample[begin..begin + length]).collect();
         begin += length;
-        let columns = parts.iter().map(|part| int_array(part.iter().copied()));
-        let columns = columns.chain(parts.iter().map(|part| string_array(part.iter().map(|key| format!("id{key}")))));
+        let columns = slices.iter().map(|slice| int_array(slice.iter().copied()));
+        let columns =
+            columns.chain(slices.iter().map(|slice| string_array(slice.iter().map(|key| format!("id{key}")))));
         let columns = columns.chain([random_floats(&mut random, length)]).collect();
         RecordBatch::try_new(Arc::clone(&schema), columns)
     });
-    parquet::write(folder, name, Arc::clone(&schema), batches)
+    parquet::write(directory, name, Arc::clone(&schema), batches)
 }
 
 /// Each table has its own stream of random numbers, so that it does not depend on the others.
@@ -168,8 +170,8 @@ mod tests {
     #[test]
     fn the_tables_are_deterministic() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        for folder in [&one, &other] {
-            write(folder.path(), 20_000).unwrap();
+        for directory in [&one, &other] {
+            write(directory.path(), 20_000).unwrap();
         }
         let mut rows = Vec::new();
         for (one, other) in tables(one.path()).iter().zip(tables(other.path())) {

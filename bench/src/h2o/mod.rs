@@ -81,12 +81,12 @@ pub(crate) fn run(
     } else {
         ROWS
     });
-    let folder = data::cached(rows)?;
+    let directory = data::cached(rows)?;
     let suite = Suite {
         bench: BENCH,
-        tables: data::tables(&folder),
+        tables: data::tables(&directory),
         queries: questions(),
-        answers: folder.join("answers"),
+        answers: directory.join("answers"),
         agrees: |_, _| Ok(()),
         note: format!("{rows} rows"),
     };
@@ -115,10 +115,10 @@ mod tests {
 
     #[tokio::test]
     async fn answers_have_the_row_counts_of_the_benchmark() {
-        let folder = tempfile::tempdir().unwrap();
-        data::write(folder.path(), 10_000).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        data::write(directory.path(), 10_000).unwrap();
         let context = queries::plain_datafusion(2);
-        queries::register(&context, &data::tables(folder.path())).await.unwrap();
+        queries::register(&context, &data::tables(directory.path())).await.unwrap();
         let mut rows = Vec::new();
         for question in questions() {
             let answer = queries::collect(context.sql(&question.sql).await.unwrap()).await.unwrap();

@@ -95,14 +95,14 @@ impl PeerSystem {
 
     /// The system's version, for the notes.
     fn version(self, bench: &str) -> String {
-        if self.is_own_program(bench) {
+        if self.is_built_in(bench) {
             return format!("DataFusion {DATAFUSION_VERSION} in one process of this program");
         }
         self.packages()[0].to_owned()
     }
 
     /// True if this program itself is the driver, and not a script.
-    fn is_own_program(self, bench: &str) -> bool {
+    fn is_built_in(self, bench: &str) -> bool {
         self == PeerSystem::Datafusion && matches!(bench, "tpch" | "h2o" | "scans")
     }
 
@@ -228,12 +228,12 @@ struct DriverAnswer {
 
 impl DriverAnswer {
     fn parse(line: &str) -> anyhow::Result<DriverAnswer> {
-        let answer: DriverAnswer = serde_json::from_str(line).context("the driver's answer is not understood")?;
+        let answer: DriverAnswer = serde_json::from_str(line).context("the driver's answer cannot be parsed")?;
         if let Some(error) = &answer.error {
             bail!("{error}");
         }
         if !answer.ready && (answer.seconds.is_empty() || answer.seconds.iter().any(|s| !s.is_finite() || *s < 0.0)) {
-            bail!("the driver's answer holds no times");
+            bail!("the driver's answer has no timings");
         }
         Ok(answer)
     }
@@ -242,7 +242,7 @@ impl DriverAnswer {
 /// Installs the packages of these peers, so that no measurement includes that time. A peer that cannot be installed
 /// fails when it is started, with the reason in each of its lines.
 pub(crate) fn install(bench: &str, peers: &[PeerSystem]) {
-    for &peer in peers.iter().filter(|peer| !peer.is_own_program(bench)) {
+    for &peer in peers.iter().filter(|peer| !peer.is_built_in(bench)) {
         let program =
             if peer.is_actor_library() { programs::build(peer) } else { Venv::in_repository().ensure_installed(peer) };
         if let Err(error) = program {
@@ -262,17 +262,17 @@ pub(crate) fn measure(
     report: &mut BenchReport,
 ) {
     let mut session: Option<PeerSession> = None;
-    let mut cannot_start: Option<String> = None;
+    let mut start_error: Option<String> = None;
     for case in cases {
-        if !plan.wants(&case.name) {
+        if !plan.is_selected(&case.name) {
             continue;
         }
         let failed = |reason: &str| ResultLine::failed(bench, case.name.clone(), peer.name(), case.unit, reason);
-        if plan.is_over() {
-            report.push(failed("not begun: --quick's time is over"));
+        if plan.is_out_of_time() {
+            report.push(failed("not started: the time limit of --quick is reached"));
             continue;
         }
-        if session.is_none() && cannot_start.is_none() {
+        if session.is_none() && start_error.is_none() {
             eprint_line(format_args!("{bench}: starting {peer}"));
             match PeerSession::start(peer, bench, plan) {
                 Ok(mut started) => {
@@ -280,23 +280,23 @@ pub(crate) fn measure(
                         // The warm-up run triggers the driver's lazy imports. A failure is reported by the next run.
                         let _ = started.request_runs(&case, plan, 1);
                     }
-                    session = (!started.is_lost).then_some(started);
+                    session = (!started.is_unresponsive).then_some(started);
                 }
-                Err(error) => cannot_start = Some(format!("{error:#}")),
+                Err(error) => start_error = Some(format!("{error:#}")),
             }
         }
-        let Some(running) = &mut session else {
+        let Some(active) = &mut session else {
             report
-                .push(failed(cannot_start.as_deref().unwrap_or("the driver ended or did not answer in its first run")));
+                .push(failed(start_error.as_deref().unwrap_or("the driver ended or did not answer in its first run")));
             continue;
         };
         eprint_line(format_args!("{bench}: {} on {peer}", case.name));
-        match running.request_runs(&case, plan, plan.runs) {
+        match active.request_runs(&case, plan, plan.runs) {
             Ok((answer, measured)) => report.push(line(peer, bench, &case, answer, &measured)),
             Err(error) => {
                 report.push(failed(&format!("{error:#}")));
                 // A driver that did not answer may still be busy. The next case gets a new one.
-                if running.is_lost {
+                if active.is_unresponsive {
                     session = None;
                 }
             }
@@ -339,13 +339,13 @@ struct PeerSession {
     scheduler: Option<OwnedProcess>,
     _directory: TempDir,
     /// True once the driver has exited or timed out.
-    is_lost: bool,
+    is_unresponsive: bool,
 }
 
 impl PeerSession {
     fn start(peer: PeerSystem, bench: &str, plan: &BenchPlan) -> anyhow::Result<PeerSession> {
-        let own_program = peer.is_own_program(bench);
-        let is_script = !own_program && !peer.is_actor_library();
+        let is_built_in = peer.is_built_in(bench);
+        let is_script = !is_built_in && !peer.is_actor_library();
         let python = if is_script { Venv::in_repository().ensure_installed(peer)? } else { PathBuf::new() };
         let directory = tempfile::Builder::new().prefix("starling-bench-").tempdir()?;
         let scripts = directory.path().join("peers");
@@ -384,8 +384,8 @@ impl PeerSession {
         // The driver of a cluster gets the number of workers to wait for. Other drivers get the number of threads to
         // use.
         let size = if peer.is_cluster() { plan.workers } else { plan.parallelism() };
-        let mut command = if own_program {
-            let mut command = Command::new(crate::processes::own_program()?);
+        let mut command = if is_built_in {
+            let mut command = Command::new(crate::processes::current_program()?);
             command.arg(DATAFUSION_ALONE);
             command
         } else if peer.is_actor_library() {
@@ -398,11 +398,17 @@ impl PeerSession {
         command.arg(size.to_string()).stdout(Stdio::piped());
         let mut driver = OwnedProcess::spawn(format!("{peer} driver"), command, |_| None)?.with_grace(GRACE);
         let answers = read_lines(&mut driver)?;
-        let mut session =
-            PeerSession { driver, answers, _workers: workers, scheduler, _directory: directory, is_lost: false };
+        let mut session = PeerSession {
+            driver,
+            answers,
+            _workers: workers,
+            scheduler,
+            _directory: directory,
+            is_unresponsive: false,
+        };
         let ready = session.read_answer(START_TIMEOUT)?;
         if !ready.ready {
-            bail!("the driver did not start with the answer that it is ready");
+            bail!("the driver's first message is not the ready message");
         }
         Ok(session)
     }
@@ -411,12 +417,12 @@ impl PeerSession {
         match self.answers.recv_timeout(timeout) {
             Ok(line) => DriverAnswer::parse(&line),
             Err(RecvTimeoutError::Timeout) => {
-                self.is_lost = true;
+                self.is_unresponsive = true;
                 bail!("no answer within {} s", timeout.as_secs())
             }
             Err(RecvTimeoutError::Disconnected) => {
-                self.is_lost = true;
-                bail!("the driver has ended{}", self.driver.last_output())
+                self.is_unresponsive = true;
+                bail!("the driver has exited{}", self.driver.last_output())
             }
         }
     }
@@ -441,7 +447,7 @@ impl PeerSession {
         let values = if case.scheduler_memory {
             let after = scheduler.and_then(resident_bytes);
             let grown = before.zip(after).map(|(before, after)| after.saturating_sub(before));
-            vec![grown.context("its scheduler is not a process of its own")? as f64 / case.n as f64]
+            vec![grown.context("the peer has no separate scheduler process")? as f64 / case.n as f64]
         } else {
             answer.seconds.iter().map(|seconds| (case.figure)(*seconds)).collect()
         };
@@ -490,16 +496,16 @@ impl Venv {
             let mut command = Command::new("python3");
             run_quietly(command.args(["-m", "venv"]).arg(&self.directory))?;
         }
-        let wanted = peer.packages().join("\n");
+        let requirements = peer.packages().join("\n");
         let marker = self.directory.join(format!("installed-{peer}"));
-        if fs::read_to_string(&marker).is_ok_and(|installed| installed == wanted) {
+        if fs::read_to_string(&marker).is_ok_and(|installed| installed == requirements) {
             return Ok(python);
         }
         eprint_line(format_args!("installing {} into {}", peer.packages().join(" "), self.directory.display()));
         let mut command = Command::new(&python);
         command.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:"]);
         run_quietly(command.args(peer.packages()))?;
-        fs::write(&marker, wanted)?;
+        fs::write(&marker, requirements)?;
         Ok(python)
     }
 }
@@ -510,7 +516,7 @@ fn run_quietly(command: &mut Command) -> anyhow::Result<()> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("{name} cannot be run"))?;
     if !output.status.success() {
         let logged = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-        let last = logged.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("nothing said");
+        let last = logged.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
         bail!("{name} failed: {last}");
     }
     Ok(())

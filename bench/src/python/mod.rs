@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use crate::measure::{BenchPlan, Measurements};
 use crate::peers::{self, PeerCase, PeerSystem};
-use crate::processes::{OwnedProcess, directory_with_secret, node, own_program};
+use crate::processes::{OwnedProcess, current_program, directory_with_secret, node};
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 use crate::usage::Meter;
 
@@ -116,8 +116,8 @@ impl PythonCase {
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     // Starling's side computes Dask's collections, too.
     peers::install(BENCH, &[PeerSystem::Dask]);
-    let wanted: Vec<PythonCase> = CASES.into_iter().filter(|case| plan.wants(case.name)).collect();
-    let groups = || wanted.chunks(if plan.quick { CASES.len() } else { 1 });
+    let selected: Vec<PythonCase> = CASES.into_iter().filter(|case| plan.is_selected(case.name)).collect();
+    let groups = || selected.chunks(if plan.quick { CASES.len() } else { 1 });
     for group in groups() {
         let mut driver = None;
         for &case in group {
@@ -160,7 +160,7 @@ fn measure(driver: &mut Option<PythonDriver>, plan: &BenchPlan, case: PythonCase
     let meter = Meter::start();
     let answer = driver.request_runs(plan, case, plan.runs)?;
     let used = meter.stop();
-    let seconds = answer["seconds"].as_array().context("the driver's answer holds no times")?;
+    let seconds = answer["seconds"].as_array().context("the driver's answer has no timings")?;
     let values = seconds.iter().filter_map(Value::as_f64).map(|seconds| (case.figure)(seconds, case.size(plan)));
     let wrong = answer["ok"] != true;
     Ok(ResultLine::new(BENCH, case.name, STARLING, case.unit, &Measurements { values: values.collect(), used })
@@ -221,7 +221,7 @@ impl PythonDriver {
         let answer = self.answers.recv_timeout(timeout);
         let answer =
             answer.with_context(|| format!("no answer within {} s{}", timeout.as_secs(), self.driver.last_output()))?;
-        let answer: Value = serde_json::from_str(&answer).context("the driver's answer is not understood")?;
+        let answer: Value = serde_json::from_str(&answer).context("the driver's answer cannot be parsed")?;
         if let Some(error) = answer["error"].as_str() {
             bail!("{error}");
         }
@@ -244,7 +244,7 @@ fn interpreter(directory: &Path) -> anyhow::Result<PathBuf> {
 /// The companion binary that connects the driver to the cluster. `bench` cannot serve, since it exits when its
 /// standard input closes.
 fn companion() -> anyhow::Result<PathBuf> {
-    let program = own_program()?.with_file_name("node");
+    let program = current_program()?.with_file_name("node");
     ensure!(program.exists(), "{} is missing: build it with `cargo build --release -p node`", program.display());
     Ok(program)
 }

@@ -19,8 +19,8 @@ const EXTRA_FIELDS: [&str; 6] = ["kernel_s", "nodes_s", "client_s", "others_s", 
 /// Measures the selected workloads. Fails if answers differ, or if Starling gave none.
 pub(super) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let mut systems = vec![STARLING, "starling-off"];
-    let known = [PeerSystem::Dask, PeerSystem::Frisky];
-    systems.extend(known.into_iter().filter(|peer| peers.contains(peer)).map(PeerSystem::name));
+    let supported = [PeerSystem::Dask, PeerSystem::Frisky];
+    systems.extend(supported.into_iter().filter(|peer| peers.contains(peer)).map(PeerSystem::name));
     let directory = tempfile::tempdir()?;
     // `OwnedProcess` would hide its standard error. If this process dies, the script exits at its next write.
     let mut script = Command::new(interpreter(directory.path())?)
@@ -37,7 +37,7 @@ pub(super) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchRepo
         .context("compare.py cannot be started")?;
     let stdout = script.stdout.take().context("the output of compare.py is not connected")?;
     let reported = BufReader::new(stdout).lines().try_for_each(|line| -> anyhow::Result<()> {
-        let result: ScriptResult = serde_json::from_str(&line?).context("a line of compare.py is not understood")?;
+        let result: ScriptResult = serde_json::from_str(&line?).context("a line of compare.py cannot be parsed")?;
         report.push(result.into_line());
         Ok(())
     });

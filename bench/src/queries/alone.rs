@@ -30,12 +30,12 @@ pub(crate) fn serve(threads: usize) -> anyhow::Result<()> {
     let context = plain_datafusion(threads);
     print_answer(&json!({ "ready": true }))?;
     for line in std::io::stdin().lock().lines() {
-        let answered = serde_json::from_str::<QueryRequest>(&line?).map_err(anyhow::Error::from).and_then(|request| {
+        let response = serde_json::from_str::<QueryRequest>(&line?).map_err(anyhow::Error::from).and_then(|request| {
             let context = context.clone();
             // The query runs on the runtime's threads, not on this one.
             runtime.block_on(runtime.spawn(async move { run_query(&context, &request).await }))?
         });
-        print_answer(&answered.unwrap_or_else(|error| json!({ "error": format!("{error:#}") })))?;
+        print_answer(&response.unwrap_or_else(|error| json!({ "error": format!("{error:#}") })))?;
     }
     Ok(())
 }
@@ -57,12 +57,12 @@ async fn run_query(context: &SessionContext, request: &QueryRequest) -> anyhow::
         let answer = collect(context.sql(&request.sql).await?).await?;
         seconds.push(started.elapsed().as_secs_f64());
         last = Some(answer);
-        let spent = start_time.elapsed().as_secs_f64();
-        if spent + spent / seconds.len() as f64 > request.budget_s {
+        let elapsed = start_time.elapsed().as_secs_f64();
+        if elapsed + elapsed / seconds.len() as f64 > request.budget_s {
             break;
         }
     }
-    last.context("no run was asked for")?.write(&request.answer)?;
+    last.context("no run was requested")?.write(&request.answer)?;
     Ok(json!({ "seconds": seconds, "ok": true, "note": "", "answer": null }))
 }
 

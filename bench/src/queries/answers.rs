@@ -36,7 +36,7 @@ pub(crate) struct QueryAnswer {
     batches: Vec<RecordBatch>,
 }
 
-/// The system that has given an answer.
+/// The system that produced an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AnswerSource {
     /// DataFusion, plain or on the cluster. Names and types of columns must be the same, and NaN is not NULL.
@@ -67,13 +67,13 @@ impl QueryAnswer {
 
     /// Writes the answer to a Parquet file, which appears once it is complete.
     pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
-        let new = NewFile::create(path)?;
-        let mut writer = ArrowWriter::try_new(new.file(), Arc::clone(&self.schema), None)?;
+        let new_file = NewFile::create(path)?;
+        let mut writer = ArrowWriter::try_new(new_file.file(), Arc::clone(&self.schema), None)?;
         for batch in &self.batches {
             writer.write(batch)?;
         }
         writer.close()?;
-        new.put_in_place()?;
+        new_file.put_in_place()?;
         Ok(())
     }
 
@@ -99,21 +99,22 @@ impl QueryAnswer {
     /// The error describes the first difference.
     pub(crate) fn agrees_with(
         &self,
-        right: &QueryAnswer,
+        reference: &QueryAnswer,
         ordered_by: &[usize],
-        from: AnswerSource,
+        source: AnswerSource,
     ) -> anyhow::Result<()> {
-        let kinds = common_kinds(&self.schema, &right.schema, from)?;
-        let (got, expected) = (self.rows(), right.rows());
+        let kinds = common_kinds(&self.schema, &reference.schema, source)?;
+        let (got, expected) = (self.rows(), reference.rows());
         ensure!(got == expected, "{got} rows instead of {expected}");
-        let nan_is_null = from == AnswerSource::OtherSystem;
+        let nan_is_null = source == AnswerSource::OtherSystem;
         if got > ROWS_MAX {
             ensure!(ordered_by.is_empty(), "an ordered answer of so many rows is not compared");
-            let (got, expected) = (RowSums::of(self, &kinds, nan_is_null)?, RowSums::of(right, &kinds, nan_is_null)?);
+            let (got, expected) =
+                (RowSums::of(self, &kinds, nan_is_null)?, RowSums::of(reference, &kinds, nan_is_null)?);
             return got.agree_with(&expected);
         }
         let got = SortedAnswer::of(self, &kinds, nan_is_null)?;
-        let expected = SortedAnswer::of(right, &kinds, nan_is_null)?;
+        let expected = SortedAnswer::of(reference, &kinds, nan_is_null)?;
         for column in ordered_by {
             got.column_agrees(&expected, *column, &kinds[*column]).context("the order is wrong")?;
         }
@@ -121,7 +122,7 @@ impl QueryAnswer {
     }
 }
 
-/// The way in which two columns are compared.
+/// How two columns are compared.
 #[derive(Clone, Debug, PartialEq)]
 enum ColumnComparison {
     Exact(DataType),
@@ -134,31 +135,35 @@ enum ColumnComparison {
 
 const FLOAT: ColumnComparison = ColumnComparison::Float { unit: 0.0 };
 
-fn common_kinds(got: &Schema, right: &Schema, from: AnswerSource) -> anyhow::Result<Vec<ColumnComparison>> {
-    let (columns, expected) = (got.fields().len(), right.fields().len());
+fn common_kinds(got: &Schema, reference: &Schema, source: AnswerSource) -> anyhow::Result<Vec<ColumnComparison>> {
+    let (columns, expected) = (got.fields().len(), reference.fields().len());
     ensure!(columns == expected, "{columns} columns instead of {expected}");
-    let pairs = got.fields().iter().zip(right.fields());
+    let pairs = got.fields().iter().zip(reference.fields());
     pairs
-        .map(|(got, right)| {
-            if from == AnswerSource::DataFusion {
-                ensure!(got.name() == right.name(), "column {} instead of {}", got.name(), right.name());
-                let (got_type, right_type) = (got.data_type(), right.data_type());
-                ensure!(got_type == right_type, "column {}: type {got_type} instead of {right_type}", got.name());
+        .map(|(got, reference)| {
+            if source == AnswerSource::DataFusion {
+                ensure!(got.name() == reference.name(), "column {} instead of {}", got.name(), reference.name());
+                let (got_type, reference_type) = (got.data_type(), reference.data_type());
+                ensure!(
+                    got_type == reference_type,
+                    "column {}: type {got_type} instead of {reference_type}",
+                    got.name()
+                );
             }
-            common_kind(got, right)
+            common_kind(got, reference)
         })
         .collect()
 }
 
-fn common_kind(got: &Field, right: &Field) -> anyhow::Result<ColumnComparison> {
-    let (got_kind, right_kind) = (kind(got.data_type()), kind(right.data_type()));
-    match (&got_kind, &right_kind) {
-        (Some(got), Some(right)) if got == right => Ok(got.clone()),
+fn common_kind(got: &Field, reference: &Field) -> anyhow::Result<ColumnComparison> {
+    let (got_kind, reference_kind) = (kind(got.data_type()), kind(reference.data_type()));
+    match (&got_kind, &reference_kind) {
+        (Some(got), Some(reference)) if got == reference => Ok(got.clone()),
         // One system may have widened the type.
-        (Some(ColumnComparison::Exact(got)), Some(ColumnComparison::Exact(right)))
-            if [got, right].iter().all(|one| one.is_numeric()) =>
+        (Some(ColumnComparison::Exact(got)), Some(ColumnComparison::Exact(reference)))
+            if [got, reference].iter().all(|one| one.is_numeric()) =>
         {
-            Ok(ColumnComparison::Float { unit: last_digit(got).max(last_digit(right)) })
+            Ok(ColumnComparison::Float { unit: last_digit(got).max(last_digit(reference)) })
         }
         (Some(ColumnComparison::Float { .. }), Some(ColumnComparison::Exact(exact)))
         | (Some(ColumnComparison::Exact(exact)), Some(ColumnComparison::Float { .. }))
@@ -170,7 +175,12 @@ fn common_kind(got: &Field, right: &Field) -> anyhow::Result<ColumnComparison> {
         (Some(ColumnComparison::Exact(DataType::Timestamp(..))), Some(ColumnComparison::Exact(DataType::Date32))) => {
             Ok(ColumnComparison::Exact(DataType::Date32))
         }
-        _ => bail!("column {}: type {} cannot be compared with {}", right.name(), got.data_type(), right.data_type()),
+        _ => bail!(
+            "column {}: type {} cannot be compared with {}",
+            reference.name(),
+            got.data_type(),
+            reference.data_type()
+        ),
     }
 }
 
@@ -182,7 +192,7 @@ fn last_digit(data_type: &DataType) -> f64 {
     }
 }
 
-/// The way in which two columns of this type are compared. `None` if they cannot be.
+/// How two columns of this type are compared. `None` if the type is not supported.
 fn kind(data_type: &DataType) -> Option<ColumnComparison> {
     if data_type.is_integer() {
         return Some(ColumnComparison::Exact(DataType::Int64));
@@ -258,7 +268,7 @@ impl SortedAnswer {
         let columns = ComparableColumns::of(&batch, kinds, nan_is_null)?;
         let mut sorted: Vec<usize> = (0..batch.num_rows()).collect();
         let by_floats = |a: usize, b: usize| {
-            let orders = columns.floats.iter().map(|floats| compare_floats(floats.at(a), floats.at(b)));
+            let orders = columns.floats.iter().map(|floats| compare_floats(floats.value_at(a), floats.value_at(b)));
             orders.fold(Ordering::Equal, Ordering::then)
         };
         match &columns.rows {
@@ -273,53 +283,54 @@ impl SortedAnswer {
     }
 
     /// Compares one column row by row, in the answer's order.
-    fn column_agrees(&self, right: &SortedAnswer, index: usize, kind: &ColumnComparison) -> anyhow::Result<()> {
+    fn column_agrees(&self, reference: &SortedAnswer, index: usize, kind: &ColumnComparison) -> anyhow::Result<()> {
         let kinds = std::slice::from_ref(kind);
         let got = ComparableColumns::of(&self.batch.project(&[index])?, kinds, self.nan_is_null)?;
-        let expected = ComparableColumns::of(&right.batch.project(&[index])?, kinds, self.nan_is_null)?;
+        let expected = ComparableColumns::of(&reference.batch.project(&[index])?, kinds, self.nan_is_null)?;
         for row in 0..self.batch.num_rows() {
             let same = match (&got.rows, &expected.rows) {
                 (Some(got), Some(expected)) => got.row(row) == expected.row(row),
                 _ => got.floats[0].agrees(row, &expected.floats[0], row),
             };
-            ensure!(same, "{}", Difference { got: self, got_row: row, right, right_row: row });
+            ensure!(same, "{}", Difference { got: self, got_row: row, reference, reference_row: row });
         }
         Ok(())
     }
 
-    fn agrees_with(&self, right: &SortedAnswer) -> anyhow::Result<()> {
+    fn agrees_with(&self, reference: &SortedAnswer) -> anyhow::Result<()> {
         let length = self.sorted.len();
         let mut begin = 0;
         while begin < length {
-            let same = right.sorted[begin..].iter().take_while(|row| right.same_key(right.sorted[begin], **row));
+            let same =
+                reference.sorted[begin..].iter().take_while(|row| reference.same_key(reference.sorted[begin], **row));
             let end = begin + same.count();
-            self.run_agrees(right, begin, end)?;
+            self.run_agrees(reference, begin, end)?;
             begin = end;
         }
         Ok(())
     }
 
-    /// Compares the rows from `begin` to `end` of the sorted order, all of which have equal exact columns in `right`.
-    fn run_agrees(&self, right: &SortedAnswer, begin: usize, end: usize) -> anyhow::Result<()> {
-        let mut left: Vec<usize> = right.sorted[begin..end].to_vec();
+    /// Compares the sorted rows `begin..end`, whose exact columns are all equal in `reference`.
+    fn run_agrees(&self, reference: &SortedAnswer, begin: usize, end: usize) -> anyhow::Result<()> {
+        let mut unmatched: Vec<usize> = reference.sorted[begin..end].to_vec();
         for &row in &self.sorted[begin..end] {
             // The first remaining row almost always matches. Only nearly equal floats may sort differently.
-            let found = left.iter().position(|expected| self.row_agrees(row, right, *expected));
-            let Some(found) = found else {
-                bail!("{}", Difference { got: self, got_row: row, right, right_row: left[0] });
+            let position = unmatched.iter().position(|expected| self.row_agrees(row, reference, *expected));
+            let Some(position) = position else {
+                bail!("{}", Difference { got: self, got_row: row, reference, reference_row: unmatched[0] });
             };
-            left.remove(found);
+            unmatched.remove(position);
         }
         Ok(())
     }
 
-    fn row_agrees(&self, row: usize, right: &SortedAnswer, expected: usize) -> bool {
-        let exact = match (&self.columns.rows, &right.columns.rows) {
-            (Some(got), Some(right)) => got.row(row) == right.row(expected),
+    fn row_agrees(&self, row: usize, reference: &SortedAnswer, expected: usize) -> bool {
+        let exact = match (&self.columns.rows, &reference.columns.rows) {
+            (Some(got), Some(reference)) => got.row(row) == reference.row(expected),
             _ => true,
         };
-        let mut floats = self.columns.floats.iter().zip(&right.columns.floats);
-        exact && floats.all(|(got, right)| got.agrees(row, right, expected))
+        let mut floats = self.columns.floats.iter().zip(&reference.columns.floats);
+        exact && floats.all(|(got, reference)| got.agrees(row, reference, expected))
     }
 }
 
@@ -327,8 +338,8 @@ impl SortedAnswer {
 struct Difference<'a> {
     got: &'a SortedAnswer,
     got_row: usize,
-    right: &'a SortedAnswer,
-    right_row: usize,
+    reference: &'a SortedAnswer,
+    reference_row: usize,
 }
 
 impl fmt::Display for Difference<'_> {
@@ -341,17 +352,17 @@ impl fmt::Display for Difference<'_> {
             });
             cells.collect::<Vec<_>>().join(" | ")
         };
-        write!(f, "row [{}] instead of [{}]", text(self.got, self.got_row), text(self.right, self.right_row))
+        write!(f, "row [{}] instead of [{}]", text(self.got, self.got_row), text(self.reference, self.reference_row))
     }
 }
 
 impl FloatColumn {
-    fn at(&self, row: usize) -> Option<f64> {
+    fn value_at(&self, row: usize) -> Option<f64> {
         self.values.is_valid(row).then(|| self.values.value(row))
     }
 
-    fn agrees(&self, row: usize, right: &FloatColumn, right_row: usize) -> bool {
-        let (got, expected) = (self.at(row), right.at(right_row));
+    fn agrees(&self, row: usize, reference: &FloatColumn, reference_row: usize) -> bool {
+        let (got, expected) = (self.value_at(row), reference.value_at(reference_row));
         let within = got.zip(expected).is_some_and(|(got, expected)| (got - expected).abs() <= self.unit);
         within || is_close(got, expected)
     }
@@ -399,7 +410,7 @@ impl RowSums {
                 sums.hashes = sums.hashes.wrapping_add(hash);
                 let weight = 1.0 + (hash >> 11) as f64 / (1_u64 << 53) as f64;
                 for (floats, sum) in columns.floats.iter().zip(&mut sums.floats) {
-                    match floats.at(row) {
+                    match floats.value_at(row) {
                         Some(float) => sum.0 += weight * float,
                         None => sum.1 = sum.1.wrapping_add(hash | 1),
                     }
@@ -409,12 +420,12 @@ impl RowSums {
         Ok(sums)
     }
 
-    fn agree_with(&self, right: &RowSums) -> anyhow::Result<()> {
-        ensure!(self.hashes == right.hashes, "other rows, by the sum of their hashes");
-        for (column, (got, right)) in self.floats.iter().zip(&right.floats).enumerate() {
-            ensure!(got.1 == right.1, "other NULLs in the float column {column}");
-            let same = is_close(Some(got.0), Some(right.0));
-            ensure!(same, "the weighted sum of the float column {column} is {} instead of {}", got.0, right.0);
+    fn agree_with(&self, reference: &RowSums) -> anyhow::Result<()> {
+        ensure!(self.hashes == reference.hashes, "the rows differ: their checksums do not match");
+        for (column, (got, reference)) in self.floats.iter().zip(&reference.floats).enumerate() {
+            ensure!(got.1 == reference.1, "the NULLs differ in the float column {column}");
+            let same = is_close(Some(got.0), Some(reference.0));
+            ensure!(same, "the weighted sum of the float column {column} is {} instead of {}", got.0, reference.0);
         }
         Ok(())
     }
@@ -443,35 +454,35 @@ mod tests {
         ])
     }
 
-    fn agree(got: &QueryAnswer, right: &QueryAnswer) -> bool {
-        got.agrees_with(right, &[], AnswerSource::DataFusion).is_ok()
+    fn agree(got: &QueryAnswer, reference: &QueryAnswer) -> bool {
+        got.agrees_with(reference, &[], AnswerSource::DataFusion).is_ok()
     }
 
     #[test]
     fn rows_may_come_in_another_order_and_in_other_batches() {
-        let right = pairs(&[(1, 1.0), (2, 2.0), (2, 3.0)]);
+        let reference = pairs(&[(1, 1.0), (2, 2.0), (2, 3.0)]);
         let mut got = pairs(&[(2, 3.0), (1, 1.0), (2, 2.0)]);
-        assert!(agree(&got, &right));
+        assert!(agree(&got, &reference));
         let batch = got.batches.remove(0);
         got.batches = vec![batch.slice(0, 1), batch.slice(1, 0), batch.slice(1, 2)];
-        assert!(agree(&got, &right));
+        assert!(agree(&got, &reference));
     }
 
     #[test]
     fn extra_duplicated_and_changed_rows_are_detected() {
-        let right = pairs(&[(1, 1.0), (2, 2.0)]);
+        let reference = pairs(&[(1, 1.0), (2, 2.0)]);
         for got in [&[(1, 1.0)][..], &[(1, 1.0), (1, 1.0)], &[(1, 1.0), (2, 2.1)], &[(1, 1.0), (3, 2.0)]] {
-            assert!(!agree(&pairs(got), &right), "{got:?}");
+            assert!(!agree(&pairs(got), &reference), "{got:?}");
         }
-        let error = pairs(&[(1, 1.0), (2, 2.5)]).agrees_with(&right, &[], AnswerSource::DataFusion).unwrap_err();
+        let error = pairs(&[(1, 1.0), (2, 2.5)]).agrees_with(&reference, &[], AnswerSource::DataFusion).unwrap_err();
         assert_eq!(error.to_string(), "row [2 | 2.5] instead of [2 | 2.0]");
     }
 
     #[test]
     fn floats_agree_within_a_millionth_even_if_that_changes_their_order() {
-        let right = pairs(&[(1, 1.0), (1, 1.000_000_1), (1, -5e9)]);
-        assert!(agree(&pairs(&[(1, 1.000_000_2), (1, 1.0), (1, -5e9 - 1.0)]), &right));
-        assert!(!agree(&pairs(&[(1, 1.000_003), (1, 1.0), (1, -5e9)]), &right));
+        let reference = pairs(&[(1, 1.0), (1, 1.000_000_1), (1, -5e9)]);
+        assert!(agree(&pairs(&[(1, 1.000_000_2), (1, 1.0), (1, -5e9 - 1.0)]), &reference));
+        assert!(!agree(&pairs(&[(1, 1.000_003), (1, 1.0), (1, -5e9)]), &reference));
         assert!(!agree(&pairs(&[(1, f64::INFINITY)]), &pairs(&[(1, 1.0)])));
         assert!(agree(&pairs(&[(1, f64::NAN)]), &pairs(&[(1, f64::NAN)])));
         assert!(agree(&pairs(&[(1, 3e-31)]), &pairs(&[(1, 0.0)])));
@@ -489,12 +500,12 @@ mod tests {
     #[test]
     fn sort_columns_must_agree_row_by_row() {
         // The second and third rows tie in the sort column.
-        let right = pairs(&[(1, 2.0), (3, 1.0), (2, 1.0)]);
+        let reference = pairs(&[(1, 2.0), (3, 1.0), (2, 1.0)]);
         let tie = pairs(&[(1, 2.0), (2, 1.0), (3, 1.0)]);
-        assert!(tie.agrees_with(&right, &[1], AnswerSource::DataFusion).is_ok());
-        assert!(tie.agrees_with(&right, &[0], AnswerSource::DataFusion).is_err());
+        assert!(tie.agrees_with(&reference, &[1], AnswerSource::DataFusion).is_ok());
+        assert!(tie.agrees_with(&reference, &[0], AnswerSource::DataFusion).is_err());
         let other = pairs(&[(3, 1.0), (1, 2.0), (2, 1.0)]);
-        assert!(other.agrees_with(&right, &[1], AnswerSource::DataFusion).is_err());
+        assert!(other.agrees_with(&reference, &[1], AnswerSource::DataFusion).is_err());
     }
 
     #[test]
@@ -516,7 +527,7 @@ mod tests {
 
     #[test]
     fn another_system_may_use_other_integer_string_and_date_types() {
-        let right = answer(vec![
+        let reference = answer(vec![
             ("n", Arc::new(Int32Array::from(vec![7]))),
             ("t", Arc::new(StringViewArray::from(vec!["a"]))),
             ("d", Arc::new(Date32Array::from(vec![2]))),
@@ -526,11 +537,11 @@ mod tests {
             ("text", Arc::new(StringArray::from(vec!["a"]))),
             ("day", Arc::new(TimestampMicrosecondArray::from(vec![2 * 86_400_000_000]))),
         ]);
-        assert!(got.agrees_with(&right, &[0, 1, 2], AnswerSource::OtherSystem).is_ok());
-        assert!(got.agrees_with(&right, &[], AnswerSource::DataFusion).is_err());
+        assert!(got.agrees_with(&reference, &[0, 1, 2], AnswerSource::OtherSystem).is_ok());
+        assert!(got.agrees_with(&reference, &[], AnswerSource::DataFusion).is_err());
         let text =
-            answer(vec![("n", Arc::new(StringArray::from(vec!["7"]))), ("t", right.batches[0].column(1).clone())]);
-        assert!(text.agrees_with(&right, &[], AnswerSource::OtherSystem).is_err());
+            answer(vec![("n", Arc::new(StringArray::from(vec!["7"]))), ("t", reference.batches[0].column(1).clone())]);
+        assert!(text.agrees_with(&reference, &[], AnswerSource::OtherSystem).is_err());
     }
 
     #[test]
@@ -545,27 +556,27 @@ mod tests {
     fn checksums_detect_a_duplicated_row_a_changed_float_and_swapped_floats() {
         let kinds = [ColumnComparison::Exact(DataType::Int64), FLOAT];
         let sums = |rows: &[(i64, f64)]| RowSums::of(&pairs(rows), &kinds, false).unwrap();
-        let right = sums(&[(1, 1.0), (2, 2.0), (3, 3.0)]);
-        assert!(sums(&[(3, 3.0), (1, 1.000_000_01), (2, 2.0)]).agree_with(&right).is_ok());
-        assert!(sums(&[(1, 1.0), (2, 2.0), (2, 3.0)]).agree_with(&right).is_err());
-        assert!(sums(&[(1, 1.0), (2, 3.0), (3, 2.0)]).agree_with(&right).is_err());
-        assert!(sums(&[(1, 1.0), (2, 2.01), (3, 3.0)]).agree_with(&right).is_err());
+        let reference = sums(&[(1, 1.0), (2, 2.0), (3, 3.0)]);
+        assert!(sums(&[(3, 3.0), (1, 1.000_000_01), (2, 2.0)]).agree_with(&reference).is_ok());
+        assert!(sums(&[(1, 1.0), (2, 2.0), (2, 3.0)]).agree_with(&reference).is_err());
+        assert!(sums(&[(1, 1.0), (2, 3.0), (3, 2.0)]).agree_with(&reference).is_err());
+        assert!(sums(&[(1, 1.0), (2, 2.01), (3, 3.0)]).agree_with(&reference).is_err());
         let null = answer(vec![
             ("k", Arc::new(Int64Array::from(vec![1, 2, 3]))),
             ("v", Arc::new(Float64Array::from(vec![Some(1.0), Some(2.0), None]))),
         ]);
-        assert!(RowSums::of(&null, &kinds, false).unwrap().agree_with(&right).is_err());
+        assert!(RowSums::of(&null, &kinds, false).unwrap().agree_with(&reference).is_err());
     }
 
     #[test]
     fn an_answer_round_trips_through_a_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("answer.parquet");
-        let right = pairs(&[(1, 1.0), (2, f64::MAX)]);
-        right.write(&path).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("answer.parquet");
+        let reference = pairs(&[(1, 1.0), (2, f64::MAX)]);
+        reference.write(&path).unwrap();
         let read = QueryAnswer::read(&path).unwrap();
-        assert!(agree(&read, &right));
+        assert!(agree(&read, &reference));
         assert_eq!(read.rows(), 2);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 }

@@ -17,20 +17,20 @@ use crate::processes::NodeProcesses;
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 
 /// The share of a query's time after which a worker is killed.
-const KILLED_AFTER: f64 = 0.35;
+const KILL_AT_FRACTION: f64 = 0.35;
 /// The maximum number of failures listed in a result line's note.
 const FAILURES_SHOWN_MAX: usize = 5;
 
 /// Checks a cluster of each of these sizes, with one line for each.
 pub(crate) fn run(suite: &Suite, plan: &BenchPlan, sizes: &[u32], report: &mut BenchReport) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let wanted: Vec<&SuiteQuery> = suite.queries.iter().filter(|query| plan.wants(&query.case)).collect();
-    runtime.block_on(suite.compute_expected_answers(&wanted))?;
+    let selected: Vec<&SuiteQuery> = suite.queries.iter().filter(|query| plan.is_selected(&query.case)).collect();
+    runtime.block_on(suite.compute_expected_answers(&selected))?;
     for &workers in sizes {
         let plan = BenchPlan { workers, ..plan.clone() };
         let case = format!("check-{workers}-workers");
         let mut counts = CheckCounts::default();
-        let line = match runtime.block_on(check(suite, &wanted, &plan, &mut counts)) {
+        let line = match runtime.block_on(check(suite, &selected, &plan, &mut counts)) {
             Ok(()) => counts.line(suite, case),
             Err(error) => ResultLine::failed(suite.bench, case, STARLING, "queries", format!("{error:#}")),
         };
@@ -42,7 +42,7 @@ pub(crate) fn run(suite: &Suite, plan: &BenchPlan, sizes: &[u32], report: &mut B
 /// The outcomes of the queries on one cluster.
 #[derive(Debug, Default)]
 struct CheckCounts {
-    plain: u32,
+    undisturbed: u32,
     killed: u32,
     /// The number of queries that were still running when the worker was killed.
     interrupted: u32,
@@ -53,7 +53,7 @@ impl CheckCounts {
     fn add(&mut self, query: &SuiteQuery, outcome: anyhow::Result<()>, killed: bool) {
         match outcome {
             Ok(()) if killed => self.killed += 1,
-            Ok(()) => self.plain += 1,
+            Ok(()) => self.undisturbed += 1,
             Err(error) => {
                 let how = if killed { "with a worker killed" } else { "undisturbed" };
                 let failure = format!("{} {how}: {error:#}", query.case);
@@ -64,14 +64,14 @@ impl CheckCounts {
     }
 
     fn line(&self, suite: &Suite, case: String) -> ResultLine {
-        let right = f64::from(self.plain + self.killed);
-        let measured = Measurements { values: vec![right], ..Measurements::default() };
+        let passed = f64::from(self.undisturbed + self.killed);
+        let measured = Measurements { values: vec![passed], ..Measurements::default() };
         let more = self.failures.len().saturating_sub(FAILURES_SHOWN_MAX);
         let more = if more > 0 { format!("and {more} more failures") } else { String::new() };
         let line = ResultLine::new(suite.bench, case, STARLING, "queries", &measured)
             .without_usage()
             .wrong(!self.failures.is_empty())
-            .with("pass", self.plain)
+            .with("pass", self.undisturbed)
             .with("pass_killed", self.killed)
             .with("killed_in_the_middle", self.interrupted)
             .with("fail", self.failures.len())
@@ -82,7 +82,7 @@ impl CheckCounts {
 
 async fn check(
     suite: &Suite,
-    wanted: &[&SuiteQuery],
+    selected: &[&SuiteQuery],
     plan: &BenchPlan,
     counts: &mut CheckCounts,
 ) -> anyhow::Result<()> {
@@ -90,23 +90,23 @@ async fn check(
     let cluster = nodes.connect().await?;
     let frames = cluster.frames();
     suite.register(frames.context()).await?;
-    for (turn, query) in wanted.iter().enumerate() {
+    for (worker_index, query) in selected.iter().enumerate() {
         eprint_line(format_args!("{}: {} on {} workers", suite.bench, query.case, plan.workers));
         let started = Instant::now();
         let outcome = run_and_compare(suite, query, &frames, plan).await;
-        let took = started.elapsed();
+        let elapsed = started.elapsed();
         counts.add(query, outcome, false);
 
-        let asked = run_and_compare(suite, query, &frames, plan);
-        let killed = kill_after(took.mul_f64(KILLED_AFTER), &mut nodes, turn);
-        tokio::pin!(asked);
+        let query_future = run_and_compare(suite, query, &frames, plan);
+        let killed = kill_after(elapsed.mul_f64(KILL_AT_FRACTION), &mut nodes, worker_index);
+        tokio::pin!(query_future);
         let outcome = tokio::select! {
             biased;
-            outcome = &mut asked => outcome,
+            outcome = &mut query_future => outcome,
             killed = killed => {
                 killed?;
                 counts.interrupted += 1;
-                asked.await
+                query_future.await
             }
         };
         counts.add(query, outcome, true);
@@ -117,13 +117,13 @@ async fn check(
 
 async fn run_and_compare(suite: &Suite, query: &SuiteQuery, frames: &Frames, plan: &BenchPlan) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(plan.timeout(), answer_of(frames, query));
-    let answer = answer.await.context("the query did not end in time")??;
+    let answer = answer.await.context("the query did not finish in time")??;
     answer.agrees_with(&suite.expected_answer(query)?, query.ordered_by, AnswerSource::DataFusion)
 }
 
-async fn kill_after(delay: Duration, nodes: &mut NodeProcesses, turn: usize) -> anyhow::Result<()> {
+async fn kill_after(delay: Duration, nodes: &mut NodeProcesses, worker_index: usize) -> anyhow::Result<()> {
     tokio::time::sleep(delay).await;
-    nodes.replace_worker(turn)
+    nodes.replace_worker(worker_index)
 }
 
 /// Waits until the client knows exactly the running workers: without the killed one, and with the new one.
@@ -156,8 +156,8 @@ mod tests {
         };
         let mut counts = CheckCounts::default();
         counts.add(&query, Ok(()), false);
-        let right = serde_json::to_value(counts.line(&suite, "check-2-workers".into())).unwrap();
-        assert_eq!((&right["ok"], &right["pass"], &right["fail"]), (&true.into(), &1.into(), &0.into()));
+        let passed = serde_json::to_value(counts.line(&suite, "check-2-workers".into())).unwrap();
+        assert_eq!((&passed["ok"], &passed["pass"], &passed["fail"]), (&true.into(), &1.into(), &0.into()));
         counts.add(&query, Err(anyhow::anyhow!("a node\nis lost")), true);
         let wrong = serde_json::to_value(counts.line(&suite, "check-2-workers".into())).unwrap();
         assert_eq!((&wrong["ok"], &wrong["pass_killed"], &wrong["fail"]), (&false.into(), &0.into(), &1.into()));

@@ -80,43 +80,43 @@ pub(crate) fn run(
 ) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     suite.warm()?;
-    let wanted: Vec<&SuiteQuery> = suite.queries.iter().filter(|query| plan.wants(&query.case)).collect();
-    runtime.block_on(suite.compute_expected_answers(&wanted))?;
-    if let Err(error) = runtime.block_on(measure_all(suite, &wanted, plan, report)) {
+    let selected: Vec<&SuiteQuery> = suite.queries.iter().filter(|query| plan.is_selected(&query.case)).collect();
+    runtime.block_on(suite.compute_expected_answers(&selected))?;
+    if let Err(error) = runtime.block_on(measure_all(suite, &selected, plan, report)) {
         report.push(ResultLine::failed(suite.bench, "cluster", STARLING, UNIT, format!("{error:#}")));
     }
-    let cases: Vec<&str> = wanted.iter().map(|query| query.case.as_str()).collect();
+    let cases: Vec<&str> = selected.iter().map(|query| query.case.as_str()).collect();
     total(suite, plan, STARLING, &cases, report);
     for &peer in peers {
         let ported = ported.iter().find(|ported| ported.peer == peer);
-        let speaks_sql =
+        let supports_sql =
             matches!(peer, PeerSystem::Datafusion | PeerSystem::Ballista | PeerSystem::Polars | PeerSystem::Duckdb);
-        if ported.is_none() && !speaks_sql {
-            eprint_line(format_args!("{}: {peer} is not asked", suite.bench));
+        if ported.is_none() && !supports_sql {
+            eprint_line(format_args!("{}: {peer} is not measured", suite.bench));
             continue;
         }
-        let folder = tempfile::Builder::new().prefix("starling-bench-").tempdir()?;
-        let asked: Vec<&SuiteQuery> = match ported {
-            Some(ported) => wanted.iter().copied().filter(|query| ported.cases.contains(&&*query.case)).collect(),
-            None => wanted.clone(),
+        let directory = tempfile::Builder::new().prefix("starling-bench-").tempdir()?;
+        let peer_queries: Vec<&SuiteQuery> = match ported {
+            Some(ported) => selected.iter().copied().filter(|query| ported.cases.contains(&&*query.case)).collect(),
+            None => selected.clone(),
         };
-        let cases: Vec<&str> = asked.iter().map(|query| query.case.as_str()).collect();
-        if cases.len() < wanted.len() {
+        let cases: Vec<&str> = peer_queries.iter().map(|query| query.case.as_str()).collect();
+        if cases.len() < selected.len() {
             eprint_line(format_args!(
                 "{}: {} of {} queries are written for {peer}",
                 suite.bench,
                 cases.len(),
-                wanted.len()
+                selected.len()
             ));
         }
-        peers::measure(peer, suite.bench, suite.peer_cases(&asked, ported, &folder)?, true, plan, report);
+        peers::measure(peer, suite.bench, suite.peer_cases(&peer_queries, ported, &directory)?, true, plan, report);
         total(suite, plan, peer.name(), &cases, report);
     }
     Ok(())
 }
 
 fn total(suite: &Suite, plan: &BenchPlan, system: &str, cases: &[&str], report: &mut BenchReport) {
-    if plan.wants(TOTAL) && !cases.is_empty() {
+    if plan.is_selected(TOTAL) && !cases.is_empty() {
         let note = format!("the sum of {} queries", cases.len());
         let line = report.total(suite.bench, TOTAL, system, UNIT, cases).note(note).note(&suite.note);
         report.push(line);
@@ -125,7 +125,7 @@ fn total(suite: &Suite, plan: &BenchPlan, system: &str, cases: &[&str], report: 
 
 async fn measure_all(
     suite: &Suite,
-    wanted: &[&SuiteQuery],
+    selected: &[&SuiteQuery],
     plan: &BenchPlan,
     report: &mut BenchReport,
 ) -> anyhow::Result<()> {
@@ -133,16 +133,16 @@ async fn measure_all(
     let cluster = nodes.connect().await?;
     let frames = cluster.frames();
     suite.register(frames.context()).await?;
-    if let Some(first) = wanted.first() {
+    if let Some(first) = selected.first() {
         // Each system runs one query before the measurements.
         let warm = tokio::time::timeout(plan.timeout(), answer_of(&frames, first));
         // A failure is reported by the measurement.
-        let _ = warm.await.context("the first query did not end in time")?;
+        let _ = warm.await.context("the first query did not finish in time")?;
     }
-    for query in wanted {
+    for query in selected {
         let failed = |reason: String| ResultLine::failed(suite.bench, query.case.as_str(), STARLING, UNIT, reason);
-        if plan.is_over() {
-            report.push(failed("not begun: --quick's time is over".to_owned()));
+        if plan.is_out_of_time() {
+            report.push(failed("not started: the time limit of --quick is reached".to_owned()));
             continue;
         }
         eprint_line(format_args!("{}: {}", suite.bench, query.case));
@@ -155,23 +155,23 @@ async fn measure_all(
 async fn measure(suite: &Suite, query: &SuiteQuery, frames: &Frames, plan: &BenchPlan) -> anyhow::Result<ResultLine> {
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut last = None::<QueryAnswer>;
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         // The previous run's answer is dropped, so that this run's memory does not include it.
         drop(last.take());
         let started = Instant::now();
-        let asked = tokio::time::timeout(plan.timeout(), answer_of(frames, query));
-        let answer = asked.await.context("the query did not end in time")??;
+        let timed_query = tokio::time::timeout(plan.timeout(), answer_of(frames, query));
+        let answer = timed_query.await.context("the query did not finish in time")??;
         repeat.add(started.elapsed().as_secs_f64());
         last = Some(answer);
     }
     let measured = repeat.finish();
-    let agrees = last.context("no run was made")?.agrees_with(
+    let comparison = last.context("no run was made")?.agrees_with(
         &suite.expected_answer(query)?,
         query.ordered_by,
         AnswerSource::DataFusion,
     );
-    let line = ResultLine::new(suite.bench, query.case.as_str(), STARLING, UNIT, &measured).wrong(agrees.is_err());
-    let line = match agrees {
+    let line = ResultLine::new(suite.bench, query.case.as_str(), STARLING, UNIT, &measured).wrong(comparison.is_err());
+    let line = match comparison {
         Ok(()) => line,
         Err(error) => line.note(format!("the answer is wrong: {error:#}")),
     };
@@ -235,31 +235,31 @@ impl Suite {
         for query in queries {
             let path = self.answer_path(query);
             // A stored answer is valid only for the same query and version of DataFusion.
-            let question = path.with_extension("sql");
+            let sql_path = path.with_extension("sql");
             let text = format!("-- DataFusion {}\n{}", datafusion::DATAFUSION_VERSION, query.sql);
-            if path.is_file() && fs::read_to_string(&question).is_ok_and(|asked| asked == text) {
+            if path.is_file() && fs::read_to_string(&sql_path).is_ok_and(|cached_sql| cached_sql == text) {
                 continue;
             }
-            eprint_line(format_args!("{}: asking plain DataFusion {}", self.bench, query.case));
+            eprint_line(format_args!("{}: computing the expected answer to {}", self.bench, query.case));
             let answer = collect(context.sql(&query.sql).await?).await;
             let answer = answer.with_context(|| format!("plain DataFusion fails at {}", query.case))?;
             (self.agrees)(query, &answer)
                 .with_context(|| format!("plain DataFusion's answer to {} is wrong", query.case))?;
-            if question.exists() {
-                fs::remove_file(&question)?;
+            if sql_path.exists() {
+                fs::remove_file(&sql_path)?;
             }
             answer.write(&path)?;
-            fs::write(&question, text)?;
+            fs::write(&sql_path, text)?;
         }
         Ok(())
     }
 
-    /// The queries in the form that a peer's driver takes. The driver writes its answers to files in `folder`.
+    /// The queries in the form that a peer's driver takes. The driver writes its answers to files in `directory`.
     fn peer_cases(
         &self,
         queries: &[&SuiteQuery],
         ported: Option<&PortedQueries>,
-        folder: &TempDir,
+        directory: &TempDir,
     ) -> anyhow::Result<Vec<PeerCase>> {
         let tables = ported.map_or(&self.tables, |ported| &ported.tables);
         let paths = tables.iter().map(|table| {
@@ -268,17 +268,17 @@ impl Suite {
         });
         let paths: Map<String, Value> = paths.collect::<anyhow::Result<_>>()?;
         let peer_cases = queries.iter().map(|query| {
-            let answer = folder.path().join(format!("{}.parquet", query.case));
+            let answer = directory.path().join(format!("{}.parquet", query.case));
             // A driver with ported queries finds them by name. A driver that accepts SQL has one case.
             let driver_case = if ported.is_some() { query.case.clone() } else { "sql".to_owned() };
             let mut peer_case = PeerCase::new(query.case.as_str(), UNIT, driver_case, 1, |s| s);
             peer_case.request = Map::from_iter([
                 ("sql".to_owned(), json!(query.sql)),
                 ("tables".to_owned(), Value::Object(paths.clone())),
-                ("answer".to_owned(), json!(answer.to_str().context("the folder's path is not UTF-8")?)),
+                ("answer".to_owned(), json!(answer.to_str().context("the directory's path is not UTF-8")?)),
             ]);
-            let (right, ordered_by, case) = (self.answer_path(query), query.ordered_by, query.case.clone());
-            peer_case.check = Box::new(move |_| match compare(&answer, &right, ordered_by) {
+            let (expected, ordered_by, case) = (self.answer_path(query), query.ordered_by, query.case.clone());
+            peer_case.check = Box::new(move |_| match compare(&answer, &expected, ordered_by) {
                 Ok(()) => true,
                 Err(error) => {
                     eprint_line(format_args!("{case}: {error:#}"));
@@ -292,6 +292,6 @@ impl Suite {
     }
 }
 
-fn compare(answer: &Path, right: &Path, ordered_by: &[usize]) -> anyhow::Result<()> {
-    QueryAnswer::read(answer)?.agrees_with(&QueryAnswer::read(right)?, ordered_by, AnswerSource::OtherSystem)
+fn compare(answer: &Path, expected: &Path, ordered_by: &[usize]) -> anyhow::Result<()> {
+    QueryAnswer::read(answer)?.agrees_with(&QueryAnswer::read(expected)?, ordered_by, AnswerSource::OtherSystem)
 }

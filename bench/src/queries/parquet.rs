@@ -30,40 +30,40 @@ pub(crate) fn cached(
     let parent = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.bench").join(bench);
     fs::create_dir_all(&parent)?;
     let parent = parent.canonicalize()?;
-    let folder = parent.join(name);
-    if !folder.is_dir() {
-        eprint_line(format_args!("{bench}: making {}", folder.display()));
-        let partial = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir_in(&parent)?;
-        fill(partial.path())?;
+    let directory = parent.join(name);
+    if !directory.is_dir() {
+        eprint_line(format_args!("{bench}: generating {}", directory.display()));
+        let temp_dir = tempfile::Builder::new().prefix(&format!("{name}-")).tempdir_in(&parent)?;
+        fill(temp_dir.path())?;
         // The directory is renamed atomically. `whole_file` does this for single files.
-        fs::rename(partial.keep(), &folder)?;
+        fs::rename(temp_dir.keep(), &directory)?;
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// The table `name` of a cached directory.
-pub(crate) fn table(folder: &Path, name: &str) -> ParquetTable {
-    ParquetTable { name: name.to_owned(), path: path(folder, name) }
+pub(crate) fn table(directory: &Path, name: &str) -> ParquetTable {
+    ParquetTable { name: name.to_owned(), path: path(directory, name) }
 }
 
-fn path(folder: &Path, name: &str) -> PathBuf {
-    folder.join(format!("{name}.parquet"))
+fn path(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.parquet"))
 }
 
 /// Writes the file of a table.
 pub(crate) fn write(
-    folder: &Path,
+    directory: &Path,
     name: &str,
     schema: SchemaRef,
     batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>,
 ) -> anyhow::Result<()> {
-    let path = path(folder, name);
+    let path = path(directory, name);
     let properties = WriterProperties::builder()
         .set_compression(Compression::SNAPPY)
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
         .build();
     let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
-    let file = File::create(&path).with_context(|| format!("{} cannot be made", path.display()))?;
+    let file = File::create(&path).with_context(|| format!("{} cannot be created", path.display()))?;
     let mut writer = ArrowWriter::try_new_with_options(file, schema, options)?;
     for batch in batches {
         writer.write(&batch?)?;

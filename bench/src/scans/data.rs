@@ -21,23 +21,23 @@ const MONTH_SECONDS: i64 = 30 * 24 * 3_600;
 
 /// The directory of the table of this size.
 pub(super) fn cached(rows: u64) -> anyhow::Result<PathBuf> {
-    parquet::cached(BENCH, &format!("rows-{rows}"), |folder| write(folder, rows))
+    parquet::cached(BENCH, &format!("rows-{rows}"), |directory| write(directory, rows))
 }
 
-pub(super) fn table(folder: &Path) -> ParquetTable {
-    parquet::table(folder, TABLE)
+pub(super) fn table(directory: &Path) -> ParquetTable {
+    parquet::table(directory, TABLE)
 }
 
-pub(super) fn write(folder: &Path, rows: u64) -> anyhow::Result<()> {
+pub(super) fn write(directory: &Path, rows: u64) -> anyhow::Result<()> {
     let mut random = ChaCha8Rng::seed_from_u64(SEED);
     let schema = batch(0..0, &mut random)?.schema();
     let ids = (0..rows).step_by(BATCH_ROWS as usize).map(|first| first as i64..rows.min(first + BATCH_ROWS) as i64);
-    parquet::write(folder, TABLE, schema, ids.map(|ids| batch(ids, &mut random)))
+    parquet::write(directory, TABLE, schema, ids.map(|ids| batch(ids, &mut random)))
 }
 
 fn batch(ids: std::ops::Range<i64>, random: &mut ChaCha8Rng) -> Result<RecordBatch, ArrowError> {
     let seconds = Int64Array::from_iter_values(ids.clone().map(|_| random.random_range(0..MONTH_SECONDS)));
-    let mut skewed = |most: f64| ids.clone().map(|_| most.powf(random.random()) as i32 - 1).collect::<Vec<_>>();
+    let mut skewed = |max: f64| ids.clone().map(|_| max.powf(random.random()) as i32 - 1).collect::<Vec<_>>();
     let numbers = |numbers: Vec<i32>| Arc::new(Int32Array::from(numbers)) as ArrayRef;
     let visitors = skewed(1e8).into_iter().map(|number| i64::from(number).wrapping_mul(0x2545_f491_4f6c_dd1d));
     let pages =
@@ -46,7 +46,7 @@ fn batch(ids: std::ops::Range<i64>, random: &mut ChaCha8Rng) -> Result<RecordBat
         ..100_000 => String::new(),
         _ => format!("how to find {}", phrase / 10),
     });
-    let named: [(&str, ArrayRef); 8] = [
+    let named_columns: [(&str, ArrayRef); 8] = [
         ("id", Arc::new(Int64Array::from_iter_values(ids.clone()))),
         ("seconds", Arc::new(seconds)),
         ("visitor", Arc::new(Int64Array::from_iter_values(visitors))),
@@ -56,6 +56,6 @@ fn batch(ids: std::ops::Range<i64>, random: &mut ChaCha8Rng) -> Result<RecordBat
         ("page", Arc::new(StringArray::from_iter_values(pages))),
         ("phrase", Arc::new(StringArray::from_iter_values(phrases))),
     ];
-    let fillers = (0..FILLERS).map(|at| (format!("n{at:02}"), numbers(skewed(f64::from(4 << (at % 10))))));
-    RecordBatch::try_from_iter(named.map(|(name, values)| (name.to_owned(), values)).into_iter().chain(fillers))
+    let fillers = (0..FILLERS).map(|index| (format!("n{index:02}"), numbers(skewed(f64::from(4 << (index % 10))))));
+    RecordBatch::try_from_iter(named_columns.map(|(name, values)| (name.to_owned(), values)).into_iter().chain(fillers))
 }

@@ -48,16 +48,16 @@ pub(crate) fn run(
     peers: &[PeerSystem],
     report: &mut BenchReport,
 ) -> anyhow::Result<()> {
-    let usual = if plan.quick { ROWS_QUICK } else { ROWS };
-    let rows = rows.unwrap_or(if check.is_some() { ROWS_CHECK } else { usual });
-    let folder = data::cached(rows)?;
+    let default_rows = if plan.quick { ROWS_QUICK } else { ROWS };
+    let rows = rows.unwrap_or(if check.is_some() { ROWS_CHECK } else { default_rows });
+    let directory = data::cached(rows)?;
     let questions =
         QUERIES.map(|(case, sql, ordered_by)| SuiteQuery { case: case.to_owned(), sql: sql.to_owned(), ordered_by });
     let suite = Suite {
         bench: BENCH,
-        tables: vec![data::table(&folder)],
+        tables: vec![data::table(&directory)],
         queries: questions.into(),
-        answers: folder.join("answers"),
+        answers: directory.join("answers"),
         agrees: |_, _| Ok(()),
         note: format!("{rows} rows"),
     };
@@ -73,10 +73,10 @@ mod tests {
 
     #[tokio::test]
     async fn every_query_returns_rows() {
-        let folder = tempfile::tempdir().unwrap();
-        data::write(folder.path(), 10_000).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        data::write(directory.path(), 10_000).unwrap();
         let context = queries::plain_datafusion(2);
-        queries::register(&context, &[data::table(folder.path())]).await.unwrap();
+        queries::register(&context, &[data::table(directory.path())]).await.unwrap();
         for (case, sql, _) in QUERIES {
             assert!(queries::collect(context.sql(sql).await.unwrap()).await.unwrap().rows() > 0, "{case}");
         }

@@ -26,7 +26,7 @@ pub(super) enum ColumnKind {
     Timestamp,
     Float,
     Text,
-    Another,
+    Other,
 }
 
 impl ColumnType for ColumnKind {
@@ -38,7 +38,7 @@ impl ColumnType for ColumnKind {
             'P' => ColumnKind::Timestamp,
             'R' => ColumnKind::Float,
             'T' => ColumnKind::Text,
-            _ => ColumnKind::Another,
+            _ => ColumnKind::Other,
         })
     }
 
@@ -50,7 +50,7 @@ impl ColumnType for ColumnKind {
             ColumnKind::Timestamp => 'P',
             ColumnKind::Float => 'R',
             ColumnKind::Text => 'T',
-            ColumnKind::Another => '?',
+            ColumnKind::Other => '?',
         }
     }
 }
@@ -66,7 +66,7 @@ impl ColumnKind {
             DataType::Date32 | DataType::Date64 | DataType::Time32(_) | DataType::Time64(_) => ColumnKind::DateTime,
             DataType::Timestamp(..) => ColumnKind::Timestamp,
             DataType::Dictionary(_, values) if ColumnKind::of(values) == ColumnKind::Text => ColumnKind::Text,
-            _ => ColumnKind::Another,
+            _ => ColumnKind::Other,
         }
     }
 }
@@ -145,14 +145,14 @@ impl AsyncDB for Engine {
         let (session, sql) = (self.session.clone(), sql.to_owned());
         // The query runs in a task of its own, so that a panic fails only its record.
         let mut query = tokio::spawn(async move { execute(&session, &sql).await });
-        let answered = match tokio::time::timeout(RECORD_TIMEOUT, &mut query).await {
+        let result = match tokio::time::timeout(RECORD_TIMEOUT, &mut query).await {
             Ok(joined) => joined.map_err(|_| EngineError::Panic)?,
             Err(_) => {
                 query.abort();
                 return Err(EngineError::Timeout);
             }
         };
-        let (schema, batches) = answered?;
+        let (schema, batches) = result?;
         let types: Vec<ColumnKind> = schema.fields().iter().map(|field| ColumnKind::of(field.data_type())).collect();
         let rows = render::rows(&batches, self.root.as_deref())?;
         if rows.is_empty() && types.is_empty() {

@@ -95,10 +95,11 @@ fn files(paths: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
             continue;
         }
         let entries = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
-        let wanted = |path: &PathBuf| path.is_dir() || path.extension().is_some_and(|extension| extension == "slt");
-        let mut below: Vec<PathBuf> = entries.into_iter().filter(wanted).collect();
-        below.sort();
-        files.extend(self::files(&below)?);
+        let is_relevant =
+            |path: &PathBuf| path.is_dir() || path.extension().is_some_and(|extension| extension == "slt");
+        let mut children: Vec<PathBuf> = entries.into_iter().filter(is_relevant).collect();
+        children.sort();
+        files.extend(self::files(&children)?);
     }
     Ok(files)
 }
@@ -110,9 +111,9 @@ async fn run_file(file: &Path, cluster: Option<&Cluster>) -> anyhow::Result<Reco
     let Some(cluster) = cluster else {
         return Ok(RecordCounts::of_plain(&plain));
     };
-    let own = run_records(file, &records, Session::Cluster(Frames::fresh(cluster))).await?;
+    let on_cluster = run_records(file, &records, Session::Cluster(Frames::fresh(cluster))).await?;
     let sqls: Vec<&str> = records.iter().map(sql_of).collect();
-    Ok(RecordCounts::of(&sqls, &plain, &own, &ExplainedRecords::of(file)))
+    Ok(RecordCounts::of(&sqls, &plain, &on_cluster, &ExplainedRecords::of(file)))
 }
 
 fn plain_datafusion() -> Session {
@@ -153,12 +154,12 @@ async fn run_records(
 
 /// Empties the directory that DataFusion's files write to.
 fn make_scratch(file: &Path) -> anyhow::Result<()> {
-    let folder = Path::new("test_files");
-    if !folder.is_dir() {
+    let directory = Path::new("test_files");
+    if !directory.is_dir() {
         return Ok(());
     }
     let stem = file.file_stem().context("the file has no name")?;
-    let scratch = folder.join("scratch").join(stem);
+    let scratch = directory.join("scratch").join(stem);
     if scratch.exists() {
         fs::remove_dir_all(&scratch)?;
     }
@@ -169,8 +170,8 @@ fn make_scratch(file: &Path) -> anyhow::Result<()> {
 /// The path that plans show as `WORKSPACE_ROOT`: two directories above the working directory, without the slash at its
 /// start.
 fn workspace_root() -> anyhow::Result<Option<String>> {
-    let here = std::env::current_dir()?;
-    let root = here.parent().and_then(Path::parent).and_then(Path::to_str);
+    let working_dir = std::env::current_dir()?;
+    let root = working_dir.parent().and_then(Path::parent).and_then(Path::to_str);
     Ok(root.map(|root| root.trim_start_matches('/').to_owned()).filter(|root| !root.is_empty()))
 }
 
@@ -207,11 +208,16 @@ impl RecordCounts {
     }
 
     /// Counts the records with these statements by their outcomes on plain DataFusion and on the cluster.
-    fn of(sqls: &[&str], plain: &[RecordOutcome], own: &[RecordOutcome], explained: &ExplainedRecords) -> RecordCounts {
+    fn of(
+        sqls: &[&str],
+        plain: &[RecordOutcome],
+        on_cluster: &[RecordOutcome],
+        explained: &ExplainedRecords,
+    ) -> RecordCounts {
         let mut counts = RecordCounts::default();
-        let mut is_needed = vec![false; explained.fragments().len()];
-        for ((sql, plain), own) in sqls.iter().zip(plain).zip(own) {
-            match (plain, own) {
+        let mut is_matched = vec![false; explained.fragments().len()];
+        for ((sql, plain), on_cluster) in sqls.iter().zip(plain).zip(on_cluster) {
+            match (plain, on_cluster) {
                 (RecordOutcome::Nothing, _) | (_, RecordOutcome::Nothing) => {}
                 (RecordOutcome::Fail(_), _) => counts.unsupported += 1,
                 (RecordOutcome::Pass, RecordOutcome::Pass) => counts.pass += 1,
@@ -224,12 +230,12 @@ impl RecordCounts {
                     }
                     listed => {
                         counts.explained += 1;
-                        listed.iter().for_each(|number| is_needed[*number] = true);
+                        listed.iter().for_each(|number| is_matched[*number] = true);
                     }
                 },
             }
         }
-        for (fragment, _) in explained.fragments().iter().zip(is_needed).filter(|(_, is_needed)| !is_needed) {
+        for (fragment, _) in explained.fragments().iter().zip(is_matched).filter(|(_, is_matched)| !is_matched) {
             eprint_line(format_args!("  listed as explained, but nothing with it fails: {fragment}"));
         }
         counts

@@ -79,39 +79,39 @@ fn round_half_even(number: &str, digits: usize) -> String {
         Some(number) => (true, number),
         None => (false, number),
     };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let kept = fraction.len().min(digits);
-    let mut all: Vec<u8> = whole.bytes().chain(fraction[..kept].bytes()).collect();
-    let cut = &fraction.as_bytes()[kept..];
-    let is_odd = all.last().is_some_and(|digit| digit % 2 == 1);
-    let up = match cut.split_first() {
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let fraction_len = fraction.len().min(digits);
+    let mut result_digits: Vec<u8> = integer.bytes().chain(fraction[..fraction_len].bytes()).collect();
+    let dropped = &fraction.as_bytes()[fraction_len..];
+    let is_odd = result_digits.last().is_some_and(|digit| digit % 2 == 1);
+    let rounds_up = match dropped.split_first() {
         None => false,
         Some((first, rest)) if *first == b'5' && rest.iter().all(|digit| *digit == b'0') => is_odd,
         Some((first, _)) => *first >= b'5',
     };
-    if up {
-        match all.iter().rposition(|digit| *digit != b'9') {
+    if rounds_up {
+        match result_digits.iter().rposition(|digit| *digit != b'9') {
             Some(position) => {
-                all[position] += 1;
-                all[position + 1..].fill(b'0');
+                result_digits[position] += 1;
+                result_digits[position + 1..].fill(b'0');
             }
             None => {
-                all.fill(b'0');
-                all.insert(0, b'1');
+                result_digits.fill(b'0');
+                result_digits.insert(0, b'1');
             }
         }
     }
-    let fraction_at = all.len() - kept;
+    let point_index = result_digits.len() - fraction_len;
     let as_text = |digits: &[u8]| String::from_utf8_lossy(digits).into_owned();
-    let (whole, fraction) = (as_text(&all[..fraction_at]), as_text(&all[fraction_at..]));
-    let whole = match whole.trim_start_matches('0') {
+    let (integer, fraction) = (as_text(&result_digits[..point_index]), as_text(&result_digits[point_index..]));
+    let integer = match integer.trim_start_matches('0') {
         "" => "0",
-        whole => whole,
+        integer => integer,
     };
     let fraction = fraction.trim_end_matches('0');
-    let sign = if negative && (whole != "0" || !fraction.is_empty()) { "-" } else { "" };
+    let sign = if negative && (integer != "0" || !fraction.is_empty()) { "-" } else { "" };
     let point = if fraction.is_empty() { "" } else { "." };
-    format!("{sign}{whole}{point}{fraction}")
+    format!("{sign}{integer}{point}{fraction}")
 }
 
 /// Splits a last cell of several lines into rows of their own. The first row keeps the other cells.
@@ -147,11 +147,11 @@ pub(super) fn same_rows(normalizer: Normalizer, actual: &[Vec<String>], expected
         return actual == expected;
     }
     let (expected, actual) = (expected.join("\n"), actual.join("\n"));
-    let mut left = actual.as_str();
+    let mut rest = actual.as_str();
     for (number, fragment) in expected.split(IGNORED).enumerate() {
-        match left.find(fragment) {
+        match rest.find(fragment) {
             // The first fragment must be at the start.
-            Some(position) if number > 0 || position == 0 => left = &left[position + fragment.len()..],
+            Some(position) if number > 0 || position == 0 => rest = &rest[position + fragment.len()..],
             _ => return false,
         }
     }

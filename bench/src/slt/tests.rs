@@ -11,31 +11,31 @@ use datafusion::arrow::datatypes::{DataType, Int32Type};
 
 use super::*;
 
-fn rendered(column: impl datafusion::arrow::array::Array + 'static) -> Vec<String> {
+fn render_column(column: impl datafusion::arrow::array::Array + 'static) -> Vec<String> {
     let batch = RecordBatch::try_from_iter_with_nullable([("c", Arc::new(column) as ArrayRef, true)]).unwrap();
     render::rows(&[batch], None).unwrap().into_iter().map(|row| row.join(" ")).collect()
 }
 
 #[test]
 fn values_are_formatted_as_in_datafusion() {
-    assert_eq!(rendered(Int32Array::from(vec![Some(-7), None])), ["-7", "NULL"]);
-    assert_eq!(rendered(StringViewArray::from(vec!["", " a ", "b\n"])), ["(empty)", " a ", "b"]);
+    assert_eq!(render_column(Int32Array::from(vec![Some(-7), None])), ["-7", "NULL"]);
+    assert_eq!(render_column(StringViewArray::from(vec!["", " a ", "b\n"])), ["(empty)", " a ", "b"]);
     let floats = [0.1 + 0.2, 1e15, 1e-13, -1e-13, 2.5e-12, f64::NAN, f64::NEG_INFINITY, 1.999_999_999_999_9, -0.0];
     let texts = ["0.3", "1000000000000000", "0", "0", "0.000000000002", "NaN", "-Infinity", "2", "0"];
-    assert_eq!(rendered(Float64Array::from(floats.to_vec())), texts);
-    assert_eq!(rendered(Float32Array::from(vec![0.1, 1.5e10])), ["0.1", "15000000000"]);
+    assert_eq!(render_column(Float64Array::from(floats.to_vec())), texts);
+    assert_eq!(render_column(Float32Array::from(vec![0.1, 1.5e10])), ["0.1", "15000000000"]);
     let decimals = Decimal128Array::from(vec![11_000, -5, 0]).with_precision_and_scale(10, 3).unwrap();
-    assert_eq!(rendered(decimals), ["11", "-0.005", "0"]);
+    assert_eq!(render_column(decimals), ["11", "-0.005", "0"]);
     let dictionary: DictionaryArray<Int32Type> = vec![Some("a"), None, Some("")].into_iter().collect();
-    assert_eq!(rendered(dictionary), ["a", "NULL", "(empty)"]);
+    assert_eq!(render_column(dictionary), ["a", "NULL", "(empty)"]);
     let lists = ListArray::from_iter_primitive::<Int32Type, _, _>([Some(vec![Some(1), None]), None]);
-    assert_eq!(rendered(lists), ["[1, NULL]", "NULL"]);
-    assert_eq!(rendered(TimestampNanosecondArray::from(vec![1_000_000_000])), ["1970-01-01T00:00:01"]);
+    assert_eq!(render_column(lists), ["[1, NULL]", "NULL"]);
+    assert_eq!(render_column(TimestampNanosecondArray::from(vec![1_000_000_000])), ["1970-01-01T00:00:01"]);
 }
 
 #[test]
 fn a_multiline_last_cell_expands_to_numbered_rows() {
-    assert_eq!(rendered(StringArray::from(vec!["A\n  B"])), ["", "01)A", "02)--B"]);
+    assert_eq!(render_column(StringArray::from(vec!["A\n  B"])), ["", "01)A", "02)--B"]);
 }
 
 #[test]
@@ -73,12 +73,12 @@ fn only_what_plain_datafusion_passes_can_fail() {
     let fail = || RecordOutcome::Fail("why".into());
     let sqls = ["select 1", "select 2", "select 3", " explain select 4", "", "select 6"];
     let plain = [RecordOutcome::Pass, RecordOutcome::Pass, fail(), RecordOutcome::Pass, RecordOutcome::Nothing, fail()];
-    let own = [RecordOutcome::Pass, fail(), fail(), fail(), RecordOutcome::Nothing, RecordOutcome::Pass];
-    let counts = RecordCounts::of(&sqls, &plain, &own, &ExplainedRecords::default());
+    let on_cluster = [RecordOutcome::Pass, fail(), fail(), fail(), RecordOutcome::Nothing, RecordOutcome::Pass];
+    let counts = RecordCounts::of(&sqls, &plain, &on_cluster, &ExplainedRecords::default());
     assert_eq!((counts.pass, counts.fail, counts.unsupported), (1, 1, 3));
     assert_eq!(counts.first_failure.as_deref(), Some("why"));
     let list = "# why\nother.slt select 2\na.slt  select   2\n";
-    let counts = RecordCounts::of(&sqls, &plain, &own, &ExplainedRecords::read(list, Path::new("x/a.slt")));
+    let counts = RecordCounts::of(&sqls, &plain, &on_cluster, &ExplainedRecords::read(list, Path::new("x/a.slt")));
     assert_eq!((counts.pass, counts.fail, counts.explained), (1, 0, 1));
 }
 
@@ -91,8 +91,8 @@ fn the_task_and_node_suffix_is_stripped_from_errors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_includes_conditions_errors_and_a_wrong_answer_is_counted() {
-    let folder = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
     write("part.slt.part", "query I\nselect count(*) from t\n----\n2\n");
     let text = "statement ok
 create table t as values (1, 'a'), (2, null)
@@ -120,8 +120,8 @@ select 1
 2
 ";
     write("a.slt", text);
-    let files = files(&[folder.path().to_owned()]).unwrap();
-    assert_eq!(files, [folder.path().join("a.slt")]);
+    let files = files(&[directory.path().to_owned()]).unwrap();
+    assert_eq!(files, [directory.path().join("a.slt")]);
     let counts = run_file(&files[0], None).await.unwrap();
     assert_eq!((counts.pass, counts.fail, counts.unsupported), (4, 0, 1));
     let cluster = Cluster::local(2).await.unwrap();

@@ -40,7 +40,7 @@ struct GridTask {
     inputs: Vec<u32>,
     seed: u64,
     /// True if the task has no dependents. The client then checks its output.
-    is_last: bool,
+    is_sink: bool,
 }
 
 /// A precomputed graph, so that no run's time includes building it.
@@ -56,18 +56,19 @@ impl PreparedGraph {
     pub(super) fn new(grid: Grid) -> PreparedGraph {
         let mut rows = Vec::new();
         let mut expected = Vec::new();
-        let mut before: Vec<u64> = Vec::new();
+        let mut previous_row: Vec<u64> = Vec::new();
         for step in 0..grid.steps {
             let cells = (0..grid.width_at(step)).map(|column| GridTask {
                 inputs: grid.inputs(step, column),
                 seed: mix_bits(u64::from(step) << 32 | u64::from(column) << 8 | grid.pattern as u64),
-                is_last: !grid.is_used(step, column),
+                is_sink: !grid.is_used(step, column),
             });
             let row: Vec<GridTask> = cells.collect();
-            let taken = |cell: &GridTask| cell.inputs.iter().map(|column| before[*column as usize]).collect::<Vec<_>>();
-            let outputs: Vec<u64> = row.iter().map(|cell| output(cell.seed, &taken(cell))).collect();
-            expected.extend(row.iter().zip(&outputs).filter(|(cell, _)| cell.is_last).map(|(_, output)| output));
-            before = outputs;
+            let input_values =
+                |cell: &GridTask| cell.inputs.iter().map(|column| previous_row[*column as usize]).collect::<Vec<_>>();
+            let outputs: Vec<u64> = row.iter().map(|cell| output(cell.seed, &input_values(cell))).collect();
+            expected.extend(row.iter().zip(&outputs).filter(|(cell, _)| cell.is_sink).map(|(_, output)| output));
+            previous_row = outputs;
             rows.push(row);
         }
         let tasks = rows.iter().map(|row| row.len() as u64).sum();
@@ -81,29 +82,29 @@ impl PreparedGraph {
 
     /// Runs the graph and checks its answer.
     pub(super) async fn run(&self, cluster: &Cluster, work: KernelWork) -> anyhow::Result<()> {
-        let mut last = Vec::with_capacity(self.expected.len());
-        let mut before: Vec<Future<u64>> = Vec::new();
-        let mut turn = 0;
+        let mut sinks = Vec::with_capacity(self.expected.len());
+        let mut previous_row: Vec<Future<u64>> = Vec::new();
+        let mut task_index = 0;
         for row in &self.rows {
             let mut submitted = Vec::with_capacity(row.len());
             for cell in row {
-                let inputs: Vec<_> = cell.inputs.iter().map(|column| before[*column as usize].clone()).collect();
-                let future = cluster.submit(self::cell::task(work, cell.seed, turn, inputs));
-                turn += 1;
-                if cell.is_last {
-                    last.push(future.clone());
+                let inputs: Vec<_> = cell.inputs.iter().map(|column| previous_row[*column as usize].clone()).collect();
+                let future = cluster.submit(self::cell::task(work, cell.seed, task_index, inputs));
+                task_index += 1;
+                if cell.is_sink {
+                    sinks.push(future.clone());
                 }
                 submitted.push(future);
             }
-            before = submitted;
+            previous_row = submitted;
         }
-        drop(before);
-        self.check(&cluster.gather(&last).await?)
+        drop(previous_row);
+        self.check(&cluster.gather(&sinks).await?)
     }
 
     /// The tasks in the form that a peer's driver takes.
     pub(super) fn to_json(&self) -> Value {
-        let cell = |cell: &GridTask| json!([cell.seed, cell.inputs, cell.is_last]);
+        let cell = |cell: &GridTask| json!([cell.seed, cell.inputs, cell.is_sink]);
         self.rows.iter().map(|row| row.iter().map(cell).collect::<Value>()).collect()
     }
 
@@ -128,8 +129,8 @@ pub(super) async fn rate_of_threads(
     threads: u32,
     millis: u64,
 ) -> anyhow::Result<f64> {
-    let measuring = cluster.map((0..threads).map(|_| rate::task(kernel, millis)));
-    let rates = cluster.gather(&measuring).await?;
+    let futures = cluster.map((0..threads).map(|_| rate::task(kernel, millis)));
+    let rates = cluster.gather(&futures).await?;
     ensure!(rates.iter().all(|rate| rate.is_finite() && *rate > 0.0), "the workers' threads measured {rates:?}");
     Ok(rates.iter().sum::<f64>() / f64::from(threads))
 }

@@ -26,7 +26,7 @@ const BLOCK_WORDS: usize = 512;
 const BLOCKS: usize = 16_384;
 /// The duration of one rate sample. The median is used, which excludes interference and moments in which this thread
 /// had the full memory bandwidth.
-const SLICE: Duration = Duration::from_millis(4);
+const SAMPLE_DURATION: Duration = Duration::from_millis(4);
 
 thread_local! {
     /// The thread's working set. It is created once: touching new memory would cost more than the kernel.
@@ -44,12 +44,12 @@ impl Kernel {
         }
     }
 
-    /// Does `units` units of work. `turn` differs between tasks, so that they start at different offsets in the working
-    /// set.
-    pub(super) fn run(self, units: u64, turn: u64) {
+    /// Does `units` units of work. `task_index` differs between tasks, so that they start at different offsets in
+    /// the working set.
+    pub(super) fn run(self, units: u64, task_index: u64) {
         match self {
             Kernel::Compute => compute(units),
-            Kernel::Memory => WORKING_SET.with_borrow_mut(|words| sweep(words, units, turn)),
+            Kernel::Memory => WORKING_SET.with_borrow_mut(|words| sweep(words, units, task_index)),
         }
     }
 
@@ -65,11 +65,11 @@ impl Kernel {
         while start_time.elapsed() < duration || rates.is_empty() {
             let started = Instant::now();
             self.run(units, units);
-            let took = started.elapsed();
-            if took < SLICE {
+            let elapsed = started.elapsed();
+            if elapsed < SAMPLE_DURATION {
                 units *= 2;
             } else {
-                rates.push(units as f64 / (took.as_secs_f64() * 1e6));
+                rates.push(units as f64 / (elapsed.as_secs_f64() * 1e6));
             }
         }
         median(&rates).unwrap_or_default()
@@ -96,15 +96,15 @@ fn compute(units: u64) {
     black_box(lanes);
 }
 
-fn sweep(words: &mut Vec<u64>, units: u64, turn: u64) {
+fn sweep(words: &mut Vec<u64>, units: u64, task_index: u64) {
     if words.is_empty() {
         *words = vec![1; BLOCKS * BLOCK_WORDS];
     }
     // The sweep starts where the one before has probably ended, so that it does not find its blocks in the caches.
-    let mut block = (turn.wrapping_mul(units) % BLOCKS as u64) as usize;
+    let mut block = (task_index.wrapping_mul(units) % BLOCKS as u64) as usize;
     for _ in 0..units {
         for word in &mut words[block * BLOCK_WORDS..(block + 1) * BLOCK_WORDS] {
-            *word = word.wrapping_add(turn);
+            *word = word.wrapping_add(task_index);
         }
         block = (block + 1) % BLOCKS;
     }
@@ -120,7 +120,7 @@ mod tests {
         let mut words = Vec::new();
         sweep(&mut words, 3, 2);
         let changed = |words: &[u64]| -> Vec<usize> {
-            words.chunks(BLOCK_WORDS).enumerate().filter(|(_, block)| block[0] != 1).map(|(at, _)| at).collect()
+            words.chunks(BLOCK_WORDS).enumerate().filter(|(_, block)| block[0] != 1).map(|(index, _)| index).collect()
         };
         assert_eq!(words.len(), BLOCKS * BLOCK_WORDS);
         assert_eq!(changed(&words), [6, 7, 8]);

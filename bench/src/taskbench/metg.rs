@@ -6,7 +6,7 @@
 //! of at least one half, read off the curve through the runs.
 
 /// The efficiency that counts as effective.
-pub(super) const GOAL: f64 = 0.5;
+pub(super) const TARGET_EFFICIENCY: f64 = 0.5;
 /// A sweep stops below this efficiency, so that one noisy run above the crossing does not stop it.
 const STOP_EFFICIENCY: f64 = 0.4;
 /// The first kernel of a sweep, in microseconds.
@@ -52,7 +52,7 @@ impl Sweep {
         let (Some(largest), Some(smallest)) = (points.first(), points.last()) else {
             return Some(FIRST_US);
         };
-        if largest.efficiency < GOAL {
+        if largest.efficiency < TARGET_EFFICIENCY {
             return (self.largest_us < LARGEST_US).then_some(self.largest_us * 2.0);
         }
         // If the sweep went up, the crossing lies between two points already.
@@ -92,11 +92,11 @@ impl Sweep {
 /// goal. Between two points the curve is straight over the logarithm of the granularity. If it never falls below the
 /// goal, this is the last point.
 fn metg(points: &[Point]) -> Option<f64> {
-    let above = points.iter().rposition(|point| point.efficiency >= GOAL)?;
+    let above = points.iter().rposition(|point| point.efficiency >= TARGET_EFFICIENCY)?;
     let Point { granularity_us, efficiency } = points[above];
     let Some(below) = points.get(above + 1) else { return Some(granularity_us) };
-    let share = (efficiency - GOAL) / (efficiency - below.efficiency);
-    let log = granularity_us.ln() + share * (below.granularity_us.ln() - granularity_us.ln());
+    let fraction = (efficiency - TARGET_EFFICIENCY) / (efficiency - below.efficiency);
+    let log = granularity_us.ln() + fraction * (below.granularity_us.ln() - granularity_us.ln());
     // A disturbed run may have a larger granularity than the one before it. The granularity that reached the goal is
     // then the answer.
     Some(log.exp().min(granularity_us))

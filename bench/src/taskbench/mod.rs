@@ -57,11 +57,17 @@ pub(crate) fn run(
     for pattern in Pattern::ALL {
         for kernel in Kernel::ALL {
             let case = case(pattern, kernel);
-            if !plan.wants(&case) {
+            if !plan.is_selected(&case) {
                 continue;
             }
-            if plan.is_over() {
-                report.push(ResultLine::failed(BENCH, case, STARLING, UNIT, "not begun: --quick's time is over"));
+            if plan.is_out_of_time() {
+                report.push(ResultLine::failed(
+                    BENCH,
+                    case,
+                    STARLING,
+                    UNIT,
+                    "not started: the time limit of --quick is reached",
+                ));
                 continue;
             }
             eprint_line(format_args!("{BENCH}: {case}"));
@@ -109,14 +115,14 @@ fn case(pattern: Pattern, kernel: Kernel) -> String {
 
 /// A cluster for all cases, and the speed of its threads.
 struct RunningCluster {
-    connected: WarmCluster,
+    warm: WarmCluster,
     /// Units per microsecond and thread, by kernel.
     rates: [Option<f64>; Kernel::ALL.len()],
 }
 
 impl RunningCluster {
     async fn start(plan: &BenchPlan) -> anyhow::Result<RunningCluster> {
-        Ok(RunningCluster { connected: warm_cluster(plan).await?, rates: [None; Kernel::ALL.len()] })
+        Ok(RunningCluster { warm: warm_cluster(plan).await?, rates: [None; Kernel::ALL.len()] })
     }
 
     /// The rate of the threads. It is measured at the first call.
@@ -125,7 +131,7 @@ impl RunningCluster {
             return Ok(rate);
         }
         let threads = plan.parallelism();
-        let measured = graph::rate_of_threads(&self.connected.cluster, kernel, threads, CALIBRATION_MS);
+        let measured = graph::rate_of_threads(&self.warm.cluster, kernel, threads, CALIBRATION_MS);
         let rate = tokio::time::timeout(plan.timeout(), measured).await;
         let rate = rate.context("the threads' rates were not measured in time")??;
         let (field, peak) = kernel.peak(rate);
@@ -149,8 +155,8 @@ async fn measure(
     let graph = PreparedGraph::new(grid);
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let mut efficiencies = Vec::new();
-    while repeat.wants_more() {
-        let sweep = sweep(plan, &running.connected, &graph, kernel, rate).await?;
+    while repeat.should_continue() {
+        let sweep = sweep(plan, &running.warm, &graph, kernel, rate).await?;
         let metg = sweep.metg().context("no kernel was large enough for an efficiency of 50%")?;
         efficiencies.extend(sweep.largest_efficiency());
         repeat.add(metg);
@@ -168,7 +174,7 @@ async fn measure(
 /// Runs the graph with smaller and smaller kernels.
 async fn sweep(
     plan: &BenchPlan,
-    connected: &WarmCluster,
+    warm: &WarmCluster,
     graph: &PreparedGraph,
     kernel: Kernel,
     rate: f64,
@@ -177,10 +183,10 @@ async fn sweep(
     while let Some(kernel_us) = sweep.next() {
         let units = ((kernel_us * rate) as u64).max(1);
         let started = Instant::now();
-        let run = graph.run(&connected.cluster, KernelWork { kernel, units });
-        let ended = tokio::time::timeout(plan.timeout(), run).await;
-        let ended = ended.with_context(|| format!("no answer within {} s", plan.timeout().as_secs()));
-        ended.and_then(|ended| ended).with_context(|| format!("at {units} units{}", connected.nodes.last_output()))?;
+        let run = graph.run(&warm.cluster, KernelWork { kernel, units });
+        let result = tokio::time::timeout(plan.timeout(), run).await;
+        let result = result.with_context(|| format!("no answer within {} s", plan.timeout().as_secs()));
+        result.and_then(|result| result).with_context(|| format!("at {units} units{}", warm.nodes.last_output()))?;
         let wall_s = started.elapsed().as_secs_f64();
         // The kernel's time, rounded to whole units.
         let done_us = units as f64 / rate;

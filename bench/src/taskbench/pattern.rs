@@ -125,14 +125,16 @@ impl Grid {
         match self.pattern {
             Pattern::Trivial => Vec::new(),
             Pattern::NoComm => vec![column],
-            Pattern::Stencil => self.between(column, 1, 1),
+            Pattern::Stencil => self.window(column, 1, 1),
             Pattern::Fft => self.butterfly(set, column),
             Pattern::Tree => vec![column / 2],
-            Pattern::Nearest => self.between(column, RADIX / 2, (RADIX - 1) / 2),
-            Pattern::Spread => (0..self.spread()).map(|turn| (column + self.offset(set, turn)) % self.width).collect(),
+            Pattern::Nearest => self.window(column, RADIX / 2, (RADIX - 1) / 2),
+            Pattern::Spread => {
+                (0..self.spread()).map(|index| (column + self.offset(set, index)) % self.width).collect()
+            }
             Pattern::Random => {
-                let near = self.between(column, RADIX / 2, (RADIX - 1) / 2);
-                near.into_iter().filter(|from| is_connected(set, *from, column)).collect()
+                let candidates = self.window(column, RADIX / 2, (RADIX - 1) / 2);
+                candidates.into_iter().filter(|from| is_connected(set, *from, column)).collect()
             }
         }
     }
@@ -142,22 +144,22 @@ impl Grid {
         match self.pattern {
             Pattern::Trivial => Vec::new(),
             Pattern::NoComm => vec![column],
-            Pattern::Stencil => self.between(column, 1, 1),
+            Pattern::Stencil => self.window(column, 1, 1),
             Pattern::Fft => self.butterfly(set, column),
             Pattern::Tree => [column * 2, column * 2 + 1].into_iter().filter(|child| *child < self.width).collect(),
-            Pattern::Nearest => self.between(column, (RADIX - 1) / 2, RADIX / 2),
+            Pattern::Nearest => self.window(column, (RADIX - 1) / 2, RADIX / 2),
             Pattern::Spread => (0..self.spread())
-                .map(|turn| (column + self.width - self.offset(set, turn) % self.width) % self.width)
+                .map(|index| (column + self.width - self.offset(set, index) % self.width) % self.width)
                 .collect(),
             Pattern::Random => {
-                let near = self.between(column, (RADIX - 1) / 2, RADIX / 2);
-                near.into_iter().filter(|to| is_connected(set, column, *to)).collect()
+                let candidates = self.window(column, (RADIX - 1) / 2, RADIX / 2);
+                candidates.into_iter().filter(|to| is_connected(set, column, *to)).collect()
             }
         }
     }
 
     /// The columns from `below` before `column` to `above` after it, as far as they exist.
-    fn between(&self, column: u32, below: u32, above: u32) -> Vec<u32> {
+    fn window(&self, column: u32, below: u32, above: u32) -> Vec<u32> {
         (column.saturating_sub(below)..=(column + above).min(self.width - 1)).collect()
     }
 
@@ -168,9 +170,9 @@ impl Grid {
         [below, Some(column), above].into_iter().flatten().collect()
     }
 
-    /// The offset of the `turn`-th input in `spread`.
-    fn offset(&self, set: u32, turn: u32) -> u32 {
-        turn * self.width / self.spread() + if turn > 0 { set } else { 0 }
+    /// The offset of the `index`-th input in `spread`.
+    fn offset(&self, set: u32, index: u32) -> u32 {
+        index * self.width / self.spread() + if index > 0 { set } else { 0 }
     }
 }
 
@@ -244,16 +246,16 @@ mod tests {
     #[test]
     fn random_takes_its_own_column_and_about_a_quarter_of_the_four_beside() {
         let random = Grid { pattern: Pattern::Random, width: 1_000, steps: 4 };
-        let mut beside = 0;
+        let mut neighbors = 0;
         for step in 1..4 {
             for column in 0..1_000 {
                 let inputs = random.inputs(step, column);
                 assert!(inputs.contains(&column));
                 assert!(inputs.iter().all(|from| from.abs_diff(column) <= 2));
-                beside += inputs.len() - 1;
+                neighbors += inputs.len() - 1;
             }
         }
-        assert!((2_700..3_300).contains(&beside), "{beside} of 12,000");
+        assert!((2_700..3_300).contains(&neighbors), "{neighbors} of 12,000");
         let first: Vec<_> = (0..100).map(|column| random.inputs(1, column)).collect();
         let second: Vec<_> = (0..100).map(|column| random.inputs(2, column)).collect();
         assert_ne!(first, second);
@@ -269,9 +271,9 @@ mod tests {
                         (0..width)
                             .flat_map(move |column| edges(&grid, set, column).into_iter().map(move |o| (column, o)))
                     };
-                    let taken: BTreeSet<_> = all(Grid::dependencies).map(|(to, from)| (from, to)).collect();
-                    let given: BTreeSet<_> = all(Grid::dependents).collect();
-                    assert_eq!(taken, given, "{pattern:?}, width {width}, set {set}");
+                    let edges_in: BTreeSet<_> = all(Grid::dependencies).map(|(to, from)| (from, to)).collect();
+                    let edges_out: BTreeSet<_> = all(Grid::dependents).collect();
+                    assert_eq!(edges_in, edges_out, "{pattern:?}, width {width}, set {set}");
                 }
             }
         }
@@ -296,9 +298,13 @@ mod tests {
                             );
                         }
                         // An output is unused if no task names it.
-                        let named = step + 1 < grid.steps
+                        let is_input = step + 1 < grid.steps
                             && (0..grid.width_at(step + 1)).any(|to| grid.inputs(step + 1, to).contains(&column));
-                        assert_eq!(grid.is_used(step, column), named, "{pattern:?}, width {width}, ({step}, {column})");
+                        assert_eq!(
+                            grid.is_used(step, column),
+                            is_input,
+                            "{pattern:?}, width {width}, ({step}, {column})"
+                        );
                     }
                 }
             }

@@ -36,31 +36,31 @@ struct TaskCost {
 /// Measures pairs of runs. A pair's value is the ratio of the time with the page open to the time with it closed.
 pub(super) async fn measure(plan: &BenchPlan) -> anyhow::Result<ResultLine> {
     let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-    let connected = warm(NodeProcesses::start_with(plan, &["--dashboard-address", &addr.to_string()])?).await?;
+    let warm_cluster = warm(NodeProcesses::start_with(plan, &["--dashboard-address", &addr.to_string()])?).await?;
     let (n, time_min) = if plan.quick { (TASKS / 10, RUN_TIME_MIN / 4) } else { (TASKS, RUN_TIME_MIN) };
-    let runs = PairedRuns { connected, addr, n, time_min };
+    let runs = PairedRuns { warm_cluster, addr, n, time_min };
     // A pair has two runs and a pause.
     let mut repeat = Repeat::start(plan.runs, if plan.quick { plan.budget() } else { 3 * plan.budget() });
     let mut pairs = Vec::new();
-    while repeat.wants_more() {
+    while repeat.should_continue() {
         let pair = timeout(plan.timeout(), runs.pair(pairs.len().is_multiple_of(2)));
-        let (open, closed) = pair.await.context("the tasks did not end in time")??;
+        let (open, closed) = pair.await.context("the tasks did not finish in time")??;
         repeat.add(open.wall_us / closed.wall_us);
         pairs.push((open, closed));
     }
-    let middle =
+    let median_of =
         |figure: fn(&(TaskCost, TaskCost)) -> f64| median(&pairs.iter().map(figure).collect::<Vec<_>>()).unwrap_or(0.0);
     Ok(ResultLine::new(BENCH, CASE, STARLING, UNIT, &repeat.finish())
         .with(SIZE, n)
-        .with_figure("open_us", middle(|(open, _)| open.wall_us))
-        .with_figure("closed_us", middle(|(_, closed)| closed.wall_us))
-        .with_figure("scheduler_cpu_open_us", middle(|(open, _)| open.scheduler_us))
-        .with_figure("scheduler_cpu_closed_us", middle(|(_, closed)| closed.scheduler_us))
+        .with_figure("open_us", median_of(|(open, _)| open.wall_us))
+        .with_figure("closed_us", median_of(|(_, closed)| closed.wall_us))
+        .with_figure("scheduler_cpu_open_us", median_of(|(open, _)| open.scheduler_us))
+        .with_figure("scheduler_cpu_closed_us", median_of(|(_, closed)| closed.scheduler_us))
         .note("wall time of merge graphs while the live stream is read, over that while it is not; us are for a task"))
 }
 
 struct PairedRuns {
-    connected: WarmCluster,
+    warm_cluster: WarmCluster,
     /// The address of the dashboard.
     addr: SocketAddr,
     n: u32,
@@ -79,10 +79,10 @@ impl PairedRuns {
 
     async fn run_open(&self) -> anyhow::Result<TaskCost> {
         let mut stream = open_live_stream(self.addr).await?;
-        let mut nowhere = tokio::io::sink();
+        let mut discard = tokio::io::sink();
         let cost = tokio::select! {
             cost = self.run() => cost?,
-            _ = tokio::io::copy_buf(&mut stream, &mut nowhere) => anyhow::bail!("the live stream has ended"),
+            _ = tokio::io::copy_buf(&mut stream, &mut discard) => anyhow::bail!("the live stream has ended"),
         };
         drop(stream);
         sleep(CLOSE_DELAY).await;
@@ -92,12 +92,12 @@ impl PairedRuns {
     /// Runs graphs for at least [`RUN_TIME_MIN`].
     async fn run(&self) -> anyhow::Result<TaskCost> {
         // The first graph after a pause touches new memory, and the pauses before the two runs of a pair differ.
-        GraphShape::Merge.run(&self.connected.cluster, self.n).await?;
-        let cpu_s = || cpu_seconds(self.connected.nodes.scheduler_pid()).context("the scheduler is gone");
+        GraphShape::Merge.run(&self.warm_cluster.cluster, self.n).await?;
+        let cpu_s = || cpu_seconds(self.warm_cluster.nodes.scheduler_pid()).context("the scheduler is gone");
         let (started, cpu_before_s) = (Instant::now(), cpu_s()?);
         let mut graphs = 0.0;
         while started.elapsed() < self.time_min {
-            GraphShape::Merge.run(&self.connected.cluster, self.n).await?;
+            GraphShape::Merge.run(&self.warm_cluster.cluster, self.n).await?;
             graphs += 1.0;
         }
         let factor = GraphShape::Merge.factor(self.n) / graphs;

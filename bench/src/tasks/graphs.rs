@@ -85,19 +85,19 @@ impl GraphShape {
     /// The factor from a run's seconds to microseconds per task, link or edge.
     pub(super) fn factor(self, n: u32) -> f64 {
         let n = f64::from(n);
-        let counted = match self {
+        let units = match self {
             GraphShape::Merge | GraphShape::Spin => n + 1.0,
             GraphShape::Tree => 2.0 * n - 1.0,
             GraphShape::Chain => n,
             GraphShape::Shuffle => n * n,
         };
-        1e6 / counted
+        1e6 / units
     }
 
     /// The note for a run of size `n`. The case is named after the size `full`.
     pub(super) fn note(self, n: u32, full: u32) -> String {
         let size = if n == full { String::new() } else { format!("at size {n} instead of {full}; ") };
-        let counted = match self {
+        let units = match self {
             GraphShape::Merge | GraphShape::Spin => "wall time / tasks".to_owned(),
             GraphShape::Tree => "wall time / all tasks of the tree".to_owned(),
             GraphShape::Chain => "wall time / links".to_owned(),
@@ -108,7 +108,7 @@ impl GraphShape {
                 )
             }
         };
-        size + &counted
+        size + &units
     }
 
     /// The seconds that the tasks' own work takes on all threads. `None` for tasks without work.
@@ -160,19 +160,19 @@ impl GraphShape {
 
 /// Adds adjacent pairs of values. An unpaired last value moves up unchanged.
 fn next_level(cluster: &Cluster, level: Vec<Future<u64>>) -> Vec<Future<u64>> {
-    let mut above = Vec::with_capacity(level.len().div_ceil(2));
+    let mut parents = Vec::with_capacity(level.len().div_ceil(2));
     let mut level = level.into_iter();
     while let Some(left) = level.next() {
-        above.push(match level.next() {
+        parents.push(match level.next() {
             Some(right) => cluster.submit(add::task(left, right)),
             None => left,
         });
     }
-    above
+    parents
 }
 
-fn check_answer(found: u64, expected: u64) -> anyhow::Result<()> {
-    ensure!(found == expected, "the answer is {found}, not {expected}");
+fn check_answer(actual: u64, expected: u64) -> anyhow::Result<()> {
+    ensure!(actual == expected, "the answer is {actual}, not {expected}");
     Ok(())
 }
 
@@ -189,15 +189,15 @@ pub(super) async fn round_trips(cluster: &Cluster, trips: u32) -> anyhow::Result
 }
 
 /// Runs `count` tasks to their end and returns their futures, which keep them alive at the scheduler.
-pub(super) async fn hold(cluster: &Cluster, count: u64) -> anyhow::Result<Vec<Future<u64>>> {
-    let held = cluster.map((0..count).map(noop::task));
-    for future in &held {
+pub(super) async fn submit_and_wait(cluster: &Cluster, count: u64) -> anyhow::Result<Vec<Future<u64>>> {
+    let futures = cluster.map((0..count).map(noop::task));
+    for future in &futures {
         future.wait().await?;
     }
-    if let Some(last) = held.last() {
+    if let Some(last) = futures.last() {
         check_answer(last.result().await?, count - 1)?;
     }
-    Ok(held)
+    Ok(futures)
 }
 
 #[cfg(test)]
@@ -223,6 +223,6 @@ mod tests {
             run.await.unwrap_or_else(|_| panic!("{shape:?} did not end")).unwrap();
         }
         assert_eq!(round_trips(&cluster, 3).await.unwrap().len(), 3);
-        assert_eq!(hold(&cluster, 10).await.unwrap().len(), 10);
+        assert_eq!(submit_and_wait(&cluster, 10).await.unwrap().len(), 10);
     }
 }

@@ -43,28 +43,28 @@ const ROUNDTRIPS: u32 = 1_000;
 /// Measures the selected cases.
 pub(crate) fn run(plan: &BenchPlan, peers: &[PeerSystem], report: &mut BenchReport) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    for case in GRAPHS.iter().filter(|case| plan.wants(case.name)) {
+    for case in GRAPHS.iter().filter(|case| plan.is_selected(case.name)) {
         eprint_line(format_args!("{BENCH}: {}", case.name));
         let line = runtime.block_on(measure_graph(plan, case));
         report.push(line.unwrap_or_else(|error| {
             ResultLine::failed(BENCH, case.name, STARLING, case.shape.unit(), format!("{error:#}"))
         }));
     }
-    if plan.wants("roundtrip-p50") {
+    if plan.is_selected("roundtrip-p50") {
         eprint_line(format_args!("{BENCH}: roundtrip-p50"));
         match runtime.block_on(measure_roundtrip(plan)) {
             Ok(lines) => lines.into_iter().for_each(|line| report.push(line)),
             Err(error) => report.push(ResultLine::failed(BENCH, "roundtrip-p50", STARLING, "us", format!("{error:#}"))),
         }
     }
-    if plan.wants("scheduler-bytes") {
+    if plan.is_selected("scheduler-bytes") {
         eprint_line(format_args!("{BENCH}: scheduler-bytes"));
         let line = runtime.block_on(memory::measure(plan));
         report.push(line.unwrap_or_else(|error| {
             ResultLine::failed(BENCH, "scheduler-bytes", STARLING, "B/task", format!("{error:#}"))
         }));
     }
-    if plan.wants(dashboard::CASE) {
+    if plan.is_selected(dashboard::CASE) {
         eprint_line(format_args!("{BENCH}: {}", dashboard::CASE));
         let line = runtime.block_on(dashboard::measure(plan));
         report.push(line.unwrap_or_else(|error| {
@@ -96,27 +96,27 @@ pub(super) async fn warm_cluster(plan: &BenchPlan) -> anyhow::Result<WarmCluster
 async fn warm(nodes: NodeProcesses) -> anyhow::Result<WarmCluster> {
     let cluster = nodes.connect().await?;
     let warm = tokio::time::timeout(Duration::from_secs(20), GraphShape::Merge.run(&cluster, 1_000));
-    let warm = warm.await.context("the first 1,000 tasks did not end within 20 s").and_then(|warm| warm);
+    let warm = warm.await.context("the first 1,000 tasks did not finish within 20 s").and_then(|warm| warm);
     warm.with_context(|| format!("the cluster does not work{}", nodes.last_output()))?;
     Ok(WarmCluster { cluster, nodes })
 }
 
 async fn measure_graph(plan: &BenchPlan, case: &GraphCase) -> anyhow::Result<ResultLine> {
     let n = if plan.quick { case.shape.quick(case.n) } else { case.n };
-    let connected = warm_cluster(plan).await?;
+    let warmed = warm_cluster(plan).await?;
     // The first graph of a size touches new memory. Its time is reported separately, and does not count.
     let started = Instant::now();
-    let cold = tokio::time::timeout(plan.timeout(), case.shape.run(&connected.cluster, n));
+    let cold = tokio::time::timeout(plan.timeout(), case.shape.run(&warmed.cluster, n));
     cold.await.with_context(|| format!("no answer within {} s", plan.timeout().as_secs()))??;
     let first = started.elapsed().as_secs_f64();
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    let mut wrong = None;
-    while repeat.wants_more() && wrong.is_none() {
+    let mut failure = None;
+    while repeat.should_continue() && failure.is_none() {
         let started = Instant::now();
-        match tokio::time::timeout(plan.timeout(), case.shape.run(&connected.cluster, n)).await {
+        match tokio::time::timeout(plan.timeout(), case.shape.run(&warmed.cluster, n)).await {
             Ok(Ok(())) => repeat.add(started.elapsed().as_secs_f64()),
-            Ok(Err(error)) => wrong = Some(format!("{error:#}{}", connected.nodes.last_output())),
-            Err(_) => wrong = Some(format!("no answer within {} s", plan.timeout().as_secs())),
+            Ok(Err(error)) => failure = Some(format!("{error:#}{}", warmed.nodes.last_output())),
+            Err(_) => failure = Some(format!("no answer within {} s", plan.timeout().as_secs())),
         }
     }
     let measured = repeat.finish();
@@ -124,11 +124,11 @@ async fn measure_graph(plan: &BenchPlan, case: &GraphCase) -> anyhow::Result<Res
     let figures =
         Measurements { values: measured.values.iter().map(|s| s * case.shape.factor(n)).collect(), ..measured };
     let mut line = ResultLine::new(BENCH, case.name, STARLING, case.shape.unit(), &figures)
-        .wrong(wrong.is_some())
+        .wrong(failure.is_some())
         .with(SIZE, n)
         .with_figure("first", first * case.shape.factor(n))
         .note(case.shape.note(n, case.n))
-        .note(wrong.unwrap_or_default());
+        .note(failure.unwrap_or_default());
     if let (Some(ideal), Some(seconds)) = (case.shape.ideal_s(n, plan), seconds) {
         line = line.with_figure("efficiency", ideal / seconds);
     }
@@ -139,12 +139,12 @@ async fn measure_graph(plan: &BenchPlan, case: &GraphCase) -> anyhow::Result<Res
 async fn measure_roundtrip(plan: &BenchPlan) -> anyhow::Result<Vec<ResultLine>> {
     let trips = if plan.quick { ROUNDTRIPS / 5 } else { ROUNDTRIPS };
     let raw = RawTcp::start()?;
-    let connected = warm_cluster(plan).await?;
+    let warmed = warm_cluster(plan).await?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
     let (mut p99s, mut one_core, mut two_cores) = (Vec::new(), Vec::new(), Vec::new());
-    while repeat.wants_more() {
-        let made = tokio::time::timeout(plan.timeout(), graphs::round_trips(&connected.cluster, trips));
-        let micros = made.await.context("the round trips did not end in time")??;
+    while repeat.should_continue() {
+        let timed_trips = tokio::time::timeout(plan.timeout(), graphs::round_trips(&warmed.cluster, trips));
+        let micros = timed_trips.await.context("the round trips did not finish in time")??;
         p99s.extend(percentile(&micros, 0.99));
         repeat.add(median(&micros).context("no round trip was made")?);
         // The cluster is idle between its runs. The time that the machine takes to wake a core changes from minute to
@@ -162,18 +162,18 @@ async fn measure_roundtrip(plan: &BenchPlan) -> anyhow::Result<Vec<ResultLine>> 
         return Ok(vec![line.note("not measured: there is only one core")]);
     };
     line = line.with_figure("raw_tcp_p50", raw_p50);
-    let beside = Measurements { values: two_cores, ..Measurements::default() };
-    let beside = ResultLine::new(BENCH, "roundtrip-p50", RAW_TCP, "us", &beside)
+    let baseline = Measurements { values: two_cores, ..Measurements::default() };
+    let baseline = ResultLine::new(BENCH, "roundtrip-p50", RAW_TCP, "us", &baseline)
         .without_usage()
         .note("one ping-pong of 64 bytes between two processes pinned to two cores, in the same run")
         .with_figure("one_core", median(&one_core).unwrap_or(0.0));
-    Ok(vec![line, beside])
+    Ok(vec![line, baseline])
 }
 
 /// The cases for a peer, in sizes that it runs within half a minute.
 fn peer_cases(peer: PeerSystem, plan: &BenchPlan) -> Vec<PeerCase> {
     // The largest sizes of merge, tree, chain, shuffle and spin; 0 for a shape that the peer cannot run.
-    let most: [u32; 5] = match peer {
+    let max_size: [u32; 5] = match peer {
         PeerSystem::Dask => [10_000, 1 << 12, 1_000, 200, 10_000],
         PeerSystem::Ray => [20_000, 1 << 13, 5_000, 200, 10_000],
         PeerSystem::Hyperqueue => [10_000, 1 << 12, 300, 200, 0],
@@ -189,11 +189,11 @@ fn peer_cases(peer: PeerSystem, plan: &BenchPlan) -> Vec<PeerCase> {
         peer_cases.push(peer_case);
     }
     for case in GRAPHS {
-        let most = most[case.shape as usize];
-        if most == 0 {
+        let max_size = max_size[case.shape as usize];
+        if max_size == 0 {
             continue;
         }
-        let n = case.n.min(most);
+        let n = case.n.min(max_size);
         // The tree needs a power of two.
         let n = if plan.quick { n / if case.shape == GraphShape::Shuffle { 4 } else { 16 } } else { n };
         let factor = case.shape.factor(n);

@@ -30,21 +30,21 @@ pub(super) enum Types {
 
 /// The directory of all tables at this scale factor.
 pub(super) fn cached(scale: f64) -> anyhow::Result<PathBuf> {
-    parquet::cached(BENCH, &format!("sf-{scale}"), |folder| write(folder, scale, Types::Standard))
+    parquet::cached(BENCH, &format!("sf-{scale}"), |directory| write(directory, scale, Types::Standard))
 }
 
 /// The directory of the same tables in types that pandas is fast with.
 pub(super) fn cached_for_pandas(scale: f64) -> anyhow::Result<PathBuf> {
-    parquet::cached(BENCH, &format!("sf-{scale}-pandas"), |folder| write(folder, scale, Types::Pandas))
+    parquet::cached(BENCH, &format!("sf-{scale}-pandas"), |directory| write(directory, scale, Types::Pandas))
 }
 
 /// The tables of a directory.
-pub(super) fn tables(folder: &Path) -> Vec<ParquetTable> {
-    TABLES.iter().map(|name| parquet::table(folder, name)).collect()
+pub(super) fn tables(directory: &Path) -> Vec<ParquetTable> {
+    TABLES.iter().map(|name| parquet::table(directory, name)).collect()
 }
 
 /// Creates all tables.
-pub(super) fn write(folder: &Path, scale: f64, types: Types) -> anyhow::Result<()> {
+pub(super) fn write(directory: &Path, scale: f64, types: Types) -> anyhow::Result<()> {
     for name in TABLES {
         let batches = generate(name, scale);
         let schema = match types {
@@ -57,7 +57,7 @@ pub(super) fn write(folder: &Path, scale: f64, types: Types) -> anyhow::Result<(
             let columns = columns.map(|(column, field)| cast(column, field.data_type())).collect::<Result<_, _>>()?;
             RecordBatch::try_new(Arc::clone(&schema), columns)
         });
-        parquet::write(folder, name, Arc::clone(&schema), converted)?;
+        parquet::write(directory, name, Arc::clone(&schema), converted)?;
     }
     Ok(())
 }
@@ -96,8 +96,8 @@ mod tests {
     #[test]
     fn the_tables_are_deterministic_and_have_the_standard_row_counts() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        for folder in [&one, &other] {
-            write(folder.path(), 0.001, Types::Standard).unwrap();
+        for directory in [&one, &other] {
+            write(directory.path(), 0.001, Types::Standard).unwrap();
         }
         let rows: Vec<usize> = TABLES
             .iter()
@@ -116,9 +116,10 @@ mod tests {
         let schema = for_pandas(&generate("lineitem", 0.001).schema());
         assert_eq!(schema.field_with_name("l_tax").unwrap().data_type(), &DataType::Float64);
         assert_eq!(schema.field_with_name("l_orderkey").unwrap().data_type(), &DataType::Int64);
-        let of =
-            |wanted: fn(&DataType) -> bool| schema.fields().iter().filter(|field| wanted(field.data_type())).count();
-        assert_eq!(of(|data_type| matches!(data_type, DataType::Timestamp(..))), 3);
-        assert_eq!(of(|data_type| matches!(data_type, DataType::Decimal128(..) | DataType::Date32)), 0);
+        let count_fields = |predicate: fn(&DataType) -> bool| {
+            schema.fields().iter().filter(|field| predicate(field.data_type())).count()
+        };
+        assert_eq!(count_fields(|data_type| matches!(data_type, DataType::Timestamp(..))), 3);
+        assert_eq!(count_fields(|data_type| matches!(data_type, DataType::Decimal128(..) | DataType::Date32)), 0);
     }
 }

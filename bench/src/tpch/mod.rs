@@ -54,12 +54,12 @@ pub(crate) fn run(
     report: &mut BenchReport,
 ) -> anyhow::Result<()> {
     let scale = scale.unwrap_or(if plan.quick || check.is_some() { SCALE_QUICK } else { SCALE });
-    let folder = data::cached(scale)?;
+    let directory = data::cached(scale)?;
     let suite = Suite {
         bench: BENCH,
-        tables: data::tables(&folder),
+        tables: data::tables(&directory),
         queries: queries(scale),
-        answers: folder.join("answers"),
+        answers: directory.join("answers"),
         agrees: if scale == 1.0 { standard::agrees } else { |_, _| Ok(()) },
         note: format!("scale factor {scale}"),
     };
@@ -109,10 +109,10 @@ mod tests {
 
     #[tokio::test]
     async fn every_query_gives_an_answer_and_orders_by_columns_that_it_has() {
-        let folder = tempfile::tempdir().unwrap();
-        data::write(folder.path(), 0.001, data::Types::Standard).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        data::write(directory.path(), 0.001, data::Types::Standard).unwrap();
         let context = queries::plain_datafusion(2);
-        queries::register(&context, &data::tables(folder.path())).await.unwrap();
+        queries::register(&context, &data::tables(directory.path())).await.unwrap();
         for query in queries(0.001) {
             let frame = context.sql(&query.sql).await.unwrap();
             let columns = frame.schema().fields().len();

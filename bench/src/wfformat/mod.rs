@@ -48,7 +48,7 @@ pub(crate) fn run(
         eprint_line(format_args!("{BENCH}: {peer} replays no workflows here"));
     }
     let case = instance.file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    if !plan.wants(&case) {
+    if !plan.is_selected(&case) {
         return Ok(());
     }
     eprint_line(format_args!("{BENCH}: {case}: {} tasks, {:.1} s of work", replay.tasks(), replay.work_s()));
@@ -69,8 +69,8 @@ pub(crate) fn run(
 fn scale(workflow: &Workflow, instance: &Instance, quick: bool) -> Scale {
     let work_s: f64 = workflow.tasks.iter().map(|task| task.run_s).sum();
     let nbytes: f64 = workflow.tasks.iter().map(|task| task.nbytes).sum();
-    let wanted_s = if quick { WORK_S_QUICK } else { WORK_S };
-    let time = instance.scale.unwrap_or(if work_s > 0.0 { wanted_s / work_s } else { 1.0 });
+    let target_s = if quick { WORK_S_QUICK } else { WORK_S };
+    let time = instance.scale.unwrap_or(if work_s > 0.0 { target_s / work_s } else { 1.0 });
     let bytes = instance.bytes_scale.unwrap_or(if nbytes > OUTPUT_BYTES { OUTPUT_BYTES / nbytes } else { 1.0 });
     Scale { time, bytes }
 }
@@ -78,24 +78,24 @@ fn scale(workflow: &Workflow, instance: &Instance, quick: bool) -> Scale {
 async fn measure(plan: &BenchPlan, case: &str, replay: &WorkflowReplay) -> anyhow::Result<ResultLine> {
     let bound = replay.lower_bound_s(plan.parallelism());
     let timeout = plan.timeout() + Duration::from_secs_f64(4.0 * bound);
-    let connected = warm_cluster(plan).await?;
+    let warm = warm_cluster(plan).await?;
     let mut repeat = Repeat::start(plan.runs, plan.budget());
-    let mut wrong = None;
+    let mut failure = None;
     for number in 0.. {
-        if !repeat.wants_more() || wrong.is_some() {
+        if !repeat.should_continue() || failure.is_some() {
             break;
         }
-        let run = replay.run(&connected.cluster, plan.workers as usize, number);
+        let run = replay.run(&warm.cluster, plan.workers as usize, number);
         match tokio::time::timeout(timeout, run).await {
             Ok(Ok(makespan)) => repeat.add(makespan),
-            Ok(Err(error)) => wrong = Some(format!("{error:#}{}", connected.nodes.last_output())),
-            Err(_) => wrong = Some(format!("no answer within {} s", timeout.as_secs())),
+            Ok(Err(error)) => failure = Some(format!("{error:#}{}", warm.nodes.last_output())),
+            Err(_) => failure = Some(format!("no answer within {} s", timeout.as_secs())),
         }
     }
     let measured = repeat.finish();
     let makespan = median(&measured.values);
     let mut line = ResultLine::new(BENCH, case, STARLING, UNIT, &measured)
-        .wrong(wrong.is_some())
+        .wrong(failure.is_some())
         .with(SIZE, replay.tasks())
         .with("edges", replay.edges())
         .with_figure("lower_bound", bound)
@@ -103,7 +103,7 @@ async fn measure(plan: &BenchPlan, case: &str, replay: &WorkflowReplay) -> anyho
         .with_figure("work", replay.work_s())
         .with_figure("output_mb", replay.nbytes() / 1e6)
         .note("makespan; lower_bound is the greater of critical_path and work / threads")
-        .note(wrong.unwrap_or_default());
+        .note(failure.unwrap_or_default());
     if let Some(makespan) = makespan {
         line = line.with_figure("efficiency", bound / makespan);
     }

@@ -28,7 +28,7 @@ static EXECUTED: Mutex<BTreeMap<u64, Vec<u32>>> = Mutex::new(BTreeMap::new());
 fn step(run: u64, number: u32, run_us: u64, nbytes: u64, parents: &[ReplayOutput]) -> ReplayOutput {
     let started = Instant::now();
     EXECUTED.lock().entry(run).or_default().push(number);
-    let value = parents.iter().fold(own_value(number), |value, parent| combine_values(value, digest_output(parent)));
+    let value = parents.iter().fold(seed_value(number), |value, parent| combine_values(value, digest_output(parent)));
     let data = vec![value as u8; nbytes as usize].into();
     while started.elapsed() < Duration::from_micros(run_us) {
         std::hint::spin_loop();
@@ -51,12 +51,12 @@ fn executed(run: u64) -> (u32, Vec<u32>) {
     (std::process::id(), executed.get(&run).cloned().unwrap_or_default())
 }
 
-fn own_value(number: u32) -> u64 {
+fn seed_value(number: u32) -> u64 {
     u64::from(number).wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-fn combine_values(value: u64, seen: u64) -> u64 {
-    (value.rotate_left(9) ^ seen).wrapping_mul(0xD6E8_FEB8_6659_FD93)
+fn combine_values(value: u64, input: u64) -> u64 {
+    (value.rotate_left(9) ^ input).wrapping_mul(0xD6E8_FEB8_6659_FD93)
 }
 
 /// The stride between checked bytes: one per memory page.
@@ -124,7 +124,7 @@ impl WorkflowReplay {
             );
             let nbytes = nbytes.round() as u64;
             let parents = task.parents.iter().map(|parent| digests[*parent]);
-            let value = parents.fold(own_value(number as u32), combine_values);
+            let value = parents.fold(seed_value(number as u32), combine_values);
             digests.push(digest(value, nbytes, 0));
             for parent in &task.parents {
                 steps[*parent].has_children = true;
@@ -132,8 +132,8 @@ impl WorkflowReplay {
             let parents = task.parents.clone();
             steps.push(ReplayStep { run_us: run_us.round() as u64, nbytes, parents, has_children: false });
         }
-        let last = steps.iter().zip(digests).filter(|(step, _)| !step.has_children);
-        let expected = last.map(|(_, digest)| digest).collect();
+        let sinks = steps.iter().zip(digests).filter(|(step, _)| !step.has_children);
+        let expected = sinks.map(|(_, digest)| digest).collect();
         Ok(WorkflowReplay { names: workflow.tasks.iter().map(|task| task.id.clone()).collect(), steps, expected })
     }
 
@@ -181,18 +181,23 @@ impl WorkflowReplay {
             futures.push(cluster.submit(self::step::task(run, number as u32, step.run_us, step.nbytes, parents)));
         }
         // Futures of tasks with children are dropped, so that outputs are released once the children have taken them.
-        let last = futures.into_iter().zip(&self.steps).filter(|(_, step)| !step.has_children);
-        let last: Vec<_> = last.map(|(future, _)| future).collect();
-        for future in &last {
+        let sinks = futures.into_iter().zip(&self.steps).filter(|(_, step)| !step.has_children);
+        let sinks: Vec<_> = sinks.map(|(future, _)| future).collect();
+        for future in &sinks {
             future.wait().await?;
         }
         let makespan = started.elapsed().as_secs_f64();
 
         // The digests are computed on the workers, since outputs may be large.
-        let digests = cluster.map(last.iter().map(look::task));
-        let wrong =
-            cluster.gather(&digests).await?.iter().zip(&self.expected).filter(|(found, is)| found != is).count();
-        ensure!(wrong == 0, "{wrong} of {} last outputs are wrong", self.expected.len());
+        let digests = cluster.map(sinks.iter().map(look::task));
+        let wrong = cluster
+            .gather(&digests)
+            .await?
+            .iter()
+            .zip(&self.expected)
+            .filter(|(actual, expected_digest)| actual != expected_digest)
+            .count();
+        ensure!(wrong == 0, "{wrong} of {} final outputs are wrong", self.expected.len());
         self.check_executions(&executions(cluster, processes, run).await?)?;
         Ok(makespan)
     }
@@ -215,16 +220,16 @@ impl WorkflowReplay {
 /// every worker has answered.
 async fn executions(cluster: &Cluster, processes: usize, run: u64) -> anyhow::Result<BTreeMap<u32, Vec<u32>>> {
     const ROUNDS: u32 = 100;
-    let mut found = BTreeMap::new();
+    let mut by_pid = BTreeMap::new();
     for _ in 0..ROUNDS {
-        let asked = cluster.map((0..processes).map(|_| executed::task(run)));
-        found.extend(cluster.gather(&asked).await?);
-        if found.len() >= processes {
-            return Ok(found);
+        let futures_per_worker = cluster.map((0..processes).map(|_| executed::task(run)));
+        by_pid.extend(cluster.gather(&futures_per_worker).await?);
+        if by_pid.len() >= processes {
+            return Ok(by_pid);
         }
     }
-    let pids: BTreeSet<_> = found.keys().collect();
-    bail!("only {} of {processes} workers said what they had executed, the processes {pids:?}", found.len())
+    let pids: BTreeSet<_> = by_pid.keys().collect();
+    bail!("only {} of {processes} workers reported their executed tasks: processes {pids:?}", by_pid.len())
 }
 
 #[cfg(test)]
@@ -232,8 +237,8 @@ mod tests {
     use super::*;
     use crate::wfformat::instance::{WorkflowTask, parse};
 
-    const NEW: &str = include_str!("../../instances/diamond-1.5.json");
-    const OLD: &str = include_str!("../../instances/diamond-1.4.json");
+    const SCHEMA_1_5: &str = include_str!("../../instances/diamond-1.5.json");
+    const SCHEMA_1_4: &str = include_str!("../../instances/diamond-1.4.json");
 
     fn replay(text: &str, time: f64, bytes: f64) -> WorkflowReplay {
         WorkflowReplay::new(&parse(text.as_bytes()).unwrap(), Scale { time, bytes }).unwrap()
@@ -241,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_diamond_has_the_expected_totals() {
-        let replay = replay(NEW, 0.1, 0.01);
+        let replay = replay(SCHEMA_1_5, 0.1, 0.01);
         assert_eq!((replay.tasks(), replay.edges()), (6, 6));
         assert!((replay.work_s() - 8.4).abs() < 1e-9);
         // The longest chain is split, map, merge.
@@ -255,19 +260,19 @@ mod tests {
     #[test]
     fn a_corrupted_output_is_detected() {
         let output = |value: u64, data: Vec<u8>| ReplayOutput { value, data: data.into() };
-        let right = output(7, vec![7; 10_000]);
-        assert_eq!(digest_output(&right), digest(7, 10_000, 0));
+        let intact = output(7, vec![7; 10_000]);
+        assert_eq!(digest_output(&intact), digest(7, 10_000, 0));
         assert_eq!(digest_output(&output(7, Vec::new())), digest(7, 0, 0));
         let mut data = vec![7; 10_000];
         data[8_192] = 0;
-        assert_ne!(digest_output(&output(7, data.clone())), digest_output(&right));
-        assert_ne!(digest_output(&output(8, vec![8; 10_000])), digest_output(&right));
-        assert_ne!(digest_output(&output(7, vec![7; 9_999])), digest_output(&right));
+        assert_ne!(digest_output(&output(7, data.clone())), digest_output(&intact));
+        assert_ne!(digest_output(&output(8, vec![8; 10_000])), digest_output(&intact));
+        assert_ne!(digest_output(&output(7, vec![7; 9_999])), digest_output(&intact));
     }
 
     #[test]
     fn every_task_must_have_been_executed_once() {
-        let replay = replay(NEW, 0.0, 0.0);
+        let replay = replay(SCHEMA_1_5, 0.0, 0.0);
         let check = |first: &[u32], second: &[u32]| {
             replay.check_executions(&BTreeMap::from([(1, first.to_vec()), (2, second.to_vec())]))
         };
@@ -296,7 +301,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn both_schemas_replay_on_an_embedded_cluster_and_take_their_run_time() {
         let cluster = Cluster::local(2).await.unwrap();
-        for (number, text) in [NEW, OLD].into_iter().enumerate() {
+        for (number, text) in [SCHEMA_1_5, SCHEMA_1_4].into_iter().enumerate() {
             let replay = replay(text, 0.001, 0.1);
             // All workers are in one process.
             let run = tokio::time::timeout(Duration::from_secs(60), replay.run(&cluster, 1, number as u64));
@@ -304,7 +309,7 @@ mod tests {
             assert!(makespan >= replay.critical_path_s(), "{makespan}");
         }
         // A second run with the same number has executed every task twice.
-        let short = replay(NEW, 0.0, 0.0);
+        let short = replay(SCHEMA_1_5, 0.0, 0.0);
         let again = tokio::time::timeout(Duration::from_secs(60), short.run(&cluster, 1, 0));
         assert!(again.await.unwrap().unwrap_err().to_string().ends_with("was executed 2 times"));
     }

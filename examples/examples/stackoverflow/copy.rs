@@ -11,7 +11,7 @@ use starling::prelude::*;
 use starling::stackexchange::{Moment, ReportOptions};
 
 /// The name of the conversion step in the report's list of queries.
-pub(crate) const COPYING: &str = "copy the posts";
+pub(crate) const COPY_STEP: &str = "copy the posts";
 
 /// The copy's columns: those that the report reads, with an empty body, and the length of the original body.
 const HEADER: &str = "Id,PostTypeId,AcceptedAnswerId,ParentId,CreationDate,Score,OwnerUserId,Tags,Body,BodyBytes";
@@ -20,20 +20,20 @@ const HEADER: &str = "Id,PostTypeId,AcceptedAnswerId,ParentId,CreationDate,Score
 const DATE_LEN: usize = 23;
 
 /// The files of a copy, with a total that the report cannot compute from them.
-pub(crate) struct Copied {
+pub(crate) struct ConvertedPosts {
     /// The pattern that matches the files.
     pub(crate) files: String,
     /// The total length of the original bodies, in bytes.
     pub(crate) body_bytes: u64,
 }
 
-/// Copies the posts of `options` into `folder`, with one file for each partition.
+/// Copies the posts of `options` into `directory`, with one file for each partition.
 pub(crate) async fn copy_posts(
     cluster: &Cluster,
     options: &ReportOptions,
     is_xml: bool,
-    folder: &Path,
-) -> Result<Copied, BagError> {
+    directory: &Path,
+) -> Result<ConvertedPosts, BagError> {
     let posts: Bag<Post> = if is_xml {
         let text = TextOptions { block_bytes: options.block_bytes, ..TextOptions::default() };
         Bag::read_xml_rows(cluster, &options.input, text)
@@ -48,14 +48,14 @@ pub(crate) async fn copy_posts(
         file
     }));
     if let Some(progress) = options.progress.clone() {
-        lines = lines.on_progress(move |done, total| progress(COPYING, done, total));
+        lines = lines.on_progress(move |done, total| progress(COPY_STEP, done, total));
     }
-    let files = folder.join("*.csv").display().to_string();
+    let files = directory.join("*.csv").display().to_string();
     lines.to_text_files(&files, WriteOptions::default()).await?;
 
     let lengths = Bag::<BodyLength>::read_csv(cluster, &files, CsvOptions::default());
     let body_bytes = lengths.map(task!(|post: BodyLength| post.body_bytes)).sum().await?;
-    Ok(Copied { files, body_bytes })
+    Ok(ConvertedPosts { files, body_bytes })
 }
 
 /// A post in any of the formats.
@@ -111,11 +111,11 @@ impl TryFrom<String> for IntegerText {
     type Error = String;
 
     fn try_from(text: String) -> Result<IntegerText, String> {
-        let whole = match text.split_once('.') {
-            Some((whole, rest)) if rest.bytes().all(|digit| digit == b'0') => whole,
+        let integer = match text.split_once('.') {
+            Some((integer, rest)) if rest.bytes().all(|digit| digit == b'0') => integer,
             _ => text.as_str(),
         };
-        match whole.parse::<i64>() {
+        match integer.parse::<i64>() {
             Ok(number) => Ok(IntegerText(number.to_string())),
             Err(_) => Err(format!("{text:?} is not a whole number")),
         }

@@ -13,13 +13,13 @@ use starling::files::{self, GetOptions};
 use starling::prelude::*;
 use starling::stackexchange::{Report, ReportOptions, Timing, report};
 
-use super::copy::{COPYING, copy_posts};
+use super::copy::{COPY_STEP, copy_posts};
 
 /// The CSV columns that the report needs.
 const COLUMNS: &[&str] =
     &["Id", "PostTypeId", "AcceptedAnswerId", "ParentId", "CreationDate", "Score", "Body", "OwnerUserId", "Tags"];
 /// The integer columns.
-const NUMBERS: &[&str] = &["Id", "PostTypeId", "AcceptedAnswerId", "ParentId", "Score", "OwnerUserId"];
+const INTEGER_COLUMNS: &[&str] = &["Id", "PostTypeId", "AcceptedAnswerId", "ParentId", "Score", "OwnerUserId"];
 /// The attributes of every post in a dump. Attributes without a value are missing there.
 const ATTRIBUTES: &[&str] = &["Id", "PostTypeId", "CreationDate"];
 
@@ -39,14 +39,14 @@ type Fields = BTreeMap<String, String>;
 
 /// Reports on the posts at `options.input`. The nodes of a joined cluster do not have this program's tasks.
 pub(crate) async fn report_on(cluster: &Cluster, options: &ReportOptions, is_joined: bool) -> Result<Report> {
-    let mut refusal = None;
+    let mut csv_error = None;
     if !has_non_csv_extension(&options.input) {
         match report(cluster, options).await {
             Ok(report) => return Ok(report),
-            Err(error) => refusal = Some(root_cause(&error)),
+            Err(error) => csv_error = Some(root_cause(&error)),
         }
     }
-    Box::pin(report_on_other(cluster, options, refusal, is_joined)).await
+    Box::pin(report_on_other_format(cluster, options, csv_error, is_joined)).await
 }
 
 /// Returns whether the file's extension indicates a format other than plain CSV.
@@ -60,17 +60,17 @@ fn root_cause(error: &BagError) -> Error {
 }
 
 /// Reports on a file that is not plain CSV, or that the CSV reader rejected.
-async fn report_on_other(
+async fn report_on_other_format(
     cluster: &Cluster,
     options: &ReportOptions,
-    refusal: Option<Error>,
+    csv_error: Option<Error>,
     is_joined: bool,
 ) -> Result<Report> {
     let input = options.input.as_str();
     let first = match first_line(cluster, input).await {
         Ok(Some(first)) => first,
-        Ok(None) => return Err(refusal.unwrap_or_else(|| anyhow!("{input} is empty: {REMEDY}"))),
-        Err(error) => return Err(refusal.unwrap_or_else(|| root_cause(&error))),
+        Ok(None) => return Err(csv_error.unwrap_or_else(|| anyhow!("{input} is empty: {REMEDY}"))),
+        Err(error) => return Err(csv_error.unwrap_or_else(|| root_cause(&error))),
     };
     let is_xml = first.starts_with('<');
     if is_xml {
@@ -78,10 +78,10 @@ async fn report_on_other(
     } else {
         check_columns(input, COLUMNS, &header(&first))?;
         // The report can read these posts, so a copy would not avoid the error.
-        if let Some(refusal) = refusal
+        if let Some(csv_error) = csv_error
             && !needs_conversion(cluster, input).await
         {
-            return Err(refusal);
+            return Err(csv_error);
         }
     }
     if is_joined {
@@ -109,10 +109,10 @@ async fn attributes(cluster: &Cluster, input: &str) -> Result<Vec<String>> {
     Ok(first.into_iter().flat_map(BTreeMap::into_keys).collect())
 }
 
-/// Fails if one of the `wanted` columns is missing.
-fn check_columns(input: &str, wanted: &[&str], present: &[String]) -> Result<()> {
+/// Fails if one of the `required` columns is missing.
+fn check_columns(input: &str, required: &[&str], present: &[String]) -> Result<()> {
     let missing: Vec<&str> =
-        wanted.iter().copied().filter(|wanted| !present.iter().any(|name| name.as_str() == *wanted)).collect();
+        required.iter().copied().filter(|required| !present.iter().any(|name| name.as_str() == *required)).collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -127,24 +127,24 @@ async fn needs_conversion(cluster: &Cluster, input: &str) -> bool {
     let Ok(posts) = posts.take(SAMPLE_POSTS).await else { return false };
     posts.iter().any(|post| {
         let has = |column: &str, mark: char| post.get(column).is_some_and(|text| text.contains(mark));
-        has("CreationDate", ' ') || NUMBERS.iter().any(|column| has(column, '.'))
+        has("CreationDate", ' ') || INTEGER_COLUMNS.iter().any(|column| has(column, '.'))
     })
 }
 
 /// Reports on the files of a cluster whose nodes lack the conversion tasks: fetches the files and reads them in an
 /// in-process cluster.
 async fn report_locally(cluster: &Cluster, options: &ReportOptions, is_xml: bool) -> Result<Report> {
-    let folder = tempfile::tempdir().context("no temporary directory for the posts: set TMPDIR to a directory")?;
-    let found = files::list(cluster, &options.input).await?;
-    found.check(false)?;
+    let directory = tempfile::tempdir().context("no temporary directory for the posts: set TMPDIR to a directory")?;
+    let listing = files::list(cluster, &options.input).await?;
+    listing.check(false)?;
     eprintln!("the cluster's nodes read only plain CSV, so {} is fetched and read in this process", options.input);
-    let to = GetOptions { to: Some(folder.path().to_owned()), ..GetOptions::default() };
-    for file in &found.files {
-        files::get(cluster, &file.path, &to).await?;
+    let get_options = GetOptions { to: Some(directory.path().to_owned()), ..GetOptions::default() };
+    for file in &listing.files {
+        files::get(cluster, &file.path, &get_options).await?;
     }
     // All files are in one directory, so the last part of the pattern matches them.
     let name = options.input.rsplit('/').next().unwrap_or_default();
-    let input = folder.path().join(name).display().to_string();
+    let input = directory.path().join(name).display().to_string();
     let local_cluster = Cluster::local(WORKERS).await?;
     let report = report_on_copy(&local_cluster, &ReportOptions { input, ..options.clone() }, is_xml).await;
     local_cluster.shutdown().await;
@@ -152,18 +152,18 @@ async fn report_locally(cluster: &Cluster, options: &ReportOptions, is_xml: bool
 }
 
 async fn report_on_copy(cluster: &Cluster, options: &ReportOptions, is_xml: bool) -> Result<Report> {
-    let folder =
+    let directory =
         tempfile::tempdir().context("no temporary directory for a copy of the posts: set TMPDIR to a directory")?;
     let started = Instant::now();
     let input_bytes: u64 = files::list(cluster, &options.input).await?.files.iter().map(|file| file.size()).sum();
-    let copied = copy_posts(cluster, options, is_xml, folder.path()).await.map_err(|error| root_cause(&error))?;
+    let converted = copy_posts(cluster, options, is_xml, directory.path()).await.map_err(|error| root_cause(&error))?;
     let seconds = started.elapsed().as_secs_f64();
 
-    let options = ReportOptions { input: copied.files, ..options.clone() };
+    let options = ReportOptions { input: converted.files, ..options.clone() };
     let mut report = report(cluster, &options).await.map_err(|error| root_cause(&error))?;
-    report.facts.body_utf8_bytes = copied.body_bytes;
+    report.facts.body_utf8_bytes = converted.body_bytes;
     report.input_bytes = input_bytes;
     let bytes_per_second = if seconds > 0.0 { input_bytes as f64 / seconds } else { 0.0 };
-    report.timings.insert(0, Timing { query: COPYING.to_owned(), seconds, bytes_per_second });
+    report.timings.insert(0, Timing { query: COPY_STEP.to_owned(), seconds, bytes_per_second });
     Ok(report)
 }

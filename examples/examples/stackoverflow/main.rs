@@ -112,7 +112,7 @@ async fn run(args: Args) -> Result<()> {
         Some(input) => input,
         None => make_input(args.size, args.seed)?,
     };
-    let (cluster, started) = match &args.join {
+    let (cluster, is_embedded) = match &args.join {
         Some(addr) => {
             let options =
                 ConnectOptions { secret_file: args.secret_file, insecure: args.insecure, ..ConnectOptions::default() };
@@ -120,21 +120,21 @@ async fn run(args: Args) -> Result<()> {
         }
         None => (Cluster::local(args.workers.into()).await?, true),
     };
-    let whose = if started { "embedded" } else { "joined" };
-    eprintln!("{whose} cluster: {} workers, {} threads in total", cluster.workers(), cluster.nthreads());
+    let kind = if is_embedded { "embedded" } else { "joined" };
+    eprintln!("{kind} cluster: {} workers, {} threads in total", cluster.workers(), cluster.nthreads());
 
     let bar = progress_bar();
-    let shown = bar.clone();
+    let bar_handle = bar.clone();
     let options = ReportOptions {
         block_bytes: args.block_size,
         progress: Some(Arc::new(move |query, done, total| {
-            shown.set_message(query);
-            shown.set_length(total as u64);
-            shown.set_position(done as u64);
+            bar_handle.set_message(query);
+            bar_handle.set_length(total as u64);
+            bar_handle.set_position(done as u64);
         })),
         ..ReportOptions::new(input)
     };
-    let outcome = forms::report_on(&cluster, &options, !started).await;
+    let outcome = forms::report_on(&cluster, &options, !is_embedded).await;
     bar.finish_and_clear();
     cluster.shutdown().await;
     let report = outcome?;
@@ -153,13 +153,14 @@ async fn run(args: Args) -> Result<()> {
 fn make_input(size: u64, seed: u64) -> Result<String> {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache")));
-    let folder = cache.filter(|path| path.is_absolute()).unwrap_or_else(std::env::temp_dir).join("starling");
+    let directory = cache.filter(|path| path.is_absolute()).unwrap_or_else(std::env::temp_dir).join("starling");
     let started = Instant::now();
-    let (path, made) = cached_posts(&folder, &GenerateOptions { size, seed, clean: false }).with_context(|| {
-        format!("cannot generate posts in {}; free some space, or name a file with --input", folder.display())
-    })?;
+    let (path, is_new) =
+        cached_posts(&directory, &GenerateOptions { size, seed, clean: false }).with_context(|| {
+            format!("cannot generate posts in {}; free some space, or name a file with --input", directory.display())
+        })?;
     let path = path.display().to_string();
-    if made {
+    if is_new {
         let seconds = started.elapsed().as_secs_f64();
         eprintln!("no --input: made Stack Overflow-like posts, seed {seed}, in {path} ({seconds:.1} s)");
     } else {
@@ -198,9 +199,9 @@ fn tables(report: &Report) -> Result<String, std::fmt::Error> {
     }
 
     heading(&mut text, report, "questions a month")?;
-    let most = facts.questions_per_month.values().copied().max().unwrap_or(1).max(1);
+    let max_count = facts.questions_per_month.values().copied().max().unwrap_or(1).max(1);
     for (month, count) in &facts.questions_per_month {
-        let bar = "#".repeat((count * 40).div_ceil(most) as usize);
+        let bar = "#".repeat((count * 40).div_ceil(max_count) as usize);
         writeln!(text, "  {month} {count:>9} {bar}")?;
     }
 

@@ -77,16 +77,16 @@ struct Words {
 }
 
 #[derive(Serialize)]
-struct Counted {
+struct WordCounts {
     words: u64,
     total: u64,
 }
 
 #[get("/words")]
-async fn count(service: Data<Service>, Query(Words { text }): Query<Words>) -> actix_web::Result<Json<Counted>> {
+async fn count(service: Data<Service>, Query(Words { text }): Query<Words>) -> actix_web::Result<Json<WordCounts>> {
     let words = service.cluster.submit(count_words::task(text)).result().await.map_err(ErrorServiceUnavailable)?;
     let total = service.total.send(Add(words)).await.map_err(ErrorServiceUnavailable)?;
-    Ok(Json(Counted { words, total }))
+    Ok(Json(WordCounts { words, total }))
 }
 
 /// Starts this service's node. It runs tasks, and holds the scheduler if no other node does.

@@ -78,7 +78,7 @@ struct Words {
 }
 
 #[derive(Serialize)]
-struct Counted {
+struct WordCounts {
     words: u64,
     total: u64,
 }
@@ -87,10 +87,10 @@ struct Counted {
 async fn count(
     State(service): State<Arc<Service>>,
     Query(Words { text }): Query<Words>,
-) -> Result<Json<Counted>, (StatusCode, String)> {
+) -> Result<Json<WordCounts>, (StatusCode, String)> {
     let words = service.cluster.submit(count_words::task(text)).result().await.map_err(unavailable)?;
     let total = service.total.send(Add(words)).await.map_err(unavailable)?;
-    Ok(Json(Counted { words, total }))
+    Ok(Json(WordCounts { words, total }))
 }
 
 fn unavailable(error: impl std::error::Error) -> (StatusCode, String) {

@@ -42,9 +42,9 @@ impl Service {
 
     fn run(command: &mut Command) -> Service {
         let mut child = command.args(["--listen", "127.0.0.1:0"]).stdout(Stdio::piped()).spawn().unwrap();
-        let logged = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let mut service = Service { child, address: String::new(), node: None };
-        for line in logged {
+        for line in lines {
             if let Some((_, node)) = line.split_once("--join ") {
                 service.node = Some(node.to_owned());
             } else if let Some((_, address)) = line.split_once("http://") {
@@ -52,7 +52,7 @@ impl Service {
                 return service;
             }
         }
-        panic!("the service has ended at its start");
+        panic!("the service exited during startup");
     }
 
     fn words(&self, text: &str) -> serde_json::Value {
@@ -131,10 +131,10 @@ fn reserve_seats(services: &Weak<Mutex<Vec<Service>>>, reserved: &AtomicUsize) {
 #[test]
 fn a_named_actor_keeps_answering_while_all_processes_are_replaced() {
     let program = example("rolling_upgrade");
-    let (runtime, folder) = (tokio::runtime::Runtime::new().unwrap(), tempfile::tempdir().unwrap());
+    let (runtime, directory) = (tokio::runtime::Runtime::new().unwrap(), tempfile::tempdir().unwrap());
     let secret = ClusterSecret::generate();
     let start_scheduler = |listen| {
-        let (secret, data_dir) = (Some(secret.clone()), Some(DataDir::At(folder.path().to_owned())));
+        let (secret, data_dir) = (Some(secret.clone()), Some(DataDir::At(directory.path().to_owned())));
         let config = NodeConfig { listen, secret, data_dir, ..NodeConfig::new(NodeRole::Scheduler) };
         runtime.block_on(Node::start(config)).unwrap()
     };
@@ -146,21 +146,21 @@ fn a_named_actor_keeps_answering_while_all_processes_are_replaced() {
     // After a failure, too, the services are dropped and the requests end.
     std::thread::scope(|scope| {
         let services = Arc::new(Mutex::new(vec![start_service(), start_service()]));
-        let balanced = Arc::downgrade(&services);
-        let guests = scope.spawn(move || reserve_seats(&balanced, reserved));
+        let weak_services = Arc::downgrade(&services);
+        let guests = scope.spawn(move || reserve_seats(&weak_services, reserved));
         let wait_for_more_seats = || {
-            let wanted = reserved.load(Ordering::Relaxed) + 20;
-            while reserved.load(Ordering::Relaxed) < wanted {
+            let target = reserved.load(Ordering::Relaxed) + 20;
+            while reserved.load(Ordering::Relaxed) < target {
                 assert!(!guests.is_finished(), "a request has failed");
                 std::thread::sleep(Duration::from_millis(10));
             }
         };
         let replace_services = || {
             for _ in 0..2 {
-                let new = start_service();
+                let replacement = start_service();
                 let old = {
                     let mut services = services.lock().unwrap();
-                    services.push(new);
+                    services.push(replacement);
                     services.remove(0)
                 };
                 old.interrupt();

@@ -10,10 +10,10 @@ use starling::{ClusterSecret, Node, NodeConfig, NodeRole};
 
 use crate::example;
 
-/// Runs the example in a folder, with a small record there, and returns its output.
-fn run(folder: &Path, secret: &ClusterSecret, args: &[&str]) -> String {
+/// Runs the example in a directory, with a small record there, and returns its output.
+fn run(directory: &Path, secret: &ClusterSecret, args: &[&str]) -> String {
     let mut command = Command::new(example("array"));
-    command.current_dir(folder).env("STARLING_SECRET", secret.to_text());
+    command.current_dir(directory).env("STARLING_SECRET", secret.to_text());
     let output = command.args(["--size", "1", "--data", "record.zarr"]).args(args).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -30,22 +30,22 @@ fn redness(path: &Path) -> Vec<f64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trends_are_recovered_on_embedded_and_joined_clusters() {
-    let (folder, secret) = (tempfile::tempdir().unwrap(), ClusterSecret::generate());
-    let folder = folder.path();
-    let text = tokio::task::block_in_place(|| run(folder, &secret, &[]));
+    let (directory, secret) = (tempfile::tempdir().unwrap(), ClusterSecret::generate());
+    let directory = directory.path();
+    let text = tokio::task::block_in_place(|| run(directory, &secret, &[]));
     assert!(text.contains("made a record") && text.contains("\n2010 ["), "{text}");
-    let rows = redness(&folder.join("anomalies.png"));
+    let rows = redness(&directory.join("anomalies.png"));
     assert!(rows[0] > 10.0 && rows[rows.len() - 1] < -3.0, "{rows:?}");
     let cluster = Cluster::local(1).await.unwrap();
-    let record = Array::<f32>::from_zarr(&cluster, folder.join("record.zarr").to_str().unwrap()).await.unwrap();
+    let record = Array::<f32>::from_zarr(&cluster, directory.join("record.zarr").to_str().unwrap()).await.unwrap();
     assert_eq!(record.shape().as_slice(), [480, 16, 32]);
 
     let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
     let config = NodeConfig { listen, secret: Some(secret.clone()), ..NodeConfig::new(NodeRole::Auto) };
     let node = Node::start(config).await.unwrap();
     let args = ["--join", &node.listen_addrs()[0].to_string(), "--picture", "joined.png"];
-    let text = tokio::task::block_in_place(|| run(folder, &secret, &args));
+    let text = tokio::task::block_in_place(|| run(directory, &secret, &args));
     assert!(!text.contains("made a record"), "{text}");
-    assert!(fs::read(folder.join("joined.png")).unwrap() == fs::read(folder.join("anomalies.png")).unwrap());
+    assert!(fs::read(directory.join("joined.png")).unwrap() == fs::read(directory.join("anomalies.png")).unwrap());
     node.shutdown().await;
 }

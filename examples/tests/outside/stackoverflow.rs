@@ -177,8 +177,8 @@ fn write_gzip(pattern: &Path, text: String) -> String {
 }
 
 /// The report on the posts at `input`, without the fields that depend on the file's size and on the machine.
-fn facts(home: &Path, input: &str, more: &[&str]) -> serde_json::Value {
-    let args = [&["--input", input, "--output", "json", "--block-size", "4K"][..], more].concat();
+fn facts(home: &Path, input: &str, extra_args: &[&str]) -> serde_json::Value {
+    let args = [&["--input", input, "--output", "json", "--block-size", "4K"][..], extra_args].concat();
     let output = run(home, &args);
     assert!(output.status.success(), "{input}: {}", String::from_utf8_lossy(&output.stderr));
     let mut report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -226,8 +226,8 @@ async fn a_joined_cluster_does_not_need_the_conversion_tasks() {
     let node = Node::start(NodeConfig { listen, ..NodeConfig::new(NodeRole::Auto) }).await.unwrap();
     let addr = node.listen_addrs()[0].to_string();
     let joined = |input: &Path| facts(home.path(), input.to_str().unwrap(), &["--join", &addr, "--insecure"]);
-    let (expected, found) = tokio::task::block_in_place(|| (joined(&clean_csv), joined(&dump)));
-    assert_eq!(found, expected);
+    let (expected, actual) = tokio::task::block_in_place(|| (joined(&clean_csv), joined(&dump)));
+    assert_eq!(actual, expected);
     node.shutdown().await;
 }
 
@@ -268,8 +268,8 @@ fn usage_errors_and_unreachable_addresses_are_distinguished() {
     let home = tempfile::tempdir().unwrap();
     assert_fails(home.path(), &["--block-size", "1"], 2, &["block-size"]);
     assert_fails(home.path(), &["--output", "yaml"], 2, &["yaml"]);
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let addr = format!("127.0.0.1:{free}");
-    assert_fails(home.path(), &["--size", "1K", "--insecure", "--join", &addr], 1, &[&free.to_string()]);
+    let free_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let addr = format!("127.0.0.1:{free_port}");
+    assert_fails(home.path(), &["--size", "1K", "--insecure", "--join", &addr], 1, &[&free_port.to_string()]);
     assert_fails(home.path(), &["--size", "1K", "--join", &addr], 1, &["no cluster secret", "scp"]);
 }

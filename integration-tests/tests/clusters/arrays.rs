@@ -44,7 +44,7 @@ fn signal(process: &ChildProcess, signal: Signal) {
 
 /// Adds two workers to a cluster of one, and starts a rechunk from rows to columns. Every column needs rows held only
 /// by the first worker, which is suspended, so the tasks are submitted but no column can finish.
-async fn stuck_rechunk(processes: &mut ProcessCluster, cluster: &Cluster) -> Array<i64> {
+async fn start_blocked_rechunk(processes: &mut ProcessCluster, cluster: &Cluster) -> Array<i64> {
     let x = index_matrix(cluster, SIDE);
     let top = persist_and_wait(&x.slice(s![..SIDE / 2, ..])).await;
     processes.start_worker(&[]).unwrap();
@@ -62,18 +62,18 @@ async fn stuck_rechunk(processes: &mut ProcessCluster, cluster: &Cluster) -> Arr
 async fn a_rechunk_survives_a_killed_worker() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let columns = stuck_rechunk(&mut processes, &cluster).await;
+    let columns = start_blocked_rechunk(&mut processes, &cluster).await;
     processes.workers[0].kill().unwrap();
     assert_eq!(compute_array(&columns).await, expected());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rechunk_resumes_after_a_scheduler_restart() {
-    let folder = TempDir::new().unwrap();
-    let args = [OsStr::new("--data-dir"), folder.path().as_os_str()];
+    let directory = TempDir::new().unwrap();
+    let args = [OsStr::new("--data-dir"), directory.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 1, &args).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let columns = stuck_rechunk(&mut processes, &cluster).await;
+    let columns = start_blocked_rechunk(&mut processes, &cluster).await;
     processes.scheduler.kill().unwrap();
     signal(&processes.workers[0], Signal::SIGCONT);
     processes.restart_scheduler(&args).unwrap();
@@ -140,17 +140,17 @@ async fn largest_of(name: String) -> anyhow::Result<i64> {
 async fn tasks_compute_arrays_while_holding_the_only_thread() {
     let cluster = Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(1) }).await.unwrap();
     index_matrix(&cluster, 100).publish("numbers").await.unwrap();
-    let both = [cluster.submit(sum_of_products::task(SIDE)), cluster.submit(largest_of::task("numbers".to_owned()))];
-    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&both)).await.unwrap().unwrap();
+    let futures = [cluster.submit(sum_of_products::task(SIDE)), cluster.submit(largest_of::task("numbers".to_owned()))];
+    let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&futures)).await.unwrap().unwrap();
     assert_eq!(results, [(&expected() * &expected().t()).sum(), 9999]);
 }
 
-/// Starts two workers with 4 MiB each, which spill into a folder of the test.
+/// Starts two workers with 4 MiB each, which spill into a directory of the test.
 async fn small_cluster(spill_limit: Option<u64>) -> (Cluster, TempDir) {
-    let folder = TempDir::new().unwrap();
-    let spill_directory = Some(folder.path().to_owned());
+    let directory = TempDir::new().unwrap();
+    let spill_directory = Some(directory.path().to_owned());
     let memory = MemoryConfig { spill_directory, spill_limit, ..MemoryConfig::limited(4 * MIB) };
-    (Cluster::local_with(LocalOptions { memory, nthreads: 1, ..LocalOptions::new(2) }).await.unwrap(), folder)
+    (Cluster::local_with(LocalOptions { memory, nthreads: 1, ..LocalOptions::new(2) }).await.unwrap(), directory)
 }
 
 /// The side length of a matrix four times as large as the memory of a [`small_cluster`].
@@ -158,7 +158,7 @@ const LARGE_SIDE: usize = 2048;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rechunk_of_four_times_the_memory_spills() {
-    let (cluster, _folder) = small_cluster(None).await;
+    let (cluster, _directory) = small_cluster(None).await;
     let x = index_matrix(&cluster, LARGE_SIDE);
     let columns = persist_and_wait(&persist_and_wait(&x).await.rechunk([0, 64])).await;
     let stores = || cluster.nodes().iter().map(starling::Node::store);
@@ -169,10 +169,10 @@ async fn a_rechunk_of_four_times_the_memory_spills() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_of_four_times_the_memory_is_centred_without_spilling() {
-    let (cluster, folder) = small_cluster(Some(0)).await;
-    let path = folder.path().join("numbers.npy").display().to_string();
-    let writing = Cluster::local(1).await.unwrap();
-    index_matrix(&writing, LARGE_SIDE).astype::<f64>().to_npy(&path).await.unwrap();
+    let (cluster, directory) = small_cluster(Some(0)).await;
+    let path = directory.path().join("numbers.npy").display().to_string();
+    let writer = Cluster::local(1).await.unwrap();
+    index_matrix(&writer, LARGE_SIDE).astype::<f64>().to_npy(&path).await.unwrap();
 
     let x = Array::<f64>::from_npy(&cluster, &path).await.unwrap();
     let largest = (&x - x.mean(0)).abs().max(0).compute().await.unwrap();

@@ -14,12 +14,12 @@ async fn cluster(workers: usize) -> Cluster {
     Cluster::local_with(LocalOptions { nthreads: 1, ..LocalOptions::new(workers) }).await.unwrap()
 }
 
-async fn in_time<T>(what: impl std::future::Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), what).await.expect("it ended in time")
+async fn with_timeout<T>(what: impl std::future::Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), what).await.expect("the test timed out")
 }
 
 async fn is_cancelled<T: starling::Data>(future: &Future<T>) -> bool {
-    match in_time(future.result()).await {
+    match with_timeout(future.result()).await {
         Err(ClientError::Failed(failure)) => failure.cause == FailureCause::Cancelled,
         _ => false,
     }
@@ -43,7 +43,7 @@ async fn an_unschedulable_task_is_explained_by_what_each_worker_lacks() {
     let cluster = cluster(1).await;
     let future = cluster.submit(tasks::add::task(1, 2).resource("gpu", 1.0));
     let explanation = cluster.explain(&future).await.unwrap();
-    let Why::NoWorker { obstacles, more: 0 } = &explanation.why else { panic!("another reason: {explanation}") };
+    let Why::NoWorker { obstacles, more: 0 } = &explanation.why else { panic!("unexpected reason: {explanation}") };
     assert!(
         matches!(&obstacles[0].what, ObstacleKind::Lacks { resource, needed: 1000, total: 0 } if resource == "gpu")
     );
@@ -60,7 +60,7 @@ async fn an_unschedulable_task_is_explained_by_what_each_worker_lacks() {
     let explanation = cluster.explain(&restricted).await.unwrap();
     assert!(explanation.to_string().contains("not one of the workers that the task is restricted to"), "{explanation}");
     let elsewhere = tasks::add::task(1, 2).workers(["nowhere"]).allow_other_workers();
-    assert_eq!(in_time(cluster.submit(elsewhere).result()).await.unwrap(), 3);
+    assert_eq!(with_timeout(cluster.submit(elsewhere).result()).await.unwrap(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,9 +69,9 @@ async fn out_of_range_options_fail_only_their_future() {
     let bad = cluster.submit(tasks::add::task(1, 2).timeout(Duration::ZERO));
     assert!(matches!(bad.result().await, Err(ClientError::BadOptions { .. })));
     assert!(matches!(cluster.explain(&bad).await, Err(ClientError::BadOptions { .. })));
-    let after = cluster.submit(tasks::add::task(&bad, 2));
-    assert!(matches!(after.result().await, Err(ClientError::BadOptions { .. })));
-    assert_eq!(in_time(cluster.submit(tasks::add::task(2, 2)).result()).await.unwrap(), 4);
+    let dependent = cluster.submit(tasks::add::task(&bad, 2));
+    assert!(matches!(dependent.result().await, Err(ClientError::BadOptions { .. })));
+    assert_eq!(with_timeout(cluster.submit(tasks::add::task(2, 2)).result()).await.unwrap(), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,21 +80,21 @@ async fn cancellation_reaches_dependents_and_spares_other_tasks() {
     // Only the first five finish without being cancelled.
     let millis = |value: i64| if value < 5 { 50_u64 } else { 600_000 };
     let slow = cluster.map((0..20_i64).map(|value| tasks::sleep_then::task(millis(value), value)));
-    let after = cluster.submit(tasks::add::task(&slow[19], 1));
+    let dependent = cluster.submit(tasks::add::task(&slow[19], 1));
     let sum = cluster.submit(tasks::total::task(slow[..5].to_vec()));
     cluster.cancel(&slow[10..19]);
     slow[19].cancel();
     for cancelled in &slow[10..] {
         assert!(is_cancelled(cancelled).await, "{cancelled:?}");
     }
-    assert!(is_cancelled(&after).await);
-    assert_eq!(in_time(sum.result()).await.unwrap(), 10);
+    assert!(is_cancelled(&dependent).await);
+    assert_eq!(with_timeout(sum.result()).await.unwrap(), 10);
 
     cluster.cancel_all();
     // Finished tasks keep their results; the others are cancelled.
-    assert_eq!(in_time(sum.result()).await.unwrap(), 10);
+    assert_eq!(with_timeout(sum.result()).await.unwrap(), 10);
     assert!(is_cancelled(&slow[9]).await);
-    assert_eq!(in_time(cluster.submit(tasks::add::task(2, 2)).result()).await.unwrap(), 4);
+    assert_eq!(with_timeout(cluster.submit(tasks::add::task(2, 2)).result()).await.unwrap(), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,36 +115,40 @@ async fn a_retired_worker_stops_once_its_data_has_moved() {
     for part in &parts {
         part.wait().await.unwrap();
     }
-    let nobody = cluster.retire_workers(["worker-7"]).await.unwrap_err();
-    assert!(nobody.to_string().contains("worker-0 (") && nobody.to_string().contains("worker-1 ("), "{nobody}");
+    let unknown_worker = cluster.retire_workers(["worker-7"]).await.unwrap_err();
+    assert!(
+        unknown_worker.to_string().contains("worker-0 (") && unknown_worker.to_string().contains("worker-1 ("),
+        "{unknown_worker}"
+    );
     let node = cluster.nodes()[1].id();
-    let held = cluster.who_has(&parts).await.unwrap();
-    let held_there = held.iter().filter(|(_, nodes, _)| nodes.contains(&node)).count() as u64;
-    assert!(held_there > 0, "the test needs data on both workers");
+    let locations = cluster.who_has(&parts).await.unwrap();
+    let stored_on_node = locations.iter().filter(|(_, nodes, _)| nodes.contains(&node)).count() as u64;
+    assert!(stored_on_node > 0, "the test needs data on both workers");
 
-    assert_eq!(in_time(cluster.retire_workers(["worker-0"])).await.unwrap(), held_there);
-    assert_eq!(in_time(cluster.nodes()[1].stopped()).await, Stopped::Retired);
-    let values = in_time(cluster.gather(&parts)).await.unwrap();
+    assert_eq!(with_timeout(cluster.retire_workers(["worker-0"])).await.unwrap(), stored_on_node);
+    assert_eq!(with_timeout(cluster.nodes()[1].stopped()).await, Stopped::Retired);
+    let values = with_timeout(cluster.gather(&parts)).await.unwrap();
     assert!(
         values.iter().zip(1..).all(|(bytes, value)| bytes.len() == 100_000 && bytes.iter().all(|&byte| byte == value))
     );
-    let last = in_time(cluster.retire_workers([cluster.nodes()[2].id().hex()])).await.unwrap_err();
+    let last = with_timeout(cluster.retire_workers([cluster.nodes()[2].id().hex()])).await.unwrap_err();
     assert!(matches!(&last, ClientError::NotDone { moved: 0, .. }), "{last}");
-    assert_eq!(in_time(cluster.submit(tasks::add::task(2, 2)).result()).await.unwrap(), 4);
+    assert_eq!(with_timeout(cluster.submit(tasks::add::task(2, 2)).result()).await.unwrap(), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replication_is_capped_at_the_number_of_workers() {
     let cluster = cluster(3).await;
     let parts = cluster.map((1..=4_u8).map(|value| tasks::bytes::task(100_000_u64, value)));
-    assert_eq!(in_time(cluster.replicate(&parts, 2)).await.unwrap(), 4);
-    let holders = |held: Vec<(TaskId, Vec<_>, u64)>| held.iter().map(|(_, nodes, _)| nodes.len()).collect::<Vec<_>>();
+    assert_eq!(with_timeout(cluster.replicate(&parts, 2)).await.unwrap(), 4);
+    let holders =
+        |locations: Vec<(TaskId, Vec<_>, u64)>| locations.iter().map(|(_, nodes, _)| nodes.len()).collect::<Vec<_>>();
     assert_eq!(holders(cluster.who_has(&parts).await.unwrap()), [2; 4]);
-    in_time(cluster.replicate(&parts[..1], 100)).await.unwrap();
+    with_timeout(cluster.replicate(&parts[..1], 100)).await.unwrap();
     assert_eq!(holders(cluster.who_has(&parts[..1]).await.unwrap()), [3]);
-    in_time(cluster.rebalance()).await.unwrap();
+    with_timeout(cluster.rebalance()).await.unwrap();
     let failed = cluster.submit(tasks::fail::task(1_u64));
-    assert!(matches!(in_time(cluster.replicate([&failed], 2)).await, Err(ClientError::Failed(_))));
+    assert!(matches!(with_timeout(cluster.replicate([&failed], 2)).await, Err(ClientError::Failed(_))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +156,7 @@ async fn submission_of_many_tasks_follows_backpressure() {
     let cluster = cluster(1).await;
     // The tasks wait for a worker with a GPU, which does not exist, so the test measures only their submission.
     let calls = (0..100_000).map(|x| tasks::add::task(x, 1).resource("gpu", 1.0));
-    let futures = in_time(cluster.submit_all(calls)).await;
+    let futures = with_timeout(cluster.submit_all(calls)).await;
     assert_eq!(futures.len(), 100_000);
     assert!(matches!(cluster.explain(&futures[99_999]).await.unwrap().why, Why::NoWorker { .. }));
     cluster.cancel_all();
@@ -182,20 +186,20 @@ async fn connect(scheduler: &Node) -> Cluster {
 async fn a_client_lost_during_submission_is_cleaned_up() {
     let (scheduler, worker) = start_insecure_nodes().await;
     let other = connect(&scheduler).await;
-    let vanishing = connect(&scheduler).await;
-    let submitted = vanishing.map((0..150_000).map(|value| tasks::slow::task(1_u64, value)));
+    let lost_client = connect(&scheduler).await;
+    let submitted = lost_client.map((0..150_000).map(|value| tasks::slow::task(1_u64, value)));
     let (first, last) = (submitted[0].task(), submitted[149_999].task());
-    let held = submitted[0].clone().await.unwrap();
+    let first_future = submitted[0].clone().await.unwrap();
     eventually_explained(&other, first, |why| !matches!(why, Why::Forgotten)).await;
 
     // The client disconnects without notice, as if its machine had lost power.
-    vanishing.mesh().close();
+    lost_client.mesh().close();
     eventually_explained(&other, first, |why| matches!(why, Why::Forgotten)).await;
     assert!(matches!(other.explain_task(last).await.unwrap().why, Why::Forgotten));
-    assert!(matches!(in_time(submitted[149_999].result()).await, Err(ClientError::SchedulerLost(_))));
-    drop(held);
+    assert!(matches!(with_timeout(submitted[149_999].result()).await, Err(ClientError::SchedulerLost(_))));
+    drop(first_future);
     let sums = other.map((0..100_i64).map(|x| tasks::add::task(x, 1)));
-    assert_eq!(in_time(other.gather(&sums)).await.unwrap(), (1..=100).collect::<Vec<i64>>());
+    assert_eq!(with_timeout(other.gather(&sums)).await.unwrap(), (1..=100).collect::<Vec<i64>>());
     drop((submitted, worker));
 }
 
@@ -207,16 +211,19 @@ async fn requests_to_a_lost_scheduler_fail_instead_of_hanging() {
     future.wait().await.unwrap();
     // The scheduler shuts down, and no other node can take over.
     scheduler.shutdown().await;
-    let explained = in_time(async {
+    let explained = with_timeout(async {
         // The requests succeed until the client notices the loss.
         while cluster.explain(&future).await.is_ok() {}
         cluster.explain(&future).await
     });
     assert!(matches!(explained.await, Err(ClientError::SchedulerLost(_))));
-    assert!(matches!(in_time(cluster.rebalance()).await, Err(ClientError::SchedulerLost(_))));
-    assert!(matches!(in_time(cluster.retire_workers(Vec::<String>::new())).await, Err(ClientError::SchedulerLost(_))));
-    let futures = in_time(cluster.submit_all((0..100_000).map(|x| tasks::add::task(x, 1)))).await;
-    assert!(matches!(in_time(futures[99_999].result()).await, Err(ClientError::SchedulerLost(_))));
+    assert!(matches!(with_timeout(cluster.rebalance()).await, Err(ClientError::SchedulerLost(_))));
+    assert!(matches!(
+        with_timeout(cluster.retire_workers(Vec::<String>::new())).await,
+        Err(ClientError::SchedulerLost(_))
+    ));
+    let futures = with_timeout(cluster.submit_all((0..100_000).map(|x| tasks::add::task(x, 1)))).await;
+    assert!(matches!(with_timeout(futures[99_999].result()).await, Err(ClientError::SchedulerLost(_))));
     drop(worker);
 }
 
@@ -233,7 +240,7 @@ async fn a_full_scheduler_accepts_the_remaining_tasks_as_capacity_frees_up() {
     assert!(matches!(cluster.explain(&futures[0]).await.unwrap().why, Why::Processing { .. } | Why::Memory { .. }));
     let mut sum = 0;
     for future in futures {
-        sum += in_time(future.result()).await.unwrap();
+        sum += with_timeout(future.result()).await.unwrap();
     }
     assert_eq!(sum, (0..TASKS).sum::<i64>());
 }

@@ -60,30 +60,30 @@ fn start_scheduler(processes: &ProcessCluster, data: &Path) -> ChildProcess {
 
 #[test]
 fn a_detached_job_outlives_its_client_and_its_scheduler_and_any_node_gives_its_result() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
     let args = [OsStr::new("--data-dir"), data.as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 2, &args).unwrap();
-    let other = addr_of(&processes.workers[0]);
-    let begun = folder.path().join("begun");
-    let long = detach(&processes, "touch_and_sleep", &serde_json::to_string(&(&begun, 600_000)).unwrap());
-    eventually(|| begun.exists());
+    let worker_addr = addr_of(&processes.workers[0]);
+    let started_file = directory.path().join("begun");
+    let long = detach(&processes, "touch_and_sleep", &serde_json::to_string(&(&started_file, 600_000)).unwrap());
+    eventually(|| started_file.exists());
     let short = detach(&processes, "add", "[40, 2]");
 
-    let unfinished = run_cli(&processes, &other, &["result", &long]);
+    let unfinished = run_cli(&processes, &worker_addr, &["result", &long]);
     assert_eq!((text(&unfinished.stdout), unfinished.status.code()), ("", Some(1)));
     let expected = format!("job {long} has 0 of its 1 results: give --wait");
     assert!(text(&unfinished.stderr).contains(&expected), "{}", text(&unfinished.stderr));
 
     processes.scheduler.kill().unwrap();
     processes.scheduler = start_scheduler(&processes, &data);
-    assert_eq!(stdout_of(&run_cli(&processes, &other, &["result", &short, "--wait"])), "42\n");
-    let object = run_cli(&processes, &other, &["result", &short, "--output", "json"]);
+    assert_eq!(stdout_of(&run_cli(&processes, &worker_addr, &["result", &short, "--wait"])), "42\n");
+    let object = run_cli(&processes, &worker_addr, &["result", &short, "--output", "json"]);
     let object: serde_json::Value = serde_json::from_str(stdout_of(&object)).unwrap();
     assert_eq!(object["results"][0]["task"], "starling_integration_tests::tasks::add");
     assert_eq!(object["results"][0]["result"], 42);
 
-    let listed = run_cli(&processes, &other, &["jobs", "--output", "json"]);
+    let listed = run_cli(&processes, &worker_addr, &["jobs", "--output", "json"]);
     // Jobs of clients that have just left may still be listed for a moment.
     let jobs = stdout_of(&listed).lines().map(|line| serde_json::from_str(line).unwrap());
     let jobs: Vec<serde_json::Value> = jobs.filter(|job: &serde_json::Value| job["is_detached"] == true).collect();
@@ -92,7 +92,7 @@ fn a_detached_job_outlives_its_client_and_its_scheduler_and_any_node_gives_its_r
         assert!([&long, &short].contains(&&job["job"].to_string()), "{job}");
         assert_eq!((&job["name"], &job["has_client"]), (&"nightly".into(), &false.into()));
     }
-    let table = run_cli(&processes, &other, &["jobs"]);
+    let table = run_cli(&processes, &worker_addr, &["jobs"]);
     let row = |line: &str| line.split_whitespace().take(3).map(str::to_owned).collect::<Vec<_>>();
     let rows: Vec<_> = stdout_of(&table).lines().map(row).collect();
     assert_eq!(rows[0], ["JOB", "NAME", "STATE"]);
@@ -100,37 +100,37 @@ fn a_detached_job_outlives_its_client_and_its_scheduler_and_any_node_gives_its_r
         assert!(rows.contains(&vec![job.clone(), "nightly".to_owned(), "detached".to_owned()]), "{rows:?}");
     }
 
-    let forgotten = run_cli(&processes, &other, &["forget", &long]);
+    let forgotten = run_cli(&processes, &worker_addr, &["forget", &long]);
     assert_eq!(stdout_of(&forgotten), format!("job {long} is forgotten\n"));
     for command in ["forget", "result"] {
         let missing = run_cli(&processes, &processes.addr, &[command, &long]);
         assert_eq!((text(&missing.stdout), missing.status.code()), ("", Some(1)));
         assert!(text(&missing.stderr).contains("there is no detached job"), "{}", text(&missing.stderr));
     }
-    assert_eq!(stdout_of(&run_cli(&processes, &other, &["result", &short])), "42\n");
+    assert_eq!(stdout_of(&run_cli(&processes, &worker_addr, &["result", &short])), "42\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn weights_and_cancellations_outlive_the_scheduler() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut processes =
-        ProcessCluster::start_with(NODE, 1, &[OsStr::new("--data-dir"), folder.path().as_os_str()]).unwrap();
+        ProcessCluster::start_with(NODE, 1, &[OsStr::new("--data-dir"), directory.path().as_os_str()]).unwrap();
     let backlog = || (0..4_000).map(|value| tasks::slow::task(200_u64, value));
     let cluster = processes.connect().await.unwrap();
     cluster.set_weight(5).unwrap();
-    let kept = cluster.submit_all_detached(backlog()).await.unwrap().job();
+    let weighted_job = cluster.submit_all_detached(backlog()).await.unwrap().job();
     let cancelled = cluster.submit_all_detached(backlog()).await.unwrap().job().0.to_string();
     cluster.set_weight(3).unwrap();
     let futures = cluster.map(backlog());
     assert!(stdout_of(&run_cli(&processes, &processes.addr, &["cancel", &cancelled])).starts_with("cancelled "));
 
     processes.scheduler.kill().unwrap();
-    processes.scheduler = start_scheduler(&processes, folder.path());
+    processes.scheduler = start_scheduler(&processes, directory.path());
     // This waits for the end of the recovery.
     cluster.jobs().await.unwrap();
     let shares = cluster.shares().await.unwrap();
     let weight_of = |job| shares.iter().find(|share| share.job == job).unwrap().weight.get();
-    assert_eq!([cluster.job(), kept].map(weight_of), [3, 5]);
+    assert_eq!([cluster.job(), weighted_job].map(weight_of), [3, 5]);
     let missing = run_cli(&processes, &processes.addr, &["cancel", &cancelled]);
     assert!(!missing.status.success() && text(&missing.stderr).contains("there is no job"), "{missing:?}");
 
@@ -142,15 +142,15 @@ async fn weights_and_cancellations_outlive_the_scheduler() {
 
 #[test]
 fn a_killed_clients_job_is_released_but_a_silent_clients_job_gets_a_grace_period() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let processes = ProcessCluster::start(NODE, 2).unwrap();
     let start_client = |name: &str| {
-        let begun = folder.path().join(name);
-        let args = serde_json::to_string(&(&begun, 600_000)).unwrap();
+        let started_file = directory.path().join(name);
+        let args = serde_json::to_string(&(&started_file, 600_000)).unwrap();
         let mut command = Command::new(NODE);
         command.args(["submit", "touch_and_sleep", &args, "--name", name, "--join", &processes.addr, "--secret-file"]);
         let client = ChildProcess::start(command.arg(processes.secret_file())).unwrap();
-        eventually(|| begun.exists());
+        eventually(|| started_file.exists());
         client
     };
     let has_job = |name: &str| {
@@ -172,59 +172,59 @@ fn a_killed_clients_job_is_released_but_a_silent_clients_job_gets_a_grace_period
 
 #[test]
 fn any_node_reports_the_cluster_status_and_a_missing_leader() {
-    let folder = tempfile::tempdir().unwrap();
-    let args = [OsStr::new("--name"), OsStr::new("alpha"), OsStr::new("--data-dir"), folder.path().as_os_str()];
+    let directory = tempfile::tempdir().unwrap();
+    let args = [OsStr::new("--name"), OsStr::new("alpha"), OsStr::new("--data-dir"), directory.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 1, &args).unwrap();
-    let other = addr_of(&processes.workers[0]);
+    let worker_addr = addr_of(&processes.workers[0]);
     let status = run_cli(&processes, &processes.addr, &["status"]);
-    let shown = stdout_of(&status);
-    assert!(shown.starts_with("alpha leads, in term ") && shown.contains("\nvoters: alpha ("), "{shown}");
-    assert!(shown.contains("if alpha is lost, the cluster stops until alpha is started again"), "{shown}");
+    let printed = stdout_of(&status);
+    assert!(printed.starts_with("alpha leads, in term ") && printed.contains("\nvoters: alpha ("), "{printed}");
+    assert!(printed.contains("if alpha is lost, the cluster stops until alpha is started again"), "{printed}");
     // A node that is not a voter knows the leader, but not the voters.
     let object: serde_json::Value =
-        serde_json::from_str(stdout_of(&run_cli(&processes, &other, &["status", "--output", "json"]))).unwrap();
+        serde_json::from_str(stdout_of(&run_cli(&processes, &worker_addr, &["status", "--output", "json"]))).unwrap();
     assert_eq!((&object["leader"], &object["voters"]), (&"alpha".into(), &serde_json::json!([])));
 
     processes.scheduler.kill().unwrap();
     let mut last = String::new();
     eventually(|| {
-        let status = run_cli(&processes, &other, &["status"]);
+        let status = run_cli(&processes, &worker_addr, &["status"]);
         last = text(&status.stdout).to_owned();
         status.status.code() == Some(1)
     });
     assert!(last.starts_with("nobody leads; the last term is "), "{last}");
-    let nowhere = run_cli(&processes, &processes.addr, &["status"]);
-    assert_eq!((text(&nowhere.stdout), nowhere.status.code()), ("", Some(1)));
+    let unreachable_status = run_cli(&processes, &processes.addr, &["status"]);
+    assert_eq!((text(&unreachable_status.stdout), unreachable_status.status.code()), ("", Some(1)));
 }
 
 #[test]
 fn any_node_lists_detached_jobs_even_without_a_leader() {
     let mut processes = ProcessCluster::start(NODE, 2).unwrap();
-    let other = addr_of(&processes.workers[0]);
+    let worker_addr = addr_of(&processes.workers[0]);
     let job = detach(&processes, "add", "[40, 2]");
     let title = format!("results of job {job}");
     // The job may be listed before its result exists.
     eventually(|| {
-        let listed = run_cli(&processes, &other, &["data", "--sets", "--output", "json"]);
+        let listed = run_cli(&processes, &worker_addr, &["data", "--sets", "--output", "json"]);
         let object = serde_json::from_str::<serde_json::Value>(stdout_of(&listed));
         object.is_ok_and(|object| !object["partitions"][0]["nodes"][0].is_null())
     });
-    assert!(stdout_of(&run_cli(&processes, &other, &["data", "--sets"])).contains(&title));
-    let both = run_cli(&processes, &other, &["data"]);
-    assert!(text(&both.stderr).contains(&title), "{}", text(&both.stderr));
-    let files = run_cli(&processes, &other, &["data", "*"]);
-    assert!(stdout_of(&both).ends_with(" files on 2 nodes\n"), "{}", stdout_of(&both));
-    assert_eq!(stdout_of(&both), stdout_of(&files));
+    assert!(stdout_of(&run_cli(&processes, &worker_addr, &["data", "--sets"])).contains(&title));
+    let combined = run_cli(&processes, &worker_addr, &["data"]);
+    assert!(text(&combined.stderr).contains(&title), "{}", text(&combined.stderr));
+    let files = run_cli(&processes, &worker_addr, &["data", "*"]);
+    assert!(stdout_of(&combined).ends_with(" files on 2 nodes\n"), "{}", stdout_of(&combined));
+    assert_eq!(stdout_of(&combined), stdout_of(&files));
 
     processes.scheduler.kill().unwrap();
-    let object = run_cli(&processes, &other, &["data", "--sets", "--output", "json"]);
+    let object = run_cli(&processes, &worker_addr, &["data", "--sets", "--output", "json"]);
     let object: serde_json::Value = serde_json::from_str(stdout_of(&object)).unwrap();
     assert_eq!((&object["job"], &object["len"]), (&job.parse::<u32>().unwrap().into(), &1.into()));
     assert_eq!(object["partitions"][0]["nodes"].as_array().unwrap().len(), 1);
     // A leader is listed until the other nodes notice its loss.
     eventually(|| {
-        let both = run_cli(&processes, &other, &["data"]);
-        assert!(text(&both.stderr).contains(&title), "{}", text(&both.stderr));
-        text(&both.stderr).contains("files are not listed while nobody leads")
+        let combined = run_cli(&processes, &worker_addr, &["data"]);
+        assert!(text(&combined.stderr).contains(&title), "{}", text(&combined.stderr));
+        text(&combined.stderr).contains("files are not listed while nobody leads")
     });
 }

@@ -34,10 +34,10 @@ async fn run_small_job(cluster: &Cluster) {
 fn expect_start_failure(command: &mut Command) -> String {
     let mut process = ChildProcess::start(command).unwrap();
     let status = process.wait().unwrap();
-    let logged = process.output();
-    assert!(status.code().is_some_and(|code| code != 0), "{status}: {logged}");
-    assert!(!logged.contains("panicked"), "{logged}");
-    logged
+    let stderr = process.output();
+    assert!(status.code().is_some_and(|code| code != 0), "{status}: {stderr}");
+    assert!(!stderr.contains("panicked"), "{stderr}");
+    stderr
 }
 
 /// Starts each node with its data directory on a small private mount, which disappears when the node exits.
@@ -46,8 +46,8 @@ struct SmallDisks;
 impl SmallDisks {
     /// Returns true if such disks can be mounted. Otherwise it records a skip.
     fn are_supported() -> bool {
-        let folder = tempfile::tempdir().unwrap();
-        let output = SmallDisks.mounted(folder.path(), "true").output();
+        let directory = tempfile::tempdir().unwrap();
+        let output = SmallDisks.command_with_mount(directory.path(), "true").output();
         let problem = match &output {
             Ok(output) if output.status.success() => return true,
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
@@ -57,26 +57,26 @@ impl SmallDisks {
         false
     }
 
-    fn mounted(&self, at: &Path, program: &str) -> Command {
+    fn command_with_mount(&self, mount_point: &Path, program: &str) -> Command {
         let mut command = Command::new("unshare");
         let script = "mkdir -p \"$0\" && mount -t tmpfs -o size=256k small \"$0\" && exec \"$@\"";
-        command.args(["--mount", "sh", "-c", script]).arg(at).arg(program);
+        command.args(["--mount", "sh", "-c", script]).arg(mount_point).arg(program);
         command
     }
 
-    /// The command that starts a node again on its old disk. `seen` holds the mount namespace of the first start.
-    fn restart_command(command: &Command, seen: &File) -> Command {
-        let mut again = Command::new("nsenter");
-        again.arg(format!("--mount=/proc/{}/fd/{}", std::process::id(), seen.as_raw_fd()));
-        // The first five arguments are those of `mounted`.
-        again.args(command.get_args().skip(5));
-        again
+    /// The command that starts a node again on its old disk. `namespace` holds the mount namespace of the first start.
+    fn restart_command(command: &Command, namespace: &File) -> Command {
+        let mut nsenter = Command::new("nsenter");
+        nsenter.arg(format!("--mount=/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd()));
+        // The first five arguments are those of `command_with_mount`.
+        nsenter.args(command.get_args().skip(5));
+        nsenter
     }
 }
 
 impl NodeLauncher for SmallDisks {
     fn command(&self, _number: usize, data: &Path) -> Command {
-        self.mounted(data, NODE)
+        self.command_with_mount(data, NODE)
     }
 
     fn listen(&self, _number: usize) -> String {
@@ -90,8 +90,8 @@ fn path_in_namespace(process: &ChildProcess, path: &Path) -> PathBuf {
 }
 
 /// Fills a disk to the last byte.
-fn fill_disk(folder: &Path) {
-    let mut file = std::fs::File::create(folder.join("filler")).unwrap();
+fn fill_disk(directory: &Path) {
+    let mut file = std::fs::File::create(directory.join("filler")).unwrap();
     while file.write_all(&[1; 512]).is_ok() {}
     assert!(file.metadata().unwrap().len() > 0);
 }
@@ -104,7 +104,7 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     let mut auto = AutoCluster::start_at(SmallDisks, 3).unwrap();
     let before = auto.wait_for_status(2, has_voters(3)).await.unwrap();
     let leader = auto.leader(2).await.unwrap();
-    let other = (leader + 1) % 3;
+    let follower = (leader + 1) % 3;
     let cluster = auto.connect().await.unwrap();
     let slow = cluster.map((0..150).map(|value| tasks::slow::task(20_u64, value)));
     slow[3].wait().await.unwrap();
@@ -117,17 +117,22 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     auto.nodes.push(None);
     auto.start_one(3).unwrap();
 
-    let after =
-        auto.wait_for_status(other, |status| status.leader.is_some() && status.leader != before.leader).await.unwrap();
+    let after = auto
+        .wait_for_status(follower, |status| status.leader.is_some() && status.leader != before.leader)
+        .await
+        .unwrap();
     assert!(after.term > before.term);
-    let seen = auto.wait_for_status(leader, |status| !problem(status).is_empty()).await.unwrap();
-    assert_ne!(seen.leader, Some(seen.node));
-    let place = auto.data_dir(leader).join("quorum");
-    assert!(problem(&seen).contains(place.to_str().unwrap()) && problem(&seen).contains("No space left"), "{seen:?}");
+    let observed = auto.wait_for_status(leader, |status| !problem(status).is_empty()).await.unwrap();
+    assert_ne!(observed.leader, Some(observed.node));
+    let quorum_dir = auto.data_dir(leader).join("quorum");
+    assert!(
+        problem(&observed).contains(quorum_dir.to_str().unwrap()) && problem(&observed).contains("No space left"),
+        "{observed:?}"
+    );
     // The leader stays a member without a vote.
-    let without = |status: &NodeStatus| unavailable_voters(status).contains(&format!("node-{leader}"));
-    let seen = auto.wait_for_status(other, without).await.unwrap();
-    assert!(seen.members.iter().any(|member| member.name == format!("node-{leader}")), "{seen:?}");
+    let lost_its_vote = |status: &NodeStatus| unavailable_voters(status).contains(&format!("node-{leader}"));
+    let observed = auto.wait_for_status(follower, lost_its_vote).await.unwrap();
+    assert!(observed.members.iter().any(|member| member.name == format!("node-{leader}")), "{observed:?}");
     let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await.unwrap().unwrap();
     assert_eq!(results, (0..150).collect::<Vec<i64>>());
     // It still runs tasks.
@@ -136,10 +141,10 @@ async fn a_leader_with_a_full_disk_reports_it_and_fails_over() {
     // With free space it votes again without a restart.
     std::fs::remove_file(data.join("filler")).unwrap();
     auto.wait_for_status(leader, |status| problem(status).is_empty() && status.leader.is_some()).await.unwrap();
-    auto.wait_for_status(other, |status| unavailable_voters(status).is_empty()).await.unwrap();
+    auto.wait_for_status(follower, |status| unavailable_voters(status).is_empty()).await.unwrap();
     for number in 0..4 {
-        let logged = auto.process(number).unwrap().output();
-        assert!(!logged.contains("panicked"), "node {number}: {logged}");
+        let stderr = auto.process(number).unwrap().output();
+        assert!(!stderr.contains("panicked"), "node {number}: {stderr}");
     }
 }
 
@@ -155,38 +160,38 @@ async fn a_single_scheduler_with_a_full_disk_keeps_running_and_persists_jobs_onc
     }
     let mut auto = AutoCluster::start_at(SmallDisks, 1).unwrap();
     let cluster = auto.connect().await.unwrap();
-    let kept = cluster.submit_detached(tasks::add::task(40_i64, 2_i64)).await.unwrap().job();
+    let first_job = cluster.submit_detached(tasks::add::task(40_i64, 2_i64)).await.unwrap().job();
     let data = path_in_namespace(auto.process(0).unwrap(), &auto.data_dir(0));
     fill_disk(&data);
 
     let refused = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await.err().unwrap().to_string();
     assert!(refused.contains("No space left") && !refused.contains("connect again"), "{refused}");
-    let seen = auto.wait_for_status(0, |status| !problem(status).is_empty()).await.unwrap();
-    assert!(problem(&seen).contains("No space left"), "{seen:?}");
-    assert_eq!((seen.leader, unavailable_voters(&seen)), (Some(seen.node), vec!["node-0".to_owned()]));
+    let observed = auto.wait_for_status(0, |status| !problem(status).is_empty()).await.unwrap();
+    assert!(problem(&observed).contains("No space left"), "{observed:?}");
+    assert_eq!((observed.leader, unavailable_voters(&observed)), (Some(observed.node), vec!["node-0".to_owned()]));
     // Jobs that need no ledger still run, also those of new clients.
     run_small_job(&cluster).await;
     run_small_job(&auto.connect().await.unwrap()).await;
 
     std::fs::remove_file(data.join("filler")).unwrap();
-    let seen = auto.wait_for_status(0, |status| problem(status).is_empty()).await.unwrap();
-    assert_eq!((seen.leader, unavailable_voters(&seen)), (Some(seen.node), Vec::new()));
-    let again = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await.unwrap().job();
-    for (job, sum) in [(kept, 42), (again, 3)] {
+    let observed = auto.wait_for_status(0, |status| problem(status).is_empty()).await.unwrap();
+    assert_eq!((observed.leader, unavailable_voters(&observed)), (Some(observed.node), Vec::new()));
+    let second_job = cluster.submit_detached(tasks::add::task(1_i64, 2_i64)).await.unwrap().job();
+    for (job, sum) in [(first_job, 42), (second_job, 3)] {
         let results: Vec<Future<i64>> = cluster.detached(job).await.unwrap();
         assert_eq!(results[0].result().await.unwrap(), sum);
     }
     run_small_job(&cluster).await;
 
     // After a restart the node knows the detached jobs, but not the rejected one.
-    let seen = File::open(format!("/proc/{}/ns/mnt", auto.process(0).unwrap().id())).unwrap();
+    let namespace = File::open(format!("/proc/{}/ns/mnt", auto.process(0).unwrap().id())).unwrap();
     let addr = auto.nodes[0].as_ref().unwrap().addr.clone();
     auto.kill(0).unwrap();
-    let node = ChildProcess::start(&mut SmallDisks::restart_command(&auto.command(0), &seen)).unwrap();
+    let node = ChildProcess::start(&mut SmallDisks::restart_command(&auto.command(0), &namespace)).unwrap();
     node.wait_for_line(|line| line.contains("is ready").then_some(())).unwrap();
     let jobs = Cluster::connect_with(&addr, auto.options()).await.unwrap().jobs().await.unwrap();
     let detached: Vec<JobId> = jobs.iter().filter(|job| job.is_detached).map(|job| job.job).collect();
-    assert_eq!(detached, [kept, again]);
+    assert_eq!(detached, [first_job, second_job]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,9 +202,9 @@ async fn a_node_with_a_corrupt_log_names_the_file_and_fails_to_start_without_aff
         auto.wait_for_status(number, has_voters(3)).await.unwrap();
     }
     let (leader, _) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
-    let (down, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    auto.kill(down).unwrap();
-    let log = auto.data_dir(down).join("quorum/log");
+    let (stopped, follower) = ((leader + 1) % 3, (leader + 2) % 3);
+    auto.kill(stopped).unwrap();
+    let log = auto.data_dir(stopped).join("quorum/log");
     let intact = std::fs::read(&log).unwrap();
     let changed_in_the_middle = {
         let mut changed = intact.clone();
@@ -208,28 +213,28 @@ async fn a_node_with_a_corrupt_log_names_the_file_and_fails_to_start_without_aff
     };
     for damaged in [&intact[..intact.len() / 2], &intact[..intact.len() - 3], &changed_in_the_middle, &[]] {
         std::fs::write(&log, damaged).unwrap();
-        let logged = expect_start_failure(&mut auto.command(down));
-        assert!(logged.contains(&format!("{} is damaged", log.display())), "{logged}");
+        let stderr = expect_start_failure(&mut auto.command(stopped));
+        assert!(stderr.contains(&format!("{} is damaged", log.display())), "{stderr}");
         assert!(
-            logged.contains("restore the directory, or start the node as a new one with another --data-dir"),
-            "{logged}"
+            stderr.contains("restore the directory, or start the node as a new one with another --data-dir"),
+            "{stderr}"
         );
         assert_eq!(std::fs::read(&log).unwrap(), damaged, "it was left alone");
     }
     std::fs::remove_file(&log).unwrap();
-    let logged = expect_start_failure(&mut auto.command(down));
-    assert!(logged.contains(&format!("{} is damaged (it is missing)", log.display())), "{logged}");
+    let stderr = expect_start_failure(&mut auto.command(stopped));
+    assert!(stderr.contains(&format!("{} is damaged (it is missing)", log.display())), "{stderr}");
     let cluster = auto.connect().await.unwrap();
     run_small_job(&cluster).await;
-    let before = auto.wait_for_status(other, has_voters(3)).await.unwrap();
+    let before = auto.wait_for_status(follower, has_voters(3)).await.unwrap();
 
     // A crash may leave an incomplete record at the end, which the node removes.
     std::fs::write(&log, [&intact[..], &[7; 5]].concat()).unwrap();
-    auto.start_one(down).unwrap();
-    let logged = auto.process(down).unwrap().output();
-    let removed = logged.lines().find(|line| line.contains("removed a record from the end of the log"));
-    assert!(removed.is_some_and(|line| line.contains(log.to_str().unwrap())), "{logged}");
-    let after = auto.wait_for_status(down, has_voters(3)).await.unwrap();
+    auto.start_one(stopped).unwrap();
+    let stderr = auto.process(stopped).unwrap().output();
+    let removed = stderr.lines().find(|line| line.contains("removed a record from the end of the log"));
+    assert!(removed.is_some_and(|line| line.contains(log.to_str().unwrap())), "{stderr}");
+    let after = auto.wait_for_status(stopped, has_voters(3)).await.unwrap();
     assert_eq!((after.leader, after.term), (before.leader, before.term));
     cluster.wait_for_workers(3).await.unwrap();
     run_small_job(&cluster).await;
@@ -241,14 +246,14 @@ async fn a_second_node_on_a_locked_data_directory_is_rejected() {
     auto.wait_for_status(0, has_voters(3)).await.unwrap();
     let cluster = auto.connect().await.unwrap();
     let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
-    let used = auto.data_dir(1);
+    let locked_dir = auto.data_dir(1);
     for role in [&["--role", "auto"][..], &["--role", "scheduler"], &[]] {
         let mut command = Command::new(NODE);
         command.args(role).args(["--listen", "/ip4/127.0.0.1/tcp/0", "--name", "second", "--join"]);
         command.arg(&auto.nodes[0].as_ref().unwrap().addr).arg("--secret-file").arg(auto.secret_file());
-        let logged = expect_start_failure(command.arg("--data-dir").arg(&used));
-        let expected = format!("the data directory {} is in use by another node", used.display());
-        assert!(logged.contains(&expected), "{role:?}: {logged}");
+        let stderr = expect_start_failure(command.arg("--data-dir").arg(&locked_dir));
+        let expected = format!("the data directory {} is in use by another node", locked_dir.display());
+        assert!(stderr.contains(&expected), "{role:?}: {stderr}");
         run_small_job(&cluster).await;
     }
     assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
@@ -266,20 +271,20 @@ fn released_home(port: u16) -> TempDir {
     let (config, data) = (".config/starling", format!(".local/state/starling/node-{port}"));
     let data = data.as_str();
     let locations = [("secret", config), ("node.toml", config), ("identity", data), ("run.log", ".")];
-    let of_quorum = ["vote", "log", "snapshot"].map(|name| (name, "quorum"));
-    for (name, place) in locations {
-        copy(&released.join(name), &home.path().join(place));
+    let quorum_files = ["vote", "log", "snapshot"].map(|name| (name, "quorum"));
+    for (name, destination) in locations {
+        copy(&released.join(name), &home.path().join(destination));
     }
-    for (name, folder) in of_quorum {
-        copy(&released.join(folder).join(name), &home.path().join(data).join(folder));
+    for (name, directory) in quorum_files {
+        copy(&released.join(directory).join(name), &home.path().join(data).join(directory));
     }
     home
 }
 
-/// Copies a file into a folder and restores the mode that a checkout loses: readable by the owner only.
-fn copy(file: &Path, folder: &Path) {
-    std::fs::create_dir_all(folder).unwrap();
-    let copy = folder.join(file.file_name().unwrap());
+/// Copies a file into a directory and restores the mode that a checkout loses: readable by the owner only.
+fn copy(file: &Path, directory: &Path) {
+    std::fs::create_dir_all(directory).unwrap();
+    let copy = directory.join(file.file_name().unwrap());
     std::fs::write(&copy, std::fs::read(file).unwrap()).unwrap();
     std::fs::set_permissions(&copy, std::fs::Permissions::from_mode(0o600)).unwrap();
 }

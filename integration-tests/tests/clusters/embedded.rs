@@ -8,7 +8,7 @@ async fn cluster(workers: usize) -> Cluster {
     Cluster::local(workers).await.unwrap()
 }
 
-fn stored(cluster: &Cluster) -> usize {
+fn stored_count(cluster: &Cluster) -> usize {
     cluster.nodes().iter().map(|node| node.store().len()).sum()
 }
 
@@ -38,21 +38,21 @@ async fn a_named_graph_is_built_in_any_order_and_validated_on_submission() {
     graph.add("sum", tasks::total::task(vec![key("one"), key("two"), key("one")])).unwrap();
     graph.add("two", tasks::add::task(key("one"), 1)).unwrap();
     graph.add("one", tasks::add::task(0, 1)).unwrap();
-    let taken = graph.add("one", tasks::add::task(5, 5)).unwrap_err();
-    assert_eq!(taken.to_string(), "the key one names two tasks: give each task a key of its own");
+    let duplicate = graph.add("one", tasks::add::task(5, 5)).unwrap_err();
+    assert_eq!(duplicate.to_string(), "the key one names two tasks: give each task a key of its own");
     let results = cluster.submit_graph::<i64>(graph, ["sum", "two", "sum"]).unwrap();
     assert_eq!(cluster.gather(&results).await.unwrap(), [4, 2, 4]);
 
-    let refused = |tasks: &[(&str, &str)]| {
+    let submit_error = |tasks: &[(&str, &str)]| {
         let mut graph = Graph::new();
         for (name, input) in tasks {
             graph.add(*name, tasks::add::task(key(*input), 1)).unwrap();
         }
         cluster.submit_graph::<i64>(graph, ["a"]).unwrap_err().to_string()
     };
-    let cycle = refused(&[("a", "b"), ("b", "a")]);
+    let cycle = submit_error(&[("a", "b"), ("b", "a")]);
     assert!(cycle.starts_with("the graph has a cycle: "), "{cycle}");
-    assert!(refused(&[("a", "nowhere")]).contains("has the input nowhere, which is not a task of the graph"));
+    assert!(submit_error(&[("a", "nowhere")]).contains("has the input nowhere, which is not a task of the graph"));
     assert_eq!(cluster.submit_graph::<i64>(Graph::new(), ["a"]).unwrap_err(), ClientError::NoSuchKey("a".into()));
     // A refused graph uses up no task numbers.
     assert_eq!(cluster.submit(tasks::add::task(1, 1)).result().await.unwrap(), 2);
@@ -77,10 +77,10 @@ async fn async_tasks_run() {
 async fn an_error_reaches_the_client_with_task_node_message_and_sources() {
     let cluster = cluster(1).await;
     let failed = cluster.submit(tasks::fail::task(17_u64));
-    let ClientError::Failed(failure) = failed.result().await.unwrap_err() else { panic!("another error") };
+    let ClientError::Failed(failure) = failed.result().await.unwrap_err() else { panic!("unexpected error") };
     assert_eq!(failure.name, "starling_integration_tests::tasks::fail");
     assert_eq!(failure.node, Some(cluster.nodes()[1].id()));
-    let FailureCause::Error { message, sources } = &failure.cause else { panic!("another cause: {failure}") };
+    let FailureCause::Error { message, sources } = &failure.cause else { panic!("unexpected cause: {failure}") };
     assert_eq!(
         (message.as_str(), sources.as_slice()),
         ("record 17 is bad", ["the disk said no".to_owned()].as_slice())
@@ -92,8 +92,8 @@ async fn an_error_reaches_the_client_with_task_node_message_and_sources() {
 async fn a_panic_reaches_the_client_with_its_location_and_the_worker_survives() {
     let cluster = cluster(1).await;
     let failed = cluster.submit(tasks::panic_with::task("no way".to_owned()));
-    let ClientError::Failed(failure) = failed.result().await.unwrap_err() else { panic!("another error") };
-    let FailureCause::Panicked { message, location } = failure.cause else { panic!("another cause") };
+    let ClientError::Failed(failure) = failed.result().await.unwrap_err() else { panic!("unexpected error") };
+    let FailureCause::Panicked { message, location } = failure.cause else { panic!("unexpected cause") };
     assert_eq!(message, "no way");
     assert!(location.unwrap().contains("tasks.rs"));
     assert_eq!(cluster.submit(tasks::add::task(1, 1)).result().await.unwrap(), 2);
@@ -103,16 +103,16 @@ async fn a_panic_reaches_the_client_with_its_location_and_the_worker_survives() 
 async fn dependents_of_a_failed_task_fail_with_the_same_error() {
     let cluster = cluster(2).await;
     let failed = cluster.submit(tasks::panic_with::task("root".to_owned()));
-    let after = cluster.submit(tasks::bytes::task(failed.clone(), 1_u8));
-    let ClientError::Failed(failure) = after.result().await.unwrap_err() else { panic!("another error") };
+    let dependent = cluster.submit(tasks::bytes::task(failed.clone(), 1_u8));
+    let ClientError::Failed(failure) = dependent.result().await.unwrap_err() else { panic!("unexpected error") };
     assert_eq!(failure.task, failed.task());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_task_is_retried() {
     let cluster = cluster(1).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("tries");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("tries");
     let call = tasks::fail_at_first::task(file.clone(), 2_u64);
     assert!(cluster.submit(call).result().await.is_err());
     std::fs::remove_file(&file).unwrap();
@@ -127,9 +127,9 @@ async fn outputs_are_dropped_when_their_futures_are() {
     for future in &large {
         future.wait().await.unwrap();
     }
-    assert!(stored(&cluster) >= 8);
+    assert!(stored_count(&cluster) >= 8);
     drop(large);
-    eventually("every output dropped", || stored(&cluster) == 0).await;
+    eventually("every output dropped", || stored_count(&cluster) == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,7 +206,7 @@ async fn every_node_answers_who_has() {
     let large = cluster.submit(tasks::bytes::task(100_000_u64, 1_u8));
     large.wait().await.unwrap();
     let holders = cluster.who_has([&large]).await.unwrap()[0].1.clone();
-    eventually("every node has heard", || {
+    eventually("every node knows the holders", || {
         let replies = cluster.nodes().iter().map(|node| node.who_has(large.task()));
         replies.into_iter().all(|replies| replies.iter().map(|holder| holder.0).eq(holders.iter().copied()))
     })

@@ -21,17 +21,17 @@ async fn a_job_survives_a_killed_scheduler_with_the_same_results() {
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
     auto.wait_for_status(2, has_voters(3)).await.unwrap();
     let leader = auto.leader(2).await.unwrap();
-    let other = (leader + 1) % 3;
+    let follower = (leader + 1) % 3;
     let cluster = auto.connect().await.unwrap();
-    let term = auto.status(other).await.unwrap().term.unwrap();
+    let term = auto.status(follower).await.unwrap().term.unwrap();
 
     let parts = cluster.map((0..30_u64).map(|n| tasks::bytes::task(400_000 + n, 1_u8)));
     let sums = cluster.map((0..29).map(|n| tasks::sum_bytes::task(&parts[n], &parts[n + 1])));
     let slow = cluster.map((0..150).map(|value| tasks::slow::task(20_u64, value)));
     let early = cluster.gather(&slow[..5]).await.unwrap();
     // All nodes have a copy, since no task can compute the value again.
-    let everywhere = ScatterOptions::new().broadcast();
-    let scattered = cluster.scatter_with(Buffer::from(vec![7_u8; 50_000]), everywhere).await.unwrap();
+    let broadcast = ScatterOptions::new().broadcast();
+    let scattered = cluster.scatter_with(Buffer::from(vec![7_u8; 50_000]), broadcast).await.unwrap();
     auto.kill(leader).unwrap();
     let killed = Instant::now();
     // There is no leader at this moment.
@@ -40,7 +40,7 @@ async fn a_job_survives_a_killed_scheduler_with_the_same_results() {
         tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&late)).await.unwrap().unwrap(),
         (1..=10).collect::<Vec<i64>>()
     );
-    eprintln!("the job went on {:?} after the kill", killed.elapsed());
+    eprintln!("the job resumed {:?} after the kill", killed.elapsed());
 
     assert_eq!(early, (0..5).collect::<Vec<i64>>());
     assert_eq!(cluster.gather(&slow).await.unwrap(), (0..150).collect::<Vec<i64>>());
@@ -49,19 +49,19 @@ async fn a_job_survives_a_killed_scheduler_with_the_same_results() {
     assert!(parts.iter().zip(400_000..).all(|(part, length)| part.len() == length));
     assert_eq!(scattered.result().await.unwrap(), Buffer::from(vec![7_u8; 50_000]));
     let status =
-        auto.wait_for_status(other, |status| status.leader.is_some() && status.term > Some(term)).await.unwrap();
+        auto.wait_for_status(follower, |status| status.leader.is_some() && status.term > Some(term)).await.unwrap();
 
     // The old leader returns under its old id and follows the new one.
     auto.start_one(leader).unwrap();
     cluster.wait_for_workers(3).await.unwrap();
-    let seen = auto.wait_for_status(leader, has_voters(3)).await.unwrap();
-    assert_eq!((seen.leader, seen.term), (status.leader, status.term));
+    let observed = auto.wait_for_status(leader, has_voters(3)).await.unwrap();
+    assert_eq!((observed.leader, observed.term), (status.leader, status.term));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn file_lookups_reach_all_nodes_during_failover() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.csv");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.csv");
     std::fs::write(&path, "x\n1\n").unwrap();
     let mut auto = AutoCluster::start(NODE, 3).unwrap();
     auto.wait_for_status(2, has_voters(3)).await.unwrap();
@@ -83,8 +83,8 @@ async fn file_lookups_reach_all_nodes_during_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_single_scheduler_resumes_the_job() {
-    let folder = tempfile::tempdir().unwrap();
-    let args = [OsStr::new("--data-dir"), folder.path().as_os_str()];
+    let directory = tempfile::tempdir().unwrap();
+    let args = [OsStr::new("--data-dir"), directory.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 2, &args).unwrap();
     let cluster = processes.connect().await.unwrap();
     let parts = cluster.map((0..20_u64).map(|n| tasks::bytes::task(300_000 + n, 1_u8)));
@@ -104,8 +104,8 @@ async fn a_restarted_single_scheduler_resumes_the_job() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_waits_like_the_workers_for_a_gracefully_stopped_single_scheduler() {
-    let folder = tempfile::tempdir().unwrap();
-    let args = [OsStr::new("--data-dir"), folder.path().as_os_str()];
+    let directory = tempfile::tempdir().unwrap();
+    let args = [OsStr::new("--data-dir"), directory.path().as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 0, &args).unwrap();
     processes.start_worker(&["--role", "worker"]).unwrap();
     let cluster = processes.connect().await.unwrap();
@@ -125,8 +125,8 @@ async fn a_fully_suspended_cluster_resumes() {
     let cluster = auto.connect().await.unwrap();
     let slow = cluster.map((0..150).map(|value| tasks::slow::task(20_u64, value)));
     let pids: Vec<Pid> = auto.nodes.iter().flatten().map(|node| Pid::from_raw(node.process.id() as i32)).collect();
-    for settled in [3, 60] {
-        slow[settled].wait().await.unwrap();
+    for finished_index in [3, 60] {
+        slow[finished_index].wait().await.unwrap();
         pids.iter().for_each(|pid| kill(*pid, Signal::SIGSTOP).unwrap());
         // The pause is longer than the leader's lease.
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -142,15 +142,17 @@ async fn a_resumed_stale_leader_is_ignored() {
     let auto = AutoCluster::start(NODE, 3).unwrap();
     auto.wait_for_status(1, has_voters(3)).await.unwrap();
     let leader = auto.leader(1).await.unwrap();
-    let other = (leader + 1) % 3;
+    let follower = (leader + 1) % 3;
     let cluster = auto.connect().await.unwrap();
     let slow = cluster.map((0..120).map(|value| tasks::slow::task(20_u64, value)));
     slow[3].wait().await.unwrap();
     let stopped = Pid::from_raw(auto.nodes[leader].as_ref().unwrap().process.id() as i32);
-    let before = auto.status(other).await.unwrap();
+    let before = auto.status(follower).await.unwrap();
     kill(stopped, Signal::SIGSTOP).unwrap();
-    let after =
-        auto.wait_for_status(other, |status| status.leader.is_some() && status.leader != before.leader).await.unwrap();
+    let after = auto
+        .wait_for_status(follower, |status| status.leader.is_some() && status.leader != before.leader)
+        .await
+        .unwrap();
     assert!(after.term > before.term);
     // The client and the other workers have moved to the successor.
     let moved = cluster.submit(tasks::add::task(1, 1).priority(1));
@@ -159,8 +161,8 @@ async fn a_resumed_stale_leader_is_ignored() {
     let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await.unwrap().unwrap();
     assert_eq!(results, (0..120).collect::<Vec<i64>>());
     // The stopped leader has learned of its successor and works for it.
-    let seen = auto.wait_for_status(leader, |status| status.leader == after.leader).await.unwrap();
-    assert_eq!(seen.term, after.term);
+    let observed = auto.wait_for_status(leader, |status| status.leader == after.leader).await.unwrap();
+    assert_eq!(observed.term, after.term);
     cluster.wait_for_workers(3).await.unwrap();
 }
 
@@ -180,20 +182,20 @@ async fn a_gracefully_stopped_first_node_rejoins_without_peer_addresses() {
     let (_, term) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     assert!(term >= before.1, "{term:?} is of another cluster than {before:?}");
     for number in 0..3 {
-        let seen =
+        let observed =
             auto.wait_for_status(number, |status| worker_count(status) == 3 && has_voters(3)(status)).await.unwrap();
-        assert_eq!(seen.quorum.unwrap().problem, None);
+        assert_eq!(observed.quorum.unwrap().problem, None);
     }
     cluster.wait_for_workers(3).await.unwrap();
 
     // All nodes restart at the same time, without peer addresses.
     (0..3).for_each(|number| auto.kill(number).unwrap());
-    let begun = std::thread::scope(|scope| {
+    let started = std::thread::scope(|scope| {
         let auto = &auto;
-        let begin = [0, 1, 2].map(|number| scope.spawn(move || auto.begin_alone(number).unwrap()));
-        begin.map(|begun| Some(begun.join().unwrap()))
+        let threads = [0, 1, 2].map(|number| scope.spawn(move || auto.begin_alone(number).unwrap()));
+        threads.map(|started| Some(started.join().unwrap()))
     });
-    auto.nodes = begun.into();
+    auto.nodes = started.into();
     auto.agreed_leader(&[0, 1, 2]).await.unwrap();
     auto.wait_for_status(1, |status| worker_count(status) == 3).await.unwrap();
 }
@@ -229,7 +231,7 @@ async fn without_a_leader_any_node_locates_data_and_results_come_from_replicas_u
         if let Some(set) = set.filter(|set| set.partitions.len() == 6 && has_copies(set)) {
             break set;
         }
-        assert!(Instant::now() < deadline, "the copies are not told of");
+        assert!(Instant::now() < deadline, "the replicas are not reported");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert!(before.len == 6 && before.nbytes() >= 6 * 20_000, "{before:?}");

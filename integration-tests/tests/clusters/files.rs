@@ -1,6 +1,6 @@
 //! Files without a shared filesystem: each worker process has its own directory mounted at the same path.
 //!
-//! The folders are mounted in namespaces, which needs root. Without it the tests are skipped.
+//! The directories are mounted in namespaces, which needs root. Without it the tests are skipped.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -21,28 +21,28 @@ use tempfile::TempDir;
 const NODE: &str = env!("CARGO_BIN_EXE_test-node");
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
-/// Three workers with separate folders under one path. The client has another folder there.
-struct Disks {
-    folder: TempDir,
+/// Three workers with separate directories under one path. The client has another directory there.
+struct SeparateDisks {
+    directory: TempDir,
     processes: ProcessCluster,
 }
 
-impl Disks {
+impl SeparateDisks {
     /// Starts the workers. Returns `None` and records a skip where nothing can be mounted.
-    fn start() -> Option<Disks> {
+    fn start() -> Option<SeparateDisks> {
         let probe = Command::new("unshare").args(["-m", "true"]).output();
         if !probe.is_ok_and(|output| output.status.success()) {
-            starling_testing::skip("mounts", "folders cannot be mounted here, which takes root and util-linux");
+            starling_testing::skip("mounts", "directories cannot be mounted here, which takes root and util-linux");
             return None;
         }
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut processes = ProcessCluster::start(NODE, 0).unwrap();
-        fs::create_dir(folder.path().join("data")).unwrap();
+        fs::create_dir(directory.path().join("data")).unwrap();
         for name in NAMES {
-            fs::create_dir(folder.path().join(name)).unwrap();
+            fs::create_dir(directory.path().join(name)).unwrap();
             let mut command = Command::new("unshare");
             command.args(["-m", "sh", "-c", "mount --bind \"$1\" \"$2\" && shift 2 && exec \"$@\"", "sh"]);
-            command.arg(folder.path().join(name)).arg(folder.path().join("data")).arg(NODE);
+            command.arg(directory.path().join(name)).arg(directory.path().join("data")).arg(NODE);
             command.args([
                 "--join",
                 &processes.addr,
@@ -58,17 +58,17 @@ impl Disks {
             worker.wait_for_line(|line| line.contains("is ready").then_some(())).unwrap();
             processes.workers.push(worker);
         }
-        Some(Disks { folder, processes })
+        Some(SeparateDisks { directory, processes })
     }
 
     /// The common path of a file.
     fn path(&self, name: &str) -> String {
-        self.folder.path().join("data").join(name).to_str().unwrap().to_owned()
+        self.directory.path().join("data").join(name).to_str().unwrap().to_owned()
     }
 
     /// The real path of a worker's file.
     fn worker_path(&self, worker: &str, name: &str) -> PathBuf {
-        self.folder.path().join(worker).join(name)
+        self.directory.path().join(worker).join(name)
     }
 
     fn write(&self, workers: &[&str], name: &str, bytes: &[u8]) {
@@ -78,22 +78,22 @@ impl Disks {
     }
 
     /// Runs a command of `node` with this working directory.
-    fn node(&self, folder: &Path, args: &[&str]) -> Output {
+    fn node(&self, directory: &Path, args: &[&str]) -> Output {
         let mut command = Command::new(NODE);
         command.args(args).args(["--join", &self.processes.addr, "--secret-file"]).arg(self.processes.secret_file());
-        command.current_dir(folder).output().unwrap()
+        command.current_dir(directory).output().unwrap()
     }
 
     /// The standard output of a command, which must succeed.
-    fn answer(&self, folder: &Path, args: &[&str]) -> String {
-        let output = self.node(folder, args);
+    fn stdout_of(&self, directory: &Path, args: &[&str]) -> String {
+        let output = self.node(directory, args);
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
     /// The error of a command, which must fail.
-    fn error(&self, folder: &Path, args: &[&str]) -> String {
-        let output = self.node(folder, args);
+    fn error(&self, directory: &Path, args: &[&str]) -> String {
+        let output = self.node(directory, args);
         let text = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1), "{args:?}: {text}");
         text.lines().rfind(|line| line.starts_with("error: ")).unwrap().to_owned()
@@ -106,7 +106,7 @@ fn session(cluster: &Cluster) -> (MeshFiles, SessionContext) {
     (files, SessionContext::new_with_config_rt(SessionConfig::new(), runtime))
 }
 
-fn node_of(cluster: &Cluster, name: &str) -> NodeId {
+fn worker_id(cluster: &Cluster, name: &str) -> NodeId {
     cluster.worker_infos().into_iter().find(|info| info.name == name).unwrap().node
 }
 
@@ -128,21 +128,21 @@ async fn column(context: &SessionContext, path: &str) -> Result<Vec<i64>, String
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_plans_with_files_that_only_some_workers_have() {
-    let Some(disks) = Disks::start() else { return };
+    let Some(disks) = SeparateDisks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let (files, context) = session(&cluster);
     let rows = 200_000_i64;
-    let maker = SessionContext::new();
+    let writer = SessionContext::new();
     for (worker, format) in [("one", "csv"), ("two", "parquet")] {
         let path = disks.worker_path(worker, &format!("t.{format}"));
         let copy = format!("COPY (SELECT value AS n FROM generate_series(1, {rows})) TO '{}'", path.display());
-        maker.sql(&copy).await.unwrap().collect().await.unwrap();
+        writer.sql(&copy).await.unwrap().collect().await.unwrap();
     }
     for (worker, format) in [("one", "csv"), ("two", "parquet")] {
         let path = disks.path(&format!("t.{format}"));
         assert!(!Path::new(&path).exists());
         assert_eq!(column(&context, &path).await.unwrap(), (1..=rows).collect::<Vec<_>>());
-        assert_eq!(files.placement(&path), Some(vec![node_of(&cluster, worker)]));
+        assert_eq!(files.placement(&path), Some(vec![worker_id(&cluster, worker)]));
     }
     disks.write(&NAMES, "all.csv", b"n\n7\n");
     assert_eq!(column(&context, &disks.path("all.csv")).await.unwrap(), [7]);
@@ -151,13 +151,13 @@ async fn a_client_plans_with_files_that_only_some_workers_have() {
     files.require_everywhere(true);
     assert_eq!(column(&context, &disks.path("all.csv")).await.unwrap(), [7]);
     let error = column(&context, &disks.path("t.csv")).await.unwrap_err();
-    let lacking = ["two", "three"].map(|name| error.contains(name));
-    assert!(error.contains("is not on every node") && lacking == [true; 2], "{error}");
+    let is_named = ["two", "three"].map(|name| error.contains(name));
+    assert!(error.contains("is not on every node") && is_named == [true; 2], "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_copies_and_missing_files_are_reported() {
-    let Some(disks) = Disks::start() else { return };
+    let Some(disks) = SeparateDisks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let (_, context) = session(&cluster);
     disks.write(&["one", "three"], "x.csv", b"n\n1\n");
@@ -183,7 +183,7 @@ async fn conflicting_copies_and_missing_files_are_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_prefers_local_files_and_falls_back_to_remaining_workers() {
-    let Some(mut disks) = Disks::start() else { return };
+    let Some(mut disks) = SeparateDisks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let (_, context) = session(&cluster);
     disks.write(&["one", "two"], "x.csv", b"n\n1\n");
@@ -213,50 +213,56 @@ async fn a_client_prefers_local_files_and_falls_back_to_remaining_workers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_put_listed_and_fetched() {
-    let Some(disks) = Disks::start() else { return };
-    let here = tempfile::tempdir().unwrap();
+    let Some(disks) = SeparateDisks::start() else { return };
+    let local_dir = tempfile::tempdir().unwrap();
     // The file takes several messages, the last of them not full.
     let bytes: Vec<u8> = (0..10_000_000_u32).map(|number| (number / 7) as u8).collect();
-    let local = here.path().join("posts.csv");
+    let local = local_dir.path().join("posts.csv");
     fs::write(&local, &bytes).unwrap();
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_234_567_890);
     File::options().write(true).open(&local).unwrap().set_modified(time).unwrap();
-    let there = disks.path("posts.csv");
-    let put = |args: &[&str]| disks.answer(here.path(), &[&["put", "posts.csv", "--as", &there], args].concat());
+    let remote_path = disks.path("posts.csv");
+    let put = |args: &[&str]| {
+        disks.stdout_of(local_dir.path(), &[&["put", "posts.csv", "--as", &remote_path], args].concat())
+    };
 
     let text = put(&["--to", "one"]);
-    assert_eq!(text, format!("{there} (10000000 bytes): copied to one\n"));
+    assert_eq!(text, format!("{remote_path} (10000000 bytes): copied to one\n"));
     let text = put(&["--to", "2"]);
     assert!(text.contains("copied to three; there already on one"), "{text}");
     assert!(!disks.worker_path("two", "posts.csv").exists());
-    let listed = disks.answer(here.path(), &["data", &disks.path("*.csv")]);
-    assert!(listed.contains(&format!("{there}        10000000  on all but two\n")), "{listed}");
+    let listed = disks.stdout_of(local_dir.path(), &["data", &disks.path("*.csv")]);
+    assert!(listed.contains(&format!("{remote_path}        10000000  on all but two\n")), "{listed}");
     assert!(listed.ends_with("1 files on 3 nodes\n"), "{listed}");
     put(&["--to", "all"]);
     for worker in NAMES {
         assert_eq!(fs::read(disks.worker_path(worker, "posts.csv")).unwrap(), bytes);
         assert_eq!(fs::metadata(disks.worker_path(worker, "posts.csv")).unwrap().modified().unwrap(), time);
-        assert_eq!(fs::read_dir(disks.folder.path().join(worker)).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(disks.directory.path().join(worker)).unwrap().count(), 1);
     }
 
     // Worker two has another file of the same size under this path.
     fs::write(disks.worker_path("two", "posts.csv"), vec![1; bytes.len()]).unwrap();
-    let error = disks.error(here.path(), &["put", "posts.csv", "--as", &there, "--to", "all"]);
+    let error = disks.error(local_dir.path(), &["put", "posts.csv", "--as", &remote_path, "--to", "all"]);
     assert!(error.contains("two has another") && error.contains("--force"), "{error}");
     fs::write(disks.worker_path("two", "posts.csv"), "other").unwrap();
-    let error = disks.error(here.path(), &["get", &there]);
+    let error = disks.error(local_dir.path(), &["get", &remote_path]);
     assert!(error.contains("5 bytes on two"), "{error}");
-    assert!(disks.answer(here.path(), &["data", &there]).contains("?  differs: 5 bytes on two, 10000000 bytes on "));
+    assert!(
+        disks
+            .stdout_of(local_dir.path(), &["data", &remote_path])
+            .contains("?  differs: 5 bytes on two, 10000000 bytes on ")
+    );
 
-    let got = tempfile::tempdir().unwrap();
-    disks.answer(got.path(), &["get", &format!("one:{there}")]);
-    assert_eq!(fs::read(got.path().join("posts.csv")).unwrap(), bytes);
-    assert_eq!(fs::metadata(got.path().join("posts.csv")).unwrap().modified().unwrap(), time);
-    let error = disks.error(got.path(), &["get", &format!("two:{there}"), "."]);
+    let download_dir = tempfile::tempdir().unwrap();
+    disks.stdout_of(download_dir.path(), &["get", &format!("one:{remote_path}")]);
+    assert_eq!(fs::read(download_dir.path().join("posts.csv")).unwrap(), bytes);
+    assert_eq!(fs::metadata(download_dir.path().join("posts.csv")).unwrap().modified().unwrap(), time);
+    let error = disks.error(download_dir.path(), &["get", &format!("two:{remote_path}"), "."]);
     assert!(error.contains("this machine has another") && error.contains("--force"), "{error}");
-    disks.answer(got.path(), &["get", &format!("two:{there}"), "posts.csv", "--force"]);
-    assert_eq!(fs::read(got.path().join("posts.csv")).unwrap(), b"other");
-    assert_eq!(fs::read_dir(got.path()).unwrap().count(), 1);
+    disks.stdout_of(download_dir.path(), &["get", &format!("two:{remote_path}"), "posts.csv", "--force"]);
+    assert_eq!(fs::read(download_dir.path().join("posts.csv")).unwrap(), b"other");
+    assert_eq!(fs::read_dir(download_dir.path()).unwrap().count(), 1);
 
     let text = put(&["--to", "all", "--force"]);
     assert!(text.contains("copied to two; there already on "), "{text}");
@@ -265,22 +271,22 @@ async fn files_are_put_listed_and_fetched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_puts_and_fetches_are_reported_and_leave_no_files() {
-    let Some(disks) = Disks::start() else { return };
-    let here = tempfile::tempdir().unwrap();
-    fs::write(here.path().join("x"), "text").unwrap();
-    fs::write(here.path().join("empty"), "").unwrap();
+    let Some(disks) = SeparateDisks::start() else { return };
+    let local_dir = tempfile::tempdir().unwrap();
+    fs::write(local_dir.path().join("x"), "text").unwrap();
+    fs::write(local_dir.path().join("empty"), "").unwrap();
     let deep = disks.path("deep/er/x");
-    let error = disks.error(here.path(), &["put", "x", "--to", "all", "--as", &deep]);
+    let error = disks.error(local_dir.path(), &["put", "x", "--to", "all", "--as", &deep]);
     assert!(error.contains("has no directory") && error.contains("--make-directories"), "{error}");
     assert!(!disks.worker_path("one", "deep").exists());
-    disks.answer(here.path(), &["put", "x", "--to", "all", "--as", &deep, "--make-directories"]);
+    disks.stdout_of(local_dir.path(), &["put", "x", "--to", "all", "--as", &deep, "--make-directories"]);
     assert_eq!(fs::read(disks.worker_path("three", "deep/er/x")).unwrap(), b"text");
     let empty = disks.path("empty");
-    disks.answer(here.path(), &["put", "empty", "--to", "1", "--as", &empty]);
-    disks.answer(here.path(), &["get", &empty, "again"]);
-    assert_eq!(fs::read(here.path().join("again")).unwrap(), b"");
+    disks.stdout_of(local_dir.path(), &["put", "empty", "--to", "1", "--as", &empty]);
+    disks.stdout_of(local_dir.path(), &["get", &empty, "again"]);
+    assert_eq!(fs::read(local_dir.path().join("again")).unwrap(), b"");
     // A directory is listed with everything below it.
-    let listed = disks.answer(here.path(), &["data", &disks.path("")]);
+    let listed = disks.stdout_of(local_dir.path(), &["data", &disks.path("")]);
     assert!(listed.contains(&format!("{deep}               4  on all\n")), "{listed}");
 
     for (args, expected) in [
@@ -297,13 +303,13 @@ async fn failed_puts_and_fetches_are_reported_and_leave_no_files() {
         (&["data", &disks.path("none*")], "no worker has"),
         (&["data", "a**b"], "is not a valid pattern"),
     ] {
-        let error = disks.error(here.path(), args);
+        let error = disks.error(local_dir.path(), args);
         assert!(error.contains(expected), "{args:?}: {error}");
     }
 }
 
 /// The integers in the first row of a query's result.
-async fn answer(cluster: &Cluster, query: &str) -> Result<Vec<i64>, String> {
+async fn first_row(cluster: &Cluster, query: &str) -> Result<Vec<i64>, String> {
     let frame = cluster.frames().sql(query).await.map_err(|error| error.to_string())?;
     let batches = frame.collect().await.map_err(|error| error.to_string())?;
     let batch = batches.iter().find(|batch| batch.num_rows() > 0).unwrap();
@@ -312,9 +318,9 @@ async fn answer(cluster: &Cluster, query: &str) -> Result<Vec<i64>, String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_run_where_the_files_are() {
-    let Some(disks) = Disks::start() else { return };
+    let Some(disks) = SeparateDisks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
-    let maker = SessionContext::new();
+    let writer = SessionContext::new();
     // Both tables have a different file on every worker. One table also has a file that all workers have.
     for format in ["csv", "parquet"] {
         for (number, worker) in NAMES.iter().enumerate() {
@@ -322,7 +328,7 @@ async fn queries_run_where_the_files_are() {
             let (from, to) = (number * 1000 + 1, number * 1000 + 1000);
             let path = disks.worker_path(worker, &format!("{format}/{worker}.{format}"));
             let copy = format!("COPY (SELECT value AS n FROM generate_series({from}, {to})) TO '{}'", path.display());
-            maker.sql(&copy).await.unwrap().collect().await.unwrap();
+            writer.sql(&copy).await.unwrap().collect().await.unwrap();
             if format == "csv" {
                 disks.write(&[worker], "csv/all.csv", b"n\n10000\n");
             }
@@ -330,19 +336,19 @@ async fn queries_run_where_the_files_are() {
         let source = TableSource::new(disks.path(&format!("{format}/")));
         cluster.frames().register(format, source).await.unwrap();
     }
-    assert_eq!(answer(&cluster, "SELECT count(*), sum(n) FROM parquet").await.unwrap(), [3000, 4_501_500]);
-    assert_eq!(answer(&cluster, "SELECT count(*), sum(n) FROM csv").await.unwrap(), [3001, 4_511_500]);
+    assert_eq!(first_row(&cluster, "SELECT count(*), sum(n) FROM parquet").await.unwrap(), [3000, 4_501_500]);
+    assert_eq!(first_row(&cluster, "SELECT count(*), sum(n) FROM csv").await.unwrap(), [3001, 4_511_500]);
     let joined = "SELECT count(*), sum(csv.n) FROM csv JOIN parquet ON csv.n = parquet.n";
-    assert_eq!(answer(&cluster, joined).await.unwrap(), [3000, 4_501_500]);
-    let few = "SELECT count(*) FROM (SELECT n FROM parquet LIMIT 7)";
-    assert_eq!(answer(&cluster, few).await.unwrap(), [7]);
+    assert_eq!(first_row(&cluster, joined).await.unwrap(), [3000, 4_501_500]);
+    let limited = "SELECT count(*) FROM (SELECT n FROM parquet LIMIT 7)";
+    assert_eq!(first_row(&cluster, limited).await.unwrap(), [7]);
     let sorted = "SELECT n FROM csv ORDER BY n DESC LIMIT 1";
-    assert_eq!(answer(&cluster, sorted).await.unwrap(), [10_000]);
+    assert_eq!(first_row(&cluster, sorted).await.unwrap(), [10_000]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_with_different_mtimes_form_one_table_and_a_modified_file_is_reported() {
-    let Some(disks) = Disks::start() else { return };
+    let Some(disks) = SeparateDisks::start() else { return };
     let cluster = disks.processes.connect().await.unwrap();
     let text: String = std::iter::once("n\n".to_owned()).chain((0..50_000).map(|n| format!("{n}\n"))).collect();
     let json: String = (0..50_000).map(|n| format!("{{\"n\":{n}}}\n")).collect();
@@ -356,7 +362,7 @@ async fn copies_with_different_mtimes_form_one_table_and_a_modified_file_is_repo
     for (name, file) in [("c", "t.csv"), ("j", "t.json")] {
         cluster.frames().register(name, TableSource::new(disks.path(file))).await.unwrap();
         let query = format!("SELECT count(*), sum(n) FROM {name}");
-        assert_eq!(answer(&cluster, &query).await.unwrap(), [50_000, 1_249_975_000]);
+        assert_eq!(first_row(&cluster, &query).await.unwrap(), [50_000, 1_249_975_000]);
         // The plan is older than the change.
         let frame = cluster.frames().sql(&query).await.unwrap();
         let plan = frame.create_physical_plan().await.unwrap();

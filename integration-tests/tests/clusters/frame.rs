@@ -98,8 +98,8 @@ impl SessionPair {
     /// Creates the in-memory tables `a`, `b` and `nested`. They have several partitions, NULLs, and keys with zero, one
     /// or many matches.
     async fn with_small_tables(cluster: &Cluster) -> SessionPair {
-        let both = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(cluster) };
-        for context in [&both.plain, both.frames.context()] {
+        let sessions = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(cluster) };
+        for context in [&sessions.plain, sessions.frames.context()] {
             for (name, from) in [("a", 0), ("b", 40)] {
                 let partitions = (0..3).map(|part| vec![small_batch(from + part * 20)]).collect();
                 let table = MemTable::try_new(small_batch(0).schema(), partitions).unwrap();
@@ -108,7 +108,7 @@ impl SessionPair {
             let nested = "CREATE TABLE nested AS SELECT k, [k, NULL, k + 1] AS list, {'x': k, 'y': s} AS pair FROM a";
             context.sql(nested).await.unwrap().collect().await.unwrap();
         }
-        both
+        sessions
     }
 
     async fn assert_same_result(&self, query: &str) {
@@ -138,7 +138,7 @@ fn small_batch(from: i64) -> RecordBatch {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_query_matches_datafusion() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
+    let sessions = SessionPair::with_small_tables(&cluster).await;
     let kinds = [
         "JOIN",
         "LEFT JOIN",
@@ -151,7 +151,7 @@ async fn every_kind_of_query_matches_datafusion() {
     ];
     for kind in kinds {
         for on in ["a.k = b.k", "a.k = b.k AND a.x < b.x", "a.k < b.k - 30", "a.x = b.x AND a.s <> b.s"] {
-            both.assert_same_result(&format!("SELECT * FROM a {kind} b ON {on}")).await;
+            sessions.assert_same_result(&format!("SELECT * FROM a {kind} b ON {on}")).await;
         }
     }
     for query in [
@@ -186,7 +186,7 @@ async fn every_kind_of_query_matches_datafusion() {
         "SELECT count(*) FROM a CROSS JOIN b WHERE a.k > (SELECT min(k) FROM b) - 30",
         "SELECT s, k FROM a WHERE s LIKE '%1%' OR regexp_like(s, '[5-7]$')",
     ] {
-        both.assert_same_result(query).await;
+        sessions.assert_same_result(query).await;
     }
     cluster.shutdown().await;
 }
@@ -194,11 +194,11 @@ async fn every_kind_of_query_matches_datafusion() {
 /// The insert is rejected, as without a cluster, and writes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn nulls_are_not_inserted_into_non_nullable_columns() {
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let cluster = Cluster::local(2).await.unwrap();
     let frames = Frames::of(&cluster);
     let create = "CREATE EXTERNAL TABLE t (a BIGINT NOT NULL, b BIGINT) STORED AS PARQUET LOCATION";
-    frames.sql(&format!("{create} '{}/'", folder.path().display())).await.unwrap();
+    frames.sql(&format!("{create} '{}/'", dir.path().display())).await.unwrap();
     let insert = async |values: &str| {
         frames.sql(&format!("INSERT INTO t {values}")).await?.collect().await.map_err(FrameError::from)
     };
@@ -213,10 +213,10 @@ async fn nulls_are_not_inserted_into_non_nullable_columns() {
 /// The query sets no date or time format options.
 #[tokio::test(flavor = "multi_thread")]
 async fn times_are_written_to_csv_files_by_the_workers() {
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let cluster = Cluster::local(2).await.unwrap();
     let frames = Frames::of(&cluster);
-    let path = folder.path().join("times.csv").display().to_string();
+    let path = dir.path().join("times.csv").display().to_string();
     let rows = "SELECT value AS n, to_timestamp(value) AS t, CAST(to_timestamp(value) AS DATE) AS d FROM generate_series(1, 2)";
     frames.sql(&format!("COPY ({rows} ORDER BY n) TO '{path}'")).await.unwrap().collect().await.unwrap();
     let written = std::fs::read_to_string(path).unwrap();
@@ -228,9 +228,9 @@ async fn times_are_written_to_csv_files_by_the_workers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unserializable_plans_run_on_the_client() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
-    both.frames.sql("SELECT * FROM a").await.unwrap().persist("kept").await.unwrap();
-    both.plain.sql("CREATE VIEW kept AS SELECT * FROM a").await.unwrap().collect().await.unwrap();
+    let sessions = SessionPair::with_small_tables(&cluster).await;
+    sessions.frames.sql("SELECT * FROM a").await.unwrap().persist("kept").await.unwrap();
+    sessions.plain.sql("CREATE VIEW kept AS SELECT * FROM a").await.unwrap().collect().await.unwrap();
     for query in [
         "WITH RECURSIVE r AS (SELECT k FROM kept WHERE k < 4 UNION ALL SELECT k + 1 FROM r WHERE k < 9) SELECT k, count(*) FROM r GROUP BY k",
         "SELECT count(*) FROM generate_series(1, 9)",
@@ -239,7 +239,7 @@ async fn unserializable_plans_run_on_the_client() {
         "SELECT count(*), sum(x) FROM a GROUP BY GROUPING SETS (())",
         "SELECT 40 + 2",
     ] {
-        assert_eq!(answer(both.frames.context(), query).await, answer(&both.plain, query).await, "{query}");
+        assert_eq!(answer(sessions.frames.context(), query).await, answer(&sessions.plain, query).await, "{query}");
     }
     cluster.shutdown().await;
 }
@@ -249,7 +249,7 @@ async fn unserializable_plans_run_on_the_client() {
 async fn properties_dropped_by_plan_serialization_reach_the_workers() {
     const ALL: &str = "ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING";
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
+    let sessions = SessionPair::with_small_tables(&cluster).await;
     for query in [
         format!("SELECT x, first_value(s) IGNORE NULLS OVER (ORDER BY x, k {ALL}) FROM a").as_str(),
         &format!("SELECT x, last_value(k) IGNORE NULLS OVER (PARTITION BY s ORDER BY x, k {ALL}) FROM a"),
@@ -263,12 +263,12 @@ async fn properties_dropped_by_plan_serialization_reach_the_workers() {
         "SELECT k FROM a WHERE arrow_cast(x, 'Float16') IN (arrow_cast(0.25, 'Float16'), arrow_cast(2, 'Float16'))",
         "SELECT arrow_metadata(with_metadata(k, 'unit', 'm'), 'unit'), count(*) FROM a GROUP BY 1",
     ] {
-        both.assert_same_result(query).await;
+        sessions.assert_same_result(query).await;
     }
-    for context in [&both.plain, both.frames.context()] {
+    for context in [&sessions.plain, sessions.frames.context()] {
         context.sql("SET TIME ZONE = '+05:00'").await.unwrap();
     }
-    both.assert_same_result("SELECT to_timestamp(k), arrow_typeof(to_timestamp(k)) FROM a").await;
+    sessions.assert_same_result("SELECT to_timestamp(k), arrow_typeof(to_timestamp(k)) FROM a").await;
     cluster.shutdown().await;
 }
 
@@ -277,19 +277,25 @@ async fn properties_dropped_by_plan_serialization_reach_the_workers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plans_that_do_not_round_trip_are_not_sent() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
-    for context in [&both.plain, both.frames.context()] {
-        let same = Arc::new(|args: &[ColumnarValue]| Ok(args[0].clone()));
-        context.register_udf(create_udf("mine", vec![DataType::Int64], DataType::Int64, Volatility::Immutable, same));
+    let sessions = SessionPair::with_small_tables(&cluster).await;
+    for context in [&sessions.plain, sessions.frames.context()] {
+        let identity = Arc::new(|args: &[ColumnarValue]| Ok(args[0].clone()));
+        context.register_udf(create_udf(
+            "mine",
+            vec![DataType::Int64],
+            DataType::Int64,
+            Volatility::Immutable,
+            identity,
+        ));
     }
     for query in [
         "SELECT k, x, sum(x) FILTER (WHERE k > 9) OVER (ORDER BY x, k) FROM a",
         "SELECT mine(k) FROM a WHERE mine(k) > 3",
     ] {
-        let plan = both.frames.sql(query).await.unwrap().create_physical_plan().await.unwrap();
+        let plan = sessions.frames.sql(query).await.unwrap().create_physical_plan().await.unwrap();
         let plan = displayable(&*plan).indent(false).to_string();
         assert!(!plan.contains("MeshExec"), "{query} runs on the cluster:\n{plan}");
-        assert_eq!(answer(both.frames.context(), query).await, answer(&both.plain, query).await, "{query}");
+        assert_eq!(answer(sessions.frames.context(), query).await, answer(&sessions.plain, query).await, "{query}");
     }
     cluster.shutdown().await;
 }
@@ -297,7 +303,7 @@ async fn plans_that_do_not_round_trip_are_not_sent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn scalar_subqueries_have_one_value_in_every_position() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
+    let sessions = SessionPair::with_small_tables(&cluster).await;
     for query in [
         "SELECT sum(x + (SELECT max(k) FROM b)), (SELECT min(k) FROM b WHERE k > (SELECT avg(k) FROM a)) FROM a",
         "SELECT k, x FROM a ORDER BY x * (SELECT -count(*) FROM b), k",
@@ -306,17 +312,17 @@ async fn scalar_subqueries_have_one_value_in_every_position() {
         "SELECT s, count(*) FROM a GROUP BY s HAVING count(*) > (SELECT count(*) / 20 FROM b)",
         "SELECT k FROM a WHERE s = (SELECT s FROM b WHERE false) OR k = (SELECT max(k) FROM a)",
     ] {
-        both.assert_same_result(query).await;
+        sessions.assert_same_result(query).await;
     }
     let several = "SELECT k, (SELECT x FROM b) FROM a";
-    for context in [&both.plain, both.frames.context()] {
+    for context in [&sessions.plain, sessions.frames.context()] {
         let error = context.sql(several).await.unwrap().collect().await.unwrap_err().to_string();
         assert!(error.contains("Scalar subquery returned more than one row"), "{error}");
     }
-    let above = both.frames.sql("SELECT k FROM a WHERE x > (SELECT avg(x) FROM a)").await.unwrap();
+    let above = sessions.frames.sql("SELECT k FROM a WHERE x > (SELECT avg(x) FROM a)").await.unwrap();
     above.persist("above").await.unwrap();
-    both.plain.sql("CREATE VIEW above AS SELECT k FROM a WHERE x > (SELECT avg(x) FROM a)").await.unwrap();
-    both.assert_same_result("SELECT count(*), sum(k) FROM above").await;
+    sessions.plain.sql("CREATE VIEW above AS SELECT k FROM a WHERE x > (SELECT avg(x) FROM a)").await.unwrap();
+    sessions.assert_same_result("SELECT count(*), sum(k) FROM above").await;
     cluster.shutdown().await;
 }
 
@@ -325,12 +331,12 @@ async fn scalar_subqueries_have_one_value_in_every_position() {
 async fn common_subplans_give_the_same_rows_to_both_consumers() {
     const TOTALS: &str = "WITH v AS (SELECT s, sum(x) AS total FROM a GROUP BY s)";
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
-    both.frames.sql("SELECT * FROM a").await.unwrap().persist("kept").await.unwrap();
-    both.plain.sql("CREATE VIEW kept AS SELECT * FROM a").await.unwrap().collect().await.unwrap();
+    let sessions = SessionPair::with_small_tables(&cluster).await;
+    sessions.frames.sql("SELECT * FROM a").await.unwrap().persist("kept").await.unwrap();
+    sessions.plain.sql("CREATE VIEW kept AS SELECT * FROM a").await.unwrap().collect().await.unwrap();
     // Both sides of a join then cross an exchange, however small they are.
     for limit in ["hash_join_single_partition_threshold", "hash_join_single_partition_threshold_rows"] {
-        both.frames.context().sql(&format!("SET datafusion.optimizer.{limit} = 0")).await.unwrap();
+        sessions.frames.context().sql(&format!("SET datafusion.optimizer.{limit} = 0")).await.unwrap();
     }
     for query in [
         format!("{TOTALS} SELECT * FROM v WHERE total = (SELECT max(total) FROM v)").as_str(),
@@ -348,7 +354,7 @@ async fn common_subplans_give_the_same_rows_to_both_consumers() {
         "SELECT kept.k, c.k FROM kept CROSS JOIN kept AS c",
         "SELECT * FROM kept UNION ALL SELECT * FROM kept",
     ] {
-        both.assert_same_result(query).await;
+        sessions.assert_same_result(query).await;
     }
     cluster.shutdown().await;
 }
@@ -356,50 +362,53 @@ async fn common_subplans_give_the_same_rows_to_both_consumers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stages_shared_with_a_subquery_are_released_with_the_query() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
+    let sessions = SessionPair::with_small_tables(&cluster).await;
     let totals = "WITH v AS (SELECT s, sum(x) AS total FROM a GROUP BY s)";
-    both.assert_same_result(&format!("{totals} SELECT * FROM v WHERE total = (SELECT max(total) FROM v)")).await;
-    eventually("the release of what was shared", || stored(&cluster) == 0).await;
+    sessions.assert_same_result(&format!("{totals} SELECT * FROM v WHERE total = (SELECT max(total) FROM v)")).await;
+    eventually("the release of what was shared", || stored_count(&cluster) == 0).await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_know_their_files_and_positions() {
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
+    let sessions = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
     for format in ["parquet", "csv"] {
-        let place = folder.path().join(format);
+        let table_dir = dir.path().join(format);
         for (name, from) in [("one", 0), ("two", 100)] {
             let rows = format!("SELECT value AS n FROM generate_series({from}, {})", from + 9);
-            let copy = format!("COPY ({rows}) TO '{}/{name}.{format}'", place.display());
-            both.plain.sql(&copy).await.unwrap().collect().await.unwrap();
+            let copy = format!("COPY ({rows}) TO '{}/{name}.{format}'", table_dir.display());
+            sessions.plain.sql(&copy).await.unwrap().collect().await.unwrap();
         }
-        for context in [&both.plain, both.frames.context()] {
+        for context in [&sessions.plain, sessions.frames.context()] {
             let create = format!(
                 "CREATE EXTERNAL TABLE {format} STORED AS {} LOCATION '{}/'",
                 format.to_uppercase(),
-                place.display()
+                table_dir.display()
             );
             context.sql(&create).await.unwrap();
         }
-        both.assert_same_result(&format!("SELECT n, input_file_name(), upper(input_file_name()) FROM {format}")).await;
-        both.assert_same_result(&format!("SELECT n FROM {format} WHERE input_file_name() LIKE '%/two.%' AND n > 103"))
+        sessions
+            .assert_same_result(&format!("SELECT n, input_file_name(), upper(input_file_name()) FROM {format}"))
             .await;
-        both.assert_same_result(&format!("SELECT input_file_name(), sum(n) FROM {format} GROUP BY 1")).await;
+        sessions
+            .assert_same_result(&format!("SELECT n FROM {format} WHERE input_file_name() LIKE '%/two.%' AND n > 103"))
+            .await;
+        sessions.assert_same_result(&format!("SELECT input_file_name(), sum(n) FROM {format} GROUP BY 1")).await;
     }
-    both.assert_same_result("SELECT n, file_row_index(), file_row_index() + 1 FROM parquet").await;
-    both.assert_same_result("SELECT n FROM parquet WHERE file_row_index() > 6").await;
+    sessions.assert_same_result("SELECT n, file_row_index(), file_row_index() + 1 FROM parquet").await;
+    sessions.assert_same_result("SELECT n FROM parquet WHERE file_row_index() > 6").await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deeply_nested_expressions_reach_the_workers() {
     let cluster = Cluster::local(1).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
+    let sessions = SessionPair::with_small_tables(&cluster).await;
     // The alternating operators make each term one level deeper.
-    both.assert_same_result(&format!("SELECT k{} AS n FROM a", " + 2 - k".repeat(35))).await;
-    both.assert_same_result(&format!("SELECT {}k{} AS n FROM a", "k - (".repeat(12), ")".repeat(12))).await;
+    sessions.assert_same_result(&format!("SELECT k{} AS n FROM a", " + 2 - k".repeat(35))).await;
+    sessions.assert_same_result(&format!("SELECT {}k{} AS n FROM a", "k - (".repeat(12), ")".repeat(12))).await;
     cluster.shutdown().await;
 }
 
@@ -425,15 +434,15 @@ fn an_expression_too_deep_for_the_threads_stack_is_refused_with_the_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plans_of_any_size_reach_the_workers() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
+    let sessions = SessionPair { plain: SessionContext::new(), frames: Frames::fresh(&cluster) };
     for (name, rows) in [("small", 1_000), ("large", 300_000), ("huge", 2_000_000)] {
-        for context in [&both.plain, both.frames.context()] {
+        for context in [&sessions.plain, sessions.frames.context()] {
             let numbers: Int64Array = (0..rows).map(|n| Some(n * 7919 % 1_000_003)).collect();
             let batch = RecordBatch::try_from_iter([("n", Arc::new(numbers) as ArrayRef)]).unwrap();
             let table = MemTable::try_new(batch.schema(), vec![vec![batch]]).unwrap();
             context.register_table(name, Arc::new(table)).unwrap();
         }
-        both.assert_same_result(&format!("SELECT n % 10 AS d, count(*), sum(n) FROM {name} GROUP BY d")).await;
+        sessions.assert_same_result(&format!("SELECT n % 10 AS d, count(*), sum(n) FROM {name} GROUP BY d")).await;
     }
     cluster.shutdown().await;
 }
@@ -441,43 +450,43 @@ async fn plans_of_any_size_reach_the_workers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn explain_shows_stages_and_their_metrics() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
+    let sessions = SessionPair::with_small_tables(&cluster).await;
     let query = "SELECT s, count(*) FROM a GROUP BY s ORDER BY s";
-    let text = answer(both.frames.context(), &format!("EXPLAIN {query}")).await.join("\n");
+    let text = answer(sessions.frames.context(), &format!("EXPLAIN {query}")).await.join("\n");
     assert!(text.contains("MeshExec: stages=") && text.contains("ExchangeSourceExec: stage="), "{text}");
-    let text = answer(both.frames.context(), &format!("EXPLAIN ANALYZE {query}")).await.join("\n");
+    let text = answer(sessions.frames.context(), &format!("EXPLAIN ANALYZE {query}")).await.join("\n");
     let stage = text.lines().find(|line| line.contains("StageExec: stage=0")).unwrap();
     assert!(stage.contains("output_rows=") && !stage.contains("output_rows=0"), "{text}");
     let scan = text.lines().find(|line| line.contains("DataSourceExec")).unwrap();
-    let all = small_batch(0).num_rows() + small_batch(20).num_rows() + small_batch(40).num_rows();
+    let total_rows = small_batch(0).num_rows() + small_batch(20).num_rows() + small_batch(40).num_rows();
     assert!(stage.contains("tasks=3"), "{text}");
-    assert!(text.contains(&format!("output_rows={all}")) || scan.contains("metrics=[]"), "{text}");
+    assert!(text.contains(&format!("output_rows={total_rows}")) || scan.contains("metrics=[]"), "{text}");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_persisted_frame_stays_in_the_cluster_until_it_is_dropped() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
-    let kept = both.frames.sql("SELECT s, k, x * 2 AS double FROM a WHERE k > 5").await.unwrap();
-    let kept = kept.persist("kept").await.unwrap();
-    assert_eq!(kept.schema().fields().len(), 3);
-    both.plain.sql("CREATE VIEW kept AS SELECT s, k, x * 2 AS double FROM a WHERE k > 5").await.unwrap();
+    let sessions = SessionPair::with_small_tables(&cluster).await;
+    let persisted = sessions.frames.sql("SELECT s, k, x * 2 AS double FROM a WHERE k > 5").await.unwrap();
+    let persisted = persisted.persist("kept").await.unwrap();
+    assert_eq!(persisted.schema().fields().len(), 3);
+    sessions.plain.sql("CREATE VIEW kept AS SELECT s, k, x * 2 AS double FROM a WHERE k > 5").await.unwrap();
     for query in [
         "SELECT * FROM kept",
         "SELECT s, sum(double) FROM kept GROUP BY s",
         "SELECT kept.k FROM kept JOIN b ON kept.k = b.k",
     ] {
-        both.assert_same_result(query).await;
+        sessions.assert_same_result(query).await;
     }
-    assert!(stored(&cluster) > 0);
-    drop(kept);
-    both.frames.context().deregister_table("kept").unwrap();
-    eventually("the release of what was persisted", || stored(&cluster) == 0).await;
+    assert!(stored_count(&cluster) > 0);
+    drop(persisted);
+    sessions.frames.context().deregister_table("kept").unwrap();
+    eventually("the release of what was persisted", || stored_count(&cluster) == 0).await;
     cluster.shutdown().await;
 }
 
-fn stored(cluster: &Cluster) -> usize {
+fn stored_count(cluster: &Cluster) -> usize {
     cluster.nodes().iter().map(|node| node.store().len()).sum()
 }
 
@@ -485,7 +494,7 @@ fn stored(cluster: &Cluster) -> usize {
 async fn eventually(what: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "waited in vain for {what}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -504,32 +513,32 @@ starling::functions!(|registry| {
 #[tokio::test(flavor = "multi_thread")]
 async fn functions_of_the_binary_run_on_the_workers() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
-    let lines = answer(both.frames.context(), "SELECT sum(thrice(k)) AS n FROM a").await;
-    assert_eq!(lines, answer(&both.plain, "SELECT sum(k * 3) AS n FROM a").await);
+    let sessions = SessionPair::with_small_tables(&cluster).await;
+    let lines = answer(sessions.frames.context(), "SELECT sum(thrice(k)) AS n FROM a").await;
+    assert_eq!(lines, answer(&sessions.plain, "SELECT sum(k * 3) AS n FROM a").await);
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_query_reports_the_cause_and_releases_its_data() {
     let cluster = Cluster::local(2).await.unwrap();
-    let both = SessionPair::with_small_tables(&cluster).await;
-    let frame = both.frames.sql("SELECT s, sum(10 / (k - k)) FROM a WHERE k > 3 GROUP BY s").await.unwrap();
+    let sessions = SessionPair::with_small_tables(&cluster).await;
+    let frame = sessions.frames.sql("SELECT s, sum(10 / (k - k)) FROM a WHERE k > 3 GROUP BY s").await.unwrap();
     let error = frame.collect().await.unwrap_err();
     assert!(matches!(error.find_root(), DataFusionError::ArrowError(..)), "{error:?}");
     // The message is DataFusion's, followed by the task and node.
     let error = error.to_string();
     assert!(error.starts_with("Arrow error: Divide by zero error (task ") && error.contains(" on node "), "{error}");
-    eventually("the release of everything", || stored(&cluster) == 0).await;
+    eventually("the release of everything", || stored_count(&cluster) == 0).await;
     // The session still works.
-    both.assert_same_result("SELECT sum(x) FROM a").await;
+    sessions.assert_same_result("SELECT sum(x) FROM a").await;
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_larger_than_memory_spills_and_finishes() {
-    let folder = TempDir::new().unwrap();
-    let memory = MemoryConfig { spill_directory: Some(folder.path().to_owned()), ..MemoryConfig::limited(32 << 20) };
+    let dir = TempDir::new().unwrap();
+    let memory = MemoryConfig { spill_directory: Some(dir.path().to_owned()), ..MemoryConfig::limited(32 << 20) };
     let cluster = Cluster::local_with(LocalOptions { memory, ..LocalOptions::new(2) }).await.unwrap();
     let frames = Frames::of(&cluster);
     // About 90 MB of rows cross an exchange and are sorted.
@@ -538,22 +547,22 @@ async fn a_query_larger_than_memory_spills_and_finishes() {
         "WITH r AS ({rows}), w AS (SELECT n, t, row_number() OVER (PARTITION BY g ORDER BY n DESC) AS p FROM r) \
          SELECT count(*), sum(p), sum(length(t)) FROM w"
     );
-    let mut most_spilled = 0;
-    let asked = answer(frames.context(), &query);
-    let watched = async {
+    let mut peak_spilled = 0;
+    let running_query = answer(frames.context(), &query);
+    let sampler = async {
         loop {
             for node in cluster.nodes() {
-                most_spilled = most_spilled.max(node.store().disk_bytes());
+                peak_spilled = peak_spilled.max(node.store().disk_bytes());
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     let lines = tokio::select! {
-        lines = asked => lines,
-        () = watched => unreachable!("it watches for ever"),
+        lines = running_query => lines,
+        () = sampler => unreachable!("the sampler never returns"),
     };
     assert_eq!(lines, answer(&SessionContext::new(), &query).await);
-    assert!(most_spilled > 0, "nothing was spilled");
+    assert!(peak_spilled > 0, "nothing was spilled");
     cluster.shutdown().await;
 }
 
@@ -571,18 +580,19 @@ async fn queries_survive_a_killed_worker() {
         let query = query(number);
         let expected = answer(&plain, &query).await;
         let progress = frames.progress();
-        let asked = tokio::spawn({
+        let running_query = tokio::spawn({
             let (context, query) = (frames.context().clone(), query.clone());
             async move { answer(&context, &query).await }
         });
         // At least one task has finished, but the query has not.
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-        while progress.borrow().tasks().0 == 0 && !asked.is_finished() && tokio::time::Instant::now() < deadline {
+        while progress.borrow().tasks().0 == 0 && !running_query.is_finished() && tokio::time::Instant::now() < deadline
+        {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let mut worker = processes.workers.remove(0);
         worker.kill().unwrap();
-        assert_eq!(asked.await.unwrap(), expected, "query {number}");
+        assert_eq!(running_query.await.unwrap(), expected, "query {number}");
         processes.start_worker(&[]).unwrap();
     }
     cluster.shutdown().await;
@@ -595,10 +605,10 @@ async fn known_posts_are_counted_exactly_by_sql() {
     for KnownPosts { path, expected } in known_posts() {
         frames.register("posts", TableSource::new(&path)).await.unwrap();
         let query = "SELECT \"PostTypeId\", count(*) FROM posts GROUP BY 1";
-        let found: BTreeMap<String, u64> =
+        let actual: BTreeMap<String, u64> =
             frames.sql(query).await.unwrap().collect().await.unwrap().iter().flat_map(pairs).collect();
         let expected: BTreeMap<String, u64> = serde_json::from_value(expected["by_post_type"].clone()).unwrap();
-        assert_eq!(found, expected, "{path}");
+        assert_eq!(actual, expected, "{path}");
     }
     cluster.shutdown().await;
 }

@@ -19,17 +19,17 @@ const TABLES: [(&str, u32); 4] = [("sale", 24_000), ("item", 12_000), ("shop", 3
 struct Tables {
     plain: SessionContext,
     frames: Frames,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Tables {
     async fn new() -> Tables {
-        let (plain, folder) = (SessionContext::new(), TempDir::new().unwrap());
+        let (plain, directory) = (SessionContext::new(), TempDir::new().unwrap());
         // With these filters DataFusion mixes up columns of the same name.
         plain.sql("SET datafusion.optimizer.enable_dynamic_filter_pushdown = false").await.unwrap();
         let frames = Frames::fresh(&Cluster::local(2).await.unwrap());
         for (name, rows) in TABLES {
-            let path = folder.path().join(format!("{name}.parquet")).display().to_string();
+            let path = directory.path().join(format!("{name}.parquet")).display().to_string();
             let columns = "value AS id, nullif(value * 7919 % 13000 - 5, value % 9) AS a,
                 CAST(nullif(value * 31 % 330, 7) AS INT) AS b, value * 53 % 100 AS x";
             let options = "OPTIONS ('format.max_row_group_size' 5000)";
@@ -38,7 +38,7 @@ impl Tables {
                 context.register_parquet(name, &path, Default::default()).await.unwrap();
             }
         }
-        let tables = Tables { plain, frames, _folder: folder };
+        let tables = Tables { plain, frames, _directory: directory };
         tables.set("repartition_file_min_size = 1000").await;
         tables
     }
@@ -93,7 +93,8 @@ fn random_query(random: &mut ChaCha8Rng) -> String {
             visible.push(number);
         }
     }
-    let sums: Vec<String> = visible.iter().map(|at| format!("sum(t{at}.id * t{at}.x), count(t{at}.a)")).collect();
+    let sums: Vec<String> =
+        visible.iter().map(|index| format!("sum(t{index}.id * t{index}.x), count(t{index}.a)")).collect();
     format!("SELECT count(*), {} FROM {from}", sums.join(", "))
 }
 
@@ -107,7 +108,7 @@ async fn random_joins_match_datafusion() {
         let plan = tables.assert_same_result(&random_query(&mut ChaCha8Rng::seed_from_u64(seed))).await;
         filtered += usize::from(plan.contains("KeyFilterExec"));
     }
-    assert!(filtered >= 15, "only {filtered} of the queries tell a scan their keys");
+    assert!(filtered >= 15, "only {filtered} of the queries push their keys into a scan");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,22 +129,28 @@ async fn key_filters_of_a_filtered_aggregate_hold_only_the_remaining_keys() {
     tables.assert_same_result(query).await;
     let count =
         answer(&tables.plain, query).await.iter().find_map(|line| line.trim_matches(['|', ' ']).parse::<u32>().ok());
-    let measured = answer(tables.frames.context(), &format!("EXPLAIN ANALYZE {query}")).await;
-    let filter = measured.iter().find(|line| line.contains("KeyFilterExec")).unwrap();
+    let analyzed = answer(tables.frames.context(), &format!("EXPLAIN ANALYZE {query}")).await;
+    let filter = analyzed.iter().find(|line| line.contains("KeyFilterExec")).unwrap();
     assert!(filter.contains(&format!("output_rows={},", count.unwrap())), "{count:?} {filter}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn key_filters_are_not_pushed_to_the_preserved_side_of_a_join() {
     let tables = Tables::new().await;
-    let few = "(SELECT * FROM item WHERE x = 3) AS few";
+    let small_side = "(SELECT * FROM item WHERE x = 3) AS few";
     for query in [
-        format!("SELECT count(*) FROM {few} JOIN sale ON few.a IS NOT DISTINCT FROM sale.a"),
-        format!("SELECT count(*) FROM {few} WHERE id NOT IN (SELECT a FROM sale)"),
-        format!("SELECT count(*) FROM {few} RIGHT JOIN sale ON few.id = sale.a"),
-        format!("SELECT count(*) FROM {few} JOIN (SELECT a FROM sale ORDER BY id LIMIT 15000) s ON few.id = s.a"),
-        format!("SELECT sum(n) FROM {few} JOIN (SELECT a, rank() OVER (ORDER BY id) n FROM sale) s ON few.id = s.a"),
-        format!("SELECT sum(n) FROM {few} JOIN (SELECT max(a) a, sum(x) n FROM sale GROUP BY b, x) s ON few.id = s.a"),
+        format!("SELECT count(*) FROM {small_side} JOIN sale ON few.a IS NOT DISTINCT FROM sale.a"),
+        format!("SELECT count(*) FROM {small_side} WHERE id NOT IN (SELECT a FROM sale)"),
+        format!("SELECT count(*) FROM {small_side} RIGHT JOIN sale ON few.id = sale.a"),
+        format!(
+            "SELECT count(*) FROM {small_side} JOIN (SELECT a FROM sale ORDER BY id LIMIT 15000) s ON few.id = s.a"
+        ),
+        format!(
+            "SELECT sum(n) FROM {small_side} JOIN (SELECT a, rank() OVER (ORDER BY id) n FROM sale) s ON few.id = s.a"
+        ),
+        format!(
+            "SELECT sum(n) FROM {small_side} JOIN (SELECT max(a) a, sum(x) n FROM sale GROUP BY b, x) s ON few.id = s.a"
+        ),
     ] {
         let plan = tables.assert_same_result(&query).await;
         let filtered = plan.lines().find(|line| line.contains("KeyFilterExec: key=a@"));

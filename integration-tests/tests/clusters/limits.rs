@@ -38,7 +38,7 @@ async fn one_thread() -> Cluster {
 }
 
 fn cause(error: ClientError) -> FailureCause {
-    let ClientError::Failed(failure) = error else { panic!("another error: {error}") };
+    let ClientError::Failed(failure) = error else { panic!("unexpected error: {error}") };
     assert_eq!(failure.name, "clusters::limits::hangs");
     failure.cause
 }

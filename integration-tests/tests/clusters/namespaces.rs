@@ -22,7 +22,10 @@ impl Hosts {
     fn create() -> Result<Option<Hosts>> {
         let hosts = Hosts { prefix: format!("stl{}", std::process::id()) };
         if let Err(reason) = hosts.ip(&format!("netns add {}", hosts.name("s"))) {
-            starling_testing::skip("network-namespaces", &format!("network namespaces cannot be made here: {reason}"));
+            starling_testing::skip(
+                "network-namespaces",
+                &format!("network namespaces cannot be created here: {reason}"),
+            );
             return Ok(None);
         }
         let switch = hosts.name("s");
@@ -82,8 +85,8 @@ impl Drop for Hosts {
 }
 
 /// Creates a home directory with a copy of the cluster's secret in the default location.
-fn home_with_secret(folder: &Path, host: &str, secret: &Path) -> Result<PathBuf> {
-    let home = folder.join(host);
+fn home_with_secret(directory: &Path, host: &str, secret: &Path) -> Result<PathBuf> {
+    let home = directory.join(host);
     let config_dir = home.join(".config/starling");
     std::fs::create_dir_all(&config_dir)?;
     // The copy has the same mode.
@@ -96,10 +99,10 @@ fn the_report_runs_on_three_hosts_with_one_behind_a_firewall() -> Result<()> {
     const NODE: &str = env!("CARGO_BIN_EXE_test-node");
     let Some(hosts) = Hosts::create()? else { return Ok(()) };
     hosts.firewall("c", 8786)?;
-    let folder = tempfile::tempdir()?;
-    let secret = folder.path().join("secret");
+    let directory = tempfile::tempdir()?;
+    let secret = directory.path().join("secret");
     write_secret(&secret)?;
-    let home = |host| home_with_secret(folder.path(), host, &secret);
+    let home = |host| home_with_secret(directory.path(), host, &secret);
 
     let scheduler = ChildProcess::start(&mut hosts.command("a", &home("a")?, NODE, &["--role", "scheduler"]))?;
     scheduler.wait_for_line(|line| line.contains("is ready").then_some(()))?;
@@ -107,8 +110,8 @@ fn the_report_runs_on_three_hosts_with_one_behind_a_firewall() -> Result<()> {
     let reachable = ChildProcess::start(&mut hosts.command("b", &home("b")?, NODE, &join))?;
     // The node announces an address that the others then fail to reach.
     let args = [&join[..], &["--listen", "/ip4/0.0.0.0/tcp/8786"]].concat();
-    let hidden = ChildProcess::start(&mut hosts.command("c", &home("c")?, NODE, &args))?;
-    for worker in [&reachable, &hidden] {
+    let firewalled = ChildProcess::start(&mut hosts.command("c", &home("c")?, NODE, &args))?;
+    for worker in [&reachable, &firewalled] {
         worker.wait_for_line(|line| line.contains("is ready").then_some(()))?;
     }
 
@@ -118,7 +121,7 @@ fn the_report_runs_on_three_hosts_with_one_behind_a_firewall() -> Result<()> {
             "a",
             &home("client")?,
             report,
-            &["10.12.0.10", "2", folder.path().to_str().context("the folder has a name")?],
+            &["10.12.0.10", "2", directory.path().to_str().context("the directory has a name")?],
         )
         .output()?;
     ensure!(output.status.success(), "the report failed: {}", String::from_utf8_lossy(&output.stderr));

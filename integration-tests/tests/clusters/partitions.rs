@@ -36,8 +36,8 @@ fn voters(status: &NodeStatus) -> Vec<usize> {
 }
 
 /// Submits `count` tasks that take `millis` each and record their runs in a file.
-fn submit_recorded(cluster: &Cluster, notes: &Path, count: i64, millis: u64) -> Vec<Future<i64>> {
-    cluster.map((0..count).map(|value| tasks::noted::task(notes.to_owned(), millis, value)))
+fn submit_recorded(cluster: &Cluster, run_log: &Path, count: i64, millis: u64) -> Vec<Future<i64>> {
+    cluster.map((0..count).map(|value| tasks::noted::task(run_log.to_owned(), millis, value)))
 }
 
 /// Waits for all results, which must be the numbers from 0.
@@ -47,9 +47,9 @@ async fn expect_results(cluster: &Cluster, futures: &[Future<i64>]) {
 }
 
 /// Asserts that all `count` tasks have run. Returns the number of repeated runs.
-fn repeated_runs(notes: &Path, count: i64) -> usize {
-    let runs = tasks::runs(notes).unwrap();
-    assert!(runs.keys().copied().eq(0..count), "not all have run: {runs:?}");
+fn repeated_runs(run_log: &Path, count: i64) -> usize {
+    let runs = tasks::runs(run_log).unwrap();
+    assert!(runs.keys().copied().eq(0..count), "some tasks have not run: {runs:?}");
     runs.values().sum::<usize>() - count as usize
 }
 
@@ -57,10 +57,10 @@ fn repeated_runs(notes: &Path, count: i64) -> usize {
 async fn poll_until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        if let Some(so) = condition().await {
-            return so;
+        if let Some(value) = condition().await {
+            return value;
         }
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -87,15 +87,16 @@ fn problem(status: &NodeStatus) -> &str {
 /// Waits until all nodes know each other, have the same leader and are registered there. Returns its number.
 async fn wait_for_whole_cluster(auto: &AutoCluster, cluster: &Cluster) -> usize {
     let all: Vec<usize> = (0..auto.nodes.len()).collect();
-    let (leader, term) = poll_until("all know each other and agree on who leads", async || {
+    let (leader, term) = poll_until("all nodes know each other and agree on the leader", async || {
         let agreed = auto.agreed_leader(&all).await.unwrap();
-        let seen = auto.status(agreed.0).await.unwrap();
-        let nodes = seen.members.iter().filter(|member| member.name.starts_with("node-")).count();
+        let status_of_leader = auto.status(agreed.0).await.unwrap();
+        let nodes = status_of_leader.members.iter().filter(|member| member.name.starts_with("node-")).count();
         (nodes == all.len()).then_some(agreed)
     })
     .await;
-    let all_work = poll_until("all are registered once", async || (cluster.workers() == all.len()).then_some(()));
-    all_work.await;
+    let all_registered =
+        poll_until("every worker is registered once", async || (cluster.workers() == all.len()).then_some(()));
+    all_registered.await;
     assert_eq!(auto.agreed_leader(&all).await.unwrap(), (leader, term));
     leader
 }
@@ -103,49 +104,53 @@ async fn wait_for_whole_cluster(auto: &AutoCluster, cluster: &Cluster) -> usize 
 #[test]
 fn the_majority_side_finishes_its_job_and_the_minority_reports_no_quorum_and_commits_nothing() {
     on_hosts(5, 2, async |hosts, auto| {
-        let folder = tempfile::tempdir().unwrap();
-        let (notes, far_notes) = (folder.path().join("near"), folder.path().join("far"));
+        let directory = tempfile::tempdir().unwrap();
+        let (run_log, minority_run_log) = (directory.path().join("near"), directory.path().join("far"));
         let (leader, term) = auto.agreed_leader(&[0, 1, 2, 3, 4]).await.unwrap();
         let voters = voters(&auto.status(leader).await.unwrap());
-        let silent = (0..5).find(|node| !voters.contains(node)).unwrap();
-        let near: Vec<usize> = (0..5).filter(|node| *node != leader && *node != silent).collect();
+        let non_voter = (0..5).find(|node| !voters.contains(node)).unwrap();
+        let majority: Vec<usize> = (0..5).filter(|node| *node != leader && *node != non_voter).collect();
         let cluster = auto.connect().await.unwrap();
-        let far = hosts.runtime_on(6).unwrap();
-        let far_cluster = {
-            let (addr, options) = (auto.nodes[silent].as_ref().unwrap().addr.clone(), auto.options());
-            far.run(async move { Cluster::connect_with(&addr, options).await }).await.unwrap().unwrap()
+        let minority_host = hosts.runtime_on(6).unwrap();
+        let minority_client = {
+            let (addr, options) = (auto.nodes[non_voter].as_ref().unwrap().addr.clone(), auto.options());
+            minority_host.run(async move { Cluster::connect_with(&addr, options).await }).await.unwrap().unwrap()
         };
 
-        let job = submit_recorded(&cluster, &notes, 300, 20);
+        let job = submit_recorded(&cluster, &run_log, 300, 20);
         job[3].wait().await.unwrap();
-        hosts.split(&[leader, silent, 6]).unwrap();
-        let cut = Instant::now();
-        let status = wait_until_leaderless(&far, auto, leader).await;
+        hosts.split(&[leader, non_voter, 6]).unwrap();
+        let partitioned_at = Instant::now();
+        let status = wait_until_leaderless(&minority_host, auto, leader).await;
         assert!(problem(&status).contains("no quorum: 1 of 3 voters"), "{status:?}");
-        wait_until_leaderless(&far, auto, silent).await;
-        let far_job = submit_recorded(&far_cluster, &far_notes, 20, 5);
+        wait_until_leaderless(&minority_host, auto, non_voter).await;
+        let minority_job = submit_recorded(&minority_client, &minority_run_log, 20, 5);
 
-        let after = auto.wait_for_status(near[0], |status| status.leader.is_some()).await.unwrap();
-        eprintln!("another leads {:?} after the cut", cut.elapsed());
-        assert!(after.term.unwrap() > term && near.contains(&auto.leader(near[0]).await.unwrap()));
+        let after = auto.wait_for_status(majority[0], |status| status.leader.is_some()).await.unwrap();
+        eprintln!("new leader {:?} after the partition", partitioned_at.elapsed());
+        assert!(after.term.unwrap() > term && majority.contains(&auto.leader(majority[0]).await.unwrap()));
         expect_results(&cluster, &job).await;
-        eprintln!("the job is finished {:?} after the cut; {} ran again", cut.elapsed(), repeated_runs(&notes, 300));
-        for future in &far_job {
+        eprintln!(
+            "the job is finished {:?} after the partition; {} ran again",
+            partitioned_at.elapsed(),
+            repeated_runs(&run_log, 300)
+        );
+        for future in &minority_job {
             assert!(future.result().now_or_never().is_none(), "a result without a quorum");
         }
-        assert_eq!(tasks::runs(&far_notes).unwrap(), BTreeMap::new());
-        for node in [leader, silent] {
-            assert_eq!(status_from(&far, auto, node).await.leader, None);
+        assert_eq!(tasks::runs(&minority_run_log).unwrap(), BTreeMap::new());
+        for node in [leader, non_voter] {
+            assert_eq!(status_from(&minority_host, auto, node).await.leader, None);
         }
 
         hosts.heal().unwrap();
         let healed = Instant::now();
         wait_for_whole_cluster(auto, &cluster).await;
-        eprintln!("all are together {:?} after the cut was healed", healed.elapsed());
-        expect_results(&far_cluster, &far_job).await;
-        assert_eq!(repeated_runs(&far_notes, 20), 0);
+        eprintln!("all nodes rejoined {:?} after the partition healed", healed.elapsed());
+        expect_results(&minority_client, &minority_job).await;
+        assert_eq!(repeated_runs(&minority_run_log, 20), 0);
         // Both sides use the whole cluster again.
-        expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
+        expect_results(&cluster, &submit_recorded(&cluster, &directory.path().join("last"), 40, 1)).await;
         // A partition must not be logged at ERROR level.
         for node in 0..5 {
             let logged = auto.process(node).unwrap().output();
@@ -155,56 +160,57 @@ fn the_majority_side_finishes_its_job_and_the_minority_reports_no_quorum_and_com
 }
 
 /// Runs a job while one direction of all of the leader's links is cut.
-fn run_with_one_way_partition(name: &str, cut: fn(&Hosts, usize, usize)) {
+fn run_with_one_way_partition(name: &str, block_link: fn(&Hosts, usize, usize)) {
     on_hosts(3, 1, async |hosts, auto| {
-        let folder = tempfile::tempdir().unwrap();
-        let notes = folder.path().join("notes");
+        let directory = tempfile::tempdir().unwrap();
+        let run_log = directory.path().join("notes");
         let (leader, term) = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
-        let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
+        let followers: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
         let cluster = auto.connect().await.unwrap();
-        let job = submit_recorded(&cluster, &notes, 200, 20);
+        let job = submit_recorded(&cluster, &run_log, 200, 20);
         job[3].wait().await.unwrap();
         let start_time = Instant::now();
-        (0..4).filter(|host| *host != leader).for_each(|host| cut(hosts, leader, host));
+        (0..4).filter(|host| *host != leader).for_each(|host| block_link(hosts, leader, host));
 
-        let is_another = |status: &NodeStatus| status.leader.is_some() && status.term.is_some_and(|now| now > term);
-        auto.wait_for_status(others[0], is_another).await.unwrap();
-        eprintln!("{name}: another leads {:?} after the cut", start_time.elapsed());
+        let has_new_leader =
+            |status: &NodeStatus| status.leader.is_some() && status.term.is_some_and(|current| current > term);
+        auto.wait_for_status(followers[0], has_new_leader).await.unwrap();
+        eprintln!("{name}: new leader {:?} after the partition", start_time.elapsed());
         expect_results(&cluster, &job).await;
         eprintln!(
-            "{name}: the job is finished {:?} after it; {} ran again",
+            "{name}: the job is finished {:?} after the partition; {} ran again",
             start_time.elapsed(),
-            repeated_runs(&notes, 200)
+            repeated_runs(&run_log, 200)
         );
-        let (now, _) = auto.agreed_leader(&others).await.unwrap();
-        assert!(others.contains(&now));
+        let (new_leader, _) = auto.agreed_leader(&followers).await.unwrap();
+        assert!(followers.contains(&new_leader));
         // The request comes from the leader's own host, which is cut off, too.
-        let there = hosts.runtime_on(leader).unwrap();
-        wait_until_leaderless(&there, auto, leader).await;
+        let leader_host = hosts.runtime_on(leader).unwrap();
+        wait_until_leaderless(&leader_host, auto, leader).await;
 
         hosts.heal().unwrap();
         let healed = Instant::now();
         wait_for_whole_cluster(auto, &cluster).await;
-        eprintln!("{name}: all are together {:?} after the cut was healed", healed.elapsed());
-        expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
+        eprintln!("{name}: all nodes rejoined {:?} after the partition healed", healed.elapsed());
+        expect_results(&cluster, &submit_recorded(&cluster, &directory.path().join("last"), 40, 1)).await;
     });
 }
 
 #[test]
 fn a_leader_that_cannot_send_is_replaced() {
-    run_with_one_way_partition("not heard", |hosts, leader, host| hosts.block_inbound(host, leader).unwrap());
+    run_with_one_way_partition("outbound blocked", |hosts, leader, host| hosts.block_inbound(host, leader).unwrap());
 }
 
 #[test]
 fn a_leader_that_cannot_receive_is_replaced() {
-    run_with_one_way_partition("deaf", |hosts, leader, host| hosts.block_inbound(leader, host).unwrap());
+    run_with_one_way_partition("inbound blocked", |hosts, leader, host| hosts.block_inbound(leader, host).unwrap());
 }
 
 #[test]
 fn a_job_finishes_over_a_slow_and_lossy_link() {
     on_hosts(3, 1, async |hosts, auto| {
-        let folder = tempfile::tempdir().unwrap();
-        let notes = folder.path().join("notes");
+        let directory = tempfile::tempdir().unwrap();
+        let run_log = directory.path().join("notes");
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let slow = (before.0 + 1) % 3;
         let cluster = auto.connect().await.unwrap();
@@ -215,19 +221,22 @@ fn a_job_finishes_over_a_slow_and_lossy_link() {
             }
         };
         let start_time = Instant::now();
-        let small = submit_recorded(&cluster, &notes, 100, 20);
-        let at = |number: usize| format!("at-{number}");
+        let small = submit_recorded(&cluster, &run_log, 100, 20);
+        let resource_of = |number: usize| format!("at-{number}");
         // The sums need data from both sides of the slow link.
-        let there = cluster.map((0..4_u8).map(|value| tasks::bytes::task(20_000_u64, value).resource(at(slow), 1.0)));
-        let here =
-            cluster.map((4..8_u8).map(|value| tasks::bytes::task(20_000_u64, value).resource(at(before.0), 1.0)));
-        let sums = (0..4)
-            .flat_map(|n| [slow, before.0].map(|on| tasks::sum_bytes::task(&there[n], &here[n]).resource(at(on), 1.0)));
+        let remote_parts =
+            cluster.map((0..4_u8).map(|value| tasks::bytes::task(20_000_u64, value).resource(resource_of(slow), 1.0)));
+        let local_parts = cluster
+            .map((4..8_u8).map(|value| tasks::bytes::task(20_000_u64, value).resource(resource_of(before.0), 1.0)));
+        let sums = (0..4).flat_map(|n| {
+            [slow, before.0]
+                .map(|node| tasks::sum_bytes::task(&remote_parts[n], &local_parts[n]).resource(resource_of(node), 1.0))
+        });
         let sums = cluster.map(sums);
         expect_results(&cluster, &small).await;
         let sums = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&sums)).await.unwrap().unwrap();
         assert_eq!(sums, (0..8).map(|n| 20_000 * (2 * (n / 2) + 4)).collect::<Vec<u64>>());
-        eprintln!("{impairment}: {:?}, {} ran again", start_time.elapsed(), repeated_runs(&notes, 100));
+        eprintln!("{impairment}: {:?}, {} ran again", start_time.elapsed(), repeated_runs(&run_log, 100));
         assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
     });
 }
@@ -235,54 +244,56 @@ fn a_job_finishes_over_a_slow_and_lossy_link() {
 #[test]
 fn a_suspended_worker_rejoins_with_its_data() {
     on_hosts(3, 1, async |_, auto| {
-        let folder = tempfile::tempdir().unwrap();
-        let (notes, own_notes) = (folder.path().join("notes"), folder.path().join("own"));
+        let directory = tempfile::tempdir().unwrap();
+        let (run_log, pinned_run_log) = (directory.path().join("notes"), directory.path().join("own"));
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let paused = (before.0 + 1) % 3;
         let cluster = auto.connect().await.unwrap();
-        let parts = cluster.map((0..12_u8).map(|value| tasks::noted_bytes::task(notes.clone(), 40_000_u64, value)));
-        let own = cluster.map((0..4_u8).map(|value| {
-            tasks::noted_bytes::task(own_notes.clone(), 40_000_u64, value).resource(format!("at-{paused}"), 1.0)
+        let parts = cluster.map((0..12_u8).map(|value| tasks::noted_bytes::task(run_log.clone(), 40_000_u64, value)));
+        let pinned = cluster.map((0..4_u8).map(|value| {
+            tasks::noted_bytes::task(pinned_run_log.clone(), 40_000_u64, value).resource(format!("at-{paused}"), 1.0)
         }));
-        for future in parts.iter().chain(&own) {
+        for future in parts.iter().chain(&pinned) {
             future.wait().await.unwrap();
         }
         let status = auto.status(paused).await.unwrap();
         let holders = async || {
-            let held = cluster.who_has(&parts).await.unwrap();
-            let numbers = held.iter().map(|(_, nodes, _)| nodes.iter().map(|node| number_of(&status, *node).unwrap()));
+            let locations = cluster.who_has(&parts).await.unwrap();
+            let numbers =
+                locations.iter().map(|(_, nodes, _)| nodes.iter().map(|node| number_of(&status, *node).unwrap()));
             numbers.map(Iterator::collect).collect::<Vec<Vec<usize>>>()
         };
         let first = holders().await;
-        let was_there: Vec<bool> = first.iter().map(|nodes| *nodes == [paused]).collect();
-        assert!(was_there.contains(&true) && was_there.contains(&false), "{first:?}");
+        let was_on_paused: Vec<bool> = first.iter().map(|nodes| *nodes == [paused]).collect();
+        assert!(was_on_paused.contains(&true) && was_on_paused.contains(&false), "{first:?}");
 
         let process = Pid::from_raw(auto.process(paused).unwrap().id() as i32);
         kill(process, Signal::SIGSTOP).unwrap();
         let stopped = Instant::now();
-        poll_until("others compute what it had", async || {
-            let held = holders().await;
-            (held.len() == 12 && held.iter().flatten().all(|node| *node != paused)).then_some(())
+        poll_until("other workers have recomputed the suspended worker's outputs", async || {
+            let locations = holders().await;
+            (locations.len() == 12 && locations.iter().flatten().all(|node| *node != paused)).then_some(())
         })
         .await;
-        eprintln!("what others could compute was there again {:?} after the stop", stopped.elapsed());
-        let why = cluster.explain(&own[0]).await.unwrap().to_string();
-        assert!(why.contains(&format!("at-{paused}")), "{why}");
+        eprintln!("the outputs were recomputed {:?} after the suspension", stopped.elapsed());
+        let explanation = cluster.explain(&pinned[0]).await.unwrap().to_string();
+        assert!(explanation.contains(&format!("at-{paused}")), "{explanation}");
         kill(process, Signal::SIGCONT).unwrap();
         let continued = Instant::now();
         cluster.wait_for_workers(3).await.unwrap();
 
         // Data that no other node has is used again.
-        let sums = cluster.map((0..4).map(|n| tasks::sum_bytes::task(&own[n], &own[3 - n])));
+        let sums = cluster.map((0..4).map(|n| tasks::sum_bytes::task(&pinned[n], &pinned[3 - n])));
         let sums = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&sums)).await.unwrap().unwrap();
         assert_eq!(sums, [120_000; 4]);
-        eprintln!("its data was used {:?} after it went on", continued.elapsed());
-        assert_eq!(tasks::runs(&own_notes).unwrap(), (0..4).map(|value| (value, 1)).collect());
+        eprintln!("the worker's data was used {:?} after it resumed", continued.elapsed());
+        assert_eq!(tasks::runs(&pinned_run_log).unwrap(), (0..4).map(|value| (value, 1)).collect());
         // Outputs that other nodes have computed again meanwhile are dropped there.
         let last = holders().await;
         assert!(last.iter().flatten().all(|node| *node != paused), "{last:?}");
-        let expected = was_there.iter().zip(0..).map(|(was_there, value)| (value, if *was_there { 2 } else { 1 }));
-        assert_eq!(tasks::runs(&notes).unwrap(), expected.collect());
+        let expected =
+            was_on_paused.iter().zip(0..).map(|(was_on_paused, value)| (value, if *was_on_paused { 2 } else { 1 }));
+        assert_eq!(tasks::runs(&run_log).unwrap(), expected.collect());
         let values = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&parts)).await.unwrap().unwrap();
         for (value, bytes) in (0..12_u8).zip(&values) {
             assert!(bytes.len() == 40_000 && bytes.iter().all(|byte| *byte == value));
@@ -294,22 +305,22 @@ fn a_suspended_worker_rejoins_with_its_data() {
 #[test]
 fn a_briefly_partitioned_client_gets_its_results_without_recomputation() {
     on_hosts(3, 1, async |hosts, auto| {
-        let folder = tempfile::tempdir().unwrap();
-        let notes = folder.path().join("notes");
+        let directory = tempfile::tempdir().unwrap();
+        let run_log = directory.path().join("notes");
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
         let cluster = auto.connect().await.unwrap();
-        let job = submit_recorded(&cluster, &notes, 240, 50);
+        let job = submit_recorded(&cluster, &run_log, 240, 50);
         job[3].wait().await.unwrap();
         hosts.block_inbound(before.0, 3).unwrap();
         hosts.block_inbound(3, before.0).unwrap();
         // The tasks take more than four seconds.
-        poll_until("all have run", async || (tasks::runs(&notes).unwrap().len() == 240).then_some(())).await;
+        poll_until("all tasks have run", async || (tasks::runs(&run_log).unwrap().len() == 240).then_some(())).await;
         hosts.heal().unwrap();
         let healed = Instant::now();
         expect_results(&cluster, &job).await;
-        eprintln!("all results were there {:?} after the cut was healed", healed.elapsed());
-        assert_eq!(repeated_runs(&notes, 240), 0);
-        expect_results(&cluster, &submit_recorded(&cluster, &folder.path().join("last"), 40, 1)).await;
+        eprintln!("all results arrived {:?} after the partition healed", healed.elapsed());
+        assert_eq!(repeated_runs(&run_log, 240), 0);
+        expect_results(&cluster, &submit_recorded(&cluster, &directory.path().join("last"), 40, 1)).await;
         assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
     });
 }
@@ -317,32 +328,36 @@ fn a_briefly_partitioned_client_gets_its_results_without_recomputation() {
 #[test]
 fn a_client_declared_dead_reconnects_and_gets_its_results() {
     on_hosts(3, 2, async |hosts, auto| {
-        let folder = tempfile::tempdir().unwrap();
-        let notes = folder.path().join("notes");
+        let directory = tempfile::tempdir().unwrap();
+        let run_log = directory.path().join("notes");
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
-        let away = hosts.runtime_on(4).unwrap();
+        let client_host = hosts.runtime_on(4).unwrap();
         let cluster = {
             let addr = auto.nodes[before.0].as_ref().unwrap().addr.clone();
             let options = ConnectOptions { name: Some("away".to_owned()), ..auto.options() };
-            away.run(async move { Cluster::connect_with(&addr, options).await }).await.unwrap().unwrap()
+            client_host.run(async move { Cluster::connect_with(&addr, options).await }).await.unwrap().unwrap()
         };
         cluster.wait_for_workers(3).await.unwrap();
-        let job = submit_recorded(&cluster, &notes, 300, 20);
+        let job = submit_recorded(&cluster, &run_log, 300, 20);
         job[3].wait().await.unwrap();
         let is_known = async || {
-            let seen = auto.status(before.0).await.unwrap();
-            seen.members.iter().any(|member| member.name == "away")
+            let status = auto.status(before.0).await.unwrap();
+            status.members.iter().any(|member| member.name == "away")
         };
         assert!(is_known().await);
         hosts.split(&[4]).unwrap();
-        poll_until("the client is taken for gone", async || (!is_known().await).then_some(())).await;
+        poll_until("the client is declared dead", async || (!is_known().await).then_some(())).await;
         // While partitioned, the client can submit, but receives no progress updates.
-        let late = submit_recorded(&cluster, &folder.path().join("late"), 20, 1);
+        let late = submit_recorded(&cluster, &directory.path().join("late"), 20, 1);
         hosts.heal().unwrap();
         let healed = Instant::now();
         expect_results(&cluster, &job).await;
         expect_results(&cluster, &late).await;
-        eprintln!("all results were there {:?} after it; {} ran again", healed.elapsed(), repeated_runs(&notes, 300));
+        eprintln!(
+            "all results arrived {:?} after the partition healed; {} ran again",
+            healed.elapsed(),
+            repeated_runs(&run_log, 300)
+        );
         assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
     });
 }
@@ -351,27 +366,32 @@ fn a_client_declared_dead_reconnects_and_gets_its_results() {
 fn a_fetch_reconnects_when_an_idle_connection_was_silently_dropped() {
     on_hosts(3, 1, async |hosts, auto| {
         let before = auto.agreed_leader(&[0, 1, 2]).await.unwrap();
-        let (holder, taker) = ((before.0 + 1) % 3, (before.0 + 2) % 3);
+        let (holder, consumer) = ((before.0 + 1) % 3, (before.0 + 2) % 3);
         let cluster = auto.connect().await.unwrap();
-        let at = |number: usize| format!("at-{number}");
-        let fetched = async |value: u8| {
-            let there = cluster.submit(tasks::bytes::task(300_000_u64, value).resource(at(holder), 1.0));
-            let here = cluster.submit(tasks::bytes::task(1_u64, 0_u8).resource(at(taker), 1.0));
-            let sum = cluster.submit(tasks::sum_bytes::task(&there, &here).resource(at(taker), 1.0));
+        let resource_of = |number: usize| format!("at-{number}");
+        let fetch_and_sum = async |value: u8| {
+            let remote_value =
+                cluster.submit(tasks::bytes::task(300_000_u64, value).resource(resource_of(holder), 1.0));
+            let local_value = cluster.submit(tasks::bytes::task(1_u64, 0_u8).resource(resource_of(consumer), 1.0));
+            let sum = cluster
+                .submit(tasks::sum_bytes::task(&remote_value, &local_value).resource(resource_of(consumer), 1.0));
             tokio::time::timeout(TEST_TIMEOUT, sum.result()).await.unwrap().unwrap()
         };
-        let control = hosts.connections(taker, holder).unwrap();
-        assert_eq!(fetched(1).await, 300_000);
-        let bulk: Vec<(u16, u16)> = (&hosts.connections(taker, holder).unwrap() - &control).into_iter().collect();
+        let control = hosts.connections(consumer, holder).unwrap();
+        assert_eq!(fetch_and_sum(1).await, 300_000);
+        let bulk: Vec<(u16, u16)> = (&hosts.connections(consumer, holder).unwrap() - &control).into_iter().collect();
         assert!(!bulk.is_empty(), "only {control:?}");
         for connection in &bulk {
-            hosts.drop_connection(taker, holder, *connection).unwrap();
+            hosts.drop_connection(consumer, holder, *connection).unwrap();
         }
-        let forgotten = Instant::now();
-        assert_eq!(fetched(2).await, 600_000);
-        eprintln!("a fetch was made {:?} after its connection was forgotten", forgotten.elapsed());
-        let left = hosts.connections(taker, holder).unwrap();
-        assert!(bulk.iter().all(|connection| !left.contains(connection)), "{bulk:?} of {left:?} are used on");
+        let dropped_at = Instant::now();
+        assert_eq!(fetch_and_sum(2).await, 600_000);
+        eprintln!("a fetch finished {:?} after its connection was dropped", dropped_at.elapsed());
+        let remaining = hosts.connections(consumer, holder).unwrap();
+        assert!(
+            bulk.iter().all(|connection| !remaining.contains(connection)),
+            "{bulk:?} of {remaining:?} are still in use"
+        );
         // Gossip continued meanwhile, so no node counts as lost.
         assert_eq!(auto.agreed_leader(&[0, 1, 2]).await.unwrap(), before);
     });

@@ -11,16 +11,16 @@ pub(crate) struct KnownPosts {
 
 /// The posts in the tests of `collections`, plus a real site's posts if they are found next to the repository.
 pub(crate) fn known_posts() -> Vec<KnownPosts> {
-    let mut folders = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts")];
+    let mut directories = vec![concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/bag/tests/posts")];
     let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/data");
     if Path::new(real).is_dir() {
-        folders.push(real);
+        directories.push(real);
     } else {
         starling_testing::skip("real-posts", &format!("the posts of a real site, since there is no {real}"));
     }
-    let known = |folder: &str| {
-        let expected = fs::read(format!("{folder}/counts.json")).unwrap();
-        KnownPosts { path: format!("{folder}/posts.csv"), expected: serde_json::from_slice(&expected).unwrap() }
+    let load = |directory: &str| {
+        let expected = fs::read(format!("{directory}/counts.json")).unwrap();
+        KnownPosts { path: format!("{directory}/posts.csv"), expected: serde_json::from_slice(&expected).unwrap() }
     };
-    folders.into_iter().map(known).collect()
+    directories.into_iter().map(load).collect()
 }

@@ -21,14 +21,14 @@ async fn three_processes_compute_and_both_workers_take_part() {
 
     // The speed of each worker decides which tasks it receives, but no worker goes without tasks for long.
     let workers: std::collections::BTreeSet<u32> = processes.workers.iter().map(|worker| worker.id()).collect();
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen_pids = std::collections::BTreeSet::new();
     let deadline = Instant::now() + Duration::from_secs(60);
-    while seen != workers {
-        assert!(Instant::now() < deadline, "only {seen:?} of {workers:?} took part");
+    while seen_pids != workers {
+        assert!(Instant::now() < deadline, "only {seen_pids:?} of {workers:?} took part");
         let slow = cluster.map((0..8).map(|_| tasks::sleep_then::task(50_u64, 0)));
-        let seen_by = cluster.map((0..8).map(|_| tasks::process::task()));
+        let pid_futures = cluster.map((0..8).map(|_| tasks::process::task()));
         cluster.gather(&slow).await.unwrap();
-        seen.extend(cluster.gather(&seen_by).await.unwrap());
+        seen_pids.extend(cluster.gather(&pid_futures).await.unwrap());
     }
 }
 
@@ -60,11 +60,11 @@ async fn an_unresponsive_worker_is_detected_and_its_tasks_are_rescheduled() {
     let cluster = processes.connect().await.unwrap();
     let slow = cluster.map((0..40).map(|value| tasks::slow::task(20_u64, value)));
     slow[0].wait().await.unwrap();
-    let silent = Pid::from_raw(processes.workers[0].id() as i32);
+    let suspended = Pid::from_raw(processes.workers[0].id() as i32);
     // The connections of a stopped process stay open, so only membership can notice.
-    kill(silent, Signal::SIGSTOP).unwrap();
+    kill(suspended, Signal::SIGSTOP).unwrap();
     let results = tokio::time::timeout(TEST_TIMEOUT, cluster.gather(&slow)).await;
-    kill(silent, Signal::SIGCONT).unwrap();
+    kill(suspended, Signal::SIGCONT).unwrap();
     assert_eq!(results.expect("the silent worker was noticed").unwrap(), (0..40).collect::<Vec<i64>>());
 }
 
@@ -94,18 +94,18 @@ async fn workers_survive_deeply_nested_values() {
 async fn cancelled_tasks_stop_and_free_the_worker() {
     let processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let (begun, stopped) = (folder.path().join("begun"), folder.path().join("stopped"));
-    let endless = cluster.submit(tasks::compute_until_cancelled::task(begun.clone(), stopped.clone()));
-    eventually("the task to begin", || begun.exists()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let (started_file, stopped) = (directory.path().join("begun"), directory.path().join("stopped"));
+    let endless = cluster.submit(tasks::compute_until_cancelled::task(started_file.clone(), stopped.clone()));
+    eventually("the task to begin", || started_file.exists()).await;
     endless.cancel();
     eventually("the task to stop", || stopped.exists()).await;
 
-    let begun = folder.path().join("items");
-    let items = tasks::endless_items(&cluster, begun.clone());
+    let started_file = directory.path().join("items");
+    let items = tasks::endless_items(&cluster, started_file.clone());
     tokio::select! {
         counted = items.count() => panic!("{counted:?} of endless items"),
-        () = eventually("the first item", || begun.exists()) => {}
+        () = eventually("the first item", || started_file.exists()) => {}
     }
     cluster.cancel_all();
     assert_eq!(cluster.submit(tasks::add::task(1, 2)).result().await.unwrap(), 3);
@@ -160,13 +160,13 @@ async fn subprocesses_of_tasks_do_not_inherit_the_secret() {
     assert_eq!(inherited.result().await.unwrap(), "");
 }
 
-/// Starts two workers. The first runs a task until the file `gate` exists in the folder.
-async fn start_with_a_busy_worker(folder: &Path) -> (ProcessCluster, Future<()>) {
+/// Starts two workers. The first runs a task until the file `gate` exists in the directory.
+async fn start_with_a_busy_worker(directory: &Path) -> (ProcessCluster, Future<()>) {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let begun = folder.join("begun");
-    let task = cluster.submit(tasks::touch_and_wait::task(begun.clone(), folder.join("gate")));
-    eventually("the task to begin", || begun.exists()).await;
+    let started_file = directory.join("begun");
+    let task = cluster.submit(tasks::touch_and_wait::task(started_file.clone(), directory.join("gate")));
+    eventually("the task to begin", || started_file.exists()).await;
     processes.start_worker(&[]).unwrap();
     cluster.wait_for_workers(2).await.unwrap();
     (processes, task)
@@ -174,22 +174,22 @@ async fn start_with_a_busy_worker(folder: &Path) -> (ProcessCluster, Future<()>)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_sigterm_does_not_cut_a_graceful_shutdown_short() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let (mut processes, _task) = start_with_a_busy_worker(directory.path()).await;
     let worker = &mut processes.workers[0];
     for logged in ["leaving, once other workers hold all of this worker's outputs", "leaving already"] {
         kill(Pid::from_raw(worker.id() as i32), Signal::SIGTERM).unwrap();
         wait_for_log(worker, logged);
     }
-    std::fs::write(folder.path().join("gate"), "").unwrap();
+    std::fs::write(directory.path().join("gate"), "").unwrap();
     worker.wait().unwrap();
     assert!(worker.output().contains("the cluster has retired this worker"), "{}", worker.output());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_ctrl_c_on_a_worker_that_finishes_its_task_stops_it_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut processes, _task) = start_with_a_busy_worker(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let (mut processes, _task) = start_with_a_busy_worker(directory.path()).await;
     press_ctrl_c(&processes.workers[0]);
     wait_for_log(&processes.workers[0], "leaving, once other workers hold all of this worker's outputs");
     press_ctrl_c(&processes.workers[0]);
@@ -209,16 +209,16 @@ async fn ctrl_c_on_a_worker_without_a_scheduler_does_not_wait_for_one() {
 async fn a_task_that_keeps_losing_its_workers_fails_with_its_name() {
     let mut processes = ProcessCluster::start(NODE, 1).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let notes = folder.path().join("notes");
-    let endless = cluster.submit(tasks::noted::task(notes.clone(), 600_000_u64, 0_i64));
+    let directory = tempfile::tempdir().unwrap();
+    let run_log = directory.path().join("notes");
+    let endless = cluster.submit(tasks::noted::task(run_log.clone(), 600_000_u64, 0_i64));
     for attempt in 1..=4 {
-        eventually("the next attempt", || tasks::runs(&notes).unwrap().get(&0) == Some(&attempt)).await;
+        eventually("the next attempt", || tasks::runs(&run_log).unwrap().get(&0) == Some(&attempt)).await;
         processes.workers[0].kill().unwrap();
         processes.workers.clear();
         processes.start_worker(&[]).unwrap();
     }
-    let ClientError::Failed(failure) = endless.result().await.unwrap_err() else { panic!("another error") };
+    let ClientError::Failed(failure) = endless.result().await.unwrap_err() else { panic!("unexpected error") };
     assert_eq!(failure.name, "starling_integration_tests::tasks::noted");
     assert!(failure.to_string().contains("workers were lost while they ran it"), "{failure}");
 }

@@ -21,12 +21,12 @@ fn replayed_text(file: &Path, task: Option<&str>, text: &str) -> String {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let output = replay(file, task);
-        let logged = String::from_utf8(output.stdout).unwrap();
-        if output.status.success() && logged.contains(text) {
-            return logged;
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        if output.status.success() && stdout.contains(text) {
+            return stdout;
         }
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(Instant::now() < deadline, "{text:?} is missing in:\n{logged}\n{errors}");
+        assert!(Instant::now() < deadline, "{text:?} is missing in:\n{stdout}\n{errors}");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
 }
@@ -38,19 +38,19 @@ fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("events");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("events");
     let args = [OsStr::new("--record"), file.as_os_str()];
     let mut processes = ProcessCluster::start_with(NODE, 1, &args).unwrap();
     let cluster = processes.connect().await.unwrap();
-    let (begun, gate) = (folder.path().join("begun"), folder.path().join("gate"));
-    let slow = cluster.submit(tasks::touch_and_wait::task(begun.clone(), gate.clone())).await.unwrap();
+    let (started_file, gate) = (directory.path().join("begun"), directory.path().join("gate"));
+    let slow = cluster.submit(tasks::touch_and_wait::task(started_file.clone(), gate.clone())).await.unwrap();
     let failing = cluster.submit(tasks::fail::task(3_u64));
 
     let job = replayed_text(&file, None, "  job ");
     let task = format!("{}.0", between(&job, "  job ", ':'));
     replayed_text(&file, Some(&task), "-> processing on");
-    eventually("the task to begin", || begun.exists()).await;
+    eventually("the task to begin", || started_file.exists()).await;
     processes.start_worker(&["--name", "the-other"]).unwrap();
     processes.workers[0].kill().unwrap();
     std::fs::write(gate, "").unwrap();
@@ -81,7 +81,7 @@ async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
     ];
     let mut rest = story.as_str();
     for text in expected_in_order {
-        rest = rest.split_once(text).unwrap_or_else(|| panic!("{text:?} is not in its place in:\n{story}")).1;
+        rest = rest.split_once(text).unwrap_or_else(|| panic!("{text:?} is missing or out of order in:\n{story}")).1;
     }
 
     let summary = replayed_text(&file, None, "workers:  2 joined, 1 lost or left");
@@ -98,8 +98,8 @@ async fn a_record_shows_a_killed_worker_and_survives_a_killed_scheduler() {
 
 #[test]
 fn a_record_has_an_end_marker_and_the_previous_record_is_kept() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("events");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("events");
     let args = [OsStr::new("--record"), file.as_os_str()];
     let stop = |processes: &mut ProcessCluster| {
         kill(Pid::from_raw(processes.scheduler.id() as i32), Signal::SIGINT).unwrap();
@@ -109,16 +109,16 @@ fn a_record_has_an_end_marker_and_the_previous_record_is_kept() {
     stop(&mut first);
     assert!(replayed_text(&file, None, "the scheduler was stopped").contains("workers:  1 joined"));
     let mut second = ProcessCluster::start_with(NODE, 0, &args).unwrap();
-    replayed_text(&folder.path().join("events.1"), None, "workers:  1 joined");
+    replayed_text(&directory.path().join("events.1"), None, "workers:  1 joined");
     stop(&mut second);
     replayed_text(&file, None, "workers:  0 joined");
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
 }
 
 #[test]
 fn other_files_are_neither_replayed_nor_overwritten() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("notes");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("notes");
     std::fs::write(&file, "some notes").unwrap();
     let output = replay(&file, None);
     assert_eq!(output.status.code(), Some(1));
@@ -128,7 +128,7 @@ fn other_files_are_neither_replayed_nor_overwritten() {
     let listen = ["--insecure", "--role", "scheduler", "--listen", "/ip4/127.0.0.1/tcp/0", "--record"];
     let mut command = Command::new(NODE);
     // The test must not find files in the real home.
-    command.env("HOME", folder.path()).env_remove("XDG_STATE_HOME").env_remove("XDG_CONFIG_HOME");
+    command.env("HOME", directory.path()).env_remove("XDG_STATE_HOME").env_remove("XDG_CONFIG_HOME");
     let output = command.args(listen).arg(&file).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let error = String::from_utf8(output.stderr).unwrap();

@@ -19,8 +19,8 @@ fn node(args: &[&str]) -> Command {
     command
 }
 
-fn manager(folder: &Path) -> UnixDatagram {
-    let socket = UnixDatagram::bind(folder.join("notify")).unwrap();
+fn manager(directory: &Path) -> UnixDatagram {
+    let socket = UnixDatagram::bind(directory.join("notify")).unwrap();
     socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     socket
 }
@@ -42,20 +42,20 @@ fn is_ready(process: &ChildProcess) -> bool {
 
 #[test]
 fn the_service_manager_is_notified_when_a_scheduler_is_ready() {
-    let folder = tempfile::tempdir().unwrap();
-    let manager = manager(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let manager = manager(directory.path());
     let mut command = node(&["--role", "scheduler"]);
-    let _scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", folder.path().join("notify"))).unwrap();
-    let logged = next_notification(&manager);
-    assert!(logged.starts_with("READY=1\nSTATUS=scheduler "), "{logged}");
+    let _scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", directory.path().join("notify"))).unwrap();
+    let message = next_notification(&manager);
+    assert!(message.starts_with("READY=1\nSTATUS=scheduler "), "{message}");
 }
 
 #[test]
 fn the_service_manager_is_notified_when_a_node_is_stopping() {
-    let folder = tempfile::tempdir().unwrap();
-    let manager = manager(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let manager = manager(directory.path());
     let mut command = node(&["--role", "scheduler"]);
-    let scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", folder.path().join("notify"))).unwrap();
+    let scheduler = ChildProcess::start(command.env("NOTIFY_SOCKET", directory.path().join("notify"))).unwrap();
     next_notification(&manager);
     terminate(&scheduler);
     assert_eq!(next_notification(&manager), "STOPPING=1");
@@ -70,8 +70,8 @@ fn a_missing_service_manager_does_not_stop_a_node() {
 
 #[test]
 fn a_worker_that_is_started_first_waits_for_the_scheduler_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("scheduler.json");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("scheduler.json");
     let file = ["--scheduler-file", file.to_str().unwrap()];
     let worker = ChildProcess::start(&mut node(&file)).unwrap();
     worker.wait_for_line(|line| line.starts_with("waiting for the scheduler").then_some(())).unwrap();
@@ -81,14 +81,14 @@ fn a_worker_that_is_started_first_waits_for_the_scheduler_file() {
 
 #[test]
 fn the_scheduler_file_is_removed_when_the_scheduler_leaves() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("scheduler.json");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("scheduler.json");
     let mut scheduler = ChildProcess::start(node(&["--role", "scheduler", "--scheduler-file"]).arg(&file)).unwrap();
     is_ready(&scheduler);
-    let was_there = file.exists();
+    let existed = file.exists();
     terminate(&scheduler);
     scheduler.wait().unwrap();
-    assert_eq!((was_there, file.exists()), (true, false));
+    assert_eq!((existed, file.exists()), (true, false));
 }
 
 /// Runs `node status --wait` for this number of workers.

@@ -18,44 +18,44 @@ const WORKER: [&str; 5] = ["--", "--threads", "1", "--listen", "/ip4/127.0.0.1/t
 
 /// The hosts behind the fake `ssh`. The host `broken` is unreachable.
 struct Machines {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Machines {
     fn new() -> Machines {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let script = folder.path().join("ssh");
+        let directory = tempfile::tempdir().unwrap();
+        let script = directory.path().join("ssh");
         let text = format!(
             "#!/bin/sh\n\
              for argument; do host=$command; command=$argument; done\n\
              if [ \"$host\" = broken ]; then echo 'no route to that host' >&2; exit 255; fi\n\
              echo $$ > '{}'/\"$host\".pid\n\
              exec sh -c \"$command\"\n",
-            folder.path().display()
+            directory.path().display()
         );
         std::fs::write(&script, text).unwrap();
         std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o700)).unwrap();
-        Machines { folder }
+        Machines { directory }
     }
 
     /// Runs `node ssh` with these arguments.
     fn ssh(&self, args: &[&str]) -> ChildProcess {
-        let path = format!("{}:{}", self.folder.path().display(), std::env::var("PATH").unwrap());
+        let path = format!("{}:{}", self.directory.path().display(), std::env::var("PATH").unwrap());
         let mut command = Command::new(NODE);
         command.args(["ssh", "--listen", "/ip4/127.0.0.1/tcp/0", "--program", NODE]).args(args).args(WORKER);
-        command.env("PATH", path).env("HOME", self.folder.path());
+        command.env("PATH", path).env("HOME", self.directory.path());
         command.env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME").env_remove("STARLING_SECRET");
         ChildProcess::start(&mut command).unwrap()
     }
 
     fn secret_file(&self) -> PathBuf {
-        self.folder.path().join(".config/starling/secret")
+        self.directory.path().join(".config/starling/secret")
     }
 
     /// The command line of a machine's node. Empty if the node has exited.
     fn command_line(&self, host: &str) -> String {
-        let pid = std::fs::read_to_string(self.folder.path().join(format!("{host}.pid"))).unwrap();
+        let pid = std::fs::read_to_string(self.directory.path().join(format!("{host}.pid"))).unwrap();
         std::fs::read_to_string(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default()
     }
 }
@@ -86,9 +86,9 @@ fn ctrl_c_stops_the_workers_before_the_scheduler() {
     kill(Pid::from_raw(ssh.id() as i32), Signal::SIGINT).unwrap();
     ssh.wait().unwrap();
     let output = ssh.output();
-    let ends: Vec<&str> =
+    let exit_order: Vec<&str> =
         output.lines().filter_map(|line| line.strip_suffix(": standard input has ended: leaving")).collect();
-    assert_eq!(ends, ["beta", "alpha"]);
+    assert_eq!(exit_order, ["beta", "alpha"]);
 }
 
 #[test]
@@ -98,11 +98,11 @@ fn no_node_is_left_running_when_the_command_is_killed() {
     address_of(&ssh);
     ssh.kill().unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
-    let live = || ["alpha", "beta"].into_iter().find(|host| !machines.command_line(host).is_empty());
-    while live().is_some() && Instant::now() < deadline {
+    let running_host = || ["alpha", "beta"].into_iter().find(|host| !machines.command_line(host).is_empty());
+    while running_host().is_some() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(live(), None);
+    assert_eq!(running_host(), None);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_worker_exit_is_reported() {
     let machines = Machines::new();
     let ssh = machines.ssh(&["alpha", "beta", "gamma"]);
     address_of(&ssh);
-    let pid = std::fs::read_to_string(machines.folder.path().join("gamma.pid")).unwrap();
+    let pid = std::fs::read_to_string(machines.directory.path().join("gamma.pid")).unwrap();
     kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap();
     let reported = ssh.wait_for_line(|line| line.starts_with("the worker on gamma has ended").then_some(()));
     assert!(reported.is_ok());

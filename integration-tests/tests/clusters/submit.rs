@@ -37,7 +37,7 @@ fn a_result_is_printed_as_json_and_errors_have_their_exit_codes() {
         let output = submit(&processes, &args);
         assert_eq!((text(&output.stdout), output.status.code()), (printed, Some(0)), "{}", text(&output.stderr));
     }
-    for (args, told, code) in [
+    for (args, expected_error, code) in [
         (["fail", "[7]"], "record 7 is bad", 1),
         (["panic_with", r#"["oh no"]"#], "oh no", 1),
         (["ad", "[40, 2]"], "did you mean starling_integration_tests::tasks::add?", 2),
@@ -46,15 +46,15 @@ fn a_result_is_printed_as_json_and_errors_have_their_exit_codes() {
     ] {
         let output = submit(&processes, &args);
         assert_eq!((text(&output.stdout), output.status.code()), ("", Some(code)), "{}", text(&output.stderr));
-        assert!(text(&output.stderr).contains(told), "{}", text(&output.stderr));
+        assert!(text(&output.stderr).contains(expected_error), "{}", text(&output.stderr));
     }
 }
 
 #[test]
 fn ctrl_c_cancels_the_task_and_reports_it() {
     let processes = ProcessCluster::start(NODE, 1).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("begun");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("begun");
     let args = serde_json::to_string(&(&file, 600_000)).unwrap();
     let mut command = submission(&processes, &["touch_and_sleep", &args]);
     let running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

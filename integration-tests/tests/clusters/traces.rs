@@ -37,9 +37,9 @@ impl Collector {
     /// Waits for this many spans.
     fn wait_for(&self, count: usize) -> Vec<Value> {
         let (spans, changed) = &*self.spans;
-        let are_few = |spans: &mut Vec<Value>| spans.len() < count;
-        let (spans, waited) = changed.wait_timeout_while(spans.lock().unwrap(), TEST_TIMEOUT, are_few).unwrap();
-        assert!(!waited.timed_out(), "{count} spans did not come, only {spans:#?}");
+        let is_incomplete = |spans: &mut Vec<Value>| spans.len() < count;
+        let (spans, waited) = changed.wait_timeout_while(spans.lock().unwrap(), TEST_TIMEOUT, is_incomplete).unwrap();
+        assert!(!waited.timed_out(), "expected {count} spans, received {spans:#?}");
         spans.clone()
     }
 }

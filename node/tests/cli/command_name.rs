@@ -62,8 +62,8 @@ fn check_help_of_starling(alias: &Alias, words: &[&str]) -> usize {
         assert!(help.contains(&usage), "{help}");
         assert_no_node_command(help);
     }
-    let below = subcommands(&helps[0]).into_iter();
-    1 + below.map(|name| check_help_of_starling(alias, &[words, &[name][..]].concat())).sum::<usize>()
+    let children = subcommands(&helps[0]).into_iter();
+    1 + children.map(|name| check_help_of_starling(alias, &[words, &[name][..]].concat())).sum::<usize>()
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn error_hints_use_the_invoked_name() {
     for name in NAMES {
         let alias = Alias::new(name);
         for (args, hint) in cases {
-            let error = Running::start(alias.command(args)).line_with("error: ");
+            let error = NodeProcess::start(alias.command(args)).wait_for_line("error: ");
             assert!(error.contains(&format!("`{name} {hint}`")), "{args:?}: {error}");
         }
     }
@@ -107,9 +107,9 @@ fn the_ready_line_uses_the_invoked_name_across_a_restart() {
     let args = ["--role", "scheduler", "--listen", LOOPBACK, "--no-data-dir", "--lifetime", "2s", "--lifetime-restart"];
     for name in NAMES {
         let alias = Alias::new(name);
-        let scheduler = Running::start(alias.command(&args));
+        let scheduler = NodeProcess::start(alias.command(&args));
         for _ in 0..2 {
-            let ready = scheduler.line_with("is ready");
+            let ready = scheduler.wait_for_line("is ready");
             assert!(ready.contains(&format!("run: {name} --join ")), "{ready}");
         }
     }
@@ -127,9 +127,9 @@ fn completions_and_man_pages_use_the_invoked_name_unless_overridden() {
         assert_no_node_command(&completions);
 
         alias.output(&[&["man", "man1"][..], option.as_slice()].concat());
-        let folder = alias.home.path().join("man1");
-        assert!(fs::read_to_string(folder.join("starling-cancel.1")).unwrap().contains("`starling jobs"));
-        for page in fs::read_dir(folder).unwrap() {
+        let directory = alias.home.path().join("man1");
+        assert!(fs::read_to_string(directory.join("starling-cancel.1")).unwrap().contains("`starling jobs"));
+        for page in fs::read_dir(directory).unwrap() {
             assert_no_node_command(&fs::read_to_string(page.unwrap().path()).unwrap());
         }
     }

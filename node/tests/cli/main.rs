@@ -55,48 +55,48 @@ fn error_of((code, text): (Option<i32>, String), expected: i32) -> String {
 }
 
 /// Runs a command that must succeed, and returns its standard output.
-fn answer_to(home: &Path, args: &[&str]) -> String {
+fn run_for_stdout(home: &Path, args: &[&str]) -> String {
     let output = node(home, args).stdout(Stdio::piped()).output().unwrap();
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// A node that runs until this value is dropped.
-struct Running {
+struct NodeProcess {
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Running {
-    fn start(mut command: Command) -> Running {
+impl NodeProcess {
+    fn start(mut command: Command) -> NodeProcess {
         let mut child = command.spawn().unwrap();
         let stderr = child.stderr.take().unwrap();
-        Running::from_output(child, BufReader::new(stderr).lines().map_while(Result::ok))
+        NodeProcess::from_output(child, BufReader::new(stderr).lines().map_while(Result::ok))
     }
 
     /// Starts a full-screen terminal command. Its output is split at escape sequences instead of newlines.
     #[cfg(feature = "dashboard")]
-    fn start_full_screen(mut command: Command) -> Running {
+    fn start_full_screen(mut command: Command) -> NodeProcess {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let texts = BufReader::new(child.stdout.take().unwrap()).split(b'\x1b').map_while(Result::ok);
-        Running::from_output(child, texts.map(|text| String::from_utf8_lossy(&text).into_owned()))
+        NodeProcess::from_output(child, texts.map(|text| String::from_utf8_lossy(&text).into_owned()))
     }
 
-    fn from_output(child: Child, logged: impl Iterator<Item = String> + Send + 'static) -> Running {
+    fn from_output(child: Child, output_lines: impl Iterator<Item = String> + Send + 'static) -> NodeProcess {
         let (tx, lines) = sync_channel(10_000);
         std::thread::spawn(move || {
-            for line in logged {
+            for line in output_lines {
                 let _ = tx.try_send(line);
             }
         });
-        Running { child, lines }
+        NodeProcess { child, lines }
     }
 
-    fn line_with(&self, text: &str) -> String {
+    fn wait_for_line(&self, text: &str) -> String {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let line = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now()));
-            let line = line.unwrap_or_else(|_| panic!("no line with {text:?} came"));
+            let line = line.unwrap_or_else(|_| panic!("timed out waiting for a line with {text:?}"));
             if line.contains(text) {
                 return line;
             }
@@ -120,7 +120,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -133,9 +133,9 @@ const LOOPBACK: &str = "/ip4/127.0.0.1/tcp/0";
 fn the_first_scheduler_creates_a_secret_that_a_worker_joins_with_and_both_exit_cleanly() {
     use std::os::unix::fs::PermissionsExt;
     let home = tempfile::tempdir().unwrap();
-    let mut scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    scheduler.line_with("made a secret for this cluster in");
-    let copy = scheduler.line_with("ssh USER@MACHINE");
+    let mut scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    scheduler.wait_for_line("made a secret for this cluster in");
+    let copy = scheduler.wait_for_line("ssh USER@MACHINE");
     let secret = home.path().join(".config/starling/secret");
     assert!(copy.contains(secret.to_str().unwrap()), "{copy}");
     assert_eq!(std::fs::metadata(&secret).unwrap().permissions().mode() & 0o777, 0o600);
@@ -149,12 +149,12 @@ fn the_first_scheduler_creates_a_secret_that_a_worker_joins_with_and_both_exit_c
     assert_eq!(std::fs::read(&copied).unwrap(), std::fs::read(&secret).unwrap());
     assert_eq!(std::fs::metadata(&copied).unwrap().permissions().mode() & 0o777, 0o600);
 
-    let addr = scheduler.line_with("listening on ").replace("listening on ", "");
-    let mut worker = Running::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK]));
-    worker.line_with("is ready");
+    let addr = scheduler.wait_for_line("listening on ").replace("listening on ", "");
+    let mut worker = NodeProcess::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK]));
+    worker.wait_for_line("is ready");
     let port = addr.rsplit('/').next().unwrap();
-    let mut other = Running::start(node(home.path(), &["--join", &format!("127.0.0.1:{port}"), "--no-listen"]));
-    other.line_with("it opens no port");
+    let mut other = NodeProcess::start(node(home.path(), &["--join", &format!("127.0.0.1:{port}"), "--no-listen"]));
+    other.wait_for_line("it opens no port");
 
     for node in [&mut other, &mut worker, &mut scheduler] {
         node.signal("-INT");
@@ -172,31 +172,32 @@ fn the_missing_secret_error_says_which_file_to_copy() {
 
 #[test]
 fn a_wrong_secret_is_rejected_with_a_hint() {
-    let (home, stranger) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    let addr = scheduler.line_with("listening on ").replace("listening on ", "");
+    let (home, other_home_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    let addr = scheduler.wait_for_line("listening on ").replace("listening on ", "");
     // This creates the secret of another cluster.
-    let own = Running::start(node(stranger.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    own.line_with("is ready");
-    let error = error_of(run(stranger.path(), &["--join", &addr]), 1);
+    let other_scheduler =
+        NodeProcess::start(node(other_home_dir.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    other_scheduler.wait_for_line("is ready");
+    let error = error_of(run(other_home_dir.path(), &["--join", &addr]), 1);
     assert!(error.contains("secret"), "{error}");
-    let error = error_of(run(stranger.path(), &["--join", &addr, "--insecure"]), 1);
+    let error = error_of(run(other_home_dir.path(), &["--join", &addr, "--insecure"]), 1);
     assert!(error.contains("secret"), "{error}");
 }
 
 #[test]
 fn an_unreachable_address_is_named_in_the_error() {
     let home = tempfile::tempdir().unwrap();
-    let free = starling_testing::reserve_port();
-    let error = error_of(run(home.path(), &["--insecure", "--join", &format!("127.0.0.1:{free}")]), 1);
-    assert!(error.contains(&free.to_string()) && error.contains("nobody listens"), "{error}");
+    let free_port = starling_testing::reserve_port();
+    let error = error_of(run(home.path(), &["--insecure", "--join", &format!("127.0.0.1:{free_port}")]), 1);
+    assert!(error.contains(&free_port.to_string()) && error.contains("nobody listens"), "{error}");
 }
 
 #[test]
 fn a_port_in_use_is_named() {
     let home = tempfile::tempdir().unwrap();
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = format!("/ip4/127.0.0.1/tcp/{}", taken.local_addr().unwrap().port());
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = format!("/ip4/127.0.0.1/tcp/{}", occupied.local_addr().unwrap().port());
     let error = error_of(run(home.path(), &["--insecure", "--role", "scheduler", "--listen", &listen]), 1);
     assert!(error.contains("in use") && error.contains(&listen), "{error}");
 }
@@ -237,24 +238,25 @@ fn usage_errors_exit_with_2() {
 #[test]
 fn insecure_warns() {
     let home = tempfile::tempdir().unwrap();
-    let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--insecure", "--listen", LOOPBACK]));
-    scheduler.line_with("warning: running without a secret");
-    scheduler.line_with("is ready");
+    let scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--insecure", "--listen", LOOPBACK]));
+    scheduler.wait_for_line("warning: running without a secret");
+    scheduler.wait_for_line("is ready");
 }
 
 #[test]
 fn messages_are_json_on_request() {
     let home = tempfile::tempdir().unwrap();
     let args = ["--role", "scheduler", "--insecure", "--listen", LOOPBACK, "--log-format", "json"];
-    let ready = Running::start(node(home.path(), &args)).line_with("is ready");
+    let ready = NodeProcess::start(node(home.path(), &args)).wait_for_line("is ready");
     assert!(ready.starts_with("{\"timestamp\":") && ready.ends_with('}'), "{ready}");
 }
 
 #[test]
 fn a_second_ctrl_c_stops_at_once() {
     let home = tempfile::tempdir().unwrap();
-    let mut scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--insecure", "--listen", LOOPBACK]));
-    scheduler.line_with("is ready");
+    let mut scheduler =
+        NodeProcess::start(node(home.path(), &["--role", "scheduler", "--insecure", "--listen", LOOPBACK]));
+    scheduler.wait_for_line("is ready");
     scheduler.signal("-INT");
     scheduler.signal("-INT");
     assert_eq!(scheduler.exit_code(), Some(0));
@@ -280,10 +282,10 @@ fn an_invalid_config_file_gives_a_one_line_error_without_the_secret() {
 #[test]
 fn a_second_scheduler_stands_by_and_a_data_directory_is_exclusive() {
     let home = tempfile::tempdir().unwrap();
-    let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    let addr = scheduler.line_with("listening on ").replace("listening on ", "");
-    let second = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK, "--join", &addr]));
-    second.line_with("is ready");
+    let scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    let addr = scheduler.wait_for_line("listening on ").replace("listening on ", "");
+    let second = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK, "--join", &addr]));
+    second.wait_for_line("is ready");
     let data = home.path().join(".local/state/starling/joined/1");
     let args = ["--role", "scheduler", "--listen", LOOPBACK, "--join", &addr, "--data-dir", data.to_str().unwrap()];
     let error = error_of(run(home.path(), &args), 1);
@@ -293,17 +295,17 @@ fn a_second_scheduler_stands_by_and_a_data_directory_is_exclusive() {
 #[test]
 fn commands_query_the_tasks_and_workers_of_a_running_cluster() {
     let home = tempfile::tempdir().unwrap();
-    let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    let addr = scheduler.line_with("listening on ").replace("listening on ", "");
-    let worker = Running::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK, "--name", "one"]));
-    worker.line_with("is ready");
+    let scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    let addr = scheduler.wait_for_line("listening on ").replace("listening on ", "");
+    let worker = NodeProcess::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK, "--name", "one"]));
+    worker.wait_for_line("is ready");
 
-    let explained = answer_to(home.path(), &["explain", "1.2", "--join", &addr]);
+    let explained = run_for_stdout(home.path(), &["explain", "1.2", "--join", &addr]);
     assert!(explained.starts_with("task 1.2 is not known: it was never submitted"), "{explained}");
     // A configuration file can hold the address and the secret, too.
     let file = home.path().join("node.toml");
     std::fs::write(&file, format!("join = ['{addr}']\n")).unwrap();
-    let again = answer_to(home.path(), &["explain", "1.2", "--config", file.to_str().unwrap()]);
+    let again = run_for_stdout(home.path(), &["explain", "1.2", "--config", file.to_str().unwrap()]);
     assert_eq!(again, explained);
 
     let error = error_of(run(home.path(), &["retire", "two", "--join", &addr]), 1);
@@ -315,37 +317,37 @@ fn commands_query_the_tasks_and_workers_of_a_running_cluster() {
 #[test]
 fn an_idle_worker_has_an_empty_profile() {
     let home = tempfile::tempdir().unwrap();
-    let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    let addr = scheduler.line_with("listening on ").replace("listening on ", "");
-    let worker = Running::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK, "--name", "one"]));
-    worker.line_with("is ready");
-    let answer = answer_to(home.path(), &["profile", "--seconds", "0.1", "--node", "one", "--join", &addr]);
+    let scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    let addr = scheduler.wait_for_line("listening on ").replace("listening on ", "");
+    let worker = NodeProcess::start(node(home.path(), &["--join", &addr, "--listen", LOOPBACK, "--name", "one"]));
+    worker.wait_for_line("is ready");
+    let answer = run_for_stdout(home.path(), &["profile", "--seconds", "0.1", "--node", "one", "--join", &addr]);
     assert_eq!(answer, "no task ran\n");
 }
 
 #[test]
 fn a_worker_is_retired_by_its_name() {
     let home = tempfile::tempdir().unwrap();
-    let scheduler = Running::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
-    let addr = scheduler.line_with("listening on ").replace("listening on ", "");
+    let scheduler = NodeProcess::start(node(home.path(), &["--role", "scheduler", "--listen", LOOPBACK]));
+    let addr = scheduler.wait_for_line("listening on ").replace("listening on ", "");
     let start = |name| {
-        let worker = Running::start(node(
+        let worker = NodeProcess::start(node(
             home.path(),
             &["--join", &addr, "--listen", LOOPBACK, "--name", name, "--threads", "1"],
         ));
-        worker.line_with("is ready");
+        worker.wait_for_line("is ready");
         worker
     };
     let (mut one, mut two) = (start("one"), start("two"));
-    let answer = answer_to(home.path(), &["retire", "one", "--join", &addr]);
+    let answer = run_for_stdout(home.path(), &["retire", "one", "--join", &addr]);
     assert_eq!(answer, "one left; 0 outputs were moved before\n");
-    one.line_with("the cluster has retired this worker");
+    one.wait_for_line("the cluster has retired this worker");
     assert_eq!(one.exit_code(), Some(0));
     let error = error_of(run(home.path(), &["retire", "two", "--join", &addr]), 1);
     assert!(error.contains("worker two cannot leave: there is no other worker"), "{error}");
     // The last worker holds no outputs, so it may leave.
     two.signal("-INT");
-    two.line_with("the cluster has retired this worker");
+    two.wait_for_line("the cluster has retired this worker");
     assert_eq!(two.exit_code(), Some(0));
 }
 
@@ -360,21 +362,21 @@ fn top_shows_metrics_switches_pages_and_quits() {
         return;
     }
     let home = tempfile::tempdir().unwrap();
-    let cluster = Running::start(node(home.path(), &["--listen", LOOPBACK, "--threads", "3", "--no-dashboard"]));
-    let addr = cluster.line_with("listening on ").replace("listening on ", "");
-    cluster.line_with("is ready");
+    let cluster = NodeProcess::start(node(home.path(), &["--listen", LOOPBACK, "--threads", "3", "--no-dashboard"]));
+    let addr = cluster.wait_for_line("listening on ").replace("listening on ", "");
+    cluster.wait_for_line("is ready");
 
     let mut command = program(home.path(), "script");
     let top = format!("stty rows 30 cols 100 && exec '{}' top --join {addr}", env!("CARGO_BIN_EXE_node"));
     command.args(["--quiet", "--flush", "--return", "--command", &top, "/dev/null"]).env("TERM", "xterm");
-    let mut top = Running::start_full_screen(command);
+    let mut top = NodeProcess::start_full_screen(command);
     let mut keys = top.child.stdin.take().unwrap();
     // The busy threads, and a column of the first page.
-    top.line_with("0/3,");
-    top.line_with("PROGRESS");
+    top.wait_for_line("0/3,");
+    top.wait_for_line("PROGRESS");
     keys.write_all(b"2").unwrap();
     // A column of the second page.
-    top.line_with("BACKLOG");
+    top.wait_for_line("BACKLOG");
     keys.write_all(b"q").unwrap();
     assert_eq!(top.exit_code(), Some(0));
 }
@@ -387,9 +389,9 @@ fn every_node_computes_arrays() {
     use starling::prelude::{All, Array, ArrayError, Blocks};
 
     let home = tempfile::tempdir().unwrap();
-    let running = Running::start(node(home.path(), &["--listen", LOOPBACK]));
-    let addr = running.line_with("listening on ").replace("listening on ", "");
-    running.line_with("is ready");
+    let running = NodeProcess::start(node(home.path(), &["--listen", LOOPBACK]));
+    let addr = running.wait_for_line("listening on ").replace("listening on ", "");
+    running.wait_for_line("is ready");
     let secret_file = Some(home.path().join(".config/starling/secret"));
     let options = starling::ConnectOptions { secret_file, ..Default::default() };
     let cluster = Cluster::connect_with(&addr, options).unwrap();

@@ -12,7 +12,7 @@ const NAMES: [&str; 2] = ["node", "starling"];
 struct CodeBlock {
     language: String,
     text: String,
-    before: String,
+    preceding_text: String,
 }
 
 /// Each page with its code blocks.
@@ -28,7 +28,7 @@ fn blocks(page: &Path) -> Vec<CodeBlock> {
     let pieces: Vec<&str> = text.split("```").collect();
     let blocks = pieces.chunks_exact(2).map(|pair| {
         let (language, text) = pair[1].split_once('\n').unwrap_or((pair[1], ""));
-        CodeBlock { language: language.to_owned(), text: text.to_owned(), before: pair[0].trim().to_owned() }
+        CodeBlock { language: language.to_owned(), text: text.to_owned(), preceding_text: pair[0].trim().to_owned() }
     });
     blocks.collect()
 }
@@ -59,7 +59,7 @@ fn words(command: &str) -> Vec<String> {
 #[test]
 fn every_documented_command_parses() {
     let mut count = 0;
-    let mut refused = Vec::new();
+    let mut failures = Vec::new();
     for (page, blocks) in pages() {
         for command in blocks.iter().flat_map(commands) {
             count += 1;
@@ -68,11 +68,11 @@ fn every_documented_command_parses() {
                 && !command.ends_with("--version")
                 && let Err(error) = starling::cli::check(words(command))
             {
-                refused.push(format!("{}: {command}\n{error}", page.display()));
+                failures.push(format!("{}: {command}\n{error}", page.display()));
             }
         }
     }
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(count > 30, "only {count} commands were found");
 }
 
@@ -84,21 +84,26 @@ fn documented_queries_print_the_documented_output() {
         let home = tempfile::tempdir().unwrap();
         for pair in blocks.windows(2) {
             // A sentence such as "Take this file, `sales.csv`:" names the file that a block contains.
-            if let Some(name) = pair[0].before.strip_suffix("`:").and_then(|text| text.rsplit('`').next()) {
+            if let Some(name) = pair[0].preceding_text.strip_suffix("`:").and_then(|text| text.rsplit('`').next()) {
                 fs::write(home.path().join(name), &pair[0].text).unwrap();
             }
             let [command] = commands(&pair[0])[..] else { continue };
             if subcommand(command) != Some("sql") || command.contains("--join") || pair[1].language != "text" {
                 continue;
             }
-            let ran = Command::new(env!("CARGO_BIN_EXE_node"))
+            let output = Command::new(env!("CARGO_BIN_EXE_node"))
                 .args(&words(command)[1..])
                 .current_dir(home.path())
                 .env("HOME", home.path())
                 .output()
                 .unwrap();
-            let errors = String::from_utf8_lossy(&ran.stderr);
-            assert_eq!(String::from_utf8_lossy(&ran.stdout), pair[1].text, "{}: {command}\n{errors}", page.display());
+            let errors = String::from_utf8_lossy(&output.stderr);
+            assert_eq!(
+                String::from_utf8_lossy(&output.stdout),
+                pair[1].text,
+                "{}: {command}\n{errors}",
+                page.display()
+            );
             count += 1;
         }
     }

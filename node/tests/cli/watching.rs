@@ -3,11 +3,11 @@
 use super::*;
 
 /// Starts a leader with three task threads. Returns it and its address.
-fn cluster(home: &Path, options: &[&str]) -> (Running, String) {
+fn cluster(home: &Path, options: &[&str]) -> (NodeProcess, String) {
     let args = [&["--listen", LOOPBACK, "--name", "alpha", "--threads", "3"], options].concat();
-    let running = Running::start(node(home, &args));
-    let addr = running.line_with("listening on ").replace("listening on ", "");
-    answer_to(home, &["status", "--wait", "1", "--join", &addr]);
+    let running = NodeProcess::start(node(home, &args));
+    let addr = running.wait_for_line("listening on ").replace("listening on ", "");
+    run_for_stdout(home, &["status", "--wait", "1", "--join", &addr]);
     (running, addr)
 }
 
@@ -41,9 +41,9 @@ fn doctor_checks_the_workers_of_a_cluster() {
 
 #[test]
 fn doctor_fails_for_the_secret_of_another_cluster() {
-    let (home, stranger) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (home, other_home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (_running, addr) = cluster(home.path(), &[]);
-    let mut command = node(stranger.path(), &["doctor", "--join", &addr]);
+    let mut command = node(other_home.path(), &["doctor", "--join", &addr]);
     let output = command.env("STARLING_SECRET", "x".repeat(40)).stdout(Stdio::piped()).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.lines().any(|line| line.starts_with("WRONG") && line.contains("secret")), "{text}");
@@ -57,7 +57,7 @@ fn top_prints_plain_lines_without_a_terminal() {
     let (_running, addr) = cluster(home.path(), &["--no-dashboard"]);
     let mut top = node(home.path(), &["top", "--join", &addr]).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(top.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let line = Running::from_output(top, lines).line_with("busy 0/3");
+    let line = NodeProcess::from_output(top, lines).wait_for_line("busy 0/3");
     assert!(line.starts_with("alpha leads, workers 1, ") && !line.contains('\x1b'), "{line:?}");
 }
 
@@ -68,8 +68,8 @@ mod dashboard {
 
     use super::*;
 
-    fn port_of(running: &Running) -> String {
-        running.line_with("the dashboard is at ").rsplit(':').next().unwrap().to_owned()
+    fn port_of(running: &NodeProcess) -> String {
+        running.wait_for_line("the dashboard is at ").rsplit(':').next().unwrap().to_owned()
     }
 
     /// The full HTTP response to a request with these extra headers.
@@ -86,7 +86,7 @@ mod dashboard {
         let home = tempfile::tempdir().unwrap();
         let (running, addr) = cluster(home.path(), &["--dashboard-address", "127.0.0.1:0"]);
         let port = port_of(&running);
-        let link = answer_to(home.path(), &["dashboard", "--port", &port, "--join", &addr]);
+        let link = run_for_stdout(home.path(), &["dashboard", "--port", &port, "--join", &addr]);
         let token = link.trim().strip_prefix(&format!("http://localhost:{port}/#token=")).unwrap();
         let secret = std::fs::read_to_string(home.path().join(".config/starling/secret")).unwrap();
         assert!(!link.contains(secret.trim()));
@@ -98,14 +98,14 @@ mod dashboard {
     #[test]
     fn a_port_conflict_is_logged_and_the_dashboard_shows_the_log() {
         let home = tempfile::tempdir().unwrap();
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let wanted = taken.local_addr().unwrap();
-        let (running, _) = cluster(home.path(), &["--dashboard-address", &wanted.to_string()]);
-        running.line_with("the dashboard's port is in use");
+        let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+        let requested = occupied.local_addr().unwrap();
+        let (running, _) = cluster(home.path(), &["--dashboard-address", &requested.to_string()]);
+        running.wait_for_line("the dashboard's port is in use");
         let port = port_of(&running);
         let logs = get(&port, "/api/v1/logs", "");
         assert!(
-            logs.contains(&format!("port is in use: took another (wanted: {}, port: {port})", wanted.port())),
+            logs.contains(&format!("port is in use: took another (wanted: {}, port: {port})", requested.port())),
             "{logs}"
         );
     }

@@ -9,13 +9,13 @@ use starling::prelude::*;
 async fn frame_columns_round_trip_through_arrays() {
     let cluster = Cluster::local(2).await.unwrap();
     let frames = Frames::of(&cluster);
-    let whole = Array2::from_shape_fn((10, 3), |(row, column)| (row * 3 + column) as f64);
-    let array = Array::from_ndarray(&cluster, whole.clone(), [4, 2]);
+    let matrix = Array2::from_shape_fn((10, 3), |(row, column)| (row * 3 + column) as f64);
+    let array = Array::from_ndarray(&cluster, matrix.clone(), [4, 2]);
     let frame = array.to_frame(&["x", "y", "z"]).await.unwrap();
-    let back = AnyArray::from_frame_columns(frame.clone(), &["x", "y", "z"], Nulls::Error).await.unwrap();
-    assert_eq!(back.typed::<f64>().unwrap().compute().await.unwrap(), whole.clone().into_dyn());
+    let round_tripped = AnyArray::from_frame_columns(frame.clone(), &["x", "y", "z"], Nulls::Error).await.unwrap();
+    assert_eq!(round_tripped.typed::<f64>().unwrap().compute().await.unwrap(), matrix.clone().into_dyn());
     let column = Array::<f64>::from_frame_column(frame.clone(), "y", Nulls::Error).await.unwrap();
-    assert_eq!(column.compute().await.unwrap(), whole.column(1).into_dyn());
+    assert_eq!(column.compute().await.unwrap(), matrix.column(1).into_dyn());
     let error = Array::<i64>::from_frame_column(frame, "y", Nulls::Error).await.unwrap_err().to_string();
     assert!(error.contains("column \"y\" has float64, not int64"), "{error}");
     assert!(array.to_frame(&["x"]).await.is_err());

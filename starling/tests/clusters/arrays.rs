@@ -19,9 +19,9 @@ async fn examples_print_the_documented_output() {
     assert!(page.contains(&printed), "{printed}");
 
     let (days, months) = (Array::<f64>::zeros(&cluster, [365, 721], [0, 0]), Array::<f64>::zeros(&cluster, [12], [0]));
-    let mistake = (days + months).check().unwrap_err().to_string();
-    let message = mistake.split(" (built at ").next().unwrap();
-    assert!(page.contains(message), "{mistake}");
+    let error = (days + months).check().unwrap_err().to_string();
+    let message = error.split(" (built at ").next().unwrap();
+    assert!(page.contains(message), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

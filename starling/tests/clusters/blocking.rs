@@ -46,15 +46,15 @@ fn a_program_without_a_runtime_submits_gathers_scatters_and_cancels() {
     let failed = cluster.submit(double::task(13_u64)).unwrap();
     let error = cluster.result(&failed).unwrap_err();
     assert!(error.to_string().contains("unlucky"), "{error}");
-    let never = cluster.submit(double::task(1_u64).resource("moon", 1.0)).unwrap();
-    cluster.cancel([&never]);
-    let Err(BlockingError::Client(ClientError::Failed(failure))) = cluster.result(&never) else {
+    let unschedulable = cluster.submit(double::task(1_u64).resource("moon", 1.0)).unwrap();
+    cluster.cancel([&unschedulable]);
+    let Err(BlockingError::Client(ClientError::Failed(failure))) = cluster.result(&unschedulable) else {
         panic!("it was not cancelled")
     };
     assert_eq!(failure.cause, FailureCause::Cancelled);
 
-    let name = cluster.run(|cluster| async move { cluster.worker_infos().len() }).unwrap();
-    assert_eq!(name, 2);
+    let worker_count = cluster.run(|cluster| async move { cluster.worker_infos().len() }).unwrap();
+    assert_eq!(worker_count, 2);
     let refused = cluster.submit(nested::task()).unwrap();
     assert!(cluster.result(&refused).unwrap().contains("inside an asynchronous runtime"));
 }

@@ -9,13 +9,13 @@ use tokio::time::timeout;
 /// The longest time that a test waits for anything.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn in_time<T>(what: impl IntoFuture<Output = T>) -> T {
-    timeout(TEST_TIMEOUT, what.into_future()).await.expect("it ended in time")
+pub(crate) async fn with_timeout<T>(what: impl IntoFuture<Output = T>) -> T {
+    timeout(TEST_TIMEOUT, what.into_future()).await.expect("the test timed out")
 }
 
 /// Waits until `find` returns a value.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(mut find: impl FnMut() -> F) -> T {
-    in_time(async {
+    with_timeout(async {
         loop {
             if let Some(found) = find().await {
                 return found;
@@ -34,10 +34,10 @@ pub(crate) async fn node(role: NodeRole, name: &str, join: &[Multiaddr]) -> Node
         nthreads: 2,
         ..NodeConfig::new(role)
     };
-    in_time(Node::start(config)).await.unwrap()
+    with_timeout(Node::start(config)).await.unwrap()
 }
 
 pub(crate) async fn connect(node: &Node) -> Cluster {
     let options = ConnectOptions { insecure: true, name: Some("tests".to_owned()), ..ConnectOptions::default() };
-    in_time(Cluster::connect_any(&node.listen_addrs(), options)).await.unwrap()
+    with_timeout(Cluster::connect_any(&node.listen_addrs(), options)).await.unwrap()
 }

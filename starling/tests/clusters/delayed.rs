@@ -63,8 +63,8 @@ async fn delayed_calls_are_lazy_and_shared_inputs_run_once() {
     assert!(failure.name.ends_with("::fail") && failure.to_string().contains("on purpose"), "{failure}");
     let detached = cluster.submit_detached(next::task(&sum)).await;
     assert!(matches!(detached, Err(ClientError::DelayedOutsideGraph(_))), "{detached:?}");
-    let wrong = next::task(load::task(1_u64).replicas(0).delayed());
-    assert!(matches!(cluster.submit(wrong).result().await, Err(ClientError::BadOptions { .. })));
+    let invalid = next::task(load::task(1_u64).replicas(0).delayed());
+    assert!(matches!(cluster.submit(invalid).result().await, Err(ClientError::BadOptions { .. })));
 
     let other = Cluster::local(1).await.unwrap();
     let foreign = next::task(&persisted).delayed().compute(&other).await;

@@ -6,13 +6,13 @@ use starling::mesh::{MeshError, Multiaddr, parse_addr};
 use starling::{ClusterSecret, MeshOptions, Node, NodeConfig, NodeError, NodeRole};
 use tokio::net::TcpListener;
 
-use crate::common::{in_time, node};
+use crate::common::{node, with_timeout};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 async fn start_worker(join: &[Multiaddr], secret: Option<ClusterSecret>, timeout: Duration) -> Result<Node, NodeError> {
     let config = NodeConfig { join: join.to_vec(), secret, nthreads: 1, ..NodeConfig::new(NodeRole::Worker) };
-    in_time(Node::start_with(config, MeshOptions::default().death_timeout(timeout))).await
+    with_timeout(Node::start_with(config, MeshOptions::default().death_timeout(timeout))).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,7 +21,7 @@ async fn a_worker_retries_until_the_scheduler_answers_or_the_death_timeout_expir
     let addrs = vec![parse_addr(&listener.local_addr().unwrap().to_string()).unwrap()];
     let late_scheduler = async {
         for _ in 0..2 {
-            drop(in_time(listener.accept()).await);
+            drop(with_timeout(listener.accept()).await);
         }
         drop(listener);
         Node::start(NodeConfig { listen: addrs.clone(), ..NodeConfig::new(NodeRole::Scheduler) }).await.unwrap()

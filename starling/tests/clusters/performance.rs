@@ -26,14 +26,14 @@ fn count(values: &[u64]) -> usize {
 async fn a_report_includes_transfers_and_memory() {
     let cluster = Cluster::local(2).await.unwrap();
     let transfer = || async {
-        let made = cluster.submit(numbers::task().workers(["worker-0"]));
-        cluster.submit(count::task(&made).workers(["worker-1"])).result().await.unwrap();
-        made
+        let produced = cluster.submit(numbers::task().workers(["worker-0"]));
+        cluster.submit(count::task(&produced).workers(["worker-1"])).result().await.unwrap();
+        produced
     };
     drop(transfer().await);
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("report.html");
-    let _made = cluster.performance_report(&path, transfer()).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("report.html");
+    let _produced = cluster.performance_report(&path, transfer()).await.unwrap();
 
     let report = std::fs::read_to_string(&path).unwrap();
     let (_, data) = report.split_once("type=\"application/json\">").unwrap();
@@ -59,8 +59,8 @@ async fn a_recording_and_its_report_list_the_tasks_that_ran() {
     let stream = recording.finish().await.unwrap();
     // The stream has more than one page, and no task from before the recording.
     assert_eq!((stream.records.len(), stream.forgotten, stream.is_partial), (5_001, 0, false));
-    let named = |end: &str| stream.records.iter().filter(|record| stream.name(record).ends_with(end)).count();
-    assert_eq!((named("::work"), named("::total")), (5_000, 1));
+    let count_named = |end: &str| stream.records.iter().filter(|record| stream.name(record).ends_with(end)).count();
+    assert_eq!((count_named("::work"), count_named("::total")), (5_000, 1));
     let failed: Vec<_> = stream.records.iter().filter(|record| record.outcome == TaskOutcome::Failed).collect();
     assert_eq!(failed.len(), 1);
     assert!(stream.failures[0].message.contains("number <7> is refused"), "{:?}", stream.failures);
@@ -75,14 +75,14 @@ async fn a_recording_and_its_report_list_the_tasks_that_ran() {
     cluster.submit(work::task(1_u64)).result().await.unwrap();
     assert_eq!(cluster.task_stream(page.end).await.unwrap().records.len(), 1);
 
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("report.html");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("report.html");
     let all = async { cluster.gather(&cluster.map((0..5).chain(8..100).map(work::task))).await };
     let results = cluster.performance_report(&path, all).await.unwrap().unwrap();
     assert_eq!(results.len(), 97);
     let report = std::fs::read_to_string(&path).unwrap();
     assert!(report.contains("performance::work\"") && report.contains("\"finished\":97"));
-    let nowhere = cluster.performance_report(folder.path().join("absent/report.html"), async {}).await;
-    assert!(nowhere.unwrap_err().to_string().contains("absent"));
+    let missing_directory = cluster.performance_report(directory.path().join("absent/report.html"), async {}).await;
+    assert!(missing_directory.unwrap_err().to_string().contains("absent"));
     cluster.shutdown().await;
 }

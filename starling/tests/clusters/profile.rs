@@ -5,24 +5,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use starling::core::ids::NodeId;
 use starling::{ClientError, Cluster, LocalOptions, Profile, ProfileError};
 
-use crate::common::in_time;
+use crate::common::with_timeout;
 
 /// The duration of each profile.
 const SECONDS: f32 = 0.1;
 
 /// Spins until the flag is set.
 #[inline(never)]
-fn turn_the_crank(is_over: &AtomicBool) {
-    while !is_over.load(Ordering::Relaxed) {
+fn turn_the_crank(should_stop: &AtomicBool) {
+    while !should_stop.load(Ordering::Relaxed) {
         std::hint::spin_loop();
     }
 }
 
-static IS_OVER: AtomicBool = AtomicBool::new(false);
+static SHOULD_STOP: AtomicBool = AtomicBool::new(false);
 
 #[starling::task]
 fn grind() {
-    turn_the_crank(&IS_OVER);
+    turn_the_crank(&SHOULD_STOP);
 }
 
 /// Starts a cluster with one worker that has one thread.
@@ -34,7 +34,7 @@ async fn cluster() -> Cluster {
 async fn a_profile_names_the_hot_function_of_a_busy_worker() {
     let cluster = cluster().await;
     let grinding = cluster.submit(grind::task());
-    let profile = in_time(async {
+    let profile = with_timeout(async {
         loop {
             let profile = cluster.profile(None, SECONDS).await.unwrap();
             if profile.samples > 0 {
@@ -43,7 +43,7 @@ async fn a_profile_names_the_hot_function_of_a_busy_worker() {
         }
     })
     .await;
-    IS_OVER.store(true, Ordering::Relaxed);
+    SHOULD_STOP.store(true, Ordering::Relaxed);
     grinding.wait().await.unwrap();
     let is_named = |frame: &String| frame.ends_with("turn_the_crank");
     let is_expected =

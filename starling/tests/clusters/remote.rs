@@ -70,20 +70,20 @@ impl Handler<AddAt> for Counter {
 #[derive(Serialize, Deserialize, Message, RemoteMessage)]
 #[rtype(result = "()")]
 #[remote(Counter)]
-enum Do {
+enum Control {
     Panic,
     Stop,
     BlockUntil(std::path::PathBuf),
 }
 
-impl Handler<Do> for Counter {
+impl Handler<Control> for Counter {
     type Result = ();
 
-    fn handle(&mut self, what: Do, context: &mut Context<Counter>) {
-        match what {
-            Do::Panic => panic!("on purpose"),
-            Do::Stop => starling::actix::ActorContext::stop(context),
-            Do::BlockUntil(path) => {
+    fn handle(&mut self, command: Control, context: &mut Context<Counter>) {
+        match command {
+            Control::Panic => panic!("on purpose"),
+            Control::Stop => starling::actix::ActorContext::stop(context),
+            Control::BlockUntil(path) => {
                 while !path.exists() {
                     std::thread::sleep(Duration::from_millis(5));
                 }
@@ -145,8 +145,8 @@ mod other {
 
 struct Nodes {
     /// The node of most actors in these tests.
-    here: Node,
-    there: Node,
+    host: Node,
+    peer: Node,
 }
 
 async fn nodes() -> Nodes {
@@ -161,10 +161,10 @@ async fn nodes() -> Nodes {
         };
         Node::start(config).await.unwrap()
     };
-    let here = start("here", Vec::new()).await;
-    let there = start("there", here.listen_addrs()).await;
-    wait_until(|| here.mesh().members().len() == 2 && there.mesh().members().len() == 2).await;
-    Nodes { here, there }
+    let host = start("here", Vec::new()).await;
+    let peer = start("there", host.listen_addrs()).await;
+    wait_until(|| host.mesh().members().len() == 2 && peer.mesh().members().len() == 2).await;
+    Nodes { host, peer }
 }
 
 async fn wait_until(mut condition: impl FnMut() -> bool) {
@@ -183,27 +183,27 @@ fn start() -> Addr<Counter> {
 
 #[starling::actix::test]
 async fn an_actor_is_looked_up_by_name_and_replies_from_another_node() {
-    let Nodes { here, there } = nodes().await;
-    let registered = here.register("hits", start()).await.unwrap();
-    let counter = there.lookup::<Counter>("hits").await.unwrap();
-    assert_eq!((counter.node(), counter.name()), (here.id(), Some("hits")));
+    let Nodes { host, peer } = nodes().await;
+    let registered = host.register("hits", start()).await.unwrap();
+    let counter = peer.lookup::<Counter>("hits").await.unwrap();
+    assert_eq!((counter.node(), counter.name()), (host.id(), Some("hits")));
     assert_eq!(counter, registered);
 
     assert_eq!(counter.send(Add(1)).await, Ok(1));
     assert_eq!(registered.send(Add(2)).await, Ok(3));
     // The reply needs an actor on the sender's node.
-    let back = there.register("back", start()).await.unwrap();
+    let back = peer.register("back", start()).await.unwrap();
     assert_eq!(counter.send(AddAt { other: back.clone(), number: 40 }).await, Ok(Ok(40)));
     assert_eq!(back.send(Seen).await, Ok(vec![40]));
-    here.shutdown().await;
-    there.shutdown().await;
+    host.shutdown().await;
+    peer.shutdown().await;
 }
 
 #[starling::actix::test]
 async fn messages_of_one_sender_are_handled_in_order_across_types() {
-    let Nodes { here, there } = nodes().await;
-    here.register("hits", start()).await.unwrap();
-    let counter = there.lookup::<Counter>("hits").await.unwrap();
+    let Nodes { host, peer } = nodes().await;
+    host.register("hits", start()).await.unwrap();
+    let counter = peer.lookup::<Counter>("hits").await.unwrap();
     for number in 0..20_000 {
         match number % 3 {
             0 => counter.tell(Add(number)).await.unwrap(),
@@ -219,13 +219,13 @@ async fn messages_of_one_sender_are_handled_in_order_across_types() {
 
 #[starling::actix::test]
 async fn backpressure_rejects_or_blocks_a_fast_sender_without_losing_messages() {
-    let Nodes { here, there } = nodes().await;
-    here.register("hits", start()).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    for counter in [here.lookup::<Counter>("hits").await.unwrap(), there.lookup("hits").await.unwrap()] {
+    let Nodes { host, peer } = nodes().await;
+    host.register("hits", start()).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    for counter in [host.lookup::<Counter>("hits").await.unwrap(), peer.lookup("hits").await.unwrap()] {
         let before = counter.send(Seen).await.unwrap().len();
-        let go = folder.path().join(format!("after-{before}"));
-        counter.do_send(Do::BlockUntil(go.clone())).unwrap();
+        let gate_file = directory.path().join(format!("after-{before}"));
+        counter.do_send(Control::BlockUntil(gate_file.clone())).unwrap();
         let mut sent = 0;
         let error = loop {
             match counter.do_send(Add(sent)) {
@@ -242,7 +242,7 @@ async fn backpressure_rejects_or_blocks_a_fast_sender_without_losing_messages() 
         let waiting = counter.tell(Add(sent));
         tokio::pin!(waiting);
         assert!(timeout(Duration::from_millis(50), &mut waiting).await.is_err());
-        std::fs::write(&go, "").unwrap();
+        std::fs::write(&gate_file, "").unwrap();
         timeout(TEST_TIMEOUT, waiting).await.unwrap().unwrap();
         assert_eq!(counter.send(Seen).await.unwrap()[before..], (0..=sent).collect::<Vec<_>>());
     }
@@ -250,31 +250,31 @@ async fn backpressure_rejects_or_blocks_a_fast_sender_without_losing_messages() 
 
 #[starling::actix::test]
 async fn a_receiver_that_dies_between_send_and_reply_is_an_error() {
-    let Nodes { here, there } = nodes().await;
-    here.register("hits", start()).await.unwrap();
-    let counter = there.lookup::<Counter>("hits").await.unwrap();
+    let Nodes { host, peer } = nodes().await;
+    host.register("hits", start()).await.unwrap();
+    let counter = peer.lookup::<Counter>("hits").await.unwrap();
     let stopped = RemoteError::Stopped { actor: "hits".to_owned() };
     // The actor panics while it handles the message.
-    assert_eq!(counter.send(Do::Panic).await, Err(stopped.clone()));
+    assert_eq!(counter.send(Control::Panic).await, Err(stopped.clone()));
     assert_eq!(timeout(TEST_TIMEOUT, counter.ended()).await.unwrap(), Ok(Ended::Stopped));
     // The address resolves to the next actor of the same name.
-    here.register("hits", start()).await.unwrap();
+    host.register("hits", start()).await.unwrap();
     assert_eq!(counter.send(Add(5)).await, Ok(5));
 
     // The actor's node shuts down.
-    let asking = tokio::spawn({
+    let request = tokio::spawn({
         let counter = counter.clone();
         async move { counter.send(Never).await }
     });
     assert_eq!(counter.send(Add(1)).await, Ok(6));
-    let watching = tokio::spawn({
+    let watcher = tokio::spawn({
         let counter = counter.clone();
         async move { counter.ended().await }
     });
-    here.shutdown().await;
-    let lost = timeout(TEST_TIMEOUT, asking).await.unwrap().unwrap().unwrap_err();
+    host.shutdown().await;
+    let lost = timeout(TEST_TIMEOUT, request).await.unwrap().unwrap().unwrap_err();
     assert!(matches!(lost, RemoteError::NodeLost { .. } | RemoteError::Stopped { .. }), "{lost}");
-    let ended = timeout(TEST_TIMEOUT, watching).await.unwrap().unwrap();
+    let ended = timeout(TEST_TIMEOUT, watcher).await.unwrap().unwrap();
     assert!(matches!(ended, Ok(Ended::NodeLost | Ended::Stopped)), "{ended:?}");
     let refused = counter.do_send(Add(1)).unwrap_err().error;
     assert!(matches!(refused, RemoteError::NodeLost { .. } | RemoteError::Stopped { .. }), "{refused}");
@@ -282,18 +282,18 @@ async fn a_receiver_that_dies_between_send_and_reply_is_an_error() {
 
 #[starling::actix::test]
 async fn messages_queued_for_a_stopped_actor_are_reported_lost_once() {
-    let Nodes { here, there } = nodes().await;
-    let folder = tempfile::tempdir().unwrap();
-    let go = folder.path().join("go");
+    let Nodes { host, peer } = nodes().await;
+    let directory = tempfile::tempdir().unwrap();
+    let gate_file = directory.path().join("go");
     let addr = start();
-    here.register("hits", addr.clone()).await.unwrap();
-    let counter = there.lookup::<Counter>("hits").await.unwrap();
-    counter.do_send(Do::BlockUntil(go.clone())).unwrap();
-    counter.do_send(Do::Stop).unwrap();
+    host.register("hits", addr.clone()).await.unwrap();
+    let counter = peer.lookup::<Counter>("hits").await.unwrap();
+    counter.do_send(Control::BlockUntil(gate_file.clone())).unwrap();
+    counter.do_send(Control::Stop).unwrap();
     for number in 0..10 {
         counter.do_send(Add(number)).unwrap();
     }
-    std::fs::write(&go, "").unwrap();
+    std::fs::write(&gate_file, "").unwrap();
     let error = timeout(TEST_TIMEOUT, counter.flush()).await.unwrap().unwrap_err();
     assert!(matches!(error, RemoteError::Undelivered { messages: 10, .. }), "{error}");
     wait_until(|| !addr.connected()).await;
@@ -301,17 +301,17 @@ async fn messages_queued_for_a_stopped_actor_are_reported_lost_once() {
 
 #[starling::actix::test]
 async fn send_errors_name_their_cause() {
-    let Nodes { here, there } = nodes().await;
-    here.register("hits", start()).await.unwrap();
-    let counter = there.lookup::<Counter>("hits").await.unwrap();
+    let Nodes { host, peer } = nodes().await;
+    host.register("hits", start()).await.unwrap();
+    let counter = peer.lookup::<Counter>("hits").await.unwrap();
     // Unknown names and names in use.
-    let nobody = there.lookup::<Counter>("nobody").await.unwrap_err();
-    assert_eq!(nobody, RemoteError::NotHeld { name: "nobody".to_owned(), problem: None });
-    let wrong = there.lookup::<other::Old>("hits").await.unwrap_err();
-    assert!(matches!(&wrong, RemoteError::WrongActor { held, .. } if held.ends_with("Counter")), "{wrong}");
-    let taken = there.register("hits", start()).await.unwrap_err();
-    assert_eq!(taken, RegisterError::NameTaken { name: "hits".to_owned(), node: here.id() });
-    assert_eq!(here.register("", start()).await.unwrap_err(), RegisterError::BadName(0));
+    let unknown_name = peer.lookup::<Counter>("nobody").await.unwrap_err();
+    assert_eq!(unknown_name, RemoteError::NotHeld { name: "nobody".to_owned(), problem: None });
+    let wrong_type = peer.lookup::<other::Old>("hits").await.unwrap_err();
+    assert!(matches!(&wrong_type, RemoteError::WrongActor { held, .. } if held.ends_with("Counter")), "{wrong_type}");
+    let name_taken = peer.register("hits", start()).await.unwrap_err();
+    assert_eq!(name_taken, RegisterError::NameTaken { name: "hits".to_owned(), node: host.id() });
+    assert_eq!(host.register("", start()).await.unwrap_err(), RegisterError::BadName(0));
     // Oversized messages and replies.
     let large = counter.send(Bytes(vec![0; 17 << 20], 0)).await.unwrap_err();
     assert!(matches!(large, RemoteError::TooLarge { max: 16_777_216, .. }), "{large}");
@@ -319,26 +319,26 @@ async fn send_errors_name_their_cause() {
     assert!(matches!(large, RemoteError::TooLarge { max: 16_777_216, .. }), "{large}");
     assert_eq!(counter.send(Bytes(vec![1; 1 << 20], 10 << 20)).await.unwrap().len(), 10 << 20);
     // An expired deadline.
-    let late = counter.send(Never).deadline(Duration::from_millis(20)).await.unwrap_err();
-    assert!(matches!(late, RemoteError::Deadline { .. }), "{late}");
+    let expired = counter.send(Never).deadline(Duration::from_millis(20)).await.unwrap_err();
+    assert!(matches!(expired, RemoteError::Deadline { .. }), "{expired}");
     // An address without a node.
     let bytes = postcard::to_stdvec(&counter).unwrap();
     let unbound: RemoteAddr<Counter> = postcard::from_bytes(&bytes).unwrap();
     assert_eq!(unbound.send(Add(1)).await, Err(RemoteError::NotBound));
-    let bound = postcard::from_bytes::<RemoteAddr<Counter>>(&bytes).unwrap().bind(there.actors());
+    let bound = postcard::from_bytes::<RemoteAddr<Counter>>(&bytes).unwrap().bind(peer.actors());
     assert_eq!(bound.send(Add(1)).await, Ok(1));
 }
 
 #[starling::actix::test]
 async fn an_unregistered_actor_is_dropped_despite_remote_addresses() {
-    let Nodes { here, there } = nodes().await;
+    let Nodes { host, peer } = nodes().await;
     let addr = start();
     let weak = addr.downgrade();
-    here.register("hits", addr).await.unwrap();
-    let counter = there.lookup::<Counter>("hits").await.unwrap();
+    host.register("hits", addr).await.unwrap();
+    let counter = peer.lookup::<Counter>("hits").await.unwrap();
     assert_eq!(counter.send(Add(1)).await, Ok(1));
-    assert!(here.actors().unregister("hits"));
-    assert!(!here.actors().unregister("hits"));
+    assert!(host.actors().unregister("hits"));
+    assert!(!host.actors().unregister("hits"));
     wait_until(|| weak.upgrade().is_none_or(|addr| !addr.connected())).await;
     let error = counter.send(Add(1)).deadline(Duration::from_millis(300)).await.unwrap_err();
     assert!(matches!(error, RemoteError::NotHeld { .. } | RemoteError::Deadline { .. }), "{error}");
@@ -346,19 +346,19 @@ async fn an_unregistered_actor_is_dropped_despite_remote_addresses() {
 
 #[starling::actix::test]
 async fn a_group_is_reached_on_all_nodes() {
-    let Nodes { here, there } = nodes().await;
+    let Nodes { host, peer } = nodes().await;
     for _ in 0..2 {
-        here.actors().join_group("workers", start()).unwrap();
-        there.actors().join_group("workers", start()).unwrap();
+        host.actors().join_group("workers", start()).unwrap();
+        peer.actors().join_group("workers", start()).unwrap();
     }
-    let group = there.actors().group::<Counter>("workers");
+    let group = peer.actors().group::<Counter>("workers");
     let broadcast = group.broadcast(Add(3)).await;
     assert_eq!((broadcast.reached.len(), broadcast.failed.len()), (4, 0));
     for member in group.members().await {
         assert_eq!(member.send(Add(1)).await, Ok(4));
     }
-    here.shutdown().await;
-    wait_until(|| there.mesh().members().len() == 1).await;
+    host.shutdown().await;
+    wait_until(|| peer.mesh().members().len() == 1).await;
     assert_eq!(group.members().await.len(), 2);
 }
 

@@ -11,7 +11,7 @@ use starling::{
     RemoteActor, RemoteError, RemoteMessage, Restart, Snapshot, SpawnError,
 };
 
-use crate::common::{connect, eventually, in_time, node};
+use crate::common::{connect, eventually, node, with_timeout};
 
 /// An actor that counts, and loses its total when it restarts.
 struct Counter {
@@ -61,8 +61,8 @@ enum End {
 impl Handler<End> for Counter {
     type Result = ();
 
-    fn handle(&mut self, how: End, context: &mut Context<Counter>) {
-        match how {
+    fn handle(&mut self, action: End, context: &mut Context<Counter>) {
+        match action {
             End::Panic => panic!("on purpose"),
             End::Stop => context.stop(),
         }
@@ -193,36 +193,36 @@ async fn services(names: &[&str]) -> Vec<Node> {
 }
 
 async fn status(node: &Node, name: &str) -> Option<ActorStatus> {
-    in_time(node.actors_list()).await.unwrap().into_iter().find(|status| status.name == name)
+    with_timeout(node.actors_list()).await.unwrap().into_iter().find(|status| status.name == name)
 }
 
 #[starling::actix::test]
 async fn a_spawned_actor_is_placed_on_a_node_and_found_by_name() {
     let cluster = Cluster::local(2).await.unwrap();
-    let counter = in_time(cluster.spawn::<Counter>("hits", 40)).await.unwrap();
-    assert_eq!(in_time(counter.send(Add(2))).await, Ok(42));
-    let found = in_time(cluster.nodes()[0].lookup::<Counter>("hits")).await.unwrap();
+    let counter = with_timeout(cluster.spawn::<Counter>("hits", 40)).await.unwrap();
+    assert_eq!(with_timeout(counter.send(Add(2))).await, Ok(42));
+    let found = with_timeout(cluster.nodes()[0].lookup::<Counter>("hits")).await.unwrap();
     assert_eq!(found, counter);
-    let (id, node_name, name) = in_time(found.send(GetLocation)).await.unwrap();
+    let (id, node_name, name) = with_timeout(found.send(GetLocation)).await.unwrap();
     assert!(node_name.starts_with("worker-") && name == "hits" && id == counter.node());
     // The second actor goes to the node with fewer actors.
-    let other = in_time(cluster.spawn::<Counter>("other", 0)).await.unwrap();
+    let other = with_timeout(cluster.spawn::<Counter>("other", 0)).await.unwrap();
     assert_ne!(other.node(), counter.node());
     let near = cluster.spawn::<Counter>("near", 0).placement(Placement::Near(other.node()));
-    assert_eq!(in_time(near).await.unwrap().node(), other.node());
+    assert_eq!(with_timeout(near).await.unwrap().node(), other.node());
     // The actor submits tasks of the same program.
-    assert_eq!(in_time(counter.send(SquareAll((1..=10).collect()))).await, Ok(Ok(385)));
+    assert_eq!(with_timeout(counter.send(SquareAll((1..=10).collect()))).await, Ok(Ok(385)));
 
-    let listed = in_time(cluster.actors_list()).await.unwrap();
+    let listed = with_timeout(cluster.actors_list()).await.unwrap();
     let names: Vec<&str> = listed.iter().map(|status| status.name.as_str()).collect();
     assert_eq!(names, ["hits", "near", "other"]);
     assert!(listed[0].type_name.ends_with("::Counter"));
     assert_eq!((listed[0].state, listed[0].restarts, &listed[0].node_name), (ActorState::Running, 0, &Some(node_name)));
-    in_time(cluster.stop_actor("hits")).await.unwrap();
-    assert_eq!(in_time(counter.ended()).await, Ok(Ended::Stopped));
-    let late = in_time(counter.send(Add(1)).deadline(Duration::from_millis(300))).await.unwrap_err();
-    assert!(matches!(late, RemoteError::NotHeld { .. } | RemoteError::Deadline { .. }), "{late}");
-    let refused = in_time(cluster.stop_actor("hits")).await.unwrap_err();
+    with_timeout(cluster.stop_actor("hits")).await.unwrap();
+    assert_eq!(with_timeout(counter.ended()).await, Ok(Ended::Stopped));
+    let expired = with_timeout(counter.send(Add(1)).deadline(Duration::from_millis(300))).await.unwrap_err();
+    assert!(matches!(expired, RemoteError::NotHeld { .. } | RemoteError::Deadline { .. }), "{expired}");
+    let refused = with_timeout(cluster.stop_actor("hits")).await.unwrap_err();
     assert_eq!(refused, ActorsError::Refused("no actor of the name hits is spawned".to_owned()));
     cluster.shutdown().await;
 }
@@ -231,13 +231,13 @@ async fn a_spawned_actor_is_placed_on_a_node_and_found_by_name() {
 async fn spawn_errors_name_their_cause() {
     let nodes = services(&["a"]).await;
     let node = &nodes[1];
-    in_time(node.spawn::<Counter>("hits", 0)).await.unwrap();
-    let taken = in_time(node.spawn::<Counter>("hits", 0)).await.unwrap_err();
-    assert_eq!(taken, SpawnError::NameTaken { name: "hits".to_owned(), node: node.id() });
-    let taken = in_time(node.register("hits", start_local_counter())).await.unwrap_err();
-    assert_eq!(taken, RegisterError::NameTaken { name: "hits".to_owned(), node: node.id() });
+    with_timeout(node.spawn::<Counter>("hits", 0)).await.unwrap();
+    let name_taken = with_timeout(node.spawn::<Counter>("hits", 0)).await.unwrap_err();
+    assert_eq!(name_taken, SpawnError::NameTaken { name: "hits".to_owned(), node: node.id() });
+    let name_taken = with_timeout(node.register("hits", start_local_counter())).await.unwrap_err();
+    assert_eq!(name_taken, RegisterError::NameTaken { name: "hits".to_owned(), node: node.id() });
     let problem = async |name: &str, from: u64, placement: Placement| {
-        let error = in_time(node.spawn::<Counter>(name, from).placement(placement)).await.unwrap_err();
+        let error = with_timeout(node.spawn::<Counter>(name, from).placement(placement)).await.unwrap_err();
         let SpawnError::Refused { problem, .. } = error else { panic!("{error}") };
         problem
     };
@@ -245,16 +245,16 @@ async fn spawn_errors_name_their_cause() {
     assert_eq!(problem("x", 14, Placement::Any).await, "it panicked");
     assert_eq!(problem("x", 0, Placement::Node("b".to_owned())).await, "no node that hosts actors is called b");
     assert!(problem("", 0, Placement::Any).await.contains("1 to 256 bytes"));
-    let registered = in_time(node.register("own", start_local_counter())).await.unwrap();
-    let refused = in_time(node.stop_actor("own")).await.unwrap_err();
+    let registered = with_timeout(node.register("own", start_local_counter())).await.unwrap();
+    let refused = with_timeout(node.stop_actor("own")).await.unwrap_err();
     assert!(
         matches!(&refused, ActorsError::Refused(problem) if problem.contains("registered by its node")),
         "{refused}"
     );
-    assert_eq!(in_time(registered.send(Add(1))).await, Ok(1));
+    assert_eq!(with_timeout(registered.send(Add(1))).await, Ok(1));
     // Without a scheduler no actor can be spawned.
     let alone = self::node(NodeRole::Service, "alone", &[]).await;
-    let error = in_time(alone.spawn::<Counter>("hits", 0)).await.unwrap_err();
+    let error = with_timeout(alone.spawn::<Counter>("hits", 0)).await.unwrap_err();
     assert!(matches!(&error, SpawnError::NotKnown { problem, .. } if problem.contains("no scheduler")), "{error}");
 }
 
@@ -262,79 +262,79 @@ async fn spawn_errors_name_their_cause() {
 async fn a_panicking_actor_is_restarted_up_to_the_restart_limit() {
     let nodes = services(&["a", "b"]).await;
     let restart = Restart::OnFailure { max: 2, within: Duration::from_secs(600) };
-    let counter = in_time(nodes[1].spawn::<Counter>("hits", 5).restart(restart)).await.unwrap();
-    let on = counter.node();
+    let counter = with_timeout(nodes[1].spawn::<Counter>("hits", 5).restart(restart)).await.unwrap();
+    let host_id = counter.node();
     for restarts in 1..=2 {
-        assert_eq!(in_time(counter.send(Add(1))).await, Ok(6), "it forgets what it had");
-        let watched = in_time(nodes[2].lookup::<Counter>("hits")).await.unwrap();
+        assert_eq!(with_timeout(counter.send(Add(1))).await, Ok(6), "a restart resets the state");
+        let watched = with_timeout(nodes[2].lookup::<Counter>("hits")).await.unwrap();
         let ended = tokio::spawn(async move { watched.ended().await });
-        assert!(matches!(in_time(counter.send(End::Panic)).await, Err(RemoteError::Stopped { .. })));
-        assert_eq!(in_time(ended).await.unwrap(), Ok(Ended::Stopped));
+        assert!(matches!(with_timeout(counter.send(End::Panic)).await, Err(RemoteError::Stopped { .. })));
+        assert_eq!(with_timeout(ended).await.unwrap(), Ok(Ended::Stopped));
         // The address follows the name to the new actor.
-        assert_eq!(in_time(counter.send(Add(0))).await, Ok(5));
-        assert_eq!(counter.node(), on, "it stays on its node");
+        assert_eq!(with_timeout(counter.send(Add(0))).await, Ok(5));
+        assert_eq!(counter.node(), host_id, "it stays on its node");
         let status = status(&nodes[0], "hits").await.unwrap();
         assert_eq!(
             (status.state, status.restarts, status.problem),
             (ActorState::Running, restarts, Some("it panicked".to_owned()))
         );
     }
-    assert!(in_time(counter.send(End::Panic)).await.is_err());
+    assert!(with_timeout(counter.send(End::Panic)).await.is_err());
     let given_up = eventually(async || match counter.send(Add(1)).await {
         Err(RemoteError::GivenUp { problem, .. }) => Some(problem),
         _ => None,
     });
     assert!(given_up.await.contains("failed 3 times"));
     // The name is free again.
-    in_time(nodes[1].register("hits", start_local_counter())).await.unwrap();
+    with_timeout(nodes[1].register("hits", start_local_counter())).await.unwrap();
 }
 
 #[starling::actix::test]
 async fn an_actor_that_stops_itself_is_restarted_only_under_the_always_policy() {
     let nodes = services(&["a"]).await;
-    let once = in_time(nodes[1].spawn::<Counter>("once", 0)).await.unwrap();
-    let always = in_time(nodes[1].spawn::<Counter>("always", 7).restart(Restart::Always)).await.unwrap();
-    in_time(once.send(End::Stop)).await.unwrap();
-    in_time(always.send(End::Stop)).await.unwrap();
+    let once = with_timeout(nodes[1].spawn::<Counter>("once", 0)).await.unwrap();
+    let always = with_timeout(nodes[1].spawn::<Counter>("always", 7).restart(Restart::Always)).await.unwrap();
+    with_timeout(once.send(End::Stop)).await.unwrap();
+    with_timeout(always.send(End::Stop)).await.unwrap();
     eventually(async || status(&nodes[1], "once").await.is_none().then_some(())).await;
-    assert_eq!(in_time(always.send(Add(1))).await, Ok(8));
-    in_time(nodes[1].stop_actor("always")).await.unwrap();
+    assert_eq!(with_timeout(always.send(Add(1))).await, Ok(8));
+    with_timeout(nodes[1].stop_actor("always")).await.unwrap();
     assert!(status(&nodes[1], "always").await.is_none());
 }
 
 #[starling::actix::test]
 async fn an_actor_is_restored_on_another_node_after_node_loss() {
     let mut nodes = services(&["a", "b", "c"]).await;
-    let on = nodes[2].id();
-    let near = Placement::Near(on);
-    in_time(nodes[1].spawn::<SnapshotCounter>("saved", 100).placement(near.clone())).await.unwrap();
-    in_time(nodes[1].spawn::<Counter>("counter", 100).placement(near)).await.unwrap();
-    let saved = in_time(nodes[1].lookup::<SnapshotCounter>("saved")).await.unwrap();
-    let counter = in_time(nodes[1].lookup::<Counter>("counter")).await.unwrap();
-    assert_eq!((saved.node(), counter.node()), (on, on));
-    assert_eq!(in_time(saved.send(Add(11))).await, Ok(111));
-    assert_eq!(in_time(counter.send(Add(11))).await, Ok(111));
+    let host_id = nodes[2].id();
+    let near = Placement::Near(host_id);
+    with_timeout(nodes[1].spawn::<SnapshotCounter>("saved", 100).placement(near.clone())).await.unwrap();
+    with_timeout(nodes[1].spawn::<Counter>("counter", 100).placement(near)).await.unwrap();
+    let saved = with_timeout(nodes[1].lookup::<SnapshotCounter>("saved")).await.unwrap();
+    let counter = with_timeout(nodes[1].lookup::<Counter>("counter")).await.unwrap();
+    assert_eq!((saved.node(), counter.node()), (host_id, host_id));
+    assert_eq!(with_timeout(saved.send(Add(11))).await, Ok(111));
+    assert_eq!(with_timeout(counter.send(Add(11))).await, Ok(111));
     // A node that leaves hands over a last snapshot of its actors.
-    in_time(nodes.remove(2).shutdown()).await;
-    assert_eq!(in_time(saved.send(Add(0))).await, Ok(111));
-    assert_eq!(in_time(counter.send(Add(0))).await, Ok(100), "from its arguments");
-    assert_ne!(saved.node(), on);
+    with_timeout(nodes.remove(2).shutdown()).await;
+    assert_eq!(with_timeout(saved.send(Add(0))).await, Ok(111));
+    assert_eq!(with_timeout(counter.send(Add(0))).await, Ok(100), "recreated from its arguments");
+    assert_ne!(saved.node(), host_id);
     // After a sudden loss the actor restarts from its latest snapshot.
-    let on = saved.node();
-    assert_eq!(in_time(saved.send(Add(1))).await, Ok(112));
+    let host_id = saved.node();
+    assert_eq!(with_timeout(saved.send(Add(1))).await, Ok(112));
     eventually(async || {
         let spec = nodes[0].actors().latest_snapshot_of("saved").await?;
         (spec.state == postcard::to_stdvec(&112_u64).unwrap()).then_some(())
     })
     .await;
-    let at = nodes.iter().position(|node| node.id() == on).unwrap();
-    drop(nodes.remove(at));
+    let index = nodes.iter().position(|node| node.id() == host_id).unwrap();
+    drop(nodes.remove(index));
     let found = eventually(async || {
         let found = nodes[1].lookup::<SnapshotCounter>("saved").await.ok();
-        found.filter(|found| found.node() != on)
+        found.filter(|found| found.node() != host_id)
     })
     .await;
-    assert_eq!(in_time(found.send(Add(0))).await, Ok(112));
+    assert_eq!(with_timeout(found.send(Add(0))).await, Ok(112));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -350,29 +350,30 @@ async fn an_actor_on_the_leader_survives_failover() {
     let leader = eventually(async || nodes[0].status().leader).await;
     nodes.sort_by_key(|node| node.id() != leader);
     let cluster = connect(&nodes[1]).await;
-    let saved = in_time(cluster.spawn::<SnapshotCounter>("saved", 1).placement(Placement::Near(leader))).await.unwrap();
+    let saved =
+        with_timeout(cluster.spawn::<SnapshotCounter>("saved", 1).placement(Placement::Near(leader))).await.unwrap();
     assert_eq!(saved.node(), leader);
-    assert_eq!(in_time(saved.send(Add(1))).await, Ok(2));
-    in_time(nodes.remove(0).shutdown()).await;
+    assert_eq!(with_timeout(saved.send(Add(1))).await, Ok(2));
+    with_timeout(nodes.remove(0).shutdown()).await;
     let found = eventually(async || {
         cluster.actor::<SnapshotCounter>("saved").await.ok().filter(|found| found.node() != leader)
     })
     .await;
-    assert_eq!(in_time(found.send(Add(1))).await, Ok(3));
+    assert_eq!(with_timeout(found.send(Add(1))).await, Ok(3));
     // The next leader knows the spawned actors.
-    let listed = in_time(cluster.actors_list()).await.unwrap();
+    let listed = with_timeout(cluster.actors_list()).await.unwrap();
     assert_eq!((listed.len(), listed[0].state), (1, ActorState::Running));
-    in_time(cluster.stop_actor("saved")).await.unwrap();
-    in_time(cluster.shutdown()).await;
+    with_timeout(cluster.stop_actor("saved")).await.unwrap();
+    with_timeout(cluster.shutdown()).await;
 }
 
 #[starling::actix::test]
 async fn a_pinned_actor_waits_for_its_node() {
     let mut nodes = services(&["a", "b"]).await;
     let placement = Placement::Node("b".to_owned());
-    let counter = in_time(nodes[1].spawn::<Counter>("hits", 3).placement(placement)).await.unwrap();
+    let counter = with_timeout(nodes[1].spawn::<Counter>("hits", 3).placement(placement)).await.unwrap();
     assert_eq!(counter.node(), nodes[2].id());
-    in_time(nodes.remove(2).shutdown()).await;
+    with_timeout(nodes.remove(2).shutdown()).await;
     let waiting =
         eventually(async || status(&nodes[1], "hits").await.filter(|status| status.state == ActorState::Waiting)).await;
     let problem = eventually(async || {
@@ -380,9 +381,9 @@ async fn a_pinned_actor_waits_for_its_node() {
         problem.contains("no node that hosts actors is called b").then_some(problem)
     });
     drop((waiting, problem.await));
-    let again = node(NodeRole::Service, "b", &nodes[0].listen_addrs()).await;
-    assert_eq!(in_time(counter.send(Add(1))).await, Ok(4));
-    assert_eq!(counter.node(), again.id());
+    let restarted = node(NodeRole::Service, "b", &nodes[0].listen_addrs()).await;
+    assert_eq!(with_timeout(counter.send(Add(1))).await, Ok(4));
+    assert_eq!(counter.node(), restarted.id());
 }
 
 #[starling::actix::test]
@@ -391,11 +392,11 @@ async fn concurrent_registrations_of_a_name_have_one_winner() {
     for round in 0..10 {
         let name = format!("name-{round}");
         let claims = nodes.iter().map(|node| node.register(name.as_str(), start_local_counter()));
-        let claimed = in_time(futures::future::join_all(claims)).await;
+        let claimed = with_timeout(futures::future::join_all(claims)).await;
         assert_eq!(claimed.iter().filter(|claimed| claimed.is_ok()).count(), 1, "{claimed:?}");
         let winner = claimed.iter().position(Result::is_ok).unwrap();
         for node in &nodes {
-            let found = in_time(node.lookup::<LocalCounter>(name.as_str())).await.unwrap();
+            let found = with_timeout(node.lookup::<LocalCounter>(name.as_str())).await.unwrap();
             assert_eq!(found.node(), nodes[winner].id());
         }
         assert!(nodes[winner].actors().unregister(&name));
@@ -406,18 +407,18 @@ async fn concurrent_registrations_of_a_name_have_one_winner() {
 #[starling::actix::test]
 async fn an_actor_does_not_reply_while_its_node_cannot_reach_a_leader() {
     let nodes = services(&["a", "b"]).await;
-    let counter = in_time(nodes[1].register("hits", start_local_counter())).await.unwrap();
-    let there = in_time(nodes[2].lookup::<LocalCounter>("hits")).await.unwrap();
-    assert_eq!(in_time(there.send(Add(1))).await, Ok(1));
+    let counter = with_timeout(nodes[1].register("hits", start_local_counter())).await.unwrap();
+    let remote_addr = with_timeout(nodes[2].lookup::<LocalCounter>("hits")).await.unwrap();
+    assert_eq!(with_timeout(remote_addr.send(Add(1))).await, Ok(1));
     nodes[1].actors().suspend(true);
-    for addr in [&counter, &there] {
-        let refused = in_time(addr.send(Add(1)).deadline(Duration::from_millis(300))).await.unwrap_err();
+    for addr in [&counter, &remote_addr] {
+        let refused = with_timeout(addr.send(Add(1)).deadline(Duration::from_millis(300))).await.unwrap_err();
         assert!(!matches!(refused, RemoteError::Undelivered { .. }), "{refused}");
     }
-    let waiting = tokio::spawn(async move { there.send(Add(1)).await });
+    let waiting = tokio::spawn(async move { remote_addr.send(Add(1)).await });
     nodes[1].actors().suspend(false);
-    assert_eq!(in_time(waiting).await.unwrap(), Ok(2), "and it was not handled before");
-    assert_eq!(in_time(counter.send(Add(1))).await, Ok(3));
+    assert_eq!(with_timeout(waiting).await.unwrap(), Ok(2), "the message was handled only after the node resumed");
+    assert_eq!(with_timeout(counter.send(Add(1))).await, Ok(3));
 }
 
 #[starling::actix::test]
@@ -431,9 +432,9 @@ async fn spawning_beyond_the_actor_limit_of_a_node_is_an_error() {
     eprintln!("{ACTORS_MAX} actors were spawned in {:?}", start_time.elapsed());
     assert!(counters.iter().all(|counter| counter.node() == nodes[1].id()));
     let totals = futures::future::join_all(counters.iter().map(|counter| counter.send(Add(1)).into_future()));
-    let mut totals: Vec<u64> = in_time(totals).await.into_iter().map(Result::unwrap).collect();
+    let mut totals: Vec<u64> = with_timeout(totals).await.into_iter().map(Result::unwrap).collect();
     totals.sort_unstable();
     assert_eq!(totals, (1_001..=1_000 + ACTORS_MAX).collect::<Vec<_>>());
-    let error = in_time(spawn(ACTORS_MAX)).await.unwrap_err();
+    let error = with_timeout(spawn(ACTORS_MAX)).await.unwrap_err();
     assert!(error.to_string().contains("has reached the limit of 1024 spawned actors"), "{error}");
 }

@@ -23,10 +23,10 @@ impl Emulator {
     /// Microsoft's emulator, with the account `firm`. `None` if it cannot be installed.
     pub(super) fn azurite() -> Option<Emulator> {
         const KEY: &str = "a2V5IG9mIGEgdGVzdA==";
-        let (folder, port) = (install_azurite()?, reserve_port().to_string());
-        let mut command = Command::new(folder.join("node_modules/.bin/azurite-blob"));
+        let (directory, port) = (install_azurite()?, reserve_port().to_string());
+        let mut command = Command::new(directory.join("node_modules/.bin/azurite-blob"));
         command.args(["--inMemoryPersistence", "--disableTelemetry", "--silent", "--blobHost", "127.0.0.1"]);
-        command.args(["--blobPort", &port]).env("AZURITE_ACCOUNTS", format!("firm:{KEY}")).current_dir(&folder);
+        command.args(["--blobPort", &port]).env("AZURITE_ACCOUNTS", format!("firm:{KEY}")).current_dir(&directory);
         let endpoint = format!("http://127.0.0.1:{port}/firm");
         let connection =
             format!("DefaultEndpointsProtocol=http;AccountName=firm;AccountKey={KEY};BlobEndpoint={endpoint}");
@@ -35,7 +35,7 @@ impl Emulator {
         Some(emulator)
     }
 
-    /// An emulator of GCS with the folders of `data` as buckets. It lacks the uploads of Google's XML API.
+    /// An emulator of GCS with the directories of `data` as buckets. It lacks the uploads of Google's XML API.
     pub(super) fn fake_gcs(data: &Path) -> Option<Emulator> {
         let (programs, port) = (install_python_packages()?, reserve_port().to_string());
         let host = format!("127.0.0.1:{port}");
@@ -121,26 +121,29 @@ fn install_azurite() -> Option<PathBuf> {
     for program in ["npm", "python3"] {
         require(program, Command::new(program).arg("--version"))?;
     }
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(AZURITE);
-    fs::create_dir_all(&folder).unwrap();
-    let lock = File::create(folder.join("lock")).unwrap();
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(AZURITE);
+    fs::create_dir_all(&directory).unwrap();
+    let lock = File::create(directory.join("lock")).unwrap();
     lock.lock().unwrap();
-    if !folder.join("installed").exists() {
+    if !directory.join("installed").exists() {
         let install = ["install", AZURITE, "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"];
         // The default cache is in the home directory.
-        require("azurite", Command::new("npm").args(install).arg(&folder).arg("--cache").arg(folder.join("cache")))?;
-        fs::write(folder.join("installed"), "").unwrap();
+        require(
+            "azurite",
+            Command::new("npm").args(install).arg(&directory).arg("--cache").arg(directory.join("cache")),
+        )?;
+        fs::write(directory.join("installed"), "").unwrap();
     }
-    Some(folder)
+    Some(directory)
 }
 
-/// Returns the folder with the programs.
+/// Returns the directory with the programs.
 fn install_python_packages() -> Option<PathBuf> {
     require("python3", Command::new("python3").arg("--version"))?;
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("emulators");
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("emulators");
     let mut venv = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/venv"));
     // The default caches are in the home directory. Only one that the user has named is used.
     venv.env("STARLING_CACHE", std::env::var_os("STARLING_CACHE").unwrap_or_else(|| "off".into()));
-    require("python-emulators", venv.arg(&folder).args(["--no-compile", "--no-cache-dir"]).args(PYTHON_PACKAGES))?;
-    Some(folder.join("bin"))
+    require("python-emulators", venv.arg(&directory).args(["--no-compile", "--no-cache-dir"]).args(PYTHON_PACKAGES))?;
+    Some(directory.join("bin"))
 }

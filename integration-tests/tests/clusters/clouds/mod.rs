@@ -19,18 +19,18 @@ use starling::prelude::*;
 use self::emulators::{Emulator, run, serve_tokens};
 
 /// The variable that marks the second process.
-const IS_INNER: &str = "TEST_HAS_EMULATOR";
+const CHILD_MARKER: &str = "TEST_HAS_EMULATOR";
 
 fn with_emulator(start: impl AsyncFnOnce() -> Option<Emulator>, test: impl AsyncFnOnce(&Cluster)) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    if std::env::var_os(IS_INNER).is_some() {
+    if std::env::var_os(CHILD_MARKER).is_some() {
         return runtime.block_on(async { test(&Cluster::local(2).await.unwrap()).await });
     }
     let Some(emulator) = runtime.block_on(start()) else { return };
     let address = serve_tokens();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", std::thread::current().name().unwrap()]);
-    command.env_clear().env(IS_INNER, "1").envs(emulator.variables.clone());
+    command.env_clear().env(CHILD_MARKER, "1").envs(emulator.variables.clone());
     command.env("GCE_METADATA_HOST", &address).env("GCE_METADATA_IP", &address);
     command.env("AZURE_MSI_ENDPOINT", format!("http://{address}"));
     assert!(run(&mut command).contains("1 passed"));
@@ -87,11 +87,11 @@ async fn sum_of_table(cluster: &Cluster, url: &str) -> i64 {
 /// Writes, replaces and reads the same paths in two buckets, whose URLs are `url` with a name for `NAME`.
 async fn write_and_read(cluster: &Cluster, url: &str) {
     let [one, two, absent] = ["one", "two", "absent"].map(|name| url.replace("NAME", name));
-    let all = [(&one, 200), (&one, 100), (&two, 50)].map(|(root, count)| Numbers { cluster, root, count });
-    for numbers in &all {
+    let data_sets = [(&one, 200), (&one, 100), (&two, 50)].map(|(root, count)| Numbers { cluster, root, count });
+    for numbers in &data_sets {
         numbers.write().await;
     }
-    for numbers in &all[1..] {
+    for numbers in &data_sets[1..] {
         numbers.check().await;
     }
 

@@ -65,20 +65,20 @@ async fn four_times_the_data_is_grouped_in_1_gib() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_query_that_may_not_spill_writes_nothing_and_its_error_names_the_option() {
-    let (cluster, folder) =
+    let (cluster, directory) =
         super::cluster(1, MemoryConfig { spill_limit: Some(0), ..MemoryConfig::limited(32 * MIB) }).await;
     let sorted = "SELECT sum(place) FROM (SELECT row_number() OVER (ORDER BY t) AS place FROM
                   (SELECT repeat('x', 200) || value AS t FROM generate_series(1, 200000)))";
     let error = Frames::of(&cluster).sql(sorted).await.unwrap().collect().await.unwrap_err().to_string();
     assert!(error.contains("raise --spill-limit from 0") && error.contains("--memory-limit"), "{error}");
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
 /// A cluster of one worker process with little memory.
 struct LimitedWorker {
     processes: ProcessCluster,
     cluster: Cluster,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl LimitedWorker {
@@ -86,13 +86,13 @@ impl LimitedWorker {
         // The system's temporary directory may be in memory, and would keep the files of a test that is killed.
         let parent = env!("CARGO_TARGET_TMPDIR");
         fs::create_dir_all(parent).unwrap();
-        let folder = TempDir::new_in(parent).unwrap();
-        let spilled = folder.path().join("spilled");
+        let directory = TempDir::new_in(parent).unwrap();
+        let spill_dir = directory.path().join("spilled");
         let mut processes = ProcessCluster::start(NODE, 0).unwrap();
-        let args = ["--memory-limit", &limit.to_string(), "--spill-directory", spilled.to_str().unwrap()];
+        let args = ["--memory-limit", &limit.to_string(), "--spill-directory", spill_dir.to_str().unwrap()];
         processes.start_worker(&args).unwrap();
         let cluster = processes.connect().await.unwrap();
-        LimitedWorker { processes, cluster, folder }
+        LimitedWorker { processes, cluster, directory }
     }
 
     fn peak(&self) -> PeakMemory {
@@ -100,14 +100,17 @@ impl LimitedWorker {
     }
 
     async fn assert_no_spill_files(&self) {
-        assert!(is_empty_soon(&self.cluster, &self.folder.path().join("spilled")).await, "files are left");
+        assert!(
+            wait_until_no_spill_files(&self.cluster, &self.directory.path().join("spilled")).await,
+            "files are left"
+        );
     }
 }
 
 async fn queries_finish_within(limit: u64) {
     let worker = LimitedWorker::start(limit).await;
     let rows = 4 * limit / ROW_BYTES;
-    let data = worker.folder.path().join("data");
+    let data = worker.directory.path().join("data");
     write_rows(&data, rows);
     let frames = Frames::of(&worker.cluster);
     frames.register("d", TableSource::new(data.to_str().unwrap())).await.unwrap();
@@ -167,8 +170,8 @@ async fn count_sorted_rows(frames: &Frames) -> u64 {
 }
 
 /// Writes rows of a number and a string. The strings sort in a different order than the numbers.
-fn write_rows(folder: &Path, rows: u64) {
-    fs::create_dir(folder).unwrap();
+fn write_rows(directory: &Path, rows: u64) {
+    fs::create_dir(directory).unwrap();
     let padding = "x".repeat(ROW_BYTES as usize - 32);
     for file in 0..FILES {
         let numbers = (file * rows / FILES)..((file + 1) * rows / FILES);
@@ -176,7 +179,7 @@ fn write_rows(folder: &Path, rows: u64) {
         let texts = StringArray::from_iter_values(texts);
         let numbers: Int64Array = numbers.map(|n| Some(n as i64)).collect();
         let batch = RecordBatch::try_from_iter([("n", Arc::new(numbers) as ArrayRef), ("t", Arc::new(texts))]).unwrap();
-        let path = folder.join(format!("{file:02}.arrow"));
+        let path = directory.join(format!("{file:02}.arrow"));
         let mut writer = FileWriter::try_new(File::create(path).unwrap(), &batch.schema()).unwrap();
         for from in (0..batch.num_rows()).step_by(1024) {
             writer.write(&batch.slice(from, 1024.min(batch.num_rows() - from))).unwrap();
@@ -186,10 +189,10 @@ fn write_rows(folder: &Path, rows: u64) {
 }
 
 /// Returns true once no spilled file is left.
-async fn is_empty_soon(cluster: &Cluster, spilled: &Path) -> bool {
+async fn wait_until_no_spill_files(cluster: &Cluster, spill_dir: &Path) -> bool {
     let deadline = Instant::now() + TEST_TIMEOUT;
     // The worker removes files when a task ends.
-    while !super::spilled_files(spilled).is_empty() {
+    while !super::spilled_files(spill_dir).is_empty() {
         if Instant::now() > deadline {
             return false;
         }
@@ -202,15 +205,15 @@ async fn is_empty_soon(cluster: &Cluster, spilled: &Path) -> bool {
 /// The peak memory of a process, without the files that it reads.
 struct PeakMemory {
     bytes: Arc<AtomicU64>,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
 }
 
 impl PeakMemory {
     fn watch(process: u32) -> PeakMemory {
-        let peak = PeakMemory { bytes: Arc::default(), is_over: Arc::default() };
-        let (bytes, is_over) = (Arc::clone(&peak.bytes), Arc::clone(&peak.is_over));
+        let peak = PeakMemory { bytes: Arc::default(), should_stop: Arc::default() };
+        let (bytes, should_stop) = (Arc::clone(&peak.bytes), Arc::clone(&peak.should_stop));
         std::thread::spawn(move || {
-            while !is_over.load(Ordering::Relaxed)
+            while !should_stop.load(Ordering::Relaxed)
                 && let Ok(status) = fs::read_to_string(format!("/proc/{process}/status"))
             {
                 let anonymous =
@@ -231,6 +234,6 @@ impl PeakMemory {
 
 impl Drop for PeakMemory {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
     }
 }
