@@ -155,9 +155,9 @@ mod tests {
         let array = ndarray::arr2(&[[1.5, 2.0], [3.0, 4.0]]);
         let block = Block::from(array.clone());
         let encoded = Encoded::of(&AnyBlock(block.chunk().clone())).unwrap();
-        let back: Block<f64> = encoded.decode().unwrap();
-        assert_eq!(back.view(), array.into_dyn());
-        assert_eq!(back.as_slice().as_ptr(), block.as_slice().as_ptr());
+        let decoded: Block<f64> = encoded.decode().unwrap();
+        assert_eq!(decoded.view(), array.into_dyn());
+        assert_eq!(decoded.as_slice().as_ptr(), block.as_slice().as_ptr());
         assert!(encoded.decode::<Block<i64>>().is_err());
         assert_eq!(Value::live(AnyBlock(block.chunk().clone())).nbytes().unwrap(), 32);
     }

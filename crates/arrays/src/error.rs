@@ -80,7 +80,10 @@ pub enum BuildError {
         there: usize,
     },
     /// There is no such axis.
-    #[error("axis {axis} does not exist: the array has the shape {shape:?}, so its axes are {}", axes_of(shape))]
+    #[error(
+        "axis {axis} does not exist: the array has the shape {shape:?}, so its axes are {}",
+        describe_valid_axes(shape)
+    )]
     Axis {
         /// The axis.
         axis: isize,
@@ -109,7 +112,7 @@ pub enum BuildError {
     Clusters,
 }
 
-fn axes_of(shape: &[usize]) -> String {
+fn describe_valid_axes(shape: &[usize]) -> String {
     match shape.len() {
         0 => "none".to_owned(),
         count => format!("0 to {} and -{count} to -1", count - 1),

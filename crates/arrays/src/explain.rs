@@ -114,7 +114,7 @@ pub(crate) fn explain_steps(plan: &Plan<'_>, workers: usize) -> Vec<ExplainedSte
 
 fn explain_stage(stage: &Stage, tasks: usize, sample: &[TaskBytes]) -> ExplainedStep {
     // Estimates of huge arrays may exceed what fits into 64 bits.
-    let all = |bytes: fn(&TaskBytes) -> usize| {
+    let estimate_total = |bytes: fn(&TaskBytes) -> usize| {
         let sum: u128 = sample.iter().map(|task| bytes(task) as u128).sum();
         u64::try_from(sum * tasks as u128 / sample.len().max(1) as u128).unwrap_or(u64::MAX)
     };
@@ -126,10 +126,10 @@ fn explain_stage(stage: &Stage, tasks: usize, sample: &[TaskBytes]) -> Explained
     ExplainedStep {
         kind: kind.to_owned(),
         tasks,
-        read: all(|task| task.read),
+        read: estimate_total(|task| task.read),
         files: stage.files(),
-        moved: all(|task| task.moved),
-        kept: all(|task| task.kept),
+        moved: estimate_total(|task| task.moved),
+        kept: estimate_total(|task| task.output),
         task_bytes: sample.iter().map(|task| task.memory as u64).max().unwrap_or_default(),
         operations: stage.text(),
     }
@@ -155,16 +155,16 @@ impl fmt::Display for ExplainedStep {
         write!(f, "{}, {} task{plural}", self.kind, self.tasks)?;
         if self.read > 0 {
             write!(f, ", {} read", ByteSize(self.read))?;
-            if let Some((first, others)) = self.files.split_first() {
+            if let Some((first, other_files)) = self.files.split_first() {
                 write!(f, " from {first}")?;
-                if !others.is_empty() {
-                    write!(f, " and {} more", others.len())?;
+                if !other_files.is_empty() {
+                    write!(f, " and {} more", other_files.len())?;
                 }
             }
         }
-        for (nbytes, what) in [(self.moved, "moved"), (self.kept, "kept"), (self.task_bytes, "a task")] {
+        for (nbytes, label) in [(self.moved, "moved"), (self.kept, "kept"), (self.task_bytes, "a task")] {
             if nbytes > 0 {
-                write!(f, ", {} {what}", ByteSize(nbytes))?;
+                write!(f, ", {} {label}", ByteSize(nbytes))?;
             }
         }
         if self.operations.is_empty() { Ok(()) } else { write!(f, ": {}", self.operations) }
@@ -176,11 +176,11 @@ impl fmt::Display for Explanation {
         if self.steps.is_empty() {
             return f.write_str("nothing to compute: the cluster has all blocks");
         }
-        for (number, step) in self.steps.iter().enumerate() {
-            if number > 0 {
+        for (index, step) in self.steps.iter().enumerate() {
+            if index > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "step {}: {step}", number + 1)?;
+            write!(f, "step {}: {step}", index + 1)?;
             if let Some(memory) = self.memory_per_task.filter(|memory| step.task_bytes > *memory) {
                 write!(
                     f,

@@ -17,7 +17,7 @@ pub struct Span {
     pub len: usize,
 }
 
-/// The block boundaries along one axis. An empty axis has one empty block.
+/// The chunks of one axis: its block boundaries, like one entry of Dask's `chunks`. An empty axis has one empty block.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums)]
 pub enum Cuts {
@@ -85,20 +85,20 @@ impl Cuts {
     }
 
     /// The indices of a block. A block that does not exist is empty.
-    pub fn span(&self, number: usize) -> Span {
+    pub fn span(&self, block_index: usize) -> Span {
         match self {
             Cuts::Regular { len, block } => {
-                let start = number.saturating_mul(*block).min(*len);
+                let start = block_index.saturating_mul(*block).min(*len);
                 Span { start, len: (*len - start).min(*block) }
             }
             Cuts::Irregular(starts) => {
-                let at = |number: usize| starts.get(number).copied().unwrap_or_else(|| self.len());
-                Span { start: at(number), len: at(number + 1) - at(number) }
+                let boundary = |block_index: usize| starts.get(block_index).copied().unwrap_or_else(|| self.len());
+                Span { start: boundary(block_index), len: boundary(block_index + 1) - boundary(block_index) }
             }
         }
     }
 
-    /// The number of the block that has this index.
+    /// The index of the block that contains this element index.
     pub fn block_of(&self, index: usize) -> usize {
         match self {
             Cuts::Regular { block, .. } => index / block,
@@ -106,7 +106,7 @@ impl Cuts {
         }
     }
 
-    /// The numbers of the blocks that overlap a span.
+    /// The indices of the blocks that overlap a span.
     pub fn overlapping(&self, span: Span) -> Range<usize> {
         if span.len == 0 {
             let first = self.block_of(span.start).min(self.count() - 1);
@@ -162,23 +162,30 @@ impl Grid {
     }
 
     /// The position of a block along each axis.
-    pub fn position(&self, mut number: usize) -> Dims {
+    pub fn position(&self, mut block_index: usize) -> Dims {
         let mut position = Dims::from_elem(0, self.axes.len());
-        for (axis, cuts) in self.axes.iter().enumerate().rev() {
-            position[axis] = number % cuts.count();
-            number /= cuts.count();
+        for (axis, chunks) in self.axes.iter().enumerate().rev() {
+            position[axis] = block_index % chunks.count();
+            block_index /= chunks.count();
         }
         position
     }
 
-    /// The number of the block at this position.
+    /// The flat index of the block at this position.
     pub fn number(&self, position: &[usize]) -> usize {
-        self.axes.iter().zip(position).fold(0, |number, (cuts, at)| number * cuts.count() + at)
+        self.axes
+            .iter()
+            .zip(position)
+            .fold(0, |block_index, (chunks, block_position)| block_index * chunks.count() + block_position)
     }
 
     /// The indices of a block.
-    pub fn spans(&self, number: usize) -> Spans {
-        self.axes.iter().zip(self.position(number)).map(|(cuts, at)| cuts.span(at)).collect()
+    pub fn spans(&self, block_index: usize) -> Spans {
+        self.axes
+            .iter()
+            .zip(self.position(block_index))
+            .map(|(chunks, block_position)| chunks.span(block_position))
+            .collect()
     }
 
     /// The largest number of elements in a block.
@@ -195,12 +202,13 @@ mod tests {
     fn regular_and_irregular_cuts_have_the_same_blocks() {
         for (len, block) in [(10, 3), (9, 3), (1, 1), (5, 8), (0, 4)] {
             let regular = Cuts::regular(len, block);
-            let lengths: Vec<usize> = (0..regular.count()).map(|number| regular.span(number).len).collect();
-            let starts: Vec<usize> = (0..=lengths.len()).map(|at| lengths[..at].iter().sum()).collect();
+            let lengths: Vec<usize> = (0..regular.count()).map(|block_index| regular.span(block_index).len).collect();
+            let starts: Vec<usize> =
+                (0..=lengths.len()).map(|block_position| lengths[..block_position].iter().sum()).collect();
             let irregular = Cuts::Irregular(starts.into());
             assert_eq!((irregular.len(), irregular.count()), (len, regular.count()));
-            for number in 0..regular.count() {
-                assert_eq!(irregular.span(number), regular.span(number));
+            for block_index in 0..regular.count() {
+                assert_eq!(irregular.span(block_index), regular.span(block_index));
             }
             for index in 0..len {
                 assert_eq!(irregular.block_of(index), regular.block_of(index));
@@ -215,8 +223,8 @@ mod tests {
     fn blocks_are_numbered_in_c_order() {
         let grid = Grid::regular(&[5, 4], &[2, 3]);
         assert_eq!((grid.count(), grid.counts().as_slice()), (6, &[3, 2][..]));
-        for number in 0..grid.count() {
-            assert_eq!(grid.number(&grid.position(number)), number);
+        for block_index in 0..grid.count() {
+            assert_eq!(grid.number(&grid.position(block_index)), block_index);
         }
         assert_eq!(grid.spans(5).as_slice(), [Span { start: 4, len: 1 }, Span { start: 3, len: 1 }]);
         assert_eq!(grid.axes[0].overlapping(Span { start: 1, len: 2 }), 0..2);

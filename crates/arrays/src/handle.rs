@@ -18,13 +18,13 @@ use crate::sizes::Blocks;
 pub struct AnyArray {
     cluster: Cluster,
     node: Arc<Node>,
-    /// The first error in the expression. If it is set, `node` is that of an input.
-    problem: Option<ArrayError>,
+    /// The first error in the expression. If it is set, `node` belongs to an input.
+    first_error: Option<ArrayError>,
 }
 
 impl AnyArray {
     pub(crate) fn new(cluster: &Cluster, dtype: DType, grid: Grid, kind: NodeKind) -> AnyArray {
-        AnyArray { cluster: cluster.clone(), node: Arc::new(Node { dtype, grid, kind }), problem: None }
+        AnyArray { cluster: cluster.clone(), node: Arc::new(Node { dtype, grid, kind }), first_error: None }
     }
 
     /// A zero-dimensional array.
@@ -42,7 +42,7 @@ impl AnyArray {
         kind: Result<NodeKind, BuildError>,
     ) -> AnyArray {
         let blocks = blocks.into();
-        AnyArray::scalar(cluster, Scalar::new(false).cast(dtype)).then(&[], |_, _| {
+        AnyArray::scalar(cluster, Scalar::new(false).cast(dtype)).derive(&[], |_, _| {
             check_axes(shape.len())?;
             // Indices are signed.
             let elements = shape.iter().filter(|len| **len > 0).try_fold(1_usize, |count, len| count.checked_mul(*len));
@@ -93,7 +93,7 @@ impl AnyArray {
     /// # Errors
     /// The error, with the source location of the call that caused it.
     pub fn check(&self) -> Result<(), ArrayError> {
-        self.problem.clone().map_or(Ok(()), Err)
+        self.first_error.clone().map_or(Ok(()), Err)
     }
 
     /// The plan of the array.
@@ -112,14 +112,14 @@ impl AnyArray {
     /// Derives a new array from this one and `others`, or propagates the first error among them. All must belong to the
     /// same cluster. An error from `build` is recorded at the caller's location.
     #[track_caller]
-    pub(crate) fn then(
+    pub(crate) fn derive(
         &self,
         others: &[&AnyArray],
         build: impl FnOnce(&Arc<Node>, Vec<Arc<Node>>) -> Result<Node, BuildError>,
     ) -> AnyArray {
         let mut result = self.clone();
-        result.problem = result.problem.or_else(|| others.iter().find_map(|other| other.problem.clone()));
-        if result.problem.is_some() {
+        result.first_error = result.first_error.or_else(|| others.iter().find_map(|other| other.first_error.clone()));
+        if result.first_error.is_some() {
             return result;
         }
         let built = if others.iter().all(|other| self.has_same_client(other)) {
@@ -129,7 +129,7 @@ impl AnyArray {
         };
         match built {
             Ok(node) => result.node = Arc::new(node),
-            Err(problem) => result.problem = Some(ArrayError::built(problem)),
+            Err(first_error) => result.first_error = Some(ArrayError::built(first_error)),
         }
         result
     }
@@ -144,7 +144,7 @@ impl AnyArray {
         if self.dtype() != T::DTYPE {
             return Err(ArrayError::built(BuildError::DType { expected: T::DTYPE, found: self.dtype() }));
         }
-        Ok(Array::of(self.clone()))
+        Ok(Array::from_untyped(self.clone()))
     }
 }
 
@@ -166,7 +166,7 @@ pub struct Array<T> {
 
 impl<T: Element> Array<T> {
     /// Wraps an array whose elements are known to be `T`.
-    pub(crate) fn of(untyped: AnyArray) -> Array<T> {
+    pub(crate) fn from_untyped(untyped: AnyArray) -> Array<T> {
         Array { untyped, element: PhantomData }
     }
 

@@ -13,8 +13,8 @@ fn order() -> Vec<&'static str> {
 }
 
 /// The source files under a directory, except tests, which may import anything.
-fn source_files(folder: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn source_files(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| path.file_stem().is_some_and(|stem| stem != "tests"));
     let files = paths.flat_map(|path| if path.is_dir() { source_files(&path) } else { vec![path] });
     files.filter(|file| file.extension().is_some_and(|extension| extension == "rs")).collect()
@@ -65,8 +65,8 @@ fn parse_paths<'a>(tokens: &mut &[&'a str], mut path: Vec<&'a str>) -> Vec<Vec<&
 /// The module or crate that defines each name that `lib.rs` re-exports.
 fn reexports() -> BTreeMap<&'static str, &'static str> {
     let tokens = tokenize(LIB);
-    let starts = (1..tokens.len()).filter(|at| tokens[at - 1] == "use");
-    let paths = starts.flat_map(|at| parse_paths(&mut &tokens[at..], Vec::new()));
+    let starts = (1..tokens.len()).filter(|position| tokens[position - 1] == "use");
+    let paths = starts.flat_map(|position| parse_paths(&mut &tokens[position..], Vec::new()));
     let ends = |mut path: Vec<&'static str>| {
         path.retain(|segment| !["self", "crate"].contains(segment));
         (path[path.len() - 1], path[0])
@@ -77,10 +77,12 @@ fn reexports() -> BTreeMap<&'static str, &'static str> {
 /// The top-level names through which a module imports anything. `*` stands for all of them.
 fn imported_names<'a>(module: &[&'a str], text: &'a str) -> BTreeSet<&'a str> {
     let tokens = tokenize(text);
-    let is_start = |at: &usize| {
-        matches!(tokens[*at..], ["crate" | "super" | "self", "::" | "as", ..]) && (*at == 0 || tokens[at - 1] != "::")
+    let is_start = |position: &usize| {
+        matches!(tokens[*position..], ["crate" | "super" | "self", "::" | "as", ..])
+            && (*position == 0 || tokens[position - 1] != "::")
     };
-    let paths = (0..tokens.len()).filter(is_start).flat_map(|at| parse_paths(&mut &tokens[at..], Vec::new()));
+    let paths =
+        (0..tokens.len()).filter(is_start).flat_map(|position| parse_paths(&mut &tokens[position..], Vec::new()));
     let first_name = |path: Vec<&'a str>| {
         let mut resolved = module.to_vec();
         for segment in path {
@@ -101,28 +103,29 @@ fn later_imports<'a>(file: &'a str, text: &'a str) -> Vec<&'a str> {
     let module: Vec<&str> = file.split('/').filter(|name| *name != "mod").collect();
     let (order, reexports) = (order(), reexports());
     // The root and the helpers of tests have no layer.
-    let Some(own) = order.iter().position(|name| *name == module[0]) else { return Vec::new() };
+    let Some(layer) = order.iter().position(|name| *name == module[0]) else { return Vec::new() };
     let modules = imported_names(&module, text).into_iter().map(|name| reexports.get(name).copied().unwrap_or(name));
-    modules.filter(|name| *name == "*" || order[own + 1..].contains(name)).collect()
+    modules.filter(|name| *name == "*" || order[layer + 1..].contains(name)).collect()
 }
 
 #[test]
 fn no_module_imports_one_that_builds_on_it() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for path in source_files(&src) {
         let (file, text) = (path.strip_prefix(&src).unwrap().with_extension(""), fs::read_to_string(&path).unwrap());
         let later = later_imports(file.to_str().unwrap(), &text);
-        wrong.extend(later.iter().map(|later| format!("{} imports {later}", path.display())));
+        violations.extend(later.iter().map(|later| format!("{} imports {later}", path.display())));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
 fn the_documentation_names_each_module_once() {
     let tokens = tokenize(LIB);
-    let is_declared = |at: &usize| tokens[at - 1] == "mod" && !tokens[..at - 1].ends_with(&["(", "test", ")", "]"]);
-    let mut declared: Vec<&str> = (1..tokens.len()).filter(is_declared).map(|at| tokens[at]).collect();
+    let is_declared =
+        |position: &usize| tokens[position - 1] == "mod" && !tokens[..position - 1].ends_with(&["(", "test", ")", "]"]);
+    let mut declared: Vec<&str> = (1..tokens.len()).filter(is_declared).map(|position| tokens[position]).collect();
     let mut named = order();
     declared.sort_unstable();
     named.sort_unstable();

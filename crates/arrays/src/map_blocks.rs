@@ -51,7 +51,7 @@ impl BlockFunction {
     }
 
     /// Builds the node that applies the closure to each block, extended by `overlap` on both sides of each axis.
-    fn on<R: BlockResult>(self, inputs: Vec<Arc<Node>>, grid: Grid, overlap: Dims) -> Result<Node, BuildError> {
+    fn build_node<R: BlockResult>(self, inputs: Vec<Arc<Node>>, grid: Grid, overlap: Dims) -> Result<Node, BuildError> {
         let kind = NodeKind::Blocks { inputs, function: self.reference?, name: self.name, overlap, trims: true };
         Ok(Node { dtype: R::Element::DTYPE, grid, kind })
     }
@@ -93,11 +93,9 @@ impl<T: Element> Array<T> {
         R: BlockResult,
     {
         let function = BlockFunction::of(&f.into_task());
-        Array::of(
-            self.then(&[], |node, _| {
-                function.on::<R>(vec![Arc::clone(node)], node.grid.clone(), no_overlap(&node.grid))
-            }),
-        )
+        Array::from_untyped(self.derive(&[], |node, _| {
+            function.build_node::<R>(vec![Arc::clone(node)], node.grid.clone(), no_overlap(&node.grid))
+        }))
     }
 
     /// Applies a closure that changes the shape of each block: block `n` of `grid` is the result for block `n` of the
@@ -108,7 +106,7 @@ impl<T: Element> Array<T> {
     /// use starling_arrays::{Array, Block, Cuts};
     ///
     /// # fn run(x: Array<f64>) {
-    /// // Of each block with all columns, the first and the last row.
+    /// // The first and the last row of each block.
     /// let mut grid = x.grid().clone();
     /// grid.axes[0] = Cuts::of_lengths(vec![2; grid.axes[0].count()]);
     /// let ends = x.map_blocks_to(&grid, task!(|block: &Block<f64>| {
@@ -124,14 +122,15 @@ impl<T: Element> Array<T> {
         R: BlockResult,
     {
         let function = BlockFunction::of(&f.into_task());
-        Array::of(self.then(&[], |node, _| {
-            let (found, wanted) = (node.grid.count(), grid.count());
-            if found != wanted {
+        Array::from_untyped(self.derive(&[], |node, _| {
+            let (found, expected) = (node.grid.count(), grid.count());
+            if found != expected {
                 return Err(BuildError::Shape(format!(
-                    "the array has {found} blocks and the result {wanted}: a closure returns one block per input block"
+                    "the array has {found} blocks and the result {expected}: a closure returns one block per input \
+                     block"
                 )));
             }
-            function.on::<R>(vec![Arc::clone(node)], grid.clone(), no_overlap(grid))
+            function.build_node::<R>(vec![Arc::clone(node)], grid.clone(), no_overlap(grid))
         }))
     }
 
@@ -159,10 +158,10 @@ impl<T: Element> Array<T> {
         R: BlockResult,
     {
         let function = BlockFunction::of(&f.into_task());
-        Array::of(self.then(&[other.untyped()], |node, others| {
+        Array::from_untyped(self.derive(&[other.untyped()], |node, others| {
             let other = Arc::new(broadcast_node(&others[0], &node.shape())?);
             let inputs = vec![Arc::clone(node), rechunk_to(&other, node.grid.clone())];
-            function.on::<R>(inputs, node.grid.clone(), no_overlap(&node.grid))
+            function.build_node::<R>(inputs, node.grid.clone(), no_overlap(&node.grid))
         }))
     }
 
@@ -196,7 +195,7 @@ impl<T: Element> Array<T> {
         R: BlockResult,
     {
         let (function, mode) = (BlockFunction::of(&f.into_task()), mode.into());
-        Array::of(self.then(&[], |node, _| {
+        Array::from_untyped(self.derive(&[], |node, _| {
             let (depth, axes) = (depth.as_ref(), node.grid.axes.len());
             if depth.len() != axes {
                 return Err(BuildError::Shape(format!(
@@ -207,7 +206,7 @@ impl<T: Element> Array<T> {
                 Some(mode) => Arc::new(pad_edge_blocks(node, depth, mode)?),
                 None => Arc::clone(node),
             };
-            function.on::<R>(vec![input], node.grid.clone(), depth.into())
+            function.build_node::<R>(vec![input], node.grid.clone(), depth.into())
         }))
     }
 }

@@ -52,7 +52,7 @@ impl AnyArray {
         self.scan_with(axis, Fold::Prod, true)
     }
 
-    /// The largest element so far along `axis`. From the first NaN on, it is NaN.
+    /// The running maximum along `axis`. From the first NaN on, it is NaN.
     ///
     /// ```no_run
     /// # fn run(height: starling_arrays::AnyArray) {
@@ -64,7 +64,7 @@ impl AnyArray {
         self.scan_with(axis, Fold::Max, false)
     }
 
-    /// The smallest element so far along `axis`. From the first NaN on, it is NaN.
+    /// The running minimum along `axis`. From the first NaN on, it is NaN.
     #[track_caller]
     pub fn cummin(&self, axis: isize) -> AnyArray {
         self.scan_with(axis, Fold::Min, false)
@@ -72,7 +72,7 @@ impl AnyArray {
 
     #[track_caller]
     fn scan_with(&self, axis: isize, fold: Fold, skips_nan: bool) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let (axis, reduction) = (node.axis(axis)?, Reduction { fold, skips_nan });
             let algorithm = Arc::new(PrefixScan { axis, reduction });
             let kind = NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm };
@@ -82,18 +82,18 @@ impl AnyArray {
 }
 
 typed_result! { Number:
-    cumulative_sum(axis: isize) gives T::Sum;
-    cumulative_prod(axis: isize) gives T::Sum;
+    cumulative_sum(axis: isize) => T::Sum;
+    cumulative_prod(axis: isize) => T::Sum;
 }
 
 typed_result! { Real:
-    cummax(axis: isize) gives T;
-    cummin(axis: isize) gives T;
+    cummax(axis: isize) => T;
+    cummin(axis: isize) => T;
 }
 
 typed_result! { Float:
-    nancumsum(axis: isize) gives T;
-    nancumprod(axis: isize) gives T;
+    nancumsum(axis: isize) => T;
+    nancumprod(axis: isize) => T;
 }
 
 /// An inclusive scan along `axis`.
@@ -120,11 +120,11 @@ impl Algorithm for PrefixScan {
         inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let outputs = inputs.iter().flat_map(|input| {
-            let before = self.submit_carries(cluster, input);
-            let blocks = input.blocks.iter().zip(before);
-            blocks.map(move |(block, before)| {
-                let before: Vec<_> = before.into_iter().collect();
-                cluster.submit(continued::task(block, before, self.axis, self.reduction))
+            let carry = self.submit_carries(cluster, input);
+            let blocks = input.blocks.iter().zip(carry);
+            blocks.map(move |(block, carry)| {
+                let carry: Vec<_> = carry.into_iter().collect();
+                cluster.submit(continued::task(block, carry, self.axis, self.reduction))
             })
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
@@ -134,20 +134,21 @@ impl Algorithm for PrefixScan {
 impl PrefixScan {
     /// The carry of each block: the total of all preceding blocks along the axis, or `None` if there are none.
     fn submit_carries(&self, cluster: &Cluster, input: &Materialized) -> Vec<Option<Future<AnyBlock>>> {
-        let cuts = &input.grid.axes[self.axis];
+        let chunks = &input.grid.axes[self.axis];
         let total = |blocks: Vec<Future<AnyBlock>>| cluster.submit(total::task(blocks, self.axis, self.reduction));
-        let mut before = vec![None; input.blocks.len()];
+        let mut carries = vec![None; input.blocks.len()];
         for lane in lanes(&input.grid, self.axis) {
             // A block without elements has no extremes.
-            let indices = lane.into_iter().enumerate().filter(|(at, _)| cuts.span(*at).len > 0);
-            let lane: Vec<usize> = indices.map(|(_, number)| number).collect();
-            let Some((_, others)) = lane.split_last() else { continue };
-            let totals: Vec<_> = others.iter().map(|number| total(vec![input.blocks[*number].clone()])).collect();
-            for (number, so_far) in lane.iter().skip(1).zip(prefix_totals(&totals, &total)) {
-                before[*number] = Some(so_far);
+            let indices = lane.into_iter().enumerate().filter(|(position, _)| chunks.span(*position).len > 0);
+            let lane: Vec<usize> = indices.map(|(_, block_index)| block_index).collect();
+            let Some((_, preceding)) = lane.split_last() else { continue };
+            let totals: Vec<_> =
+                preceding.iter().map(|block_index| total(vec![input.blocks[*block_index].clone()])).collect();
+            for (block_index, prefix) in lane.iter().skip(1).zip(prefix_totals(&totals, &total)) {
+                carries[*block_index] = Some(prefix);
             }
         }
-        before
+        carries
     }
 }
 
@@ -159,34 +160,34 @@ fn prefix_totals<T>(totals: &[Future<T>], sum: &dyn Fn(Vec<Future<T>>) -> Future
     } else {
         Vec::new()
     };
-    let mut all: Vec<Future<T>> = Vec::with_capacity(totals.len());
-    for (number, total) in totals.iter().enumerate() {
-        let before = if number.is_multiple_of(FAN_IN) {
-            (number / FAN_IN).checked_sub(1).and_then(|group| groups.get(group))
+    let mut prefixes: Vec<Future<T>> = Vec::with_capacity(totals.len());
+    for (index, total) in totals.iter().enumerate() {
+        let carry = if index.is_multiple_of(FAN_IN) {
+            (index / FAN_IN).checked_sub(1).and_then(|group| groups.get(group))
         } else {
-            all.last()
+            prefixes.last()
         };
-        let so_far = before.map_or_else(|| total.clone(), |before| sum(vec![before.clone(), total.clone()]));
-        all.push(so_far);
+        let prefix = carry.map_or_else(|| total.clone(), |carry| sum(vec![carry.clone(), total.clone()]));
+        prefixes.push(prefix);
     }
-    all
+    prefixes
 }
 
 /// Reduces consecutive blocks along the axis, which gets the length 1.
 #[task(crate = starling_runtime, json = false)]
 fn total(blocks: &[Arc<AnyBlock>], axis: usize, reduction: &Reduction) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();
-    let all = concatenate_chunks(&chunks, axis)?;
-    let program = Program { inputs: vec![all.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
-    let axes: Vec<bool> = (0..all.shape().len()).map(|own| own == axis).collect();
-    let region = Region { starts: Dims::from_elem(0, all.shape().len()), shape: all.shape().into() };
-    let operands = [Operand::Chunk(all.clone())];
-    let totals = Kernel::new(&program)?.reduce(all.shape(), &operands, &[*reduction], &axes, &region)?;
+    let combined = concatenate_chunks(&chunks, axis)?;
+    let program = Program { inputs: vec![combined.dtype()], outputs: vec![Src::Input(0)], ..Program::default() };
+    let axes: Vec<bool> = (0..combined.shape().len()).map(|other_axis| other_axis == axis).collect();
+    let region = Region { starts: Dims::from_elem(0, combined.shape().len()), shape: combined.shape().into() };
+    let operands = [Operand::Chunk(combined.clone())];
+    let totals = Kernel::new(&program)?.reduce(combined.shape(), &operands, &[*reduction], &axes, &region)?;
     let total = totals.first().ok_or(KernelError::Program("a reduction has no result"))?;
-    reduction.finish(all.dtype(), total).map(AnyBlock)
+    reduction.finish(combined.dtype(), total).map(AnyBlock)
 }
 
-/// Scans a block, starting from its carry if there is one.
+/// Scans a block, starting from its carry `before` if there is one.
 #[task(crate = starling_runtime, json = false)]
 fn continued(
     block: &AnyBlock,
@@ -215,16 +216,16 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn blocks_continue_from_those_before_them() {
         let cluster = Cluster::local(2).await.unwrap();
-        let plain = Array2::from_shape_fn((40, 3), |(row, column)| ((row * 17 + column * 5) % 9) as i32 - 3);
+        let input = Array2::from_shape_fn((40, 3), |(row, column)| ((row * 17 + column * 5) % 9) as i32 - 3);
         for blocks in [[0, 0], [7, 2], [1, 3], [2, 1]] {
-            let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+            let x = Array::from_ndarray(&cluster, input.clone(), blocks);
             for axis in 0..2 {
-                let (mut sums, mut most) = (plain.mapv(i64::from), plain.clone());
-                sums.accumulate_axis_inplace(Axis(axis), |before, sum| *sum += before);
-                most.accumulate_axis_inplace(Axis(axis), |before, most| *most = (*most).max(*before));
-                let own = axis as isize;
-                assert_eq!(x.cumulative_sum(own).compute().await.unwrap(), sums.into_dyn());
-                assert_eq!(x.cummax(own).compute().await.unwrap(), most.into_dyn());
+                let (mut sums, mut maxima) = (input.mapv(i64::from), input.clone());
+                sums.accumulate_axis_inplace(Axis(axis), |carry, sum| *sum += carry);
+                maxima.accumulate_axis_inplace(Axis(axis), |carry, maxima| *maxima = (*maxima).max(*carry));
+                let signed_axis = axis as isize;
+                assert_eq!(x.cumulative_sum(signed_axis).compute().await.unwrap(), sums.into_dyn());
+                assert_eq!(x.cummax(signed_axis).compute().await.unwrap(), maxima.into_dyn());
             }
         }
     }
@@ -235,8 +236,8 @@ mod tests {
         let x = Array::from_ndarray(&cluster, arr1(&[2.0, 5.0, f64::NAN, 1.0, 3.0]), [2]);
         let sums = x.cumulative_sum(0).compute().await.unwrap();
         assert!(sums[[1]] == 7.0 && sums.iter().skip(2).all(|sum| sum.is_nan()));
-        let least = x.cummin(0).compute().await.unwrap();
-        assert!(least[[1]] == 2.0 && least.iter().skip(2).all(|least| least.is_nan()));
+        let minima = x.cummin(0).compute().await.unwrap();
+        assert!(minima[[1]] == 2.0 && minima.iter().skip(2).all(|minima| minima.is_nan()));
         assert_eq!(x.nancumsum(0).compute().await.unwrap(), arr1(&[2.0, 7.0, 7.0, 8.0, 11.0]).into_dyn());
         assert_eq!(x.nancumprod(-1).compute().await.unwrap(), arr1(&[2.0, 10.0, 10.0, 10.0, 30.0]).into_dyn());
     }

@@ -60,19 +60,19 @@ impl Blocks {
         }
     }
 
-    /// Resolves the grid for rechunking an array whose current grid is `now`.
+    /// Resolves the grid for rechunking an array whose current grid is `current`.
     ///
     /// # Errors
     /// If they do not match the shape.
-    pub(crate) fn grid_from(&self, now: &Grid, dtype: DType) -> Result<Grid, BuildError> {
-        let Blocks::Whole(axes) = self else { return self.grid(&now.shape(), dtype) };
-        let count = now.axes.len() as isize;
-        let own = axes.iter().map(|axis| {
-            let own = if *axis < 0 { axis + count } else { *axis };
-            let exists = (0..count).contains(&own);
-            exists.then_some(own as usize).ok_or_else(|| BuildError::Axis { axis: *axis, shape: now.shape() })
+    pub(crate) fn grid_from(&self, current: &Grid, dtype: DType) -> Result<Grid, BuildError> {
+        let Blocks::Whole(axes) = self else { return self.grid(&current.shape(), dtype) };
+        let ndim = current.axes.len() as isize;
+        let whole_axes = axes.iter().map(|axis| {
+            let resolved = if *axis < 0 { axis + ndim } else { *axis };
+            let exists = (0..ndim).contains(&resolved);
+            exists.then_some(resolved as usize).ok_or_else(|| BuildError::Axis { axis: *axis, shape: current.shape() })
         });
-        Ok(whole_grid(now, &own.collect::<Result<Dims, _>>()?))
+        Ok(whole_grid(current, &whole_axes.collect::<Result<Dims, _>>()?))
     }
 }
 
@@ -113,16 +113,17 @@ pub(crate) fn auto_grid(shape: &[usize], dtype: DType) -> Grid {
 
 /// As [`auto_grid`], but aligned to the stored chunks `storage`, so that no two tasks read the same chunk.
 pub(crate) fn auto_grid_aligned(shape: &[usize], dtype: DType, storage: &Grid) -> Grid {
-    let mut elements = auto_len(dtype);
+    let mut max_elements = auto_len(dtype);
     loop {
-        let block = fit_block_shape(shape, storage, elements);
-        let grid =
-            Grid { axes: storage.axes.iter().zip(&block).map(|(cuts, most)| merge_chunks(cuts, *most)).collect() };
-        let count = grid.axes.iter().fold(1_usize, |count, cuts| count.saturating_mul(cuts.count()));
-        if count <= BLOCKS_MAX || elements == usize::MAX {
+        let block = fit_block_shape(shape, storage, max_elements);
+        let grid = Grid {
+            axes: storage.axes.iter().zip(&block).map(|(chunks, max_len)| merge_chunks(chunks, *max_len)).collect(),
+        };
+        let count = grid.axes.iter().fold(1_usize, |count, chunks| count.saturating_mul(chunks.count()));
+        if count <= BLOCKS_MAX || max_elements == usize::MAX {
             return grid;
         }
-        elements = elements.saturating_mul(2);
+        max_elements = max_elements.saturating_mul(2);
     }
 }
 
@@ -139,30 +140,31 @@ pub(crate) fn max_grown_len(input: &Grid, dtype: DType) -> usize {
 
 /// A grid with one block along each of `axes`. Blocks are no larger than in `grid`, unless these axes alone are.
 pub(crate) fn whole_grid(grid: &Grid, axes: &[usize]) -> Grid {
-    let mut wide = grid.clone();
+    let mut widened = grid.clone();
     for axis in axes {
-        wide.axes[*axis] = Cuts::whole(grid.axes[*axis].len());
+        widened.axes[*axis] = Cuts::whole(grid.axes[*axis].len());
     }
-    limit_block_size(wide, axes, grid.largest())
+    limit_block_size(widened, axes, grid.largest())
 }
 
-/// Splits blocks evenly until none has more than `elements`. The axes in `kept` are not split, so larger blocks may
-/// remain.
-pub(crate) fn limit_block_size(grid: Grid, kept: &[usize], elements: usize) -> Grid {
-    let elements = elements.max(1);
-    let mut sides: Dims = grid.axes.iter().map(|cuts| cuts.longest().max(1)).collect();
+/// Splits blocks evenly until none has more than `max_elements`. The axes in `fixed_axes` are not split, so larger
+/// blocks may remain.
+pub(crate) fn limit_block_size(grid: Grid, fixed_axes: &[usize], max_elements: usize) -> Grid {
+    let max_elements = max_elements.max(1);
+    let mut sides: Dims = grid.axes.iter().map(|chunks| chunks.longest().max(1)).collect();
     loop {
         let volume = volume(&sides);
-        let free = (0..sides.len()).filter(|axis| !kept.contains(axis) && sides[*axis] > 1);
-        let Some(axis) = free.max_by_key(|axis| (sides[*axis], std::cmp::Reverse(*axis))).filter(|_| volume > elements)
+        let adjustable = (0..sides.len()).filter(|axis| !fixed_axes.contains(axis) && sides[*axis] > 1);
+        let Some(axis) =
+            adjustable.max_by_key(|axis| (sides[*axis], std::cmp::Reverse(*axis))).filter(|_| volume > max_elements)
         else {
             break;
         };
         // At most halve the longest side per iteration, so that blocks stay roughly square.
-        let enough = (sides[axis] as u128 * elements as u128 / volume as u128) as usize;
-        sides[axis] = enough.max(sides[axis] / 2).max(1);
+        let fitting_len = (sides[axis] as u128 * max_elements as u128 / volume as u128) as usize;
+        sides[axis] = fitting_len.max(sides[axis] / 2).max(1);
     }
-    Grid { axes: grid.axes.iter().zip(&sides).map(|(cuts, most)| split_chunks(cuts, *most)).collect() }
+    Grid { axes: grid.axes.iter().zip(&sides).map(|(chunks, max_len)| split_chunks(chunks, *max_len)).collect() }
 }
 
 /// The number of elements in a box with these sides.
@@ -170,17 +172,17 @@ fn volume(sides: &[usize]) -> usize {
     sides.iter().fold(1, |volume: usize, side| volume.saturating_mul(*side))
 }
 
-/// A block shape of about `elements` that is a multiple of the stored chunks: as square as possible, and dividing each
-/// axis as evenly as possible.
-fn fit_block_shape(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
-    let units: Dims = storage.axes.iter().map(|cuts| cuts.longest().max(1)).collect();
+/// A block shape of about `max_elements` that is a multiple of the stored chunks: as square as possible, and dividing
+/// each axis as evenly as possible.
+fn fit_block_shape(shape: &[usize], storage: &Grid, max_elements: usize) -> Dims {
+    let units: Dims = storage.axes.iter().map(|chunks| chunks.longest().max(1)).collect();
     let sides = |side: usize| -> Dims {
         shape.iter().zip(&units).map(|(len, unit)| side.clamp(*unit, (*len).max(*unit))).collect()
     };
     let (mut low, mut high) = (1, shape.iter().copied().max().unwrap_or_default().max(1));
     while low < high {
         let middle = low + (high - low).div_ceil(2);
-        if volume(&sides(middle)) <= elements {
+        if volume(&sides(middle)) <= max_elements {
             low = middle;
         } else {
             high = middle - 1;
@@ -195,10 +197,10 @@ fn fit_block_shape(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
     // Rounding down to stored chunks may leave capacity for more of them.
     let grown = |block: &Dims, axis: usize| (block[axis] + units[axis]).min(shape[axis]);
     let next = |block: &Dims| {
-        let others = |axis: usize| volume(block) / block[axis];
-        let fits = |axis: &usize| others(*axis).saturating_mul(grown(block, *axis)) <= elements;
-        let free = (0..block.len()).filter(|axis| units[*axis] > 1 && block[*axis] < shape[*axis]);
-        free.filter(fits).min_by_key(|axis| block[*axis])
+        let cross_section = |axis: usize| volume(block) / block[axis];
+        let fits = |axis: &usize| cross_section(*axis).saturating_mul(grown(block, *axis)) <= max_elements;
+        let adjustable = (0..block.len()).filter(|axis| units[*axis] > 1 && block[*axis] < shape[*axis]);
+        adjustable.filter(fits).min_by_key(|axis| block[*axis])
     };
     while let Some(axis) = next(&block) {
         block[axis] = grown(&block, axis);
@@ -210,42 +212,43 @@ fn fit_block_shape(shape: &[usize], storage: &Grid, elements: usize) -> Dims {
     block
 }
 
-/// Merges adjacent blocks up to a length of `most`.
-fn merge_chunks(cuts: &Cuts, most: usize) -> Cuts {
-    if let Cuts::Regular { len, block } = cuts {
-        return Cuts::regular(*len, (most / block).max(1) * block);
+/// Merges adjacent blocks up to a length of `max_len`.
+fn merge_chunks(chunks: &Cuts, max_len: usize) -> Cuts {
+    if let Cuts::Regular { len, block } = chunks {
+        return Cuts::regular(*len, (max_len / block).max(1) * block);
     }
     let mut lengths: Vec<usize> = Vec::new();
-    for number in 0..cuts.count() {
-        let len = cuts.span(number).len;
+    for block_index in 0..chunks.count() {
+        let len = chunks.span(block_index).len;
         match lengths.last_mut() {
-            Some(last) if *last + len <= most => *last += len,
+            Some(last) if *last + len <= max_len => *last += len,
             _ => lengths.push(len),
         }
     }
     Cuts::of_lengths(lengths)
 }
 
-/// Splits each block longer than `most` into similar parts. Existing boundaries are kept.
-pub(crate) fn split_chunks(cuts: &Cuts, most: usize) -> Cuts {
-    let longest = cuts.longest();
-    if longest <= most {
-        return cuts.clone();
+/// Splits each block longer than `max_len` into similar parts. Existing boundaries are kept.
+pub(crate) fn split_chunks(chunks: &Cuts, max_len: usize) -> Cuts {
+    let longest = chunks.longest();
+    if longest <= max_len {
+        return chunks.clone();
     }
-    let part = |len: usize| len.div_ceil(len.div_ceil(most).max(1)).max(1);
-    if let Cuts::Regular { len, .. } = cuts {
-        let most = part(longest);
+    let part_len_for = |len: usize| len.div_ceil(len.div_ceil(max_len).max(1)).max(1);
+    if let Cuts::Regular { len, .. } = chunks {
+        let max_len = part_len_for(longest);
         // Prefer a length that divides the block, so that the chunks stay regular and take constant memory.
-        let fills = |part: &usize| longest.is_multiple_of(*part);
-        let even = if cuts.count() == 1 { Some(most) } else { (most.div_ceil(2)..=most).rev().find(fills) };
-        if let Some(even) = even {
-            return Cuts::regular(*len, even);
+        let divides_block = |part: &usize| longest.is_multiple_of(*part);
+        let regular_len =
+            if chunks.count() == 1 { Some(max_len) } else { (max_len.div_ceil(2)..=max_len).rev().find(divides_block) };
+        if let Some(regular_len) = regular_len {
+            return Cuts::regular(*len, regular_len);
         }
     }
-    let parts = (0..cuts.count()).flat_map(|number| {
-        let Span { len, .. } = cuts.span(number);
-        let part = part(len);
-        (0..len.div_ceil(part).max(1)).map(move |at| part.min(len - at * part))
+    let parts = (0..chunks.count()).flat_map(|block_index| {
+        let Span { len, .. } = chunks.span(block_index);
+        let part = part_len_for(len);
+        (0..len.div_ceil(part).max(1)).map(move |index| part.min(len - index * part))
     });
     Cuts::of_lengths(parts)
 }
@@ -254,8 +257,8 @@ pub(crate) fn split_chunks(cuts: &Cuts, most: usize) -> Cuts {
 mod tests {
     use super::*;
 
-    fn lengths(cuts: &Cuts) -> Vec<usize> {
-        (0..cuts.count()).map(|number| cuts.span(number).len).collect()
+    fn lengths(chunks: &Cuts) -> Vec<usize> {
+        (0..chunks.count()).map(|block_index| chunks.span(block_index).len).collect()
     }
 
     #[test]
@@ -289,8 +292,8 @@ mod tests {
         let stored = Grid::regular(&shape, &[0, 4500]);
         assert_eq!(auto_grid_aligned(&shape, DType::Float64, &stored), stored);
         let irregular = Grid { axes: [Cuts::of_lengths([3_000_000, 1_000_000, 2_000_000])].into_iter().collect() };
-        let joined = auto_grid_aligned(&[6_000_000], DType::Float64, &irregular);
-        assert_eq!(lengths(&joined.axes[0]), [3_000_000, 3_000_000]);
+        let merged = auto_grid_aligned(&[6_000_000], DType::Float64, &irregular);
+        assert_eq!(lengths(&merged.axes[0]), [3_000_000, 3_000_000]);
     }
 
     #[test]

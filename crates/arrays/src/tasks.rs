@@ -25,21 +25,21 @@ use starling_runtime::value::{CodecError, Encoded, Value};
 
 use crate::block::AnyBlock;
 use crate::source::BlockKey;
-use crate::stage::{Partials, Stage, locate_error, merge_partials, without_axes};
+use crate::stage::{Partials, Stage, drop_axes, failure_with_context, merge_partials};
 
 /// A stage of at most this many bytes is passed inline in each task's arguments.
-const OWN_BYTES_MAX: usize = 4 << 10;
+const INLINE_BYTES_MAX: usize = 4 << 10;
 
 /// The same, for the arguments of all tasks together.
-const OWN_BYTES_TOTAL: usize = 16 << 20;
+const INLINE_TOTAL_BYTES_MAX: usize = 16 << 20;
 
 /// A stage as an argument of its tasks.
 #[derive(Clone)]
 pub(crate) enum SharedStage {
     /// A small stage, passed inline.
-    Own(Arc<Stage>),
+    Inline(Arc<Stage>),
     /// The future of a large one, or of one with very many tasks. Workers fetch it once.
-    Sent(Future<Stage>),
+    Remote(Future<Stage>),
 }
 
 impl SharedStage {
@@ -49,25 +49,25 @@ impl SharedStage {
     /// If it cannot be encoded.
     pub(crate) fn new(cluster: &Cluster, stage: &Arc<Stage>, tasks: usize) -> Result<SharedStage, CodecError> {
         let nbytes = Encoded::of(&**stage)?.nbytes() as usize;
-        if nbytes <= OWN_BYTES_MAX && nbytes.saturating_mul(tasks) <= OWN_BYTES_TOTAL {
-            return Ok(SharedStage::Own(Arc::clone(stage)));
+        if nbytes <= INLINE_BYTES_MAX && nbytes.saturating_mul(tasks) <= INLINE_TOTAL_BYTES_MAX {
+            return Ok(SharedStage::Inline(Arc::clone(stage)));
         }
         // Tasks go where their inputs are, so every worker should have a copy.
         let copies = cluster.workers().clamp(1, usize::from(u8::MAX)) as u8;
-        Ok(SharedStage::Sent(cluster.submit(shared::task(&**stage).replicas(copies))))
+        Ok(SharedStage::Remote(cluster.submit(shared::task(&**stage).replicas(copies))))
     }
 
     /// The number of task inputs that the stage itself occupies.
     fn inputs(&self) -> usize {
-        usize::from(matches!(self, SharedStage::Sent(_)))
+        usize::from(matches!(self, SharedStage::Remote(_)))
     }
 }
 
 impl IntoArg<Stage> for &SharedStage {
     fn into_arg(self, args: &mut ArgList) {
         match self {
-            SharedStage::Own(stage) => IntoArg::<Stage>::into_arg(&**stage, args),
-            SharedStage::Sent(stage) => IntoArg::<Stage>::into_arg(stage, args),
+            SharedStage::Inline(stage) => IntoArg::<Stage>::into_arg(&**stage, args),
+            SharedStage::Remote(stage) => IntoArg::<Stage>::into_arg(stage, args),
         }
     }
 }
@@ -78,19 +78,19 @@ fn shared(stage: Stage) -> Stage {
     stage
 }
 
-/// The call for one task of a stage. `whole` and `split` are the inputs that [`Stage::needs`] lists; the task fetches
-/// only its own part of each split input.
+/// The call for one task of a stage. `unsplit` and `split` are the inputs that [`Stage::dependencies`] lists; the task
+/// fetches only its own part of each split input.
 pub(crate) fn stage_call(
     task: usize,
     stage: &Stage,
     shared: &SharedStage,
-    whole: Vec<Future<AnyBlock>>,
+    unsplit: Vec<Future<AnyBlock>>,
     split: Vec<Future<AnyBlock>>,
 ) -> Call<AnyBlock> {
-    let (first, is_split) = (shared.inputs() + whole.len(), !split.is_empty());
+    let (first, is_split) = (shared.inputs() + unsplit.len(), !split.is_empty());
     let call = Call::new(&STAGE).arg::<usize>(task).arg::<Stage>(shared);
-    let call = call.arg::<Vec<Arc<AnyBlock>>>(whole).arg::<Vec<Arc<AnyBlock>>>(split);
-    if is_split { call.part(stage.part_of(task), stage.parts(), first) } else { call }
+    let call = call.arg::<Vec<Arc<AnyBlock>>>(unsplit).arg::<Vec<Arc<AnyBlock>>>(split);
+    if is_split { call.part(stage.slice_chunk(task), stage.parts(), first) } else { call }
 }
 
 /// Merges partial results, which are given in the order of their blocks.
@@ -135,8 +135,8 @@ static STAGE: TaskDef = TaskDef {
     entries: || {
         entries(|args| {
             let (task, stage) = (args.owned::<usize>(0)?, args.shared::<Stage>(1)?);
-            let (whole, split) = (args.list_shared::<AnyBlock>(2)?, args.list_shared::<Parts>(3)?);
-            stage.run(task, whole, split)
+            let (unsplit, split) = (args.list_shared::<AnyBlock>(2)?, args.list_shared::<Parts>(3)?);
+            stage.run(task, unsplit, split)
         })
     },
 };
@@ -150,9 +150,9 @@ static MERGE: TaskDef = TaskDef {
         entries(|args| {
             let (reductions, partials) = (args.shared::<Vec<Reduction>>(0)?, args.list_shared::<Partials>(1)?);
             let merged = reductions.iter().enumerate().map(|(number, reduction)| {
-                all_of(&partials, number)
+                partials_of(&partials, number)
                     .and_then(|partials| merge_partials(*reduction, partials))
-                    .map_err(|error| locate_error(error, reduction.name()))
+                    .map_err(|error| failure_with_context(error, reduction.name()))
             });
             Ok(Value::live(Partials::new(merged.collect::<Result<_, _>>()?)))
         })
@@ -168,9 +168,9 @@ static FINISH: TaskDef = TaskDef {
         entries(|args| {
             let Ending { number, reduction, dtype, dropped } = args.owned::<Ending>(0)?;
             let partials = args.list_shared::<Partials>(1)?;
-            let merged = all_of(&partials, number).and_then(|partials| merge_partials(reduction, partials));
-            let chunk = merged.and_then(|partial| without_axes(reduction.finish(dtype, &partial)?, &dropped));
-            Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, reduction.name()))?)))
+            let merged = partials_of(&partials, number).and_then(|partials| merge_partials(reduction, partials));
+            let chunk = merged.and_then(|partial| drop_axes(reduction.finish(dtype, &partial)?, &dropped));
+            Ok(Value::live(AnyBlock(chunk.map_err(|error| failure_with_context(error, reduction.name()))?)))
         })
     },
 };
@@ -184,7 +184,9 @@ static SPLIT: TaskDef = TaskDef {
         entries(|args| {
             let (Splitting { key, first, last }, stage) = (args.owned::<Splitting>(0)?, args.shared::<Stage>(1)?);
             let parts = stage.split(key, &first, &last, &*args.shared::<AnyBlock>(2)?);
-            Ok(Value::live(parts.map_err(|error| locate_error(error, &format!("block {} of an input", key.1)))?))
+            Ok(Value::live(
+                parts.map_err(|error| failure_with_context(error, &format!("block {} of an input", key.1)))?,
+            ))
         })
     },
 };
@@ -199,6 +201,6 @@ fn entries(run: fn(&mut TaskArgs) -> Result<Value, FailureCause>) -> Entries {
 }
 
 /// The partial results of one reduction.
-fn all_of(partials: &[Arc<Partials>], number: usize) -> Result<Vec<Partial>, KernelError> {
-    partials.iter().map(|partials| partials.get(number)).collect()
+fn partials_of(partials: &[Arc<Partials>], index: usize) -> Result<Vec<Partial>, KernelError> {
+    partials.iter().map(|partials| partials.get(index)).collect()
 }

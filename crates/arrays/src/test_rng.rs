@@ -1,4 +1,4 @@
-//! Numbers for tests that look random, and are the same in each run.
+//! A deterministic random number generator for tests.
 
 use starling_core::splitmix::SplitMix64;
 

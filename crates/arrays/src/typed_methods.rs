@@ -11,7 +11,7 @@ macro_rules! typed {
                 )]
                 #[track_caller]
                 pub fn $name(&self, $($argument: $type),*) -> crate::handle::Array<T> {
-                    crate::handle::Array::of(self.untyped().$name($($argument),*))
+                    crate::handle::Array::from_untyped(self.untyped().$name($($argument),*))
                 }
             )*
         }
@@ -22,7 +22,7 @@ pub(crate) use typed;
 
 /// Forwards methods of [`AnyArray`](crate::AnyArray) whose result type depends on `T` to [`Array<T>`](crate::Array).
 macro_rules! typed_result {
-    ($bound:ident: $($name:ident($($argument:ident: $type:ty),*) gives $result:ty;)*) => {
+    ($bound:ident: $($name:ident($($argument:ident: $type:ty),*) => $result:ty;)*) => {
         impl<T: $bound> crate::handle::Array<T> {
             $(
                 #[doc = concat!(
@@ -31,7 +31,7 @@ macro_rules! typed_result {
                 )]
                 #[track_caller]
                 pub fn $name(&self, $($argument: $type),*) -> crate::handle::Array<$result> {
-                    crate::handle::Array::of(self.untyped().$name($($argument),*))
+                    crate::handle::Array::from_untyped(self.untyped().$name($($argument),*))
                 }
             )*
         }

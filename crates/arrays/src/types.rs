@@ -29,7 +29,7 @@ pub trait Inexact: Number {}
 pub trait Float: Real + Inexact {}
 
 macro_rules! integers {
-    ($($type:ident has sums of $sum:ident;)*) => {
+    ($($type:ident => Sum = $sum:ident;)*) => {
         $(impl Number for $type {
             type Sum = $sum;
             type Mean = f64;
@@ -43,7 +43,7 @@ macro_rules! integers {
 }
 
 macro_rules! complex {
-    ($($type:ident has parts of $part:ident;)*) => {
+    ($($type:ident => Part = $part:ident;)*) => {
         $(impl Number for $type {
             type Sum = $type;
             type Mean = $type;
@@ -55,19 +55,19 @@ macro_rules! complex {
 }
 
 integers! {
-    i8 has sums of i64;
-    i16 has sums of i64;
-    i32 has sums of i64;
-    i64 has sums of i64;
-    u8 has sums of u64;
-    u16 has sums of u64;
-    u32 has sums of u64;
-    u64 has sums of u64;
+    i8 => Sum = i64;
+    i16 => Sum = i64;
+    i32 => Sum = i64;
+    i64 => Sum = i64;
+    u8 => Sum = u64;
+    u16 => Sum = u64;
+    u32 => Sum = u64;
+    u64 => Sum = u64;
 }
 
 complex! {
-    Complex32 has parts of f32;
-    Complex64 has parts of f64;
+    Complex32 => Part = f32;
+    Complex64 => Part = f64;
 }
 
 /// One blanket implementation for both types lets the compiler infer result types for literals such as `1.5`, before it

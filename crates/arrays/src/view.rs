@@ -29,7 +29,7 @@ pub(crate) struct View {
 
 /// A strided range of indices along one axis: `start`, `start + step` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Steps {
+pub(crate) struct StridedRange {
     /// The first index.
     pub(crate) start: usize,
     /// The step, not 0 if there are several indices.
@@ -38,7 +38,7 @@ pub(crate) struct Steps {
     pub(crate) len: usize,
 }
 
-impl Steps {
+impl StridedRange {
     /// The smallest span that contains all the indices.
     pub(crate) fn span(self) -> Span {
         let last = self.start.wrapping_add_signed(self.step * self.len.saturating_sub(1) as isize);
@@ -49,23 +49,23 @@ impl Steps {
 
 impl View {
     /// The identity view.
-    pub(crate) fn whole(shape: &[usize]) -> View {
+    pub(crate) fn identity(shape: &[usize]) -> View {
         let axes = (0..shape.len()).map(|axis| ViewAxis { axis: Some(axis as u8), start: 0, step: 1 });
         View { shape: shape.into(), axes: axes.collect() }
     }
 
     /// True if this is the identity view of an array of shape `base`.
-    pub(crate) fn is_whole(&self, base: &[usize]) -> bool {
-        *self == View::whole(base)
+    pub(crate) fn is_identity(&self, base: &[usize]) -> bool {
+        *self == View::identity(base)
     }
 
     /// The broadcast from `from` to `to`; `None` if the shapes are incompatible.
     pub(crate) fn broadcast(from: &[usize], to: &[usize]) -> Option<View> {
         let added = to.len().checked_sub(from.len())?;
         let axes = from.iter().enumerate().map(|(axis, len)| {
-            let at = added + axis;
-            if *len == to[at] {
-                return Some(ViewAxis { axis: Some(at as u8), start: 0, step: 1 });
+            let target_axis = added + axis;
+            if *len == to[target_axis] {
+                return Some(ViewAxis { axis: Some(target_axis as u8), start: 0, step: 1 });
             }
             (*len == 1).then_some(ViewAxis { axis: None, start: 0, step: 0 })
         });
@@ -90,9 +90,9 @@ impl View {
         view.shape.remove(axis);
         for base in &mut view.axes {
             base.axis = match base.axis {
-                Some(own) if usize::from(own) == axis => None,
-                Some(own) if usize::from(own) > axis => Some(own - 1),
-                own => own,
+                Some(view_axis) if usize::from(view_axis) == axis => None,
+                Some(view_axis) if usize::from(view_axis) > axis => Some(view_axis - 1),
+                view_axis => view_axis,
             };
         }
         view
@@ -101,8 +101,8 @@ impl View {
     /// Inserts an axis of length 1 at position `axis`.
     pub(crate) fn with_axis(mut self, axis: usize) -> View {
         self.shape.insert(axis, 1);
-        for own in self.axes.iter_mut().filter_map(|base| base.axis.as_mut()) {
-            *own += u8::from(usize::from(*own) >= axis);
+        for view_axis in self.axes.iter_mut().filter_map(|base| base.axis.as_mut()) {
+            *view_axis += u8::from(usize::from(*view_axis) >= axis);
         }
         self
     }
@@ -110,14 +110,14 @@ impl View {
     /// Permutes the axes: axis `n` of the result is axis `order[n]`. `order` must be a permutation.
     pub(crate) fn permuted(mut self, order: &[usize]) -> View {
         self.shape = order.iter().map(|axis| self.shape[*axis]).collect();
-        for own in self.axes.iter_mut().filter_map(|base| base.axis.as_mut()) {
-            *own = order.iter().position(|axis| *axis == usize::from(*own)).unwrap_or_default() as u8;
+        for view_axis in self.axes.iter_mut().filter_map(|base| base.axis.as_mut()) {
+            *view_axis = order.iter().position(|axis| *axis == usize::from(*view_axis)).unwrap_or_default() as u8;
         }
         self
     }
 
     /// Composes this view with `inner`, into one view of `inner`'s base array.
-    pub(crate) fn of(&self, inner: &View) -> View {
+    pub(crate) fn compose(&self, inner: &View) -> View {
         let axes = inner.axes.iter().map(|base| {
             let Some(outer) = base.axis.map(|axis| self.axes[usize::from(axis)]) else { return *base };
             ViewAxis {
@@ -137,23 +137,23 @@ impl View {
     pub(crate) fn apply(&self, base: &Chunk, spans: &Spans) -> Result<Chunk, KernelError> {
         // Drop the axes that no view axis drives, and permute the others into the view's order.
         let mut chunk = base.clone();
-        let mut owners: SmallVec<[Option<u8>; 4]> =
+        let mut view_axes: SmallVec<[Option<u8>; 4]> =
             self.axes.iter().map(|axis| axis.axis.filter(|_| axis.step != 0)).collect();
-        for axis in (0..owners.len()).rev() {
-            if owners[axis].is_none() {
+        for axis in (0..view_axes.len()).rev() {
+            if view_axes[axis].is_none() {
                 chunk = if chunk.shape()[axis] == 0 {
-                    chunk.select(axis, 0, 1, 0)?.reshaped(&without(&chunk, axis))?
+                    chunk.select(axis, 0, 1, 0)?.reshaped(&empty_shape_without(&chunk, axis))?
                 } else {
                     chunk.at(axis, 0)?
                 };
-                owners.remove(axis);
+                view_axes.remove(axis);
             }
         }
-        let mut order: Dims = (0..owners.len()).collect();
-        order.sort_by_key(|axis| owners[*axis]);
+        let mut order: Dims = (0..view_axes.len()).collect();
+        order.sort_by_key(|axis| view_axes[*axis]);
         chunk = chunk.permuted(&order)?;
         for axis in 0..self.shape.len() {
-            if !owners.contains(&Some(axis as u8)) {
+            if !view_axes.contains(&Some(axis as u8)) {
                 chunk = chunk.with_axis(axis)?;
             }
         }
@@ -163,7 +163,7 @@ impl View {
 }
 
 /// The chunk's shape without one axis, adjusted to stay empty.
-fn without(chunk: &Chunk, axis: usize) -> Dims {
+fn empty_shape_without(chunk: &Chunk, axis: usize) -> Dims {
     let mut shape: Dims = chunk.shape().into();
     shape.remove(axis);
     if !shape.contains(&0)
@@ -192,15 +192,15 @@ mod tests {
     #[test]
     fn a_composed_view_equals_its_views_in_sequence() {
         let base = chunk(&[4, 5, 6]);
-        let inner = View::whole(&[4, 5, 6]).sliced(2, 5, -2, 3).at(0, 2).permuted(&[1, 0]).with_axis(1);
+        let inner = View::identity(&[4, 5, 6]).sliced(2, 5, -2, 3).at(0, 2).permuted(&[1, 0]).with_axis(1);
         assert_eq!(inner.shape.as_slice(), [3, 1, 5]);
         let outer = View::broadcast(&[3, 1, 5], &[2, 3, 4, 5]).unwrap().sliced(3, 1, 2, 2);
         let spans: Spans =
             [(0, 2), (1, 2), (3, 1), (0, 2)].map(|(start, len)| Span { start, len }).into_iter().collect();
-        let whole = |shape: &[usize]| -> Spans { shape.iter().map(|len| Span { start: 0, len: *len }).collect() };
-        let middle = read(&inner, &base, &whole(&inner.shape));
+        let full_spans = |shape: &[usize]| -> Spans { shape.iter().map(|len| Span { start: 0, len: *len }).collect() };
+        let middle = read(&inner, &base, &full_spans(&inner.shape));
         let expected = read(&outer, &middle, &spans);
-        assert_eq!(read(&outer.of(&inner), &base, &spans), expected);
+        assert_eq!(read(&outer.compose(&inner), &base, &spans), expected);
         assert_eq!(expected.shape(), [2, 2, 1, 2]);
     }
 

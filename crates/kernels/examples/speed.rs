@@ -17,23 +17,23 @@ const SIDE: usize = 4096;
 fn main() -> Result<(), KernelError> {
     let numbers = (0..(SIDE * SIDE) as u64).map(|at| at.wrapping_mul(0x9E37_79B9_7F4A_7C15) as f64 / u64::MAX as f64);
     let numbers = numbers.collect::<Vec<_>>();
-    let vectors = pulp::Arch::new();
+    let arch = pulp::Arch::new();
     let baseline = best_time(|| {
-        vectors.dispatch(
+        arch.dispatch(
             #[inline(always)]
             || sum(&numbers, |x| x),
         )
     });
-    let by_hand = best_time(|| {
-        vectors.dispatch(
+    let hand_written = best_time(|| {
+        arch.dispatch(
             #[inline(always)]
             || sum(&numbers, |x| (x * 2.0 + 1.0) * x - 0.5),
         )
     });
-    println!("{SIDE} x {SIDE} float64 numbers: milliseconds, and the speed as a part of that of the first line");
+    println!("{SIDE} x {SIDE} float64 numbers: milliseconds, and the speed relative to the first line");
     let report = |name: &str, time: f64| println!("{name:<36}{:>8.2}{:>6.0}%", time * 1e3, baseline / time * 100.0);
     report("sum, by hand", baseline);
-    report("(x * 2 + 1) * x - 0.5, sum, by hand", by_hand);
+    report("(x * 2 + 1) * x - 0.5, sum, by hand", hand_written);
 
     let x = Chunk::new::<f64>(&[SIDE, SIDE], numbers)?;
     let [sum, mean, std] = [Fold::Sum, Fold::Mean, Fold::Std { correction: 0.0 }].map(Reduction::new);
@@ -70,8 +70,8 @@ fn sum(numbers: &[f64], function: impl Fn(f64) -> f64) -> f64 {
 fn polynomial(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Src, KernelError> {
     let [two, one, half] = [2.0, 1.0, 0.5].map(|value| program.constant(Scalar::new(value)));
     let double = program.push(Op::Mul, &[x, two?])?;
-    let more = program.push(Op::Add, &[double, one?])?;
-    let product = program.push(Op::Mul, &[more, x])?;
+    let shifted = program.push(Op::Add, &[double, one?])?;
+    let product = program.push(Op::Mul, &[shifted, x])?;
     program.push(Op::Sub, &[product, half?])
 }
 
@@ -84,13 +84,13 @@ fn sin_cos_identity(program: &mut ProgramBuilder, [x, _]: [Src; 2]) -> Result<Sr
 /// Times a reduction of an expression over `x` and its transpose.
 fn time_reduction(
     x: &Chunk,
-    make: fn(&mut ProgramBuilder, [Src; 2]) -> Result<Src, KernelError>,
+    build: fn(&mut ProgramBuilder, [Src; 2]) -> Result<Src, KernelError>,
     reductions: &[Reduction],
     axes: [bool; 2],
 ) -> Result<f64, KernelError> {
     let mut program = ProgramBuilder::new();
     let args = [program.input(DType::Float64)?, program.input(DType::Float64)?];
-    let value = make(&mut program, args)?;
+    let value = build(&mut program, args)?;
     let kernel = Kernel::new(&program.finish(vec![value; reductions.len()]))?;
     let operands = [x.clone(), x.permuted(&[1, 0])?].map(Operand::Chunk);
     let region = Region { starts: [0, 0].into_iter().collect(), shape: x.shape().into() };

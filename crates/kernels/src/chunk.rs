@@ -28,7 +28,7 @@ pub struct Chunk {
     data: Bytes,
 }
 
-/// Lets a `Vec` back a [`Bytes`] without a copy.
+/// Adapts a `Vec` for [`Bytes::from_owner`], which avoids a copy.
 struct VecOwner<T>(Vec<T>);
 
 impl<T: Pod> AsRef<[u8]> for VecOwner<T> {
@@ -170,12 +170,12 @@ impl Chunk {
 
     /// The raw bytes in C order. Copies only if the chunk is not contiguous.
     pub fn to_bytes(&self) -> Bytes {
-        let whole = self.to_contiguous();
-        if whole.is_empty() {
+        let contiguous_chunk = self.to_contiguous();
+        if contiguous_chunk.is_empty() {
             return Bytes::new();
         }
-        let from = whole.offset * whole.dtype.nbytes();
-        whole.data.slice(from..from + whole.nbytes())
+        let from = contiguous_chunk.offset * contiguous_chunk.dtype.nbytes();
+        contiguous_chunk.data.slice(from..from + contiguous_chunk.nbytes())
     }
 
     /// The element at `index`, which has one index per axis.
@@ -183,14 +183,15 @@ impl Chunk {
     /// # Errors
     /// If the index is out of bounds.
     pub fn get(&self, index: &[usize]) -> Result<Scalar, KernelError> {
-        let is_inside = index.len() == self.shape.len() && index.iter().zip(&self.shape).all(|(at, len)| at < len);
-        if !is_inside {
+        let is_in_bounds =
+            index.len() == self.shape.len() && index.iter().zip(&self.shape).all(|(position, len)| position < len);
+        if !is_in_bounds {
             return Err(KernelError::Place { place: index.into(), shape: self.shape.clone() });
         }
-        let steps = index.iter().zip(&self.strides).map(|(at, stride)| *at as isize * stride);
-        let at = self.offset.wrapping_add_signed(steps.sum());
+        let steps = index.iter().zip(&self.strides).map(|(position, stride)| *position as isize * stride);
+        let element_offset = self.offset.wrapping_add_signed(steps.sum());
         with_element!(self.dtype, T => {
-            let stored = self.buffer::<T>()?.get(at).copied().ok_or(KernelError::Misaligned)?;
+            let stored = self.buffer::<T>()?.get(element_offset).copied().ok_or(KernelError::Misaligned)?;
             Ok(Scalar::new(<T as Element>::of_stored(stored)))
         })
     }
@@ -200,10 +201,10 @@ impl Chunk {
     /// # Errors
     /// If the slice is out of bounds.
     pub fn select(&self, axis: usize, start: usize, step: isize, len: usize) -> Result<Chunk, KernelError> {
-        let whole = self.axis_len(axis)?;
+        let axis_len = self.axis_len(axis)?;
         let last = start.checked_add_signed(step.saturating_mul(len.saturating_sub(1) as isize));
-        if len > 0 && (start >= whole || last.is_none_or(|last| last >= whole)) {
-            return Err(KernelError::Select { axis, start, step, len, whole });
+        if len > 0 && (start >= axis_len || last.is_none_or(|last| last >= axis_len)) {
+            return Err(KernelError::Select { axis, start, step, len, whole: axis_len });
         }
         let mut view = self.clone();
         view.shape[axis] = len;
@@ -244,12 +245,12 @@ impl Chunk {
         Ok(view)
     }
 
-    /// Selects index `at` along an axis, and drops that axis.
+    /// Selects one index along an axis, and drops that axis.
     ///
     /// # Errors
     /// If the axis or the index is out of bounds.
-    pub fn at(&self, axis: usize, at: usize) -> Result<Chunk, KernelError> {
-        let mut view = self.select(axis, at, 1, 1)?;
+    pub fn at(&self, axis: usize, index: usize) -> Result<Chunk, KernelError> {
+        let mut view = self.select(axis, index, 1, 1)?;
         view.shape.remove(axis);
         view.strides.remove(axis);
         Ok(view)
@@ -281,8 +282,8 @@ impl Chunk {
         if shape.iter().product::<usize>() != self.len() {
             return Err(KernelError::Length { shape: shape.into(), found: self.len() });
         }
-        let whole = self.to_contiguous();
-        Ok(Chunk { shape: shape.into(), strides: dense_strides(shape), ..whole })
+        let contiguous_chunk = self.to_contiguous();
+        Ok(Chunk { shape: shape.into(), strides: dense_strides(shape), ..contiguous_chunk })
     }
 
     fn axis_len(&self, axis: usize) -> Result<usize, KernelError> {
@@ -296,8 +297,8 @@ impl PartialEq for Chunk {
         if self.dtype != other.dtype || self.shape != other.shape {
             return false;
         }
-        let (one, other) = (self.to_contiguous(), other.to_contiguous());
-        with_element!(self.dtype, T => one.elements::<T>() == other.elements::<T>())
+        let (this, other) = (self.to_contiguous(), other.to_contiguous());
+        with_element!(self.dtype, T => this.elements::<T>() == other.elements::<T>())
     }
 }
 
@@ -321,33 +322,33 @@ mod tests {
 
     #[test]
     fn views_share_memory_and_select_the_right_elements() {
-        let whole = numbers(&[3, 4]);
-        assert_eq!(elements(&whole.select(1, 3, -2, 2).unwrap()), [3, 1, 7, 5, 11, 9]);
-        assert_eq!(elements(&whole.permuted(&[1, 0]).unwrap()), [0, 4, 8, 1, 5, 9, 2, 6, 10, 3, 7, 11]);
-        assert_eq!(elements(&whole.at(0, 1).unwrap()), [4, 5, 6, 7]);
-        assert_eq!(elements(&whole.at(0, 1).unwrap().broadcast(&[2, 4]).unwrap()), [4, 5, 6, 7, 4, 5, 6, 7]);
-        assert_eq!(elements(&whole.select(0, 3, 1, 0).unwrap()), [0_i64; 0]);
-        assert_eq!(whole.permuted(&[1, 0]).unwrap().get(&[3, 2]).unwrap(), Scalar::new(11_i64));
-        assert_eq!(elements(&whole.permuted(&[1, 0]).unwrap().reshaped(&[12]).unwrap())[..3], [0, 4, 8]);
+        let chunk = numbers(&[3, 4]);
+        assert_eq!(elements(&chunk.select(1, 3, -2, 2).unwrap()), [3, 1, 7, 5, 11, 9]);
+        assert_eq!(elements(&chunk.permuted(&[1, 0]).unwrap()), [0, 4, 8, 1, 5, 9, 2, 6, 10, 3, 7, 11]);
+        assert_eq!(elements(&chunk.at(0, 1).unwrap()), [4, 5, 6, 7]);
+        assert_eq!(elements(&chunk.at(0, 1).unwrap().broadcast(&[2, 4]).unwrap()), [4, 5, 6, 7, 4, 5, 6, 7]);
+        assert_eq!(elements(&chunk.select(0, 3, 1, 0).unwrap()), [0_i64; 0]);
+        assert_eq!(chunk.permuted(&[1, 0]).unwrap().get(&[3, 2]).unwrap(), Scalar::new(11_i64));
+        assert_eq!(elements(&chunk.permuted(&[1, 0]).unwrap().reshaped(&[12]).unwrap())[..3], [0, 4, 8]);
     }
 
     #[test]
     fn invalid_arguments_are_errors() {
-        let whole = numbers(&[3, 4]);
-        assert!(whole.select(0, 2, 1, 2).is_err());
-        assert!(whole.select(0, 0, -1, 2).is_err());
-        assert!(whole.select(2, 0, 1, 1).is_err());
-        assert!(whole.permuted(&[0, 0]).is_err());
-        assert!(whole.broadcast(&[3, 3, 5]).is_err());
-        assert!(whole.reshaped(&[5]).is_err());
+        let chunk = numbers(&[3, 4]);
+        assert!(chunk.select(0, 2, 1, 2).is_err());
+        assert!(chunk.select(0, 0, -1, 2).is_err());
+        assert!(chunk.select(2, 0, 1, 1).is_err());
+        assert!(chunk.permuted(&[0, 0]).is_err());
+        assert!(chunk.broadcast(&[3, 3, 5]).is_err());
+        assert!(chunk.reshaped(&[5]).is_err());
         assert!(Chunk::of_bytes(DType::Bool, &[2], Bytes::from_static(&[1, 2])).is_err());
         assert!(Chunk::of_bytes(DType::Float64, &[usize::MAX, 8], Bytes::new()).is_err());
     }
 
     #[test]
     fn bytes_round_trip_at_any_alignment() {
-        let whole = numbers(&[5]);
-        let bytes = whole.select(0, 1, 1, 3).unwrap().to_bytes();
+        let chunk = numbers(&[5]);
+        let bytes = chunk.select(0, 1, 1, 3).unwrap().to_bytes();
         assert_eq!(elements(&Chunk::of_bytes(DType::Int64, &[3], bytes.clone()).unwrap()), [1, 2, 3]);
         let shifted = Bytes::from([&[0], &bytes[..]].concat()).slice(1..);
         assert_eq!(elements(&Chunk::of_bytes(DType::Int64, &[3], shifted).unwrap()), [1, 2, 3]);

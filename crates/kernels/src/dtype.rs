@@ -189,7 +189,7 @@ pub trait Element:
     fn of_complex(value: Complex64) -> Self;
 }
 
-macro_rules! number {
+macro_rules! impl_element_for_real {
     ($($type:ident $dtype:ident $wide:ident $of_wide:ident;)*) => {
         $(impl sealed::Sealed for $type {}
 
@@ -240,7 +240,7 @@ macro_rules! number {
     };
 }
 
-number! {
+impl_element_for_real! {
     i8 Int8 i64 of_i64;
     i16 Int16 i64 of_i64;
     i32 Int32 i64 of_i64;
@@ -300,7 +300,7 @@ impl Element for bool {
     }
 }
 
-macro_rules! complex {
+macro_rules! impl_element_for_complex {
     ($($type:ident $dtype:ident $part:ident;)*) => {
         $(impl sealed::Sealed for $type {}
 
@@ -351,7 +351,7 @@ macro_rules! complex {
     };
 }
 
-complex! {
+impl_element_for_complex! {
     Complex32 Complex64 f32;
     Complex64 Complex128 f64;
 }

@@ -44,7 +44,7 @@ pub enum Op {
     Or,
     /// Bitwise or logical exclusive or.
     Xor,
-    /// `a << b`, for integers; 0 if `b` exceeds the bits.
+    /// `a << b`, for integers; 0 if `b` is at least the bit width.
     Shl,
     /// `a >> b`, for integers.
     Shr,
@@ -185,11 +185,11 @@ impl Op {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums)]
 pub enum Src {
-    /// The input with this number.
+    /// The input at this index.
     Input(u16),
-    /// The constant with this number.
+    /// The constant at this index.
     Constant(u16),
-    /// The value of the instruction with this number, an earlier one.
+    /// The value of the earlier instruction at this index.
     Value(u16),
 }
 
@@ -236,12 +236,12 @@ impl Program {
     fn infer_dtype(&self, types: &[DType], instr: &Instr) -> Result<DType, KernelError> {
         let [a, b, c] = instr.args;
         let (a, b, c) = (self.dtype_in(types, a)?, self.dtype_in(types, b)?, self.dtype_in(types, c)?);
-        let (dtype, is_alike) = match instr.op.arity() {
+        let (dtype, dtypes_match) = match instr.op.arity() {
             3 => (b, a == DType::Bool && b == c),
             2 => (a, a == b),
             _ => (a, true),
         };
-        if !is_alike {
+        if !dtypes_match {
             return Err(KernelError::Program("the arguments of an instruction have different types"));
         }
         instr.op.result(dtype)
@@ -249,9 +249,9 @@ impl Program {
 
     fn dtype_in(&self, types: &[DType], src: Src) -> Result<DType, KernelError> {
         let dtype = match src {
-            Src::Input(number) => self.inputs.get(usize::from(number)).copied(),
-            Src::Constant(number) => self.constants.get(usize::from(number)).map(|constant| constant.dtype()),
-            Src::Value(number) => types.get(usize::from(number)).copied(),
+            Src::Input(index) => self.inputs.get(usize::from(index)).copied(),
+            Src::Constant(index) => self.constants.get(usize::from(index)).map(|constant| constant.dtype()),
+            Src::Value(index) => types.get(usize::from(index)).copied(),
         };
         dtype.ok_or(KernelError::Program("an argument does not exist"))
     }
@@ -278,9 +278,9 @@ impl ProgramBuilder {
     /// # Errors
     /// If there are too many.
     pub fn input(&mut self, dtype: DType) -> Result<Src, KernelError> {
-        let number = number(self.program.inputs.len())?;
+        let index = checked_index(self.program.inputs.len())?;
         self.program.inputs.push(dtype);
-        Ok(Src::Input(number))
+        Ok(Src::Input(index))
     }
 
     /// Adds a constant.
@@ -288,10 +288,10 @@ impl ProgramBuilder {
     /// # Errors
     /// If there are too many.
     pub fn constant(&mut self, value: Scalar) -> Result<Src, KernelError> {
-        if let Some(known) = self.constants.get(&value) {
-            return Ok(*known);
+        if let Some(existing) = self.constants.get(&value) {
+            return Ok(*existing);
         }
-        let constant = Src::Constant(number(self.program.constants.len())?);
+        let constant = Src::Constant(checked_index(self.program.constants.len())?);
         self.program.constants.push(value);
         self.constants.insert(value, constant);
         Ok(constant)
@@ -303,13 +303,13 @@ impl ProgramBuilder {
     /// If the operation does not support the types of the arguments, or there are too many instructions.
     pub fn push(&mut self, op: Op, args: &[Src]) -> Result<Src, KernelError> {
         let first = *args.first().ok_or(KernelError::Program("an instruction has no argument"))?;
-        let arg = |at: usize| args.get(at).copied().unwrap_or(first);
+        let arg = |position: usize| args.get(position).copied().unwrap_or(first);
         let instr = Instr { op, args: [first, arg(1), arg(2)] };
-        if let Some(known) = self.values.get(&instr) {
-            return Ok(*known);
+        if let Some(existing) = self.values.get(&instr) {
+            return Ok(*existing);
         }
         let dtype = self.program.infer_dtype(&self.types, &instr)?;
-        let value = Src::Value(number(self.program.code.len())?);
+        let value = Src::Value(checked_index(self.program.code.len())?);
         self.program.code.push(instr);
         self.types.push(dtype);
         self.values.insert(instr, value);
@@ -336,7 +336,7 @@ impl ProgramBuilder {
     }
 }
 
-fn number(len: usize) -> Result<u16, KernelError> {
+fn checked_index(len: usize) -> Result<u16, KernelError> {
     u16::try_from(len).map_err(|_| KernelError::Program("more than 65,535 operations are fused"))
 }
 
@@ -352,8 +352,8 @@ mod tests {
         let product = program.push(Op::Mul, &[x, two]).unwrap();
         assert_eq!(program.push(Op::Mul, &[x, two]).unwrap(), product);
         let mask = program.push(Op::Gt, &[product, x]).unwrap();
-        let chosen = program.push(Op::Select, &[mask, product, x]).unwrap();
-        assert_eq!((program.dtype(mask), program.dtype(chosen)), (Ok(DType::Bool), Ok(DType::Float64)));
+        let selected = program.push(Op::Select, &[mask, product, x]).unwrap();
+        assert_eq!((program.dtype(mask), program.dtype(selected)), (Ok(DType::Bool), Ok(DType::Float64)));
         assert!(program.push(Op::Add, &[mask, x]).is_err());
         assert!(program.push(Op::Shl, &[x, x]).is_err());
     }

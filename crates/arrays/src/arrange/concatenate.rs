@@ -19,33 +19,35 @@ use crate::view::View;
 /// If there are no arrays, or their shapes or dtypes are incompatible.
 pub(crate) fn concatenate_nodes(nodes: Vec<Arc<Node>>, axis: usize) -> Result<Node, BuildError> {
     let Some(first) = nodes.first() else { return Err(BuildError::Shape("there are no arrays to join".to_owned())) };
-    check(&nodes, first, axis)?;
+    check_compatible(&nodes, first, axis)?;
     let mut inputs: Vec<Arc<Node>> = Vec::with_capacity(nodes.len());
     for node in &nodes {
         match &node.kind {
-            NodeKind::Concat { inputs: inner, axis: along } if *along == axis => inputs.extend(inner.iter().cloned()),
+            NodeKind::Concat { inputs: inner, axis: inner_axis } if *inner_axis == axis => {
+                inputs.extend(inner.iter().cloned())
+            }
             _ if node.grid.axes[axis].is_empty() => {}
             _ => inputs.push(Arc::clone(node)),
         }
     }
     let (Some(largest), true) = (inputs.iter().rev().max_by_key(|node| node.nbytes()), inputs.len() > 1) else {
-        let single = inputs.first().unwrap_or(first);
-        return Ok(apply_view(single, View::whole(&single.shape())));
+        let only_input = inputs.first().unwrap_or(first);
+        return Ok(apply_view(only_input, View::identity(&only_input.shape())));
     };
     let mut grid = largest.grid.clone();
-    let blocks = inputs.iter().flat_map(|node| {
-        let cuts = &node.grid.axes[axis];
-        (0..cuts.count()).map(move |number| cuts.span(number).len)
+    let block_lengths = inputs.iter().flat_map(|node| {
+        let chunks = &node.grid.axes[axis];
+        (0..chunks.count()).map(move |block_index| chunks.span(block_index).len)
     });
-    grid.axes[axis] = Cuts::of_lengths(blocks);
+    grid.axes[axis] = Cuts::of_lengths(block_lengths);
     // Combining the chunks of different inputs may produce oversized blocks.
-    let elements = inputs.iter().map(|node| node.grid.largest()).max().unwrap_or_default().saturating_mul(2);
-    let grid = limit_block_size(grid, &[axis], elements);
+    let max_block_len = inputs.iter().map(|node| node.grid.largest()).max().unwrap_or_default().saturating_mul(2);
+    let grid = limit_block_size(grid, &[axis], max_block_len);
     Ok(Node { dtype: first.dtype, grid, kind: NodeKind::Concat { inputs, axis } })
 }
 
 /// Checks that arrays differ in the length of one axis only.
-fn check(nodes: &[Arc<Node>], first: &Node, axis: usize) -> Result<(), BuildError> {
+fn check_compatible(nodes: &[Arc<Node>], first: &Node, axis: usize) -> Result<(), BuildError> {
     let shape = first.shape();
     if axis >= shape.len() {
         return Err(BuildError::Axis { axis: axis as isize, shape });
@@ -54,11 +56,11 @@ fn check(nodes: &[Arc<Node>], first: &Node, axis: usize) -> Result<(), BuildErro
         if node.dtype != first.dtype {
             return Err(BuildError::DType { expected: first.dtype, found: node.dtype });
         }
-        let other = node.shape();
-        let differs = |own: usize| own != axis && other[own] != shape[own];
-        if other.len() != shape.len() || (0..shape.len()).any(differs) {
+        let other_shape = node.shape();
+        let differs = |other_axis: usize| other_axis != axis && other_shape[other_axis] != shape[other_axis];
+        if other_shape.len() != shape.len() || (0..shape.len()).any(differs) {
             return Err(BuildError::Shape(format!(
-                "arrays of shapes {shape:?} and {other:?} cannot be joined: they may only differ in axis {axis}"
+                "arrays of shapes {shape:?} and {other_shape:?} cannot be joined: they may only differ in axis {axis}"
             )));
         }
     }
@@ -73,11 +75,11 @@ pub(super) fn stack_nodes(nodes: &[Arc<Node>], axis: isize) -> Result<Node, Buil
 }
 
 /// Prepends axes of length 1 until the node has at least this many.
-pub(super) fn with_axes(node: &Arc<Node>, axes: usize) -> Result<Arc<Node>, BuildError> {
-    let Some(missing) = axes.checked_sub(node.grid.axes.len()).filter(|missing| *missing > 0) else {
+pub(super) fn ensure_min_ndim(node: &Arc<Node>, min_ndim: usize) -> Result<Arc<Node>, BuildError> {
+    let Some(new_axes) = min_ndim.checked_sub(node.grid.axes.len()).filter(|new_axes| *new_axes > 0) else {
         return Ok(Arc::clone(node));
     };
-    let mut shape = Dims::from_elem(1, missing);
+    let mut shape = Dims::from_elem(1, new_axes);
     shape.extend(node.shape());
     broadcast_node(node, &shape).map(Arc::new)
 }
@@ -96,13 +98,13 @@ pub(super) fn tile_node(node: &Arc<Node>, count: usize, axis: usize) -> Result<N
     repeat_by_broadcast(node, count, axis, axis)
 }
 
-/// Broadcasts along a new axis at position `at`, then merges that axis with `axis`.
-fn repeat_by_broadcast(node: &Arc<Node>, count: usize, axis: usize, at: usize) -> Result<Node, BuildError> {
-    let single = Arc::new(expand_axis(node, at as isize)?);
-    let (mut copies, mut shape) = (single.shape(), node.shape());
-    copies[at] = count;
+/// Broadcasts along a new axis at position `new_axis`, then merges that axis with `axis`.
+fn repeat_by_broadcast(node: &Arc<Node>, count: usize, axis: usize, new_axis: usize) -> Result<Node, BuildError> {
+    let expanded = Arc::new(expand_axis(node, new_axis as isize)?);
+    let (mut broadcast_shape, mut shape) = (expanded.shape(), node.shape());
+    broadcast_shape[new_axis] = count;
     shape[axis] = shape[axis].checked_mul(count).ok_or_else(|| {
         BuildError::Shape(format!("{count} copies of an array of shape {:?} are too large", node.shape()))
     })?;
-    reshaped(&Arc::new(broadcast_node(&single, &copies)?), &shape)
+    reshaped(&Arc::new(broadcast_node(&expanded, &broadcast_shape)?), &shape)
 }

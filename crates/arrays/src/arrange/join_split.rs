@@ -12,7 +12,7 @@ use crate::handle::{AnyArray, Array};
 use crate::node::Node;
 use crate::node::rechunk::rechunk_node;
 use crate::node::views::slice_axis_node;
-use crate::view::Steps;
+use crate::view::StridedRange;
 
 /// Joining and splitting. All arrays must have the same dtype.
 impl AnyArray {
@@ -53,7 +53,8 @@ impl AnyArray {
     #[track_caller]
     pub fn hstack(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>) -> AnyArray {
         self.join_with(others, |nodes| {
-            let nodes = nodes.iter().map(|node| concatenate::with_axes(node, 1)).collect::<Result<Vec<_>, _>>()?;
+            let nodes =
+                nodes.iter().map(|node| concatenate::ensure_min_ndim(node, 1)).collect::<Result<Vec<_>, _>>()?;
             let axis = usize::from(nodes.first().is_some_and(|node| node.grid.axes.len() > 1));
             concatenate_nodes(nodes, axis)
         })
@@ -66,13 +67,14 @@ impl AnyArray {
     /// ```no_run
     /// # use starling_arrays::Array;
     /// # fn run(a: Array<f64>, b: Array<f64>, c: Array<f64>, d: Array<f64>) {
-    /// let whole = a.hstack([&b]).vstack([&c.hstack([&d])]); // NumPy's block([[a, b], [c, d]])
+    /// let matrix = a.hstack([&b]).vstack([&c.hstack([&d])]); // NumPy's block([[a, b], [c, d]])
     /// # }
     /// ```
     #[track_caller]
     pub fn vstack(&self, others: impl IntoIterator<Item = impl Borrow<AnyArray>>) -> AnyArray {
         self.join_with(others, |nodes| {
-            let nodes = nodes.iter().map(|node| concatenate::with_axes(node, 2)).collect::<Result<Vec<_>, _>>()?;
+            let nodes =
+                nodes.iter().map(|node| concatenate::ensure_min_ndim(node, 2)).collect::<Result<Vec<_>, _>>()?;
             concatenate_nodes(nodes, 0)
         })
     }
@@ -105,7 +107,7 @@ impl AnyArray {
     pub fn split(&self, parts: usize, axis: isize) -> Vec<AnyArray> {
         if parts == 0 {
             let problem = "an array cannot be split into 0 parts".to_owned();
-            return vec![self.then(&[], |_, _| Err(BuildError::Shape(problem)))];
+            return vec![self.derive(&[], |_, _| Err(BuildError::Shape(problem)))];
         }
         let len = axis_len(self, axis).unwrap_or_default();
         let end = |part: usize| part * (len / parts) + part.min(len % parts);
@@ -117,28 +119,28 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
-    /// let parts = x.split_at([3, 5], 0); // the indices 0 to 2, 3 and 4, and all others
+    /// let parts = x.split_at([3, 5], 0); // the indices 0 to 2, 3 and 4, and the rest
     /// # }
     /// ```
     #[track_caller]
     pub fn split_at(&self, indices: impl AsRef<[usize]>, axis: isize) -> Vec<AnyArray> {
         let indices = indices.as_ref();
         let len = axis_len(self, axis).unwrap_or_default();
-        let whole = self.then(&[], |node, _| {
+        let validated = self.derive(&[], |node, _| {
             node.axis(axis)?;
             if !indices.is_sorted() || indices.last().is_some_and(|last| *last > len) {
                 return Err(BuildError::Shape(format!("axis {axis} of length {len} cannot be split at {indices:?}")));
             }
             Ok(rechunk_node(node, node.grid.clone()))
         });
-        if whole.check().is_err() {
-            return vec![whole];
+        if validated.check().is_err() {
+            return vec![validated];
         }
         let starts = std::iter::once(0).chain(indices.iter().copied());
         let ends = indices.iter().copied().chain([len]);
         let part = |(start, end): (usize, usize)| {
-            let indices = Steps { start, step: 1, len: end - start };
-            self.then(&[], |node, _| Ok(slice_axis_node(node, node.axis(axis)?, indices)))
+            let indices = StridedRange { start, step: 1, len: end - start };
+            self.derive(&[], |node, _| Ok(slice_axis_node(node, node.axis(axis)?, indices)))
         };
         starts.zip(ends).map(part).collect()
     }
@@ -152,7 +154,7 @@ impl AnyArray {
         let others: Vec<AnyArray> =
             others.into_iter().map(|other| Borrow::<AnyArray>::borrow(&other).clone()).collect();
         let others: Vec<&AnyArray> = others.iter().collect();
-        self.then(&others, |node, others| build(std::iter::once(Arc::clone(node)).chain(others).collect()))
+        self.derive(&others, |node, others| build(std::iter::once(Arc::clone(node)).chain(others).collect()))
     }
 }
 
@@ -172,42 +174,42 @@ impl<T: Element> Array<T> {
     /// [`concat`](AnyArray::concat) for elements of a known type.
     #[track_caller]
     pub fn concat(&self, others: impl IntoIterator<Item = impl Borrow<Array<T>>>, axis: isize) -> Array<T> {
-        Array::of(self.untyped().concat(untyped::<T>(others), axis))
+        Array::from_untyped(self.untyped().concat(untyped::<T>(others), axis))
     }
 
     /// [`stack`](AnyArray::stack) for elements of a known type.
     #[track_caller]
     pub fn stack(&self, others: impl IntoIterator<Item = impl Borrow<Array<T>>>, axis: isize) -> Array<T> {
-        Array::of(self.untyped().stack(untyped::<T>(others), axis))
+        Array::from_untyped(self.untyped().stack(untyped::<T>(others), axis))
     }
 
     /// [`hstack`](AnyArray::hstack) for elements of a known type.
     #[track_caller]
     pub fn hstack(&self, others: impl IntoIterator<Item = impl Borrow<Array<T>>>) -> Array<T> {
-        Array::of(self.untyped().hstack(untyped::<T>(others)))
+        Array::from_untyped(self.untyped().hstack(untyped::<T>(others)))
     }
 
     /// [`vstack`](AnyArray::vstack) for elements of a known type.
     #[track_caller]
     pub fn vstack(&self, others: impl IntoIterator<Item = impl Borrow<Array<T>>>) -> Array<T> {
-        Array::of(self.untyped().vstack(untyped::<T>(others)))
+        Array::from_untyped(self.untyped().vstack(untyped::<T>(others)))
     }
 
     /// [`unstack`](AnyArray::unstack) for elements of a known type.
     #[track_caller]
     pub fn unstack(&self, axis: isize) -> Vec<Array<T>> {
-        self.untyped().unstack(axis).into_iter().map(Array::of).collect()
+        self.untyped().unstack(axis).into_iter().map(Array::from_untyped).collect()
     }
 
     /// [`split`](AnyArray::split) for elements of a known type.
     #[track_caller]
     pub fn split(&self, parts: usize, axis: isize) -> Vec<Array<T>> {
-        self.untyped().split(parts, axis).into_iter().map(Array::of).collect()
+        self.untyped().split(parts, axis).into_iter().map(Array::from_untyped).collect()
     }
 
     /// [`split_at`](AnyArray::split_at) for elements of a known type.
     #[track_caller]
     pub fn split_at(&self, indices: impl AsRef<[usize]>, axis: isize) -> Vec<Array<T>> {
-        self.untyped().split_at(indices, axis).into_iter().map(Array::of).collect()
+        self.untyped().split_at(indices, axis).into_iter().map(Array::from_untyped).collect()
     }
 }

@@ -30,7 +30,7 @@ use crate::node::rechunk::{into_owned_node, rechunk_node};
 use crate::node::views::{expand_axis, slice_axis_node};
 use crate::sizes::Blocks;
 use crate::typed_methods::typed;
-use crate::view::Steps;
+use crate::view::StridedRange;
 
 pub(crate) use self::concatenate::concatenate_nodes;
 pub use self::pad::PadMode;
@@ -66,7 +66,7 @@ impl AnyArray {
     #[track_caller]
     pub fn rechunk(&self, blocks: impl Into<Blocks>) -> AnyArray {
         let blocks = blocks.into();
-        self.then(&[], |node, _| Ok(rechunk_node(node, blocks.grid_from(&node.grid, node.dtype)?)))
+        self.derive(&[], |node, _| Ok(rechunk_node(node, blocks.grid_from(&node.grid, node.dtype)?)))
     }
 
     /// Reshapes in C order. One length may be -1, and is then inferred.
@@ -80,7 +80,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn reshape(&self, shape: impl AsRef<[isize]>) -> AnyArray {
-        self.then(&[], |node, _| reshaped(node, &infer_shape(&node.shape(), shape.as_ref())?))
+        self.derive(&[], |node, _| reshaped(node, &infer_shape(&node.shape(), shape.as_ref())?))
     }
 
     /// Flattens the array to one dimension, in C order.
@@ -110,7 +110,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn roll(&self, shift: isize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| Ok(pad::roll_node(node, shift, node.axis(axis)?)))
+        self.derive(&[], |node, _| Ok(pad::roll_node(node, shift, node.axis(axis)?)))
     }
 
     /// Pads the array. `widths` has the number of elements to add before and after each axis.
@@ -124,7 +124,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn pad(&self, widths: impl AsRef<[(usize, usize)]>, mode: PadMode) -> AnyArray {
-        self.then(&[], |node, _| pad::pad_node(node, widths.as_ref(), mode))
+        self.derive(&[], |node, _| pad::pad_node(node, widths.as_ref(), mode))
     }
 
     /// Repeats each element `count` times along an axis. For a different count per element, pass repeated indices to
@@ -137,7 +137,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn repeat(&self, count: usize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| concatenate::repeat_node(node, count, node.axis(axis)?))
+        self.derive(&[], |node, _| concatenate::repeat_node(node, count, node.axis(axis)?))
     }
 
     /// Repeats the entire array `counts` times along each axis. Fewer counts than axes apply to the last axes; more
@@ -150,9 +150,9 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn tile(&self, counts: impl AsRef<[usize]>) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let counts = counts.as_ref();
-            let mut tiled = concatenate::with_axes(node, counts.len())?;
+            let mut tiled = concatenate::ensure_min_ndim(node, counts.len())?;
             let first = tiled.grid.axes.len() - counts.len();
             for (axis, count) in (first..).zip(counts).filter(|(_, count)| **count != 1) {
                 tiled = Arc::new(concatenate::tile_node(&tiled, *count, axis)?);
@@ -174,17 +174,17 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn sliding_windows(&self, len: usize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let axis = node.axis(axis)?;
-            let indices = node.grid.axes[axis].len();
-            if len == 0 || len > indices {
+            let axis_len = node.grid.axes[axis].len();
+            if len == 0 || len > axis_len {
                 return Err(BuildError::Shape(format!(
-                    "windows of length {len} do not fit axis {axis} of length {indices}"
+                    "windows of length {len} do not fit axis {axis} of length {axis_len}"
                 )));
             }
             let shifted = (0..len).map(|start| {
-                let indices = Steps { start, step: 1, len: indices - len + 1 };
-                expand_axis(&Arc::new(slice_axis_node(node, axis, indices)), -1).map(Arc::new)
+                let window = StridedRange { start, step: 1, len: axis_len - len + 1 };
+                expand_axis(&Arc::new(slice_axis_node(node, axis, window)), -1).map(Arc::new)
             });
             concatenate_nodes(shifted.collect::<Result<_, _>>()?, node.grid.axes.len())
         })
@@ -200,31 +200,33 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn diff(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let axis = node.axis(axis)?;
             let len = node.grid.axes[axis].len().saturating_sub(1);
-            let from = |start: usize| Arc::new(slice_axis_node(node, axis, Steps { start, step: 1, len }));
-            let (next, own) = (from(len.min(1)), from(0));
+            let slice_from = |start: usize| Arc::new(slice_axis_node(node, axis, StridedRange { start, step: 1, len }));
+            let (next, current) = (slice_from(len.min(1)), slice_from(0));
             let op = if node.dtype == DType::Bool { Op::Ne } else { Op::Sub };
-            let grid = own.grid.clone();
-            Ok(Node { grid, ..Node::map(op, vec![next, own])? })
+            let grid = current.grid.clone();
+            Ok(Node { grid, ..Node::map(op, vec![next, current])? })
         })
     }
 }
 
 /// Resolves a target shape in which one length may be -1.
-fn infer_shape(from: &[usize], wanted: &[isize]) -> Result<Dims, BuildError> {
-    let mismatch = || BuildError::Shape(format!("an array of shape {from:?} cannot be reshaped to {wanted:?}"));
-    let known = wanted.iter().filter(|len| **len != -1);
-    let known = known.map(|len| usize::try_from(*len).map_err(|_| mismatch())).collect::<Result<Dims, _>>()?;
-    let others = known.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(mismatch)?;
-    let free = || {
-        let count: usize = from.iter().product();
-        if others == 0 || !count.is_multiple_of(others) { Err(mismatch()) } else { Ok(count / others) }
+fn infer_shape(old_shape: &[usize], requested: &[isize]) -> Result<Dims, BuildError> {
+    let mismatch = || BuildError::Shape(format!("an array of shape {old_shape:?} cannot be reshaped to {requested:?}"));
+    let known_lengths = requested.iter().filter(|len| **len != -1);
+    let known_lengths =
+        known_lengths.map(|len| usize::try_from(*len).map_err(|_| mismatch())).collect::<Result<Dims, _>>()?;
+    let known_size =
+        known_lengths.iter().try_fold(1_usize, |count, len| count.checked_mul(*len)).ok_or_else(mismatch)?;
+    let infer_len = || {
+        let count: usize = old_shape.iter().product();
+        if known_size == 0 || !count.is_multiple_of(known_size) { Err(mismatch()) } else { Ok(count / known_size) }
     };
-    match wanted.len() - known.len() {
-        0 => Ok(known),
-        1 => wanted.iter().map(|len| if *len == -1 { free() } else { Ok(len.unsigned_abs()) }).collect(),
-        _ => Err(BuildError::Shape(format!("the shape {wanted:?} has more than one unknown dimension"))),
+    match requested.len() - known_lengths.len() {
+        0 => Ok(known_lengths),
+        1 => requested.iter().map(|len| if *len == -1 { infer_len() } else { Ok(len.unsigned_abs()) }).collect(),
+        _ => Err(BuildError::Shape(format!("the shape {requested:?} has more than one unknown dimension"))),
     }
 }

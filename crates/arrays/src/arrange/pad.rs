@@ -43,39 +43,39 @@ impl PadMode {
 
     /// For an index outside a non-empty axis: its source index and step, and the length of the run with that step.
     fn run_at(self, index: isize, len: usize) -> (Option<(usize, isize)>, usize) {
-        let within = |period: usize| index.rem_euclid(period as isize) as usize;
+        let wrap_index = |period: usize| index.rem_euclid(period as isize) as usize;
         match self {
             PadMode::Constant(_) => (None, usize::MAX),
             PadMode::Reflect if len > 1 => {
                 // One period runs forward to the last element, then backward to the second.
-                let (turn, index) = (len - 1, within(2 * (len - 1)));
-                if index < turn {
-                    (Some((index, 1)), turn - index)
+                let (last_index, index) = (len - 1, wrap_index(2 * (len - 1)));
+                if index < last_index {
+                    (Some((index, 1)), last_index - index)
                 } else {
-                    (Some((2 * turn - index, -1)), 2 * turn - index)
+                    (Some((2 * last_index - index, -1)), 2 * last_index - index)
                 }
             }
             PadMode::Edge | PadMode::Reflect => (Some((if index < 0 { 0 } else { len - 1 }, 0)), usize::MAX),
             PadMode::Symmetric => {
-                let index = within(2 * len);
+                let index = wrap_index(2 * len);
                 if index < len {
                     (Some((index, 1)), len - index)
                 } else {
                     (Some((2 * len - 1 - index, -1)), 2 * len - index)
                 }
             }
-            PadMode::Wrap => (Some((within(len), 1)), len - within(len)),
+            PadMode::Wrap => (Some((wrap_index(len), 1)), len - wrap_index(len)),
         }
     }
 
     /// The source runs for `count` padding elements of an axis of length `len`.
     fn runs(self, mut index: isize, count: usize, len: usize) -> Vec<AxisRun> {
         let mut runs = Vec::new();
-        let mut left = count;
-        while left > 0 {
-            let (from, most) = self.run_at(index, len);
-            let run = AxisRun { len: most.min(left), from };
-            left -= run.len;
+        let mut remaining = count;
+        while remaining > 0 {
+            let (from, max_len) = self.run_at(index, len);
+            let run = AxisRun { len: max_len.min(remaining), from };
+            remaining -= run.len;
             index += run.len as isize;
             runs.push(run);
         }
@@ -107,8 +107,9 @@ pub(crate) fn pad_node(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMod
         runs.extend(mode.runs(*len as isize, *after, *len));
         maps.push(AxisMap::Runs(runs.into()));
     }
-    let cuts = node.grid.axes.iter().zip(widths).map(|(cuts, (before, after))| padded_chunks(cuts, *before, *after));
-    let grid = limit_block_size(Grid { axes: cuts.collect() }, &[], max_grown_len(&node.grid, node.dtype));
+    let chunks =
+        node.grid.axes.iter().zip(widths).map(|(chunks, (before, after))| padded_chunks(chunks, *before, *after));
+    let grid = limit_block_size(Grid { axes: chunks.collect() }, &[], max_grown_len(&node.grid, node.dtype));
     Ok(gather_with_fill(node, maps, mode.fill(node.dtype), grid))
 }
 
@@ -116,33 +117,36 @@ pub(crate) fn pad_node(node: &Arc<Node>, widths: &[(usize, usize)], mode: PadMod
 pub(crate) fn pad_edge_blocks(node: &Arc<Node>, depth: &[usize], mode: PadMode) -> Result<Node, BuildError> {
     let widths: Vec<_> = depth.iter().map(|depth| (*depth, *depth)).collect();
     let padded = pad_node(node, &widths, mode)?;
-    let longer = node
+    let padded_axes = node
         .grid
         .axes
         .iter()
         .zip(depth)
-        .map(|(cuts, depth)| Cuts::of_lengths(extend_edge_lengths(cuts, *depth, *depth)));
-    Ok(Node { grid: Grid { axes: longer.collect() }, ..padded })
+        .map(|(chunks, depth)| Cuts::of_lengths(extend_edge_lengths(chunks, *depth, *depth)));
+    Ok(Node { grid: Grid { axes: padded_axes.collect() }, ..padded })
 }
 
 /// The block lengths, with `before` added to the first block and `after` to the last.
-fn extend_edge_lengths(cuts: &Cuts, before: usize, after: usize) -> Vec<usize> {
-    let last = cuts.count() - 1;
-    let further = |number: usize| usize::from(number == 0) * before + usize::from(number == last) * after;
-    (0..=last).map(|number| cuts.span(number).len + further(number)).collect()
+fn extend_edge_lengths(chunks: &Cuts, before: usize, after: usize) -> Vec<usize> {
+    let last = chunks.count() - 1;
+    let padding =
+        |block_index: usize| usize::from(block_index == 0) * before + usize::from(block_index == last) * after;
+    (0..=last).map(|block_index| chunks.span(block_index).len + padding(block_index)).collect()
 }
 
 /// The chunks of a padded axis. Short padding is merged into the edge blocks.
-fn padded_chunks(cuts: &Cuts, before: usize, after: usize) -> Cuts {
+fn padded_chunks(chunks: &Cuts, before: usize, after: usize) -> Cuts {
     if (before, after) == (0, 0) {
-        return cuts.clone();
+        return chunks.clone();
     }
     // Splits the padding into the part that joins the edge block and the part that becomes a new block.
-    let shared = |block: usize, count: usize| {
-        if cuts.span(block).len + count <= 2 * cuts.longest() { (count, 0) } else { (0, count) }
+    let split_padding = |block: usize, count: usize| {
+        if chunks.span(block).len + count <= 2 * chunks.longest() { (count, 0) } else { (0, count) }
     };
-    let ((before, own_before), (after, own_after)) = (shared(0, before), shared(cuts.count() - 1, after));
-    let lengths = std::iter::once(own_before).chain(extend_edge_lengths(cuts, before, after)).chain([own_after]);
+    let ((before, new_block_before), (after, new_block_after)) =
+        (split_padding(0, before), split_padding(chunks.count() - 1, after));
+    let lengths =
+        std::iter::once(new_block_before).chain(extend_edge_lengths(chunks, before, after)).chain([new_block_after]);
     Cuts::of_lengths(lengths.filter(|len| *len > 0))
 }
 
@@ -153,10 +157,10 @@ pub(super) fn roll_node(node: &Arc<Node>, shift: isize, axis: usize) -> Node {
     if shift == 0 {
         return rechunk_node(node, node.grid.clone());
     }
-    let last = AxisRun { len: shift, from: Some((len - shift, 1)) };
-    let others = AxisRun { len: len - shift, from: Some((0, 1)) };
+    let wrapped_tail = AxisRun { len: shift, from: Some((len - shift, 1)) };
+    let shifted_head = AxisRun { len: len - shift, from: Some((0, 1)) };
     let mut maps = vec![AxisMap::Same; node.grid.axes.len()];
-    maps[axis] = AxisMap::Runs([last, others].into());
+    maps[axis] = AxisMap::Runs([wrapped_tail, shifted_head].into());
     gather_node(node, maps, node.grid.clone())
 }
 
@@ -167,18 +171,18 @@ mod tests {
     #[test]
     fn padding_matches_numpy() {
         // `numpy.pad([1, 2, 3], 5)`, without the three original elements.
-        let beyond = |mode: PadMode| {
+        let padding = |mode: PadMode| {
             let runs = mode.runs(-5, 5, 3).into_iter().chain(mode.runs(3, 5, 3));
-            let value = |run: AxisRun, number: usize| {
-                run.from.map_or(0, |(start, step)| start.wrapping_add_signed(step * number as isize) + 1)
+            let value = |run: AxisRun, offset: usize| {
+                run.from.map_or(0, |(start, step)| start.wrapping_add_signed(step * offset as isize) + 1)
             };
-            runs.flat_map(|run| (0..run.len).map(move |number| value(run, number))).collect::<Vec<usize>>()
+            runs.flat_map(|run| (0..run.len).map(move |offset| value(run, offset))).collect::<Vec<usize>>()
         };
-        assert_eq!(beyond(PadMode::constant(0)), [0; 10]);
-        assert_eq!(beyond(PadMode::Edge), [1, 1, 1, 1, 1, 3, 3, 3, 3, 3]);
-        assert_eq!(beyond(PadMode::Reflect), [2, 1, 2, 3, 2, 2, 1, 2, 3, 2]);
-        assert_eq!(beyond(PadMode::Symmetric), [2, 3, 3, 2, 1, 3, 2, 1, 1, 2]);
-        assert_eq!(beyond(PadMode::Wrap), [2, 3, 1, 2, 3, 1, 2, 3, 1, 2]);
+        assert_eq!(padding(PadMode::constant(0)), [0; 10]);
+        assert_eq!(padding(PadMode::Edge), [1, 1, 1, 1, 1, 3, 3, 3, 3, 3]);
+        assert_eq!(padding(PadMode::Reflect), [2, 1, 2, 3, 2, 2, 1, 2, 3, 2]);
+        assert_eq!(padding(PadMode::Symmetric), [2, 3, 3, 2, 1, 3, 2, 1, 1, 2]);
+        assert_eq!(padding(PadMode::Wrap), [2, 3, 1, 2, 3, 1, 2, 3, 1, 2]);
         assert_eq!(PadMode::Reflect.runs(-2, 2, 1), [AxisRun { len: 2, from: Some((0, 0)) }]);
     }
 

@@ -15,7 +15,7 @@ pub trait ArrayTypes {
     type Results;
 
     #[doc(hidden)]
-    fn results(computed: Vec<Computed>) -> Self::Results;
+    fn results(erased: Vec<Computed>) -> Self::Results;
 }
 
 /// The element types of a tuple of arrays, as in `TypeTuple<(f64, bool)>`.
@@ -44,8 +44,8 @@ impl Wanted {
     }
 }
 
-fn of_type<T: Element>(computed: Computed) -> ArrayD<T> {
-    match computed.downcast::<ArrayD<T>>() {
+fn downcast_array<T: Element>(erased: Computed) -> ArrayD<T> {
+    match erased.downcast::<ArrayD<T>>() {
         Ok(array) => *array,
         Err(_) => unreachable!("the blocks of an array become an ndarray of its type"),
     }
@@ -54,8 +54,8 @@ fn of_type<T: Element>(computed: Computed) -> ArrayD<T> {
 impl<T: Element> ArrayTypes for T {
     type Results = Vec<ArrayD<T>>;
 
-    fn results(computed: Vec<Computed>) -> Vec<ArrayD<T>> {
-        computed.into_iter().map(of_type).collect()
+    fn results(erased: Vec<Computed>) -> Vec<ArrayD<T>> {
+        erased.into_iter().map(downcast_array).collect()
     }
 }
 
@@ -70,11 +70,11 @@ macro_rules! tuples {
         $(impl<$($type: Element),*> ArrayTypes for TypeTuple<($($type,)*)> {
             type Results = ($(ArrayD<$type>,)*);
 
-            fn results(computed: Vec<Computed>) -> Self::Results {
-                let Ok([$($array),*]) = <[Computed; _]>::try_from(computed) else {
+            fn results(erased: Vec<Computed>) -> Self::Results {
+                let Ok([$($array),*]) = <[Computed; _]>::try_from(erased) else {
                     unreachable!("there is an ndarray for each array")
                 };
-                ($(of_type::<$type>($array),)*)
+                ($(downcast_array::<$type>($array),)*)
             }
         }
 

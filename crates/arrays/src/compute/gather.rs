@@ -56,37 +56,37 @@ pub(super) fn check_allocatable(array: &AnyArray) -> Result<(), ArrayError> {
 /// Fetches the blocks, passes them to `assemble`, and returns its result. Each future is released once it is fetched.
 pub(super) async fn fetch_and_assemble<R: Send + 'static>(
     cluster: &Cluster,
-    held: Materialized,
+    materialized: Materialized,
     assemble: fn(BlockStream) -> Result<R, ArrayError>,
 ) -> Result<R, ArrayError> {
-    let Materialized { dtype, grid, blocks } = held;
+    let Materialized { dtype, grid, blocks } = materialized;
     let batch_len = (FETCH_NBYTES / grid.largest().saturating_mul(dtype.nbytes()).max(1)).max(1);
-    let numbered: Vec<(usize, Future<AnyBlock>)> = blocks.iter().cloned().enumerate().collect();
+    let indexed_blocks: Vec<(usize, Future<AnyBlock>)> = blocks.iter().cloned().enumerate().collect();
     drop(blocks);
-    let batches: Vec<Vec<_>> = numbered.chunks(batch_len).map(<[_]>::to_vec).collect();
-    drop(numbered);
+    let batches: Vec<Vec<_>> = indexed_blocks.chunks(batch_len).map(<[_]>::to_vec).collect();
+    drop(indexed_blocks);
 
-    let (arrived, blocks) = mpsc::channel(CONCURRENT_FETCHES);
-    let assembling = tokio::task::spawn_blocking(move || assemble(BlockStream { dtype, grid, blocks }));
+    let (sender, blocks) = mpsc::channel(CONCURRENT_FETCHES);
+    let assembly = tokio::task::spawn_blocking(move || assemble(BlockStream { dtype, grid, blocks }));
     let fetch = |batch: Vec<(usize, Future<AnyBlock>)>| {
         let cluster = cluster.clone();
         async move {
-            let (numbers, futures): (Vec<usize>, Vec<Future<AnyBlock>>) = batch.into_iter().unzip();
+            let (block_indices, futures): (Vec<usize>, Vec<Future<AnyBlock>>) = batch.into_iter().unzip();
             let blocks = cluster.gather(&futures).await?;
-            Ok::<Vec<(usize, AnyBlock)>, ClientError>(numbers.into_iter().zip(blocks).collect())
+            Ok::<Vec<(usize, AnyBlock)>, ClientError>(block_indices.into_iter().zip(blocks).collect())
         }
     };
     let mut fetches = pin!(stream::iter(batches).map(fetch).buffer_unordered(CONCURRENT_FETCHES));
     'fetching: while let Some(blocks) = fetches.try_next().await? {
         for block in blocks {
-            if arrived.send(block).await.is_err() {
+            if sender.send(block).await.is_err() {
                 // The assembling thread has stopped early with an error.
                 break 'fetching;
             }
         }
     }
-    drop(arrived);
-    assembling.await.map_err(|_| ClientError::SchedulerLost("the client's runtime has ended".to_owned()))?
+    drop(sender);
+    assembly.await.map_err(|_| ClientError::SchedulerLost("the client's runtime has ended".to_owned()))?
 }
 
 impl BlockStream {
@@ -116,14 +116,14 @@ impl BlockStream {
         if shape.contains(&0) {
             return Ok(Vec::new());
         }
-        let mut whole = ArrayD::from_elem(IxDyn(&shape), T::Stored::default());
-        while let Some((number, block)) = self.blocks.blocking_recv() {
-            let spans = self.grid.spans(number);
+        let mut output = ArrayD::from_elem(IxDyn(&shape), T::Stored::default());
+        while let Some((block_index, block)) = self.blocks.blocking_recv() {
+            let spans = self.grid.spans(block_index);
             let shape: Dims = spans.iter().map(|span| span.len).collect();
             let block = self.validate_block(block, &shape)?.to_contiguous();
-            copy_into(&mut whole, &spans, &shape, block.elements::<T>().unwrap_or_default());
+            copy_into(&mut output, &spans, &shape, block.elements::<T>().unwrap_or_default());
         }
-        Ok(whole.into_raw_vec_and_offset().0)
+        Ok(output.into_raw_vec_and_offset().0)
     }
 
     /// Checks that a block has the expected dtype and shape.
@@ -138,9 +138,9 @@ impl BlockStream {
 }
 
 /// Copies a block to its position in the result.
-fn copy_into<S: Copy>(whole: &mut ArrayD<S>, spans: &Spans, shape: &[usize], elements: &[S]) {
+fn copy_into<S: Copy>(output: &mut ArrayD<S>, spans: &Spans, shape: &[usize], elements: &[S]) {
     let block = ArrayViewD::from_shape(IxDyn(shape), elements)
         .unwrap_or_else(|error| unreachable!("a chunk has as many elements as its shape says: {error}"));
     let slice = |axis: usize| Slice::from(spans[axis].start..spans[axis].start + spans[axis].len);
-    whole.slice_each_axis_mut(|axis| slice(axis.axis.index())).assign(&block);
+    output.slice_each_axis_mut(|axis| slice(axis.axis.index())).assign(&block);
 }

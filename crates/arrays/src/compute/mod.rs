@@ -23,10 +23,10 @@ use crate::run::{materialize, materialize_all};
 
 /// Computes arrays together, and assembles a result from the blocks of each.
 async fn compute_with_retries<R: Send + 'static>(arrays: &[(&AnyArray, Assembler<R>)]) -> Result<Vec<R>, ArrayError> {
-    let mut attempts = Retries::default();
+    let mut retries = Retries::default();
     loop {
         match compute_once(arrays).await {
-            Err(ArrayError::Client(error)) if attempts.should_retry(&error) => {}
+            Err(ArrayError::Client(error)) if retries.should_retry(&error) => {}
             outcome => return outcome,
         }
     }
@@ -39,8 +39,8 @@ async fn compute_once<R: Send + 'static>(arrays: &[(&AnyArray, Assembler<R>)]) -
     }
     let plans: Vec<&AnyArray> = arrays.iter().map(|(array, _)| *array).collect();
     let mut results = Vec::with_capacity(arrays.len());
-    for ((array, assemble), held) in arrays.iter().zip(materialize_all(&plans).await?) {
-        results.push(fetch_and_assemble(array.cluster(), held, *assemble).await?);
+    for ((array, assemble), materialized) in arrays.iter().zip(materialize_all(&plans).await?) {
+        results.push(fetch_and_assemble(array.cluster(), materialized, *assemble).await?);
     }
     Ok(results)
 }
@@ -65,7 +65,7 @@ pub(crate) async fn chunks_of(arrays: &[&AnyArray]) -> Result<Vec<Chunk>, ArrayE
 ///
 /// # async fn run(x: Array<f64>) -> Result<(), ArrayError> {
 /// let statistics = compute_all([&x.mean(All), &x.std(All), &x.max(All)]).await?;
-/// let (largest, their_places) = compute_all((&x.max(0), &x.argmax(0))).await?;
+/// let (largest, positions) = compute_all((&x.max(0), &x.argmax(0))).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -73,8 +73,8 @@ pub(crate) async fn chunks_of(arrays: &[&AnyArray]) -> Result<Vec<Chunk>, ArrayE
 /// # Errors
 /// As [`Array::compute`].
 pub async fn compute_all<T: ArrayTypes>(arrays: impl IntoArrays<T>) -> Result<T::Results, ArrayError> {
-    let wanted = arrays.into_arrays();
-    let arrays: Vec<_> = wanted.iter().map(|wanted| (&wanted.array, wanted.assemble)).collect();
+    let requests = arrays.into_arrays();
+    let arrays: Vec<_> = requests.iter().map(|request| (&request.array, request.assemble)).collect();
     Ok(T::results(compute_with_retries(&arrays).await?))
 }
 
@@ -93,8 +93,13 @@ impl AnyArray {
     /// # Errors
     /// As [`Array::persist`].
     pub async fn persist(&self) -> Result<AnyArray, ArrayError> {
-        let held = materialize(self).await?;
-        Ok(AnyArray::new(self.cluster(), held.dtype, held.grid.clone(), NodeKind::Materialized(held)))
+        let materialized = materialize(self).await?;
+        Ok(AnyArray::new(
+            self.cluster(),
+            materialized.dtype,
+            materialized.grid.clone(),
+            NodeKind::Materialized(materialized),
+        ))
     }
 
     /// Waits for the blocks of a [persisted](Array::persist) array, as [`wait`](fn@starling_runtime::task::wait) does
@@ -112,11 +117,11 @@ impl AnyArray {
     /// # Errors
     /// The first error in the expression. [`ArrayError::Data`] if the array is not persisted.
     pub fn wait(&self) -> Result<Wait<Value>, ArrayError> {
-        let NodeKind::Materialized(held) = &self.node()?.kind else {
+        let NodeKind::Materialized(materialized) = &self.node()?.kind else {
             let problem = "this array is not persisted: persist it, and wait for the array that this returns";
             return Err(ArrayError::Data(problem.to_owned()));
         };
-        let blocks: Vec<Future<Value>> = held.blocks.iter().map(Future::untyped).collect();
+        let blocks: Vec<Future<Value>> = materialized.blocks.iter().map(Future::untyped).collect();
         Ok(wait(&blocks))
     }
 }
@@ -188,6 +193,6 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// The first error in the expression, or the loss of the cluster.
     pub async fn persist(&self) -> Result<Array<T>, ArrayError> {
-        Ok(Array::of(self.untyped().persist().await?))
+        Ok(Array::from_untyped(self.untyped().persist().await?))
     }
 }

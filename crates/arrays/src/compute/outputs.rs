@@ -30,14 +30,14 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// The first error in the expression, or the loss of the cluster. A failed task is reported by its future.
     pub async fn to_futures(&self) -> Result<Vec<Future<Block<T>>>, ArrayError> {
-        let held = materialize(self.untyped()).await?;
-        let calls = held.blocks.iter().cloned().map(|block| Call::new(&GIVE).arg::<AnyBlock>(block));
+        let materialized = materialize(self.untyped()).await?;
+        let calls = materialized.blocks.iter().cloned().map(|block| Call::new(&EXPORT_BLOCK).arg::<AnyBlock>(block));
         Ok(self.cluster().submit_all(calls).await)
     }
 }
 
 // `#[task]` cannot return encoded values. A live `AnyBlock` is not a `Block<T>`, but has the same encoding.
-static GIVE: TaskDef = TaskDef {
+static EXPORT_BLOCK: TaskDef = TaskDef {
     name: concat!(module_path!(), "::give"),
     signature: "(AnyBlock) -> Block<T>",
     version: 0,
@@ -51,4 +51,4 @@ static GIVE: TaskDef = TaskDef {
     },
 };
 
-inventory::submit! { Linked(&GIVE) }
+inventory::submit! { Linked(&EXPORT_BLOCK) }

@@ -31,8 +31,8 @@ pub(crate) fn head(head: Head) -> Head {
 }
 
 /// Validates and rebuilds block boundaries that came from another node; `None` if they are not ascending.
-fn validate_cuts(cuts: &Cuts) -> Option<Cuts> {
-    match cuts {
+fn validate_cuts(chunks: &Cuts) -> Option<Cuts> {
+    match chunks {
         Cuts::Regular { len, block } => Some(Cuts::regular(*len, *block)),
         Cuts::Irregular(starts) => {
             let lengths = starts.windows(2).map(|pair| pair[1].checked_sub(pair[0]));
@@ -84,18 +84,18 @@ impl AnyArray {
     pub async fn open(cluster: &Cluster, name: impl Into<String>) -> Result<AnyArray, ArrayError> {
         let name = name.into();
         let futures = cluster.data_set::<AnyBlock>(name.as_str()).await?;
-        let no_array =
+        let not_an_array =
             || ArrayError::Data(format!("the data set {name} is not an array: get its parts by Cluster::data_set"));
-        let (first, blocks) = futures.split_first().ok_or_else(no_array)?;
-        let head = first.untyped().value().await?.get::<Head>().map_err(|_| no_array())?;
-        let axes = head.grid.axes.iter().map(validate_cuts).collect::<Option<_>>().ok_or_else(no_array)?;
+        let (first, blocks) = futures.split_first().ok_or_else(not_an_array)?;
+        let head = first.untyped().value().await?.get::<Head>().map_err(|_| not_an_array())?;
+        let axes = head.grid.axes.iter().map(validate_cuts).collect::<Option<_>>().ok_or_else(not_an_array)?;
         let (dtype, grid) = (head.dtype, Grid { axes });
-        let count = grid.axes.iter().try_fold(1_usize, |count, cuts| count.checked_mul(cuts.count()));
+        let count = grid.axes.iter().try_fold(1_usize, |count, chunks| count.checked_mul(chunks.count()));
         if count != Some(blocks.len()) {
-            return Err(no_array());
+            return Err(not_an_array());
         }
-        let held = Materialized { dtype, grid: grid.clone(), blocks: blocks.into() };
-        Ok(AnyArray::new(cluster, dtype, grid, NodeKind::Materialized(held)))
+        let materialized = Materialized { dtype, grid: grid.clone(), blocks: blocks.into() };
+        Ok(AnyArray::new(cluster, dtype, grid, NodeKind::Materialized(materialized)))
     }
 }
 
@@ -114,6 +114,6 @@ impl<T: Element> Array<T> {
                  convert it by astype"
             )));
         }
-        Ok(Array::of(array))
+        Ok(Array::from_untyped(array))
     }
 }

@@ -8,11 +8,11 @@ use crate::{All, AnyArray, Array, ArrayError, Blocks, compute_all};
 #[tokio::test(flavor = "multi_thread")]
 async fn arrays_are_computed_together_and_persisted() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = Array2::from_shape_fn((40, 30), |(row, column)| (row * column) as f64);
-    let x = Array::from_ndarray(&cluster, plain.clone(), [13, 30]).persist().await.unwrap();
-    let both = compute_all([&x.sum(0), &(&x + 1.0).max(0)]).await.unwrap();
-    assert_eq!(both[0], plain.sum_axis(ndarray::Axis(0)).into_dyn());
-    assert_eq!(both[1][[29]], 39.0 * 29.0 + 1.0);
+    let reference = Array2::from_shape_fn((40, 30), |(row, column)| (row * column) as f64);
+    let x = Array::from_ndarray(&cluster, reference.clone(), [13, 30]).persist().await.unwrap();
+    let results = compute_all([&x.sum(0), &(&x + 1.0).max(0)]).await.unwrap();
+    assert_eq!(results[0], reference.sum_axis(ndarray::Axis(0)).into_dyn());
+    assert_eq!(results[1][[29]], 39.0 * 29.0 + 1.0);
     let chunk = x.untyped().compute_chunk().await.unwrap();
     assert_eq!(chunk.get(&[39, 29]).unwrap().get::<f64>(), 39.0 * 29.0);
     let error = x.value().await.unwrap_err().to_string();
@@ -31,8 +31,8 @@ async fn arrays_of_several_types_are_computed_as_a_tuple() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_covers_all_blocks_of_a_persisted_array() {
     let cluster = Cluster::local(1).await.unwrap();
-    let kept = Array::arange(&cluster, 0_i64, 10, 1, [4]).persist().await.unwrap();
-    let waited = kept.wait().unwrap().await;
+    let persisted = Array::arange(&cluster, 0_i64, 10, 1, [4]).persist().await.unwrap();
+    let waited = persisted.wait().unwrap().await;
     assert_eq!((waited.done.len(), waited.not_done.len()), (3, 0));
 }
 
@@ -53,8 +53,8 @@ async fn a_published_array_is_opened_with_its_shape_and_type() {
     assert_eq!((&opened * 2).compute().await.unwrap(), (&x + &x).compute().await.unwrap());
     // The blocks of the first data set belong to another job, and so are copied.
     opened.publish("again").await.unwrap();
-    let again = AnyArray::open(&cluster, "again").await.unwrap().typed::<i32>().unwrap();
-    assert_eq!(again.sum(All).value().await.unwrap(), 45);
+    let republished = AnyArray::open(&cluster, "again").await.unwrap().typed::<i32>().unwrap();
+    assert_eq!(republished.sum(All).value().await.unwrap(), 45);
     let error = Array::<f64>::open(&cluster, "again").await.unwrap_err().to_string();
     assert!(error.starts_with("the array again has elements of int32, not float64"), "{error}");
     assert!(matches!(AnyArray::open(&cluster, "none").await, Err(ArrayError::Client(_))));
@@ -76,18 +76,18 @@ async fn compute_futures_can_be_spawned() {
     let cluster = Cluster::local(1).await.unwrap();
     let x = Array::arange(&cluster, 0_i64, 6, 1, [4]).remainder(3);
     let computation = async move {
-        let kept = x.persist().await?;
-        kept.publish("remainders").await?;
-        let blocks = kept.to_futures().await?.len();
-        let (values, counts) = kept.unique_counts().await?;
-        let indices = kept.nonzero().await?.remove(0);
-        let large = kept.compress(&kept.greater(1)).await?;
-        let all = compute_all([&values, &counts, &indices, &large]).await?;
+        let persisted = x.persist().await?;
+        persisted.publish("remainders").await?;
+        let blocks = persisted.to_futures().await?.len();
+        let (values, counts) = persisted.unique_counts().await?;
+        let indices = persisted.nonzero().await?.remove(0);
+        let large = persisted.compress(&persisted.greater(1)).await?;
+        let results = compute_all([&values, &counts, &indices, &large]).await?;
         let text = x.show().await?;
-        Ok::<_, ArrayError>((blocks, all.into_iter().map(|array| array.into_raw_vec_and_offset().0), text))
+        Ok::<_, ArrayError>((blocks, results.into_iter().map(|array| array.into_raw_vec_and_offset().0), text))
     };
-    let (blocks, all, text) = tokio::spawn(computation).await.unwrap().unwrap();
-    assert_eq!(all.collect::<Vec<_>>(), [vec![0, 1, 2], vec![2, 2, 2], vec![1, 2, 4, 5], vec![2, 2]]);
+    let (blocks, results, text) = tokio::spawn(computation).await.unwrap().unwrap();
+    assert_eq!(results.collect::<Vec<_>>(), [vec![0, 1, 2], vec![2, 2, 2], vec![1, 2, 4, 5], vec![2, 2]]);
     assert_eq!(blocks, 2);
     assert!(text.contains("[0 1 2 0 1 2]"), "{text}");
 }

@@ -19,7 +19,7 @@ fn codec_error(cause: FailureCause) -> ArrayError {
 }
 
 impl<T: Element + Data> Array<T> {
-    /// The items of a bag as an one-dimensional array, in the bag's order. Each partition becomes a block.
+    /// The items of a bag as a one-dimensional array, in the bag's order. Each partition becomes a block.
     ///
     /// The bag is computed now, and the workers keep the elements until the array is dropped.
     ///
@@ -41,10 +41,10 @@ impl<T: Element + Data> Array<T> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| block_of_items::task(items, T::DTYPE));
         let blocks = bag.cluster().submit_all(calls).await;
-        Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
+        Ok(Array::from_untyped(concatenate_blocks(bag.cluster(), T::DTYPE, Some(Dims::new()), blocks).await?))
     }
 
-    /// The elements of an one-dimensional array as the items of a bag, in their order. Each block becomes a partition.
+    /// The elements of a one-dimensional array as the items of a bag, in their order. Each block becomes a partition.
     ///
     /// The array is computed once, and the workers keep the items until the bag is dropped. The call returns as soon as
     /// the tasks are submitted; their errors show when the bag is used.
@@ -65,8 +65,8 @@ impl<T: Element + Data> Array<T> {
             let reason = format!("the shape is {shape:?}, and a bag has one axis: reshape the array to one axis first");
             return Err(ArrayError::Data(reason));
         }
-        let held = materialize(self.untyped()).await?;
-        let items = self.cluster().submit_all(held.blocks.iter().cloned().map(items_of_block::task)).await;
+        let materialized = materialize(self.untyped()).await?;
+        let items = self.cluster().submit_all(materialized.blocks.iter().cloned().map(items_of_block::task)).await;
         Ok(Bag::of_outputs(self.cluster(), items))
     }
 }
@@ -94,7 +94,7 @@ impl<T: Element> Array<T> {
         let items = bag.outputs().await?;
         let calls = items.into_iter().map(|items| join_blocks::task(items, T::DTYPE));
         let blocks = bag.cluster().submit_all(calls).await;
-        Ok(Array::of(concatenate_blocks(bag.cluster(), T::DTYPE, None, blocks).await?))
+        Ok(Array::from_untyped(concatenate_blocks(bag.cluster(), T::DTYPE, None, blocks).await?))
     }
 
     /// A bag whose items are the array's blocks, in C order. Each is a partition of its own. Otherwise as
@@ -114,8 +114,8 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// If the array has an invalid expression.
     pub async fn to_bag_of_blocks(&self) -> Result<Bag<Block<T>>, ArrayError> {
-        let held = materialize(self.untyped()).await?;
-        let items = self.cluster().submit_all(held.blocks.iter().cloned().map(item_of_block::task)).await;
+        let materialized = materialize(self.untyped()).await?;
+        let items = self.cluster().submit_all(materialized.blocks.iter().cloned().map(item_of_block::task)).await;
         Ok(Bag::of_outputs(self.cluster(), items))
     }
 }

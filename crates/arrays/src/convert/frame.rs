@@ -40,7 +40,7 @@ pub enum Nulls {
 }
 
 impl<T: Element> Array<T> {
-    /// A column of a data frame as an one-dimensional array. Each partition of the frame becomes a block. Where a
+    /// A column of a data frame as a one-dimensional array. Each partition of the frame becomes a block. Where a
     /// partition is one batch of numbers without NULLs, they are not copied.
     ///
     /// The frame is computed now, and the workers keep the elements until the array is dropped. The rows have the order
@@ -54,7 +54,7 @@ impl<T: Element> Array<T> {
     where
         Cluster: QueryEngine<E>,
     {
-        Ok(Array::of(columns_as_array(frame, &[column], true, nulls, Some(T::DTYPE)).await?))
+        Ok(Array::from_untyped(columns_as_array(frame, &[column], true, nulls, Some(T::DTYPE)).await?))
     }
 
     /// Columns of a data frame, all of the same type, as an array of rows and columns. Otherwise as
@@ -70,7 +70,7 @@ impl<T: Element> Array<T> {
     where
         Cluster: QueryEngine<E>,
     {
-        Ok(Array::of(columns_as_array(frame, columns, false, nulls, Some(T::DTYPE)).await?))
+        Ok(Array::from_untyped(columns_as_array(frame, columns, false, nulls, Some(T::DTYPE)).await?))
     }
 }
 
@@ -132,9 +132,11 @@ impl AnyArray {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let schema = schema_of(node.dtype, &names)?;
         let node = if shape.len() == 2 { rechunk_whole_axes(node, &[1]) } else { Arc::clone(node) };
-        let held = Run::new(self.cluster()).materialize(&node).await?;
-        let tables =
-            self.cluster().submit_all(held.blocks.iter().cloned().map(|block| table_of::task(block, &names))).await;
+        let materialized = Run::new(self.cluster()).materialize(&node).await?;
+        let tables = self
+            .cluster()
+            .submit_all(materialized.blocks.iter().cloned().map(|block| table_of::task(block, &names)))
+            .await;
         Ok(self.cluster().frame_of(schema, tables)?)
     }
 }
@@ -168,7 +170,7 @@ async fn columns_as_array<E>(
     columns: &[&str],
     is_flat: bool,
     nulls: Nulls,
-    mut wanted: Option<DType>,
+    mut expected_dtype: Option<DType>,
 ) -> Result<AnyArray, ArrayError>
 where
     Cluster: QueryEngine<E>,
@@ -186,12 +188,12 @@ where
                 format!("column {name:?} is of type {data_type}: cast it in the query, as in CAST({name} AS DOUBLE)");
             return Err(ArrayError::Data(reason));
         };
-        let expected = *wanted.get_or_insert(found);
+        let expected = *expected_dtype.get_or_insert(found);
         if found != expected {
             return Err(ArrayError::Data(format!("column {name:?} has {found}, not {expected}: cast it in the query")));
         }
     }
-    let Some(dtype) = wanted.filter(|_| !columns.is_empty()) else {
+    let Some(dtype) = expected_dtype.filter(|_| !columns.is_empty()) else {
         return Err(ArrayError::Data("no column was named: name at least one".to_owned()));
     };
     let width = (!is_flat).then_some(columns.len());
@@ -207,14 +209,14 @@ fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usiz
     let mut rows = 0;
     let mut pieces = Vec::new();
     for batch in batches(output).map_err(FrameError::from)? {
-        for (number, column) in batch.columns().iter().enumerate() {
-            let mut chunk = elements_of(column, dtype, nulls).map_err(|reason| {
-                ArrayError::Data(format!("column {:?}: {reason}", batch.schema_ref().field(number).name()))
+        for (column_index, column) in batch.columns().iter().enumerate() {
+            let mut chunk = column_to_chunk(column, dtype, nulls).map_err(|reason| {
+                ArrayError::Data(format!("column {:?}: {reason}", batch.schema_ref().field(column_index).name()))
             })?;
             let mut to = vec![Target::From(rows)];
             if width.is_some() {
                 chunk = chunk.with_axis(1)?;
-                to.push(Target::From(number));
+                to.push(Target::From(column_index));
             }
             pieces.push(Piece { chunk, to });
         }
@@ -224,7 +226,7 @@ fn block_of_table(output: &Parts, dtype: DType, nulls: Nulls, width: Option<usiz
     Ok(AnyBlock(assemble(dtype, &shape, Scalar::new(false).cast(dtype), &pieces)?))
 }
 
-/// Lets an Arrow buffer back a `Bytes` without a copy.
+/// Adapts an Arrow buffer for `Bytes::from_owner`, which avoids a copy.
 struct BufferOwner(Buffer);
 
 impl AsRef<[u8]> for BufferOwner {
@@ -234,36 +236,36 @@ impl AsRef<[u8]> for BufferOwner {
 }
 
 /// Converts a column to a chunk. Numeric columns without NULLs are not copied.
-fn elements_of(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, String> {
+fn column_to_chunk(column: &ArrayRef, dtype: DType, nulls: Nulls) -> Result<Chunk, String> {
     if dtype_of(column.data_type()) != Some(dtype) {
         return Err(format!("it is of type {}, not {dtype}", column.data_type()));
     }
-    let (len, missing) = (column.len(), column.null_count());
+    let (len, null_count) = (column.len(), column.null_count());
     let chunk = match dtype {
-        DType::Float32 if missing > 0 && nulls == Nulls::Nan => {
+        DType::Float32 if null_count > 0 && nulls == Nulls::Nan => {
             let values = column.as_primitive::<Float32Type>().iter().map(|value| value.unwrap_or(f32::NAN));
             Chunk::new::<f32>(&[len], values.collect())
         }
-        DType::Float64 if missing > 0 && nulls == Nulls::Nan => {
+        DType::Float64 if null_count > 0 && nulls == Nulls::Nan => {
             let values = column.as_primitive::<Float64Type>().iter().map(|value| value.unwrap_or(f64::NAN));
             Chunk::new::<f64>(&[len], values.collect())
         }
-        _ if missing > 0 && nulls == Nulls::Nan => {
+        _ if null_count > 0 && nulls == Nulls::Nan => {
             return Err(format!(
-                "{missing} values are NULL, and {dtype} has no NaN: cast the column to DOUBLE in the query"
+                "{null_count} values are NULL, and {dtype} has no NaN: cast the column to DOUBLE in the query"
             ));
         }
-        _ if missing > 0 => {
+        _ if null_count > 0 => {
             return Err(format!(
-                "{missing} values are NULL: filter them with WHERE ... IS NOT NULL, or pass Nulls::Nan"
+                "{null_count} values are NULL: filter them with WHERE ... IS NOT NULL, or pass Nulls::Nan"
             ));
         }
         DType::Bool => Chunk::new::<bool>(&[len], column.as_boolean().values().iter().map(u8::from).collect()),
         _ => {
             let data = column.to_data();
-            let size = dtype.nbytes();
+            let element_size = dtype.nbytes();
             let values = data.buffers().first().ok_or("it has no values")?;
-            let values = values.slice_with_length(data.offset() * size, len * size);
+            let values = values.slice_with_length(data.offset() * element_size, len * element_size);
             Chunk::of_bytes(dtype, &[len], Bytes::from_owner(BufferOwner(values)))
         }
     };
@@ -285,14 +287,14 @@ fn schema_of(dtype: DType, names: &[String]) -> Result<SchemaRef, ArrayError> {
 fn table_of(block: &AnyBlock, names: &[String]) -> Result<Parts, ArrayError> {
     let chunk = &block.0;
     let rows = chunk.shape().first().copied().unwrap_or_default();
-    let column = |number: usize| {
-        let column = if chunk.shape().len() == 1 { chunk.clone() } else { chunk.at(1, number)? };
-        column_of(&column).map_err(table_error)
+    let column = |column_index: usize| {
+        let column = if chunk.shape().len() == 1 { chunk.clone() } else { chunk.at(1, column_index)? };
+        chunk_to_column(&column).map_err(table_error)
     };
     let columns = (0..names.len()).map(column).collect::<Result<Vec<ArrayRef>, _>>()?;
     let batch = RecordBatch::try_new(schema_of(chunk.dtype(), names)?, columns).map_err(table_error)?;
-    let cuts = (0..rows).step_by(BATCH_ROWS);
-    Ok(output_of(cuts.map(|start| batch.slice(start, BATCH_ROWS.min(rows - start))).collect()))
+    let batch_starts = (0..rows).step_by(BATCH_ROWS);
+    Ok(output_of(batch_starts.map(|start| batch.slice(start, BATCH_ROWS.min(rows - start))).collect()))
 }
 
 fn table_error(error: ArrowError) -> ArrayError {
@@ -300,7 +302,7 @@ fn table_error(error: ArrowError) -> ArrayError {
 }
 
 /// Converts a one-dimensional chunk to a column. Contiguous numeric chunks are not copied.
-fn column_of(chunk: &Chunk) -> Result<ArrayRef, ArrowError> {
+fn chunk_to_column(chunk: &Chunk) -> Result<ArrayRef, ArrowError> {
     let chunk = chunk.to_contiguous();
     if let Some(elements) = chunk.elements::<bool>() {
         return Ok(Arc::new(BooleanArray::from(elements.iter().map(|element| *element != 0).collect::<Vec<bool>>())));

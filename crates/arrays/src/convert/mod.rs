@@ -25,39 +25,41 @@ use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
 use crate::node::{Materialized, NodeKind};
 
-/// Concatenates blocks along the first axis. `rest` is the shape of the other axes, if it is known. Waits for the
-/// blocks, and drops empty ones.
+/// Concatenates blocks along the first axis. `trailing_shape` is the shape of the other axes, if it is known. Waits for
+/// the blocks, and drops empty ones.
 async fn concatenate_blocks(
     cluster: &Cluster,
     dtype: DType,
-    rest: Option<Dims>,
+    trailing_shape: Option<Dims>,
     blocks: Vec<Future<AnyBlock>>,
 ) -> Result<AnyArray, ArrayError> {
     let shapes = cluster.submit_all(blocks.iter().cloned().map(shape_of::task)).await;
     let shapes = cluster.gather(&shapes).await?;
-    let with_elements = shapes.iter().find(|shape| !shape.contains(&0));
-    let rest = rest.or_else(|| Some(with_elements.or(shapes.first())?.get(1..)?.into())).unwrap_or_default();
+    let first_non_empty = shapes.iter().find(|shape| !shape.contains(&0));
+    let trailing_shape =
+        trailing_shape.or_else(|| Some(first_non_empty.or(shapes.first())?.get(1..)?.into())).unwrap_or_default();
     let mut lengths = Vec::new();
-    let mut kept = Vec::new();
+    let mut non_empty_blocks = Vec::new();
     for (block, shape) in blocks.into_iter().zip(&shapes) {
         if shape.contains(&0) {
             continue;
         }
-        let Some((len, _)) = shape.split_first().filter(|(_, own)| **own == rest[..]) else {
+        let Some((len, _)) = shape.split_first().filter(|(_, block_trailing)| **block_trailing == trailing_shape[..])
+        else {
             return Err(ArrayError::Data(format!(
                 "blocks of the shapes {shape:?} and {:?} cannot be joined: all axes but the first must be equal",
-                with_elements.unwrap_or(shape)
+                first_non_empty.unwrap_or(shape)
             )));
         };
         lengths.push(*len);
-        kept.push(block);
+        non_empty_blocks.push(block);
     }
-    let others = rest.iter().map(|len| Cuts::whole(*len));
-    let grid = Grid { axes: once(Cuts::of_lengths(lengths)).chain(others).collect() };
-    let kind = if kept.is_empty() {
+    let trailing_axes = trailing_shape.iter().map(|len| Cuts::whole(*len));
+    let grid = Grid { axes: once(Cuts::of_lengths(lengths)).chain(trailing_axes).collect() };
+    let kind = if non_empty_blocks.is_empty() {
         NodeKind::Full(Scalar::new(false).cast(dtype))
     } else {
-        NodeKind::Materialized(Materialized { dtype, grid: grid.clone(), blocks: kept.into() })
+        NodeKind::Materialized(Materialized { dtype, grid: grid.clone(), blocks: non_empty_blocks.into() })
     };
     Ok(AnyArray::new(cluster, dtype, grid, kind))
 }

@@ -23,18 +23,19 @@ async fn bag_items_round_trip_through_an_array() {
     assert_eq!(array.to_bag().await.unwrap().collect().await.unwrap(), expected);
 
     // Partitions without items have no blocks.
-    let few = Array::from_bag(&Bag::range(&cluster, 0..10, 5).filter(task!(|number: &u64| *number > 7))).await.unwrap();
-    assert_eq!((few.shape().as_slice(), few.grid().count()), (&[2][..], 1));
-    let none =
+    let sparse =
+        Array::from_bag(&Bag::range(&cluster, 0..10, 5).filter(task!(|number: &u64| *number > 7))).await.unwrap();
+    assert_eq!((sparse.shape().as_slice(), sparse.grid().count()), (&[2][..], 1));
+    let empty =
         Array::from_bag(&Bag::range(&cluster, 0..10, 5).filter(task!(|number: &u64| *number > 10))).await.unwrap();
-    assert_eq!(chunk_of(&none).await.unwrap(), numbers(DType::UInt64, &[0]));
+    assert_eq!(chunk_of(&empty).await.unwrap(), numbers(DType::UInt64, &[0]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocks_round_trip_through_a_bag() {
     let cluster = Cluster::local(2).await.unwrap();
     let whole = numbers(DType::Int32, &[5, 3]);
-    let rows = Array::<i32>::of(scatter_chunk(&cluster, &whole, Grid::regular(&[5, 3], &[2, 3])).await);
+    let rows = Array::<i32>::from_untyped(scatter_chunk(&cluster, &whole, Grid::regular(&[5, 3], &[2, 3])).await);
     let blocks = rows.to_bag_of_blocks().await.unwrap();
     let shapes: Vec<Vec<usize>> = blocks.collect().await.unwrap().iter().map(|block| block.shape().to_vec()).collect();
     assert_eq!(shapes, [[2, 3], [2, 3], [1, 3]]);
@@ -42,7 +43,7 @@ async fn blocks_round_trip_through_a_bag() {
     assert_eq!(chunk_of(&back).await.unwrap(), whole);
     assert!(rows.to_bag().await.is_err());
 
-    let columns = Array::<i32>::of(scatter_chunk(&cluster, &whole, Grid::regular(&[5, 3], &[5, 2])).await);
+    let columns = Array::<i32>::from_untyped(scatter_chunk(&cluster, &whole, Grid::regular(&[5, 3], &[5, 2])).await);
     let error = Array::from_bag_of_blocks(&columns.to_bag_of_blocks().await.unwrap()).await.unwrap_err().to_string();
     assert!(error.contains("all axes but the first must be equal"), "{error}");
 }

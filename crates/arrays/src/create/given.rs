@@ -42,7 +42,7 @@ impl<T: Element> Array<T> {
         blocks: impl Into<Blocks>,
     ) -> Array<T> {
         let shape: Dims = array.shape().into();
-        Array::of(AnyArray::from_chunk(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
+        Array::from_untyped(AnyArray::from_chunk(cluster, &shape, T::DTYPE, chunk_of_array(array), blocks))
     }
 
     /// An array whose blocks are the outputs of tasks, like Dask's `from_delayed`. `blocks` is the block grid, and
@@ -61,16 +61,20 @@ impl<T: Element> Array<T> {
     pub fn from_futures(cluster: &Cluster, blocks: Grid, futures: Vec<Future<Block<T>>>) -> Array<T> {
         let (shape, count) = (blocks.shape(), blocks.count());
         let kind = if futures.len() == count {
-            let read = futures.into_iter().enumerate().map(|(number, future)| {
-                let shape: Dims = blocks.spans(number).iter().map(|span| span.len).collect();
-                cluster.submit(read_call(future, shape))
+            let checked_blocks = futures.into_iter().enumerate().map(|(block_index, future)| {
+                let shape: Dims = blocks.spans(block_index).iter().map(|span| span.len).collect();
+                cluster.submit(import_call(future, shape))
             });
-            Ok(NodeKind::Materialized(Materialized { dtype: T::DTYPE, grid: blocks.clone(), blocks: read.collect() }))
+            Ok(NodeKind::Materialized(Materialized {
+                dtype: T::DTYPE,
+                grid: blocks.clone(),
+                blocks: checked_blocks.collect(),
+            }))
         } else {
             let problem = format!("{} futures do not fill the {count} blocks of shape {shape:?}", futures.len());
             Err(BuildError::Shape(problem))
         };
-        Array::of(AnyArray::new_leaf(cluster, T::DTYPE, &shape, blocks, kind))
+        Array::from_untyped(AnyArray::new_leaf(cluster, T::DTYPE, &shape, blocks, kind))
     }
 }
 
@@ -101,10 +105,10 @@ struct LocalData {
 
 impl LocalData {
     /// A view of the elements of a block.
-    fn block(&self, number: usize) -> Result<AnyBlock, KernelError> {
-        let mut spans = self.grid.spans(number).into_iter().enumerate();
+    fn block(&self, block_index: usize) -> Result<AnyBlock, KernelError> {
+        let mut spans = self.grid.spans(block_index).into_iter().enumerate();
         spans
-            .try_fold(self.elements.clone(), |part, (axis, span)| part.select(axis, span.start, 1, span.len))
+            .try_fold(self.elements.clone(), |view, (axis, span)| view.select(axis, span.start, 1, span.len))
             .map(AnyBlock)
     }
 }
@@ -125,7 +129,7 @@ impl Algorithm for LocalData {
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         Box::pin(async move {
             let blocks: Vec<AnyBlock> =
-                (0..self.grid.count()).map(|number| self.block(number)).collect::<Result<_, _>>()?;
+                (0..self.grid.count()).map(|block_index| self.block(block_index)).collect::<Result<_, _>>()?;
             if blocks.iter().all(|block| block.0.nbytes() <= INLINE_BYTES_MAX) {
                 return Ok(blocks.into_iter().map(|block| cluster.submit(held::task(block))).collect());
             }
@@ -134,36 +138,36 @@ impl Algorithm for LocalData {
     }
 }
 
-/// Returns its argument: an inline block, or a block of another job.
+/// The identity task, which stores an inline block, or copies a block of another job.
 #[task(crate = starling_runtime, json = false)]
 pub(crate) fn held(block: &AnyBlock) -> AnyBlock {
     block.clone()
 }
 
 /// Converts the output of a user task to an `AnyBlock`.
-fn read_call<T: Element>(block: Future<Block<T>>, shape: Dims) -> Call<AnyBlock> {
-    Call::new(&READ).arg::<Block<T>>(block).arg::<DType>(T::DTYPE).arg::<Dims>(shape)
+fn import_call<T: Element>(block: Future<Block<T>>, shape: Dims) -> Call<AnyBlock> {
+    Call::new(&IMPORT_BLOCK).arg::<Block<T>>(block).arg::<DType>(T::DTYPE).arg::<Dims>(shape)
 }
 
 // `#[task]` cannot take arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has the same encoding.
-static READ: TaskDef = TaskDef {
+static IMPORT_BLOCK: TaskDef = TaskDef {
     name: concat!(module_path!(), "::read"),
     signature: "(Value,DType,Dims) -> AnyBlock",
     version: 0,
     json: None,
     entries: || Entries {
         call: Arc::new(|args| {
-            let block = read(&args.value(0)?, args.owned(1)?, &args.owned::<Dims>(2)?);
+            let block = decode_block(&args.value(0)?, args.owned(1)?, &args.owned::<Dims>(2)?);
             block.into_outcome().map(Value::live)
         }),
         items: None,
     },
 };
 
-inventory::submit! { Linked(&READ) }
+inventory::submit! { Linked(&IMPORT_BLOCK) }
 
 /// Decodes a block, and checks its dtype and shape.
-fn read(value: &Value, dtype: DType, shape: &[usize]) -> Result<AnyBlock, ArrayError> {
+fn decode_block(value: &Value, dtype: DType, shape: &[usize]) -> Result<AnyBlock, ArrayError> {
     let block: AnyBlock = value.encode()?.decode()?;
     if block.0.dtype() != dtype {
         return Err(KernelError::DType { expected: dtype, found: block.0.dtype() }.into());

@@ -32,36 +32,36 @@ impl<T: Element> Array<T> {
     /// The elements on a diagonal of the last two axes and below it; those above are 0. Diagonal 0 is the main one.
     #[track_caller]
     pub fn tril(&self, diagonal: isize) -> Array<T> {
-        self.diagonals().less_equal(diagonal as i64).choose(self, T::default())
+        self.diagonal_offsets().less_equal(diagonal as i64).choose(self, T::default())
     }
 
     /// The elements on a diagonal of the last two axes and above it; those below are 0. Diagonal 0 is the main one.
     #[track_caller]
     pub fn triu(&self, diagonal: isize) -> Array<T> {
-        self.diagonals().greater_equal(diagonal as i64).choose(self, T::default())
+        self.diagonal_offsets().greater_equal(diagonal as i64).choose(self, T::default())
     }
 
     /// A square matrix with the elements of this array, which has one axis, on its main diagonal, and zeros elsewhere.
     #[track_caller]
     pub fn diag(&self) -> Array<T> {
-        let line = self
+        let vector = self
             .untyped()
-            .then(&[], |node, _| require_one_axis(&node.shape()).map(|len| apply_view(node, View::whole(&[len]))));
+            .derive(&[], |node, _| require_one_axis(&node.shape()).map(|len| apply_view(node, View::identity(&[len]))));
         let len = self.shape().first().copied().unwrap_or_default();
         let is_diagonal = Array::<bool>::eye(self.cluster(), len, len, 0, Blocks::Auto);
-        is_diagonal.choose(Array::<T>::of(line), T::default())
+        is_diagonal.choose(Array::<T>::from_untyped(vector), T::default())
     }
 
-    /// The number of the diagonal that each element is on: its column minus its row.
+    /// The diagonal offset of each element: its column minus its row.
     #[track_caller]
-    fn diagonals(&self) -> Array<i64> {
+    fn diagonal_offsets(&self) -> Array<i64> {
         self.indices_along(-1) - self.indices_along(-2)
     }
 
     /// The index of each element along an axis.
     #[track_caller]
     fn indices_along(&self, axis: isize) -> Array<i64> {
-        Array::of(self.untyped().then(&[], |node, _| {
+        Array::from_untyped(self.untyped().derive(&[], |node, _| {
             let kind = NodeKind::Index { axis: node.axis(axis)? };
             Ok(Node { dtype: DType::Int64, grid: node.grid.clone(), kind })
         }))
@@ -97,16 +97,16 @@ pub fn meshgrid<T: Element>(arrays: &[&Array<T>], indexing: Indexing) -> Vec<Arr
         axes.swap(0, 1);
     }
     let shape: Dims = axes.iter().map(|axis| arrays[*axis].shape().iter().product()).collect();
-    let mut points = Vec::with_capacity(arrays.len());
+    let mut coordinates = Vec::with_capacity(arrays.len());
     for (array, axis) in arrays.iter().zip(axes) {
-        points.push(Array::of(array.untyped().then(&[], |node, _| {
+        coordinates.push(Array::from_untyped(array.untyped().derive(&[], |node, _| {
             require_one_axis(&node.shape())?;
             check_axes(shape.len())?;
-            let along = ViewAxis { axis: Some(axis as u8), start: 0, step: 1 };
-            Ok(apply_view(node, View { shape: shape.clone(), axes: [along].into_iter().collect() }))
+            let view_axis = ViewAxis { axis: Some(axis as u8), start: 0, step: 1 };
+            Ok(apply_view(node, View { shape: shape.clone(), axes: [view_axis].into_iter().collect() }))
         })));
     }
-    points
+    coordinates
 }
 
 /// The length of the only axis.

@@ -22,7 +22,7 @@ use crate::types::{Float, Real};
 /// An array of this shape in which each element is its index along `axis`.
 #[track_caller]
 fn index_array(cluster: &Cluster, shape: &[usize], axis: usize, blocks: impl Into<Blocks>) -> Array<i64> {
-    Array::of(AnyArray::new_leaf(cluster, DType::Int64, shape, blocks, Ok(NodeKind::Index { axis })))
+    Array::from_untyped(AnyArray::new_leaf(cluster, DType::Int64, shape, blocks, Ok(NodeKind::Index { axis })))
 }
 
 /// New arrays. `blocks` is the shape of the blocks, such as `[1000, 1000]`, or [`Blocks::Auto`].
@@ -39,7 +39,7 @@ impl<T: Element> Array<T> {
     #[track_caller]
     pub fn full(cluster: &Cluster, shape: impl AsRef<[usize]>, value: T, blocks: impl Into<Blocks>) -> Array<T> {
         let kind = NodeKind::Full(Scalar::new(value));
-        Array::of(AnyArray::new_leaf(cluster, T::DTYPE, shape.as_ref(), blocks, Ok(kind)))
+        Array::from_untyped(AnyArray::new_leaf(cluster, T::DTYPE, shape.as_ref(), blocks, Ok(kind)))
     }
 
     /// An array of zeros.
@@ -66,7 +66,9 @@ impl<T: Element> Array<T> {
     #[track_caller]
     pub fn full_like(&self, value: T) -> Array<T> {
         let kind = NodeKind::Full(Scalar::new(value));
-        Array::of(self.untyped().then(&[], |node, _| Ok(Node { dtype: T::DTYPE, grid: node.grid.clone(), kind })))
+        Array::from_untyped(
+            self.untyped().derive(&[], |node, _| Ok(Node { dtype: T::DTYPE, grid: node.grid.clone(), kind })),
+        )
     }
 
     /// An array of zeros with the shape and blocks of this one.
@@ -106,7 +108,7 @@ impl<T: Real> Array<T> {
         });
         // If the length is not known, `kind` is an error.
         let index = AnyArray::new_leaf(cluster, DType::Int64, &[len.unwrap_or_default()], blocks, kind);
-        let index = Array::<i64>::of(index);
+        let index = Array::<i64>::from_untyped(index);
         if T::DTYPE.is_integer() {
             // Wrapping products and sums are exact if the result fits, and it does.
             return index.astype::<T>() * step + start;
@@ -132,8 +134,8 @@ impl<T: Float> Array<T> {
         if len < 2 {
             return (index.astype::<f64>() + first).astype();
         }
-        let line = index.astype::<f64>() * ((last - first) / (len - 1) as f64) + first;
-        index.equal(len as i64 - 1).choose(last, line).astype()
+        let values = index.astype::<f64>() * ((last - first) / (len - 1) as f64) + first;
+        index.equal(len as i64 - 1).choose(last, values).astype()
     }
 }
 
@@ -143,11 +145,11 @@ fn arange_len<T: Real>(start: T, stop: T, step: T) -> Option<usize> {
         let steps = (stop.cast::<f64>() - start.cast::<f64>()) / step.cast::<f64>();
         return (steps.ceil() < isize::MAX as f64 && step != T::default()).then_some(steps.ceil().max(0.0) as usize);
     }
-    let whole = |value: T| match T::DTYPE.kind() {
+    let widen = |value: T| match T::DTYPE.kind() {
         Kind::Unsigned => i128::from(value.cast::<u64>()),
         _ => i128::from(value.cast::<i64>()),
     };
-    let (distance, step) = (whole(stop) - whole(start), whole(step));
+    let (distance, step) = (widen(stop) - widen(start), widen(step));
     let steps = (distance + step - step.signum()).checked_div(step)?;
     usize::try_from(steps.max(0)).ok()
 }

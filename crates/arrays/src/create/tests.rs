@@ -63,16 +63,16 @@ async fn special_matrices_have_the_right_diagonals() {
 #[tokio::test(flavor = "multi_thread")]
 async fn local_data_round_trips_from_any_layout() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = Array2::from_shape_fn((300, 200), |(row, column)| (row * 200 + column) as i64);
-    let x = Array::from_ndarray(&cluster, plain.t(), Blocks::Auto);
-    assert_eq!(x.compute().await.unwrap(), plain.t().into_dyn());
-    let part = plain.slice(ndarray::s![10..;2, ..;-1]);
+    let reference = Array2::from_shape_fn((300, 200), |(row, column)| (row * 200 + column) as i64);
+    let x = Array::from_ndarray(&cluster, reference.t(), Blocks::Auto);
+    assert_eq!(x.compute().await.unwrap(), reference.t().into_dyn());
+    let part = reference.slice(ndarray::s![10..;2, ..;-1]);
     let x = Array::from_ndarray(&cluster, part, [50, 70]);
     assert_eq!(x.compute().await.unwrap(), part.into_dyn());
     // Small blocks are passed inline, and large ones are scattered.
     for blocks in [[0, 0], [299, 0], [30, 33]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
-        assert_eq!(x.compute().await.unwrap(), plain.clone().into_dyn());
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
+        assert_eq!(x.compute().await.unwrap(), reference.clone().into_dyn());
     }
     assert!(Array::from_ndarray(&cluster, arr0(true), Blocks::Auto).value().await.unwrap());
     let empty = Array::from_ndarray(&cluster, Array2::<f64>::zeros((0, 4)), [2, 2]);
@@ -98,8 +98,8 @@ async fn blocks_convert_to_and_from_futures() {
     let doubled = (&x * 2).to_futures().await.unwrap();
     let totals = cluster.map(doubled.into_iter().map(total::task));
     assert_eq!(cluster.gather(&totals).await.unwrap(), [0, 6, 12, 18]);
-    let few = Array::from_futures(&cluster, Grid::regular(&[5, 3], &[1, 3]), rows());
-    assert!(few.check().unwrap_err().to_string().starts_with("4 futures do not fill the 5 blocks"));
+    let too_few = Array::from_futures(&cluster, Grid::regular(&[5, 3], &[1, 3]), rows());
+    assert!(too_few.check().unwrap_err().to_string().starts_with("4 futures do not fill the 5 blocks"));
     let narrow = Array::from_futures(&cluster, Grid::regular(&[4, 2], &[1, 2]), rows());
     assert!(narrow.compute().await.unwrap_err().to_string().contains("a block of shape [1, 3]"));
 }

@@ -7,12 +7,12 @@ use crate::handle::Array;
 use crate::types::{Float, Inexact, Number, Real};
 
 /// The relative tolerance of [`Array::isclose`].
-const RELATIVE: f64 = 1e-5;
+const RELATIVE_TOLERANCE: f64 = 1e-5;
 /// The absolute tolerance of [`Array::isclose`].
-const ABSOLUTE: f64 = 1e-8;
+const ABSOLUTE_TOLERANCE: f64 = 1e-8;
 
 macro_rules! unary {
-    ($bound:ident: $($(#[$doc:meta])* $name:ident $op:ident gives $result:ty;)*) => {
+    ($bound:ident: $($(#[$doc:meta])* $name:ident $op:ident => $result:ty;)*) => {
         impl<T: $bound> Array<T> {
             $($(#[$doc])*
             #[track_caller]
@@ -24,7 +24,7 @@ macro_rules! unary {
 }
 
 macro_rules! binary {
-    ($bound:ident: $($(#[$doc:meta])* $name:ident $op:ident gives $result:ty;)*) => {
+    ($bound:ident: $($(#[$doc:meta])* $name:ident $op:ident => $result:ty;)*) => {
         impl<T: $bound> Array<T> {
             $($(#[$doc])*
             #[track_caller]
@@ -36,94 +36,94 @@ macro_rules! binary {
 }
 
 unary! { Number:
-    /// The absolute values; of complex numbers the distances from 0.
-    abs Abs gives T::Part;
+    /// The absolute values; the modulus for complex numbers.
+    abs Abs => T::Part;
     /// The signs: -1, 0 or 1, and NaN for NaN. Complex numbers are divided by their absolute value.
-    sign Sign gives T;
+    sign Sign => T;
     /// The squares.
-    square Square gives T;
+    square Square => T;
     /// The complex conjugates. Real numbers are unchanged.
-    conj Conj gives T;
+    conj Conj => T;
     /// The real parts.
-    real Real gives T::Part;
+    real Real => T::Part;
     /// The imaginary parts; 0 for real numbers.
-    imag Imag gives T::Part;
+    imag Imag => T::Part;
     /// True where an element is NaN.
-    isnan IsNan gives bool;
+    isnan IsNan => bool;
     /// True where an element is neither infinite nor NaN.
-    isfinite IsFinite gives bool;
+    isfinite IsFinite => bool;
     /// True where an element is infinite, with either sign.
-    isinf IsInf gives bool;
+    isinf IsInf => bool;
 }
 
 unary! { Real:
     /// The elements rounded down.
-    floor Floor gives T;
+    floor Floor => T;
     /// The elements rounded up.
-    ceil Ceil gives T;
+    ceil Ceil => T;
     /// The elements rounded towards 0.
-    trunc Trunc gives T;
+    trunc Trunc => T;
     /// The elements rounded to the nearest integer, ties to even.
-    round Round gives T;
+    round Round => T;
 }
 
 unary! { Inexact:
     /// The square roots; NaN for negative numbers.
-    sqrt Sqrt gives T;
+    sqrt Sqrt => T;
     /// The exponentials.
-    exp Exp gives T;
+    exp Exp => T;
     /// `exp(x) - 1`, accurate for small `x`.
-    expm1 Expm1 gives T;
+    expm1 Expm1 => T;
     /// The natural logarithms.
-    log Log gives T;
+    log Log => T;
     /// `log(1 + x)`, accurate for small `x`.
-    log1p Log1p gives T;
+    log1p Log1p => T;
     /// The logarithms to the base 2.
-    log2 Log2 gives T;
+    log2 Log2 => T;
     /// The logarithms to the base 10.
-    log10 Log10 gives T;
+    log10 Log10 => T;
     /// The sines of angles in radians.
-    sin Sin gives T;
+    sin Sin => T;
     /// The cosines of angles in radians.
-    cos Cos gives T;
+    cos Cos => T;
     /// The tangents of angles in radians.
-    tan Tan gives T;
+    tan Tan => T;
     /// The inverse sines, in radians.
-    asin Asin gives T;
+    asin Asin => T;
     /// The inverse cosines, in radians.
-    acos Acos gives T;
+    acos Acos => T;
     /// The inverse tangents, in radians.
-    atan Atan gives T;
+    atan Atan => T;
     /// The hyperbolic sines.
-    sinh Sinh gives T;
+    sinh Sinh => T;
     /// The hyperbolic cosines.
-    cosh Cosh gives T;
+    cosh Cosh => T;
     /// The hyperbolic tangents.
-    tanh Tanh gives T;
+    tanh Tanh => T;
     /// The inverse hyperbolic sines.
-    asinh Asinh gives T;
+    asinh Asinh => T;
     /// The inverse hyperbolic cosines.
-    acosh Acosh gives T;
+    acosh Acosh => T;
     /// The inverse hyperbolic tangents.
-    atanh Atanh gives T;
+    atanh Atanh => T;
 }
 
 unary! { Float:
     /// True where the sign is negative, also for -0.0 and for a NaN with that sign.
-    signbit SignBit gives bool;
+    signbit SignBit => bool;
 }
 
 binary! { Element:
     /// True where the elements are equal. NaN differs from itself.
-    equal Eq gives bool;
+    equal Eq => bool;
     /// True where the elements differ.
-    not_equal Ne gives bool;
+    not_equal Ne => bool;
 }
 
 binary! { Number:
     /// The elements to the power of `other`. Integers wrap around, and negative exponents of integers give 0, except
     /// for 1 and -1.
-    pow Pow gives T;
+    pow Pow => T;
 }
 
 binary! { Real:
@@ -135,32 +135,32 @@ binary! { Real:
     /// temperature.less(0.0).choose(0.0, &temperature)
     /// # }
     /// ```
-    less Lt gives bool;
+    less Lt => bool;
     /// True where the elements are less than those of `other`, or equal.
-    less_equal Le gives bool;
+    less_equal Le => bool;
     /// True where the elements are greater than those of `other`.
-    greater Gt gives bool;
+    greater Gt => bool;
     /// True where the elements are greater than those of `other`, or equal.
-    greater_equal Ge gives bool;
-    /// The larger one of both elements; NaN if one is NaN.
-    maximum Max gives T;
-    /// The smaller one of both elements; NaN if one is NaN.
-    minimum Min gives T;
+    greater_equal Ge => bool;
+    /// The elementwise maximum; NaN if either is NaN.
+    maximum Max => T;
+    /// The elementwise minimum; NaN if either is NaN.
+    minimum Min => T;
     /// The quotients, rounded down. Integers divided by 0 give 0.
-    floor_divide FloorDiv gives T;
+    floor_divide FloorDiv => T;
     /// The remainders of [`floor_divide`](Array::floor_divide), with the sign of `other`. Integers divided by 0 give 0.
-    remainder Rem gives T;
+    remainder Rem => T;
 }
 
 binary! { Float:
     /// The angles of the points `(other, self)`, in radians from -pi to pi.
-    atan2 Atan2 gives T;
+    atan2 Atan2 => T;
     /// The elements with the signs of `other`.
-    copysign CopySign gives T;
+    copysign CopySign => T;
     /// `sqrt(self * self + other * other)`, without intermediate overflow.
-    hypot Hypot gives T;
+    hypot Hypot => T;
     /// `log(exp(self) + exp(other))`, without intermediate overflow.
-    logaddexp LogAddExp gives T;
+    logaddexp LogAddExp => T;
 }
 
 impl<T: Real> Array<T> {
@@ -191,16 +191,16 @@ impl<T: Inexact> Array<T> {
     /// ```
     #[track_caller]
     pub fn isclose(&self, other: impl IntoOperand<T>) -> Array<bool> {
-        self.isclose_within(other, RELATIVE, ABSOLUTE)
+        self.isclose_within(other, RELATIVE_TOLERANCE, ABSOLUTE_TOLERANCE)
     }
 
     /// As [`isclose`](Array::isclose), with a difference of at most `absolute + relative * |other|`.
     #[track_caller]
     pub fn isclose_within(&self, other: impl IntoOperand<T>, relative: f64, absolute: f64) -> Array<bool> {
         let other = other.into_operand(self.cluster());
-        let allowed = other.abs() * T::Part::of_f64(relative) + T::Part::of_f64(absolute);
-        let is_near = (self - &other).abs().less_equal(allowed);
-        self.equal(&other) | (is_near & other.isfinite())
+        let tolerance = other.abs() * T::Part::of_f64(relative) + T::Part::of_f64(absolute);
+        let is_close = (self - &other).abs().less_equal(tolerance);
+        self.equal(&other) | (is_close & other.isfinite())
     }
 }
 
@@ -225,7 +225,7 @@ impl<T: Float> Array<T> {
 }
 
 impl Array<bool> {
-    /// The elements of `yes` where this array is true, and those of `no` elsewhere. This is `numpy.where`.
+    /// The elements of `if_true` where this array is true, and those of `if_false` elsewhere. This is `numpy.where`.
     ///
     /// ```no_run
     /// # use starling_arrays::Array;
@@ -234,9 +234,9 @@ impl Array<bool> {
     /// # }
     /// ```
     #[track_caller]
-    pub fn choose<T: Element>(&self, yes: impl IntoOperand<T>, no: impl IntoOperand<T>) -> Array<T> {
-        let (yes, no) = (yes.into_operand(self.cluster()), no.into_operand(self.cluster()));
-        Array::of(self.untyped().apply(Op::Select, &[yes.untyped(), no.untyped()]))
+    pub fn choose<T: Element>(&self, if_true: impl IntoOperand<T>, if_false: impl IntoOperand<T>) -> Array<T> {
+        let (if_true, if_false) = (if_true.into_operand(self.cluster()), if_false.into_operand(self.cluster()));
+        Array::from_untyped(self.untyped().apply(Op::Select, &[if_true.untyped(), if_false.untyped()]))
     }
 
     /// True where both are true, as `&`.

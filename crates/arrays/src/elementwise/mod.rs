@@ -29,7 +29,7 @@ pub trait IntoOperand<T> {
 
 impl<T: Element> IntoOperand<T> for T {
     fn into_operand(self, cluster: &Cluster) -> Array<T> {
-        Array::of(AnyArray::scalar(cluster, Scalar::new(self)))
+        Array::from_untyped(AnyArray::scalar(cluster, Scalar::new(self)))
     }
 }
 
@@ -58,10 +58,10 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn apply(&self, op: Op, others: &[&AnyArray]) -> AnyArray {
-        self.then(others, |node, others| {
+        self.derive(others, |node, others| {
             if others.len() + 1 != op.arity() {
-                let (takes, found) = (op.arity(), others.len() + 1);
-                return Err(KernelError::Argument(format!("{op:?} takes {takes} arrays, not {found}")).into());
+                let (arity, found) = (op.arity(), others.len() + 1);
+                return Err(KernelError::Argument(format!("{op:?} takes {arity} arrays, not {found}")).into());
             }
             Node::map(op, std::iter::once(Arc::clone(node)).chain(others).collect())
         })
@@ -87,17 +87,17 @@ impl<T: Element> Array<T> {
     /// ```
     #[track_caller]
     pub fn astype<U: Element>(&self) -> Array<U> {
-        Array::of(self.untyped().astype(U::DTYPE))
+        Array::from_untyped(self.untyped().astype(U::DTYPE))
     }
 
     #[track_caller]
     fn unary<U: Element>(&self, op: Op) -> Array<U> {
-        Array::of(self.untyped().apply(op, &[]))
+        Array::from_untyped(self.untyped().apply(op, &[]))
     }
 
     #[track_caller]
     fn binary<U: Element>(&self, op: Op, other: impl IntoOperand<T>) -> Array<U> {
         let other = other.into_operand(self.cluster());
-        Array::of(self.untyped().apply(op, &[other.untyped()]))
+        Array::from_untyped(self.untyped().apply(op, &[other.untyped()]))
     }
 }

@@ -1,7 +1,7 @@
 //! Operator overloads, between arrays and with a scalar on either side.
 //!
-//! Integers wrap around where a result does not fit. `%` is [`remainder`](Array::remainder), whose sign is that of the
-//! right side, as in NumPy. `/` is for inexact types only; integers have [`floor_divide`](Array::floor_divide).
+//! Integers wrap on overflow. `%` is [`remainder`](Array::remainder), which has the sign of the divisor, as in NumPy.
+//! `/` is for inexact types only; integers have [`floor_divide`](Array::floor_divide).
 
 use std::ops::{Add, BitAnd, BitOr, BitXor, Div, Mul, Neg, Not, Rem, Shl, Shr, Sub};
 

@@ -12,18 +12,18 @@ fn numbers() -> Array2<f64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn operations_match_naive_loops_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = numbers();
-    let each = |function: fn(f64) -> f64| -> ArrayD<f64> { plain.mapv(function).into_dyn() };
+    let reference = numbers();
+    let map_reference = |function: fn(f64) -> f64| -> ArrayD<f64> { reference.mapv(function).into_dyn() };
     for blocks in [[0, 0], [2, 3], [1, 5]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
         let chain = (2.0 * &x - 1.0) / (x.square() + 1.5);
-        assert_eq!(chain.compute().await.unwrap(), each(|x| (2.0 * x - 1.0) / (x * x + 1.5)));
+        assert_eq!(chain.compute().await.unwrap(), map_reference(|x| (2.0 * x - 1.0) / (x * x + 1.5)));
         let clipped = x.clip(-1.0, 2.0) - x.floor();
-        assert_eq!(clipped.compute().await.unwrap(), each(|x| x.clamp(-1.0, 2.0) - x.floor()));
+        assert_eq!(clipped.compute().await.unwrap(), map_reference(|x| x.clamp(-1.0, 2.0) - x.floor()));
         let chosen = x.less(0.0).choose(-&x, x.sqrt());
-        assert_eq!(chosen.compute().await.unwrap(), each(|x| if x < 0.0 { -x } else { x.sqrt() }));
+        assert_eq!(chosen.compute().await.unwrap(), map_reference(|x| if x < 0.0 { -x } else { x.sqrt() }));
         let row = Array::from_ndarray(&cluster, arr1(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0]), [2]);
-        let product = (&plain * &arr1(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0])).into_dyn();
+        let product = (&reference * &arr1(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0])).into_dyn();
         assert_eq!((&x * &row).compute().await.unwrap(), product);
     }
 }
@@ -32,8 +32,8 @@ async fn operations_match_naive_loops_for_any_chunking() {
 async fn integers_and_booleans_follow_numpy() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = Array::arange(&cluster, -7_i32, 8, 3, [2]);
-    let (rest, quotient) = ((&x % 4).compute().await.unwrap(), x.floor_divide(4).compute().await.unwrap());
-    assert_eq!((rest, quotient), (arr1(&[1, 0, 3, 2, 1]).into_dyn(), arr1(&[-2, -1, -1, 0, 1]).into_dyn()));
+    let (remainder, quotient) = ((&x % 4).compute().await.unwrap(), x.floor_divide(4).compute().await.unwrap());
+    assert_eq!((remainder, quotient), (arr1(&[1, 0, 3, 2, 1]).into_dyn(), arr1(&[-2, -1, -1, 0, 1]).into_dyn()));
     assert_eq!((1 << x.abs()).compute().await.unwrap(), arr1(&[128, 16, 2, 4, 32]).into_dyn());
     let is_small = x.greater(-5) & !x.greater_equal(5);
     assert_eq!(is_small.compute().await.unwrap(), arr1(&[false, true, true, true, false]).into_dyn());
@@ -44,8 +44,8 @@ async fn integers_and_booleans_follow_numpy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn non_finite_values_are_detected_and_replaced() {
     let cluster = Cluster::local(2).await.unwrap();
-    let odd = arr1(&[f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.0, 1.0]);
-    let x = Array::from_ndarray(&cluster, odd, [2]);
+    let special = arr1(&[f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.0, 1.0]);
+    let x = Array::from_ndarray(&cluster, special, [2]);
     assert_eq!(x.isfinite().compute().await.unwrap(), arr1(&[false, false, false, true, true]).into_dyn());
     assert!(x.signbit().compute().await.unwrap()[[3]]);
     let replaced = arr1(&[0.0, f64::MAX, f64::MIN, 0.0, 1.0]).into_dyn();

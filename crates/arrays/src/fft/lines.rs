@@ -19,7 +19,7 @@ use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
 use crate::node::rechunk::rechunk_whole_axes;
 use crate::node::{Algorithm, Materialized, Node, NodeKind};
-use crate::sorting::blocks::with_cuts;
+use crate::sorting::blocks::with_axis_chunks;
 
 /// The kind of a one-dimensional transform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,11 +35,11 @@ pub(super) enum Transform {
 }
 
 impl Transform {
-    /// The output length for an input of length `from`.
-    fn len(self, from: usize) -> usize {
+    /// The output length for an input of length `input_len`.
+    fn len(self, input_len: usize) -> usize {
         match self {
-            Transform::Forward | Transform::Inverse => from,
-            Transform::RealForward => from / 2 + 1,
+            Transform::Forward | Transform::Inverse => input_len,
+            Transform::RealForward => input_len / 2 + 1,
             Transform::RealInverse { len } => len,
         }
     }
@@ -59,19 +59,19 @@ pub(super) fn transform_axis(
     transform: Transform,
     norm: Norm,
 ) -> Result<Node, BuildError> {
-    let (dtype, from) = (node.dtype, node.grid.axes[axis].len());
+    let (dtype, input_len) = (node.dtype, node.grid.axes[axis].len());
     if !dtype.is_inexact() || (transform == Transform::RealForward && dtype.kind() == Kind::Complex) {
         return Err(BuildError::DType { expected: DType::Float64, found: dtype });
     }
-    let len = transform.len(from);
-    if from == 0 || len == 0 {
+    let len = transform.len(input_len);
+    if input_len == 0 || len == 0 {
         return Err(BuildError::Shape("an axis without elements has no Fourier transform".to_owned()));
     }
     let complex = if dtype.part() == DType::Float32 { DType::Complex64 } else { DType::Complex128 };
     let dtype = if matches!(transform, Transform::RealInverse { .. }) { dtype.part() } else { complex };
     let input = rechunk_whole_axes(node, &[axis]);
-    let grid = with_cuts(&input.grid, axis, Cuts::whole(len));
-    let scale = norm.factor(transform.is_inverse(), if transform == Transform::RealForward { from } else { len });
+    let grid = with_axis_chunks(&input.grid, axis, Cuts::whole(len));
+    let scale = norm.factor(transform.is_inverse(), if transform == Transform::RealForward { input_len } else { len });
     let algorithm = Arc::new(LaneTransform { axis, transform, scale });
     Ok(Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm } })
 }
@@ -112,16 +112,18 @@ fn transform_lines(block: &AnyBlock, axis: usize, transform: Transform, scale: f
         return Err(KernelError::Axis { axis, axes });
     }
     // Move the axis last, so that lanes are contiguous. Restoring the axis order afterwards is only a view.
-    let mut order: Dims = (0..axes).filter(|own| *own != axis).collect();
+    let mut order: Dims = (0..axes).filter(|other_axis| *other_axis != axis).collect();
     order.push(axis);
-    let lines = block.0.permuted(&order)?.to_contiguous();
-    let result = match lines.dtype().part() {
-        DType::Float32 => transform_last_axis::<f32>(&lines, transform, scale),
-        DType::Float64 => transform_last_axis::<f64>(&lines, transform, scale),
+    let lanes = block.0.permuted(&order)?.to_contiguous();
+    let result = match lanes.dtype().part() {
+        DType::Float32 => transform_last_axis::<f32>(&lanes, transform, scale),
+        DType::Float64 => transform_last_axis::<f64>(&lanes, transform, scale),
         found => Err(KernelError::DType { expected: DType::Float64, found }),
     };
-    let back: Dims = (0..axes).map(|own| order.iter().position(|from| *from == own).unwrap_or_default()).collect();
-    result?.permuted(&back).map(AnyBlock)
+    let inverse_order: Dims = (0..axes)
+        .map(|other_axis| order.iter().position(|input_len| *input_len == other_axis).unwrap_or_default())
+        .collect();
+    result?.permuted(&inverse_order).map(AnyBlock)
 }
 
 /// The thread-local FFT planners, which cache one plan per length.
@@ -144,7 +146,7 @@ trait FftFloat: FftNum + Element<Stored = Self> {
     fn with_planners<R>(plan: impl FnOnce(&mut Planners<Self>) -> R) -> R;
 }
 
-macro_rules! parts {
+macro_rules! impl_fft_float {
     ($($part:ident $complex:ident;)*) => {
         $(impl FftFloat for $part {
             type Complex = $complex;
@@ -157,22 +159,22 @@ macro_rules! parts {
     };
 }
 
-parts! {
+impl_fft_float! {
     f32 Complex32;
     f64 Complex64;
 }
 
 /// Transforms the last axis of a contiguous chunk.
-fn transform_last_axis<F: FftFloat>(lines: &Chunk, transform: Transform, scale: f64) -> Result<Chunk, KernelError> {
-    let mut shape: Dims = lines.shape().into();
+fn transform_last_axis<F: FftFloat>(lanes: &Chunk, transform: Transform, scale: f64) -> Result<Chunk, KernelError> {
+    let mut shape: Dims = lanes.shape().into();
     let Some(last) = shape.last_mut().filter(|len| **len > 0) else { return Err(KernelError::Empty("a transform")) };
-    let from = *last;
-    *last = transform.len(from);
+    let input_len = *last;
+    *last = transform.len(input_len);
     let (len, scale) = (*last, F::of_f64(scale));
     let is_scaled = scale != F::of_f64(1.0);
     match transform {
         Transform::Forward | Transform::Inverse => {
-            let mut values = complex_numbers::<F>(lines)?;
+            let mut values = to_complex::<F>(lanes)?;
             let direction = if transform.is_inverse() { FftDirection::Inverse } else { FftDirection::Forward };
             let plan = F::with_planners(|planners| planners.complex.plan_fft(len, direction));
             if !values.is_empty() {
@@ -184,14 +186,14 @@ fn transform_last_axis<F: FftFloat>(lines: &Chunk, transform: Transform, scale: 
             Chunk::new::<F::Complex>(&shape, values)
         }
         Transform::RealForward => {
-            let mismatch = KernelError::DType { expected: F::DTYPE, found: lines.dtype() };
-            let elements = lines.elements::<F>().ok_or(mismatch)?;
-            let plan = F::with_planners(|planners| planners.real.plan_fft_forward(from));
-            let (mut line, mut scratch) = (plan.make_input_vec(), plan.make_scratch_vec());
-            let mut values = vec![Complex::<F>::default(); elements.len() / from * len];
-            for (elements, values) in elements.chunks_exact(from).zip(values.chunks_exact_mut(len)) {
-                line.copy_from_slice(elements);
-                plan.process_with_scratch(&mut line, values, &mut scratch).map_err(fft_error)?;
+            let mismatch = KernelError::DType { expected: F::DTYPE, found: lanes.dtype() };
+            let elements = lanes.elements::<F>().ok_or(mismatch)?;
+            let plan = F::with_planners(|planners| planners.real.plan_fft_forward(input_len));
+            let (mut lane, mut scratch) = (plan.make_input_vec(), plan.make_scratch_vec());
+            let mut values = vec![Complex::<F>::default(); elements.len() / input_len * len];
+            for (elements, values) in elements.chunks_exact(input_len).zip(values.chunks_exact_mut(len)) {
+                lane.copy_from_slice(elements);
+                plan.process_with_scratch(&mut lane, values, &mut scratch).map_err(fft_error)?;
             }
             if is_scaled {
                 values.iter_mut().for_each(|value| *value = *value * scale);
@@ -199,20 +201,20 @@ fn transform_last_axis<F: FftFloat>(lines: &Chunk, transform: Transform, scale: 
             Chunk::new::<F::Complex>(&shape, values)
         }
         Transform::RealInverse { .. } => {
-            let elements = complex_numbers::<F>(lines)?;
+            let elements = to_complex::<F>(lanes)?;
             let plan = F::with_planners(|planners| planners.real.plan_fft_inverse(len));
-            let (mut line, mut scratch) = (plan.make_input_vec(), plan.make_scratch_vec());
-            let mut values = vec![F::default(); elements.len() / from * len];
-            let common = from.min(line.len());
-            for (elements, values) in elements.chunks_exact(from).zip(values.chunks_exact_mut(len)) {
-                line.fill(Complex::default());
-                line[..common].copy_from_slice(&elements[..common]);
+            let (mut lane, mut scratch) = (plan.make_input_vec(), plan.make_scratch_vec());
+            let mut values = vec![F::default(); elements.len() / input_len * len];
+            let copy_len = input_len.min(lane.len());
+            for (elements, values) in elements.chunks_exact(input_len).zip(values.chunks_exact_mut(len)) {
+                lane.fill(Complex::default());
+                lane[..copy_len].copy_from_slice(&elements[..copy_len]);
                 // For real signals these coefficients are real, up to rounding.
-                line[0].im = F::default();
+                lane[0].im = F::default();
                 if len.is_multiple_of(2) {
-                    line[len / 2].im = F::default();
+                    lane[len / 2].im = F::default();
                 }
-                plan.process_with_scratch(&mut line, values, &mut scratch).map_err(fft_error)?;
+                plan.process_with_scratch(&mut lane, values, &mut scratch).map_err(fft_error)?;
             }
             if is_scaled {
                 values.iter_mut().for_each(|value| *value = *value * scale);
@@ -227,7 +229,7 @@ fn fft_error(error: realfft::FftError) -> KernelError {
 }
 
 /// The elements as complex numbers, in C order.
-fn complex_numbers<F: FftFloat>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
+fn to_complex<F: FftFloat>(chunk: &Chunk) -> Result<Vec<Complex<F>>, KernelError> {
     if let Some(elements) = chunk.elements::<F::Complex>() {
         return Ok(elements.to_vec());
     }

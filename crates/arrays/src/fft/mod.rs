@@ -133,7 +133,7 @@ impl AnyArray {
     #[track_caller]
     pub fn fftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Forward, norm))
+        self.derive(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Forward, norm))
     }
 
     /// The inverse of [`fftn`](AnyArray::fftn).
@@ -146,7 +146,7 @@ impl AnyArray {
     #[track_caller]
     pub fn ifftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Inverse, norm))
+        self.derive(&[], |node, _| transform_axes(node, &resolve_axes(node, &axes)?, Transform::Inverse, norm))
     }
 
     /// The Fourier transform of real numbers along several axes, without the second half of the last one that is named.
@@ -166,14 +166,14 @@ impl AnyArray {
     #[track_caller]
     pub fn rfftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let axes = resolve_axes(node, &axes)?;
-            let Some((last, others)) = axes.split_last() else { return Err(no_axis_error()) };
-            let halved = transform_axes(node, &[*last], Transform::RealForward, norm)?;
-            if others.is_empty() {
-                Ok(halved)
+            let Some((last, other_axes)) = axes.split_last() else { return Err(no_axis_error()) };
+            let half_spectrum = transform_axes(node, &[*last], Transform::RealForward, norm)?;
+            if other_axes.is_empty() {
+                Ok(half_spectrum)
             } else {
-                transform_axes(&Arc::new(halved), others, Transform::Forward, norm)
+                transform_axes(&Arc::new(half_spectrum), other_axes, Transform::Forward, norm)
             }
         })
     }
@@ -189,14 +189,14 @@ impl AnyArray {
     #[track_caller]
     pub fn irfftn_with(&self, len: usize, axes: impl Into<Axes>, norm: Norm) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let axes = resolve_axes(node, &axes)?;
-            let Some((last, others)) = axes.split_last() else { return Err(no_axis_error()) };
+            let Some((last, other_axes)) = axes.split_last() else { return Err(no_axis_error()) };
             let real = Transform::RealInverse { len };
-            if others.is_empty() {
+            if other_axes.is_empty() {
                 return transform_axes(node, &[*last], real, norm);
             }
-            transform_axes(&Arc::new(transform_axes(node, others, Transform::Inverse, norm)?), &[*last], real, norm)
+            transform_axes(&Arc::new(transform_axes(node, other_axes, Transform::Inverse, norm)?), &[*last], real, norm)
         })
     }
 
@@ -227,9 +227,9 @@ impl AnyArray {
         };
         let mut result = self.clone();
         for axis in axes {
-            let own = if axis < 0 { axis + shape.len() as isize } else { axis };
+            let resolved_axis = if axis < 0 { axis + shape.len() as isize } else { axis };
             // `roll` reports an axis that does not exist.
-            let len = shape.get(own as usize).copied().unwrap_or_default();
+            let len = shape.get(resolved_axis as usize).copied().unwrap_or_default();
             result = result.roll(shift(len), axis);
         }
         result
@@ -237,17 +237,17 @@ impl AnyArray {
 }
 
 typed_result! { Spectral:
-    fft(axis: isize) gives T::Complex;
-    ifft(axis: isize) gives T::Complex;
-    fft2() gives T::Complex;
-    ifft2() gives T::Complex;
-    fftn(axes: impl Into<Axes>) gives T::Complex;
-    fftn_with(axes: impl Into<Axes>, norm: Norm) gives T::Complex;
-    ifftn(axes: impl Into<Axes>) gives T::Complex;
-    ifftn_with(axes: impl Into<Axes>, norm: Norm) gives T::Complex;
-    irfft(len: usize, axis: isize) gives T::Part;
-    irfftn(len: usize, axes: impl Into<Axes>) gives T::Part;
-    irfftn_with(len: usize, axes: impl Into<Axes>, norm: Norm) gives T::Part;
+    fft(axis: isize) => T::Complex;
+    ifft(axis: isize) => T::Complex;
+    fft2() => T::Complex;
+    ifft2() => T::Complex;
+    fftn(axes: impl Into<Axes>) => T::Complex;
+    fftn_with(axes: impl Into<Axes>, norm: Norm) => T::Complex;
+    ifftn(axes: impl Into<Axes>) => T::Complex;
+    ifftn_with(axes: impl Into<Axes>, norm: Norm) => T::Complex;
+    irfft(len: usize, axis: isize) => T::Part;
+    irfftn(len: usize, axes: impl Into<Axes>) => T::Part;
+    irfftn_with(len: usize, axes: impl Into<Axes>, norm: Norm) => T::Part;
 }
 
 typed! {
@@ -260,19 +260,19 @@ impl<T: Float + Spectral> Array<T> {
     /// [`rfft`](AnyArray::rfft) for elements of a known type.
     #[track_caller]
     pub fn rfft(&self, axis: isize) -> Array<T::Complex> {
-        Array::of(self.untyped().rfft(axis))
+        Array::from_untyped(self.untyped().rfft(axis))
     }
 
     /// [`rfftn`](AnyArray::rfftn) for elements of a known type.
     #[track_caller]
     pub fn rfftn(&self, axes: impl Into<Axes>) -> Array<T::Complex> {
-        Array::of(self.untyped().rfftn(axes))
+        Array::from_untyped(self.untyped().rfftn(axes))
     }
 
     /// [`rfftn_with`](AnyArray::rfftn_with) for elements of a known type.
     #[track_caller]
     pub fn rfftn_with(&self, axes: impl Into<Axes>, norm: Norm) -> Array<T::Complex> {
-        Array::of(self.untyped().rfftn_with(axes, norm))
+        Array::from_untyped(self.untyped().rfftn_with(axes, norm))
     }
 }
 
@@ -289,20 +289,20 @@ impl<T: Float + Spectral> Array<T> {
 #[track_caller]
 pub fn fftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Blocks>) -> Array<f64> {
     let (count, half) = (len as i64, (len / 2) as i64);
-    let waves = (Array::arange(cluster, 0, count, 1, blocks) + half) % count - half;
-    waves.astype::<f64>() / (len as f64 * spacing)
+    let cycles = (Array::arange(cluster, 0, count, 1, blocks) + half) % count - half;
+    cycles.astype::<f64>() / (len as f64 * spacing)
 }
 
 /// The sample frequencies of [`rfft`](AnyArray::rfft) for `len` real samples that are `spacing` apart.
 #[track_caller]
 pub fn rfftfreq(cluster: &Cluster, len: usize, spacing: f64, blocks: impl Into<Blocks>) -> Array<f64> {
-    let waves = Array::<i64>::arange(cluster, 0, (len / 2) as i64 + 1, 1, blocks);
-    waves.astype::<f64>() / (len as f64 * spacing)
+    let cycles = Array::<i64>::arange(cluster, 0, (len / 2) as i64 + 1, 1, blocks);
+    cycles.astype::<f64>() / (len as f64 * spacing)
 }
 
 /// Resolves the axes, in the order given.
 fn resolve_axes(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
-    axes.flags(node)?;
+    axes.mask(node)?;
     match axes {
         Axes::All => Ok((0..node.grid.axes.len()).collect()),
         Axes::These(axes) => axes.iter().map(|axis| node.axis(*axis)).collect(),
@@ -311,9 +311,9 @@ fn resolve_axes(node: &Node, axes: &Axes) -> Result<Vec<usize>, BuildError> {
 
 /// Transforms each of these axes in turn.
 fn transform_axes(node: &Arc<Node>, axes: &[usize], transform: Transform, norm: Norm) -> Result<Node, BuildError> {
-    let Some((first, others)) = axes.split_first() else { return Err(no_axis_error()) };
+    let Some((first, other_axes)) = axes.split_first() else { return Err(no_axis_error()) };
     let mut result = transform_axis(node, *first, transform, norm)?;
-    for axis in others {
+    for axis in other_axes {
         result = transform_axis(&Arc::new(result), *axis, transform, norm)?;
     }
     Ok(result)

@@ -37,11 +37,11 @@ use crate::handle::{AnyArray, Array};
 /// Converts to a typed array, or returns an error that names the file.
 fn typed<T: Element>(array: AnyArray, path: &str) -> Result<Array<T>, ArrayError> {
     if array.dtype() == T::DTYPE {
-        return Ok(Array::of(array));
+        return Ok(Array::from_untyped(array));
     }
-    let (found, wanted) = (array.dtype(), T::DTYPE);
+    let (found, expected) = (array.dtype(), T::DTYPE);
     Err(file_error(
         path,
-        format!("the elements are {found}, not {wanted}: open it as an AnyArray, and convert it by astype"),
+        format!("the elements are {found}, not {expected}: open it as an AnyArray, and convert it by astype"),
     ))
 }

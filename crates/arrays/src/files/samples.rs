@@ -19,18 +19,19 @@ pub(crate) fn numbers(dtype: DType, shape: &[usize]) -> Chunk {
 }
 
 /// Slices a chunk.
-pub(crate) fn part_of(chunk: &Chunk, spans: &Spans) -> Chunk {
-    let select =
-        |part: Chunk, (axis, span): (usize, &crate::grid::Span)| part.select(axis, span.start, 1, span.len).unwrap();
+pub(crate) fn slice_chunk(chunk: &Chunk, spans: &Spans) -> Chunk {
+    let select = |region: Chunk, (axis, span): (usize, &crate::grid::Span)| {
+        region.select(axis, span.start, 1, span.len).unwrap()
+    };
     spans.iter().enumerate().fold(chunk.clone(), select)
 }
 
 /// Scatters a chunk to the cluster as an array.
 pub(crate) async fn scatter_chunk(cluster: &Cluster, chunk: &Chunk, grid: Grid) -> AnyArray {
     let mut blocks = Vec::new();
-    for number in 0..grid.count() {
-        blocks.push(cluster.scatter(AnyBlock(part_of(chunk, &grid.spans(number)))).await.unwrap());
+    for block_index in 0..grid.count() {
+        blocks.push(cluster.scatter(AnyBlock(slice_chunk(chunk, &grid.spans(block_index)))).await.unwrap());
     }
-    let held = Materialized { dtype: chunk.dtype(), grid: grid.clone(), blocks: blocks.into() };
-    AnyArray::new(cluster, chunk.dtype(), grid, NodeKind::Materialized(held))
+    let materialized = Materialized { dtype: chunk.dtype(), grid: grid.clone(), blocks: blocks.into() };
+    AnyArray::new(cluster, chunk.dtype(), grid, NodeKind::Materialized(materialized))
 }

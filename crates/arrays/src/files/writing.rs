@@ -20,14 +20,14 @@ use crate::grid::Spans;
 use crate::node::Materialized;
 
 /// The number of blocks that the client fetches at the same time.
-const FETCHED_AT_ONCE: usize = 4;
+const CONCURRENT_FETCHES: usize = 4;
 
 /// True if all workers can write to this file or directory. Its name is unique, so it cannot be an unrelated local
 /// file.
 pub(super) async fn is_shared(cluster: &Cluster, path: &Path) -> Result<bool, ArrayError> {
     let Some(path) = path.to_str() else { return Ok(false) };
-    let answers = cluster.run(can_write::task(path)).await?;
-    Ok(!answers.is_empty() && answers.values().all(|answer| matches!(answer, Ok(true))))
+    let results = cluster.run(can_write::task(path)).await?;
+    Ok(!results.is_empty() && results.values().all(|result| matches!(result, Ok(true))))
 }
 
 #[task(crate = starling_runtime, json = false)]
@@ -41,18 +41,18 @@ fn can_write(path: &str) -> bool {
 /// Writes each block at its spans: with `call` on the workers if `is_shared`, else with `write` on the client.
 pub(super) async fn write_blocks(
     cluster: &Cluster,
-    held: Materialized,
+    materialized: Materialized,
     is_shared: bool,
     call: impl Fn(Future<AnyBlock>, Spans) -> Call<()> + Send + Sync,
     write: impl Fn(&AnyBlock, &Spans) -> Result<(), ArrayError> + Send + Sync + 'static,
 ) -> Result<(), ArrayError> {
-    let (grid, blocks) = (held.grid.clone(), held.blocks.to_vec());
+    let (grid, blocks) = (materialized.grid.clone(), materialized.blocks.to_vec());
     // Only the vector holds the blocks now, so that each is released once it is written.
-    drop(held);
+    drop(materialized);
     let blocks = blocks.into_iter().enumerate().map(|(number, block)| (block, grid.spans(number)));
     if is_shared {
-        let written = cluster.submit_all(blocks.map(|(block, spans)| call(block, spans))).await;
-        try_join_all(written.iter().map(|written| written.wait())).await?;
+        let writes = cluster.submit_all(blocks.map(|(block, spans)| call(block, spans))).await;
+        try_join_all(writes.iter().map(|future| future.wait())).await?;
         return Ok(());
     }
     let write = Arc::new(write);
@@ -60,7 +60,7 @@ pub(super) async fn write_blocks(
         let block = block.shared().await?;
         Ok::<_, ArrayError>((block, spans))
     });
-    let mut fetched = pin!(fetched.buffered(FETCHED_AT_ONCE));
+    let mut fetched = pin!(fetched.buffered(CONCURRENT_FETCHES));
     while let Some((block, spans)) = fetched.try_next().await? {
         let write = Arc::clone(&write);
         blocking(move || write(&block, &spans)).await?;
@@ -72,6 +72,6 @@ pub(super) async fn write_blocks(
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ArrayError> + Send + 'static,
 ) -> Result<T, ArrayError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(ArrayError::Data(format!("the client could not write the array: {error}"))))
+    let result = tokio::task::spawn_blocking(work).await;
+    result.unwrap_or_else(|error| Err(ArrayError::Data(format!("the client could not write the array: {error}"))))
 }

@@ -35,12 +35,12 @@ impl FileSource {
             #[cfg(feature = "zarr")]
             FileSource::Zarr(source) => (source.dtype, &source.shape),
         };
-        let is_inside = spans.len() == shape.len()
+        let is_in_bounds = spans.len() == shape.len()
             && spans
                 .iter()
                 .zip(shape)
                 .all(|(span, len)| span.start.checked_add(span.len).is_some_and(|end| end <= *len));
-        if !is_inside {
+        if !is_in_bounds {
             return Err(file_error(self.path(), format!("the shape is {shape:?}, so {spans:?} are out of bounds")));
         }
         if spans.iter().any(|span| span.len == 0) {

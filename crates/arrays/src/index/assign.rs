@@ -13,53 +13,60 @@ use crate::grid::Span;
 use crate::node::rechunk::{gather_node, rechunk_node};
 use crate::node::views::{apply_view, broadcast_node, slice_axis_node, slice_view};
 use crate::node::{Node, NodeKind};
-use crate::view::{Steps, View};
+use crate::view::{StridedRange, View};
 
 /// Assigns `values` to a slice.
 pub(super) fn with_slice(node: &Arc<Node>, slice: &[SliceInfoElem], values: &Arc<Node>) -> Result<Node, BuildError> {
     check_type(node, values)?;
     let shape = node.shape();
-    let (view, mut taken) = slice_view(&shape, slice)?;
+    let (view, mut selection) = slice_view(&shape, slice)?;
     let values = Arc::new(broadcast_node(values, &view.shape)?);
     // Give the values the array's axes: drop those that the slice adds, and restore those that it removes.
-    let lengths: Dims = taken.iter().map(|selected| selected.len).collect();
+    let lengths: Dims = selection.iter().map(|selected| selected.len).collect();
     if lengths.contains(&0) {
-        return Ok(apply_view(node, View::whole(&shape)));
+        return Ok(apply_view(node, View::identity(&shape)));
     }
     let mut values = Arc::new(reshaped(&values, &lengths)?);
-    for (axis, selected) in taken.iter_mut().enumerate().filter(|(_, selected)| selected.step < 0) {
-        let reversed = Steps { start: selected.len - 1, step: -1, len: selected.len };
+    for (axis, selected) in selection.iter_mut().enumerate().filter(|(_, selected)| selected.step < 0) {
+        let reversed = StridedRange { start: selected.len - 1, step: -1, len: selected.len };
         values = Arc::new(slice_axis_node(&values, axis, reversed));
-        *selected = Steps { start: selected.span().start, step: -selected.step, len: selected.len };
+        *selected = StridedRange { start: selected.span().start, step: -selected.step, len: selected.len };
     }
-    let whole = assign_ranges(node, &taken, 0, values)?;
-    Ok(rechunk_node(&whole, node.grid.clone()))
+    let assigned = assign_ranges(node, &selection, 0, values)?;
+    Ok(rechunk_node(&assigned, node.grid.clone()))
 }
 
-/// Assigns `values` to the ranges in `taken`, from `axis` on. Earlier axes are fully selected. Steps are positive.
-fn assign_ranges(node: &Arc<Node>, taken: &[Steps], axis: usize, values: Arc<Node>) -> Result<Arc<Node>, BuildError> {
-    let is_partly_taken = |axis: &usize| taken[*axis].len < node.grid.axes[*axis].len();
-    let Some(axis) = (axis..taken.len()).find(is_partly_taken) else { return Ok(values) };
-    let (selected, len) = (taken[axis], node.grid.axes[axis].len());
+/// Assigns `values` to the ranges in `selection`, from `axis` on. Earlier axes are fully selected. Steps are positive.
+fn assign_ranges(
+    node: &Arc<Node>,
+    selection: &[StridedRange],
+    axis: usize,
+    values: Arc<Node>,
+) -> Result<Arc<Node>, BuildError> {
+    let is_partly_selected = |axis: &usize| selection[*axis].len < node.grid.axes[*axis].len();
+    let Some(axis) = (axis..selection.len()).find(is_partly_selected) else { return Ok(values) };
+    let (selected, len) = (selection[axis], node.grid.axes[axis].len());
     if selected.step == 1 {
         let end = selected.start + selected.len;
         let inner = concatenate_parts(split_span(node, axis, selected.span()), axis)?;
         let mut parts = split_span(node, axis, Span { start: 0, len: selected.start });
-        parts.push(assign_ranges(&inner, taken, axis + 1, values)?);
+        parts.push(assign_ranges(&inner, selection, axis + 1, values)?);
         parts.extend(split_span(node, axis, Span { start: end, len: len - end }));
         return concatenate_parts(parts, axis);
     }
-    let inner = assign_ranges(&Arc::new(slice_axis_node(node, axis, selected)), taken, axis + 1, values)?;
-    let both = Arc::new(concatenate_nodes(vec![Arc::clone(node), inner], axis)?);
-    let mut list: Vec<usize> = (0..len).collect();
-    for (number, index) in list.iter_mut().skip(selected.start).step_by(selected.step.unsigned_abs()).enumerate() {
-        if number < selected.len {
-            *index = len + number;
+    let inner = assign_ranges(&Arc::new(slice_axis_node(node, axis, selected)), selection, axis + 1, values)?;
+    let concatenated = Arc::new(concatenate_nodes(vec![Arc::clone(node), inner], axis)?);
+    let mut source_indices: Vec<usize> = (0..len).collect();
+    for (position, index) in
+        source_indices.iter_mut().skip(selected.start).step_by(selected.step.unsigned_abs()).enumerate()
+    {
+        if position < selected.len {
+            *index = len + position;
         }
     }
-    let mut maps = vec![AxisMap::Same; taken.len()];
-    maps[axis] = AxisMap::List(list.into());
-    Ok(Arc::new(gather_node(&both, maps, node.grid.clone())))
+    let mut maps = vec![AxisMap::Same; selection.len()];
+    maps[axis] = AxisMap::List(source_indices.into());
+    Ok(Arc::new(gather_node(&concatenated, maps, node.grid.clone())))
 }
 
 /// The nodes whose concatenation is this span of an axis. An existing concatenation is taken apart, so that repeated
@@ -72,21 +79,21 @@ fn split_span(node: &Arc<Node>, axis: usize, span: Span) -> Vec<Arc<Node>> {
         NodeKind::Arranged { input, axes, .. } if axes.iter().all(|map| *map == AxisMap::Same) => {
             split_span(input, axis, span)
         }
-        NodeKind::Concat { inputs, axis: along } if *along == axis => {
+        NodeKind::Concat { inputs, axis: concat_axis } if *concat_axis == axis => {
             let mut start = 0;
-            let mut found = Vec::new();
+            let mut parts = Vec::new();
             for input in inputs {
                 let end = start + input.grid.axes[axis].len();
                 let (from, to) = (span.start.max(start), (span.start + span.len).min(end));
                 if from < to {
-                    found.extend(split_span(input, axis, Span { start: from - start, len: to - from }));
+                    parts.extend(split_span(input, axis, Span { start: from - start, len: to - from }));
                 }
                 start = end;
             }
-            found
+            parts
         }
         _ if span.len == node.grid.axes[axis].len() => vec![Arc::clone(node)],
-        _ => vec![Arc::new(slice_axis_node(node, axis, Steps { start: span.start, step: 1, len: span.len }))],
+        _ => vec![Arc::new(slice_axis_node(node, axis, StridedRange { start: span.start, step: 1, len: span.len }))],
     }
 }
 

@@ -26,7 +26,7 @@ use crate::node::axes::Axes;
 use crate::node::rechunk::gather_node;
 use crate::node::views::{self, broadcast_node, resolve_index, slice_axis_node};
 use crate::typed_methods::typed;
-use crate::view::Steps;
+use crate::view::StridedRange;
 
 typed! {
     slice(slice: impl AsRef<[SliceInfoElem]>);
@@ -64,7 +64,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn slice(&self, slice: impl AsRef<[SliceInfoElem]>) -> AnyArray {
-        self.then(&[], |node, _| views::sliced(node, slice.as_ref()))
+        self.derive(&[], |node, _| views::slice_node(node, slice.as_ref()))
     }
 
     /// Selects one index of an axis, and drops the axis. Negative indices count from the end.
@@ -76,7 +76,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn at(&self, axis: isize, index: isize) -> AnyArray {
-        self.then(&[], |node, _| views::at(node, axis, index))
+        self.derive(&[], |node, _| views::index_axis(node, axis, index))
     }
 
     /// The elements at these indices of an axis, in this order. Indices may occur several times, and negative ones
@@ -89,7 +89,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn take(&self, indices: impl AsRef<[i64]>, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| take_node(node, indices.as_ref(), axis))
+        self.derive(&[], |node, _| take_node(node, indices.as_ref(), axis))
     }
 
     /// [`take`](AnyArray::take) with a one-dimensional `int64` array of indices. This computes and fetches the indices,
@@ -110,19 +110,21 @@ impl AnyArray {
         let caller = Place::here();
         let (array, indices) = (self.clone(), indices.clone());
         Box::pin(async move {
-            let built = |problem| ArrayError::Built { problem: Arc::new(problem), place: caller };
+            let build_error = |problem| ArrayError::Built { problem: Arc::new(problem), place: caller };
             let node = array.node()?;
             indices.check()?;
             if indices.dtype() != DType::Int64 {
-                return Err(built(BuildError::DType { expected: DType::Int64, found: indices.dtype() }));
+                return Err(build_error(BuildError::DType { expected: DType::Int64, found: indices.dtype() }));
             }
             if indices.ndim() != 1 {
                 let shape = indices.shape();
-                return Err(built(BuildError::Shape(format!("indices of shape {shape:?} are not one-dimensional"))));
+                return Err(build_error(BuildError::Shape(format!(
+                    "indices of shape {shape:?} are not one-dimensional"
+                ))));
             }
             let selected = chunk_of(&indices).await?.to_contiguous();
             let selected = selected.elements::<i64>().unwrap_or_default();
-            let Node { dtype, grid, kind } = take_node(node, selected, axis).map_err(built)?;
+            let Node { dtype, grid, kind } = take_node(node, selected, axis).map_err(build_error)?;
             Ok(AnyArray::new(array.cluster(), dtype, grid, kind))
         })
     }
@@ -137,7 +139,7 @@ impl AnyArray {
     #[track_caller]
     pub fn flip(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| views::flip_axes(node, &axes))
+        self.derive(&[], |node, _| views::flip_axes(node, &axes))
     }
 
     /// Permutes the axes: axis `n` of the result is axis `order[n]`.
@@ -149,7 +151,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn permute_dims(&self, order: impl AsRef<[isize]>) -> AnyArray {
-        self.then(&[], |node, _| views::permuted(node, order.as_ref()))
+        self.derive(&[], |node, _| views::permute_axes(node, order.as_ref()))
     }
 
     /// Transposes the array by reversing its axes.
@@ -161,7 +163,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn t(&self) -> AnyArray {
-        self.then(&[], |node, _| Ok(views::transpose_node(node)))
+        self.derive(&[], |node, _| Ok(views::transpose_node(node)))
     }
 
     /// Swaps the last two axes, which transposes each matrix of a stack.
@@ -185,7 +187,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn swapaxes(&self, one: isize, other: isize) -> AnyArray {
-        self.then(&[], |node, _| views::swap_axes(node, one, other))
+        self.derive(&[], |node, _| views::swap_axes(node, one, other))
     }
 
     /// Moves axis `from` to position `to`. The other axes keep their order.
@@ -197,7 +199,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn moveaxis(&self, from: isize, to: isize) -> AnyArray {
-        self.then(&[], |node, _| views::move_axis(node, from, to))
+        self.derive(&[], |node, _| views::move_axis(node, from, to))
     }
 
     /// Removes these axes, which must have length 1. [`All`](crate::All) removes every axis of length 1.
@@ -210,7 +212,7 @@ impl AnyArray {
     #[track_caller]
     pub fn squeeze(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| views::squeeze_axes(node, &axes))
+        self.derive(&[], |node, _| views::squeeze_axes(node, &axes))
     }
 
     /// Inserts axes of length 1 at these positions of the result: one, or a list. -1 is the last axis.
@@ -224,8 +226,8 @@ impl AnyArray {
     #[track_caller]
     pub fn expand_dims(&self, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| match &axes {
-            Axes::These(axes) => views::with_new_axes(node, axes),
+        self.derive(&[], |node, _| match &axes {
+            Axes::These(axes) => views::insert_axes(node, axes),
             Axes::All => {
                 Err(BuildError::Shape("expand_dims does not accept All: give the positions of the new axes".to_owned()))
             }
@@ -241,7 +243,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn broadcast_to(&self, shape: impl AsRef<[usize]>) -> AnyArray {
-        self.then(&[], |node, _| broadcast_node(node, shape.as_ref()))
+        self.derive(&[], |node, _| broadcast_node(node, shape.as_ref()))
     }
 
     /// The diagonals of the matrices along the last two axes, as a last axis. `offset` counts to the right of the main
@@ -254,7 +256,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn diagonal(&self, offset: isize) -> AnyArray {
-        self.then(&[], |node, _| diagonal(node, offset))
+        self.derive(&[], |node, _| diagonal(node, offset))
     }
 
     /// NumPy's `x[slice] = values`, as a new array. The values have the array's dtype, and are broadcast to the shape
@@ -267,7 +269,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn with_slice(&self, slice: impl AsRef<[SliceInfoElem]>, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| assign::with_slice(node, slice.as_ref(), &others[0]))
+        self.derive(&[values], |node, others| assign::with_slice(node, slice.as_ref(), &others[0]))
     }
 
     /// NumPy's `x[mask] = values`, as a new array. The mask and the values are broadcast to the array's shape. The
@@ -280,7 +282,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn with_where(&self, mask: &AnyArray, values: &AnyArray) -> AnyArray {
-        self.then(&[mask, values], |node, others| assign::with_where(node, &others[0], &others[1]))
+        self.derive(&[mask, values], |node, others| assign::with_where(node, &others[0], &others[1]))
     }
 }
 
@@ -299,8 +301,8 @@ impl<T: Element> Array<T> {
     /// If the indices cannot be computed or do not exist.
     #[track_caller]
     pub fn take_array(&self, indices: &Array<i64>, axis: isize) -> BoxFuture<'static, Result<Array<T>, ArrayError>> {
-        let taken = self.untyped().take_array(indices.untyped(), axis);
-        Box::pin(async move { taken.await.map(Array::of) })
+        let future = self.untyped().take_array(indices.untyped(), axis);
+        Box::pin(async move { future.await.map(Array::from_untyped) })
     }
 
     /// NumPy's `x[slice] = values`, as a new array. `values` is an array or a scalar, and is broadcast to the shape of
@@ -315,7 +317,7 @@ impl<T: Element> Array<T> {
     /// ```
     #[track_caller]
     pub fn with_slice(&self, slice: impl AsRef<[SliceInfoElem]>, values: impl IntoOperand<T>) -> Array<T> {
-        Array::of(self.untyped().with_slice(slice, values.into_operand(self.cluster()).untyped()))
+        Array::from_untyped(self.untyped().with_slice(slice, values.into_operand(self.cluster()).untyped()))
     }
 
     /// NumPy's `x[mask] = values`, as a new array. `values` is an array or a scalar. It and the mask are broadcast to
@@ -328,32 +330,32 @@ impl<T: Element> Array<T> {
     /// ```
     #[track_caller]
     pub fn with_where(&self, mask: &Array<bool>, values: impl IntoOperand<T>) -> Array<T> {
-        Array::of(self.untyped().with_where(mask.untyped(), values.into_operand(self.cluster()).untyped()))
+        Array::from_untyped(self.untyped().with_where(mask.untyped(), values.into_operand(self.cluster()).untyped()))
     }
 }
 
 /// The elements at these indices of an axis.
 fn take_node(node: &Arc<Node>, indices: &[i64], axis: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
-    let cuts = &node.grid.axes[axis];
+    let chunks = &node.grid.axes[axis];
     let selected =
-        indices.iter().map(|index| resolve_index(*index, axis, cuts.len())).collect::<Result<Vec<_>, _>>()?;
+        indices.iter().map(|index| resolve_index(*index, axis, chunks.len())).collect::<Result<Vec<_>, _>>()?;
     if let Some(steps) = as_strided(&selected) {
         return Ok(slice_axis_node(node, axis, steps));
     }
     let mut grid = node.grid.clone();
-    grid.axes[axis] = Cuts::regular(selected.len(), cuts.longest());
+    grid.axes[axis] = Cuts::regular(selected.len(), chunks.longest());
     let mut maps = vec![AxisMap::Same; grid.axes.len()];
     maps[axis] = AxisMap::List(selected.into());
     Ok(gather_node(node, maps, grid))
 }
 
 /// The indices as a strided range, if they are evenly spaced.
-fn as_strided(selected: &[usize]) -> Option<Steps> {
+fn as_strided(selected: &[usize]) -> Option<StridedRange> {
     let (start, len) = (selected.first().copied().unwrap_or_default(), selected.len());
     let step = selected.get(1).map_or(1, |second| *second as isize - start as isize);
     let is_strided = selected.windows(2).all(|pair| pair[1] as isize - pair[0] as isize == step);
-    (is_strided && step != 0).then_some(Steps { start, step, len })
+    (is_strided && step != 0).then_some(StridedRange { start, step, len })
 }
 
 /// The diagonals of the last two axes. Between two block boundaries the diagonal crosses a square within one block; in
@@ -361,25 +363,33 @@ fn as_strided(selected: &[usize]) -> Option<Steps> {
 fn diagonal(node: &Arc<Node>, offset: isize) -> Result<Node, BuildError> {
     let (row, column) = (node.axis(-2)?, node.axis(-1)?);
     let (rows, columns) = (&node.grid.axes[row], &node.grid.axes[column]);
-    let (below, right) = if offset < 0 { (offset.unsigned_abs(), 0) } else { (0, offset.unsigned_abs()) };
-    let len = rows.len().saturating_sub(below).min(columns.len().saturating_sub(right));
+    let (row_offset, column_offset) = if offset < 0 { (offset.unsigned_abs(), 0) } else { (0, offset.unsigned_abs()) };
+    let len = rows.len().saturating_sub(row_offset).min(columns.len().saturating_sub(column_offset));
     let mut pieces = Vec::new();
-    let mut done = 0;
-    while done < len || pieces.is_empty() {
-        let left = |cuts: &Cuts, index: usize| {
-            let span = cuts.span(cuts.block_of(index));
+    let mut covered = 0;
+    while covered < len || pieces.is_empty() {
+        let remaining_in_block = |chunks: &Cuts, index: usize| {
+            let span = chunks.span(chunks.block_of(index));
             span.start + span.len - index
         };
-        let (down, across) = (below + done, right + done);
-        let side = if len == 0 { 0 } else { left(rows, down).min(left(columns, across)).min(len - done) };
-        let run = |index: usize| Steps { start: if side == 0 { 0 } else { index }, step: 1, len: side };
-        let square = slice_axis_node(&Arc::new(slice_axis_node(node, row, run(down))), column, run(across));
+        let (first_row, first_column) = (row_offset + covered, column_offset + covered);
+        let side = if len == 0 {
+            0
+        } else {
+            remaining_in_block(rows, first_row).min(remaining_in_block(columns, first_column)).min(len - covered)
+        };
+        let run = |index: usize| StridedRange { start: if side == 0 { 0 } else { index }, step: 1, len: side };
+        let square = slice_axis_node(&Arc::new(slice_axis_node(node, row, run(first_row))), column, run(first_column));
         let mut shape = square.shape();
         shape.truncate(row);
         shape.push(side * side);
-        let line = Arc::new(reshaped(&Arc::new(square), &shape)?);
-        pieces.push(Arc::new(slice_axis_node(&line, row, Steps { start: 0, step: side as isize + 1, len: side })));
-        done += side;
+        let flattened = Arc::new(reshaped(&Arc::new(square), &shape)?);
+        pieces.push(Arc::new(slice_axis_node(
+            &flattened,
+            row,
+            StridedRange { start: 0, step: side as isize + 1, len: side },
+        )));
+        covered += side;
     }
     concatenate_nodes(pieces, row)
 }

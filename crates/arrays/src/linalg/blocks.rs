@@ -11,7 +11,7 @@ use starling_runtime::value::Data;
 
 use crate::block::AnyBlock;
 use crate::error::BuildError;
-use crate::products::matrices::{Stack, to_matrix_layout};
+use crate::products::matrices::{MatrixBatch, to_matrix_layout};
 use crate::sorting::blocks::TaskError;
 
 /// An element type that decompositions support.
@@ -63,7 +63,7 @@ pub(super) fn to_matrix_chunk(chunk: &Chunk) -> Chunk {
 
 /// Views a two-dimensional chunk as a matrix.
 pub(super) fn matrix<T: Field>(chunk: &Chunk) -> Result<MatRef<'_, T>, KernelError> {
-    Ok(Stack::of::<T>(chunk, 0, 1)?.matrix(0).view())
+    Ok(MatrixBatch::of::<T>(chunk, 0, 1)?.matrix(0).view())
 }
 
 /// Converts a matrix to a block, keeping `faer`'s column-major layout.
@@ -79,12 +79,12 @@ pub(super) fn block<T: Field>(matrix: MatRef<'_, T>) -> Result<AnyBlock, KernelE
     Chunk::new::<T>(&[columns, rows], elements)?.permuted(&[1, 0]).map(AnyBlock)
 }
 
-/// One of the parts of an output.
+/// One part of a task output that has several.
 ///
 /// # Errors
 /// If it is missing, or is not a `T`.
-pub(super) fn part<T: Data>(parts: &Parts, number: usize) -> Result<Arc<T>, TaskError> {
-    parts.get(number)?.ok_or_else(|| format!("part {number} of a decomposition is missing").into())
+pub(super) fn part<T: Data>(parts: &Parts, part_index: usize) -> Result<Arc<T>, TaskError> {
+    parts.get(part_index)?.ok_or_else(|| format!("part {part_index} of a decomposition is missing").into())
 }
 
 /// Extracts one block from an output with several parts.

@@ -13,7 +13,7 @@ use crate::random;
 use crate::sizes::Blocks;
 use crate::typed_methods::typed_result;
 use crate::types::Inexact;
-use crate::view::Steps;
+use crate::view::StridedRange;
 
 /// The oversampling of [`AnyArray::svd_compressed`]: random vectors beyond the requested rank.
 const OVERSAMPLING: usize = 10;
@@ -39,7 +39,7 @@ impl AnyArray {
     #[track_caller]
     pub fn qr(&self) -> (AnyArray, AnyArray) {
         let [rows, columns] = self.matrix_shape();
-        let factors = self.then(&[], |node, _| match is_large(node) && rows >= columns {
+        let factors = self.derive(&[], |node, _| match is_large(node) && rows >= columns {
             true => tsqr(node, None, TsqrOp::Qr),
             false => map_matrices(node, None, MatrixOp::Qr),
         });
@@ -54,17 +54,17 @@ impl AnyArray {
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
     /// let (u, s, vh) = x.svd();
-    /// let again = (u * s).matmul(&vh);
+    /// let reconstructed = (u * s).matmul(&vh);
     /// # }
     /// ```
     #[track_caller]
     pub fn svd(&self) -> (AnyArray, AnyArray, AnyArray) {
         let [rows, columns] = self.matrix_shape();
         if rows < columns {
-            let (left, values, right) = self.matrix_transpose().svd();
-            return (right.matrix_transpose(), values, left.matrix_transpose());
+            let (u, values, vh) = self.matrix_transpose().svd();
+            return (vh.matrix_transpose(), values, u.matrix_transpose());
         }
-        let factors = self.then(&[], |node, _| match is_large(node) {
+        let factors = self.derive(&[], |node, _| match is_large(node) {
             true => tsqr(node, None, TsqrOp::Svd),
             false => map_matrices(node, None, MatrixOp::Svd),
         });
@@ -76,7 +76,7 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
-    /// let stretches = x.svdvals();
+    /// let singular_values = x.svdvals();
     /// # }
     /// ```
     #[track_caller]
@@ -85,7 +85,7 @@ impl AnyArray {
         if rows < columns {
             return self.matrix_transpose().svdvals();
         }
-        let values = self.then(&[], |node, _| match is_large(node) {
+        let values = self.derive(&[], |node, _| match is_large(node) {
             true => tsqr(node, None, TsqrOp::SingularValues),
             false => map_matrices(node, None, MatrixOp::SingularValues),
         });
@@ -108,20 +108,20 @@ impl AnyArray {
     pub fn svd_compressed(&self, rank: usize, seed: u64) -> (AnyArray, AnyArray, AnyArray) {
         let shape = self.shape();
         let [rows, columns] = shape[..] else {
-            let none = self.then(&[], |_, _| Err(not_a_matrix_error("svd_compressed", &shape)));
-            return (none.clone(), none.clone(), none);
+            let invalid = self.derive(&[], |_, _| Err(not_a_matrix_error("svd_compressed", &shape)));
+            return (invalid.clone(), invalid.clone(), invalid);
         };
-        let least = rows.min(columns);
-        let start = [columns, least.min(rank.saturating_add(OVERSAMPLING))];
-        let start = random::normal(self.cluster(), start, 0.0, 1.0, seed, Blocks::Auto);
+        let min_side = rows.min(columns);
+        let projection = [columns, min_side.min(rank.saturating_add(OVERSAMPLING))];
+        let projection = random::normal(self.cluster(), projection, 0.0, 1.0, seed, Blocks::Auto);
         let adjoint = self.adjoint();
-        let mut basis = self.matmul(&start.untyped().astype(self.dtype())).qr().0;
+        let mut q = self.matmul(&projection.untyped().astype(self.dtype())).qr().0;
         for _ in 0..POWER_ITERATIONS {
-            basis = self.matmul(&adjoint.matmul(&basis).qr().0).qr().0;
+            q = self.matmul(&adjoint.matmul(&q).qr().0).qr().0;
         }
-        let (left, values, right) = basis.adjoint().matmul(self).svd();
-        let rank = rank.min(least);
-        (basis.matmul(&left.slice_axis(-1, 0, rank)), values.slice_axis(-1, 0, rank), right.slice_axis(-2, 0, rank))
+        let (u, values, vh) = q.adjoint().matmul(self).svd();
+        let rank = rank.min(min_side);
+        (q.matmul(&u.slice_axis(-1, 0, rank)), values.slice_axis(-1, 0, rank), vh.slice_axis(-2, 0, rank))
     }
 
     /// The eigenvalues of a Hermitian matrix, in ascending order, and its eigenvectors as columns. Only the elements on
@@ -153,7 +153,7 @@ impl AnyArray {
 
     #[track_caller]
     fn hermitian(&self, op: MatrixOp) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let shape = node.shape();
             match shape[..] {
                 [.., rows, columns] if rows != columns => Err(BuildError::Shape(format!(
@@ -168,16 +168,16 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # fn run(x: starling_arrays::Array<f64>) {
-    /// let back = x.pinv();
+    /// let pseudoinverse = x.pinv();
     /// # }
     /// ```
     #[track_caller]
     pub fn pinv(&self) -> AnyArray {
-        let (left, values, right) = self.svd();
+        let (u, values, vh) = self.svd();
         let inverse = values.scalar_like(1.0).apply(Op::Div, &[&values]);
         let inverse = self.is_above_cutoff(&values).apply(Op::Select, &[&inverse, &values.scalar_like(0.0)]);
-        let scaled = right.adjoint().apply(Op::Mul, &[&inverse.astype(self.dtype()).expand_dims(-2)]);
-        scaled.matmul(&left.adjoint())
+        let scaled = vh.adjoint().apply(Op::Mul, &[&inverse.astype(self.dtype()).expand_dims(-2)]);
+        scaled.matmul(&u.adjoint())
     }
 
     /// The number of singular values that are not 0 within the precision of the elements, as `int64`.
@@ -225,7 +225,7 @@ impl AnyArray {
     /// Slices an axis.
     #[track_caller]
     fn slice_axis(&self, axis: isize, start: usize, len: usize) -> AnyArray {
-        self.then(&[], |node, _| Ok(slice_axis_node(node, node.axis(axis)?, Steps { start, step: 1, len })))
+        self.derive(&[], |node, _| Ok(slice_axis_node(node, node.axis(axis)?, StridedRange { start, step: 1, len })))
     }
 
     /// The conjugate transpose.
@@ -247,39 +247,39 @@ impl AnyArray {
 }
 
 typed_result! { Inexact:
-    svdvals() gives T::Part;
-    eigvalsh() gives T::Part;
-    pinv() gives T;
-    matrix_rank() gives i64;
-    cond() gives T::Part;
+    svdvals() => T::Part;
+    eigvalsh() => T::Part;
+    pinv() => T;
+    matrix_rank() => i64;
+    cond() => T::Part;
 }
 
 impl<T: Inexact> Array<T> {
     /// [`qr`](AnyArray::qr) for elements of a known type.
     #[track_caller]
     pub fn qr(&self) -> (Array<T>, Array<T>) {
-        let (basis, triangle) = self.untyped().qr();
-        (Array::of(basis), Array::of(triangle))
+        let (q, r) = self.untyped().qr();
+        (Array::from_untyped(q), Array::from_untyped(r))
     }
 
     /// [`svd`](AnyArray::svd) for elements of a known type.
     #[track_caller]
     pub fn svd(&self) -> (Array<T>, Array<T::Part>, Array<T>) {
-        let (left, values, right) = self.untyped().svd();
-        (Array::of(left), Array::of(values), Array::of(right))
+        let (u, values, vh) = self.untyped().svd();
+        (Array::from_untyped(u), Array::from_untyped(values), Array::from_untyped(vh))
     }
 
     /// [`svd_compressed`](AnyArray::svd_compressed) for elements of a known type.
     #[track_caller]
     pub fn svd_compressed(&self, rank: usize, seed: u64) -> (Array<T>, Array<T::Part>, Array<T>) {
-        let (left, values, right) = self.untyped().svd_compressed(rank, seed);
-        (Array::of(left), Array::of(values), Array::of(right))
+        let (u, values, vh) = self.untyped().svd_compressed(rank, seed);
+        (Array::from_untyped(u), Array::from_untyped(values), Array::from_untyped(vh))
     }
 
     /// [`eigh`](AnyArray::eigh) for elements of a known type.
     #[track_caller]
     pub fn eigh(&self) -> (Array<T::Part>, Array<T>) {
         let (values, vectors) = self.untyped().eigh();
-        (Array::of(values), Array::of(vectors))
+        (Array::from_untyped(values), Array::from_untyped(vectors))
     }
 }

@@ -22,11 +22,11 @@ use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
 use crate::node::rechunk::{rechunk_to, rechunk_whole_axes};
 use crate::node::{Algorithm, Materialized, Node, NodeKind};
-use crate::products::matrices::{Stack, to_matrix_layout};
+use crate::products::matrices::{MatrixBatch, to_matrix_layout};
 use crate::sizes::auto_len;
 
 /// The size in bytes of the largest matrix that one task decomposes.
-const WHOLE_BYTES_MAX: usize = 512 << 20;
+const MATRIX_BYTES_MAX: usize = 512 << 20;
 
 /// An operation on a matrix and, for solvers, its right-hand sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,16 +70,16 @@ impl MatrixOp {
     }
 
     /// The rows and columns of the result, for a matrix of this shape and a number of right-hand sides.
-    fn shape(self, rows: usize, columns: usize, sides: usize) -> [usize; 2] {
-        let least = rows.min(columns);
+    fn shape(self, rows: usize, columns: usize, rhs_count: usize) -> [usize; 2] {
+        let min_side = rows.min(columns);
         match self {
             MatrixOp::Qr if rows >= columns => [rows + columns, columns],
             MatrixOp::Qr => [rows, rows + columns],
             MatrixOp::Svd => [rows + 1 + columns, columns],
-            MatrixOp::SingularValues | MatrixOp::Eigenvalues | MatrixOp::Pivots => [1, least],
+            MatrixOp::SingularValues | MatrixOp::Eigenvalues | MatrixOp::Pivots => [1, min_side],
             MatrixOp::Eigen => [1 + rows, columns],
             MatrixOp::Cholesky | MatrixOp::Inverse => [rows, columns],
-            MatrixOp::Solve | MatrixOp::SolveLower | MatrixOp::SolveUpper => [rows, sides],
+            MatrixOp::Solve | MatrixOp::SolveLower | MatrixOp::SolveUpper => [rows, rhs_count],
         }
     }
 }
@@ -88,22 +88,22 @@ impl MatrixOp {
 ///
 /// # Errors
 /// If there are fewer than two axes, the elements are integers, or a matrix is too large.
-pub(super) fn map_matrices(node: &Arc<Node>, right: Option<&Arc<Node>>, op: MatrixOp) -> Result<Node, BuildError> {
+pub(super) fn map_matrices(node: &Arc<Node>, rhs: Option<&Arc<Node>>, op: MatrixOp) -> Result<Node, BuildError> {
     check_dtype(node.dtype)?;
     let shape = node.shape();
-    let [stack @ .., rows, columns] = &shape[..] else { return Err(not_a_matrix_error(op.name(), &shape)) };
+    let [batch_shape @ .., rows, columns] = &shape[..] else { return Err(not_a_matrix_error(op.name(), &shape)) };
     check_size(op.name(), [*rows, *columns], node.dtype.nbytes())?;
-    let first = rechunk_whole_axes(node, &[stack.len(), stack.len() + 1]);
-    let with_matrix = |rows: usize, columns: usize| {
-        let stack = first.grid.axes[..stack.len()].iter().cloned();
-        Grid { axes: stack.chain([Cuts::whole(rows), Cuts::whole(columns)]).collect() }
+    let input = rechunk_whole_axes(node, &[batch_shape.len(), batch_shape.len() + 1]);
+    let grid_for = |rows: usize, columns: usize| {
+        let batch_shape = input.grid.axes[..batch_shape.len()].iter().cloned();
+        Grid { axes: batch_shape.chain([Cuts::whole(rows), Cuts::whole(columns)]).collect() }
     };
-    let sides = right.and_then(|right| right.shape().last().copied()).unwrap_or_default();
-    let [own_rows, own_columns] = op.shape(*rows, *columns, sides);
-    let grid = with_matrix(own_rows, own_columns);
-    let right = right.map(|right| rechunk_to(right, with_matrix(*rows, sides)));
-    let inputs = std::iter::once(Arc::clone(&first)).chain(right).collect();
-    Ok(Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(EachMatrix(op)) } })
+    let rhs_count = rhs.and_then(|rhs| rhs.shape().last().copied()).unwrap_or_default();
+    let [output_rows, output_columns] = op.shape(*rows, *columns, rhs_count);
+    let grid = grid_for(output_rows, output_columns);
+    let rhs = rhs.map(|rhs| rechunk_to(rhs, grid_for(*rows, rhs_count)));
+    let inputs = std::iter::once(Arc::clone(&input)).chain(rhs).collect();
+    Ok(Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(BatchedMatrixOp(op)) } })
 }
 
 /// True for a single matrix that is larger than a default block, for which a blocked algorithm is preferred.
@@ -120,20 +120,20 @@ pub(super) fn not_a_matrix_error(name: &str, shape: &[usize]) -> BuildError {
 /// Refuses matrices that are too large for one task.
 pub(super) fn check_size(name: &str, shape: [usize; 2], nbytes: usize) -> Result<(), BuildError> {
     let size = shape.iter().fold(nbytes, |size, len| size.saturating_mul(*len));
-    if size <= WHOLE_BYTES_MAX {
+    if size <= MATRIX_BYTES_MAX {
         return Ok(());
     }
-    let (size, most) = (size >> 20, WHOLE_BYTES_MAX >> 20);
+    let (size, limit) = (size >> 20, MATRIX_BYTES_MAX >> 20);
     Err(BuildError::Shape(format!(
-        "{name} needs a matrix of shape {shape:?} whole in one task, but it has {size} MiB, and {most} MiB is the \
+        "{name} needs a matrix of shape {shape:?} in a single task, but it has {size} MiB, and {limit} MiB is the \
          limit: svd_compressed finds the largest singular values and vectors of a matrix of any size"
     )))
 }
 
 /// Applies an operation to each matrix of each block. Blocks contain complete matrices.
-struct EachMatrix(MatrixOp);
+struct BatchedMatrixOp(MatrixOp);
 
-impl Algorithm for EachMatrix {
+impl Algorithm for BatchedMatrixOp {
     fn name(&self) -> String {
         self.0.name().to_owned()
     }
@@ -148,8 +148,8 @@ impl Algorithm for EachMatrix {
         inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let count = inputs.first().map_or(0, |input| input.blocks.len());
-        let blocks = (0..count).map(|number| {
-            let blocks: Vec<_> = inputs.iter().map(|input| input.blocks[number].clone()).collect();
+        let blocks = (0..count).map(|index| {
+            let blocks: Vec<_> = inputs.iter().map(|input| input.blocks[index].clone()).collect();
             cluster.submit(decompose::task(blocks, self.0))
         });
         let blocks = blocks.collect();
@@ -159,30 +159,30 @@ impl Algorithm for EachMatrix {
 
 #[task(crate = starling_runtime, json = false)]
 fn decompose(blocks: &[Arc<AnyBlock>], op: MatrixOp) -> Result<AnyBlock, KernelError> {
-    let Some((matrices, right)) = blocks.split_first() else { return Err(KernelError::Empty(op.name())) };
-    let right = right.first().map(|right| &right.0);
-    with_field!(matrices.0.dtype(), T => decompose_stack::<T>(&matrices.0, right, op)).map(AnyBlock)
+    let Some((matrices, rhs)) = blocks.split_first() else { return Err(KernelError::Empty(op.name())) };
+    let rhs = rhs.first().map(|rhs| &rhs.0);
+    with_field!(matrices.0.dtype(), T => decompose_stack::<T>(&matrices.0, rhs, op)).map(AnyBlock)
 }
 
-fn decompose_stack<T: Field>(matrices: &Chunk, right: Option<&Chunk>, op: MatrixOp) -> Result<Chunk, KernelError> {
+fn decompose_stack<T: Field>(matrices: &Chunk, rhs: Option<&Chunk>, op: MatrixOp) -> Result<Chunk, KernelError> {
     let mismatch = || KernelError::Argument(format!("{} takes no block of shape {:?}", op.name(), matrices.shape()));
-    let [stack @ .., rows, columns] = matrices.shape() else { return Err(mismatch()) };
-    let right = right.filter(|right| right.shape().len() == stack.len() + 2);
-    let sides = right.and_then(|right| right.shape().last().copied()).unwrap_or_default();
-    let own = op.shape(*rows, *columns, sides);
-    let shape: Dims = stack.iter().copied().chain(own).collect();
+    let [batch_shape @ .., rows, columns] = matrices.shape() else { return Err(mismatch()) };
+    let rhs = rhs.filter(|rhs| rhs.shape().len() == batch_shape.len() + 2);
+    let rhs_count = rhs.and_then(|rhs| rhs.shape().last().copied()).unwrap_or_default();
+    let output_shape = op.shape(*rows, *columns, rhs_count);
+    let shape: Dims = batch_shape.iter().copied().chain(output_shape).collect();
     let mut elements = vec![T::default(); shape.iter().product()];
     if elements.is_empty() {
         return Chunk::new::<T>(&shape, elements);
     }
-    let matrices = to_matrix_layout(matrices.clone(), stack.len(), 1);
-    let right = right.map(|right| to_matrix_layout(right.clone(), stack.len(), 1));
-    let matrices = Stack::of::<T>(&matrices, stack.len(), 1)?;
-    let right = right.as_ref().map(|right| Stack::of::<T>(right, stack.len(), 1)).transpose()?;
-    for (number, out) in elements.chunks_exact_mut(own[0] * own[1]).enumerate() {
-        let right = right.as_ref().map(|right| right.matrix(number).view());
-        let out = MatMut::from_row_major_slice_mut(out, own[0], own[1]);
-        apply_op(op, matrices.matrix(number).view(), right, out)?;
+    let matrices = to_matrix_layout(matrices.clone(), batch_shape.len(), 1);
+    let rhs = rhs.map(|rhs| to_matrix_layout(rhs.clone(), batch_shape.len(), 1));
+    let matrices = MatrixBatch::of::<T>(&matrices, batch_shape.len(), 1)?;
+    let rhs = rhs.as_ref().map(|rhs| MatrixBatch::of::<T>(rhs, batch_shape.len(), 1)).transpose()?;
+    for (index, out) in elements.chunks_exact_mut(output_shape[0] * output_shape[1]).enumerate() {
+        let rhs = rhs.as_ref().map(|rhs| rhs.matrix(index).view());
+        let out = MatMut::from_row_major_slice_mut(out, output_shape[0], output_shape[1]);
+        apply_op(op, matrices.matrix(index).view(), rhs, out)?;
     }
     Chunk::new::<T>(&shape, elements)
 }
@@ -191,16 +191,16 @@ fn decompose_stack<T: Field>(matrices: &Chunk, right: Option<&Chunk>, op: Matrix
 fn apply_op<T: Field>(
     op: MatrixOp,
     matrix: MatRef<'_, T>,
-    right: Option<MatRef<'_, T>>,
+    rhs: Option<MatRef<'_, T>>,
     mut out: MatMut<'_, T>,
 ) -> Result<(), KernelError> {
     match op {
         MatrixOp::Qr => {
-            let (basis, triangle) = qr(matrix);
+            let (q, r) = qr(matrix);
             if matrix.nrows() >= matrix.ncols() {
-                stack_rows(&[basis.as_ref(), triangle.as_ref()], out);
+                stack_rows(&[q.as_ref(), r.as_ref()], out);
             } else {
-                stack_rows(&[basis.transpose(), triangle.transpose()], out.transpose_mut());
+                stack_rows(&[q.transpose(), r.transpose()], out.transpose_mut());
             }
         }
         MatrixOp::Svd => stack_rows(&svd(matrix)?.each_ref().map(|part| part.as_ref()), out),
@@ -220,8 +220,8 @@ fn apply_op<T: Field>(
                 return Err(singular_error(pivot));
             }
             for (row, from) in panel.order.iter().enumerate() {
-                match right {
-                    Some(right) => out.as_mut().row_mut(row).copy_from(right.row(*from)),
+                match rhs {
+                    Some(rhs) => out.as_mut().row_mut(row).copy_from(rhs.row(*from)),
                     None => out[(row, *from)] = T::of_i64(1),
                 }
             }
@@ -232,8 +232,8 @@ fn apply_op<T: Field>(
             if let Some(pivot) = zero_on_diagonal(matrix) {
                 return Err(singular_error(pivot));
             }
-            if let Some(right) = right {
-                out.copy_from(right);
+            if let Some(rhs) = rhs {
+                out.copy_from(rhs);
             }
             if op == MatrixOp::SolveLower {
                 forward_substitute(matrix, false, out)
@@ -248,8 +248,8 @@ fn apply_op<T: Field>(
 /// Stacks matrices vertically into `out`.
 fn stack_rows<T: Field>(parts: &[MatRef<'_, T>], mut out: MatMut<'_, T>) {
     for part in parts {
-        let (mut here, rest) = out.split_at_row_mut(part.nrows());
-        here.copy_from(part);
+        let (mut target, rest) = out.split_at_row_mut(part.nrows());
+        target.copy_from(part);
         out = rest;
     }
 }

@@ -49,26 +49,26 @@ impl AnyArray {
     }
 
     #[track_caller]
-    fn solve_with(&self, right: &AnyArray, op: MatrixOp, large: PanelOp) -> AnyArray {
-        let is_single = right.ndim() == 1;
-        let sides = if is_single { right.expand_dims(-1) } else { right.clone() };
-        let (own, other) = match equation_shapes(&self.shape(), &sides.shape()) {
+    fn solve_with(&self, right: &AnyArray, op: MatrixOp, panel_op: PanelOp) -> AnyArray {
+        let is_vector = right.ndim() == 1;
+        let rhs = if is_vector { right.expand_dims(-1) } else { right.clone() };
+        let (matrix_shape, rhs_shape) = match equation_shapes(&self.shape(), &rhs.shape()) {
             Ok(shapes) => shapes,
-            Err(problem) => return self.then(&[right], |_, _| Err(problem)),
+            Err(problem) => return self.derive(&[right], |_, _| Err(problem)),
         };
-        let matrix = if own == self.shape() { self.clone() } else { self.broadcast_to(own) };
-        let sides = if other == sides.shape() { sides } else { sides.broadcast_to(other) };
-        let solution = matrix.then(&[&sides], |matrix, others| {
-            let sides = only_input(others);
-            if sides.dtype != matrix.dtype {
-                return Err(BuildError::DType { expected: matrix.dtype, found: sides.dtype });
+        let matrix = if matrix_shape == self.shape() { self.clone() } else { self.broadcast_to(matrix_shape) };
+        let rhs = if rhs_shape == rhs.shape() { rhs } else { rhs.broadcast_to(rhs_shape) };
+        let solution = matrix.derive(&[&rhs], |matrix, others| {
+            let rhs = only_input(others);
+            if rhs.dtype != matrix.dtype {
+                return Err(BuildError::DType { expected: matrix.dtype, found: rhs.dtype });
             }
             if is_large(matrix) {
-                return panel_node(matrix, Some(&sides), large, panel_width(matrix.grid.axes[0].len(), matrix.dtype));
+                return panel_node(matrix, Some(&rhs), panel_op, panel_width(matrix.grid.axes[0].len(), matrix.dtype));
             }
-            map_matrices(matrix, Some(&sides), op)
+            map_matrices(matrix, Some(&rhs), op)
         });
-        if is_single { solution.at(-1, 0) } else { solution }
+        if is_vector { solution.at(-1, 0) } else { solution }
     }
 
     /// The inverse. To solve a linear system, [`solve`](AnyArray::solve) is faster and more accurate.
@@ -87,7 +87,7 @@ impl AnyArray {
                 Array::<f64>::eye(self.cluster(), rows, rows, 0, Blocks::Auto).untyped().astype(self.dtype());
             return self.solve(&identity);
         }
-        self.then(&[], |node, _| map_matrices(require_square(node, "inv")?, None, MatrixOp::Inverse))
+        self.derive(&[], |node, _| map_matrices(require_square(node, "inv")?, None, MatrixOp::Inverse))
     }
 
     /// The determinant; 0 for a singular matrix. It may overflow for a large matrix: see
@@ -122,7 +122,7 @@ impl AnyArray {
     /// The LU pivots along the last axis. Their product is the determinant.
     #[track_caller]
     fn pivots(&self) -> AnyArray {
-        let pivots = self.then(&[], |node, _| {
+        let pivots = self.derive(&[], |node, _| {
             let node = require_square(node, "det")?;
             if is_large(node) {
                 return panel_node(node, None, PanelOp::Pivots, panel_width(node.grid.axes[0].len(), node.dtype));
@@ -142,7 +142,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn cholesky(&self) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let node = require_square(node, "cholesky")?;
             if is_large(node) {
                 return panel_node(node, None, PanelOp::Cholesky, panel_width(node.grid.axes[0].len(), node.dtype));
@@ -165,33 +165,33 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn lstsq(&self, right: &AnyArray) -> AnyArray {
-        let is_single = right.ndim() == 1;
-        let sides = if is_single { right.expand_dims(-1) } else { right.clone() };
-        let solution = self.then(&[&sides], |matrix, others| {
-            let sides = only_input(others);
-            if sides.dtype != matrix.dtype {
-                return Err(BuildError::DType { expected: matrix.dtype, found: sides.dtype });
+        let is_vector = right.ndim() == 1;
+        let rhs = if is_vector { right.expand_dims(-1) } else { right.clone() };
+        let solution = self.derive(&[&rhs], |matrix, others| {
+            let rhs = only_input(others);
+            if rhs.dtype != matrix.dtype {
+                return Err(BuildError::DType { expected: matrix.dtype, found: rhs.dtype });
             }
-            let (own, other) = (matrix.shape(), sides.shape());
-            if own.len() != 2 || other.len() != 2 || own[0] != other[0] {
+            let (matrix_shape, rhs_shape) = (matrix.shape(), rhs.shape());
+            if matrix_shape.len() != 2 || rhs_shape.len() != 2 || matrix_shape[0] != rhs_shape[0] {
                 return Err(BuildError::Shape(format!(
-                    "lstsq takes a matrix and as many right-hand sides as it has rows, not the shapes {own:?} and \
-                     {other:?}"
+                    "lstsq takes a matrix and as many right-hand sides as it has rows, not the shapes {matrix_shape:?} \
+                     and {rhs_shape:?}"
                 )));
             }
-            tsqr(matrix, Some(&sides), TsqrOp::LeastSquares)
+            tsqr(matrix, Some(&rhs), TsqrOp::LeastSquares)
         });
-        if is_single { solution.at(-1, 0) } else { solution }
+        if is_vector { solution.at(-1, 0) } else { solution }
     }
 }
 
 typed_result! { Inexact:
-    solve(right: &Array<T>) gives T;
-    solve_triangular(right: &Array<T>, is_lower: bool) gives T;
-    inv() gives T;
-    det() gives T;
-    cholesky() gives T;
-    lstsq(right: &Array<T>) gives T;
+    solve(right: &Array<T>) => T;
+    solve_triangular(right: &Array<T>, is_lower: bool) => T;
+    inv() => T;
+    det() => T;
+    cholesky() => T;
+    lstsq(right: &Array<T>) => T;
 }
 
 impl<T: Inexact> Array<T> {
@@ -199,7 +199,7 @@ impl<T: Inexact> Array<T> {
     #[track_caller]
     pub fn slogdet(&self) -> (Array<T>, Array<T::Part>) {
         let (sign, logarithm) = self.untyped().slogdet();
-        (Array::of(sign), Array::of(logarithm))
+        (Array::from_untyped(sign), Array::from_untyped(logarithm))
     }
 }
 
@@ -215,16 +215,16 @@ fn require_square<'a>(node: &'a Arc<Node>, name: &str) -> Result<&'a Arc<Node>, 
 
 /// Broadcasts the batch axes of the matrices and the right-hand sides, and returns both shapes.
 fn equation_shapes(matrix: &[usize], right: &[usize]) -> Result<(Dims, Dims), BuildError> {
-    let ([own @ .., rows, columns], [other @ .., sides, count]) = (matrix, right) else {
+    let ([matrix_batch @ .., rows, columns], [rhs_batch @ .., rhs_rows, rhs_columns]) = (matrix, right) else {
         return Err(not_a_matrix_error("solve", if matrix.len() < 2 { matrix } else { right }));
     };
-    if rows != columns || rows != sides {
+    if rows != columns || rows != rhs_rows {
         return Err(BuildError::Shape(format!(
             "equations need a square matrix and as many right-hand sides as it has rows, not the shapes {matrix:?} \
              and {right:?}"
         )));
     }
-    let stack = broadcast(own, other)?;
-    let with = |last: [usize; 2]| stack.iter().copied().chain(last).collect();
-    Ok((with([*rows, *columns]), with([*sides, *count])))
+    let batch_shape = broadcast(matrix_batch, rhs_batch)?;
+    let with_batch = |last: [usize; 2]| batch_shape.iter().copied().chain(last).collect();
+    Ok((with_batch([*rows, *columns]), with_batch([*rhs_rows, *rhs_columns])))
 }

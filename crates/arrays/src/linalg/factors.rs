@@ -18,7 +18,7 @@ pub(super) fn qr<T: Field>(matrix: MatRef<'_, T>) -> (Mat<T>, Mat<T>) {
 }
 
 /// The factor R of [`qr`] alone.
-pub(super) fn triangle<T: Field>(matrix: MatRef<'_, T>) -> Mat<T> {
+pub(super) fn r_factor<T: Field>(matrix: MatRef<'_, T>) -> Mat<T> {
     Qr::new(matrix).thin_R().to_owned()
 }
 
@@ -73,13 +73,13 @@ pub(super) fn cholesky<T: Field>(matrix: MatRef<'_, T>, start: usize) -> Result<
     let width = matrix.ncols();
     let mut lower = matrix.to_owned();
     let (mut above, below) = lower.as_mut().split_at_row_mut(start);
-    let (mut square, mut below) = below.split_at_row_mut(width);
-    let factor = Llt::new(square.as_ref(), Side::Lower).map_err(|error| {
+    let (mut diagonal_block, mut below) = below.split_at_row_mut(width);
+    let factor = Llt::new(diagonal_block.as_ref(), Side::Lower).map_err(|error| {
         let LltError::NonPositivePivot { index } = error;
         let pivot = start + index;
         KernelError::Argument(format!("the matrix is not positive definite: pivot {pivot} is not above 0"))
     })?;
-    square.copy_from(factor.L());
+    diagonal_block.copy_from(factor.L());
     above.fill(T::of_i64(0));
     // X L* = B, and so conj(L) X^T = B^T.
     solve_lower_triangular_in_place(factor.L().conjugate(), below.as_mut().transpose_mut(), Par::Seq);
@@ -154,12 +154,12 @@ pub(super) fn zero_on_diagonal<T: Field>(matrix: MatRef<'_, T>) -> Option<usize>
 
 /// Forward substitution with a lower triangular block column, and the update of the rows below.
 pub(super) fn forward_substitute<T: Field>(lower: MatRef<'_, T>, is_unit: bool, right: MatMut<'_, T>) {
-    let (square, below) = lower.split_at_row(lower.ncols());
+    let (diagonal_block, below) = lower.split_at_row(lower.ncols());
     let (mut unknowns, rest) = right.split_at_row_mut(lower.ncols());
     if is_unit {
-        solve_unit_lower_triangular_in_place(square, unknowns.as_mut(), Par::Seq);
+        solve_unit_lower_triangular_in_place(diagonal_block, unknowns.as_mut(), Par::Seq);
     } else {
-        solve_lower_triangular_in_place(square, unknowns.as_mut(), Par::Seq);
+        solve_lower_triangular_in_place(diagonal_block, unknowns.as_mut(), Par::Seq);
     }
     matmul(rest, Accum::Add, below, unknowns.as_ref(), T::of_i64(-1), Par::Seq);
 }
@@ -167,19 +167,19 @@ pub(super) fn forward_substitute<T: Field>(lower: MatRef<'_, T>, is_unit: bool, 
 /// Back substitution with an upper triangular block column, and the update of the rows above.
 pub(super) fn back_substitute<T: Field>(upper: MatRef<'_, T>, right: MatMut<'_, T>) {
     let start = upper.nrows() - upper.ncols();
-    let (above, square) = upper.split_at_row(start);
+    let (above, diagonal_block) = upper.split_at_row(start);
     let (rest, right) = right.split_at_row_mut(start);
     let mut unknowns = right.subrows_mut(0, upper.ncols());
-    solve_upper_triangular_in_place(square, unknowns.as_mut(), Par::Seq);
+    solve_upper_triangular_in_place(diagonal_block, unknowns.as_mut(), Par::Seq);
     matmul(rest, Accum::Add, above, unknowns.as_ref(), T::of_i64(-1), Par::Seq);
 }
 
 /// The Cholesky trailing update of a later block column, whose diagonal block starts at row `start`.
-pub(super) fn cholesky_update<T: Field>(finished: MatRef<'_, T>, start: usize, later: MatMut<'_, T>) {
-    let below = finished.subrows(start, finished.nrows() - start);
-    let own = below.subrows(0, later.ncols());
-    let later = later.split_at_row_mut(start).1;
-    matmul(later, Accum::Add, below, own.adjoint(), T::of_i64(-1), Par::Seq);
+pub(super) fn cholesky_update<T: Field>(factored: MatRef<'_, T>, start: usize, trailing: MatMut<'_, T>) {
+    let below = factored.subrows(start, factored.nrows() - start);
+    let diagonal_rows = below.subrows(0, trailing.ncols());
+    let trailing = trailing.split_at_row_mut(start).1;
+    matmul(trailing, Accum::Add, below, diagonal_rows.adjoint(), T::of_i64(-1), Par::Seq);
 }
 
 /// The minimum-norm least-squares solution, from the `R` factor of `[A | B]`, where `A` has `unknowns` columns.
@@ -188,20 +188,20 @@ pub(super) fn cholesky_update<T: Field>(finished: MatRef<'_, T>, start: usize, l
 /// # Errors
 /// If the matrix has elements that are not finite.
 pub(super) fn least_squares<T: Field>(
-    triangle: MatRef<'_, T>,
+    r_factor: MatRef<'_, T>,
     unknowns: usize,
     cutoff: f64,
 ) -> Result<Mat<T>, KernelError> {
-    let (matrix, right) = triangle.split_at_col(unknowns);
+    let (matrix, right) = r_factor.split_at_col(unknowns);
     let rows = matrix.nrows().min(unknowns);
-    let [left, values, rest] = svd(matrix.subrows(0, rows))?;
-    let mut parts = left.adjoint() * right.subrows(0, rows);
+    let [u, values, vh] = svd(matrix.subrows(0, rows))?;
+    let mut coefficients = u.adjoint() * right.subrows(0, rows);
     let magnitude = |index: usize| values[(0, index)].cast::<f64>();
-    for index in 0..parts.nrows() {
+    for index in 0..coefficients.nrows() {
         let is_zero = magnitude(index) <= cutoff * magnitude(0);
-        for part in parts.as_mut().row_mut(index).iter_mut() {
-            *part = if is_zero { T::of_i64(0) } else { *part / values[(0, index)] };
+        for coefficient in coefficients.as_mut().row_mut(index).iter_mut() {
+            *coefficient = if is_zero { T::of_i64(0) } else { *coefficient / values[(0, index)] };
         }
     }
-    Ok(rest.adjoint() * parts)
+    Ok(vh.adjoint() * coefficients)
 }

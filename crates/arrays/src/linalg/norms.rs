@@ -50,27 +50,27 @@ impl AnyArray {
     /// ```no_run
     /// # fn run(points: starling_arrays::Array<f64>) {
     /// let distances = points.vector_norm(2.0, -1);
-    /// let largest_parts = points.vector_norm(f64::INFINITY, -1);
+    /// let max_norms = points.vector_norm(f64::INFINITY, -1);
     /// # }
     /// ```
     #[track_caller]
     pub fn vector_norm(&self, order: f64, axes: impl Into<Axes>) -> AnyArray {
-        let parts = self.magnitudes();
+        let magnitudes = self.magnitudes();
         let fold = |fold| Reduction::new(fold);
         if order == 0.0 {
-            return parts.reduce(fold(Fold::CountNonzero), axes).astype(parts.dtype());
+            return magnitudes.reduce(fold(Fold::CountNonzero), axes).astype(magnitudes.dtype());
         }
         if order.is_infinite() {
-            return parts.reduce(fold(if order > 0.0 { Fold::Max } else { Fold::Min }), axes);
+            return magnitudes.reduce(fold(if order > 0.0 { Fold::Max } else { Fold::Min }), axes);
         }
         if order == 1.0 {
-            return parts.reduce(fold(Fold::Sum), axes);
+            return magnitudes.reduce(fold(Fold::Sum), axes);
         }
         if order == 2.0 {
-            return parts.apply(Op::Square, &[]).reduce(fold(Fold::Sum), axes).apply(Op::Sqrt, &[]);
+            return magnitudes.apply(Op::Square, &[]).reduce(fold(Fold::Sum), axes).apply(Op::Sqrt, &[]);
         }
-        let power = |power: f64| AnyArray::scalar(self.cluster(), Scalar::new(power).cast(parts.dtype()));
-        let sums = parts.apply(Op::Pow, &[&power(order)]).reduce(fold(Fold::Sum), axes);
+        let power = |power: f64| AnyArray::scalar(self.cluster(), Scalar::new(power).cast(magnitudes.dtype()));
+        let sums = magnitudes.apply(Op::Pow, &[&power(order)]).reduce(fold(Fold::Sum), axes);
         sums.apply(Op::Pow, &[&power(order.recip())])
     }
 
@@ -79,7 +79,7 @@ impl AnyArray {
     /// ```no_run
     /// # use starling_arrays::linalg::MatrixNorm;
     /// # fn run(x: starling_arrays::Array<f64>) {
-    /// let whole = x.matrix_norm(MatrixNorm::Frobenius);
+    /// let frobenius = x.matrix_norm(MatrixNorm::Frobenius);
     /// let largest_column = x.matrix_norm(1.0);
     /// # }
     /// ```
@@ -100,7 +100,7 @@ impl AnyArray {
             MatrixNorm::Order(order) => {
                 let problem =
                     format!("matrices have no norm of order {order}: give 1, 2 or infinity, or their negatives");
-                self.then(&[], |_, _| Err(BuildError::Shape(problem)))
+                self.derive(&[], |_, _| Err(BuildError::Shape(problem)))
             }
         }
     }
@@ -108,14 +108,14 @@ impl AnyArray {
     /// The absolute values.
     #[track_caller]
     fn magnitudes(&self) -> AnyArray {
-        self.inexact().apply(Op::Abs, &[])
+        self.to_inexact().apply(Op::Abs, &[])
     }
 
     /// The singular values.
     #[cfg(feature = "linalg")]
     #[track_caller]
     fn singular_values(&self) -> AnyArray {
-        self.inexact().svdvals()
+        self.to_inexact().svdvals()
     }
 
     /// An error, since singular values need the feature `linalg`.
@@ -123,12 +123,12 @@ impl AnyArray {
     #[track_caller]
     fn singular_values(&self) -> AnyArray {
         let problem = "this norm needs singular values: build starling with the feature `linalg`";
-        self.then(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
+        self.derive(&[], |_, _| Err(BuildError::Shape(problem.to_owned())))
     }
 
     /// Casts integers and booleans to `float64`.
     #[track_caller]
-    fn inexact(&self) -> AnyArray {
+    fn to_inexact(&self) -> AnyArray {
         if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) }
     }
 }
@@ -140,19 +140,19 @@ impl<T: Number> Array<T> {
     /// [`norm`](AnyArray::norm) for elements of a known type.
     #[track_caller]
     pub fn norm(&self) -> Array<Norm<T>> {
-        Array::of(self.untyped().norm())
+        Array::from_untyped(self.untyped().norm())
     }
 
     /// [`vector_norm`](AnyArray::vector_norm) for elements of a known type.
     #[track_caller]
     pub fn vector_norm(&self, order: f64, axes: impl Into<Axes>) -> Array<Norm<T>> {
-        Array::of(self.untyped().vector_norm(order, axes))
+        Array::from_untyped(self.untyped().vector_norm(order, axes))
     }
 
     /// [`matrix_norm`](AnyArray::matrix_norm) for elements of a known type.
     #[track_caller]
     pub fn matrix_norm(&self, norm: impl Into<MatrixNorm>) -> Array<Norm<T>> {
-        Array::of(self.untyped().matrix_norm(norm))
+        Array::from_untyped(self.untyped().matrix_norm(norm))
     }
 }
 

@@ -64,22 +64,22 @@ pub(super) fn panel_node(
     check_dtype(node.dtype)?;
     let rows = node.grid.axes[0].len();
     let grid = |columns: Cuts| Grid { axes: [Cuts::whole(rows), columns].into_iter().collect() };
-    let own = Cuts::regular(rows, width);
+    let panel_chunks = Cuts::regular(rows, width);
     let right = right.map(|right| rechunk_to(right, grid(fit_chunks(&right.grid.axes[1], width))));
     let result = match &right {
         Some(right) => right.grid.clone(),
-        None if op == PanelOp::Pivots => Grid { axes: [Cuts::whole(1), own.clone()].into_iter().collect() },
-        None => grid(own.clone()),
+        None if op == PanelOp::Pivots => Grid { axes: [Cuts::whole(1), panel_chunks.clone()].into_iter().collect() },
+        None => grid(panel_chunks.clone()),
     };
-    let inputs = std::iter::once(rechunk_to(node, grid(own))).chain(right).collect();
+    let inputs = std::iter::once(rechunk_to(node, grid(panel_chunks))).chain(right).collect();
     Ok(Node { dtype: node.dtype, grid: result, kind: NodeKind::Submitted { inputs, algorithm: Arc::new(op) } })
 }
 
 /// The number of parts of a factored panel: `L` with its permutation, `U`, and the pivots.
-const FACTORS: usize = 3;
+const FACTOR_PARTS: usize = 3;
 
 /// The row permutation and the `L` factor of a panel.
-type Lower = (Vec<usize>, AnyBlock);
+type LowerFactor = (Vec<usize>, AnyBlock);
 
 /// A factored panel, and the row at which its diagonal block starts.
 struct Panel {
@@ -90,17 +90,17 @@ struct Panel {
 /// The first column of each block.
 fn starts(matrix: &Materialized) -> Vec<usize> {
     let columns = &matrix.grid.axes[1];
-    (0..columns.count()).map(|number| columns.span(number).start).collect()
+    (0..columns.count()).map(|panel_index| columns.span(panel_index).start).collect()
 }
 
 /// Submits the LU factorization of all panels. A zero pivot fails its task, unless `may_be_singular`.
 fn submit_lu(cluster: &Cluster, matrix: &Materialized, may_be_singular: bool) -> Vec<Panel> {
     let mut columns = matrix.blocks.to_vec();
     let mut panels = Vec::with_capacity(columns.len());
-    for (number, start) in starts(matrix).into_iter().enumerate() {
-        let factors = cluster.submit(factor::task(&columns[number], start, may_be_singular));
+    for (panel_index, start) in starts(matrix).into_iter().enumerate() {
+        let factors = cluster.submit(factor::task(&columns[panel_index], start, may_be_singular));
         let panel = Panel { factors, start };
-        for column in &mut columns[number + 1..] {
+        for column in &mut columns[panel_index + 1..] {
             *column = panel.eliminate_with(cluster, column);
         }
         panels.push(panel);
@@ -111,7 +111,7 @@ fn submit_lu(cluster: &Cluster, matrix: &Materialized, may_be_singular: bool) ->
 impl Panel {
     /// Submits the update of a later panel, or of right-hand sides, with this panel.
     fn eliminate_with(&self, cluster: &Cluster, block: &Future<AnyBlock>) -> Future<AnyBlock> {
-        cluster.submit(eliminate::task(&self.factors, block, self.start).part(0, FACTORS, 0))
+        cluster.submit(eliminate::task(&self.factors, block, self.start).part(0, FACTOR_PARTS, 0))
     }
 }
 
@@ -128,13 +128,13 @@ impl Algorithm for PanelOp {
 
     fn tasks(&self, inputs: &[&Grid]) -> usize {
         let columns = inputs.first().map_or(0, |grid| grid.count());
-        let sides = inputs.get(1).map_or(0, |grid| grid.count());
+        let rhs = inputs.get(1).map_or(0, |grid| grid.count());
         let factors = columns * (columns + 1) / 2;
         match self {
             PanelOp::Pivots => factors + columns,
             PanelOp::Cholesky => factors,
-            PanelOp::Solve => factors + 2 * columns * sides,
-            PanelOp::SolveLower | PanelOp::SolveUpper => columns * sides,
+            PanelOp::Solve => factors + 2 * columns * rhs,
+            PanelOp::SolveLower | PanelOp::SolveUpper => columns * rhs,
         }
     }
 
@@ -145,45 +145,45 @@ impl Algorithm for PanelOp {
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let matrix = &inputs[0];
         let starts = starts(matrix);
-        let sides = inputs.iter().skip(1).flat_map(|sides| sides.blocks.iter().cloned());
+        let rhs = inputs.iter().skip(1).flat_map(|rhs| rhs.blocks.iter().cloned());
         let columns = || matrix.blocks.iter().zip(&starts);
         let blocks = match self {
             PanelOp::Pivots => {
                 let panels = submit_lu(cluster, matrix, true).into_iter();
-                panels.map(|panel| cluster.submit(pick::task(&panel.factors, 2).part(2, FACTORS, 0))).collect()
+                panels.map(|panel| cluster.submit(pick::task(&panel.factors, 2).part(2, FACTOR_PARTS, 0))).collect()
             }
             PanelOp::Cholesky => {
                 let mut columns = matrix.blocks.to_vec();
-                for (number, start) in starts.iter().enumerate() {
-                    let finished = cluster.submit(cholesky_column::task(&columns[number], *start));
-                    for (column, start) in columns.iter_mut().zip(&starts).skip(number + 1) {
-                        *column = cluster.submit(reduce_column::task(&finished, &*column, *start));
+                for (panel_index, start) in starts.iter().enumerate() {
+                    let factored = cluster.submit(cholesky_column::task(&columns[panel_index], *start));
+                    for (column, start) in columns.iter_mut().zip(&starts).skip(panel_index + 1) {
+                        *column = cluster.submit(reduce_column::task(&factored, &*column, *start));
                     }
-                    columns[number] = finished;
+                    columns[panel_index] = factored;
                 }
                 columns
             }
             PanelOp::Solve => {
                 let panels = submit_lu(cluster, matrix, false);
-                let solved = sides.map(|sides| {
-                    let sides = panels.iter().fold(sides, |sides, panel| panel.eliminate_with(cluster, &sides));
-                    panels.iter().rev().fold(sides, |sides, panel| {
-                        cluster.submit(substitute::task(&panel.factors, &sides).part(1, FACTORS, 0))
+                let solved = rhs.map(|rhs| {
+                    let rhs = panels.iter().fold(rhs, |rhs, panel| panel.eliminate_with(cluster, &rhs));
+                    panels.iter().rev().fold(rhs, |rhs, panel| {
+                        cluster.submit(substitute::task(&panel.factors, &rhs).part(1, FACTOR_PARTS, 0))
                     })
                 });
                 solved.collect()
             }
             PanelOp::SolveLower => {
-                let solved = |sides: Future<AnyBlock>, (column, start): (&Future<AnyBlock>, &usize)| {
-                    cluster.submit(solve_lower::task(column, &sides, *start))
+                let solved = |rhs: Future<AnyBlock>, (column, start): (&Future<AnyBlock>, &usize)| {
+                    cluster.submit(solve_lower::task(column, &rhs, *start))
                 };
-                sides.map(|sides| columns().fold(sides, solved)).collect()
+                rhs.map(|rhs| columns().fold(rhs, solved)).collect()
             }
             PanelOp::SolveUpper => {
-                let solved = |sides: Future<AnyBlock>, (column, start): (&Future<AnyBlock>, &usize)| {
-                    cluster.submit(solve_upper::task(column, &sides, *start))
+                let solved = |rhs: Future<AnyBlock>, (column, start): (&Future<AnyBlock>, &usize)| {
+                    cluster.submit(solve_upper::task(column, &rhs, *start))
                 };
-                sides.map(|sides| columns().rev().fold(sides, solved)).collect()
+                rhs.map(|rhs| columns().rev().fold(rhs, solved)).collect()
             }
         };
         Box::pin(std::future::ready(Ok(blocks)))
@@ -199,7 +199,7 @@ fn factor(column: &AnyBlock, start: usize, may_be_singular: bool) -> Result<Part
         if let Some(index) = pivots.iter().position(|pivot| *pivot == T::of_i64(0)).filter(|_| !may_be_singular) {
             return Err(singular_error(start + index));
         }
-        let lower: Lower = (panel.order, block(panel.lower.as_ref())?);
+        let lower: LowerFactor = (panel.order, block(panel.lower.as_ref())?);
         let pivots = Chunk::new::<T>(&[1, pivots.len()], pivots)?;
         let upper = block(panel.upper.as_ref())?;
         Ok(Parts::new(vec![Value::live(lower), Value::live(upper), Value::live(AnyBlock(pivots))]))
@@ -211,15 +211,15 @@ fn factor(column: &AnyBlock, start: usize, may_be_singular: bool) -> Result<Part
 /// Applies a panel's row permutation, then forward substitution and the update of the rows below.
 #[task(crate = starling_runtime, json = false)]
 fn eliminate(factors: &Parts, rows: &AnyBlock, start: usize) -> Result<AnyBlock, TaskError> {
-    fn eliminate_with<T: Field>(lower: &Lower, rows: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
+    fn eliminate_with<T: Field>(lower: &LowerFactor, rows: &Chunk, start: usize) -> Result<AnyBlock, KernelError> {
         let (order, factor) = (&lower.0, to_matrix_chunk(&lower.1.0));
-        let from = matrix::<T>(rows)?;
-        let origin = |row: usize| row.checked_sub(start).map_or(row, |index| start + order[index]);
-        let mut rows = Mat::from_fn(from.nrows(), from.ncols(), |row, column| from[(origin(row), column)]);
+        let input = matrix::<T>(rows)?;
+        let source_row = |row: usize| row.checked_sub(start).map_or(row, |index| start + order[index]);
+        let mut rows = Mat::from_fn(input.nrows(), input.ncols(), |row, column| input[(source_row(row), column)]);
         forward_substitute(matrix::<T>(&factor)?, true, rows.as_mut().split_at_row_mut(start).1);
         block(rows.as_ref())
     }
-    let (lower, rows) = (part::<Lower>(factors, 0)?, to_matrix_chunk(&rows.0));
+    let (lower, rows) = (part::<LowerFactor>(factors, 0)?, to_matrix_chunk(&rows.0));
     Ok(with_field!(rows.dtype(), T => eliminate_with::<T>(&lower, &rows, start))?)
 }
 
@@ -246,15 +246,19 @@ fn solve_upper(column: &AnyBlock, rows: &AnyBlock, start: usize) -> Result<AnyBl
     with_field!(rows.dtype(), T => substitute_panel::<T>(&to_matrix_chunk(&column), &rows, None))
 }
 
-/// Substitutes with a triangular panel: forward from row `lower` if it is given, else backward.
-fn substitute_panel<T: Field>(column: &Chunk, rows: &Chunk, lower: Option<usize>) -> Result<AnyBlock, KernelError> {
+/// Substitutes with a triangular panel: forward from row `forward_start` if it is given, else backward.
+fn substitute_panel<T: Field>(
+    column: &Chunk,
+    rows: &Chunk,
+    forward_start: Option<usize>,
+) -> Result<AnyBlock, KernelError> {
     let (column, mut rows) = (matrix::<T>(column)?, matrix::<T>(rows)?.to_owned());
-    let start = lower.unwrap_or(column.nrows() - column.ncols());
-    let square = if lower.is_some() { column } else { column.split_at_row(start).1 };
-    if let Some(index) = zero_on_diagonal(square) {
+    let start = forward_start.unwrap_or(column.nrows() - column.ncols());
+    let diagonal_block = if forward_start.is_some() { column } else { column.split_at_row(start).1 };
+    if let Some(index) = zero_on_diagonal(diagonal_block) {
         return Err(singular_error(start + index));
     }
-    match lower {
+    match forward_start {
         Some(start) => forward_substitute(column, false, rows.as_mut().split_at_row_mut(start).1),
         None => back_substitute(column, rows.as_mut()),
     }

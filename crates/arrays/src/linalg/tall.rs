@@ -24,7 +24,7 @@ use starling_runtime::task::Future;
 
 use super::blocks::{Field, block, check_dtype, machine_epsilon, matrix, part, pick, to_matrix_chunk, with_field};
 use super::each::{check_size, not_a_matrix_error};
-use super::factors::{least_squares, qr, singular_values, svd, triangle};
+use super::factors::{least_squares, qr, r_factor, singular_values, svd};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};
 use crate::grid::{Cuts, Grid};
@@ -56,13 +56,13 @@ pub(super) fn tsqr(node: &Arc<Node>, right: Option<&Arc<Node>>, op: TsqrOp) -> R
     let shape = node.shape();
     let [rows, columns] = shape[..] else { return Err(not_a_matrix_error(op.name(), &shape)) };
     check_size(op.name(), [rows.min(columns), columns], node.dtype.nbytes())?;
-    let sides = right.and_then(|right| right.shape().get(1).copied()).unwrap_or_default();
-    let width = (columns + sides).max(1);
-    let elements = auto_len(node.dtype);
+    let rhs_count = right.and_then(|right| right.shape().get(1).copied()).unwrap_or_default();
+    let width = (columns + rhs_count).max(1);
+    let max_block_len = auto_len(node.dtype);
     // Blocks that are not taller than wide would leave all work to the tree.
-    let cuts = fit_chunks(&node.grid.axes[0], (elements / width).max(2 * width));
-    let fan_in = (elements / width.saturating_mul(width)).clamp(2, FAN_IN);
-    Ok(tsqr_in_blocks(node, right, op, cuts, fan_in))
+    let chunks = fit_chunks(&node.grid.axes[0], (max_block_len / width).max(2 * width));
+    let fan_in = (max_block_len / width.saturating_mul(width)).clamp(2, FAN_IN);
+    Ok(tsqr_in_blocks(node, right, op, chunks, fan_in))
 }
 
 /// As [`tsqr`], with explicit row blocks and tree fan-in.
@@ -70,27 +70,27 @@ pub(super) fn tsqr_in_blocks(
     node: &Arc<Node>,
     right: Option<&Arc<Node>>,
     op: TsqrOp,
-    cuts: Cuts,
+    chunks: Cuts,
     fan_in: usize,
 ) -> Node {
-    let in_rows = |node: &Arc<Node>| {
+    let to_row_blocks = |node: &Arc<Node>| {
         let columns = node.grid.axes[1].len();
-        rechunk_to(node, Grid { axes: [cuts.clone(), Cuts::whole(columns)].into_iter().collect() })
+        rechunk_to(node, Grid { axes: [chunks.clone(), Cuts::whole(columns)].into_iter().collect() })
     };
     let columns = node.grid.axes[1].len();
-    let inputs: Vec<Arc<Node>> = std::iter::once(node).chain(right).map(in_rows).collect();
-    let result = |further: &[usize], columns: usize| {
-        let own = (0..cuts.count()).map(|number| cuts.span(number).len);
-        let rows = Cuts::of_lengths(own.chain(further.iter().copied()));
+    let inputs: Vec<Arc<Node>> = std::iter::once(node).chain(right).map(to_row_blocks).collect();
+    let output_grid = |extra_rows: &[usize], columns: usize| {
+        let block_heights = (0..chunks.count()).map(|block_index| chunks.span(block_index).len);
+        let rows = Cuts::of_lengths(block_heights.chain(extra_rows.iter().copied()));
         Grid { axes: [rows, Cuts::whole(columns)].into_iter().collect() }
     };
     let grid = match op {
-        TsqrOp::Qr => result(&[columns], columns),
-        TsqrOp::Svd => result(&[1, columns], columns),
-        TsqrOp::SingularValues => Grid::whole(&[1, columns.min(cuts.len())]),
+        TsqrOp::Qr => output_grid(&[columns], columns),
+        TsqrOp::Svd => output_grid(&[1, columns], columns),
+        TsqrOp::SingularValues => Grid::whole(&[1, columns.min(chunks.len())]),
         TsqrOp::LeastSquares => Grid::whole(&[columns, inputs.get(1).map_or(0, |right| right.grid.axes[1].len())]),
     };
-    let algorithm = Arc::new(Tsqr { op, fan_in, shape: [cuts.len(), columns] });
+    let algorithm = Arc::new(Tsqr { op, fan_in, shape: [chunks.len(), columns] });
     Node { dtype: node.dtype, grid, kind: NodeKind::Submitted { inputs, algorithm } }
 }
 
@@ -128,42 +128,44 @@ impl Tsqr {
     fn factor_qr(&self, cluster: &Cluster, inputs: &[Materialized]) -> Vec<Vec<Future<Parts>>> {
         let keeps_basis = self.op.keeps_basis();
         let count = inputs.first().map_or(0, |input| input.blocks.len());
-        let of_blocks = (0..count).map(|number| {
-            let rows: Vec<_> = inputs.iter().map(|input| input.blocks[number].clone()).collect();
+        let leaves = (0..count).map(|block_index| {
+            let rows: Vec<_> = inputs.iter().map(|input| input.blocks[block_index].clone()).collect();
             cluster.submit(factor_rows::task(rows, keeps_basis))
         });
-        let mut levels: Vec<Vec<Future<Parts>>> = vec![of_blocks.collect()];
+        let mut levels: Vec<Vec<Future<Parts>>> = vec![leaves.collect()];
         while let Some(last) = levels.last().filter(|last| last.len() > 1) {
-            let few = last.chunks(self.fan_in);
-            let joined = few
-                .map(|few| cluster.submit(factor_triangles::task(few.to_vec(), keeps_basis).part(0, self.parts(), 0)));
-            let joined = joined.collect();
-            levels.push(joined);
+            let groups = last.chunks(self.fan_in);
+            let parents = groups.map(|group| {
+                cluster.submit(factor_triangles::task(group.to_vec(), keeps_basis).part(0, self.parts(), 0))
+            });
+            let parents = parents.collect();
+            levels.push(parents);
         }
         levels
     }
 
-    /// Submits the reconstruction of `Q`, multiplied by `start` if it is given.
+    /// Submits the reconstruction of `Q`, multiplied by `multiplier` if it is given.
     fn reconstruct_q(
         &self,
         cluster: &Cluster,
         levels: &[Vec<Future<Parts>>],
-        start: Option<Future<AnyBlock>>,
+        multiplier: Option<Future<AnyBlock>>,
     ) -> Vec<Future<AnyBlock>> {
-        let mut starts = vec![start];
+        let mut multipliers = vec![multiplier];
         for (children, parents) in levels.iter().zip(levels.iter().skip(1)).rev() {
-            let of_child = |child: usize| {
-                let (parent, number) = (child / self.fan_in, 1 + child % self.fan_in);
-                let start: Vec<_> = starts[parent].iter().cloned().collect();
-                let rows = rows_of_basis::task(&parents[parent], number, start).part(number, self.parts(), 0);
+            let submit_child = |child: usize| {
+                let (parent, part_index) = (child / self.fan_in, 1 + child % self.fan_in);
+                let multiplier: Vec<_> = multipliers[parent].iter().cloned().collect();
+                let rows =
+                    rows_of_basis::task(&parents[parent], part_index, multiplier).part(part_index, self.parts(), 0);
                 Some(cluster.submit(rows))
             };
-            starts = (0..children.len()).map(of_child).collect();
+            multipliers = (0..children.len()).map(submit_child).collect();
         }
-        let leaves = levels.iter().take(1).flatten().zip(starts);
-        let blocks = leaves.map(|(factor, start)| {
-            let start: Vec<_> = start.into_iter().collect();
-            cluster.submit(rows_of_basis::task(factor, 1, start))
+        let leaves = levels.iter().take(1).flatten().zip(multipliers);
+        let blocks = leaves.map(|(factor, multiplier)| {
+            let multiplier: Vec<_> = multiplier.into_iter().collect();
+            cluster.submit(rows_of_basis::task(factor, 1, multiplier))
         });
         blocks.collect()
     }
@@ -203,10 +205,9 @@ impl Algorithm for Tsqr {
             }
             TsqrOp::Svd => {
                 let factors = cluster.submit(vectors_of_triangle::task(root).part(0, self.parts(), 0));
-                let [left, values, right] =
-                    [0, 1, 2].map(|part| cluster.submit(pick::task(&factors, part).part(part, 3, 0)));
-                let mut blocks = self.reconstruct_q(cluster, &levels, Some(left));
-                blocks.extend([values, right]);
+                let [u, values, vh] = [0, 1, 2].map(|part| cluster.submit(pick::task(&factors, part).part(part, 3, 0)));
+                let mut blocks = self.reconstruct_q(cluster, &levels, Some(u));
+                blocks.extend([values, vh]);
                 blocks
             }
             TsqrOp::SingularValues => vec![cluster.submit(values_of_triangle::task(root).part(0, self.parts(), 0))],
@@ -242,13 +243,13 @@ fn factor_qr<T: Field>(chunk: &Chunk, heights: &[usize], keeps_basis: bool) -> R
     let chunk = to_matrix_chunk(chunk);
     let matrix = matrix::<T>(&chunk)?;
     if !keeps_basis {
-        return Ok(Parts::live([block(triangle(matrix).as_ref())?]));
+        return Ok(Parts::live([block(r_factor(matrix).as_ref())?]));
     }
-    let (basis, triangle) = qr(matrix);
+    let (q, triangle) = qr(matrix);
     let mut parts = vec![block(triangle.as_ref())?];
     let mut start = 0;
     for height in heights {
-        parts.push(block(basis.as_ref().subrows(start, *height))?);
+        parts.push(block(q.as_ref().subrows(start, *height))?);
         start += height;
     }
     Ok(Parts::live(parts))
@@ -272,8 +273,8 @@ fn product<T: Field>(left: &Chunk, right: &Chunk) -> Result<AnyBlock, KernelErro
 #[task(crate = starling_runtime, json = false)]
 fn vectors_of_triangle(factor: &Parts) -> Result<Parts, TaskError> {
     fn parts<T: Field>(triangle: &Chunk) -> Result<Parts, KernelError> {
-        let [left, values, right] = svd(matrix::<T>(triangle)?)?;
-        Ok(Parts::live([block(left.as_ref())?, block(values.as_ref())?, block(right.as_ref())?]))
+        let [u, values, vh] = svd(matrix::<T>(triangle)?)?;
+        Ok(Parts::live([block(u.as_ref())?, block(values.as_ref())?, block(vh.as_ref())?]))
     }
     let triangle = to_matrix_chunk(&part::<AnyBlock>(factor, 0)?.0);
     Ok(with_field!(triangle.dtype(), T => parts::<T>(&triangle))?)

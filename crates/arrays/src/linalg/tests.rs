@@ -6,7 +6,7 @@ use starling_client::Cluster;
 use super::panels::{PanelOp, panel_node};
 use super::tall::{TsqrOp, tsqr_in_blocks};
 use crate::node::views::slice_axis_node;
-use crate::view::Steps;
+use crate::view::StridedRange;
 use crate::{All, AnyArray, Array, Blocks, Complex32, Complex64, Cuts, Element, Inexact, Number};
 
 /// Pseudo-random numbers between -1 and 1.
@@ -16,16 +16,16 @@ fn numbers<T: Inexact>(cluster: &Cluster, shape: &[usize], blocks: impl Into<Blo
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as f64 / (1_u64 << 30) as f64 - 1.0
     };
-    let plain = ArrayD::from_shape_simple_fn(IxDyn(shape), || T::of_complex(Complex64::new(next(), next())));
-    Array::from_ndarray(cluster, plain, blocks)
+    let reference = ArrayD::from_shape_simple_fn(IxDyn(shape), || T::of_complex(Complex64::new(next(), next())));
+    Array::from_ndarray(cluster, reference, blocks)
 }
 
 /// Asserts that the elements differ by no more than rounding.
 async fn assert_near<T: Number>(one: &Array<T>, other: &Array<T>) {
     assert_eq!(one.shape(), other.shape());
     let difference: f64 = (one - other).abs().max(All).value().await.unwrap().cast();
-    let allowed = if T::DTYPE.part() == f32::DTYPE { 1e-3 } else { 1e-11 };
-    assert!(difference < allowed, "{} {:?}: {difference}", T::DTYPE, one.shape());
+    let tolerance = if T::DTYPE.part() == f32::DTYPE { 1e-3 } else { 1e-11 };
+    assert!(difference < tolerance, "{} {:?}: {difference}", T::DTYPE, one.shape());
 }
 
 /// The conjugate transpose.
@@ -39,24 +39,24 @@ fn identity<T: Inexact>(cluster: &Cluster, rows: usize) -> Array<T> {
 
 /// The rows of a result from `start` on.
 fn rows(array: &AnyArray, start: usize, len: usize) -> AnyArray {
-    array.then(&[], |node, _| Ok(slice_axis_node(node, 0, Steps { start, step: 1, len })))
+    array.derive(&[], |node, _| Ok(slice_axis_node(node, 0, StridedRange { start, step: 1, len })))
 }
 
 async fn check_factors<T: Inexact>(cluster: &Cluster) {
     for (shape, blocks) in [([20, 7], [0, 0]), ([7, 20], [3, 9]), ([9, 9], [4, 5])] {
         let x = numbers::<T>(cluster, &shape, blocks);
-        let least = shape[0].min(shape[1]);
+        let min_side = shape[0].min(shape[1]);
         let (q, r) = x.qr();
         assert_near(&q.matmul(&r), &x).await;
-        assert_near(&adjoint(&q).matmul(&q), &identity(cluster, least)).await;
+        assert_near(&adjoint(&q).matmul(&q), &identity(cluster, min_side)).await;
         assert_near(&r.triu(0), &r).await;
         let (u, s, vh) = x.svd();
         assert_near(&(u * s.astype::<T>()).matmul(&vh), &x).await;
-        assert_near(&vh.matmul(&adjoint(&vh)), &identity(cluster, least)).await;
+        assert_near(&vh.matmul(&adjoint(&vh)), &identity(cluster, min_side)).await;
         assert_near(&x.svdvals(), &s).await;
-        let back = x.pinv();
-        assert_near(&x.matmul(&back).matmul(&x), &x).await;
-        assert_eq!(x.matrix_rank().value().await.unwrap(), least as i64);
+        let pseudoinverse = x.pinv();
+        assert_near(&x.matmul(&pseudoinverse).matmul(&x), &x).await;
+        assert_eq!(x.matrix_rank().value().await.unwrap(), min_side as i64);
     }
     let x = numbers::<T>(cluster, &[8, 8], [3, 3]);
     let square = x.matmul(&adjoint(&x)) + identity(cluster, 8);
@@ -84,28 +84,29 @@ async fn factors_reconstruct_the_matrix() {
 }
 
 /// The result of `op` in blocks of three columns.
-fn narrow<T: Inexact>(matrix: &Array<T>, right: Option<&Array<T>>, op: PanelOp) -> Array<T> {
+fn with_small_blocks<T: Inexact>(matrix: &Array<T>, right: Option<&Array<T>>, op: PanelOp) -> Array<T> {
     let others: Vec<&AnyArray> = right.into_iter().map(Array::untyped).collect();
-    Array::of(matrix.untyped().then(&others, |node, others| panel_node(node, others.first(), op, 3)))
+    Array::from_untyped(matrix.untyped().derive(&others, |node, others| panel_node(node, others.first(), op, 3)))
 }
 
 async fn check_panels<T: Inexact>(cluster: &Cluster) {
     let x = numbers::<T>(cluster, &[11, 11], [4, 0]);
     let right = numbers::<T>(cluster, &[11, 5], [0, 2]);
-    assert_near(&x.matmul(&narrow(&x, Some(&right), PanelOp::Solve)), &right).await;
+    assert_near(&x.matmul(&with_small_blocks(&x, Some(&right), PanelOp::Solve)), &right).await;
     for (op, triangle) in [(PanelOp::SolveLower, x.tril(0)), (PanelOp::SolveUpper, x.triu(0))] {
         // Diagonal dominance keeps the solutions small.
-        let strong = &x + identity::<T>(cluster, 11) * T::of_i64(9);
+        let dominant = &x + identity::<T>(cluster, 11) * T::of_i64(9);
         let triangle = triangle + identity::<T>(cluster, 11) * T::of_i64(9);
-        assert_near(&triangle.matmul(&narrow(&strong, Some(&right), op)), &right).await;
+        assert_near(&triangle.matmul(&with_small_blocks(&dominant, Some(&right), op)), &right).await;
     }
     let square = x.matmul(&adjoint(&x)) + identity(cluster, 11);
-    let lower = narrow(&square, None, PanelOp::Cholesky);
+    let lower = with_small_blocks(&square, None, PanelOp::Cholesky);
     assert_near(&lower.matmul(&adjoint(&lower)), &square).await;
     assert_near(&lower.tril(0), &lower).await;
-    let pivots = narrow(&x, None, PanelOp::Pivots);
+    let pivots = with_small_blocks(&x, None, PanelOp::Pivots);
     assert_eq!(pivots.shape().as_slice(), [1, 11]);
-    let ratio = Array::<T>::of(pivots.untyped().reduce(crate::Reduction::new(crate::Fold::Prod), All)) / x.det();
+    let ratio =
+        Array::<T>::from_untyped(pivots.untyped().reduce(crate::Reduction::new(crate::Fold::Prod), All)) / x.det();
     assert_near(&ratio, &ratio.ones_like()).await;
 }
 
@@ -119,21 +120,22 @@ async fn panel_algorithms_match_the_single_task_ones() {
 async fn check_tall<T: Inexact>(cluster: &Cluster) {
     let x = numbers::<T>(cluster, &[43, 4], [10, 3]);
     // 15 blocks, some of them with fewer rows than columns, and a tree of four levels.
-    let narrow = |right: Option<&Array<T>>, op: TsqrOp| {
+    let with_small_blocks = |right: Option<&Array<T>>, op: TsqrOp| {
         let others: Vec<&AnyArray> = right.into_iter().map(Array::untyped).collect();
-        let cuts = Cuts::regular(43, 3);
-        x.untyped().then(&others, |node, others| Ok(tsqr_in_blocks(node, others.first(), op, cuts, 2)))
+        let chunks = Cuts::regular(43, 3);
+        x.untyped().derive(&others, |node, others| Ok(tsqr_in_blocks(node, others.first(), op, chunks, 2)))
     };
-    let factors = narrow(None, TsqrOp::Qr);
-    let (q, r) = (Array::<T>::of(rows(&factors, 0, 43)), Array::<T>::of(rows(&factors, 43, 4)));
+    let factors = with_small_blocks(None, TsqrOp::Qr);
+    let (q, r) = (Array::<T>::from_untyped(rows(&factors, 0, 43)), Array::<T>::from_untyped(rows(&factors, 43, 4)));
     assert_near(&q.matmul(&r), &x).await;
     assert_near(&adjoint(&q).matmul(&q), &identity(cluster, 4)).await;
-    let factors = narrow(None, TsqrOp::Svd);
-    let [u, s, vh] = [(0, 43), (43, 1), (44, 4)].map(|(start, len)| Array::<T>::of(rows(&factors, start, len)));
+    let factors = with_small_blocks(None, TsqrOp::Svd);
+    let [u, s, vh] =
+        [(0, 43), (43, 1), (44, 4)].map(|(start, len)| Array::<T>::from_untyped(rows(&factors, start, len)));
     assert_near(&(&u * &s).matmul(&vh), &x).await;
-    assert_near(&Array::of(narrow(None, TsqrOp::SingularValues)), &s).await;
+    assert_near(&Array::from_untyped(with_small_blocks(None, TsqrOp::SingularValues)), &s).await;
     let right = numbers::<T>(cluster, &[43, 2], [0, 1]);
-    let solution = Array::<T>::of(narrow(Some(&right), TsqrOp::LeastSquares));
+    let solution = Array::<T>::from_untyped(with_small_blocks(Some(&right), TsqrOp::LeastSquares));
     assert_near(&solution, &x.pinv().matmul(&right)).await;
 }
 
@@ -148,8 +150,8 @@ async fn tsqr_reduces_row_blocks_in_a_tree() {
 async fn stacks_are_solved_one_by_one() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = numbers::<f64>(&cluster, &[5, 3, 3], [2, 2, 0]);
-    let units = x.matmul(&x.inv());
-    assert_near(&units, &identity(&cluster, 3).broadcast_to([5, 3, 3])).await;
+    let products = x.matmul(&x.inv());
+    assert_near(&products, &identity(&cluster, 3).broadcast_to([5, 3, 3])).await;
     let right = numbers::<f64>(&cluster, &[3], [0]);
     assert_near(&x.solve(&right), &x.inv().matmul(&right)).await;
     let (sign, logarithm) = x.slogdet();
@@ -157,10 +159,10 @@ async fn stacks_are_solved_one_by_one() {
     let one = x.at(0, 4);
     assert_near(&x.det().at(0, 4), &one.det()).await;
     assert_near(&x.svdvals().at(0, 4), &one.svdvals()).await;
-    let typed_result =
+    let small_batch =
         Array::from_ndarray(&cluster, arr3(&[[[0.0, 2.0], [3.0, 1.0]], [[1.0, 2.0], [2.0, 4.0]]]), [1, 1, 1]);
-    assert_eq!(typed_result.det().compute().await.unwrap(), arr1(&[-6.0, 0.0]).into_dyn());
-    let logarithms = typed_result.slogdet().1.compute().await.unwrap();
+    assert_eq!(small_batch.det().compute().await.unwrap(), arr1(&[-6.0, 0.0]).into_dyn());
+    let logarithms = small_batch.slogdet().1.compute().await.unwrap();
     assert!((logarithms[[0]] - 6_f64.ln()).abs() < 1e-12 && logarithms[[1]] == f64::NEG_INFINITY);
 }
 
@@ -175,9 +177,9 @@ async fn matrices_of_low_rank() {
     assert_near(&(u * &s).matmul(&vh), &x).await;
     assert_near(&s, &x.svdvals().slice(ndarray::s![..3])).await;
     // If the solution is not unique, both methods return the one with minimum norm.
-    let sides = x.matmul(&numbers::<f64>(&cluster, &[40], [0]));
-    assert_near(&x.lstsq(&sides), &x.pinv().matmul(&sides)).await;
-    assert_near(&x.matmul(&x.lstsq(&sides)), &sides).await;
+    let rhs = x.matmul(&numbers::<f64>(&cluster, &[40], [0]));
+    assert_near(&x.lstsq(&rhs), &x.pinv().matmul(&rhs)).await;
+    assert_near(&x.matmul(&x.lstsq(&rhs)), &rhs).await;
     assert_near(&x.matrix_norm(2.0), &s.at(0, 0)).await;
     let stretched = Array::from_ndarray(&cluster, arr2(&[[0.0_f64, 8.0], [-2.0, 0.0]]), Blocks::Auto);
     assert!((stretched.cond().value().await.unwrap() - 4.0).abs() < 1e-12);
@@ -190,7 +192,11 @@ async fn failures_name_their_cause() {
     let right = Array::<f64>::ones(&cluster, [3], Blocks::Auto);
     let text = singular.solve(&right).compute().await.unwrap_err().to_string();
     assert!(text.contains("the matrix is singular: pivot 1 is 0"), "{text}");
-    let text = narrow(&singular, Some(&right.expand_dims(-1)), PanelOp::Solve).compute().await.unwrap_err().to_string();
+    let text = with_small_blocks(&singular, Some(&right.expand_dims(-1)), PanelOp::Solve)
+        .compute()
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(text.contains("the matrix is singular: pivot 1 is 0"), "{text}");
     let text = (-&singular).cholesky().compute().await.unwrap_err().to_string();
     assert!(text.contains("the matrix is not positive definite: pivot 0 is not above 0"), "{text}");
@@ -204,8 +210,8 @@ async fn failures_name_their_cause() {
     assert!(wide.solve(&right).check().unwrap_err().to_string().starts_with("equations need a square matrix"));
     assert!(wide.at(0, 0).qr().0.check().unwrap_err().to_string().starts_with("qr takes a matrix"));
     assert!(wide.matmul(&wide).svd().1.check().is_err());
-    let whole = wide.untyped().astype(crate::DType::Int64).svdvals().check().unwrap_err().to_string();
-    assert!(whole.starts_with("the elements are int64, not float64: convert them by astype"), "{whole}");
+    let dtype_error = wide.untyped().astype(crate::DType::Int64).svdvals().check().unwrap_err().to_string();
+    assert!(dtype_error.starts_with("the elements are int64, not float64: convert them by astype"), "{dtype_error}");
     let huge = Array::<f64>::zeros(&cluster, [20_000, 20_000], Blocks::Auto).eigvalsh().check().unwrap_err();
     assert!(huge.to_string().contains("3051 MiB, and 512 MiB is the limit"), "{huge}");
 }

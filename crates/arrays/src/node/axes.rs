@@ -9,7 +9,7 @@ use crate::error::BuildError;
 pub enum Axes {
     /// All axes, so that one value is left.
     All,
-    /// These axes.
+    /// The listed axes.
     These(Vec<isize>),
 }
 
@@ -18,16 +18,16 @@ impl Axes {
     ///
     /// # Errors
     /// If an axis does not exist, or is named twice.
-    pub(crate) fn flags(&self, node: &Node) -> Result<Vec<bool>, BuildError> {
+    pub(crate) fn mask(&self, node: &Node) -> Result<Vec<bool>, BuildError> {
         let Axes::These(axes) = self else { return Ok(vec![true; node.grid.axes.len()]) };
-        let mut flags = vec![false; node.grid.axes.len()];
+        let mut mask = vec![false; node.grid.axes.len()];
         for axis in axes {
-            let own = node.axis(*axis)?;
-            if std::mem::replace(&mut flags[own], true) {
-                return Err(BuildError::Shape(format!("the axes {axes:?} name axis {own} twice")));
+            let resolved = node.axis(*axis)?;
+            if std::mem::replace(&mut mask[resolved], true) {
+                return Err(BuildError::Shape(format!("the axes {axes:?} name axis {resolved} twice")));
             }
         }
-        Ok(flags)
+        Ok(mask)
     }
 }
 

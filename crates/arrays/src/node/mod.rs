@@ -99,14 +99,18 @@ impl Node {
         self.shape().iter().fold(self.dtype.nbytes(), |nbytes, len| nbytes.saturating_mul(*len))
     }
 
-    /// The axis with this number; negative numbers count from the last axis.
+    /// Resolves an axis; negative numbers count from the last axis.
     ///
     /// # Errors
     /// If it does not exist.
     pub(crate) fn axis(&self, axis: isize) -> Result<usize, BuildError> {
-        let axes = self.grid.axes.len() as isize;
-        let own = if axis < 0 { axis + axes } else { axis };
-        if (0..axes).contains(&own) { Ok(own as usize) } else { Err(BuildError::Axis { axis, shape: self.shape() }) }
+        let ndim = self.grid.axes.len() as isize;
+        let resolved = if axis < 0 { axis + ndim } else { axis };
+        if (0..ndim).contains(&resolved) {
+            Ok(resolved as usize)
+        } else {
+            Err(BuildError::Axis { axis, shape: self.shape() })
+        }
     }
 
     /// An elementwise operation, with broadcasting.
@@ -117,26 +121,26 @@ impl Node {
         let shape = inputs.iter().try_fold(Dims::new(), |shape, input| broadcast(&shape, &input.shape()))?;
         let argument = if op == Op::Select { inputs.get(1) } else { inputs.first() };
         let dtype = argument.ok_or_else(|| BuildError::Shape("an operation has no argument".to_owned()))?.dtype;
-        let first = usize::from(op == Op::Select);
-        if let Some(other) = inputs.iter().skip(first).find(|input| input.dtype != dtype) {
+        let first_value = usize::from(op == Op::Select);
+        if let Some(other) = inputs.iter().skip(first_value).find(|input| input.dtype != dtype) {
             return Err(BuildError::DType { expected: dtype, found: other.dtype });
         }
-        if first == 1 && inputs[0].dtype != DType::Bool {
+        if first_value == 1 && inputs[0].dtype != DType::Bool {
             return Err(BuildError::DType { expected: DType::Bool, found: inputs[0].dtype });
         }
         let axes = (0..shape.len()).map(|axis| {
             // Use the chunks of the largest input, since it is the most expensive to transfer.
             let from_end = shape.len() - axis;
             let candidates = inputs.iter().filter_map(|input| {
-                let cuts = input.grid.axes.get(input.grid.axes.len().checked_sub(from_end)?)?;
-                (cuts.len() == shape[axis]).then_some((input.nbytes(), cuts))
+                let chunks = input.grid.axes.get(input.grid.axes.len().checked_sub(from_end)?)?;
+                (chunks.len() == shape[axis]).then_some((input.nbytes(), chunks))
             });
             let largest = candidates.reduce(|best, next| if next.0 > best.0 { next } else { best });
-            largest.map_or_else(|| crate::grid::Cuts::whole(shape[axis]), |(_, cuts)| cuts.clone())
+            largest.map_or_else(|| crate::grid::Cuts::whole(shape[axis]), |(_, chunks)| chunks.clone())
         });
         // Broadcasting a long column against a long row must not produce one huge block.
-        let elements = inputs.iter().map(|input| max_grown_len(&input.grid, dtype)).max().unwrap_or_default();
-        let grid = limit_block_size(Grid { axes: axes.collect() }, &[], elements);
+        let max_block_len = inputs.iter().map(|input| max_grown_len(&input.grid, dtype)).max().unwrap_or_default();
+        let grid = limit_block_size(Grid { axes: axes.collect() }, &[], max_block_len);
         Ok(Node { dtype: op.result(dtype)?, grid, kind: NodeKind::Map { op, inputs } })
     }
 }
@@ -162,7 +166,7 @@ pub(crate) fn inputs_of(node: &Node) -> &[Arc<Node>] {
 }
 
 /// A number that identifies a node as long as its plan exists.
-pub(crate) fn id_of(node: &Arc<Node>) -> usize {
+pub(crate) fn node_id(node: &Arc<Node>) -> usize {
     Arc::as_ptr(node).addr()
 }
 
@@ -198,10 +202,10 @@ impl NodeKind {
 /// Drops uniquely owned inputs iteratively, since a recursive drop would overflow the stack for deep expressions.
 impl Drop for NodeKind {
     fn drop(&mut self) {
-        let mut dropped = self.take_inputs();
-        while let Some(node) = dropped.pop() {
+        let mut pending = self.take_inputs();
+        while let Some(node) = pending.pop() {
             if let Some(mut node) = Arc::into_inner(node) {
-                dropped.append(&mut node.kind.take_inputs());
+                pending.append(&mut node.kind.take_inputs());
             }
         }
     }
@@ -212,14 +216,20 @@ impl Drop for NodeKind {
 /// # Errors
 /// If the shapes are incompatible.
 pub(crate) fn broadcast(left: &[usize], right: &[usize]) -> Result<Dims, BuildError> {
-    let axes = left.len().max(right.len());
-    let len = |shape: &[usize], axis: usize| shape.len().checked_sub(axes - axis).map_or(1, |at| shape[at]);
-    let shape = (0..axes).map(|axis| match (len(left, axis), len(right, axis)) {
-        (here, there) if here == there || there == 1 => Ok(here),
-        (1, there) => Ok(there),
-        (here, there) => {
-            let axis = axis as isize - (axes - left.len()) as isize;
-            Err(BuildError::Broadcast { left: left.into(), right: right.into(), axis, here, there })
+    let ndim = left.len().max(right.len());
+    let len = |shape: &[usize], axis: usize| shape.len().checked_sub(ndim - axis).map_or(1, |index| shape[index]);
+    let shape = (0..ndim).map(|axis| match (len(left, axis), len(right, axis)) {
+        (left_len, right_len) if left_len == right_len || right_len == 1 => Ok(left_len),
+        (1, right_len) => Ok(right_len),
+        (left_len, right_len) => {
+            let axis = axis as isize - (ndim - left.len()) as isize;
+            Err(BuildError::Broadcast {
+                left: left.into(),
+                right: right.into(),
+                axis,
+                here: left_len,
+                there: right_len,
+            })
         }
     });
     shape.collect()
@@ -248,13 +258,13 @@ mod tests {
     fn deep_expressions_are_dropped_without_a_deep_stack() {
         let mut node = full(&[1], &[1]);
         for _ in 0..100_000 {
-            let view = View::whole(&[1]);
+            let view = View::identity(&[1]);
             let kind = NodeKind::View { input: Arc::new(Node::map(Op::Neg, vec![node]).unwrap()), view };
             node = Arc::new(Node { dtype: DType::Float64, grid: Grid::whole(&[1]), kind });
         }
-        let held = Arc::clone(&node);
+        let clone = Arc::clone(&node);
         drop(node);
-        assert!(matches!(held.kind, NodeKind::View { .. }));
+        assert!(matches!(clone.kind, NodeKind::View { .. }));
     }
 
     #[test]

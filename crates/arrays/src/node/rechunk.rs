@@ -33,7 +33,7 @@ pub(crate) fn rechunk_node(node: &Arc<Node>, grid: Grid) -> Node {
         }
         // Blocks that are not aligned to the stored chunks would read those several times.
         NodeKind::File(source) if is_aligned_to(&grid, &node.grid) => NodeKind::File(Arc::clone(source)),
-        _ if node.grid == grid => NodeKind::View { input: Arc::clone(node), view: View::whole(&node.shape()) },
+        _ if node.grid == grid => NodeKind::View { input: Arc::clone(node), view: View::identity(&node.shape()) },
         _ => {
             let axes = vec![AxisMap::Same; grid.axes.len()];
             NodeKind::Arranged { input: Arc::clone(node), axes, fill: zero(node) }
@@ -55,15 +55,15 @@ pub(crate) fn into_owned_node(node: Arc<Node>) -> Node {
     Arc::try_unwrap(node).unwrap_or_else(|node| rechunk_node(&node, node.grid.clone()))
 }
 
-/// True if each block of `large` is a union of blocks of `small`.
-fn is_aligned_to(large: &Grid, small: &Grid) -> bool {
-    large.axes.iter().zip(&small.axes).all(|(large, small)| match (large, small) {
-        (Cuts::Regular { block: joined, .. }, Cuts::Regular { block, .. }) => {
-            large.count() == 1 || joined.is_multiple_of(*block)
+/// True if each block of `coarse` is a union of blocks of `fine`.
+fn is_aligned_to(coarse: &Grid, fine: &Grid) -> bool {
+    coarse.axes.iter().zip(&fine.axes).all(|(coarse, fine)| match (coarse, fine) {
+        (Cuts::Regular { block: coarse_block, .. }, Cuts::Regular { block, .. }) => {
+            coarse.count() == 1 || coarse_block.is_multiple_of(*block)
         }
-        _ => (1..large.count()).all(|number| {
-            let start = large.span(number).start;
-            start == small.len() || small.span(small.block_of(start)).start == start
+        _ => (1..coarse.count()).all(|block_index| {
+            let start = coarse.span(block_index).start;
+            start == fine.len() || fine.span(fine.block_of(start)).start == start
         }),
     })
 }
@@ -78,13 +78,13 @@ pub(crate) fn gather_node(node: &Arc<Node>, axes: Vec<AxisMap>, grid: Grid) -> N
 pub(crate) fn gather_with_fill(node: &Arc<Node>, axes: Vec<AxisMap>, fill: Scalar, grid: Grid) -> Node {
     if let NodeKind::Arranged { input, axes: inner, fill: inner_fill } = &node.kind
         && (fill == *inner_fill || !has_gaps(inner) || !has_gaps(&axes))
-        && let Some(both) = compose_maps(&axes, inner)
+        && let Some(composed) = compose_maps(&axes, inner)
     {
         let fill = if has_gaps(inner) { *inner_fill } else { fill };
         return Node {
             dtype: node.dtype,
             grid,
-            kind: NodeKind::Arranged { input: Arc::clone(input), axes: both, fill },
+            kind: NodeKind::Arranged { input: Arc::clone(input), axes: composed, fill },
         };
     }
     Node { dtype: node.dtype, grid, kind: NodeKind::Arranged { input: Arc::clone(node), axes, fill } }
@@ -97,11 +97,11 @@ fn has_gaps(axes: &[AxisMap]) -> bool {
 
 /// Composes the maps of each axis; `None` if both remap the same axis.
 fn compose_maps(outer: &[AxisMap], inner: &[AxisMap]) -> Option<Vec<AxisMap>> {
-    let both = outer.iter().zip(inner).map(|maps| match maps {
+    let composed = outer.iter().zip(inner).map(|maps| match maps {
         (AxisMap::Same, map) | (map, AxisMap::Same) => Some(map.clone()),
         _ => None,
     });
-    both.collect()
+    composed.collect()
 }
 
 /// The placeholder fill value for maps without gaps.
@@ -120,9 +120,9 @@ mod tests {
         let kind = NodeKind::Full(Scalar::new(0.0));
         let grid = Grid::regular(&[100, 90, 7], &[10, 12, 7]);
         let node = Arc::new(Node { dtype: DType::Float64, grid: grid.clone(), kind });
-        let whole = rechunk_whole_axes(&node, &[0]);
-        assert_eq!(whole.grid, Grid::regular(&[100, 90, 7], &[0, 2, 3]));
-        assert!(whole.grid.largest() <= grid.largest());
+        let rechunked = rechunk_whole_axes(&node, &[0]);
+        assert_eq!(rechunked.grid, Grid::regular(&[100, 90, 7], &[0, 2, 3]));
+        assert!(rechunked.grid.largest() <= grid.largest());
         assert!(Arc::ptr_eq(&rechunk_whole_axes(&node, &[2]), &node));
         assert_eq!(rechunk_whole_axes(&node, &[0, 1, 2]).grid.count(), 1);
     }

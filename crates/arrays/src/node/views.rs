@@ -13,7 +13,7 @@ use super::{Node, NodeKind};
 use crate::error::BuildError;
 use crate::grid::{Cuts, Grid, Span};
 use crate::sizes::{limit_block_size, max_grown_len};
-use crate::view::{Steps, View, ViewAxis};
+use crate::view::{StridedRange, View, ViewAxis};
 
 /// The largest number of axes. NumPy has the same limit.
 const AXES_MAX: usize = 64;
@@ -22,7 +22,7 @@ const AXES_MAX: usize = 64;
 pub(crate) fn apply_view(node: &Arc<Node>, view: View) -> Node {
     let grid = view_grid(&view, &node.grid, node.dtype);
     let kind = match &node.kind {
-        NodeKind::View { input, view: inner } => NodeKind::View { input: Arc::clone(input), view: view.of(inner) },
+        NodeKind::View { input, view: inner } => NodeKind::View { input: Arc::clone(input), view: view.compose(inner) },
         NodeKind::Full(value) => NodeKind::Full(*value),
         _ => NodeKind::View { input: Arc::clone(node), view },
     };
@@ -35,11 +35,14 @@ fn view_grid(view: &View, base: &Grid, dtype: DType) -> Grid {
     let mut sliced = Dims::new();
     let mut axes = SmallVec::new();
     for (axis, len) in view.shape.iter().enumerate() {
-        let is_own = |indices: &ViewAxis| indices.axis == Some(axis as u8) && indices.step != 0;
-        match view.axes.iter().zip(&base.axes).find(|(indices, _)| is_own(indices)) {
-            Some((indices, cuts)) => {
+        let maps_to_axis = |view_axis: &ViewAxis| view_axis.axis == Some(axis as u8) && view_axis.step != 0;
+        match view.axes.iter().zip(&base.axes).find(|(view_axis, _)| maps_to_axis(view_axis)) {
+            Some((view_axis, chunks)) => {
                 sliced.push(axis);
-                axes.push(sliced_chunks(cuts, Steps { start: indices.start, step: indices.step, len: *len }));
+                axes.push(sliced_chunks(
+                    chunks,
+                    StridedRange { start: view_axis.start, step: view_axis.step, len: *len },
+                ));
             }
             None => axes.push(Cuts::whole(*len)),
         }
@@ -48,25 +51,25 @@ fn view_grid(view: &View, base: &Grid, dtype: DType) -> Grid {
 }
 
 /// The block boundaries that a strided slice inherits from its axis.
-fn sliced_chunks(cuts: &Cuts, indices: Steps) -> Cuts {
+fn sliced_chunks(chunks: &Cuts, indices: StridedRange) -> Cuts {
     if indices.len == 0 {
         return Cuts::whole(0);
     }
-    if let Cuts::Regular { block, .. } = cuts
+    if let Cuts::Regular { block, .. } = chunks
         && indices.step == 1
         && indices.start.is_multiple_of(*block)
     {
         return Cuts::regular(indices.len, *block);
     }
     let mut lengths = Vec::new();
-    let mut done = 0;
-    while done < indices.len {
-        let position = indices.start.wrapping_add_signed(done as isize * indices.step);
-        let Span { start, len } = cuts.span(cuts.block_of(position));
-        let base = if indices.step > 0 { start + len - 1 - position } else { position - start };
-        let count = (base / indices.step.unsigned_abs() + 1).min(indices.len - done);
+    let mut covered = 0;
+    while covered < indices.len {
+        let position = indices.start.wrapping_add_signed(covered as isize * indices.step);
+        let Span { start, len } = chunks.span(chunks.block_of(position));
+        let distance_to_edge = if indices.step > 0 { start + len - 1 - position } else { position - start };
+        let count = (distance_to_edge / indices.step.unsigned_abs() + 1).min(indices.len - covered);
         lengths.push(count);
-        done += count;
+        covered += count;
     }
     Cuts::of_lengths(lengths)
 }
@@ -82,54 +85,54 @@ pub(crate) fn resolve_index(index: i64, axis: usize, len: usize) -> Result<usize
 }
 
 /// Resolves a range as ndarray does: a negative step reverses it. `None` if it is out of bounds, or the step is 0.
-fn resolve_range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<Steps> {
-    let own =
+fn resolve_range(start: isize, end: Option<isize>, step: isize, len: usize) -> Option<StridedRange> {
+    let resolve =
         |position: isize| if position < 0 { len.checked_add_signed(position) } else { Some(position.unsigned_abs()) };
-    let (start, end) = (own(start)?, end.map_or(Some(len), own)?);
+    let (start, end) = (resolve(start)?, end.map_or(Some(len), resolve)?);
     if start > len || end > len || step == 0 {
         return None;
     }
     let count = end.saturating_sub(start).div_ceil(step.unsigned_abs());
     let start = if step < 0 && count > 0 { end - 1 } else { start };
-    Some(Steps { start, step: if count > 1 { step } else { 1 }, len: count })
+    Some(StridedRange { start, step: if count > 1 { step } else { 1 }, len: count })
 }
 
 /// Resolves a slice to a view, and to the selected indices along each input axis. Omitted axes are taken in full.
 ///
 /// # Errors
 /// If the slice has more axes than the array, or is out of bounds.
-pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(View, Vec<Steps>), BuildError> {
-    let named = slice.iter().filter(|part| !part.is_new_axis()).count();
-    if named > shape.len() {
-        return Err(BuildError::Shape(format!("a slice of {named} axes does not fit the shape {shape:?}")));
+pub(crate) fn slice_view(shape: &[usize], slice: &[SliceInfoElem]) -> Result<(View, Vec<StridedRange>), BuildError> {
+    let indexed_axes = slice.iter().filter(|element| !element.is_new_axis()).count();
+    if indexed_axes > shape.len() {
+        return Err(BuildError::Shape(format!("a slice of {indexed_axes} axes does not fit the shape {shape:?}")));
     }
-    check_axes(shape.len() + slice.len() - named)?;
-    let mut view = View::whole(shape);
-    let mut taken = Vec::with_capacity(shape.len());
-    // The next axis of the view. The next axis of the input is `taken.len()`.
+    check_axes(shape.len() + slice.len() - indexed_axes)?;
+    let mut view = View::identity(shape);
+    let mut selection = Vec::with_capacity(shape.len());
+    // The next axis of the view. The next axis of the input is `selection.len()`.
     let mut axis = 0;
-    for part in slice {
-        let base = taken.len();
-        match *part {
+    for element in slice {
+        let input_axis = selection.len();
+        match *element {
             SliceInfoElem::NewAxis => view = view.with_axis(axis),
             SliceInfoElem::Index(index) => {
-                let start = resolve_index(index as i64, base, shape[base])?;
+                let start = resolve_index(index as i64, input_axis, shape[input_axis])?;
                 view = view.at(axis, start);
-                taken.push(Steps { start, step: 1, len: 1 });
+                selection.push(StridedRange { start, step: 1, len: 1 });
             }
             SliceInfoElem::Slice { start, end, step } => {
-                let len = shape[base];
+                let len = shape[input_axis];
                 let indices = resolve_range(start, end, step, len).ok_or_else(|| {
-                    BuildError::Shape(format!("the slice {part} does not fit: axis {base} has {len} elements"))
+                    BuildError::Shape(format!("the slice {element} does not fit: axis {input_axis} has {len} elements"))
                 })?;
                 view = view.sliced(axis, indices.start, indices.step, indices.len);
-                taken.push(indices);
+                selection.push(indices);
             }
         }
-        axis += usize::from(!part.is_index());
+        axis += usize::from(!element.is_index());
     }
-    taken.extend(shape[taken.len()..].iter().map(|len| Steps { start: 0, step: 1, len: *len }));
-    Ok((view, taken))
+    selection.extend(shape[selection.len()..].iter().map(|len| StridedRange { start: 0, step: 1, len: *len }));
+    Ok((view, selection))
 }
 
 /// Rejects more than [`AXES_MAX`] axes.
@@ -141,28 +144,28 @@ pub(crate) fn check_axes(axes: usize) -> Result<(), BuildError> {
 }
 
 /// Slices a node.
-pub(crate) fn sliced(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, BuildError> {
+pub(crate) fn slice_node(node: &Arc<Node>, slice: &[SliceInfoElem]) -> Result<Node, BuildError> {
     Ok(apply_view(node, slice_view(&node.shape(), slice)?.0))
 }
 
 /// Selects one index of an axis, and drops the axis.
-pub(crate) fn at(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
+pub(crate) fn index_axis(node: &Arc<Node>, axis: isize, index: isize) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
     let shape = node.shape();
-    Ok(apply_view(node, View::whole(&shape).at(axis, resolve_index(index as i64, axis, shape[axis])?)))
+    Ok(apply_view(node, View::identity(&shape).at(axis, resolve_index(index as i64, axis, shape[axis])?)))
 }
 
 /// Slices one axis. The caller has checked the bounds.
-pub(crate) fn slice_axis_node(node: &Arc<Node>, axis: usize, indices: Steps) -> Node {
+pub(crate) fn slice_axis_node(node: &Arc<Node>, axis: usize, indices: StridedRange) -> Node {
     let step = if indices.len > 1 { indices.step } else { 1 };
-    apply_view(node, View::whole(&node.shape()).sliced(axis, indices.start, step, indices.len))
+    apply_view(node, View::identity(&node.shape()).sliced(axis, indices.start, step, indices.len))
 }
 
 /// Reverses these axes.
 pub(crate) fn flip_axes(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
-    let mut view = View::whole(&shape);
-    for (axis, is_flipped) in axes.flags(node)?.into_iter().enumerate() {
+    let mut view = View::identity(&shape);
+    for (axis, is_flipped) in axes.mask(node)?.into_iter().enumerate() {
         if is_flipped && shape[axis] > 1 {
             view = view.sliced(axis, shape[axis] - 1, -1, shape[axis]);
         }
@@ -171,26 +174,26 @@ pub(crate) fn flip_axes(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildErro
 }
 
 /// Permutes the axes.
-pub(crate) fn permuted(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildError> {
+pub(crate) fn permute_axes(node: &Arc<Node>, order: &[isize]) -> Result<Node, BuildError> {
     let axes = node.grid.axes.len();
     let order = order.iter().map(|axis| node.axis(*axis)).collect::<Result<Dims, _>>()?;
     if order.len() != axes || !(0..axes).all(|axis| order.contains(&axis)) {
         return Err(KernelError::Axes { order, axes }.into());
     }
-    Ok(apply_view(node, View::whole(&node.shape()).permuted(&order)))
+    Ok(apply_view(node, View::identity(&node.shape()).permuted(&order)))
 }
 
 /// The axes in reverse order.
 pub(crate) fn transpose_node(node: &Arc<Node>) -> Node {
     let order: Dims = (0..node.grid.axes.len()).rev().collect();
-    apply_view(node, View::whole(&node.shape()).permuted(&order))
+    apply_view(node, View::identity(&node.shape()).permuted(&order))
 }
 
 /// Swaps two axes.
-pub(crate) fn swap_axes(node: &Arc<Node>, one: isize, other: isize) -> Result<Node, BuildError> {
+pub(crate) fn swap_axes(node: &Arc<Node>, first: isize, second: isize) -> Result<Node, BuildError> {
     let mut order: Dims = (0..node.grid.axes.len()).collect();
-    order.swap(node.axis(one)?, node.axis(other)?);
-    Ok(apply_view(node, View::whole(&node.shape()).permuted(&order)))
+    order.swap(node.axis(first)?, node.axis(second)?);
+    Ok(apply_view(node, View::identity(&node.shape()).permuted(&order)))
 }
 
 /// Moves one axis. The others keep their order.
@@ -199,18 +202,18 @@ pub(crate) fn move_axis(node: &Arc<Node>, from: isize, to: isize) -> Result<Node
     let (from, to) = (node.axis(from)?, node.axis(to)?);
     let axis = order.remove(from);
     order.insert(to, axis);
-    Ok(apply_view(node, View::whole(&node.shape()).permuted(&order)))
+    Ok(apply_view(node, View::identity(&node.shape()).permuted(&order)))
 }
 
 /// Removes these axes, which must have length 1. [`Axes::All`] removes every axis of length 1.
 pub(crate) fn squeeze_axes(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildError> {
     let shape = node.shape();
-    let mut view = View::whole(&shape);
-    for (axis, is_named) in axes.flags(node)?.into_iter().enumerate().rev() {
+    let mut view = View::identity(&shape);
+    for (axis, is_selected) in axes.mask(node)?.into_iter().enumerate().rev() {
         let len = shape[axis];
-        if is_named && len == 1 {
+        if is_selected && len == 1 {
             view = view.at(axis, 0);
-        } else if is_named && *axes != Axes::All {
+        } else if is_selected && *axes != Axes::All {
             return Err(BuildError::Shape(format!(
                 "axis {axis} has {len} elements: only an axis of length 1 can be squeezed"
             )));
@@ -221,24 +224,24 @@ pub(crate) fn squeeze_axes(node: &Arc<Node>, axes: &Axes) -> Result<Node, BuildE
 
 /// Inserts an axis of length 1 at position `axis`.
 pub(crate) fn expand_axis(node: &Arc<Node>, axis: isize) -> Result<Node, BuildError> {
-    with_new_axes(node, &[axis])
+    insert_axes(node, &[axis])
 }
 
 /// Inserts axes of length 1 at these positions of the result.
-pub(crate) fn with_new_axes(node: &Arc<Node>, new: &[isize]) -> Result<Node, BuildError> {
-    let count = node.grid.axes.len() + new.len();
+pub(crate) fn insert_axes(node: &Arc<Node>, new_axes: &[isize]) -> Result<Node, BuildError> {
+    let count = node.grid.axes.len() + new_axes.len();
     check_axes(count)?;
-    let own = |axis: &isize| {
-        let own = if *axis < 0 { count.checked_add_signed(*axis) } else { Some(axis.unsigned_abs()) };
+    let resolve = |axis: &isize| {
+        let position = if *axis < 0 { count.checked_add_signed(*axis) } else { Some(axis.unsigned_abs()) };
         let mismatch = || BuildError::Shape(format!("a new axis {axis} does not fit the shape {:?}", node.shape()));
-        own.filter(|own| *own < count).ok_or_else(mismatch)
+        position.filter(|position| *position < count).ok_or_else(mismatch)
     };
-    let mut indices = new.iter().map(own).collect::<Result<Dims, _>>()?;
+    let mut indices = new_axes.iter().map(resolve).collect::<Result<Dims, _>>()?;
     indices.sort_unstable();
     if indices.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(BuildError::Shape(format!("the new axes {new:?} name one of them twice")));
+        return Err(BuildError::Shape(format!("the new axes {new_axes:?} name one of them twice")));
     }
-    let view = indices.into_iter().fold(View::whole(&node.shape()), View::with_axis);
+    let view = indices.into_iter().fold(View::identity(&node.shape()), View::with_axis);
     Ok(apply_view(node, view))
 }
 
@@ -252,8 +255,8 @@ pub(crate) fn broadcast_node(node: &Arc<Node>, shape: &[usize]) -> Result<Node, 
 
 /// The view that drops the reduced axes of a reduction.
 pub(crate) fn drop_axes_view(reduced: &Node, axes: &[bool]) -> View {
-    let folded = (0..axes.len()).rev().filter(|axis| axes[*axis]);
-    folded.fold(View::whole(&reduced.shape()), |view, axis| view.at(axis, 0))
+    let reduced_axes = (0..axes.len()).rev().filter(|axis| axes[*axis]);
+    reduced_axes.fold(View::identity(&reduced.shape()), |view, axis| view.at(axis, 0))
 }
 
 #[cfg(test)]
@@ -262,8 +265,8 @@ mod tests {
     use crate::sizes::auto_len;
     use ndarray::{NewAxis, s};
 
-    fn lengths(cuts: &Cuts) -> Vec<usize> {
-        (0..cuts.count()).map(|number| cuts.span(number).len).collect()
+    fn lengths(chunks: &Cuts) -> Vec<usize> {
+        (0..chunks.count()).map(|block_index| chunks.span(block_index).len).collect()
     }
 
     fn node(shape: &[usize], block: &[usize]) -> Arc<Node> {
@@ -273,24 +276,24 @@ mod tests {
 
     #[test]
     fn a_slice_keeps_the_block_boundaries_of_its_input() {
-        let cuts = Cuts::regular(20, 6);
-        let fall = |start, step, len| lengths(&sliced_chunks(&cuts, Steps { start, step, len }));
-        assert_eq!(sliced_chunks(&cuts, Steps { start: 6, step: 1, len: 9 }), Cuts::regular(9, 6));
-        assert_eq!(fall(4, 1, 10), [2, 6, 2]);
-        assert_eq!(fall(19, -1, 20), [2, 6, 6, 6]);
-        assert_eq!(fall(1, 7, 3), [1, 1, 1]);
-        assert_eq!(fall(0, 2, 10), [3, 3, 3, 1]);
+        let chunks = Cuts::regular(20, 6);
+        let sliced_lengths = |start, step, len| lengths(&sliced_chunks(&chunks, StridedRange { start, step, len }));
+        assert_eq!(sliced_chunks(&chunks, StridedRange { start: 6, step: 1, len: 9 }), Cuts::regular(9, 6));
+        assert_eq!(sliced_lengths(4, 1, 10), [2, 6, 2]);
+        assert_eq!(sliced_lengths(19, -1, 20), [2, 6, 6, 6]);
+        assert_eq!(sliced_lengths(1, 7, 3), [1, 1, 1]);
+        assert_eq!(sliced_lengths(0, 2, 10), [3, 3, 3, 1]);
         assert_eq!(
-            sliced_chunks(&Cuts::of_lengths([2, 0, 5]), Steps { start: 1, step: 2, len: 3 }),
+            sliced_chunks(&Cuts::of_lengths([2, 0, 5]), StridedRange { start: 1, step: 2, len: 3 }),
             Cuts::of_lengths([1, 2])
         );
-        assert_eq!(sliced_chunks(&cuts, Steps { start: 3, step: 1, len: 0 }), Cuts::whole(0));
+        assert_eq!(sliced_chunks(&chunks, StridedRange { start: 3, step: 1, len: 0 }), Cuts::whole(0));
     }
 
     #[test]
     fn views_of_views_are_one_view() {
-        let inner = Arc::new(sliced(&node(&[9, 8], &[3, 4]), s![2..;2, NewAxis, 3].as_ref()).unwrap());
-        let outer = sliced(&inner, s![1..3, ..].as_ref()).unwrap();
+        let inner = Arc::new(slice_node(&node(&[9, 8], &[3, 4]), s![2..;2, NewAxis, 3].as_ref()).unwrap());
+        let outer = slice_node(&inner, s![1..3, ..].as_ref()).unwrap();
         let NodeKind::View { input, .. } = &outer.kind else { panic!("a slice is a view") };
         assert!(matches!(input.kind, NodeKind::Index { .. }));
         assert_eq!(outer.shape().as_slice(), [2, 1]);
@@ -308,22 +311,32 @@ mod tests {
     #[test]
     fn invalid_indices_and_axes_are_rejected() {
         let x = node(&[9, 8], &[3, 4]);
-        let text = |result: Result<Node, BuildError>| result.err().map(|error| error.to_string()).unwrap_or_default();
-        assert_eq!(text(sliced(&x, s![-10, ..].as_ref())), "index -10 is out of range: axis 0 has 9 elements");
-        assert_eq!(text(sliced(&x, s![.., 2..9].as_ref())), "the slice 2..9 does not fit: axis 1 has 8 elements");
-        assert_eq!(text(sliced(&x, s![0, 0, 0].as_ref())), "a slice of 3 axes does not fit the shape [9, 8]");
+        let error_message =
+            |result: Result<Node, BuildError>| result.err().map(|error| error.to_string()).unwrap_or_default();
         assert_eq!(
-            text(squeeze_axes(&x, &Axes::from(1))),
+            error_message(slice_node(&x, s![-10, ..].as_ref())),
+            "index -10 is out of range: axis 0 has 9 elements"
+        );
+        assert_eq!(
+            error_message(slice_node(&x, s![.., 2..9].as_ref())),
+            "the slice 2..9 does not fit: axis 1 has 8 elements"
+        );
+        assert_eq!(
+            error_message(slice_node(&x, s![0, 0, 0].as_ref())),
+            "a slice of 3 axes does not fit the shape [9, 8]"
+        );
+        assert_eq!(
+            error_message(squeeze_axes(&x, &Axes::from(1))),
             "axis 1 has 8 elements: only an axis of length 1 can be squeezed"
         );
-        assert_eq!(text(permuted(&x, &[1])), "[1] does not name each of 2 axes once");
-        assert_eq!(text(permuted(&x, &[1, -1])), "[1, 1] does not name each of 2 axes once");
-        assert_eq!(text(broadcast_node(&x, &[9])), "shape [9, 8] does not broadcast to [9]");
-        assert_eq!(text(expand_axis(&x, -4)), "a new axis -4 does not fit the shape [9, 8]");
-        let mut many = Arc::clone(&x);
+        assert_eq!(error_message(permute_axes(&x, &[1])), "[1] does not name each of 2 axes once");
+        assert_eq!(error_message(permute_axes(&x, &[1, -1])), "[1, 1] does not name each of 2 axes once");
+        assert_eq!(error_message(broadcast_node(&x, &[9])), "shape [9, 8] does not broadcast to [9]");
+        assert_eq!(error_message(expand_axis(&x, -4)), "a new axis -4 does not fit the shape [9, 8]");
+        let mut expanded = Arc::clone(&x);
         for _ in 2..AXES_MAX {
-            many = Arc::new(expand_axis(&many, 0).unwrap());
+            expanded = Arc::new(expand_axis(&expanded, 0).unwrap());
         }
-        assert_eq!(text(expand_axis(&many, 0)), "65 axes are too many: an array has at most 64");
+        assert_eq!(error_message(expand_axis(&expanded, 0)), "65 axes are too many: an array has at most 64");
     }
 }

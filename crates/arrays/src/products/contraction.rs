@@ -30,7 +30,7 @@ const PAIRS_PER_TASK: usize = 4;
 const TARGET_PARALLELISM: usize = 64;
 
 /// Contracts two arrays. The result has the batch axes, then the row axes, then the column axes. No input or output
-/// block has more than `elements`.
+/// block has more than `max_elements`.
 ///
 /// # Errors
 /// If the arrays have different types.
@@ -38,94 +38,111 @@ pub(super) fn contract_nodes(
     left: &Arc<Node>,
     right: &Arc<Node>,
     axes: &ProductAxes,
-    elements: usize,
+    max_elements: usize,
 ) -> Result<Node, BuildError> {
     let dtype = left.dtype;
     if right.dtype != dtype {
         return Err(BuildError::DType { expected: dtype, found: right.dtype });
     }
-    let cuts = |node: &Arc<Node>, order: &[usize]| order.iter().map(|axis| node.grid.axes[*axis].clone()).collect();
-    let (left_cuts, right_cuts): (Vec<Cuts>, Vec<Cuts>) = (cuts(left, &axes.left), cuts(right, &axes.right));
-    let (stack, summed) = (axes.stack, axes.summed);
-    let rows = left_cuts.len() - stack - summed;
+    let chunks = |node: &Arc<Node>, order: &[usize]| order.iter().map(|axis| node.grid.axes[*axis].clone()).collect();
+    let (left_chunks, right_chunks): (Vec<Cuts>, Vec<Cuts>) = (chunks(left, &axes.left), chunks(right, &axes.right));
+    let (batch_ndim, contracted_ndim) = (axes.stack, axes.summed);
+    let row_ndim = left_chunks.len() - batch_ndim - contracted_ndim;
     // Shared axes use the chunks of the larger array, which is the most expensive to transfer.
     let is_left_larger = left.nbytes() >= right.nbytes();
-    let shared = |left: &Cuts, right: &Cuts| if is_left_larger { left.clone() } else { right.clone() };
-    let side = |cuts: Cuts, parts: [bool; 3]| ProductAxis { len: cuts.len().max(1), cuts, parts };
-    let mut sides: Vec<ProductAxis> = Vec::with_capacity(stack + rows + right_cuts.len());
-    sides.extend(
-        left_cuts.iter().zip(&right_cuts).take(stack).map(|(left, right)| side(shared(left, right), [true; 3])),
+    let shared_chunks = |left: &Cuts, right: &Cuts| if is_left_larger { left.clone() } else { right.clone() };
+    let product_axis = |chunks: Cuts, used_by: [bool; 3]| ProductAxis { len: chunks.len().max(1), chunks, used_by };
+    let mut product_axes: Vec<ProductAxis> = Vec::with_capacity(batch_ndim + row_ndim + right_chunks.len());
+    product_axes.extend(
+        left_chunks
+            .iter()
+            .zip(&right_chunks)
+            .take(batch_ndim)
+            .map(|(left, right)| product_axis(shared_chunks(left, right), [true; 3])),
     );
-    sides.extend(left_cuts[stack..stack + rows].iter().map(|cuts| side(cuts.clone(), [true, false, true])));
-    sides.extend(right_cuts[stack + summed..].iter().map(|cuts| side(cuts.clone(), [false, true, true])));
-    let result = sides.len();
-    let inner = left_cuts[stack + rows..].iter().zip(&right_cuts[stack..]);
-    sides.extend(inner.map(|(left, right)| side(shared(left, right), [true, true, false])));
-    shrink_blocks(&mut sides, elements);
+    product_axes.extend(
+        left_chunks[batch_ndim..batch_ndim + row_ndim]
+            .iter()
+            .map(|chunks| product_axis(chunks.clone(), [true, false, true])),
+    );
+    product_axes.extend(
+        right_chunks[batch_ndim + contracted_ndim..]
+            .iter()
+            .map(|chunks| product_axis(chunks.clone(), [false, true, true])),
+    );
+    let result = product_axes.len();
+    let inner = left_chunks[batch_ndim + row_ndim..].iter().zip(&right_chunks[batch_ndim..]);
+    product_axes.extend(inner.map(|(left, right)| product_axis(shared_chunks(left, right), [true, true, false])));
+    shrink_blocks(&mut product_axes, max_elements);
 
-    let cuts: Vec<Cuts> = sides.iter().map(|side| fit_chunks(&side.cuts, side.len)).collect();
-    let (result, inner) = (grid(&cuts[..result]), grid(&cuts[result..]));
-    let of_left = || result.axes[..stack + rows].iter().chain(&inner.axes);
-    let of_right = || result.axes[..stack].iter().chain(&inner.axes).chain(&result.axes[stack + rows..]);
+    let chunks: Vec<Cuts> =
+        product_axes.iter().map(|product_axis| fit_chunks(&product_axis.chunks, product_axis.len)).collect();
+    let (result, inner) = (grid(&chunks[..result]), grid(&chunks[result..]));
+    let left_axes = || result.axes[..batch_ndim + row_ndim].iter().chain(&inner.axes);
+    let right_axes =
+        || result.axes[..batch_ndim].iter().chain(&inner.axes).chain(&result.axes[batch_ndim + row_ndim..]);
     let (left, left_order) = strip_permutation(left, &axes.left);
     let (right, right_order) = strip_permutation(right, &axes.right);
-    let (left_grid, right_grid) = (input_grid(of_left(), &left_order), input_grid(of_right(), &right_order));
+    let (left_grid, right_grid) = (input_grid(left_axes(), &left_order), input_grid(right_axes(), &right_order));
     let first = rechunk_to(&left, left_grid);
     // The product of an array and its own transpose needs its blocks only once.
     let is_same = Arc::ptr_eq(&left, &right) && first.grid == right_grid;
     let second = if is_same { Arc::clone(&first) } else { rechunk_to(&right, right_grid) };
-    let axes = ProductAxes { left: left_order, right: right_order, stack, summed };
+    let axes = ProductAxes { left: left_order, right: right_order, stack: batch_ndim, summed: contracted_ndim };
     let algorithm = Arc::new(Contraction { axes, result: result.clone(), inner });
     Ok(Node { dtype, grid: result, kind: NodeKind::Submitted { inputs: vec![first, second], algorithm } })
 }
 
 /// An axis of a product.
 struct ProductAxis {
-    cuts: Cuts,
+    chunks: Cuts,
     /// The length of a block.
     len: usize,
     /// Whether the left input, the right input and the result have the axis.
-    parts: [bool; 3],
+    used_by: [bool; 3],
 }
 
-/// Shrinks the blocks until none has more than `elements`, keeping them roughly square.
-fn shrink_blocks(sides: &mut [ProductAxis], elements: usize) {
-    let elements = elements.max(1);
+/// Shrinks the blocks until none has more than `max_elements`, keeping them roughly square.
+fn shrink_blocks(product_axes: &mut [ProductAxis], max_elements: usize) {
+    let max_elements = max_elements.max(1);
     loop {
-        let size = |part: usize| {
-            let own = sides.iter().filter(|side| side.parts[part]);
-            own.fold(1_usize, |size, side| size.saturating_mul(side.len))
+        let size = |operand: usize| {
+            let operand_axes = product_axes.iter().filter(|product_axis| product_axis.used_by[operand]);
+            operand_axes.fold(1_usize, |size, product_axis| size.saturating_mul(product_axis.len))
         };
-        let (size, part) = (0..3).map(|part| (size(part), part)).max().unwrap_or_default();
-        let own = sides.iter_mut().filter(|side| side.parts[part]);
-        let Some(longest) = own.max_by_key(|side| side.len).filter(|_| size > elements) else { return };
-        let enough = (longest.len as u128 * elements as u128 / size as u128) as usize;
-        longest.len = enough.max(longest.len / 2).max(1);
+        let (size, operand) = (0..3).map(|operand| (size(operand), operand)).max().unwrap_or_default();
+        let operand_axes = product_axes.iter_mut().filter(|product_axis| product_axis.used_by[operand]);
+        let Some(longest) = operand_axes.max_by_key(|product_axis| product_axis.len).filter(|_| size > max_elements)
+        else {
+            return;
+        };
+        let fitting_len = (longest.len as u128 * max_elements as u128 / size as u128) as usize;
+        longest.len = fitting_len.max(longest.len / 2).max(1);
     }
 }
 
-/// Chunks of at most `most` indices. The current chunks are kept unless they are too long or much shorter.
-pub(crate) fn fit_chunks(cuts: &Cuts, most: usize) -> Cuts {
-    let longest = cuts.longest();
-    if longest > most {
-        return split_chunks(cuts, most);
+/// Chunks of at most `max_len` indices. The current chunks are kept unless they are too long or much shorter.
+pub(crate) fn fit_chunks(chunks: &Cuts, max_len: usize) -> Cuts {
+    let longest = chunks.longest();
+    if longest > max_len {
+        return split_chunks(chunks, max_len);
     }
-    if longest.saturating_mul(4) >= most.min(cuts.len()) {
-        return cuts.clone();
+    if longest.saturating_mul(4) >= max_len.min(chunks.len()) {
+        return chunks.clone();
     }
-    let count = cuts.len().div_ceil(most).max(1);
-    Cuts::regular(cuts.len(), cuts.len().div_ceil(count))
+    let count = chunks.len().div_ceil(max_len).max(1);
+    Cuts::regular(chunks.len(), chunks.len().div_ceil(count))
 }
 
-fn grid(cuts: &[Cuts]) -> Grid {
-    Grid { axes: cuts.iter().cloned().collect() }
+fn grid(chunks: &[Cuts]) -> Grid {
+    Grid { axes: chunks.iter().cloned().collect() }
 }
 
 /// The grid of an input, from its chunks in contraction order.
-fn input_grid<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
+fn input_grid<'a>(chunks: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid {
     let mut axes: SmallVec<[Cuts; 4]> = order.iter().map(|_| Cuts::whole(0)).collect();
-    for (axis, cuts) in order.iter().zip(cuts) {
-        axes[*axis] = cuts.clone();
+    for (axis, chunks) in order.iter().zip(chunks) {
+        axes[*axis] = chunks.clone();
     }
     Grid { axes }
 }
@@ -134,9 +151,9 @@ fn input_grid<'a>(cuts: impl Iterator<Item = &'a Cuts>, order: &[usize]) -> Grid
 /// in terms of its axes.
 fn strip_permutation(node: &Arc<Node>, order: &[usize]) -> (Arc<Node>, Dims) {
     if let NodeKind::View { input, view } = &node.kind
-        && let Some(own) = base_axis_order(view, &input.shape())
+        && let Some(base_axes) = base_axis_order(view, &input.shape())
     {
-        return (Arc::clone(input), order.iter().map(|axis| own[*axis]).collect());
+        return (Arc::clone(input), order.iter().map(|axis| base_axes[*axis]).collect());
     }
     (Arc::clone(node), order.into())
 }
@@ -147,9 +164,9 @@ fn base_axis_order(view: &View, base: &[usize]) -> Option<Dims> {
         return None;
     }
     let axes = view.shape.iter().enumerate().map(|(axis, len)| {
-        let is_same = |own: &usize| {
-            let indices = view.axes[*own];
-            indices.axis == Some(axis as u8) && (indices.start, indices.step) == (0, 1) && base[*own] == *len
+        let is_same = |base_axis: &usize| {
+            let indices = view.axes[*base_axis];
+            indices.axis == Some(axis as u8) && (indices.start, indices.step) == (0, 1) && base[*base_axis] == *len
         };
         (0..view.axes.len()).find(is_same)
     });
@@ -176,19 +193,22 @@ impl Contraction {
         let (result, inner) = (self.result.position(result), self.inner.position(inner));
         let [left, right] = inputs;
         let rows = self.axes.left.len() - self.axes.summed;
-        let (own, columns) = result.split_at(rows);
-        let of_right = own[..self.axes.stack].iter().chain(&inner).chain(columns);
-        (block(left, &self.axes.left, own.iter().chain(&inner)), block(right, &self.axes.right, of_right))
+        let (left_position, columns) = result.split_at(rows);
+        let right_position = left_position[..self.axes.stack].iter().chain(&inner).chain(columns);
+        (
+            block(left, &self.axes.left, left_position.iter().chain(&inner)),
+            block(right, &self.axes.right, right_position),
+        )
     }
 }
 
 /// The block at a position that is given in contraction order.
-fn block<'a>(held: &Materialized, order: &[usize], at: impl Iterator<Item = &'a usize>) -> Future<AnyBlock> {
+fn block<'a>(input: &Materialized, order: &[usize], indices: impl Iterator<Item = &'a usize>) -> Future<AnyBlock> {
     let mut position = Dims::from_elem(0, order.len());
-    for (axis, at) in order.iter().zip(at) {
-        position[*axis] = *at;
+    for (axis, index) in order.iter().zip(indices) {
+        position[*axis] = *index;
     }
-    held.blocks[held.grid.number(&position)].clone()
+    input.blocks[input.grid.number(&position)].clone()
 }
 
 impl Algorithm for Contraction {
@@ -197,11 +217,11 @@ impl Algorithm for Contraction {
     }
 
     fn tasks(&self, _: &[&Grid]) -> usize {
-        let (steps, mut sums) = self.steps();
+        let (steps, mut chains) = self.steps();
         let mut tasks = steps;
-        while sums > 1 {
-            tasks += sums / FAN_IN + usize::from(sums % FAN_IN > 1);
-            sums = sums.div_ceil(FAN_IN);
+        while chains > 1 {
+            tasks += chains / FAN_IN + usize::from(chains % FAN_IN > 1);
+            chains = chains.div_ceil(FAN_IN);
         }
         self.result.count() * tasks
     }
@@ -217,12 +237,12 @@ impl Algorithm for Contraction {
             let shape: Dims = self.result.spans(result).iter().map(|span| span.len).collect();
             let sums = (0..sums).filter_map(|sum| {
                 let steps = sum * steps / sums..(sum + 1) * steps / sums;
-                steps.fold(None, |before: Option<Future<AnyBlock>>, step| {
+                steps.fold(None, |partial_sum: Option<Future<AnyBlock>>, step| {
                     let inner = step * PAIRS_PER_TASK..self.inner.count().min((step + 1) * PAIRS_PER_TASK);
                     let (left, right): (Vec<_>, Vec<_>) =
                         inner.map(|inner| self.pair([left, right], result, inner)).unzip();
-                    let before: Vec<_> = before.into_iter().collect();
-                    Some(cluster.submit(multiply::task(before, left, right, &self.axes, &shape)))
+                    let partial_sum: Vec<_> = partial_sum.into_iter().collect();
+                    Some(cluster.submit(multiply::task(partial_sum, left, right, &self.axes, &shape)))
                 })
             });
             tree_reduce(sums.collect(), FAN_IN, |sums| cluster.submit(add::task(sums)))
@@ -259,21 +279,21 @@ fn add(sums: &[Arc<AnyBlock>]) -> Result<AnyBlock, KernelError> {
 mod tests {
     use super::*;
 
-    fn sides(lens: [usize; 3], elements: usize) -> Vec<usize> {
-        let parts = [[true, false, true], [false, true, true], [true, true, false]];
-        let side = |(len, parts)| ProductAxis { cuts: Cuts::whole(len), len, parts };
-        let mut sides: Vec<ProductAxis> = lens.into_iter().zip(parts).map(side).collect();
-        shrink_blocks(&mut sides, elements);
-        sides.into_iter().map(|side| side.len).collect()
+    fn product_axes(lens: [usize; 3], max_elements: usize) -> Vec<usize> {
+        let used_by = [[true, false, true], [false, true, true], [true, true, false]];
+        let product_axis = |(len, used_by)| ProductAxis { chunks: Cuts::whole(len), len, used_by };
+        let mut product_axes: Vec<ProductAxis> = lens.into_iter().zip(used_by).map(product_axis).collect();
+        shrink_blocks(&mut product_axes, max_elements);
+        product_axes.into_iter().map(|product_axis| product_axis.len).collect()
     }
 
     #[test]
     fn blocks_are_square_where_axes_allow_it() {
-        assert_eq!(sides([8192, 8192, 8192], 2048 * 2048), [2048; 3]);
+        assert_eq!(product_axes([8192, 8192, 8192], 2048 * 2048), [2048; 3]);
         // The product of a long matrix with its transpose, and with a small one.
-        assert_eq!(sides([64, 64, 10_000_000], 1 << 22), [64, 64, 1 << 16]);
-        assert_eq!(sides([10_000_000, 64, 64], 1 << 22), [1 << 16, 64, 64]);
-        assert!(sides([1 << 20, 1 << 20, 1], 1 << 22).iter().product::<usize>() <= 1 << 22);
+        assert_eq!(product_axes([64, 64, 10_000_000], 1 << 22), [64, 64, 1 << 16]);
+        assert_eq!(product_axes([10_000_000, 64, 64], 1 << 22), [1 << 16, 64, 64]);
+        assert!(product_axes([1 << 20, 1 << 20, 1], 1 << 22).iter().product::<usize>() <= 1 << 22);
     }
 
     #[test]

@@ -19,49 +19,55 @@ impl Subscripts {
     /// # Errors
     /// If the subscripts are malformed, or do not match the shapes.
     pub(super) fn parse(text: &str, shapes: &[Dims]) -> Result<Subscripts, BuildError> {
-        let problem = |problem: String| BuildError::Shape(format!("einsum(\"{text}\"): {problem}"));
-        let plain: String = text.chars().filter(|letter| !letter.is_whitespace()).collect();
-        let (inputs, result) = match plain.split_once("->") {
+        let invalid = |invalid: String| BuildError::Shape(format!("einsum(\"{text}\"): {invalid}"));
+        let compact: String = text.chars().filter(|letter| !letter.is_whitespace()).collect();
+        let (inputs, result) = match compact.split_once("->") {
             Some((inputs, result)) => (inputs, Some(result)),
-            None => (plain.as_str(), None),
+            None => (compact.as_str(), None),
         };
         let terms: Vec<&str> = inputs.split(',').collect();
         if terms.len() != shapes.len() {
-            let (named, given) = (terms.len(), shapes.len());
-            return Err(problem(format!("the subscripts name the axes of {named} arrays, but there are {given}")));
+            let (named_count, array_count) = (terms.len(), shapes.len());
+            return Err(invalid(format!(
+                "the subscripts name the axes of {named_count} arrays, but there are {array_count}"
+            )));
         }
         let mut arrays = Vec::with_capacity(terms.len());
-        let mut rest = 0;
+        let mut ellipsis_ndim = 0;
         for (term, shape) in terms.into_iter().zip(shapes) {
-            let (before, has_ellipsis, after) = letters(term).map_err(problem)?;
-            let named = before.len() + after.len();
-            let open = shape.len().checked_sub(named).filter(|open| has_ellipsis || *open == 0);
-            let Some(open) = open else {
-                return Err(problem(format!("`{term}` names {named} axes, but that array has the shape {shape:?}")));
+            let (before, has_ellipsis, after) = letters(term).map_err(invalid)?;
+            let named_count = before.len() + after.len();
+            let unnamed_count =
+                shape.len().checked_sub(named_count).filter(|unnamed_count| has_ellipsis || *unnamed_count == 0);
+            let Some(unnamed_count) = unnamed_count else {
+                return Err(invalid(format!(
+                    "`{term}` names {named_count} axes, but that array has the shape {shape:?}"
+                )));
             };
-            rest = rest.max(open);
-            arrays.push([before, ellipsis_labels(open), after].concat());
+            ellipsis_ndim = ellipsis_ndim.max(unnamed_count);
+            arrays.push([before, ellipsis_labels(unnamed_count), after].concat());
         }
         let Some(result) = result else {
-            let all = arrays.concat();
-            let mut once: Vec<AxisLabel> = all.iter().copied().filter(|name| *name < FIRST_ELLIPSIS_LABEL).collect();
-            once.sort_unstable();
-            let is_single = |name: &AxisLabel| all.iter().filter(|other| *other == name).count() == 1;
-            once.retain(is_single);
-            return Ok(Subscripts { arrays, result: [ellipsis_labels(rest), once].concat() });
+            let all_labels = arrays.concat();
+            let mut unique: Vec<AxisLabel> =
+                all_labels.iter().copied().filter(|label| *label < FIRST_ELLIPSIS_LABEL).collect();
+            unique.sort_unstable();
+            let occurs_once = |label: &AxisLabel| all_labels.iter().filter(|other| *other == label).count() == 1;
+            unique.retain(occurs_once);
+            return Ok(Subscripts { arrays, result: [ellipsis_labels(ellipsis_ndim), unique].concat() });
         };
-        let (before, has_ellipsis, after) = letters(result).map_err(problem)?;
-        if rest > 0 && !has_ellipsis {
-            return Err(problem("the result lacks the axes of `...`: write `...` there, too".to_owned()));
+        let (before, has_ellipsis, after) = letters(result).map_err(invalid)?;
+        if ellipsis_ndim > 0 && !has_ellipsis {
+            return Err(invalid("the result lacks the axes of `...`: write `...` there, too".to_owned()));
         }
-        let result = [before, ellipsis_labels(rest), after].concat();
-        for (position, name) in result.iter().enumerate().filter(|(_, name)| **name < FIRST_ELLIPSIS_LABEL) {
-            let letter = char::from_u32(*name).unwrap_or_default();
-            if result[..position].contains(name) {
-                return Err(problem(format!("the result has `{letter}` twice")));
+        let result = [before, ellipsis_labels(ellipsis_ndim), after].concat();
+        for (position, label) in result.iter().enumerate().filter(|(_, label)| **label < FIRST_ELLIPSIS_LABEL) {
+            let letter = char::from_u32(*label).unwrap_or_default();
+            if result[..position].contains(label) {
+                return Err(invalid(format!("the result has `{letter}` twice")));
             }
-            if !arrays.iter().any(|names| names.contains(name)) {
-                return Err(problem(format!("the result has `{letter}`, which no array has")));
+            if !arrays.iter().any(|names| names.contains(label)) {
+                return Err(invalid(format!("the result has `{letter}`, which no array has")));
             }
         }
         Ok(Subscripts { arrays, result })
@@ -88,16 +94,16 @@ mod tests {
 
     fn parse(text: &str, shapes: &[&[usize]]) -> Result<(Vec<String>, String), String> {
         let shapes: Vec<Dims> = shapes.iter().map(|shape| Dims::from(*shape)).collect();
-        let words = |names: &Vec<AxisLabel>| -> String {
+        let to_text = |names: &Vec<AxisLabel>| -> String {
             names
                 .iter()
-                .map(|name| {
-                    char::from_u32(*name).unwrap_or_else(|| char::from(b'0' + (name - FIRST_ELLIPSIS_LABEL) as u8))
+                .map(|label| {
+                    char::from_u32(*label).unwrap_or_else(|| char::from(b'0' + (label - FIRST_ELLIPSIS_LABEL) as u8))
                 })
                 .collect()
         };
-        let found = Subscripts::parse(text, &shapes).map_err(|problem| problem.to_string())?;
-        Ok((found.arrays.iter().map(words).collect(), words(&found.result)))
+        let parsed = Subscripts::parse(text, &shapes).map_err(|problem| problem.to_string())?;
+        Ok((parsed.arrays.iter().map(to_text).collect(), to_text(&parsed.result)))
     }
 
     fn names(arrays: &[&str], result: &str) -> Result<(Vec<String>, String), String> {

@@ -27,19 +27,19 @@ pub(super) struct ProductAxes {
     pub(super) summed: usize,
 }
 
-/// The sum of `before` and of the products of each pair of blocks. The result has this shape.
+/// The sum of `partial_sum` and of the products of each pair of blocks. The result has this shape.
 ///
 /// # Errors
 /// If the blocks have incompatible shapes.
 pub(super) fn sum_of_products<T: Multiply>(
-    before: Option<&Chunk>,
+    partial_sum: Option<&Chunk>,
     pairs: &[(&Chunk, &Chunk)],
     axes: &ProductAxes,
     shape: &[usize],
 ) -> Result<Chunk, KernelError> {
     let mismatch = || KernelError::Argument("the blocks of a product do not fit each other".to_owned());
-    let mut sums = match before {
-        Some(before) => before.to_contiguous().elements::<T>().ok_or_else(mismatch)?.to_vec(),
+    let mut sums = match partial_sum {
+        Some(partial_sum) => partial_sum.to_contiguous().elements::<T>().ok_or_else(mismatch)?.to_vec(),
         None => vec![T::Stored::default(); shape.iter().product()],
     };
     for (left, right) in pairs {
@@ -47,17 +47,17 @@ pub(super) fn sum_of_products<T: Multiply>(
         let rows = left.shape().len().saturating_sub(axes.stack + axes.summed);
         let (left, right) =
             (to_matrix_layout(left, axes.stack, rows), to_matrix_layout(right, axes.stack, axes.summed));
-        let left = Stack::of::<T>(&left, axes.stack, rows)?;
-        let right = Stack::of::<T>(&right, axes.stack, axes.summed)?;
-        let ([count, rows, inner], [others, terms, columns]) = (left.lens, right.lens);
-        if (count, inner) != (others, terms) || count * rows * columns != sums.len() {
+        let left = MatrixBatch::of::<T>(&left, axes.stack, rows)?;
+        let right = MatrixBatch::of::<T>(&right, axes.stack, axes.summed)?;
+        let ([count, rows, inner], [right_count, right_inner, columns]) = (left.lens, right.lens);
+        if (count, inner) != (right_count, right_inner) || count * rows * columns != sums.len() {
             return Err(mismatch());
         }
         if sums.is_empty() || inner == 0 {
             continue;
         }
-        for (number, sums) in sums.chunks_exact_mut(rows * columns).enumerate() {
-            T::add_product(left.matrix(number), right.matrix(number), sums);
+        for (matrix_index, sums) in sums.chunks_exact_mut(rows * columns).enumerate() {
+            T::add_product(left.matrix(matrix_index), right.matrix(matrix_index), sums);
         }
     }
     Chunk::new::<T>(shape, sums)
@@ -75,7 +75,7 @@ pub(super) fn sum_of_blocks<T: Multiply>(blocks: &[&Chunk]) -> Result<Chunk, Ker
         let other = other.to_contiguous();
         let terms = other.elements::<T>().filter(|_| other.shape() == first.shape()).ok_or_else(mismatch)?;
         for (sum, term) in sums.iter_mut().zip(terms) {
-            *sum = T::plus(*sum, *term);
+            *sum = T::add_elements(*sum, *term);
         }
     }
     Chunk::new::<T>(first.shape(), sums)
@@ -89,20 +89,20 @@ pub(crate) struct Matrix<'a, S> {
     rows: usize,
     columns: usize,
     /// The leading dimension: the stride between rows, or between columns if `is_transposed`.
-    step: usize,
+    stride: usize,
     is_transposed: bool,
 }
 
 impl<S: Copy> Matrix<'_, S> {
     #[inline(always)]
     fn at(&self, row: usize, column: usize) -> S {
-        self.elements[if self.is_transposed { column * self.step + row } else { row * self.step + column }]
+        self.elements[if self.is_transposed { column * self.stride + row } else { row * self.stride + column }]
     }
 
     /// The elements in row-major order, and the row stride.
-    fn by_rows(&self) -> (Cow<'_, [S]>, usize) {
+    fn row_major_elements(&self) -> (Cow<'_, [S]>, usize) {
         if !self.is_transposed {
-            return (Cow::Borrowed(self.elements), self.step);
+            return (Cow::Borrowed(self.elements), self.stride);
         }
         let rows = (0..self.rows).flat_map(|row| (0..self.columns).map(move |column| self.at(row, column)));
         (Cow::Owned(rows.collect()), self.columns)
@@ -113,17 +113,17 @@ impl<S: Copy> Matrix<'_, S> {
 impl<'a, S> Matrix<'a, S> {
     /// The matrix in the form that `faer` takes.
     pub(crate) fn view(self) -> faer::MatRef<'a, S> {
-        let Matrix { elements, rows, columns, step, is_transposed } = self;
+        let Matrix { elements, rows, columns, stride, is_transposed } = self;
         if is_transposed {
-            faer::MatRef::from_column_major_slice_with_stride(elements, rows, columns, step)
+            faer::MatRef::from_column_major_slice_with_stride(elements, rows, columns, stride)
         } else {
-            faer::MatRef::from_row_major_slice_with_stride(elements, rows, columns, step)
+            faer::MatRef::from_row_major_slice_with_stride(elements, rows, columns, stride)
         }
     }
 }
 
 /// A strided batch of matrices.
-pub(crate) struct Stack<'a, S> {
+pub(crate) struct MatrixBatch<'a, S> {
     /// The underlying buffer.
     elements: &'a [S],
     /// The position of the first element.
@@ -131,15 +131,15 @@ pub(crate) struct Stack<'a, S> {
     /// The number of matrices, of rows and of columns.
     lens: [usize; 3],
     /// The strides of the matrices, rows and columns.
-    steps: [isize; 3],
+    strides: [isize; 3],
 }
 
-/// The chunk in a layout that [`Stack::of`] accepts. Copies only if necessary.
+/// The chunk in a layout that [`MatrixBatch::of`] accepts. Copies only if necessary.
 pub(crate) fn to_matrix_layout(chunk: Chunk, stack: usize, rows: usize) -> Chunk {
-    if steps(&chunk, stack, rows).is_some() { chunk } else { chunk.to_contiguous() }
+    if matrix_strides(&chunk, stack, rows).is_some() { chunk } else { chunk.to_contiguous() }
 }
 
-impl<'a, S> Stack<'a, S> {
+impl<'a, S> MatrixBatch<'a, S> {
     /// Views a chunk as a batch: `stack` batch axes, then `rows` row axes, then the column axes.
     ///
     /// # Errors
@@ -148,28 +148,28 @@ impl<'a, S> Stack<'a, S> {
         chunk: &'a Chunk,
         stack: usize,
         rows: usize,
-    ) -> Result<Stack<'a, S>, KernelError> {
+    ) -> Result<MatrixBatch<'a, S>, KernelError> {
         let mismatch =
             || KernelError::Argument(format!("a block of shape {:?} is not a stack of matrices", chunk.shape()));
-        let [stack, rows, columns] = steps(chunk, stack, rows).ok_or_else(mismatch)?;
-        Ok(Stack {
+        let [stack, rows, columns] = matrix_strides(chunk, stack, rows).ok_or_else(mismatch)?;
+        Ok(MatrixBatch {
             elements: chunk.buffer::<T>()?,
             offset: chunk.offset(),
             lens: [stack.0, rows.0, columns.0],
-            steps: [stack.1, rows.1, columns.1],
+            strides: [stack.1, rows.1, columns.1],
         })
     }
 
-    /// The matrix with this number.
-    pub(crate) fn matrix(&self, number: usize) -> Matrix<'a, S> {
+    /// The matrix at this index of the batch.
+    pub(crate) fn matrix(&self, index: usize) -> Matrix<'a, S> {
         let [_, rows, columns] = self.lens;
-        let start = self.offset.wrapping_add_signed(number as isize * self.steps[0]);
-        let is_transposed = !is_row_major((rows, self.steps[1]), (columns, self.steps[2]));
+        let start = self.offset.wrapping_add_signed(index as isize * self.strides[0]);
+        let is_transposed = !is_row_major((rows, self.strides[1]), (columns, self.strides[2]));
         // The stride of a single row is arbitrary.
-        let (lines, step, len) =
-            if is_transposed { (columns, self.steps[2], rows) } else { (rows, self.steps[1], columns) };
-        let step = if lines > 1 { step.unsigned_abs() } else { len };
-        Matrix { elements: self.elements.get(start..).unwrap_or_default(), rows, columns, step, is_transposed }
+        let (lines, stride, len) =
+            if is_transposed { (columns, self.strides[2], rows) } else { (rows, self.strides[1], columns) };
+        let stride = if lines > 1 { stride.unsigned_abs() } else { len };
+        Matrix { elements: self.elements.get(start..).unwrap_or_default(), rows, columns, stride, is_transposed }
     }
 }
 
@@ -182,7 +182,7 @@ fn is_row_major(lines: LenStride, elements: LenStride) -> bool {
 }
 
 /// The lengths and strides of the matrices, rows and columns; `None` if the chunk must be copied.
-fn steps(chunk: &Chunk, stack: usize, rows: usize) -> Option<[LenStride; 3]> {
+fn matrix_strides(chunk: &Chunk, stack: usize, rows: usize) -> Option<[LenStride; 3]> {
     let axes: Vec<LenStride> = chunk.shape().iter().copied().zip(chunk.strides().iter().copied()).collect();
     let (stack, matrix) = axes.split_at_checked(stack)?;
     let (rows, columns) = matrix.split_at_checked(rows)?;
@@ -195,16 +195,16 @@ fn coalesce_axes(axes: &[LenStride]) -> Option<LenStride> {
     if axes.iter().any(|axis| axis.0 == 0) {
         return Some((0, 1));
     }
-    axes.iter().rev().filter(|axis| axis.0 != 1).try_fold((1, 1), |(len, step), axis| match len {
+    axes.iter().rev().filter(|axis| axis.0 != 1).try_fold((1, 1), |(len, stride), axis| match len {
         1 => Some(*axis),
-        _ => (axis.1 == step * len as isize).then_some((len * axis.0, step)),
+        _ => (axis.1 == stride * len as isize).then_some((len * axis.0, stride)),
     })
 }
 
 /// An element type for matrix products. Integers wrap around, and booleans use *or* and *and*.
 pub(super) trait Multiply: Element {
-    fn plus(one: Self::Stored, other: Self::Stored) -> Self::Stored;
-    fn times(one: Self::Stored, other: Self::Stored) -> Self::Stored;
+    fn add_elements(lhs: Self::Stored, rhs: Self::Stored) -> Self::Stored;
+    fn multiply_elements(lhs: Self::Stored, rhs: Self::Stored) -> Self::Stored;
 
     /// Adds the product of two matrices to the row-major `sums`.
     fn add_product(left: Matrix<'_, Self::Stored>, right: Matrix<'_, Self::Stored>, sums: &mut [Self::Stored]) {
@@ -216,13 +216,13 @@ macro_rules! integers {
     ($($type:ident)*) => {
         $(impl Multiply for $type {
             #[inline(always)]
-            fn plus(one: $type, other: $type) -> $type {
-                one.wrapping_add(other)
+            fn add_elements(lhs: $type, rhs: $type) -> $type {
+                lhs.wrapping_add(rhs)
             }
 
             #[inline(always)]
-            fn times(one: $type, other: $type) -> $type {
-                one.wrapping_mul(other)
+            fn multiply_elements(lhs: $type, rhs: $type) -> $type {
+                lhs.wrapping_mul(rhs)
             }
         })*
     };
@@ -232,13 +232,13 @@ macro_rules! inexact {
     ($($type:ident)*) => {
         $(impl Multiply for $type {
             #[inline(always)]
-            fn plus(one: $type, other: $type) -> $type {
-                one + other
+            fn add_elements(lhs: $type, rhs: $type) -> $type {
+                lhs + rhs
             }
 
             #[inline(always)]
-            fn times(one: $type, other: $type) -> $type {
-                one * other
+            fn multiply_elements(lhs: $type, rhs: $type) -> $type {
+                lhs * rhs
             }
 
             fn add_product(left: Matrix<'_, $type>, right: Matrix<'_, $type>, sums: &mut [$type]) {
@@ -257,18 +257,18 @@ inexact! { f32 f64 Complex32 Complex64 }
 
 impl Multiply for bool {
     #[inline(always)]
-    fn plus(one: u8, other: u8) -> u8 {
-        one | other
+    fn add_elements(lhs: u8, rhs: u8) -> u8 {
+        lhs | rhs
     }
 
     #[inline(always)]
-    fn times(one: u8, other: u8) -> u8 {
-        one & other
+    fn multiply_elements(lhs: u8, rhs: u8) -> u8 {
+        lhs & rhs
     }
 }
 
 fn add_product_naive<T: Multiply>(left: Matrix<'_, T::Stored>, right: Matrix<'_, T::Stored>, sums: &mut [T::Stored]) {
-    let (elements, step) = right.by_rows();
+    let (elements, stride) = right.row_major_elements();
     for column in (0..right.columns).step_by(CACHE_TILE.1) {
         let columns = column..right.columns.min(column + CACHE_TILE.1);
         for first in (0..right.rows).step_by(CACHE_TILE.0) {
@@ -276,9 +276,9 @@ fn add_product_naive<T: Multiply>(left: Matrix<'_, T::Stored>, right: Matrix<'_,
                 let sums = &mut sums[columns.clone()];
                 for inner in first..right.rows.min(first + CACHE_TILE.0) {
                     let factor = left.at(row, inner);
-                    let terms = &elements[inner * step..][columns.clone()];
+                    let terms = &elements[inner * stride..][columns.clone()];
                     for (sum, term) in sums.iter_mut().zip(terms) {
-                        *sum = T::plus(*sum, T::times(factor, *term));
+                        *sum = T::add_elements(*sum, T::multiply_elements(factor, *term));
                     }
                 }
             }
@@ -316,8 +316,8 @@ mod large {
     }
 
     fn view<T>(matrix: Matrix<'_, T>) -> ArrayView2<'_, T> {
-        let steps = if matrix.is_transposed { (1, matrix.step) } else { (matrix.step, 1) };
-        let shape = (matrix.rows, matrix.columns).strides(steps);
+        let strides = if matrix.is_transposed { (1, matrix.stride) } else { (matrix.stride, 1) };
+        let shape = (matrix.rows, matrix.columns).strides(strides);
         ArrayView2::from_shape(shape, matrix.elements).unwrap_or_else(mismatch)
     }
 

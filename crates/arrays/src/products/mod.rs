@@ -43,9 +43,9 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn matmul(&self, other: &AnyArray) -> AnyArray {
-        match matmul_names(&self.shape(), &other.shape()) {
+        match matmul_labels(&self.shape(), &other.shape()) {
             Ok((left, right, result)) => self.multiply_labelled(other, left, right, &result),
-            Err(problem) => self.then(&[other], |_, _| Err(problem)),
+            Err(problem) => self.derive(&[other], |_, _| Err(problem)),
         }
     }
 
@@ -72,14 +72,14 @@ impl AnyArray {
     /// # use starling_arrays::Array;
     /// # fn run(images: Array<f32>, filters: Array<f32>) {
     /// // [image, row, column] and [filter, row, column] give [image, filter].
-    /// let answers = images.tensordot(&filters, [1, 2], [1, 2]);
+    /// let responses = images.tensordot(&filters, [1, 2], [1, 2]);
     /// # }
     /// ```
     #[track_caller]
     pub fn tensordot(&self, other: &AnyArray, axes: impl AsRef<[isize]>, others: impl AsRef<[isize]>) -> AnyArray {
-        match tensordot_names(&self.shape(), &other.shape(), axes.as_ref(), others.as_ref()) {
+        match tensordot_labels(&self.shape(), &other.shape(), axes.as_ref(), others.as_ref()) {
             Ok((left, right, result)) => self.multiply_labelled(other, left, right, &result),
-            Err(problem) => self.then(&[other], |_, _| Err(problem)),
+            Err(problem) => self.derive(&[other], |_, _| Err(problem)),
         }
     }
 
@@ -93,7 +93,7 @@ impl AnyArray {
     /// # use starling_arrays::Array;
     /// # fn run(a: Array<f64>, b: Array<f64>, c: Array<f64>) {
     /// let product = a.einsum("ij,jk->ik", &[&b]);
-    /// let each_with_each = a.einsum("ai,bi,ci->abc", &[&b, &c]);
+    /// let all_triples = a.einsum("ai,bi,ci->abc", &[&b, &c]);
     /// let diagonal = a.einsum("ii->i", &[]);
     /// # }
     /// ```
@@ -102,11 +102,14 @@ impl AnyArray {
         let arrays: Vec<&AnyArray> = std::iter::once(self).chain(others.iter().copied()).collect();
         let shapes: Vec<_> = arrays.iter().map(|array| array.shape()).collect();
         match Subscripts::parse(subscripts, &shapes) {
-            Ok(Subscripts { arrays: names, result }) => {
-                let factors = arrays.into_iter().zip(names);
-                product(factors.map(|(array, names)| LabelledArray { array: array.clone(), names }).collect(), &result)
+            Ok(Subscripts { arrays: labels, result }) => {
+                let factors = arrays.into_iter().zip(labels);
+                product(
+                    factors.map(|(array, labels)| LabelledArray { array: array.clone(), labels }).collect(),
+                    &result,
+                )
             }
-            Err(problem) => self.then(others, |_, _| Err(problem)),
+            Err(problem) => self.derive(others, |_, _| Err(problem)),
         }
     }
 
@@ -133,8 +136,8 @@ impl AnyArray {
     #[track_caller]
     pub fn vecdot(&self, other: &AnyArray, axis: isize) -> AnyArray {
         let is_complex = self.dtype().kind() == Kind::Complex;
-        let own = if is_complex { self.apply(Op::Conj, &[]) } else { self.clone() };
-        sum_axes(&own.apply(Op::Mul, &[other]), vec![axis])
+        let conjugate = if is_complex { self.apply(Op::Conj, &[]) } else { self.clone() };
+        sum_axes(&conjugate.apply(Op::Mul, &[other]), vec![axis])
     }
 
     /// The Kronecker product: this array, with each element replaced by its product with all of `other`.
@@ -154,8 +157,12 @@ impl AnyArray {
         while right.ndim() < axes && right.check().is_ok() {
             right = right.expand_dims(0);
         }
-        let lens: Vec<isize> =
-            left.shape().iter().zip(&right.shape()).map(|(own, other)| (own * other) as isize).collect();
+        let lens: Vec<isize> = left
+            .shape()
+            .iter()
+            .zip(&right.shape())
+            .map(|(left_len, right_len)| (left_len * right_len) as isize)
+            .collect();
         for axis in (0..axes as isize).rev() {
             left = left.expand_dims(axis + 1);
             right = right.expand_dims(axis);
@@ -184,8 +191,8 @@ impl AnyArray {
         right: Vec<AxisLabel>,
         result: &[AxisLabel],
     ) -> AnyArray {
-        let left = LabelledArray { array: self.clone(), names: left };
-        product(vec![left, LabelledArray { array: other.clone(), names: right }], result)
+        let left = LabelledArray { array: self.clone(), labels: left };
+        product(vec![left, LabelledArray { array: other.clone(), labels: right }], result)
     }
 }
 
@@ -199,7 +206,7 @@ typed! {
 }
 
 typed_result! { Number:
-    trace(offset: isize) gives T::Sum;
+    trace(offset: isize) => T::Sum;
 }
 
 impl<T: Element> Array<T> {
@@ -207,50 +214,57 @@ impl<T: Element> Array<T> {
     #[track_caller]
     pub fn einsum(&self, subscripts: &str, others: &[&Array<T>]) -> Array<T> {
         let others: Vec<&AnyArray> = others.iter().map(|other| other.untyped()).collect();
-        Array::of(self.untyped().einsum(subscripts, &others))
+        Array::from_untyped(self.untyped().einsum(subscripts, &others))
     }
 }
 
 /// The einsum labels of two inputs and of their product.
-type PairNames = (Vec<AxisLabel>, Vec<AxisLabel>, Vec<AxisLabel>);
+type PairLabels = (Vec<AxisLabel>, Vec<AxisLabel>, Vec<AxisLabel>);
 
 /// The einsum labels for `matmul`.
-fn matmul_names(left: &[usize], right: &[usize]) -> Result<PairNames, BuildError> {
-    let (Some(terms), Some(columns)) = (left.last(), right.last()) else {
+fn matmul_labels(left: &[usize], right: &[usize]) -> Result<PairLabels, BuildError> {
+    let (Some(left_columns), Some(columns)) = (left.last(), right.last()) else {
         let problem = "matmul takes arrays with one axis or more: multiply by a scalar with `*`";
         return Err(BuildError::Shape(problem.to_owned()));
     };
     let rows = if let [.., rows, _] = right { rows } else { columns };
-    if terms != rows {
+    if left_columns != rows {
         return Err(BuildError::Shape(format!(
-            "matrices of shapes {left:?} and {right:?} cannot be multiplied: the left one has {terms} columns, the \
-             right one {rows} rows"
+            "matrices of shapes {left:?} and {right:?} cannot be multiplied: the left one has {left_columns} \
+             columns, the right one {rows} rows"
         )));
     }
     let (left_batch, right_batch) = (&left[..left.len().saturating_sub(2)], &right[..right.len().saturating_sub(2)]);
-    let stack = broadcast(left_batch, right_batch)?.len();
+    let batch_ndim = broadcast(left_batch, right_batch)?.len();
     let [row, inner, column] = ['r', 'i', 'c'].map(|letter| [AxisLabel::from(letter)]);
     let (row, column) = (&row[..usize::from(left.len() > 1)], &column[..usize::from(right.len() > 1)]);
     Ok((
         [&ellipsis_labels(left_batch.len())[..], row, &inner].concat(),
         [&ellipsis_labels(right_batch.len())[..], &inner, column].concat(),
-        [&ellipsis_labels(stack)[..], row, column].concat(),
+        [&ellipsis_labels(batch_ndim)[..], row, column].concat(),
     ))
 }
 
 /// The einsum labels for `tensordot`.
-fn tensordot_names(left: &[usize], right: &[usize], axes: &[isize], others: &[isize]) -> Result<PairNames, BuildError> {
+fn tensordot_labels(
+    left: &[usize],
+    right: &[usize],
+    axes: &[isize],
+    others: &[isize],
+) -> Result<PairLabels, BuildError> {
     if axes.len() != others.len() {
-        let (own, other) = (axes.len(), others.len());
-        return Err(BuildError::Shape(format!("tensordot takes pairs of axes, but {own} and {other} were named")));
+        let (left_count, right_count) = (axes.len(), others.len());
+        return Err(BuildError::Shape(format!(
+            "tensordot takes pairs of axes, but {left_count} and {right_count} were named"
+        )));
     }
     let resolve_axis = |shape: &[usize], axis: isize| {
-        let own = if axis < 0 { shape.len().checked_add_signed(axis) } else { Some(axis.unsigned_abs()) };
-        own.filter(|own| *own < shape.len()).ok_or_else(|| BuildError::Axis { axis, shape: shape.into() })
+        let resolved = if axis < 0 { shape.len().checked_add_signed(axis) } else { Some(axis.unsigned_abs()) };
+        resolved.filter(|axis| *axis < shape.len()).ok_or_else(|| BuildError::Axis { axis, shape: shape.into() })
     };
-    let own: Vec<AxisLabel> = (0..left.len() as AxisLabel).collect();
-    let mut names: Vec<AxisLabel> = (left.len() as AxisLabel..).take(right.len()).collect();
-    let mut summed = Vec::with_capacity(axes.len());
+    let left_labels: Vec<AxisLabel> = (0..left.len() as AxisLabel).collect();
+    let mut right_labels: Vec<AxisLabel> = (left.len() as AxisLabel..).take(right.len()).collect();
+    let mut contracted = Vec::with_capacity(axes.len());
     for (axis, other) in axes.iter().zip(others) {
         let (axis, other) = (resolve_axis(left, *axis)?, resolve_axis(right, *other)?);
         if left[axis] != right[other] {
@@ -258,12 +272,12 @@ fn tensordot_names(left: &[usize], right: &[usize], axes: &[isize], others: &[is
                 "axis {axis} of shape {left:?} and axis {other} of shape {right:?} differ in length"
             )));
         }
-        if summed.contains(&own[axis]) || summed.contains(&names[other]) {
+        if contracted.contains(&left_labels[axis]) || contracted.contains(&right_labels[other]) {
             return Err(BuildError::Shape(format!("the axes {axes:?} and {others:?} name an axis twice")));
         }
-        names[other] = own[axis];
-        summed.push(own[axis]);
+        right_labels[other] = left_labels[axis];
+        contracted.push(left_labels[axis]);
     }
-    let result = own.iter().chain(&names).copied().filter(|name| !summed.contains(name)).collect();
-    Ok((own, names, result))
+    let result = left_labels.iter().chain(&right_labels).copied().filter(|name| !contracted.contains(name)).collect();
+    Ok((left_labels, right_labels, result))
 }

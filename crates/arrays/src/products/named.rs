@@ -28,7 +28,7 @@ pub(super) fn ellipsis_labels(count: usize) -> Vec<AxisLabel> {
 #[derive(Clone)]
 pub(super) struct LabelledArray {
     pub(super) array: AnyArray,
-    pub(super) names: Vec<AxisLabel>,
+    pub(super) labels: Vec<AxisLabel>,
 }
 
 /// Multiplies the factors, and sums over all labels that are not in `result`. Factors are multiplied from left to
@@ -42,43 +42,44 @@ pub(super) fn product(factors: Vec<LabelledArray>, result: &[AxisLabel]) -> AnyA
             return factor.array.clone();
         }
     }
-    let lens = match (lengths(&factors), factors.first()) {
+    let lens = match (label_lengths(&factors), factors.first()) {
         (Ok(lens), _) => lens,
-        (Err(problem), Some(first)) => return first.array.then(&[], |_, _| Err(problem)),
+        (Err(problem), Some(first)) => return first.array.derive(&[], |_, _| Err(problem)),
         (Err(_), None) => unreachable!("a product has a first array"),
     };
-    let mut left: Vec<LabelledArray> = Vec::with_capacity(factors.len());
+    let mut remaining: Vec<LabelledArray> = Vec::with_capacity(factors.len());
     for factor in factors {
-        left.push(factor.normalize(&lens));
+        remaining.push(factor.normalize(&lens));
     }
-    left.reverse();
-    let mut product = left.pop().unwrap_or_else(|| unreachable!("a product has a first array"));
-    while let Some(next) = left.pop() {
-        let is_kept = |name: AxisLabel| result.contains(&name) || left.iter().any(|other| other.names.contains(&name));
-        let own = product.sum_axes(|name| is_kept(name) || next.names.contains(&name));
-        let next = next.sum_axes(|name| is_kept(name) || own.names.contains(&name));
-        product = multiply_labelled(own, next, &is_kept);
+    remaining.reverse();
+    let mut product = remaining.pop().unwrap_or_else(|| unreachable!("a product has a first array"));
+    while let Some(next) = remaining.pop() {
+        let is_kept =
+            |label: AxisLabel| result.contains(&label) || remaining.iter().any(|other| other.labels.contains(&label));
+        let reduced = product.sum_axes(|label| is_kept(label) || next.labels.contains(&label));
+        let next = next.sum_axes(|label| is_kept(label) || reduced.labels.contains(&label));
+        product = multiply_labelled(reduced, next, &is_kept);
     }
-    product.sum_axes(|name| result.contains(&name)).align_to(result)
+    product.sum_axes(|label| result.contains(&label)).align_to(result)
 }
 
 /// The axis length for each label.
-fn lengths(factors: &[LabelledArray]) -> Result<HashMap<AxisLabel, usize>, BuildError> {
+fn label_lengths(factors: &[LabelledArray]) -> Result<HashMap<AxisLabel, usize>, BuildError> {
     let mut lens: HashMap<AxisLabel, usize> = HashMap::new();
-    for LabelledArray { array, names } in factors {
+    for LabelledArray { array, labels } in factors {
         let shape = array.shape();
-        for (axis, (name, len)) in names.iter().zip(&shape).enumerate() {
-            let known = lens.entry(*name).or_insert(*len);
-            let first = names.iter().position(|other| other == name).unwrap_or(axis);
-            if shape[first] != *len || (*known != *len && *known != 1 && *len != 1) {
-                let name = char::from_u32(*name).map_or("...".to_owned(), String::from);
-                let other = if shape[first] == *len { *known } else { shape[first] };
+        for (axis, (label, len)) in labels.iter().zip(&shape).enumerate() {
+            let common_len = lens.entry(*label).or_insert(*len);
+            let first = labels.iter().position(|other| other == label).unwrap_or(axis);
+            if shape[first] != *len || (*common_len != *len && *common_len != 1 && *len != 1) {
+                let label = char::from_u32(*label).map_or("...".to_owned(), String::from);
+                let other = if shape[first] == *len { *common_len } else { shape[first] };
                 return Err(BuildError::Shape(format!(
-                    "`{name}` names an axis of length {other}, and one of length {len}"
+                    "`{label}` names an axis of length {other}, and one of length {len}"
                 )));
             }
-            if *known == 1 {
-                *known = *len;
+            if *common_len == 1 {
+                *common_len = *len;
             }
         }
     }
@@ -90,19 +91,19 @@ impl LabelledArray {
     #[track_caller]
     fn normalize(mut self, lens: &HashMap<AxisLabel, usize>) -> LabelledArray {
         let shape = self.array.shape();
-        for axis in (0..self.names.len()).rev() {
-            if shape[axis] == 1 && lens.get(&self.names[axis]) != Some(&1) {
+        for axis in (0..self.labels.len()).rev() {
+            if shape[axis] == 1 && lens.get(&self.labels[axis]) != Some(&1) {
                 self.array = self.array.at(axis as isize, 0);
-                self.names.remove(axis);
+                self.labels.remove(axis);
             }
         }
-        for axis in (1..self.names.len()).rev() {
-            let name = self.names[axis];
-            if let Some(first) = self.names[..axis].iter().position(|other| *other == name) {
+        for axis in (1..self.labels.len()).rev() {
+            let label = self.labels[axis];
+            if let Some(first) = self.labels[..axis].iter().position(|other| *other == label) {
                 self.array = self.array.moveaxis(axis as isize, -1).moveaxis(first as isize, -2).diagonal(0);
-                self.names.remove(axis);
-                self.names.remove(first);
-                self.names.push(name);
+                self.labels.remove(axis);
+                self.labels.remove(first);
+                self.labels.push(label);
             }
         }
         self
@@ -111,30 +112,31 @@ impl LabelledArray {
     /// Sums over all axes that are not kept, preserving the dtype.
     #[track_caller]
     fn sum_axes(self, is_kept: impl Fn(AxisLabel) -> bool) -> LabelledArray {
-        let axes = self.names.iter().enumerate().filter(|(_, name)| !is_kept(**name));
+        let axes = self.labels.iter().enumerate().filter(|(_, label)| !is_kept(**label));
         let axes: Vec<isize> = axes.map(|(axis, _)| axis as isize).collect();
         if axes.is_empty() {
             return self;
         }
-        let names = self.names.iter().copied().filter(|name| is_kept(*name)).collect();
-        LabelledArray { array: sum_axes(&self.array, axes), names }
+        let labels = self.labels.iter().copied().filter(|label| is_kept(*label)).collect();
+        LabelledArray { array: sum_axes(&self.array, axes), labels }
     }
 
-    /// Permutes the axes into the order of `names`, and inserts missing ones with length 1.
+    /// Permutes the axes into the order of `labels`, and inserts missing ones with length 1.
     #[track_caller]
-    fn align_to(&self, names: &[AxisLabel]) -> AnyArray {
-        let order: Vec<isize> = names.iter().filter_map(|name| self.axis_of(*name)).map(|axis| axis as isize).collect();
+    fn align_to(&self, labels: &[AxisLabel]) -> AnyArray {
+        let order: Vec<isize> =
+            labels.iter().filter_map(|label| self.axis_of(*label)).map(|axis| axis as isize).collect();
         let mut array = self.array.permute_dims(order);
-        for (axis, name) in names.iter().enumerate() {
-            if self.axis_of(*name).is_none() {
+        for (axis, label) in labels.iter().enumerate() {
+            if self.axis_of(*label).is_none() {
                 array = array.expand_dims(axis as isize);
             }
         }
         array
     }
 
-    fn axis_of(&self, name: AxisLabel) -> Option<usize> {
-        self.names.iter().position(|own| *own == name)
+    fn axis_of(&self, label: AxisLabel) -> Option<usize> {
+        self.labels.iter().position(|candidate| *candidate == label)
     }
 }
 
@@ -148,29 +150,29 @@ pub(super) fn sum_axes(array: &AnyArray, axes: Vec<isize>) -> AnyArray {
 /// Multiplies two arrays, and contracts the shared labels that are not kept. Unshared labels are always kept.
 #[track_caller]
 fn multiply_labelled(left: LabelledArray, right: LabelledArray, is_kept: &dyn Fn(AxisLabel) -> bool) -> LabelledArray {
-    let has = |named: &LabelledArray, name: &AxisLabel| named.names.contains(name);
-    let both = left.names.iter().copied().filter(|name| has(&right, name));
-    let (stack, inner): (Vec<AxisLabel>, Vec<AxisLabel>) = both.partition(|name| is_kept(*name));
-    let rows: Vec<AxisLabel> = left.names.iter().copied().filter(|name| !has(&right, name)).collect();
-    let columns: Vec<AxisLabel> = right.names.iter().copied().filter(|name| !has(&left, name)).collect();
-    let mut names = [&stack[..], &rows, &columns].concat();
-    if inner.is_empty() || rows.is_empty() || columns.is_empty() {
+    let has = |operand: &LabelledArray, label: &AxisLabel| operand.labels.contains(label);
+    let shared = left.labels.iter().copied().filter(|label| has(&right, label));
+    let (batch, contracted): (Vec<AxisLabel>, Vec<AxisLabel>) = shared.partition(|label| is_kept(*label));
+    let rows: Vec<AxisLabel> = left.labels.iter().copied().filter(|label| !has(&right, label)).collect();
+    let columns: Vec<AxisLabel> = right.labels.iter().copied().filter(|label| !has(&left, label)).collect();
+    let mut labels = [&batch[..], &rows, &columns].concat();
+    if contracted.is_empty() || rows.is_empty() || columns.is_empty() {
         // Each element is used once, so one fused pass runs at memory bandwidth.
-        names.extend(&inner);
-        let array = left.align_to(&names).apply(Op::Mul, &[&right.align_to(&names)]);
-        return LabelledArray { array, names }.sum_axes(|name| !inner.contains(&name));
+        labels.extend(&contracted);
+        let array = left.align_to(&labels).apply(Op::Mul, &[&right.align_to(&labels)]);
+        return LabelledArray { array, labels }.sum_axes(|label| !contracted.contains(&label));
     }
-    let order = |named: &LabelledArray, names: [&[AxisLabel]; 3]| {
-        names.into_iter().flatten().filter_map(|name| named.axis_of(*name)).collect()
+    let order = |operand: &LabelledArray, labels: [&[AxisLabel]; 3]| {
+        labels.into_iter().flatten().filter_map(|label| operand.axis_of(*label)).collect()
     };
     let axes = ProductAxes {
-        left: order(&left, [&stack, &rows, &inner]),
-        right: order(&right, [&stack, &inner, &columns]),
-        stack: stack.len(),
-        summed: inner.len(),
+        left: order(&left, [&batch, &rows, &contracted]),
+        right: order(&right, [&batch, &contracted, &columns]),
+        stack: batch.len(),
+        summed: contracted.len(),
     };
     let array = left
         .array
-        .then(&[&right.array], |left, others| contract_nodes(left, &only_input(others), &axes, auto_len(left.dtype)));
-    LabelledArray { array, names }
+        .derive(&[&right.array], |left, others| contract_nodes(left, &only_input(others), &axes, auto_len(left.dtype)));
+    LabelledArray { array, labels }
 }

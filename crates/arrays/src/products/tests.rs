@@ -26,29 +26,30 @@ fn naive_einsum<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T
     let mut lens = BTreeMap::new();
     for (letters, array) in inputs.iter().zip(arrays) {
         for (letter, len) in letters.chars().zip(array.shape()) {
-            let known = lens.entry(letter).or_insert(*len);
-            *known = (*known).max(*len);
+            let max_len = lens.entry(letter).or_insert(*len);
+            *max_len = (*max_len).max(*len);
         }
     }
-    let index =
-        |letters: &str, at: &BTreeMap<char, usize>| letters.chars().map(|letter| at[&letter]).collect::<Vec<_>>();
+    let index = |letters: &str, positions: &BTreeMap<char, usize>| {
+        letters.chars().map(|letter| positions[&letter]).collect::<Vec<_>>()
+    };
     let mut sums = ArrayD::from_elem(IxDyn(&index(result, &lens)), T::of_i64(0));
-    for mut number in 0..lens.values().product() {
-        let mut at = BTreeMap::new();
+    for mut flat_index in 0..lens.values().product() {
+        let mut positions = BTreeMap::new();
         for (letter, len) in &lens {
-            at.insert(*letter, number % len);
-            number /= len;
+            positions.insert(*letter, flat_index % len);
+            flat_index /= len;
         }
         let product = inputs.iter().zip(arrays).fold(T::of_i64(1), |product, (letters, array)| {
-            let own: Vec<usize> = index(letters, &at)
+            let cell: Vec<usize> = index(letters, &positions)
                 .iter()
                 .zip(array.shape())
-                .map(|(at, len)| if *len == 1 { 0 } else { *at })
+                .map(|(positions, len)| if *len == 1 { 0 } else { *positions })
                 .collect();
-            product * array[&own[..]]
+            product * array[&cell[..]]
         });
-        let own = &mut sums[&index(result, &at)[..]];
-        *own = *own + product;
+        let cell = &mut sums[&index(result, &positions)[..]];
+        *cell = *cell + product;
     }
     sums
 }
@@ -71,12 +72,13 @@ async fn check<T: Number + std::ops::Mul<Output = T> + std::ops::Add<Output = T>
         ("ai,bi,ci->abc", &[&[3, 8], &[4, 8], &[5, 8]]),
     ];
     for (text, shapes) in equations {
-        let plain: Vec<ArrayD<T>> = shapes.iter().enumerate().map(|(seed, shape)| numbers(shape, seed + 5)).collect();
-        let expected = naive_einsum(text, &plain.iter().collect::<Vec<_>>());
+        let reference: Vec<ArrayD<T>> =
+            shapes.iter().enumerate().map(|(seed, shape)| numbers(shape, seed + 5)).collect();
+        let expected = naive_einsum(text, &reference.iter().collect::<Vec<_>>());
         for block in [0, 3, 2] {
-            let arrays: Vec<Array<T>> = plain
+            let arrays: Vec<Array<T>> = reference
                 .iter()
-                .map(|plain| Array::from_ndarray(cluster, plain.view(), vec![block; plain.ndim()]))
+                .map(|reference| Array::from_ndarray(cluster, reference.view(), vec![block; reference.ndim()]))
                 .collect();
             let (first, others) = arrays.split_first().unwrap();
             let found = first.einsum(text, &others.iter().collect::<Vec<_>>()).compute().await.unwrap();
@@ -96,9 +98,9 @@ async fn einsum_matches_the_naive_sums() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_products_match_ndarray() {
     let cluster = Cluster::local(2).await.unwrap();
-    let whole =
+    let matrix =
         |shape: [usize; 2], seed: usize| numbers::<f64>(&shape, seed).into_dimensionality::<ndarray::Ix2>().unwrap();
-    let (a, b) = (whole([90, 130], 1), whole([130, 70], 2));
+    let (a, b) = (matrix([90, 130], 1), matrix([130, 70], 2));
     for (rows, inner, columns) in [(0, 0, 0), (40, 0, 33), (25, 33, 0), (30, 50, 20)] {
         let x = Array::from_ndarray(&cluster, a.view(), [rows, inner]);
         let y = Array::from_ndarray(&cluster, b.view(), [inner, columns]);
@@ -113,11 +115,11 @@ async fn large_products_match_ndarray() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_sums_are_split_and_added() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = numbers::<i64>(&[3, 400], 3).into_dimensionality::<ndarray::Ix2>().unwrap();
-    let x = Array::from_ndarray(&cluster, plain.view(), [3, 100]);
-    assert_eq!(x.matmul(&x.t()).compute().await.unwrap(), plain.dot(&plain.t()).into_dyn());
+    let reference = numbers::<i64>(&[3, 400], 3).into_dimensionality::<ndarray::Ix2>().unwrap();
+    let x = Array::from_ndarray(&cluster, reference.view(), [3, 100]);
+    assert_eq!(x.matmul(&x.t()).compute().await.unwrap(), reference.dot(&reference.t()).into_dyn());
     // 20 blocks along the contracted axis: 5 tasks, and one that adds their sums.
-    let product = x.untyped().then(&[], |node, _| {
+    let product = x.untyped().derive(&[], |node, _| {
         let node = crate::node::rechunk::rechunk_to(node, crate::Grid::regular(&[3, 400], &[3, 20]));
         let axes = super::matrices::ProductAxes {
             left: [0, 1].into_iter().collect(),
@@ -127,22 +129,22 @@ async fn long_sums_are_split_and_added() {
         };
         super::contraction::contract_nodes(&node, &node, &axes, 60)
     });
-    assert_eq!(product.typed::<i64>().unwrap().compute().await.unwrap(), plain.dot(&plain.t()).into_dyn());
+    assert_eq!(product.typed::<i64>().unwrap().compute().await.unwrap(), reference.dot(&reference.t()).into_dyn());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matmul_broadcasts_and_accepts_vectors() {
     let cluster = Cluster::local(2).await.unwrap();
-    let give = |shape: &[usize], seed: usize| {
-        let plain = numbers::<f64>(shape, seed);
-        (Array::from_ndarray(&cluster, plain.view(), vec![2; shape.len()]), plain)
+    let make_array = |shape: &[usize], seed: usize| {
+        let reference = numbers::<f64>(shape, seed);
+        (Array::from_ndarray(&cluster, reference.view(), vec![2; shape.len()]), reference)
     };
-    let ((x, a), (y, b), (z, c)) = (give(&[4, 3, 5], 1), give(&[5, 6], 2), give(&[5], 3));
+    let ((x, a), (y, b), (z, c)) = (make_array(&[4, 3, 5], 1), make_array(&[5, 6], 2), make_array(&[5], 3));
     assert_eq!(x.matmul(&y).compute().await.unwrap(), naive_einsum("bij,jk->bik", &[&a, &b]));
     assert_eq!(x.matmul(&z).compute().await.unwrap(), naive_einsum("bij,j->bi", &[&a, &c]));
     assert_eq!(z.matmul(&y).compute().await.unwrap(), naive_einsum("j,jk->k", &[&c, &b]));
     assert_eq!(z.matmul(&z).value().await.unwrap(), c.iter().map(|c| c * c).sum::<f64>());
-    let (several, d) = give(&[2, 1, 5, 3], 4);
+    let (several, d) = make_array(&[2, 1, 5, 3], 4);
     assert_eq!(x.matmul(&several).compute().await.unwrap(), naive_einsum("bij,abjk->abik", &[&a, &d]));
     // Unlike matmul, dot pairs every matrix of one array with every matrix of the other.
     assert_eq!(x.dot(&several).compute().await.unwrap(), naive_einsum("bij,acjk->biack", &[&a, &d]));

@@ -44,8 +44,8 @@ pub fn uniform(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    let numbers = sample_array(cluster, shape.as_ref(), Distribution::Uniform, seed.into(), blocks);
-    scale_and_shift(numbers, high - low, low)
+    let samples = sample_array(cluster, shape.as_ref(), Distribution::Uniform, seed.into(), blocks);
+    scale_and_shift(samples, high - low, low)
 }
 
 /// Numbers of the normal distribution with this mean and standard deviation.
@@ -58,8 +58,8 @@ pub fn normal(
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<f64> {
-    let numbers = sample_array(cluster, shape.as_ref(), Distribution::Normal, seed.into(), blocks);
-    scale_and_shift(numbers, deviation, mean)
+    let samples = sample_array(cluster, shape.as_ref(), Distribution::Normal, seed.into(), blocks);
+    scale_and_shift(samples, deviation, mean)
 }
 
 /// Numbers of the exponential distribution with this mean, which NumPy calls its scale.
@@ -113,30 +113,30 @@ pub fn poisson(
     sample_array(cluster, shape.as_ref(), Distribution::Poisson { mean }, seed.into(), blocks)
 }
 
-/// Samples of the binomial distribution with this number of trials and success probability `chance`.
+/// Samples of the binomial distribution with this number of trials and success probability `probability`.
 #[track_caller]
 pub fn binomial(
     cluster: &Cluster,
     shape: impl AsRef<[usize]>,
     trials: i64,
-    chance: f64,
+    probability: f64,
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    sample_array(cluster, shape.as_ref(), Distribution::Binomial { trials, chance }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Binomial { trials, chance: probability }, seed.into(), blocks)
 }
 
 /// Samples of the geometric distribution: the number of trials up to the first success, with success probability
-/// `chance`.
+/// `probability`.
 #[track_caller]
 pub fn geometric(
     cluster: &Cluster,
     shape: impl AsRef<[usize]>,
-    chance: f64,
+    probability: f64,
     seed: impl Into<Option<u64>>,
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
-    sample_array(cluster, shape.as_ref(), Distribution::Geometric { chance }, seed.into(), blocks)
+    sample_array(cluster, shape.as_ref(), Distribution::Geometric { chance: probability }, seed.into(), blocks)
 }
 
 /// A random permutation of `0..len`, which the workers compute by sorting random keys.
@@ -148,7 +148,7 @@ pub fn permutation(
     blocks: impl Into<Blocks>,
 ) -> Array<i64> {
     let keys = sample_array::<f64>(cluster, &[len], Distribution::Uniform, seed.into(), blocks);
-    Array::of(keys.untyped().argsort(0))
+    Array::from_untyped(keys.untyped().argsort(0))
 }
 
 /// Shuffles the array along `axis`, by the [`permutation`] for the same seed. Rows, for example, stay intact.
@@ -168,7 +168,7 @@ pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option
     take_random(array, axis, |len| local_permutation(len, seed))
 }
 
-/// Samples `count` elements along the first axis, in random order: with replacement if `repeats`.
+/// Samples `count` elements along the first axis, in random order: with replacement if `with_replacement`.
 ///
 /// The client draws the indices. Without replacement, the axis may have at most 8,388,608 of them.
 ///
@@ -180,10 +180,15 @@ pub fn shuffle<T: Element>(array: &Array<T>, axis: isize, seed: impl Into<Option
 /// # }
 /// ```
 #[track_caller]
-pub fn choice<T: Element>(array: &Array<T>, count: usize, repeats: bool, seed: impl Into<Option<u64>>) -> Array<T> {
+pub fn choice<T: Element>(
+    array: &Array<T>,
+    count: usize,
+    with_replacement: bool,
+    seed: impl Into<Option<u64>>,
+) -> Array<T> {
     let seed = seed.into();
     take_random(array, 0, |len| {
-        if repeats && count > 0 {
+        if with_replacement && count > 0 {
             return sample_locally(count, Distribution::Integers { low: 0, high: len as i64 }, seed).map(to_indices);
         }
         if count > len {
@@ -208,21 +213,21 @@ fn sample_array<T: Element>(
 ) -> Array<T> {
     let seed = seed.unwrap_or_else(new_seed);
     let kind = distribution.check().map(|()| NodeKind::Random { seed, distribution }).map_err(BuildError::from);
-    Array::of(AnyArray::new_leaf(cluster, distribution.dtype(), shape, blocks, kind))
+    Array::from_untyped(AnyArray::new_leaf(cluster, distribution.dtype(), shape, blocks, kind))
 }
 
 /// `numbers * scale + offset`, omitting identity operations. A negative or non-finite scale is an error.
 #[track_caller]
-fn scale_and_shift(numbers: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
+fn scale_and_shift(samples: Array<f64>, scale: f64, offset: f64) -> Array<f64> {
     if !(scale >= 0.0 && scale.is_finite() && offset.is_finite()) {
         let problem = format!(
             "random numbers cannot have the offset {offset} and the scale {scale}: give finite ones, and no negative \
              scale"
         );
-        return Array::of(numbers.untyped().then(&[], |_, _| Err(argument_error(problem))));
+        return Array::from_untyped(samples.untyped().derive(&[], |_, _| Err(argument_error(problem))));
     }
-    let numbers = if scale == 1.0 { numbers } else { numbers * scale };
-    if offset == 0.0 { numbers } else { numbers + offset }
+    let samples = if scale == 1.0 { samples } else { samples * scale };
+    if offset == 0.0 { samples } else { samples + offset }
 }
 
 /// Takes the indices along an axis that `pick` returns for the axis's length.
@@ -233,11 +238,11 @@ fn take_random<T: Element>(
     pick: impl FnOnce(usize) -> Result<Vec<i64>, BuildError>,
 ) -> Array<T> {
     let mut picked = Vec::new();
-    let checked = array.untyped().then(&[], |node, _| {
+    let checked = array.untyped().derive(&[], |node, _| {
         picked = pick(node.grid.axes[node.axis(axis)?].len())?;
-        Ok(apply_view(node, View::whole(&node.shape())))
+        Ok(apply_view(node, View::identity(&node.shape())))
     });
-    Array::of(checked.take(picked, axis))
+    Array::from_untyped(checked.take(picked, axis))
 }
 
 /// A random permutation of `0..len`.

@@ -9,12 +9,12 @@ use crate::{All, Array, Blocks};
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_depend_on_the_seed_and_not_on_blocks() {
     let cluster = Cluster::local(2).await.unwrap();
-    let whole = normal(&cluster, [50, 41], 3.0, 2.0, 7, [0, 0]).compute().await.unwrap();
-    let cut = normal(&cluster, [50, 41], 3.0, 2.0, 7, [7, 9]).compute().await.unwrap();
-    assert_eq!(whole, cut);
-    assert!((whole.mean().unwrap() - 3.0).abs() < 0.2, "{:?}", whole.mean());
+    let single_block = normal(&cluster, [50, 41], 3.0, 2.0, 7, [0, 0]).compute().await.unwrap();
+    let chunked = normal(&cluster, [50, 41], 3.0, 2.0, 7, [7, 9]).compute().await.unwrap();
+    assert_eq!(single_block, chunked);
+    assert!((single_block.mean().unwrap() - 3.0).abs() < 0.2, "{:?}", single_block.mean());
     let other = normal(&cluster, [50, 41], 3.0, 2.0, 8, [7, 9]).compute().await.unwrap();
-    assert_ne!(whole, other);
+    assert_ne!(single_block, other);
     let one = integers(&cluster, [100], -5, 1_000_000, None, Blocks::Auto).compute().await.unwrap();
     let other = integers(&cluster, [100], -5, 1_000_000, None, Blocks::Auto).compute().await.unwrap();
     assert!(one != other && one.iter().all(|number| (-5..1_000_000).contains(number)));
@@ -24,8 +24,8 @@ async fn numbers_depend_on_the_seed_and_not_on_blocks() {
 async fn distributions_have_their_means_and_bounds() {
     let cluster = Cluster::local(2).await.unwrap();
     let x = uniform(&cluster, [10_000], -1.0, 3.0, 1, [3000]);
-    let (least, most) = (x.min(All).value().await.unwrap(), x.max(All).value().await.unwrap());
-    assert!((-1.0..-0.99).contains(&least) && (2.99..3.0).contains(&most), "{least} to {most}");
+    let (min, max) = (x.min(All).value().await.unwrap(), x.max(All).value().await.unwrap());
+    assert!((-1.0..-0.99).contains(&min) && (2.99..3.0).contains(&max), "{min} to {max}");
     let successes = binomial(&cluster, [10_000], 20, 0.25, 2, [3000]).mean(All).value().await.unwrap();
     assert!((successes - 5.0).abs() < 0.1, "{successes}");
     let events = poisson(&cluster, [10_000], 4.0, 3, [3000]).var(All).value().await.unwrap();

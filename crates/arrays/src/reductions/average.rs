@@ -17,17 +17,17 @@ impl AnyArray {
     #[track_caller]
     pub fn average(&self, weights: &AnyArray, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        let mut uses = 1;
-        let aligned = weights.then(&[self], |weights, others| {
-            let (view, elements) = align_weights(&weights.shape(), &others[0].shape(), &axes.flags(&others[0])?)?;
-            uses = elements;
+        let mut repeats = 1;
+        let aligned = weights.derive(&[self], |weights, others| {
+            let (view, elements) = align_weights(&weights.shape(), &others[0].shape(), &axes.mask(&others[0])?)?;
+            repeats = elements;
             Ok(apply_view(weights, view))
         });
         let dtype = if self.dtype().is_inexact() { self.dtype() } else { DType::Float64 };
         let (weights, sum) = (aligned.astype(dtype), Reduction::new(Fold::Sum));
-        let uses = AnyArray::scalar(self.cluster(), Scalar::new(uses as f64).cast(dtype));
-        let whole = weights.reduce(sum, axes.clone()).apply(Op::Mul, &[&uses]);
-        self.astype(dtype).apply(Op::Mul, &[&weights]).reduce(sum, axes).apply(Op::Div, &[&whole])
+        let repeats = AnyArray::scalar(self.cluster(), Scalar::new(repeats as f64).cast(dtype));
+        let total_weight = weights.reduce(sum, axes.clone()).apply(Op::Mul, &[&repeats]);
+        self.astype(dtype).apply(Op::Mul, &[&weights]).reduce(sum, axes).apply(Op::Div, &[&total_weight])
     }
 }
 
@@ -43,29 +43,30 @@ impl<T: Number> Array<T> {
     /// ```
     #[track_caller]
     pub fn average(&self, weights: &Array<T::Mean>, axes: impl Into<Axes>) -> Array<T::Mean> {
-        Array::of(self.untyped().average(weights.untyped(), axes))
+        Array::from_untyped(self.untyped().average(weights.untyped(), axes))
     }
 }
 
 /// Aligns the weights with the array's axes. Returns that view, and the number of reduced elements per weight.
 fn align_weights(weights: &[usize], shape: &[usize], is_reduced: &[bool]) -> Result<(View, usize), BuildError> {
-    let folded = shape.iter().zip(is_reduced).filter(|(_, is_reduced)| **is_reduced).map(|(len, _)| len);
-    let mut view = View::whole(weights);
-    if weights.iter().eq(folded) {
-        let others = (0..shape.len()).filter(|axis| !is_reduced[*axis]);
-        view = others.fold(view, View::with_axis);
+    let reduced_lengths = shape.iter().zip(is_reduced).filter(|(_, is_reduced)| **is_reduced).map(|(len, _)| len);
+    let mut view = View::identity(weights);
+    if weights.iter().eq(reduced_lengths) {
+        let other_axes = (0..shape.len()).filter(|axis| !is_reduced[*axis]);
+        view = other_axes.fold(view, View::with_axis);
     }
     while view.shape.len() < shape.len() {
         view = view.with_axis(0);
     }
     let lens = || view.shape.iter().zip(shape);
-    if view.shape.len() != shape.len() || !lens().all(|(own, len)| own == len || *own == 1) {
+    if view.shape.len() != shape.len() || !lens().all(|(weight_len, len)| weight_len == len || *weight_len == 1) {
         return Err(BuildError::Shape(format!(
             "weights of shape {weights:?} do not fit elements of shape {shape:?}: give one for each index of the \
              axes, or for each element"
         )));
     }
-    let shared = lens().zip(is_reduced).filter(|((own, len), is_reduced)| **is_reduced && own != len);
-    let elements = shared.map(|((_, len), _)| len).product();
+    let broadcast_axes =
+        lens().zip(is_reduced).filter(|((weight_len, len), is_reduced)| **is_reduced && weight_len != len);
+    let elements = broadcast_axes.map(|((_, len), _)| len).product();
     Ok((view, elements))
 }

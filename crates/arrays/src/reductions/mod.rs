@@ -34,8 +34,8 @@ impl AnyArray {
     #[track_caller]
     pub fn reduce(&self, reduction: Reduction, axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| {
-            let axes = axes.flags(node)?;
+        self.derive(&[], |node, _| {
+            let axes = axes.mask(node)?;
             let reduced = Arc::new(reduce_node(node, reduction, &axes)?);
             let view = drop_axes_view(&reduced, &axes);
             Ok(apply_view(&reduced, view))
@@ -46,12 +46,12 @@ impl AnyArray {
     /// follow a reduction.
     #[track_caller]
     pub fn keepdims(&self) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             if let NodeKind::View { input, view } = &node.kind
                 && let NodeKind::Reduce { axes, .. } = &input.kind
                 && *view == drop_axes_view(input, axes)
             {
-                return Ok(apply_view(input, View::whole(&input.shape())));
+                return Ok(apply_view(input, View::identity(&input.shape())));
             }
             let problem = "keepdims must directly follow a reduction, as in x.mean(0).keepdims()";
             Err(BuildError::Shape(problem.to_owned()))
@@ -63,9 +63,9 @@ impl AnyArray {
 fn reduce_node(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<Node, BuildError> {
     let dtype = reduction.result(node.dtype)?;
     let is_reduced = |axis: &usize| axes.get(*axis) == Some(&true);
-    let folded = (0..axes.len()).filter(is_reduced).count();
+    let reduced_count = (0..axes.len()).filter(is_reduced).count();
     match reduction.fold {
-        Fold::ArgMin | Fold::ArgMax if folded != 1 && folded != axes.len() => {
+        Fold::ArgMin | Fold::ArgMax if reduced_count != 1 && reduced_count != axes.len() => {
             let name = reduction.name();
             return Err(BuildError::Shape(format!("{name} returns one index: reduce one axis, or All")));
         }
@@ -77,19 +77,19 @@ fn reduce_node(node: &Arc<Node>, reduction: Reduction, axes: &[bool]) -> Result<
         }
         _ => {}
     }
-    let cuts = node.grid.axes.iter().zip(axes);
-    let cuts = cuts.map(|(cuts, is_reduced)| if *is_reduced { Cuts::whole(1) } else { cuts.clone() });
+    let input_axes = node.grid.axes.iter().zip(axes);
+    let output_axes = input_axes.map(|(chunks, is_reduced)| if *is_reduced { Cuts::whole(1) } else { chunks.clone() });
     let kind = NodeKind::Reduce { input: Arc::clone(node), reduction, axes: axes.to_vec() };
-    Ok(Node { dtype, grid: Grid { axes: cuts.collect() }, kind })
+    Ok(Node { dtype, grid: Grid { axes: output_axes.collect() }, kind })
 }
 
 macro_rules! reductions {
-    ($bound:ident: $($(#[$doc:meta])* $name:ident $fold:ident gives $result:ty;)*) => {
+    ($bound:ident: $($(#[$doc:meta])* $name:ident $fold:ident => $result:ty;)*) => {
         impl<T: $bound> Array<T> {
             $($(#[$doc])*
             #[track_caller]
             pub fn $name(&self, axes: impl Into<Axes>) -> Array<$result> {
-                Array::of(self.untyped().reduce(Reduction::new(Fold::$fold), axes))
+                Array::from_untyped(self.untyped().reduce(Reduction::new(Fold::$fold), axes))
             })*
         }
     };
@@ -101,7 +101,7 @@ macro_rules! nan_reductions {
             $($(#[$doc])*
             #[track_caller]
             pub fn $name(&self, axes: impl Into<Axes>) -> Array<T> {
-                Array::of(self.untyped().reduce(Reduction { fold: $fold, skips_nan: true }, axes))
+                Array::from_untyped(self.untyped().reduce(Reduction { fold: $fold, skips_nan: true }, axes))
             })*
         }
     };
@@ -117,13 +117,13 @@ reductions! { Number:
     ///
     /// # async fn run(rain: Array<f64>) -> Result<(), ArrayError> {
     /// let by_day = rain.sum([1, 2]);
-    /// println!("{} in all, and {}", rain.sum(All).value().await?, by_day.show().await?);
+    /// println!("{} in total, and {}", rain.sum(All).value().await?, by_day.show().await?);
     /// # Ok(())
     /// # }
     /// ```
-    sum Sum gives T::Sum;
+    sum Sum => T::Sum;
     /// The product of the elements along `axes`, with the type of [`sum`](Array::sum). The product of no elements is 1.
-    prod Prod gives T::Sum;
+    prod Prod => T::Sum;
     /// The mean of the elements along `axes`: `f64` for integers. The mean of no elements is NaN.
     ///
     /// ```no_run
@@ -132,29 +132,29 @@ reductions! { Number:
     /// &temperature - temperature.mean(-1).keepdims()
     /// # }
     /// ```
-    mean Mean gives T::Mean;
+    mean Mean => T::Mean;
 }
 
 reductions! { Real:
     /// The smallest element along `axes`; NaN if one is NaN.
-    min Min gives T;
+    min Min => T;
     /// The largest element along `axes`; NaN if one is NaN.
-    max Max gives T;
+    max Max => T;
     /// The index of the first smallest element along an axis, or in the order of all elements for [`All`](crate::All).
     /// NaN counts as the smallest.
-    argmin ArgMin gives i64;
+    argmin ArgMin => i64;
     /// The index of the first largest element along an axis, or in the order of all elements for [`All`](crate::All).
     /// NaN counts as the largest.
-    argmax ArgMax gives i64;
+    argmax ArgMax => i64;
 }
 
 reductions! { Element:
     /// True where any element along `axes` is true, or not 0.
-    any Any gives bool;
+    any Any => bool;
     /// True where all elements along `axes` are true, or not 0.
-    all All gives bool;
+    all All => bool;
     /// The number of elements along `axes` that are true, or not 0.
-    count_nonzero CountNonzero gives i64;
+    count_nonzero CountNonzero => i64;
 }
 
 nan_reductions! {
@@ -186,7 +186,7 @@ impl<T: Element> Array<T> {
     /// ```
     #[track_caller]
     pub fn keepdims(&self) -> Array<T> {
-        Array::of(self.untyped().keepdims())
+        Array::from_untyped(self.untyped().keepdims())
     }
 }
 
@@ -200,7 +200,7 @@ impl<T: Real> Array<T> {
     /// As [`var`](Array::var), with the divisor `n - correction` (NumPy's `ddof`). Use 1 for the sample variance.
     #[track_caller]
     pub fn var_with(&self, axes: impl Into<Axes>, correction: f64) -> Array<T::Mean> {
-        Array::of(self.untyped().reduce(Reduction::new(Fold::Var { correction }), axes))
+        Array::from_untyped(self.untyped().reduce(Reduction::new(Fold::Var { correction }), axes))
     }
 
     /// The standard deviation of the elements along `axes`, the square root of [`var`](Array::var).
@@ -212,7 +212,7 @@ impl<T: Real> Array<T> {
     /// As [`std`](Array::std), with the correction of [`var_with`](Array::var_with).
     #[track_caller]
     pub fn std_with(&self, axes: impl Into<Axes>, correction: f64) -> Array<T::Mean> {
-        Array::of(self.untyped().reduce(Reduction::new(Fold::Std { correction }), axes))
+        Array::from_untyped(self.untyped().reduce(Reduction::new(Fold::Std { correction }), axes))
     }
 }
 
@@ -220,25 +220,25 @@ impl<T: Float> Array<T> {
     /// As [`nanvar`](Array::nanvar), with the correction of [`var_with`](Array::var_with).
     #[track_caller]
     pub fn nanvar_with(&self, axes: impl Into<Axes>, correction: f64) -> Array<T> {
-        Array::of(self.untyped().reduce(Reduction { fold: Fold::Var { correction }, skips_nan: true }, axes))
+        Array::from_untyped(self.untyped().reduce(Reduction { fold: Fold::Var { correction }, skips_nan: true }, axes))
     }
 
     /// As [`nanstd`](Array::nanstd), with the correction of [`var_with`](Array::var_with).
     #[track_caller]
     pub fn nanstd_with(&self, axes: impl Into<Axes>, correction: f64) -> Array<T> {
-        Array::of(self.untyped().reduce(Reduction { fold: Fold::Std { correction }, skips_nan: true }, axes))
+        Array::from_untyped(self.untyped().reduce(Reduction { fold: Fold::Std { correction }, skips_nan: true }, axes))
     }
 
     /// As [`argmin`](Array::argmin), ignoring NaN.
     #[track_caller]
     pub fn nanargmin(&self, axes: impl Into<Axes>) -> Array<i64> {
-        Array::of(self.untyped().reduce(Reduction { fold: Fold::ArgMin, skips_nan: true }, axes))
+        Array::from_untyped(self.untyped().reduce(Reduction { fold: Fold::ArgMin, skips_nan: true }, axes))
     }
 
     /// As [`argmax`](Array::argmax), ignoring NaN.
     #[track_caller]
     pub fn nanargmax(&self, axes: impl Into<Axes>) -> Array<i64> {
-        Array::of(self.untyped().reduce(Reduction { fold: Fold::ArgMax, skips_nan: true }, axes))
+        Array::from_untyped(self.untyped().reduce(Reduction { fold: Fold::ArgMax, skips_nan: true }, axes))
     }
 }
 
@@ -262,6 +262,6 @@ impl Array<bool> {
     /// ```
     #[track_caller]
     pub fn mean(&self, axes: impl Into<Axes>) -> Array<f64> {
-        Array::of(self.untyped().reduce(Reduction::new(Fold::Mean), axes))
+        Array::from_untyped(self.untyped().reduce(Reduction::new(Fold::Mean), axes))
     }
 }

@@ -8,21 +8,21 @@ use crate::{All, Array, Blocks};
 #[tokio::test(flavor = "multi_thread")]
 async fn reductions_match_ndarray_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = Array3::from_shape_fn((4, 5, 6), |(a, b, c)| ((a * 30 + b * 6 + c) * 7 % 120) as f64);
+    let reference = Array3::from_shape_fn((4, 5, 6), |(a, b, c)| ((a * 30 + b * 6 + c) * 7 % 120) as f64);
     for blocks in [[0, 0, 0], [3, 2, 4], [1, 5, 1]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
-        assert_eq!(x.sum(All).value().await.unwrap(), plain.sum());
-        assert_eq!(x.sum(1).compute().await.unwrap(), plain.sum_axis(Axis(1)).into_dyn());
-        let largest = plain.map_axis(Axis(2), |line| line.fold(f64::MIN, |most, x| most.max(*x)));
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
+        assert_eq!(x.sum(All).value().await.unwrap(), reference.sum());
+        assert_eq!(x.sum(1).compute().await.unwrap(), reference.sum_axis(Axis(1)).into_dyn());
+        let largest = reference.map_axis(Axis(2), |lane| lane.fold(f64::MIN, |max, x| max.max(*x)));
         assert_eq!(x.max(-1).compute().await.unwrap(), largest.into_dyn());
-        let means = plain.sum_axis(Axis(2)).sum_axis(Axis(0)) / 24.0;
+        let means = reference.sum_axis(Axis(2)).sum_axis(Axis(0)) / 24.0;
         assert_eq!(x.mean([0, -1]).compute().await.unwrap(), means.into_dyn());
         let deviation = x.std_with(All, 1.0).value().await.unwrap();
-        assert!((deviation - plain.std(1.0)).abs() < 1e-12, "{deviation}");
-        let index = plain.iter().position(|x| *x == 119.0).unwrap() as i64;
+        assert!((deviation - reference.std(1.0)).abs() < 1e-12, "{deviation}");
+        let index = reference.iter().position(|x| *x == 119.0).unwrap() as i64;
         assert_eq!(x.argmax(All).value().await.unwrap(), index);
         let indices =
-            plain.map_axis(Axis(0), |line| (0..4).min_by(|a, b| line[*a].total_cmp(&line[*b])).unwrap() as i64);
+            reference.map_axis(Axis(0), |lane| (0..4).min_by(|a, b| lane[*a].total_cmp(&lane[*b])).unwrap() as i64);
         assert_eq!(x.argmin(0).compute().await.unwrap(), indices.into_dyn());
         let centred = (&x - x.mean(0).keepdims()).sum(0).abs().max(All);
         assert!(centred.value().await.unwrap() < 1e-12);

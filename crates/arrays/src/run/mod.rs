@@ -27,13 +27,13 @@ pub(crate) use self::plan::{MergeLevel, Plan, PlanConfig, PlanStep, plan};
 use self::submit::Submission;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
-use crate::node::{Materialized, Node, id_of};
+use crate::node::{Materialized, Node, node_id};
 
 /// One computation, in which each array is computed at most once.
 pub(crate) struct Run {
     cluster: Cluster,
     /// The materialized arrays by node id. The nodes are kept alive, so that their ids are not reused.
-    held: Mutex<HashMap<usize, (Arc<Node>, Materialized)>>,
+    cache: Mutex<HashMap<usize, (Arc<Node>, Materialized)>>,
 }
 
 /// Submits the tasks of an array. Does not wait for them.
@@ -50,14 +50,15 @@ pub(crate) async fn materialize(array: &AnyArray) -> Result<Materialized, ArrayE
 /// # Errors
 /// As [`materialize`].
 pub(crate) async fn materialize_all(arrays: &[&AnyArray]) -> Result<Vec<Materialized>, ArrayError> {
-    let mut all: Vec<Option<Materialized>> = vec![None; arrays.len()];
-    while let Some(first) = all.iter().position(Option::is_none) {
-        let own: Vec<usize> = (first..arrays.len()).filter(|at| arrays[*at].has_same_client(arrays[first])).collect();
-        let nodes = own.iter().map(|at| arrays[*at].node()).collect::<Result<Vec<_>, _>>()?;
+    let mut results: Vec<Option<Materialized>> = vec![None; arrays.len()];
+    while let Some(first) = results.iter().position(Option::is_none) {
+        let same_client: Vec<usize> =
+            (first..arrays.len()).filter(|index| arrays[*index].has_same_client(arrays[first])).collect();
+        let nodes = same_client.iter().map(|index| arrays[*index].node()).collect::<Result<Vec<_>, _>>()?;
         let blocks = Run::new(arrays[first].cluster()).materialize_all(&nodes).await?;
-        own.into_iter().zip(blocks).for_each(|(at, blocks)| all[at] = Some(blocks));
+        same_client.into_iter().zip(blocks).for_each(|(index, blocks)| results[index] = Some(blocks));
     }
-    Ok(all.into_iter().flatten().collect())
+    Ok(results.into_iter().flatten().collect())
 }
 
 impl PlanConfig {
@@ -66,13 +67,18 @@ impl PlanConfig {
         // If no worker has a limit, everything fits.
         let memory = cluster.memory_per_thread().map(|nbytes| nbytes.saturating_mul(cluster.nthreads().into()));
         let cache_bytes = memory.map_or(usize::MAX, |nbytes| usize::try_from(nbytes / 4).unwrap_or(usize::MAX));
-        PlanConfig { workers: cluster.workers(), saved_bytes: 64 << 10, reduced_bytes: 32 << 20, cache_bytes }
+        PlanConfig {
+            workers: cluster.workers(),
+            min_split_savings: 64 << 10,
+            bytes_per_reduce_task: 32 << 20,
+            cache_bytes,
+        }
     }
 }
 
 impl Run {
     pub(crate) fn new(cluster: &Cluster) -> Run {
-        Run { cluster: cluster.clone(), held: Mutex::default() }
+        Run { cluster: cluster.clone(), cache: Mutex::default() }
     }
 
     /// Submits the tasks of a node, at most once per run, and returns its blocks without waiting for them.
@@ -80,8 +86,8 @@ impl Run {
     /// # Errors
     /// If the plan is not valid, or an algorithm within it cannot submit its tasks.
     pub(crate) async fn materialize(&self, node: &Arc<Node>) -> Result<Materialized, ArrayError> {
-        let mut held = self.materialize_all(&[node]).await?;
-        held.pop().ok_or_else(|| ArrayError::Data("an array has no blocks".to_owned()))
+        let mut materialized = self.materialize_all(&[node]).await?;
+        materialized.pop().ok_or_else(|| ArrayError::Data("an array has no blocks".to_owned()))
     }
 
     /// Plans and submits several nodes together: shared inputs are computed once, and reductions of the same input
@@ -91,12 +97,12 @@ impl Run {
     /// As [`materialize`](Run::materialize).
     pub(crate) async fn materialize_all(&self, nodes: &[&Arc<Node>]) -> Result<Vec<Materialized>, ArrayError> {
         let plan = {
-            let known = self.known();
-            let held = |node: &Arc<Node>| known.get(&id_of(node)).map(|(_, held)| held.clone());
-            plan(nodes, &held, PlanConfig::of(&self.cluster))?
+            let cache = self.lock_cache();
+            let lookup = |node: &Arc<Node>| cache.get(&node_id(node)).map(|(_, materialized)| materialized.clone());
+            plan(nodes, &lookup, PlanConfig::of(&self.cluster))?
         };
         let mut submission = Submission::new(&self.cluster, &plan);
-        for (number, step) in plan.steps.iter().enumerate() {
+        for (step_index, step) in plan.steps.iter().enumerate() {
             let PlanStep::Submitted { node, inputs, algorithm } = step else { continue };
             let mut blocks = Vec::with_capacity(inputs.len());
             for input in inputs {
@@ -108,24 +114,24 @@ impl Run {
                 let name = algorithm.name();
                 return Err(ArrayError::Data(format!("{name} has submitted {found} blocks instead of {expected}")));
             }
-            let held = Materialized { dtype: node.dtype, grid: node.grid.clone(), blocks: outputs.into() };
-            self.remember(node, &held);
-            submission.hold(number, held);
+            let materialized = Materialized { dtype: node.dtype, grid: node.grid.clone(), blocks: outputs.into() };
+            self.insert_cached(node, &materialized);
+            submission.record_blocks(step_index, materialized);
         }
         let mut results = Vec::with_capacity(nodes.len());
         for (node, result) in nodes.iter().zip(&plan.results) {
-            let held = submission.materialize(*result).await?;
-            self.remember(node, &held);
-            results.push(held);
+            let materialized = submission.materialize(*result).await?;
+            self.insert_cached(node, &materialized);
+            results.push(materialized);
         }
         Ok(results)
     }
 
-    fn remember(&self, node: &Arc<Node>, held: &Materialized) {
-        self.known().insert(id_of(node), (Arc::clone(node), held.clone()));
+    fn insert_cached(&self, node: &Arc<Node>, materialized: &Materialized) {
+        self.lock_cache().insert(node_id(node), (Arc::clone(node), materialized.clone()));
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<usize, (Arc<Node>, Materialized)>> {
-        self.held.lock()
+    fn lock_cache(&self) -> MutexGuard<'_, HashMap<usize, (Arc<Node>, Materialized)>> {
+        self.cache.lock()
     }
 }

@@ -1,6 +1,6 @@
 //! The physical planner: divides the node graph into steps, each a set of tasks of one kind. Nothing is submitted here.
 //!
-//! A plan's size does not depend on the number of blocks: the tasks of a step are numbered, and [`Plan::needs`]
+//! A plan's size does not depend on the number of blocks: the tasks of a step are numbered, and [`Plan::dependencies`]
 //! computes a task's dependencies on demand.
 
 use std::collections::HashMap;
@@ -11,8 +11,8 @@ use starling_kernels::{KernelError, Reduction};
 use super::splits;
 use crate::grid::Grid;
 use crate::node::views::drop_axes_view;
-use crate::node::{Algorithm, Materialized, Node, NodeKind, id_of, inputs_of};
-use crate::stage::{Draft, NodeRoles, Stage, StageOutput, draft, order_nodes};
+use crate::node::{Algorithm, Materialized, Node, NodeKind, inputs_of, node_id};
+use crate::stage::{NodeRoles, Stage, StageDraft, StageOutput, draft, order_nodes};
 use crate::tasks::{Ending, Splitting};
 
 /// The fan-in of the reduction tree.
@@ -33,9 +33,9 @@ pub(crate) struct PlanConfig {
     /// The number of workers. Blocks are split only if there are several.
     pub(crate) workers: usize,
     /// The average transfer that splitting must save per task, to be worth the additional tasks.
-    pub(crate) saved_bytes: usize,
+    pub(crate) min_split_savings: usize,
     /// The number of input bytes that one task reduces.
-    pub(crate) reduced_bytes: usize,
+    pub(crate) bytes_per_reduce_task: usize,
     /// The memory budget for materializing shared nodes instead of recomputing them.
     pub(crate) cache_bytes: usize,
 }
@@ -86,10 +86,10 @@ impl MergeLevel {
     }
 
     /// The partial results that a task merges.
-    fn needs(self, task: usize) -> impl Iterator<Item = (usize, usize)> {
+    fn dependencies(self, task: usize) -> impl Iterator<Item = (usize, usize)> {
         let (result, part) = (task / self.merges(), task % self.merges());
         let end = self.count.min((part + 1) * self.fan_in);
-        (part * self.fan_in..end).map(move |number| (self.from, result * self.count + number))
+        (part * self.fan_in..end).map(move |index| (self.from, result * self.count + index))
     }
 }
 
@@ -97,7 +97,7 @@ impl Plan<'_> {
     /// The number of tasks of a step, or of its blocks if it has no tasks of its own.
     pub(crate) fn tasks(&self, step: usize) -> usize {
         match &self.steps[step] {
-            PlanStep::Materialized(held) => held.blocks.len(),
+            PlanStep::Materialized(materialized) => materialized.blocks.len(),
             PlanStep::Stage { stage, .. } => stage.tasks(),
             PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => {
                 partials.results * partials.merges()
@@ -108,13 +108,15 @@ impl Plan<'_> {
     }
 
     /// The dependencies of a task as `(step, task)`, in the order of its inputs.
-    pub(crate) fn needs(&self, step: usize, task: usize) -> Vec<(usize, usize)> {
+    pub(crate) fn dependencies(&self, step: usize, task: usize) -> Vec<(usize, usize)> {
         match &self.steps[step] {
             PlanStep::Materialized(_) | PlanStep::Submitted { .. } => Vec::new(),
             PlanStep::Stage { stage, inputs, .. } => {
-                stage.needs(task).into_iter().map(|(input, block)| (inputs[input as usize], block)).collect()
+                stage.dependencies(task).into_iter().map(|(input, block)| (inputs[input as usize], block)).collect()
             }
-            PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => partials.needs(task).collect(),
+            PlanStep::Merge { partials, .. } | PlanStep::Finish { partials, .. } => {
+                partials.dependencies(task).collect()
+            }
             PlanStep::Split { from, .. } => vec![(*from, task)],
         }
     }
@@ -125,19 +127,20 @@ impl Plan<'_> {
     /// get a count of at least [`UNKNOWN_USES`].
     pub(crate) fn uses(&self, tasks_max: usize) -> Vec<Vec<u32>> {
         let mut uses: Vec<Vec<u32>> = (0..self.steps.len()).map(|step| vec![0; self.tasks(step)]).collect();
-        let add = |uses: &mut [u32], more: u32| uses.iter_mut().for_each(|uses| *uses = uses.saturating_add(more));
+        let add = |uses: &mut [u32], count: u32| uses.iter_mut().for_each(|uses| *uses = uses.saturating_add(count));
         for result in &self.results {
             add(&mut uses[*result], 1);
         }
-        for (number, step) in self.steps.iter().enumerate().rev() {
+        for (step_index, step) in self.steps.iter().enumerate().rev() {
             match step {
                 PlanStep::Materialized(_) => {}
                 PlanStep::Submitted { inputs, .. } => inputs.iter().for_each(|input| add(&mut uses[*input], 1)),
                 // Materialized blocks need no use counts.
                 PlanStep::Stage { inputs, .. }
                     if inputs.iter().all(|input| matches!(self.steps[*input], PlanStep::Materialized(_))) => {}
-                PlanStep::Stage { stage, inputs, .. } if uses[number].len() > tasks_max => {
-                    let needed: Vec<usize> = (0..uses[number].len()).filter(|task| uses[number][*task] > 0).collect();
+                PlanStep::Stage { stage, inputs, .. } if uses[step_index].len() > tasks_max => {
+                    let needed: Vec<usize> =
+                        (0..uses[step_index].len()).filter(|task| uses[step_index][*task] > 0).collect();
                     for (input, is_blockwise) in inputs.iter().zip(stage.blockwise_inputs()) {
                         if !is_blockwise {
                             add(&mut uses[*input], UNKNOWN_USES);
@@ -149,9 +152,9 @@ impl Plan<'_> {
                     }
                 }
                 _ => {
-                    for task in 0..uses[number].len() {
-                        if uses[number][task] > 0 {
-                            for (step, task) in self.needs(number, task) {
+                    for task in 0..uses[step_index].len() {
+                        if uses[step_index][task] > 0 {
+                            for (step, task) in self.dependencies(step_index, task) {
                                 uses[step][task] = uses[step][task].saturating_add(1);
                             }
                         }
@@ -164,14 +167,14 @@ impl Plan<'_> {
 }
 
 /// Identifies reductions that share a pass: the ids of the values and the labels (0 if none), the axes, and the grid.
-type FoldKey<'a> = ([usize; 2], &'a [bool], &'a Grid);
+type PassKey<'a> = ([usize; 2], &'a [bool], &'a Grid);
 
 /// An item on the planner's explicit stack.
 enum PlannerWork<'a> {
     /// Plan the steps for this node.
-    Begin(&'a Arc<Node>),
+    Visit(&'a Arc<Node>),
     /// The inputs of this draft are planned.
-    Stage(&'a Arc<Node>, Box<Draft<'a>>),
+    Stage(&'a Arc<Node>, Box<StageDraft<'a>>),
     /// The inputs of this algorithm are planned.
     Submit(&'a Arc<Node>, &'a dyn Algorithm),
 }
@@ -180,56 +183,58 @@ struct Planner<'a> {
     config: PlanConfig,
     steps: Vec<PlanStep<'a>>,
     /// The step for each planned node.
-    known: HashMap<usize, usize>,
+    step_by_node: HashMap<usize, usize>,
     /// The reductions of each pass.
-    folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>>,
+    reductions_by_pass: HashMap<PassKey<'a>, Vec<&'a Arc<Node>>>,
     /// The partial results of the passes planned so far.
-    passes: HashMap<FoldKey<'a>, MergeLevel>,
+    passes: HashMap<PassKey<'a>, MergeLevel>,
     /// For reductions that are only used without their reduced axes, the view that drops these. The reduction's last
     /// tasks produce the view's blocks directly.
     dropping_views: HashMap<usize, &'a Arc<Node>>,
 }
 
-/// Plans the computation of some arrays together. `held` gives the blocks of nodes that were computed before.
+/// Plans the computation of some arrays together. `lookup` returns the blocks of nodes that were computed before.
 ///
 /// # Errors
 /// If the plan of the array is not valid.
 pub(crate) fn plan<'a>(
     roots: &[&'a Arc<Node>],
-    held: &dyn Fn(&Arc<Node>) -> Option<Materialized>,
+    lookup: &dyn Fn(&Arc<Node>) -> Option<Materialized>,
     config: PlanConfig,
 ) -> Result<Plan<'a>, KernelError> {
-    let is_materialized = |node: &Arc<Node>| held(node).is_some();
+    let is_materialized = |node: &Arc<Node>| lookup(node).is_some();
     let mut roles = NodeRoles::of(roots, &is_materialized, config.cache_bytes);
-    let mut folds: HashMap<FoldKey<'a>, Vec<&'a Arc<Node>>> = HashMap::new();
+    let mut reductions_by_pass: HashMap<PassKey<'a>, Vec<&'a Arc<Node>>> = HashMap::new();
     let order = order_nodes(roots, &is_materialized);
     let dropping_views = find_axis_dropping_views(roots, &order, &is_materialized, &roles);
     for node in order {
-        if let Some((key, _)) = fold_of(node).filter(|_| !is_materialized(node)) {
-            folds.entry(key).or_default().push(node);
+        if let Some((key, _)) = reduction_pass(node).filter(|_| !is_materialized(node)) {
+            reductions_by_pass.entry(key).or_default().push(node);
         }
     }
-    let (steps, known, passes) = (Vec::new(), HashMap::new(), HashMap::new());
-    let mut planner = Planner { config, steps, known, folds, passes, dropping_views };
-    let mut work: Vec<PlannerWork<'a>> = roots.iter().rev().copied().map(PlannerWork::Begin).collect();
+    let (steps, step_by_node, passes) = (Vec::new(), HashMap::new(), HashMap::new());
+    let mut planner = Planner { config, steps, step_by_node, reductions_by_pass, passes, dropping_views };
+    let mut work: Vec<PlannerWork<'a>> = roots.iter().rev().copied().map(PlannerWork::Visit).collect();
     while let Some(next) = work.pop() {
         match next {
-            PlannerWork::Begin(node) => {
+            PlannerWork::Visit(node) => {
                 let node = planner.reduction_of(node);
-                if planner.known.contains_key(&id_of(node)) || planner.finish(node) {
+                if planner.step_by_node.contains_key(&node_id(node)) || planner.finish(node) {
                     continue;
                 }
-                match (held(node), &node.kind) {
-                    (Some(held), _) => planner.add(node, PlanStep::Materialized(held)),
-                    (None, NodeKind::Materialized(held)) => planner.add(node, PlanStep::Materialized(held.clone())),
+                match (lookup(node), &node.kind) {
+                    (Some(materialized), _) => planner.add(node, PlanStep::Materialized(materialized)),
+                    (None, NodeKind::Materialized(materialized)) => {
+                        planner.add(node, PlanStep::Materialized(materialized.clone()))
+                    }
                     (None, NodeKind::Submitted { inputs, algorithm }) => {
                         work.push(PlannerWork::Submit(node, &**algorithm));
-                        work.extend(inputs.iter().rev().map(PlannerWork::Begin));
+                        work.extend(inputs.iter().rev().map(PlannerWork::Visit));
                     }
                     _ => {
                         let draft = planner.draft(node, &mut roles)?;
                         let inputs: Vec<PlannerWork<'a>> =
-                            draft.inputs.iter().rev().copied().map(PlannerWork::Begin).collect();
+                            draft.inputs.iter().rev().copied().map(PlannerWork::Visit).collect();
                         work.push(PlannerWork::Stage(node, Box::new(draft)));
                         work.extend(inputs);
                     }
@@ -237,23 +242,23 @@ pub(crate) fn plan<'a>(
             }
             PlannerWork::Stage(node, draft) => planner.stage(node, *draft)?,
             PlannerWork::Submit(node, algorithm) => {
-                let inputs = steps_of(&planner.known, inputs_of(node).iter())?;
+                let inputs = steps_of(&planner.step_by_node, inputs_of(node).iter())?;
                 planner.add(node, PlanStep::Submitted { node, inputs, algorithm });
             }
         }
     }
-    let results = steps_of(&planner.known, roots.iter().copied())?;
+    let results = steps_of(&planner.step_by_node, roots.iter().copied())?;
     Ok(Plan { steps: planner.steps, results })
 }
 
 /// If the node is a reduction, its pass and its aggregate.
-fn fold_of(node: &Arc<Node>) -> Option<(FoldKey<'_>, Reduction)> {
+fn reduction_pass(node: &Arc<Node>) -> Option<(PassKey<'_>, Reduction)> {
     match &node.kind {
         NodeKind::Reduce { input, reduction, axes } => {
-            Some((([id_of(input), 0], axes.as_slice(), &node.grid), *reduction))
+            Some((([node_id(input), 0], axes.as_slice(), &node.grid), *reduction))
         }
         NodeKind::Grouped { inputs: [input, labels], reduction, axes } => {
-            Some((([id_of(input), id_of(labels)], axes.as_slice(), &node.grid), *reduction))
+            Some((([node_id(input), node_id(labels)], axes.as_slice(), &node.grid), *reduction))
         }
         _ => None,
     }
@@ -269,28 +274,29 @@ fn find_axis_dropping_views<'a>(
     let computed = || order.iter().copied().filter(|node| !is_materialized(node));
     let mut uses: HashMap<usize, usize> = HashMap::new();
     for node in computed().flat_map(|node| inputs_of(node)).chain(roots.iter().copied()) {
-        *uses.entry(id_of(node)).or_default() += 1;
+        *uses.entry(node_id(node)).or_default() += 1;
     }
     let dropping_views = computed().filter_map(|node| {
         let NodeKind::View { input, view } = &node.kind else { return None };
         let NodeKind::Reduce { axes, .. } = &input.kind else { return None };
-        let kept = input.grid.axes.iter().zip(axes).filter(|(_, is_reduced)| !**is_reduced).map(|(cuts, _)| cuts);
-        let only_drops_axes = roles.is_kept(node)
+        let remaining_axes =
+            input.grid.axes.iter().zip(axes).filter(|(_, is_reduced)| !**is_reduced).map(|(chunks, _)| chunks);
+        let only_drops_axes = roles.is_materialized(node)
             && !is_materialized(input)
-            && uses.get(&id_of(input)) == Some(&1)
+            && uses.get(&node_id(input)) == Some(&1)
             && *view == drop_axes_view(input, axes)
-            && node.grid.axes.iter().eq(kept);
-        only_drops_axes.then_some((id_of(input), node))
+            && node.grid.axes.iter().eq(remaining_axes);
+        only_drops_axes.then_some((node_id(input), node))
     });
     dropping_views.collect()
 }
 
 /// The steps of nodes.
 fn steps_of<'n>(
-    known: &HashMap<usize, usize>,
+    step_by_node: &HashMap<usize, usize>,
     nodes: impl Iterator<Item = &'n Arc<Node>>,
 ) -> Result<Vec<usize>, KernelError> {
-    let step = |node| known.get(&id_of(node)).copied().ok_or(KernelError::Program("an input has no step"));
+    let step = |node| step_by_node.get(&node_id(node)).copied().ok_or(KernelError::Program("an input has no step"));
     nodes.map(step).collect()
 }
 
@@ -302,10 +308,10 @@ impl<'a> Planner<'a> {
 
     /// Adds the step that produces a node's blocks.
     fn add(&mut self, node: &Arc<Node>, step: PlanStep<'a>) {
-        let number = self.push(step);
-        self.known.insert(id_of(node), number);
-        if let Some(view) = self.dropping_views.get(&id_of(node)) {
-            self.known.insert(id_of(view), number);
+        let step_index = self.push(step);
+        self.step_by_node.insert(node_id(node), step_index);
+        if let Some(view) = self.dropping_views.get(&node_id(node)) {
+            self.step_by_node.insert(node_id(view), step_index);
         }
     }
 
@@ -313,7 +319,7 @@ impl<'a> Planner<'a> {
     fn reduction_of(&self, node: &'a Arc<Node>) -> &'a Arc<Node> {
         match &node.kind {
             NodeKind::View { input, .. }
-                if self.dropping_views.get(&id_of(input)).is_some_and(|view| Arc::ptr_eq(view, node)) =>
+                if self.dropping_views.get(&node_id(input)).is_some_and(|view| Arc::ptr_eq(view, node)) =>
             {
                 input
             }
@@ -322,36 +328,39 @@ impl<'a> Planner<'a> {
     }
 
     /// Builds a node's stage. Nodes that its tasks would recompute too often are marked for materialization.
-    fn draft(&self, node: &'a Arc<Node>, roles: &mut NodeRoles) -> Result<Draft<'a>, KernelError> {
-        let all = fold_of(node).and_then(|(key, _)| self.folds.get(&key));
-        let reductions: Vec<Reduction> =
-            all.into_iter().flatten().filter_map(|node| fold_of(node).map(|(_, reduction)| reduction)).collect();
+    fn draft(&self, node: &'a Arc<Node>, roles: &mut NodeRoles) -> Result<StageDraft<'a>, KernelError> {
+        let pass_nodes = reduction_pass(node).and_then(|(key, _)| self.reductions_by_pass.get(&key));
+        let reductions: Vec<Reduction> = pass_nodes
+            .into_iter()
+            .flatten()
+            .filter_map(|node| reduction_pass(node).map(|(_, reduction)| reduction))
+            .collect();
         loop {
-            let draft = draft(node, &reductions, self.config.reduced_bytes, roles)?;
+            let draft = draft(node, &reductions, self.config.bytes_per_reduce_task, roles)?;
             match draft.find_recomputed(self.config.cache_bytes) {
-                Some(repeated) if roles.keep(repeated) => {}
+                Some(recomputed) if roles.mark_materialized(recomputed) => {}
                 _ => return Ok(draft),
             }
         }
     }
 
     /// Adds the steps of a stage whose inputs are planned.
-    fn stage(&mut self, node: &'a Arc<Node>, draft: Draft<'a>) -> Result<(), KernelError> {
-        let mut inputs = steps_of(&self.known, draft.inputs.iter().copied())?;
+    fn stage(&mut self, node: &'a Arc<Node>, draft: StageDraft<'a>) -> Result<(), KernelError> {
+        let mut inputs = steps_of(&self.step_by_node, draft.inputs.iter().copied())?;
         let mut stage = draft.stage;
-        let view = self.dropping_views.get(&id_of(node)).copied();
+        let view = self.dropping_views.get(&node_id(node)).copied();
         if let StageOutput::Reduce(spec) = &mut stage.output {
             spec.drops_axes = view.is_some();
         }
-        let PlanConfig { workers, saved_bytes, .. } = self.config;
-        let blocks = if workers > 1 { splits::plan_splits(&mut stage, saved_bytes) } else { Vec::new() };
+        let PlanConfig { workers, min_split_savings, .. } = self.config;
+        let blocks = if workers > 1 { splits::plan_splits(&mut stage, min_split_savings) } else { Vec::new() };
         let stage = Arc::new(stage);
         for (input, blocks) in blocks {
             let from = inputs[input];
             inputs[input] = self.push(PlanStep::Split { stage: Arc::clone(&stage), from, blocks });
         }
         let step = PlanStep::Stage { stage: Arc::clone(&stage), inputs, node: view.unwrap_or(node) };
-        let (StageOutput::Reduce(spec), Some((key, _))) = (&stage.output, fold_of(node)) else {
+        let (StageOutput::Reduce(spec), Some((key, _))) = (&stage.output, reduction_pass(node)) else {
             self.add(node, step);
             return Ok(());
         };
@@ -362,7 +371,7 @@ impl<'a> Planner<'a> {
         let result_bytes = node.grid.largest().saturating_mul(node.dtype.nbytes());
         let fan_in = if result_bytes <= SMALL_BYTES { FAN_IN_SMALL } else { FAN_IN };
         let from = self.push(step);
-        let (results, count) = (node.grid.count(), spec.runs(&stage.grid));
+        let (results, count) = (node.grid.count(), spec.tasks_per_block(&stage.grid));
         let nbytes = result_bytes.saturating_mul(spec.reductions.len());
         let mut partials = MergeLevel { from, results, count, fan_in, nbytes };
         while partials.count > fan_in {
@@ -376,16 +385,18 @@ impl<'a> Planner<'a> {
 
     /// Adds the last step of a reduction if there are partial results for it. Returns false if there are none.
     fn finish(&mut self, node: &'a Arc<Node>) -> bool {
-        let Some((key, reduction)) = fold_of(node) else { return false };
+        let Some((key, reduction)) = reduction_pass(node) else { return false };
         let Some(partials) = self.passes.get(&key).copied() else { return false };
-        let all = self.folds.get(&key);
-        let Some(number) = all.and_then(|all| all.iter().position(|other| Arc::ptr_eq(other, node))) else {
+        let pass_nodes = self.reductions_by_pass.get(&key);
+        let Some(position) =
+            pass_nodes.and_then(|pass_nodes| pass_nodes.iter().position(|other| Arc::ptr_eq(other, node)))
+        else {
             return false;
         };
         let dtype = inputs_of(node).first().map_or(node.dtype, |input| input.dtype);
-        let view = self.dropping_views.get(&id_of(node)).copied();
+        let view = self.dropping_views.get(&node_id(node)).copied();
         let dropped = if view.is_some() { key.1.to_vec() } else { Vec::new() };
-        let ending = Ending { number, reduction, dtype, dropped };
+        let ending = Ending { number: position, reduction, dtype, dropped };
         self.add(node, PlanStep::Finish { partials, ending, node: view.unwrap_or(node) });
         true
     }

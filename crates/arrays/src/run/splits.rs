@@ -9,16 +9,16 @@ use std::collections::BTreeMap;
 use starling_kernels::Dims;
 
 use crate::source::{BlockKey, StageInput};
-use crate::stage::{Stage, position_of};
+use crate::stage::{Stage, unravel_index};
 use crate::tasks::Splitting;
 
 /// The blocks of an input to split; `None` for those that no task needs.
 pub(super) type SplitBlocks = Vec<Option<Splitting>>;
 
-/// Chooses the inputs to split, and marks them in the stage. Splitting must save `saved_bytes` per task on average.
-/// Returns the numbers of these inputs, with their blocks.
-pub(super) fn plan_splits(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, SplitBlocks)> {
-    for input in find_wasteful_inputs(stage, saved_bytes) {
+/// Chooses the inputs to split, and marks them in the stage. Splitting must save `min_split_savings` per task on
+/// average. Returns the numbers of these inputs, with their blocks.
+pub(super) fn plan_splits(stage: &mut Stage, min_split_savings: usize) -> Vec<(usize, SplitBlocks)> {
+    for input in find_wasteful_inputs(stage, min_split_savings) {
         stage.inputs[input].is_split = true;
     }
     if !stage.inputs.iter().any(|input| input.is_split) {
@@ -27,17 +27,17 @@ pub(super) fn plan_splits(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, 
     let counts = stage.counts();
     let mut needed: BTreeMap<BlockKey, (Dims, Dims)> = BTreeMap::new();
     for task in 0..stage.tasks() {
-        let position = position_of(&counts, task);
-        for key in stage.needs(task).into_iter().filter(|key| stage.is_split(key.0)) {
+        let position = unravel_index(&counts, task);
+        for key in stage.dependencies(task).into_iter().filter(|key| stage.is_split(key.0)) {
             let (first, last) = needed.entry(key).or_insert_with(|| (position.clone(), position.clone()));
-            first.iter_mut().zip(&position).for_each(|(first, at)| *first = (*first).min(*at));
-            last.iter_mut().zip(&position).for_each(|(last, at)| *last = (*last).max(*at));
+            first.iter_mut().zip(&position).for_each(|(first, index)| *first = (*first).min(*index));
+            last.iter_mut().zip(&position).for_each(|(last, index)| *last = (*last).max(*index));
         }
     }
     stage.sides = Dims::from_elem(1, counts.len());
     for (first, last) in needed.values() {
         let sides = first.iter().zip(last).map(|(first, last)| last - first + 1);
-        stage.sides.iter_mut().zip(sides).for_each(|(side, own)| *side = (*side).max(own));
+        stage.sides.iter_mut().zip(sides).for_each(|(side, extent)| *side = (*side).max(extent));
     }
     let split = stage.inputs.iter().enumerate().filter(|(_, input)| input.is_split);
     let blocks = split.map(|(input, StageInput { grid, .. })| {
@@ -51,7 +51,7 @@ pub(super) fn plan_splits(stage: &mut Stage, saved_bytes: usize) -> Vec<(usize, 
 }
 
 /// The inputs of which tasks would fetch much more than they need.
-fn find_wasteful_inputs(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
+fn find_wasteful_inputs(stage: &Stage, min_split_savings: usize) -> Vec<usize> {
     let sample = if stage.inputs.is_empty() { Vec::new() } else { stage.sample() };
     let mut fetched = vec![(0, 0); stage.inputs.len()];
     for task in &sample {
@@ -69,8 +69,9 @@ fn find_wasteful_inputs(stage: &Stage, saved_bytes: usize) -> Vec<usize> {
             *fetched = (fetched.0 - largest.0, fetched.1 - largest.1);
         }
     }
-    let is_wasteful = |(whole, wanted): (usize, usize)| {
-        whole > wanted / 2 * 3 && whole.saturating_sub(wanted) > saved_bytes.saturating_mul(sample.len())
+    let is_wasteful = |(fetched_bytes, needed_bytes): (usize, usize)| {
+        fetched_bytes > needed_bytes / 2 * 3
+            && fetched_bytes.saturating_sub(needed_bytes) > min_split_savings.saturating_mul(sample.len())
     };
     (0..fetched.len()).filter(|input| is_wasteful(fetched[*input])).collect()
 }

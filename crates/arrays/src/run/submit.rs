@@ -22,14 +22,14 @@ const CHECKPOINTS_MAX: usize = 16;
 
 /// The largest step whose dependencies are counted before submission starts, at some microseconds per task. The inputs
 /// of larger steps are kept until all tasks are submitted.
-const COUNTED_MAX: usize = 64 * 1024;
+const COUNTED_TASKS_MAX: usize = 64 * 1024;
 
 /// The state of submitting one plan.
 pub(super) struct Submission<'a> {
     cluster: &'a Cluster,
     plan: &'a Plan<'a>,
     /// For each step, the blocks that its algorithm has submitted.
-    held: Vec<Option<Materialized>>,
+    algorithm_outputs: Vec<Option<Materialized>>,
     /// For each step, the outputs that unsubmitted tasks still need.
     outputs: Vec<HashMap<usize, Future<AnyBlock>>>,
     /// For each task, the number of its unsubmitted dependents.
@@ -38,16 +38,16 @@ pub(super) struct Submission<'a> {
     stages: HashMap<usize, SharedStage>,
     submitted: usize,
     /// The checkpoints: tasks that the scheduler may not have accepted yet.
-    unaccepted: VecDeque<Future<AnyBlock>>,
+    checkpoints: VecDeque<Future<AnyBlock>>,
 }
 
 /// A task whose dependencies are being submitted.
 struct PendingTask {
     step: usize,
     task: usize,
-    needs: Vec<(usize, usize)>,
+    dependencies: Vec<(usize, usize)>,
     /// The number of dependencies visited so far.
-    seen: usize,
+    visited: usize,
 }
 
 impl<'a> Submission<'a> {
@@ -56,18 +56,18 @@ impl<'a> Submission<'a> {
         Submission {
             cluster,
             plan,
-            held: vec![None; steps],
+            algorithm_outputs: vec![None; steps],
             outputs: vec![HashMap::new(); steps],
-            uses: plan.uses(COUNTED_MAX),
+            uses: plan.uses(COUNTED_TASKS_MAX),
             stages: HashMap::new(),
             submitted: 0,
-            unaccepted: VecDeque::new(),
+            checkpoints: VecDeque::new(),
         }
     }
 
     /// Records the blocks that a step's algorithm has submitted.
-    pub(super) fn hold(&mut self, step: usize, held: Materialized) {
-        self.held[step] = Some(held);
+    pub(super) fn record_blocks(&mut self, step: usize, materialized: Materialized) {
+        self.algorithm_outputs[step] = Some(materialized);
     }
 
     /// Submits all tasks of a step and their dependencies, and returns its blocks.
@@ -75,8 +75,8 @@ impl<'a> Submission<'a> {
     /// # Errors
     /// If a stage cannot be encoded.
     pub(super) async fn materialize(&mut self, step: usize) -> Result<Materialized, ArrayError> {
-        if let Some(held) = self.materialized_step(step) {
-            return Ok(held.clone());
+        if let Some(materialized) = self.materialized_step(step) {
+            return Ok(materialized.clone());
         }
         let plan = self.plan;
         let (PlanStep::Stage { node, .. } | PlanStep::Finish { node, .. }) = &plan.steps[step] else {
@@ -92,8 +92,8 @@ impl<'a> Submission<'a> {
 
     fn materialized_step(&self, step: usize) -> Option<&Materialized> {
         match &self.plan.steps[step] {
-            PlanStep::Materialized(held) => Some(held),
-            _ => self.held[step].as_ref(),
+            PlanStep::Materialized(materialized) => Some(materialized),
+            _ => self.algorithm_outputs[step].as_ref(),
         }
     }
 
@@ -104,20 +104,20 @@ impl<'a> Submission<'a> {
             pending.push(self.pending(step, task));
         }
         while let Some(last) = pending.last_mut() {
-            if let Some((step, task)) = last.needs.get(last.seen).copied() {
-                last.seen += 1;
+            if let Some((step, task)) = last.dependencies.get(last.visited).copied() {
+                last.visited += 1;
                 if self.materialized_step(step).is_none() && !self.outputs[step].contains_key(&task) {
                     pending.push(self.pending(step, task));
                 }
                 continue;
             }
-            if let Some(PendingTask { step, task, needs, .. }) = pending.pop() {
-                let output = self.output(step, task, &needs)?;
+            if let Some(PendingTask { step, task, dependencies, .. }) = pending.pop() {
+                let output = self.submit_task(step, task, &dependencies)?;
                 self.outputs[step].insert(task, output);
             }
             // Errors are ignored here, since the task's own future reports them.
-            while self.unaccepted.len() > CHECKPOINTS_MAX
-                && let Some(future) = self.unaccepted.pop_front()
+            while self.checkpoints.len() > CHECKPOINTS_MAX
+                && let Some(future) = self.checkpoints.pop_front()
             {
                 let _ = future.await;
             }
@@ -126,13 +126,13 @@ impl<'a> Submission<'a> {
     }
 
     fn pending(&self, step: usize, task: usize) -> PendingTask {
-        PendingTask { step, task, needs: self.plan.needs(step, task), seen: 0 }
+        PendingTask { step, task, dependencies: self.plan.dependencies(step, task), visited: 0 }
     }
 
     /// Returns a task's output for one dependent, and drops our reference after the last.
     fn consume_output(&mut self, step: usize, task: usize) -> Option<Future<AnyBlock>> {
-        if let Some(held) = self.materialized_step(step) {
-            return held.blocks.get(task).cloned();
+        if let Some(materialized) = self.materialized_step(step) {
+            return materialized.blocks.get(task).cloned();
         }
         let uses = self.uses[step].get_mut(task)?;
         *uses = uses.saturating_sub(1);
@@ -140,10 +140,15 @@ impl<'a> Submission<'a> {
     }
 
     /// Submits a task whose dependencies are submitted.
-    fn output(&mut self, step: usize, task: usize, needs: &[(usize, usize)]) -> Result<Future<AnyBlock>, ArrayError> {
+    fn submit_task(
+        &mut self,
+        step: usize,
+        task: usize,
+        dependencies: &[(usize, usize)],
+    ) -> Result<Future<AnyBlock>, ArrayError> {
         let plan = self.plan;
-        let mut inputs = Vec::with_capacity(needs.len());
-        for (step, task) in needs {
+        let mut inputs = Vec::with_capacity(dependencies.len());
+        for (step, task) in dependencies {
             let input = self.consume_output(*step, *task);
             inputs.push(input.ok_or_else(|| ArrayError::Data("a dependency of a task was not submitted".to_owned()))?);
         }
@@ -155,14 +160,14 @@ impl<'a> Submission<'a> {
                     return Ok(input.clone());
                 }
                 // Blocks that were split come last.
-                let is_whole = |(step, _): &&(usize, usize)| !matches!(plan.steps[*step], PlanStep::Split { .. });
-                let split = inputs.split_off(needs.iter().filter(is_whole).count());
-                stage_call(task, stage, self.shared(stage)?, inputs, split)
+                let is_unsplit = |(step, _): &&(usize, usize)| !matches!(plan.steps[*step], PlanStep::Split { .. });
+                let split = inputs.split_off(dependencies.iter().filter(is_unsplit).count());
+                stage_call(task, stage, self.shared_stage(stage)?, inputs, split)
             }
             PlanStep::Merge { reductions, .. } => merge_call(reductions, inputs),
             PlanStep::Finish { ending, .. } => finish_call(ending.clone(), inputs),
             PlanStep::Split { stage, blocks, .. } => match (blocks.get(task), inputs.pop()) {
-                (Some(Some(splitting)), Some(block)) => split_call(splitting.clone(), self.shared(stage)?, block),
+                (Some(Some(splitting)), Some(block)) => split_call(splitting.clone(), self.shared_stage(stage)?, block),
                 _ => return Err(ArrayError::Data("a split block has no dependent task".to_owned())),
             },
             PlanStep::Materialized(_) | PlanStep::Submitted { .. } => {
@@ -172,16 +177,16 @@ impl<'a> Submission<'a> {
         let output = self.cluster.submit(call);
         self.submitted += 1;
         if self.submitted.is_multiple_of(CHECKPOINT_INTERVAL) {
-            self.unaccepted.push_back(output.clone());
+            self.checkpoints.push_back(output.clone());
         }
         Ok(output)
     }
 
     /// The stage as an argument.
-    fn shared(&mut self, stage: &Arc<Stage>) -> Result<&SharedStage, ArrayError> {
+    fn shared_stage(&mut self, stage: &Arc<Stage>) -> Result<&SharedStage, ArrayError> {
         match self.stages.entry(Arc::as_ptr(stage).addr()) {
-            Entry::Occupied(known) => Ok(known.into_mut()),
-            Entry::Vacant(new) => Ok(new.insert(SharedStage::new(self.cluster, stage, stage.tasks())?)),
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(vacant) => Ok(vacant.insert(SharedStage::new(self.cluster, stage, stage.tasks())?)),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::LowerExp;
 use starling_kernels::{Chunk, Complex32, Complex64, Element, Kind, Scalar, with_element};
 
 /// The maximum number of decimals.
-const DIGITS: usize = 8;
+const DECIMALS_MAX: usize = 8;
 
 /// Formats a scalar.
 pub(super) fn format_scalar(value: Scalar) -> String {
@@ -31,7 +31,7 @@ trait FormatElements: Element {
     fn format_elements(values: Vec<Self>) -> Vec<String>;
 }
 
-macro_rules! plain {
+macro_rules! impl_for_integers {
     ($($type:ident)*) => {
         $(impl FormatElements for $type {
             fn format_elements(values: Vec<$type>) -> Vec<String> {
@@ -41,7 +41,7 @@ macro_rules! plain {
     };
 }
 
-macro_rules! floats {
+macro_rules! impl_for_floats {
     ($($type:ident)*) => {
         $(impl FormatElements for $type {
             fn format_elements(values: Vec<$type>) -> Vec<String> {
@@ -51,25 +51,25 @@ macro_rules! floats {
     };
 }
 
-macro_rules! complex {
+macro_rules! impl_for_complex {
     ($($type:ident)*) => {
         $(impl FormatElements for $type {
             fn format_elements(values: Vec<$type>) -> Vec<String> {
                 let real = format_floats(&values.iter().map(|value| value.re).collect::<Vec<_>>(), "");
                 let imaginary = format_floats(&values.iter().map(|value| value.im).collect::<Vec<_>>(), "+");
-                let both = real.iter().zip(&imaginary).map(|(real, imaginary)| {
+                let formatted = real.iter().zip(&imaginary).map(|(real, imaginary)| {
                     let digits = imaginary.trim_end();
                     format!("{real}{digits}j{}", &imaginary[digits.len()..])
                 });
-                both.collect()
+                formatted.collect()
             }
         })*
     };
 }
 
-plain! { i8 i16 i32 i64 u8 u16 u32 u64 }
-floats! { f32 f64 }
-complex! { Complex32 Complex64 }
+impl_for_integers! { i8 i16 i32 i64 u8 u16 u32 u64 }
+impl_for_floats! { f32 f64 }
+impl_for_complex! { Complex32 Complex64 }
 
 impl FormatElements for bool {
     fn format_elements(values: Vec<bool>) -> Vec<String> {
@@ -94,16 +94,16 @@ fn format_floats<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String>
     let powers = finite().map(|number| number.exponent.trim_start_matches('-').len());
     let exponent = powers.max().unwrap_or_default().max(2);
     let item = |(value, number): (&F, &Option<DecimalDigits>)| {
-        let Some(DecimalDigits { is_negative, whole, fraction: digits, exponent: power }) = number else {
+        let Some(DecimalDigits { is_negative, integer, fraction: digits, exponent: power }) = number else {
             let text = value.to_string().to_lowercase();
             return if text.starts_with('-') { text } else { format!("{plus}{text}") };
         };
         let sign = if *is_negative { "-" } else { plus };
         if has_exponents {
             let (power_sign, power) = power.strip_prefix('-').map_or(('+', power.as_str()), |power| ('-', power));
-            format!("{sign}{whole}.{digits:0<fraction$}e{power_sign}{power:0>exponent$}")
+            format!("{sign}{integer}.{digits:0<fraction$}e{power_sign}{power:0>exponent$}")
         } else {
-            format!("{sign}{whole}.{digits:<fraction$}")
+            format!("{sign}{integer}.{digits:<fraction$}")
         }
     };
     right_align(values.iter().zip(&numbers).map(item).collect())
@@ -112,15 +112,16 @@ fn format_floats<F: Element + LowerExp>(values: &[F], plus: &str) -> Vec<String>
 /// True if NumPy would use scientific notation.
 fn needs_exponents<F: Element>(values: &[F]) -> bool {
     let sizes = values.iter().map(|value| value.cast::<f64>().abs()).filter(|size| size.is_finite() && *size > 0.0);
-    let (least, most) = sizes.fold((f64::INFINITY, 0.0_f64), |(least, most), size| (least.min(size), most.max(size)));
+    let (smallest, largest) =
+        sizes.fold((f64::INFINITY, 0.0_f64), |(smallest, largest), size| (smallest.min(size), largest.max(size)));
     // The limit has the type of the elements, so that 0.0001 itself is not below it.
-    most >= 1e8 || least < F::of_f64(1e-4).cast::<f64>() || most / least > 1000.0
+    largest >= 1e8 || smallest < F::of_f64(1e-4).cast::<f64>() || largest / smallest > 1000.0
 }
 
 /// The decimal digits of a finite number, without trailing zeros.
 struct DecimalDigits {
     is_negative: bool,
-    whole: String,
+    integer: String,
     fraction: String,
     /// The exponent, with its sign if negative; empty in positional notation.
     exponent: String,
@@ -132,25 +133,25 @@ impl DecimalDigits {
         if !value.cast::<f64>().is_finite() {
             return None;
         }
-        // The shortest representation that round-trips, limited to `DIGITS` decimals.
+        // The shortest representation that round-trips, limited to `DECIMALS_MAX` decimals.
         let shortest = if has_exponent { format!("{value:e}") } else { value.to_string() };
-        let number = DecimalDigits::read(&shortest);
-        if number.fraction.len() <= DIGITS {
+        let number = DecimalDigits::parse(&shortest);
+        if number.fraction.len() <= DECIMALS_MAX {
             return Some(number);
         }
-        Some(DecimalDigits::read(&if has_exponent {
-            format!("{value:.DIGITS$e}")
+        Some(DecimalDigits::parse(&if has_exponent {
+            format!("{value:.DECIMALS_MAX$e}")
         } else {
-            format!("{value:.DIGITS$}")
+            format!("{value:.DECIMALS_MAX$}")
         }))
     }
 
-    fn read(text: &str) -> DecimalDigits {
+    fn parse(text: &str) -> DecimalDigits {
         let (digits, exponent) = text.split_once('e').unwrap_or((text, ""));
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+        let (integer, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         DecimalDigits {
-            is_negative: whole.starts_with('-'),
-            whole: whole.trim_start_matches('-').to_owned(),
+            is_negative: integer.starts_with('-'),
+            integer: integer.trim_start_matches('-').to_owned(),
             fraction: fraction.trim_end_matches('0').to_owned(),
             exponent: exponent.to_owned(),
         }

@@ -1,7 +1,7 @@
 //! Lays out formatted elements in rows and brackets, as NumPy does.
 
 /// The width of a line in characters.
-const LINE: usize = 75;
+const LINE_WIDTH: usize = 75;
 
 /// The formatted elements of an array, and its shape.
 pub(super) struct Layout<'a> {
@@ -20,26 +20,26 @@ impl<'a> Layout<'a> {
 
     /// Formats the array, which must have at least one axis and one element.
     pub(super) fn text(&self) -> String {
-        self.part(0, &self.items)
+        self.format_subarray(0, &self.items)
     }
 
     /// Formats the subarray whose first axis is `axis`.
-    fn part(&self, axis: usize, items: &[String]) -> String {
+    fn format_subarray(&self, axis: usize, items: &[String]) -> String {
         let inner_axes = self.shape.len() - axis - 1;
         if inner_axes == 0 {
-            return format!("[{}]", self.row(axis, items));
+            return format!("[{}]", self.format_row(axis, items));
         }
-        let parts = items.chunks(items.len() / self.shape[axis]).map(|items| self.part(axis + 1, items));
-        let parts = self.with_dots(axis, parts.collect());
+        let parts = items.chunks(items.len() / self.shape[axis]).map(|items| self.format_subarray(axis + 1, items));
+        let parts = self.insert_ellipsis(axis, parts.collect());
         // Each outer axis adds one blank line between its subarrays.
         format!("[{}]", parts.join(&format!("{}{}", "\n".repeat(inner_axes), " ".repeat(axis + 1))))
     }
 
     /// Formats the last axis, with line wrapping.
-    fn row(&self, axis: usize, items: &[String]) -> String {
-        let (indent, width) = (axis + 1, LINE - (axis + 1).min(LINE));
+    fn format_row(&self, axis: usize, items: &[String]) -> String {
+        let (indent, width) = (axis + 1, LINE_WIDTH - (axis + 1).min(LINE_WIDTH));
         let mut lines = vec![String::new()];
-        for item in self.with_dots(axis, items.to_vec()) {
+        for item in self.insert_ellipsis(axis, items.to_vec()) {
             match lines.last_mut() {
                 Some(line) if line.is_empty() => *line = item,
                 Some(line) if indent + line.len() + 1 + item.len() <= width => *line += &format!(" {item}"),
@@ -53,7 +53,7 @@ impl<'a> Layout<'a> {
         lines.join(&format!("\n{}", " ".repeat(indent)))
     }
 
-    fn with_dots(&self, axis: usize, mut parts: Vec<String>) -> Vec<String> {
+    fn insert_ellipsis(&self, axis: usize, mut parts: Vec<String>) -> Vec<String> {
         if self.is_summarized[axis] {
             parts.insert(self.edge, "...".to_owned());
         }

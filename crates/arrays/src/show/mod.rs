@@ -20,7 +20,7 @@ use crate::view::View;
 const ELEMENTS_MAX: usize = 1000;
 
 /// The number of elements shown at each end of a summarized axis (NumPy's `edgeitems`).
-const EDGE: usize = 3;
+const EDGE_ITEMS: usize = 3;
 
 impl AnyArray {
     /// Formats the array as NumPy prints it. With more than 1,000 elements, only the first and last three along each
@@ -48,53 +48,54 @@ impl AnyArray {
     pub async fn show(&self) -> Result<String, ArrayError> {
         let shape = self.shape();
         let elements = shape.iter().fold(1_usize, |count, len| count.saturating_mul(*len));
-        let is_summarized: Vec<bool> = shape.iter().map(|len| elements > ELEMENTS_MAX && *len > 2 * EDGE).collect();
-        Ok(text(&self.edges(&is_summarized).await?, &is_summarized))
+        let is_summarized: Vec<bool> =
+            shape.iter().map(|len| elements > ELEMENTS_MAX && *len > 2 * EDGE_ITEMS).collect();
+        Ok(format_array(&self.compute_edge_items(&is_summarized).await?, &is_summarized))
     }
 
     /// Computes the edge items of the summarized axes, as one chunk.
-    async fn edges(&self, is_summarized: &[bool]) -> Result<Chunk, ArrayError> {
+    async fn compute_edge_items(&self, is_summarized: &[bool]) -> Result<Chunk, ArrayError> {
         // Each corner is a separate slice, so that no other elements are computed.
         let mut corners = vec![(self.clone(), Dims::from_elem(0, is_summarized.len()))];
         for axis in (0..is_summarized.len()).filter(|axis| is_summarized[*axis]) {
-            let ends = corners.iter().flat_map(|(corner, to)| {
-                let mut inner_axes = to.clone();
-                inner_axes[axis] = EDGE;
-                [(corner.end(axis, false), to.clone()), (corner.end(axis, true), inner_axes)]
+            let ends = corners.iter().flat_map(|(corner, offsets)| {
+                let mut tail_offsets = offsets.clone();
+                tail_offsets[axis] = EDGE_ITEMS;
+                [(corner.edge_slice(axis, false), offsets.clone()), (corner.edge_slice(axis, true), tail_offsets)]
             });
             corners = ends.collect();
         }
         let arrays: Vec<&AnyArray> = corners.iter().map(|(corner, _)| corner).collect();
         let chunks = chunks_of(&arrays).await?;
-        let pieces = corners
-            .iter()
-            .zip(chunks)
-            .map(|((_, to), chunk)| Piece { chunk, to: to.iter().map(|start| Target::From(*start)).collect() });
+        let pieces = corners.iter().zip(chunks).map(|((_, offsets), chunk)| Piece {
+            chunk,
+            to: offsets.iter().map(|start| Target::From(*start)).collect(),
+        });
         let shape = self.shape();
         let shape: Dims = shape
             .iter()
             .zip(is_summarized)
-            .map(|(len, is_summarized)| if *is_summarized { 2 * EDGE } else { *len })
+            .map(|(len, is_summarized)| if *is_summarized { 2 * EDGE_ITEMS } else { *len })
             .collect();
         let fill = Scalar::new(false).cast(self.dtype());
         Ok(assemble(self.dtype(), &shape, fill, &pieces.collect::<Vec<_>>())?)
     }
 
     /// The first or last elements along an axis.
-    fn end(&self, axis: usize, is_last: bool) -> AnyArray {
-        self.then(&[], |node, _| {
+    fn edge_slice(&self, axis: usize, is_last: bool) -> AnyArray {
+        self.derive(&[], |node, _| {
             let shape = node.shape();
-            let start = if is_last { shape[axis] - EDGE } else { 0 };
-            Ok(apply_view(node, View::whole(&shape).sliced(axis, start, 1, EDGE)))
+            let start = if is_last { shape[axis] - EDGE_ITEMS } else { 0 };
+            Ok(apply_view(node, View::identity(&shape).sliced(axis, start, 1, EDGE_ITEMS)))
         })
     }
 }
 
 /// Formats the elements, with `...` in the middle of summarized axes.
-fn text(elements: &Chunk, is_summarized: &[bool]) -> String {
+fn format_array(elements: &Chunk, is_summarized: &[bool]) -> String {
     match elements.shape() {
         [] => elements.get(&[]).map(format_scalar).unwrap_or_default(),
         _ if elements.is_empty() => "[]".to_owned(),
-        shape => Layout::new(format_elements(elements), shape, is_summarized, EDGE).text(),
+        shape => Layout::new(format_elements(elements), shape, is_summarized, EDGE_ITEMS).text(),
     }
 }

@@ -21,22 +21,22 @@ pub(crate) const FAN_IN: usize = 8;
 /// Any error of a task.
 pub(crate) type TaskError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The lanes of blocks along `axis`: for each position in the other axes, the block numbers in order.
+/// The lanes of blocks along `axis`: for each position in the other axes, the block indices in order.
 pub(crate) fn lanes(grid: &Grid, axis: usize) -> Vec<Vec<usize>> {
     let counts = grid.counts();
-    let before: usize = counts[..axis].iter().product();
-    let after: usize = counts[axis + 1..].iter().product();
-    let lane = |number: usize| {
-        let first = number / after * counts[axis] * after + number % after;
-        (0..counts[axis]).map(|at| first + at * after).collect()
+    let outer: usize = counts[..axis].iter().product();
+    let inner: usize = counts[axis + 1..].iter().product();
+    let lane = |lane_index: usize| {
+        let first = lane_index / inner * counts[axis] * inner + lane_index % inner;
+        (0..counts[axis]).map(|position| first + position * inner).collect()
     };
-    (0..before * after).map(lane).collect()
+    (0..outer * inner).map(lane).collect()
 }
 
 /// The grid with the chunks of one axis replaced.
-pub(crate) fn with_cuts(grid: &Grid, axis: usize, cuts: Cuts) -> Grid {
+pub(crate) fn with_axis_chunks(grid: &Grid, axis: usize, chunks: Cuts) -> Grid {
     let mut grid = grid.clone();
-    grid.axes[axis] = cuts;
+    grid.axes[axis] = chunks;
     grid
 }
 
@@ -48,13 +48,13 @@ pub(crate) fn tree_reduce<T>(
     mut combine: impl FnMut(Vec<Future<T>>) -> Future<T>,
 ) -> Option<Future<T>> {
     while outputs.len() > 1 {
-        let few = outputs.chunks(fan_in.max(2));
-        outputs = few.map(|few| if let [one] = few { one.clone() } else { combine(few.to_vec()) }).collect();
+        let groups = outputs.chunks(fan_in.max(2));
+        outputs = groups.map(|group| if let [only] = group { only.clone() } else { combine(group.to_vec()) }).collect();
     }
     outputs.pop()
 }
 
-/// Like [`AnyArray::then`], for a `build` that returns something other than a node. An error from `build` is recorded
+/// Like [`AnyArray::derive`], for a `build` that returns something other than a node. An error from `build` is recorded
 /// at the caller's location.
 ///
 /// # Errors
@@ -82,15 +82,15 @@ pub(crate) fn only_input(mut others: Vec<Arc<Node>>) -> Arc<Node> {
 }
 
 /// Builds an array from blocks whose lengths along the first axis are not known yet. Waits for the blocks, and drops
-/// empty ones. `others` is the shape of the other axes.
+/// empty ones. `trailing_shape` is the shape of the other axes.
 pub(crate) async fn from_unsized_blocks(
     cluster: &Cluster,
     dtype: DType,
     blocks: Vec<Future<AnyBlock>>,
-    others: &[usize],
+    trailing_shape: &[usize],
 ) -> Result<AnyArray, ArrayError> {
     let lengths = lengths_of(cluster, &blocks).await?;
-    Ok(from_sized_blocks(cluster, dtype, blocks, &lengths, others))
+    Ok(from_sized_blocks(cluster, dtype, blocks, &lengths, trailing_shape))
 }
 
 /// The lengths of blocks along their first axis. Waits for the blocks.
@@ -105,19 +105,19 @@ pub(crate) fn from_sized_blocks(
     dtype: DType,
     mut blocks: Vec<Future<AnyBlock>>,
     lengths: &[usize],
-    others: &[usize],
+    trailing_shape: &[usize],
 ) -> AnyArray {
-    let mut cuts = Cuts::of_lengths(lengths.iter().copied().filter(|len| *len > 0));
-    if cuts.is_empty() {
-        cuts = Cuts::whole(0);
+    let mut chunks = Cuts::of_lengths(lengths.iter().copied().filter(|len| *len > 0));
+    if chunks.is_empty() {
+        chunks = Cuts::whole(0);
         blocks.truncate(1);
     } else {
         let mut lengths = lengths.iter();
         blocks.retain(|_| lengths.next().is_some_and(|len| *len > 0));
     }
-    let grid = Grid { axes: [cuts].into_iter().chain(others.iter().map(|len| Cuts::whole(*len))).collect() };
-    let held = Materialized { dtype, grid: grid.clone(), blocks: blocks.into() };
-    AnyArray::new(cluster, dtype, grid, NodeKind::Materialized(held))
+    let grid = Grid { axes: [chunks].into_iter().chain(trailing_shape.iter().map(|len| Cuts::whole(*len))).collect() };
+    let materialized = Materialized { dtype, grid: grid.clone(), blocks: blocks.into() };
+    AnyArray::new(cluster, dtype, grid, NodeKind::Materialized(materialized))
 }
 
 /// Concatenates chunks along an axis. A single chunk is not copied.
@@ -128,7 +128,7 @@ pub(crate) fn concatenate_chunks(chunks: &[&Chunk], axis: usize) -> Result<Chunk
     let mut end = 0;
     let mut pieces = Vec::with_capacity(chunks.len());
     for chunk in chunks {
-        let to = (0..axes).map(|own| Target::From(if own == axis { end } else { 0 })).collect();
+        let to = (0..axes).map(|other_axis| Target::From(if other_axis == axis { end } else { 0 })).collect();
         pieces.push(Piece { chunk: Chunk::clone(chunk), to });
         end += chunk.shape().get(axis).copied().ok_or(KernelError::Axis { axis, axes })?;
     }
@@ -138,9 +138,9 @@ pub(crate) fn concatenate_chunks(chunks: &[&Chunk], axis: usize) -> Result<Chunk
 
 /// Converts an `int64` chunk of indices or counts to `usize`.
 pub(crate) fn to_indices(chunk: &Chunk) -> Result<Vec<usize>, KernelError> {
-    let whole = chunk.to_contiguous();
+    let contiguous = chunk.to_contiguous();
     let mismatch = KernelError::DType { expected: DType::Int64, found: chunk.dtype() };
-    Ok(whole.elements::<i64>().ok_or(mismatch)?.iter().map(|index| *index as usize).collect())
+    Ok(contiguous.elements::<i64>().ok_or(mismatch)?.iter().map(|index| *index as usize).collect())
 }
 
 /// The length of a block's first axis.
@@ -161,16 +161,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lanes_follow_the_numbers_of_blocks() {
+    fn lanes_follow_the_block_order() {
         let grid = Grid::regular(&[4, 3, 2], &[2, 1, 1]);
         assert_eq!(lanes(&grid, 1)[2], [6, 8, 10]);
         for axis in 0..3 {
             let lanes = lanes(&grid, axis);
-            for (number, lane) in lanes.iter().enumerate() {
-                let without = with_cuts(&grid, axis, Cuts::whole(1)).position(number);
-                for (at, block) in lane.iter().enumerate() {
-                    let mut position = without.clone();
-                    position[axis] = at;
+            for (lane_index, lane) in lanes.iter().enumerate() {
+                let lane_position = with_axis_chunks(&grid, axis, Cuts::whole(1)).position(lane_index);
+                for (index, block) in lane.iter().enumerate() {
+                    let mut position = lane_position.clone();
+                    position[axis] = index;
                     assert_eq!(*block, grid.number(&position));
                 }
             }

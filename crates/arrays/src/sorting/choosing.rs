@@ -25,8 +25,8 @@ impl AnyArray {
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
     /// # async fn run(x: AnyArray, mask: AnyArray) -> Result<(), ArrayError> {
-    /// let chosen = x.compress(&mask).await?;
-    /// println!("{} elements", chosen.shape()[0]);
+    /// let selected = x.compress(&mask).await?;
+    /// println!("{} elements", selected.shape()[0]);
     /// # Ok(())
     /// # }
     /// ```
@@ -35,7 +35,7 @@ impl AnyArray {
     /// If the shapes differ or the mask is not `bool`, and if one of the arrays cannot be computed.
     #[track_caller]
     pub fn compress(&self, mask: &AnyArray) -> BoxFuture<'static, Result<AnyArray, ArrayError>> {
-        let plans = try_build(self, &[mask], |node, others| {
+        let nodes = try_build(self, &[mask], |node, others| {
             let mask = only_input(others);
             if mask.shape() != node.shape() {
                 let (mask, shape) = (mask.shape(), node.shape());
@@ -50,14 +50,14 @@ impl AnyArray {
         });
         let cluster = self.cluster().clone();
         Box::pin(async move {
-            let (mask, values) = plans?;
+            let (mask, values) = nodes?;
             let run = Run::new(&cluster);
-            let held = run.materialize_all(&[&values, &mask]).await?;
-            let [blocks, masks] = [&held[0].blocks, &held[1].blocks];
-            let chosen = cluster.map(blocks.iter().zip(masks.iter()).map(|(block, mask)| chosen::task(block, mask)));
+            let materialized = run.materialize_all(&[&values, &mask]).await?;
+            let [blocks, masks] = [&materialized[0].blocks, &materialized[1].blocks];
+            let selected = cluster.map(blocks.iter().zip(masks.iter()).map(|(block, mask)| chosen::task(block, mask)));
             // Release the inputs, so that each block is freed once it is filtered.
-            drop((held, run));
-            from_unsized_blocks(&cluster, values.dtype, chosen, &[]).await
+            drop((materialized, run));
+            from_unsized_blocks(&cluster, values.dtype, selected, &[]).await
         })
     }
 
@@ -76,7 +76,7 @@ impl AnyArray {
     /// If the mask has another length or is not `bool`, and if it cannot be computed.
     #[track_caller]
     pub fn compress_along(&self, mask: &AnyArray, axis: isize) -> BoxFuture<'static, Result<AnyArray, ArrayError>> {
-        let checked = try_build(self, &[mask], |node, others| {
+        let validation = try_build(self, &[mask], |node, others| {
             let (mask, axis) = (only_input(others), node.axis(axis)?);
             let (shape, len) = (mask.shape(), node.grid.axes[axis].len());
             if shape.as_slice() != [len] {
@@ -89,10 +89,10 @@ impl AnyArray {
         });
         let (array, mask) = (self.clone(), mask.clone());
         Box::pin(async move {
-            checked?;
+            validation?;
             let mask = chunk_of(&mask).await?.to_contiguous();
             let mask = mask.elements::<bool>().unwrap_or_default();
-            let indices = (0..).zip(mask).filter(|(_, is_chosen)| **is_chosen != 0);
+            let indices = (0..).zip(mask).filter(|(_, is_selected)| **is_selected != 0);
             Ok(array.take(indices.map(|(index, _)| index).collect::<Vec<i64>>(), axis))
         })
     }
@@ -113,13 +113,13 @@ impl AnyArray {
     /// If the array cannot be computed.
     pub async fn argwhere(&self) -> Result<AnyArray, ArrayError> {
         let (cluster, shape, flat) = (self.cluster(), self.shape(), self.ravel());
-        let held = materialize(&flat).await?;
-        let indices = cluster.map(held.blocks.iter().enumerate().map(|(number, block)| {
-            let start = held.grid.spans(number).first().map_or(0, |span| span.start);
+        let materialized = materialize(&flat).await?;
+        let indices = cluster.map(materialized.blocks.iter().enumerate().map(|(block_index, block)| {
+            let start = materialized.grid.spans(block_index).first().map_or(0, |span| span.start);
             places_in::task(block, start, &shape)
         }));
         // Release the input, so that each block is freed once its indices are known.
-        drop(held);
+        drop(materialized);
         from_unsized_blocks(cluster, DType::Int64, indices, &[shape.len()]).await
     }
 
@@ -160,17 +160,17 @@ fn chosen(block: &AnyBlock, mask: &AnyBlock) -> Result<AnyBlock, KernelError> {
 #[task(crate = starling_runtime, json = false)]
 fn places_in(block: &AnyBlock, start: usize, shape: &Dims) -> Result<AnyBlock, KernelError> {
     let block = block.0.to_contiguous();
-    let numbers: Vec<usize> = with_element!(block.dtype(), T => {
+    let flat_indices: Vec<usize> = with_element!(block.dtype(), T => {
         let elements = (start..).zip(block.elements::<T>().ok_or(KernelError::Misaligned)?);
-        let others = elements.filter(|(_, stored)| <T as Element>::of_stored(**stored).cast::<bool>());
-        others.map(|(number, _)| number).collect()
+        let nonzero = elements.filter(|(_, stored)| <T as Element>::of_stored(**stored).cast::<bool>());
+        nonzero.map(|(flat_index, _)| flat_index).collect()
     });
-    let mut indices = vec![0; numbers.len() * shape.len()];
-    for (index, mut number) in indices.chunks_mut(shape.len().max(1)).zip(numbers.iter().copied()) {
-        for (at, len) in index.iter_mut().zip(shape).rev() {
-            *at = (number % len) as i64;
-            number /= len;
+    let mut indices = vec![0; flat_indices.len() * shape.len()];
+    for (index, mut flat_index) in indices.chunks_mut(shape.len().max(1)).zip(flat_indices.iter().copied()) {
+        for (coordinate, len) in index.iter_mut().zip(shape).rev() {
+            *coordinate = (flat_index % len) as i64;
+            flat_index /= len;
         }
     }
-    Ok(AnyBlock(Chunk::new::<i64>(&[numbers.len(), shape.len()], indices)?))
+    Ok(AnyBlock(Chunk::new::<i64>(&[flat_indices.len(), shape.len()], indices)?))
 }

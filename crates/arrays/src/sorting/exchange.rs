@@ -28,7 +28,7 @@ pub(super) struct DistributedSort {
 
 /// Finds quantiles of all elements of an array of any size.
 pub(super) struct DistributedQuantiles {
-    pub(super) at: Vec<f64>,
+    pub(super) probabilities: Vec<f64>,
     pub(super) skips_nan: bool,
 }
 
@@ -55,24 +55,25 @@ impl Algorithm for DistributedSort {
 }
 
 impl DistributedSort {
-    fn submit_sort(&self, cluster: &Cluster, input: &Materialized, cuts: &Cuts) -> Vec<Future<AnyBlock>> {
-        let mut runs = cluster.map(input.blocks.iter().enumerate().map(|(number, block)| {
-            let span = cuts.span(number);
+    fn submit_sort(&self, cluster: &Cluster, input: &Materialized, chunks: &Cuts) -> Vec<Future<AnyBlock>> {
+        let mut runs = cluster.map(input.blocks.iter().enumerate().map(|(block_index, block)| {
+            let span = chunks.span(block_index);
             let first = if self.is_descending { span.start + span.len.saturating_sub(1) } else { span.start };
             sorted_run::task(block, self.returns_indices.then_some(first), self.is_descending)
         }));
-        let len = cuts.len();
-        let mut ends: Vec<usize> = (1..cuts.count()).map(|number| cuts.span(number).start).collect();
+        let len = chunks.len();
+        let mut split_ranks: Vec<usize> =
+            (1..chunks.count()).map(|block_index| chunks.span(block_index).start).collect();
         if self.is_descending {
             // Sort the reversed array and reverse the result, which keeps the sort stable.
             runs.reverse();
-            ends = ends.iter().rev().map(|end| len - end).collect();
+            split_ranks = split_ranks.iter().rev().map(|end| len - end).collect();
         }
         let count = runs.len();
-        let offsets = (!ends.is_empty()).then(|| submit_split_points(cluster, &runs, ends));
-        let parts = cluster.map(runs.iter().enumerate().map(|(number, run)| {
+        let offsets = (!split_ranks.is_empty()).then(|| submit_split_points(cluster, &runs, split_ranks));
+        let parts = cluster.map(runs.iter().enumerate().map(|(block_index, run)| {
             let offsets: Vec<Future<AnyBlock>> = offsets.iter().cloned().collect();
-            split::task(run, offsets, number)
+            split::task(run, offsets, block_index)
         }));
         let merged = (0..count).map(|part| {
             let call = merged::task(parts.clone(), part, self.is_descending);
@@ -93,7 +94,7 @@ impl Algorithm for DistributedQuantiles {
 
     fn tasks(&self, inputs: &[&Grid]) -> usize {
         // For each block: sort, samples and windows.
-        inputs.iter().map(|grid| 3 * grid.count() + self.at.len() + 2).sum()
+        inputs.iter().map(|grid| 3 * grid.count() + self.probabilities.len() + 2).sum()
     }
 
     fn submit<'a>(
@@ -103,7 +104,7 @@ impl Algorithm for DistributedQuantiles {
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let outputs = inputs.iter().map(|input| {
             let runs = cluster.map(input.blocks.iter().map(|block| sorted_run::task(block, None, false)));
-            quantiles(cluster, &runs, &self.at, self.skips_nan)
+            quantiles(cluster, &runs, &self.probabilities, self.skips_nan)
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
     }
@@ -122,13 +123,14 @@ fn sorted_run(block: &AnyBlock, first: Option<usize>, is_reversed: bool) -> Resu
         return Ok(SortedRun { values: AnyBlock(order::sort(&elements, 0, false)?), numbers: None });
     };
     let order = to_indices(&order::argsort(&elements, 0, false)?)?;
-    let index = |at: &usize| if is_reversed { first as i64 - *at as i64 } else { (first + at) as i64 };
-    let numbers = Chunk::new::<i64>(&[len], order.iter().map(index).collect())?;
-    Ok(SortedRun { values: AnyBlock(take(&elements, 0, &order)?), numbers: Some(AnyBlock(numbers)) })
+    let index =
+        |position: &usize| if is_reversed { first as i64 - *position as i64 } else { (first + position) as i64 };
+    let indices = Chunk::new::<i64>(&[len], order.iter().map(index).collect())?;
+    Ok(SortedRun { values: AnyBlock(take(&elements, 0, &order)?), numbers: Some(AnyBlock(indices)) })
 }
 
-/// Splits a run into one part per output block. `offsets` has a row per split point and a column per run, or is empty
-/// if there is only one block.
+/// Splits run `number` into one part per output block. `offsets` has a row per split point and a column per run, or is
+/// empty if there is only one block.
 #[task(crate = starling_runtime, json = false)]
 fn split(run: &SortedRun, offsets: &[Arc<AnyBlock>], number: usize) -> Result<Parts, KernelError> {
     let mut bounds = vec![0];
@@ -145,12 +147,12 @@ fn split(run: &SortedRun, offsets: &[Arc<AnyBlock>], number: usize) -> Result<Pa
 fn merged(runs: &[Arc<Parts>], part: usize, is_reversed: bool) -> Result<AnyBlock, TaskError> {
     let parts = parts_of(runs, part)?;
     let values: Vec<&Chunk> = parts.iter().map(|run| &run.values.0).collect();
-    let numbers: Vec<&Chunk> = parts.iter().filter_map(|run| Some(&run.numbers.as_ref()?.0)).collect();
-    let merged = if numbers.is_empty() {
+    let indices: Vec<&Chunk> = parts.iter().filter_map(|run| Some(&run.numbers.as_ref()?.0)).collect();
+    let merged = if indices.is_empty() {
         order::merge_sorted(&values)?
     } else {
         let order = to_indices(&order::argsort(&concatenate_chunks(&values, 0)?, 0, false)?)?;
-        take(&concatenate_chunks(&numbers, 0)?, 0, &order)?
+        take(&concatenate_chunks(&indices, 0)?, 0, &order)?
     };
     let len = merged.len();
     Ok(AnyBlock(if is_reversed && len > 0 { merged.select(0, len - 1, -1, len)? } else { merged }))

@@ -20,16 +20,16 @@ use crate::node::{Algorithm, Materialized, Node, NodeKind};
 use crate::sizes::max_grown_len;
 use crate::view::View;
 
-use super::blocks::with_cuts;
+use super::blocks::with_axis_chunks;
 
-/// An operation on each lane of a block.
+/// An operation on each lane (line) of a block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum LineOp {
     /// The sorted elements.
     Sort { is_descending: bool },
     /// The indices that sort the lane.
     Argsort { is_descending: bool },
-    /// These quantiles, which replace the axis.
+    /// The quantiles for the probabilities `at`, which replace the axis.
     Quantiles { at: Vec<f64>, skips_nan: bool },
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn fits_in_block(node: &Node, axis: usize) -> bool {
 /// Rechunks `axis` into one block, and applies `op` to each lane. The results have the length `len`.
 pub(crate) fn map_lanes(node: &Arc<Node>, axis: usize, op: LineOp, dtype: DType, len: usize) -> Node {
     let input = rechunk_whole_axes(node, &[axis]);
-    let grid = with_cuts(&input.grid, axis, Cuts::whole(len));
+    let grid = with_axis_chunks(&input.grid, axis, Cuts::whole(len));
     Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![input], algorithm: Arc::new(MapLanes { op, axis }) } }
 }
 
@@ -62,13 +62,13 @@ pub(crate) fn map_long_lanes(
     build: &dyn Fn(&Arc<Node>) -> Result<Node, BuildError>,
 ) -> Result<Node, BuildError> {
     let shape = node.shape();
-    let Some(other) = (0..shape.len()).find(|other| *other != axis) else { return build(node) };
-    let lines = (0..shape[other]).map(|index| {
-        let line = Arc::new(apply_view(node, View::whole(&shape).at(other, index)));
-        let result = Arc::new(map_long_lanes(&line, axis - usize::from(other < axis), build)?);
-        expand_axis(&result, other as isize).map(Arc::new)
+    let Some(other_axis) = (0..shape.len()).find(|other_axis| *other_axis != axis) else { return build(node) };
+    let results = (0..shape[other_axis]).map(|index| {
+        let lane = Arc::new(apply_view(node, View::identity(&shape).at(other_axis, index)));
+        let result = Arc::new(map_long_lanes(&lane, axis - usize::from(other_axis < axis), build)?);
+        expand_axis(&result, other_axis as isize).map(Arc::new)
     });
-    concatenate_nodes(lines.collect::<Result<_, BuildError>>()?, other)
+    concatenate_nodes(results.collect::<Result<_, BuildError>>()?, other_axis)
 }
 
 /// Applies a [`LineOp`] to each block. Blocks contain complete lanes along `axis`.

@@ -22,7 +22,7 @@ use starling_kernels::{DType, KernelError, Scalar};
 
 pub(crate) use self::searching::{Search, search_node};
 
-use self::blocks::with_cuts;
+use self::blocks::with_axis_chunks;
 use self::exchange::{DistributedQuantiles, DistributedSort};
 use self::lines::{LineOp, fits_in_block, map_lanes, map_long_lanes};
 use self::topk::TopK;
@@ -32,7 +32,7 @@ use crate::grid::{Cuts, Grid};
 use crate::handle::AnyArray;
 use crate::node::views::slice_axis_node;
 use crate::node::{Node, NodeKind};
-use crate::view::Steps;
+use crate::view::StridedRange;
 
 /// Sorting. NaN is larger than every number. Complex numbers are ordered by their real part, then by their imaginary
 /// part.
@@ -50,13 +50,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn sort(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, false, false))
+        self.derive(&[], |node, _| sort_node(node, node.axis(axis)?, false, false))
     }
 
     /// Sorts along `axis` in descending order, NaN first. See [`sort`](AnyArray::sort).
     #[track_caller]
     pub fn sort_descending(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, false, true))
+        self.derive(&[], |node, _| sort_node(node, node.axis(axis)?, false, true))
     }
 
     /// The indices of the elements along `axis` in the order of [`sort`](AnyArray::sort), as `int64`. Equal elements
@@ -69,14 +69,14 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn argsort(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, true, false))
+        self.derive(&[], |node, _| sort_node(node, node.axis(axis)?, true, false))
     }
 
     /// The indices of the elements along `axis` in the order of [`sort_descending`](AnyArray::sort_descending), as
     /// `int64`. Equal elements keep their order.
     #[track_caller]
     pub fn argsort_descending(&self, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| sort_node(node, node.axis(axis)?, true, true))
+        self.derive(&[], |node, _| sort_node(node, node.axis(axis)?, true, true))
     }
 
     /// The `k` largest elements along `axis` in descending order, or all if there are fewer. NaN is larger than every
@@ -89,14 +89,14 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn topk(&self, k: usize, axis: isize) -> AnyArray {
-        self.then(&[], |node, _| {
+        self.derive(&[], |node, _| {
             let axis = node.axis(axis)?;
             let count = k.min(node.grid.axes[axis].len());
             if count == 0 {
-                return Ok(slice_axis_node(node, axis, Steps { start: 0, step: 1, len: 0 }));
+                return Ok(slice_axis_node(node, axis, StridedRange { start: 0, step: 1, len: 0 }));
             }
             if count <= node.grid.axes[axis].longest() {
-                let grid = with_cuts(&node.grid, axis, Cuts::whole(count));
+                let grid = with_axis_chunks(&node.grid, axis, Cuts::whole(count));
                 let algorithm = Arc::new(TopK { axis, count });
                 return Ok(Node {
                     dtype: node.dtype,
@@ -105,7 +105,7 @@ impl AnyArray {
                 });
             }
             let sorted = Arc::new(sort_node(node, axis, false, true)?);
-            Ok(slice_axis_node(&sorted, axis, Steps { start: 0, step: 1, len: count }))
+            Ok(slice_axis_node(&sorted, axis, StridedRange { start: 0, step: 1, len: count }))
         })
     }
 }
@@ -119,7 +119,7 @@ fn sort_node(node: &Arc<Node>, axis: usize, returns_indices: bool, is_descending
         };
         return Ok(map_lanes(node, axis, op, dtype, node.grid.axes[axis].len()));
     }
-    map_long_lanes(node, axis, &|line| Ok(distributed_sort(line, returns_indices, is_descending)))
+    map_long_lanes(node, axis, &|lane| Ok(distributed_sort(lane, returns_indices, is_descending)))
 }
 
 /// Distributed sort or argsort of a one-dimensional array, keeping its blocks.
@@ -129,26 +129,31 @@ fn distributed_sort(node: &Arc<Node>, returns_indices: bool, is_descending: bool
     Node { dtype: if returns_indices { DType::Int64 } else { node.dtype }, grid: node.grid.clone(), kind }
 }
 
-/// The quantiles `at` along `axis`, which gets one index per quantile.
-pub(crate) fn quantiles_along(node: &Arc<Node>, axis: usize, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
+/// The quantiles `probabilities` along `axis`, which gets one index per quantile.
+pub(crate) fn quantiles_along(
+    node: &Arc<Node>,
+    axis: usize,
+    probabilities: &[f64],
+    skips_nan: bool,
+) -> Result<Node, BuildError> {
     if fits_in_block(node, axis) {
-        let op = LineOp::Quantiles { at: at.to_vec(), skips_nan };
-        return Ok(map_lanes(node, axis, op, quantile_dtype(node.dtype)?, at.len()));
+        let op = LineOp::Quantiles { at: probabilities.to_vec(), skips_nan };
+        return Ok(map_lanes(node, axis, op, quantile_dtype(node.dtype)?, probabilities.len()));
     }
-    map_long_lanes(node, axis, &|line| quantiles_of_all(line, at, skips_nan))
+    map_long_lanes(node, axis, &|lane| quantiles_of_all(lane, probabilities, skips_nan))
 }
 
-/// The quantiles `at` of all elements.
-pub(crate) fn quantiles_of_all(node: &Arc<Node>, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
-    let (dtype, grid) = (quantile_dtype(node.dtype)?, Grid::whole(&[at.len()]));
-    if at.is_empty() {
+/// The quantiles `probabilities` of all elements.
+pub(crate) fn quantiles_of_all(node: &Arc<Node>, probabilities: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
+    let (dtype, grid) = (quantile_dtype(node.dtype)?, Grid::whole(&[probabilities.len()]));
+    if probabilities.is_empty() {
         return Ok(Node { dtype, grid, kind: NodeKind::Full(Scalar::new(0.0).cast(dtype)) });
     }
-    let all = flatten_node(node)?;
-    if fits_in_block(&all, 0) {
-        return quantiles_along(&all, 0, at, skips_nan);
+    let flattened = flatten_node(node)?;
+    if fits_in_block(&flattened, 0) {
+        return quantiles_along(&flattened, 0, probabilities, skips_nan);
     }
-    let algorithm = Arc::new(DistributedQuantiles { at: at.to_vec(), skips_nan });
+    let algorithm = Arc::new(DistributedQuantiles { probabilities: probabilities.to_vec(), skips_nan });
     Ok(Node { dtype, grid, kind: NodeKind::Submitted { inputs: vec![Arc::clone(node)], algorithm } })
 }
 

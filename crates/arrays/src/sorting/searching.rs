@@ -31,13 +31,13 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn search_sorted(&self, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| search_node(node, &only_input(others), Search::Before))
+        self.derive(&[values], |node, others| search_node(node, &only_input(others), Search::Before))
     }
 
     /// As [`search_sorted`](AnyArray::search_sorted), but inserts after equal elements (`side="right"`).
     #[track_caller]
     pub fn search_sorted_right(&self, values: &AnyArray) -> AnyArray {
-        self.then(&[values], |node, others| search_node(node, &only_input(others), Search::Behind))
+        self.derive(&[values], |node, others| search_node(node, &only_input(others), Search::Behind))
     }
 
     /// True for each element that is equal to one of `elements`, whatever their shape. NaN is equal to nothing.
@@ -49,7 +49,7 @@ impl AnyArray {
     /// ```
     #[track_caller]
     pub fn isin(&self, elements: &AnyArray) -> AnyArray {
-        self.then(&[elements], |node, others| {
+        self.derive(&[elements], |node, others| {
             let elements = sort_node(&flatten_node(&only_input(others))?, 0, false, false)?;
             search_node(&Arc::new(elements), node, Search::Contained)
         })
@@ -102,15 +102,15 @@ impl Algorithm for Search {
         let [sorted, values] = &inputs[..] else { unreachable!("a search has two inputs") };
         let outputs = values.blocks.iter().filter_map(|values| {
             // Search the sorted blocks in a chain, so that each task needs only one of them.
-            sorted.blocks.iter().fold(None, |found: Option<Future<AnyBlock>>, sorted| {
-                Some(cluster.submit(look::task(sorted, values, self, found.into_iter().collect::<Vec<_>>())))
+            sorted.blocks.iter().fold(None, |previous: Option<Future<AnyBlock>>, sorted| {
+                Some(cluster.submit(look::task(sorted, values, self, previous.into_iter().collect::<Vec<_>>())))
             })
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
     }
 }
 
-/// Searches one sorted block, and combines the result with that of the preceding blocks.
+/// Searches one sorted block, and combines the result with `found`, the result for the preceding blocks.
 #[task(crate = starling_runtime, json = false)]
 fn look(
     sorted: &AnyBlock,
@@ -119,32 +119,32 @@ fn look(
     found: &[Arc<AnyBlock>],
 ) -> Result<AnyBlock, KernelError> {
     let values = &values.0;
-    let here = match search {
+    let current = match search {
         Search::Before => order::search_sorted(&sorted.0, values, false)?,
         Search::Behind => order::search_sorted(&sorted.0, values, true)?,
         Search::Contained => test_membership(&sorted.0, values)?,
     };
-    let Some(found) = found.first() else { return Ok(AnyBlock(here)) };
-    let sum = if *search == Search::Contained {
-        let found = zip_with::<bool>(&here, &found.0, |here, found| here | found)?;
+    let Some(found) = found.first() else { return Ok(AnyBlock(current)) };
+    let combined = if *search == Search::Contained {
+        let found = zip_with::<bool>(&current, &found.0, |current, found| current | found)?;
         Chunk::new::<bool>(values.shape(), found)?
     } else {
-        let found = zip_with::<i64>(&here, &found.0, |here, found| here + found)?;
+        let found = zip_with::<i64>(&current, &found.0, |current, found| current + found)?;
         Chunk::new::<i64>(values.shape(), found)?
     };
-    Ok(AnyBlock(sum))
+    Ok(AnyBlock(combined))
 }
 
 /// Combines two chunks elementwise.
 fn zip_with<T: Element>(
-    one: &Chunk,
-    other: &Chunk,
-    join: impl Fn(T::Stored, T::Stored) -> T::Stored,
+    left: &Chunk,
+    right: &Chunk,
+    combine: impl Fn(T::Stored, T::Stored) -> T::Stored,
 ) -> Result<Vec<T::Stored>, KernelError> {
-    let (one, other) = (one.to_contiguous(), other.to_contiguous());
-    let mismatch = || KernelError::DType { expected: T::DTYPE, found: other.dtype() };
-    let pairs = one.elements::<T>().ok_or_else(mismatch)?.iter().zip(other.elements::<T>().ok_or_else(mismatch)?);
-    Ok(pairs.map(|(one, other)| join(*one, *other)).collect())
+    let (left, right) = (left.to_contiguous(), right.to_contiguous());
+    let mismatch = || KernelError::DType { expected: T::DTYPE, found: right.dtype() };
+    let pairs = left.elements::<T>().ok_or_else(mismatch)?.iter().zip(right.elements::<T>().ok_or_else(mismatch)?);
+    Ok(pairs.map(|(left, right)| combine(*left, *right)).collect())
 }
 
 /// True for each value that is among the sorted elements, and is not NaN.

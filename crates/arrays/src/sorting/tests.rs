@@ -13,22 +13,22 @@ fn numbers() -> Array2<f64> {
 }
 
 /// A stable argsort of a lane, with NaN last.
-fn order(line: &[f64], is_descending: bool) -> Vec<i64> {
-    let mut indices: Vec<usize> = (0..line.len()).collect();
+fn order(lane: &[f64], is_descending: bool) -> Vec<i64> {
+    let mut indices: Vec<usize> = (0..lane.len()).collect();
     indices.sort_by(|one, other| {
-        let order = line[*one].total_cmp(&line[*other]);
+        let order = lane[*one].total_cmp(&lane[*other]);
         if is_descending { order.reverse() } else { order }
     });
     indices.into_iter().map(|index| index as i64).collect()
 }
 
 /// The argsort and the sorted elements of each lane along an axis.
-fn sorted_lanes(plain: &Array2<f64>, axis: usize, is_descending: bool) -> (ArrayD<i64>, ArrayD<f64>) {
-    let (mut indices, mut elements) = (Array2::zeros(plain.raw_dim()), plain.clone());
+fn sorted_lanes(reference: &Array2<f64>, axis: usize, is_descending: bool) -> (ArrayD<i64>, ArrayD<f64>) {
+    let (mut indices, mut elements) = (Array2::zeros(reference.raw_dim()), reference.clone());
     for (mut indices, mut elements) in indices.lanes_mut(Axis(axis)).into_iter().zip(elements.lanes_mut(Axis(axis))) {
-        let line = elements.to_vec();
-        let order = order(&line, is_descending);
-        elements.assign(&order.iter().map(|index| line[*index as usize]).collect::<Array1<f64>>());
+        let lane = elements.to_vec();
+        let order = order(&lane, is_descending);
+        elements.assign(&order.iter().map(|index| lane[*index as usize]).collect::<Array1<f64>>());
         indices.assign(&Array1::from(order));
     }
     (indices.into_dyn(), elements.into_dyn())
@@ -40,15 +40,15 @@ async fn lanes_are_sorted_for_any_chunking() {
     for blocks in BLOCKS {
         let x = Array::from_ndarray(&cluster, numbers(), blocks);
         for axis in 0..2 {
-            let (own, (indices, elements)) = (axis as isize, sorted_lanes(&numbers(), axis, false));
-            assert_eq!(x.sort(own).compute().await.unwrap(), elements);
-            assert_eq!(x.argsort(own).compute().await.unwrap(), indices);
+            let (signed_axis, (indices, elements)) = (axis as isize, sorted_lanes(&numbers(), axis, false));
+            assert_eq!(x.sort(signed_axis).compute().await.unwrap(), elements);
+            assert_eq!(x.argsort(signed_axis).compute().await.unwrap(), indices);
             let (indices, elements) = sorted_lanes(&numbers(), axis, true);
-            assert_eq!(x.sort_descending(own).compute().await.unwrap(), elements);
-            assert_eq!(x.argsort_descending(own - 2).compute().await.unwrap(), indices);
+            assert_eq!(x.sort_descending(signed_axis).compute().await.unwrap(), elements);
+            assert_eq!(x.argsort_descending(signed_axis - 2).compute().await.unwrap(), indices);
             for k in [0, 1, 4, 9] {
                 let expected = elements.slice_axis(Axis(axis), (..k.min(elements.shape()[axis])).into());
-                assert_eq!(x.topk(k, own).compute().await.unwrap(), expected);
+                assert_eq!(x.topk(k, signed_axis).compute().await.unwrap(), expected);
             }
         }
     }
@@ -59,21 +59,21 @@ async fn lanes_are_sorted_for_any_chunking() {
 #[tokio::test(flavor = "multi_thread")]
 async fn distributed_sort_matches_a_local_sort() {
     let cluster = Cluster::local(2).await.unwrap();
-    let mut plain: Vec<f64> = (0..500).map(|number| (number * 7919 % 23) as f64).collect();
-    plain[17] = f64::NAN;
-    plain[333] = f64::NAN;
+    let mut reference: Vec<f64> = (0..500).map(|number| (number * 7919 % 23) as f64).collect();
+    reference[17] = f64::NAN;
+    reference[333] = f64::NAN;
     for block in [500, 90, 41] {
-        let x = Array::from_ndarray(&cluster, arr1(&plain), [block]);
+        let x = Array::from_ndarray(&cluster, arr1(&reference), [block]);
         for is_descending in [false, true] {
-            let indices = x.untyped().then(&[], |node, _| Ok(distributed_sort(node, true, is_descending)));
+            let indices = x.untyped().derive(&[], |node, _| Ok(distributed_sort(node, true, is_descending)));
             assert_eq!(indices.grid(), x.grid());
             let indices = indices.typed::<i64>().unwrap().compute().await.unwrap();
-            let expected = order(&plain, is_descending);
+            let expected = order(&reference, is_descending);
             assert_eq!(indices, arr1(&expected).into_dyn());
-            let elements = x.untyped().then(&[], |node, _| Ok(distributed_sort(node, false, is_descending)));
+            let elements = x.untyped().derive(&[], |node, _| Ok(distributed_sort(node, false, is_descending)));
             let elements = elements.typed::<f64>().unwrap().compute().await.unwrap();
             let bits = |element: f64| element.to_bits();
-            let expected: Vec<u64> = expected.iter().map(|index| bits(plain[*index as usize])).collect();
+            let expected: Vec<u64> = expected.iter().map(|index| bits(reference[*index as usize])).collect();
             assert_eq!(elements.iter().copied().map(bits).collect::<Vec<u64>>(), expected);
         }
     }
@@ -87,7 +87,7 @@ async fn long_lanes_are_sorted_one_at_a_time() {
         for axis in 0..2 {
             let sorted = x
                 .untyped()
-                .then(&[], |node, _| map_long_lanes(node, axis, &|line| Ok(distributed_sort(line, false, false))));
+                .derive(&[], |node, _| map_long_lanes(node, axis, &|lane| Ok(distributed_sort(lane, false, false))));
             let sorted = sorted.typed::<f64>().unwrap().compute().await.unwrap();
             assert_eq!(sorted, sorted_lanes(&numbers(), axis, false).1);
         }
@@ -97,20 +97,20 @@ async fn long_lanes_are_sorted_one_at_a_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn boolean_indexing_keeps_c_order() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = numbers();
+    let reference = numbers();
     for blocks in BLOCKS {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
-        let chosen = x.compress(&x.greater(6.0)).await.unwrap();
-        let expected: Vec<f64> = plain.iter().copied().filter(|element| *element > 6.0).collect();
-        assert_eq!(chosen.compute().await.unwrap(), arr1(&expected).into_dyn());
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
+        let selected = x.compress(&x.greater(6.0)).await.unwrap();
+        let expected: Vec<f64> = reference.iter().copied().filter(|element| *element > 6.0).collect();
+        assert_eq!(selected.compute().await.unwrap(), arr1(&expected).into_dyn());
         assert_eq!(x.compress(&x.less(0.0)).await.unwrap().compute().await.unwrap().shape(), [0]);
 
         let rows: Vec<bool> = (0..7).map(|row| row % 3 != 1).collect();
         let mask = Array::from_ndarray(&cluster, arr1(&rows), [2]);
         let found = x.compress_along(&mask, 0).await.unwrap().compute().await.unwrap();
-        assert_eq!(found, plain.select(Axis(0), &[0, 2, 3, 5, 6]).into_dyn());
+        assert_eq!(found, reference.select(Axis(0), &[0, 2, 3, 5, 6]).into_dyn());
 
-        let indices: Vec<i64> = plain
+        let indices: Vec<i64> = reference
             .indexed_iter()
             .filter(|(_, element)| **element != 0.0)
             .flat_map(|((row, column), _)| [row as i64, column as i64])
@@ -120,7 +120,7 @@ async fn boolean_indexing_keeps_c_order() {
         let columns = x.nonzero().await.unwrap();
         assert_eq!(columns[1].compute().await.unwrap(), indices.column(1).to_owned().into_dyn());
     }
-    let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
+    let x = Array::from_ndarray(&cluster, reference, Blocks::Auto);
     let error = x.compress(&x.at(0, 0).greater(1.0)).await.unwrap_err().to_string();
     assert!(error.starts_with("a mask of shape [6] does not fit the shape [7, 6]"), "{error}");
     assert!(error.contains("sorting/tests.rs"), "{error}");
@@ -131,9 +131,9 @@ async fn boolean_indexing_keeps_c_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unique_returns_counts_and_inverse_indices() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = arr2(&[[3.0, f64::NAN, 1.0], [1.0, 3.0, -2.0], [f64::NAN, 1.0, 0.0]]);
+    let reference = arr2(&[[3.0, f64::NAN, 1.0], [1.0, 3.0, -2.0], [f64::NAN, 1.0, 0.0]]);
     for blocks in [[0, 0], [2, 1], [1, 2]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
         let (values, counts) = x.unique_counts().await.unwrap();
         let found = values.compute().await.unwrap();
         assert_eq!(found.as_slice().unwrap()[..4], [-2.0, 0.0, 1.0, 3.0]);
@@ -150,17 +150,17 @@ async fn unique_returns_counts_and_inverse_indices() {
 #[tokio::test(flavor = "multi_thread")]
 async fn values_are_looked_up_in_one_block_and_in_many() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = arr2(&[[0.0, 1.0, 2.5], [f64::NAN, 7.0, 4.0]]);
-    let x = Array::from_ndarray(&cluster, plain, [1, 2]);
-    let borders = Array::from_ndarray(&cluster, arr1(&[1.0, 2.0, 2.5, 2.5, 7.0]), [2]);
+    let reference = arr2(&[[0.0, 1.0, 2.5], [f64::NAN, 7.0, 4.0]]);
+    let x = Array::from_ndarray(&cluster, reference, [1, 2]);
+    let sorted_values = Array::from_ndarray(&cluster, arr1(&[1.0, 2.0, 2.5, 2.5, 7.0]), [2]);
     let before = arr2(&[[0, 0, 2], [5, 4, 4]]).into_dyn();
-    assert_eq!(borders.search_sorted(&x).compute().await.unwrap(), before);
-    assert_eq!(borders.search_sorted_right(&x).compute().await.unwrap()[[0, 2]], 4);
+    assert_eq!(sorted_values.search_sorted(&x).compute().await.unwrap(), before);
+    assert_eq!(sorted_values.search_sorted_right(&x).compute().await.unwrap()[[0, 2]], 4);
     let is_in = arr2(&[[false, true, true], [false, true, false]]).into_dyn();
-    assert_eq!(x.isin(&borders).compute().await.unwrap(), is_in);
+    assert_eq!(x.isin(&sorted_values).compute().await.unwrap(), is_in);
     // A sorted array that is too large for one block keeps its blocks.
     for (search, expected) in [(Search::Before, before), (Search::Contained, is_in.mapv(i64::from))] {
-        let found = borders.untyped().then(&[x.untyped()], |sorted, values| {
+        let found = sorted_values.untyped().derive(&[x.untyped()], |sorted, values| {
             let inputs = vec![Arc::clone(sorted), Arc::clone(&values[0])];
             let dtype = if search == Search::Contained { DType::Bool } else { DType::Int64 };
             let kind = NodeKind::Submitted { inputs, algorithm: Arc::new(search) };

@@ -34,8 +34,8 @@ impl Algorithm for TopK {
     }
 
     fn tasks(&self, inputs: &[&Grid]) -> usize {
-        let met = |grid: &Grid| (grid.axes[self.axis].count() - 1).div_ceil(self.fan_in(grid) - 1);
-        inputs.iter().map(|grid| grid.count() + grid.count() / grid.axes[self.axis].count() * met(grid)).sum()
+        let merge_tasks = |grid: &Grid| (grid.axes[self.axis].count() - 1).div_ceil(self.fan_in(grid) - 1);
+        inputs.iter().map(|grid| grid.count() + grid.count() / grid.axes[self.axis].count() * merge_tasks(grid)).sum()
     }
 
     fn submit<'a>(
@@ -47,8 +47,8 @@ impl Algorithm for TopK {
         let outputs = inputs.iter().flat_map(|input| {
             let lanes = lanes(&input.grid, self.axis).into_iter();
             lanes.filter_map(move |lane| {
-                let of_blocks = lane.iter().map(|number| largest(vec![input.blocks[*number].clone()])).collect();
-                tree_reduce(of_blocks, self.fan_in(&input.grid), largest)
+                let leaves = lane.iter().map(|block_index| largest(vec![input.blocks[*block_index].clone()])).collect();
+                tree_reduce(leaves, self.fan_in(&input.grid), largest)
             })
         });
         Box::pin(std::future::ready(Ok(outputs.collect())))
@@ -59,7 +59,7 @@ impl Algorithm for TopK {
 #[task(crate = starling_runtime, json = false)]
 fn largest(blocks: &[Arc<AnyBlock>], axis: usize, count: usize) -> Result<AnyBlock, KernelError> {
     let chunks: Vec<&Chunk> = blocks.iter().map(|block| &block.0).collect();
-    let all = concatenate_chunks(&chunks, axis)?;
-    let count = all.shape().get(axis).map_or(0, |len| count.min(*len));
-    order::largest(&all, axis, count).map(AnyBlock)
+    let candidates = concatenate_chunks(&chunks, axis)?;
+    let count = candidates.shape().get(axis).map_or(0, |len| count.min(*len));
+    order::largest(&candidates, axis, count).map(AnyBlock)
 }

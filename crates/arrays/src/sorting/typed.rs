@@ -14,11 +14,11 @@ typed! {
 }
 
 typed_result! { Element:
-    argsort(axis: isize) gives i64;
-    argsort_descending(axis: isize) gives i64;
-    search_sorted(values: &Array<T>) gives i64;
-    search_sorted_right(values: &Array<T>) gives i64;
-    isin(elements: &Array<T>) gives bool;
+    argsort(axis: isize) => i64;
+    argsort_descending(axis: isize) => i64;
+    search_sorted(values: &Array<T>) => i64;
+    search_sorted_right(values: &Array<T>) => i64;
+    isin(elements: &Array<T>) => bool;
 }
 
 /// Boolean indexing and unique values.
@@ -39,8 +39,8 @@ impl<T: Element> Array<T> {
     /// As [`AnyArray::compress`](crate::AnyArray::compress).
     #[track_caller]
     pub fn compress(&self, mask: &Array<bool>) -> BoxFuture<'static, Result<Array<T>, ArrayError>> {
-        let chosen = self.untyped().compress(mask);
-        Box::pin(async move { chosen.await.map(Array::of) })
+        let future = self.untyped().compress(mask);
+        Box::pin(async move { future.await.map(Array::from_untyped) })
     }
 
     /// [`compress_along`](crate::AnyArray::compress_along) for elements of a known type.
@@ -49,8 +49,8 @@ impl<T: Element> Array<T> {
     /// As [`AnyArray::compress_along`](crate::AnyArray::compress_along).
     #[track_caller]
     pub fn compress_along(&self, mask: &Array<bool>, axis: isize) -> BoxFuture<'static, Result<Array<T>, ArrayError>> {
-        let chosen = self.untyped().compress_along(mask, axis);
-        Box::pin(async move { chosen.await.map(Array::of) })
+        let future = self.untyped().compress_along(mask, axis);
+        Box::pin(async move { future.await.map(Array::from_untyped) })
     }
 
     /// [`argwhere`](crate::AnyArray::argwhere) as an array of known type.
@@ -58,7 +58,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// As [`AnyArray::argwhere`](crate::AnyArray::argwhere).
     pub async fn argwhere(&self) -> Result<Array<i64>, ArrayError> {
-        self.untyped().argwhere().await.map(Array::of)
+        self.untyped().argwhere().await.map(Array::from_untyped)
     }
 
     /// [`nonzero`](crate::AnyArray::nonzero) as arrays of known type.
@@ -66,7 +66,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// As [`AnyArray::nonzero`](crate::AnyArray::nonzero).
     pub async fn nonzero(&self) -> Result<Vec<Array<i64>>, ArrayError> {
-        Ok(self.untyped().nonzero().await?.into_iter().map(Array::of).collect())
+        Ok(self.untyped().nonzero().await?.into_iter().map(Array::from_untyped).collect())
     }
 
     /// [`unique_values`](crate::AnyArray::unique_values) for elements of a known type.
@@ -74,7 +74,7 @@ impl<T: Element> Array<T> {
     /// # Errors
     /// As [`AnyArray::unique_values`](crate::AnyArray::unique_values).
     pub async fn unique_values(&self) -> Result<Array<T>, ArrayError> {
-        self.untyped().unique_values().await.map(Array::of)
+        self.untyped().unique_values().await.map(Array::from_untyped)
     }
 
     /// [`unique_counts`](crate::AnyArray::unique_counts) for elements of a known type.
@@ -83,7 +83,7 @@ impl<T: Element> Array<T> {
     /// As [`AnyArray::unique_counts`](crate::AnyArray::unique_counts).
     pub async fn unique_counts(&self) -> Result<(Array<T>, Array<i64>), ArrayError> {
         let (values, counts) = self.untyped().unique_counts().await?;
-        Ok((Array::of(values), Array::of(counts)))
+        Ok((Array::from_untyped(values), Array::from_untyped(counts)))
     }
 
     /// [`unique_inverse`](crate::AnyArray::unique_inverse) for elements of a known type.
@@ -92,6 +92,6 @@ impl<T: Element> Array<T> {
     /// As [`AnyArray::unique_inverse`](crate::AnyArray::unique_inverse).
     pub async fn unique_inverse(&self) -> Result<(Array<T>, Array<i64>), ArrayError> {
         let (values, indices) = self.untyped().unique_inverse().await?;
-        Ok((Array::of(values), Array::of(indices)))
+        Ok((Array::from_untyped(values), Array::from_untyped(indices)))
     }
 }

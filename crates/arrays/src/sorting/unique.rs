@@ -11,7 +11,7 @@ use starling_runtime::task::Future;
 
 use super::blocks::{FAN_IN, TaskError, from_sized_blocks, lengths_of, tree_reduce};
 use super::exchange::parts_of;
-use super::ranks::{Marks, SortedRun, Wanted, submit_marks};
+use super::ranks::{Marks, SortedRun, Wanted, submit_splitters};
 use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::handle::AnyArray;
@@ -26,8 +26,8 @@ impl AnyArray {
     /// ```no_run
     /// # use starling_arrays::{AnyArray, ArrayError};
     /// # async fn run(x: AnyArray) -> Result<(), ArrayError> {
-    /// let kinds = x.unique_values().await?;
-    /// println!("{} different values", kinds.shape()[0]);
+    /// let distinct = x.unique_values().await?;
+    /// println!("{} different values", distinct.shape()[0]);
     /// # Ok(())
     /// # }
     /// ```
@@ -99,11 +99,11 @@ impl DistinctValues {
         let elements: usize = cluster.gather(&cluster.map(runs.iter().map(count::task))).await?.into_iter().sum();
         let parts = elements.div_ceil(block_capacity);
         runs = if parts <= 1 {
-            tree_reduce(runs, FAN_IN, |few| cluster.submit(merge::task(few))).into_iter().collect()
+            tree_reduce(runs, FAN_IN, |group| cluster.submit(merge::task(group))).into_iter().collect()
         } else {
-            let cuts = (1..parts).map(|part| (elements as u128 * part as u128 / parts as u128) as usize);
-            let marks = submit_marks(&cluster, &runs, &Wanted::Cuts(cuts.collect()), parts - 1);
-            let split = cluster.map(runs.iter().map(|run| split_between::task(run, &marks)));
+            let split_ranks = (1..parts).map(|part| (elements as u128 * part as u128 / parts as u128) as usize);
+            let splitters = submit_splitters(&cluster, &runs, &Wanted::Cuts(split_ranks.collect()), parts - 1);
+            let split = cluster.map(runs.iter().map(|run| split_between::task(run, &splitters)));
             cluster.map((0..parts).map(|part| merge_part::task(split.clone(), part).part(part, parts, 0)))
         };
         let values = cluster.map(runs.iter().map(values_of::task));
@@ -140,7 +140,7 @@ fn merge(runs: &[Arc<SortedRun>]) -> Result<SortedRun, KernelError> {
     Ok(SortedRun { values: AnyBlock(values), numbers: Some(AnyBlock(counts)) })
 }
 
-/// Splits a run at the values of the marks.
+/// Splits a run at the values of the splitters.
 #[task(crate = starling_runtime, json = false)]
 fn split_between(run: &SortedRun, marks: &Marks) -> Result<Parts, KernelError> {
     let mut bounds = vec![0];

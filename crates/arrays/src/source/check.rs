@@ -11,20 +11,20 @@ use crate::grid::{Cuts, Grid};
 /// # Errors
 /// If a source is inconsistent.
 pub(crate) fn check(sources: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
-    sources.iter().enumerate().try_for_each(|(number, source)| source.check(&sources[..number], inputs))
+    sources.iter().enumerate().try_for_each(|(index, source)| source.check(&sources[..index], inputs))
 }
 
 /// True if the blocks cover an array of this shape.
 pub(crate) fn is_valid(grid: &Grid, shape: &[usize]) -> bool {
-    grid.axes.len() == shape.len() && grid.axes.iter().zip(shape).all(|(cuts, len)| are_cuts_of(cuts, *len))
+    grid.axes.len() == shape.len() && grid.axes.iter().zip(shape).all(|(chunks, len)| is_valid_axis(chunks, *len))
 }
 
-fn are_cuts_of(cuts: &Cuts, len: usize) -> bool {
-    let is_valid = match cuts {
+fn is_valid_axis(chunks: &Cuts, len: usize) -> bool {
+    let is_valid = match chunks {
         Cuts::Regular { block, .. } => *block > 0,
         Cuts::Irregular(starts) => starts.len() > 1 && starts.first() == Some(&0) && starts.is_sorted(),
     };
-    is_valid && cuts.len() == len
+    is_valid && chunks.len() == len
 }
 
 /// True if all `count` indices `start`, `start + step` and so on are below `len`.
@@ -60,20 +60,20 @@ impl Read {
     ///
     /// # Errors
     /// If it does not exist.
-    fn source_in<'a>(&self, known: &'a [Source]) -> Result<&'a Source, KernelError> {
-        known.get(self.source as usize).ok_or(KernelError::Program("a source does not exist before it is read"))
+    fn source_in<'a>(&self, sources: &'a [Source]) -> Result<&'a Source, KernelError> {
+        sources.get(self.source as usize).ok_or(KernelError::Program("a source does not exist before it is read"))
     }
 
     /// The shape of the view, after checking its bounds.
     ///
     /// # Errors
     /// If the source does not exist, or the view is out of bounds.
-    pub(crate) fn shape_in<'a>(&'a self, known: &'a [Source]) -> Result<&'a [usize], KernelError> {
-        let base = &self.source_in(known)?.shape;
+    pub(crate) fn shape_in<'a>(&'a self, sources: &'a [Source]) -> Result<&'a [usize], KernelError> {
+        let base = &self.source_in(sources)?.shape;
         let Some(view) = &self.view else { return Ok(base) };
         let is_empty = view.shape.contains(&0);
         let fits = view.axes.iter().zip(base).all(|(axis, len)| {
-            let count = axis.axis.map_or(Some(1), |own| view.shape.get(usize::from(own)).copied());
+            let count = axis.axis.map_or(Some(1), |view_axis| view.shape.get(usize::from(view_axis)).copied());
             count.is_some_and(|count| is_empty || are_in_bounds(axis.start, axis.step, count, *len))
         });
         if view.axes.len() == base.len() && fits {
@@ -89,12 +89,12 @@ impl Fused {
     ///
     /// # Errors
     /// If it does not.
-    pub(crate) fn check(&self, known: &[Source], shape: &[usize]) -> Result<(), KernelError> {
+    pub(crate) fn check(&self, sources: &[Source], shape: &[usize]) -> Result<(), KernelError> {
         if self.operands.len() != self.program.inputs.len() {
             return Err(KernelError::Program("its numbers of inputs and input sources differ"));
         }
         for (operand, dtype) in self.operands.iter().zip(&self.program.inputs) {
-            if operand.source_in(known)?.dtype != *dtype || operand.shape_in(known)? != shape {
+            if operand.source_in(sources)?.dtype != *dtype || operand.shape_in(sources)? != shape {
                 return Err(KernelError::Program("an input has another type or shape than its source"));
             }
         }
@@ -103,31 +103,32 @@ impl Fused {
 }
 
 impl Source {
-    fn check(&self, known: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
+    fn check(&self, sources: &[Source], inputs: &[StageInput]) -> Result<(), KernelError> {
         let shape = &self.shape;
-        let is_right = match &self.kind {
+        let is_consistent = match &self.kind {
             SourceKind::Blocks { input } => inputs
                 .get(*input as usize)
                 .is_some_and(|input| input.dtype == self.dtype && is_valid(&input.grid, shape)),
             SourceKind::File { grid, .. } => is_valid(grid, shape),
             SourceKind::Place { axis } => usize::from(*axis) < shape.len(),
             SourceKind::Random { distribution, .. } => distribution.dtype() == self.dtype,
-            SourceKind::Fused(fused) => return fused.check(known, shape),
+            SourceKind::Fused(fused) => return fused.check(sources, shape),
             SourceKind::Arranged { input, axes, .. } => {
-                let base = input.shape_in(known)?;
+                let base = input.shape_in(sources)?;
                 let mut lens = shape.iter().zip(base);
                 axes.len() == shape.len()
                     && base.len() == shape.len()
                     && axes.iter().all(|origin| lens.next().is_some_and(|(len, base)| origin.fits(*len, *base)))
             }
-            SourceKind::Concat { inputs, axis, cuts } => {
+            SourceKind::Concat { inputs, axis, cuts: chunks } => {
                 let axis = usize::from(*axis);
-                let fits = shape.get(axis).is_some_and(|len| are_cuts_of(cuts, *len)) && inputs.len() == cuts.count();
+                let fits =
+                    shape.get(axis).is_some_and(|len| is_valid_axis(chunks, *len)) && inputs.len() == chunks.count();
                 if fits {
-                    for (number, input) in inputs.iter().enumerate() {
+                    for (index, input) in inputs.iter().enumerate() {
                         let mut expected = shape.clone();
-                        expected[axis] = cuts.span(number).len;
-                        if input.shape_in(known)? != expected.as_slice() {
+                        expected[axis] = chunks.span(index).len;
+                        if input.shape_in(sources)? != expected.as_slice() {
                             return Err(KernelError::Program("the inputs of a concatenation have incompatible shapes"));
                         }
                     }
@@ -136,9 +137,9 @@ impl Source {
             }
             SourceKind::Reshaped { input, from } => {
                 let count = |shape: &[usize]| shape.iter().try_fold(1_usize, |count, len| count.checked_mul(*len));
-                input.shape_in(known)? == from.as_slice() && count(from).is_some() && count(from) == count(shape)
+                input.shape_in(sources)? == from.as_slice() && count(from).is_some() && count(from) == count(shape)
             }
         };
-        if is_right { Ok(()) } else { Err(KernelError::Program("a source is inconsistent with its inputs")) }
+        if is_consistent { Ok(()) } else { Err(KernelError::Program("a source is inconsistent with its inputs")) }
     }
 }

@@ -18,24 +18,24 @@ impl Demand {
     /// Propagates the areas that `outputs` read back through the sources, which must have passed
     /// [`check`](super::check).
     pub(crate) fn of<'a>(sources: &[Source], outputs: impl IntoIterator<Item = (&'a Read, Area)>) -> Demand {
-        let mut wanted: Vec<SmallVec<[Area; 1]>> = vec![SmallVec::new(); sources.len()];
-        let mut demand = Demand { areas: wanted.clone(), last_reader: vec![None; sources.len()] };
+        let mut requested: Vec<SmallVec<[Area; 1]>> = vec![SmallVec::new(); sources.len()];
+        let mut demand = Demand { areas: requested.clone(), last_reader: vec![None; sources.len()] };
         for (read, area) in outputs {
-            add_demand(sources, &mut wanted, read, &area);
+            add_demand(sources, &mut requested, read, &area);
         }
-        let is_read_at_end: Vec<bool> = wanted.iter().map(|wanted| !wanted.is_empty()).collect();
-        for (number, source) in sources.iter().enumerate().rev() {
-            let areas = source.merge_areas(std::mem::take(&mut wanted[number]));
+        let is_read_by_output: Vec<bool> = requested.iter().map(|requested| !requested.is_empty()).collect();
+        for (index, source) in sources.iter().enumerate().rev() {
+            let areas = source.merge_areas(std::mem::take(&mut requested[index]));
             for area in &areas {
                 source.visit_dependencies(area, &mut |read, area| {
-                    let is_wanted = add_demand(sources, &mut wanted, read, &area);
+                    let is_needed = add_demand(sources, &mut requested, read, &area);
                     let read = read.source as usize;
-                    if is_wanted && !is_read_at_end[read] {
-                        demand.last_reader[read].get_or_insert(number);
+                    if is_needed && !is_read_by_output[read] {
+                        demand.last_reader[read].get_or_insert(index);
                     }
                 });
             }
-            demand.areas[number] = areas;
+            demand.areas[index] = areas;
         }
         demand
     }
@@ -52,14 +52,16 @@ impl Demand {
 
     /// True if this demand includes everything that `part` needs of the materialized inputs.
     pub(crate) fn covers(&self, part: &Demand, sources: &[Source]) -> bool {
-        let mut held = (0..sources.len()).filter(|number| matches!(sources[*number].kind, SourceKind::Blocks { .. }));
-        let is_known =
-            |number: usize, area: &Area| self.areas(number).iter().any(|own| positions_in(area, own).is_some());
-        held.all(|number| part.areas(number).iter().all(|area| is_known(number, area)))
+        let mut input_sources =
+            (0..sources.len()).filter(|index| matches!(sources[*index].kind, SourceKind::Blocks { .. }));
+        let is_covered = |index: usize, area: &Area| {
+            self.areas(index).iter().any(|candidate| positions_in(area, candidate).is_some())
+        };
+        input_sources.all(|index| part.areas(index).iter().all(|area| is_covered(index, area)))
     }
 
     /// True if `reader` is the last source that needs `read`.
-    pub(super) fn ends_at(&self, read: &Read, reader: usize) -> bool {
+    pub(super) fn is_last_reader(&self, read: &Read, reader: usize) -> bool {
         self.last_reader.get(read.source as usize) == Some(&Some(reader))
     }
 
@@ -79,7 +81,7 @@ impl Demand {
             let Some(StageInput { grid, .. }) = inputs.get(input as usize) else { continue };
             for area in areas {
                 let axes: SmallVec<[Parts; 4]> =
-                    area.iter().zip(&grid.axes).map(|(indices, cuts)| indices.parts(cuts)).collect();
+                    area.iter().zip(&grid.axes).map(|(indices, chunks)| indices.parts(chunks)).collect();
                 for_each_combination(&axes, |parts| {
                     let position: Dims = parts.iter().map(|part| part.block).collect();
                     visit(input, grid.number(&position), parts)
@@ -91,13 +93,13 @@ impl Demand {
 }
 
 /// Records that a reader needs an area of a source. Returns false if the area is empty, or is generated on the fly.
-fn add_demand(sources: &[Source], wanted: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
-    let number = read.source as usize;
-    let (Some(source), Some(wanted)) = (sources.get(number), wanted.get_mut(number)) else { return false };
+fn add_demand(sources: &[Source], requested: &mut [SmallVec<[Area; 1]>], read: &Read, area: &Area) -> bool {
+    let index = read.source as usize;
+    let (Some(source), Some(requested)) = (sources.get(index), requested.get_mut(index)) else { return false };
     let base = read.to_base(area);
-    let is_wanted = !source.is_generated() && volume(area) > 0 && volume(&base) > 0;
-    if is_wanted && wanted.last() != Some(&base) {
-        wanted.push(base);
+    let is_needed = !source.is_generated() && volume(area) > 0 && volume(&base) > 0;
+    if is_needed && requested.last() != Some(&base) {
+        requested.push(base);
     }
-    is_wanted
+    is_needed
 }

@@ -15,24 +15,24 @@ fn strides(shape: &[usize]) -> Dims {
     strides
 }
 
-/// The smallest contiguous area that contains `wanted`: single indices, then a range along one axis, then full axes.
-pub(super) fn contiguous_cover(shape: &[usize], wanted: &Area) -> Area {
-    let mut is_whole = false;
-    let rows = wanted.iter().zip(shape).map(|(indices, len)| {
-        if is_whole {
+/// The smallest contiguous area that contains `selection`: single indices, then a range along one axis, then full axes.
+pub(super) fn contiguous_cover(shape: &[usize], selection: &Area) -> Area {
+    let mut is_inner_axis = false;
+    let cover = selection.iter().zip(shape).map(|(indices, len)| {
+        if is_inner_axis {
             return AxisSelection::run(0, 1, *len);
         }
         let span = indices.span();
-        is_whole = span.len > 1;
+        is_inner_axis = span.len > 1;
         AxisSelection::of_span(span)
     });
-    rows.collect()
+    cover.collect()
 }
 
 /// The flat range of an area that [`contiguous_cover`] returned.
-pub(super) fn run_of(shape: &[usize], rows: &Area) -> Span {
-    let start = rows.iter().zip(strides(shape)).map(|(indices, stride)| indices.span().start.saturating_mul(stride));
-    Span { start: start.sum(), len: super::selection::volume(rows) }
+pub(super) fn flat_range(shape: &[usize], cover: &Area) -> Span {
+    let start = cover.iter().zip(strides(shape)).map(|(indices, stride)| indices.span().start.saturating_mul(stride));
+    Span { start: start.sum(), len: super::selection::volume(cover) }
 }
 
 /// Decomposes a flat range into rectangular areas, in order. There are at most two per axis.
@@ -41,23 +41,23 @@ pub(super) fn boxes(shape: &[usize], run: Span) -> SmallVec<[Area; 2]> {
     let count = shape.iter().fold(1, |count: usize, len| count.saturating_mul(*len));
     let end = run.start.saturating_add(run.len).min(count);
     let mut boxes: SmallVec<[Area; 2]> = SmallVec::new();
-    let mut at = run.start;
-    while at < end {
-        let position: Dims = strides.iter().zip(shape).map(|(stride, len)| at / stride % len).collect();
+    let mut offset = run.start;
+    while offset < end {
+        let position: Dims = strides.iter().zip(shape).map(|(stride, len)| offset / stride % len).collect();
         // The outermost axis along which at least one complete slice remains.
-        let is_begun = |axis: &usize| at.is_multiple_of(strides[*axis]) && end - at >= strides[*axis];
-        let Some(axis) = (0..shape.len()).find(is_begun) else {
+        let has_full_slice = |axis: &usize| offset.is_multiple_of(strides[*axis]) && end - offset >= strides[*axis];
+        let Some(axis) = (0..shape.len()).find(has_full_slice) else {
             boxes.push(Area::new());
             break;
         };
-        let len = ((end - at) / strides[axis]).min(shape[axis] - position[axis]);
-        let indices = (0..shape.len()).map(|own| match own {
-            _ if own < axis => AxisSelection::run(position[own], 1, 1),
-            _ if own == axis => AxisSelection::run(position[own], 1, len),
-            _ => AxisSelection::run(0, 1, shape[own]),
+        let len = ((end - offset) / strides[axis]).min(shape[axis] - position[axis]);
+        let indices = (0..shape.len()).map(|other_axis| match other_axis {
+            _ if other_axis < axis => AxisSelection::run(position[other_axis], 1, 1),
+            _ if other_axis == axis => AxisSelection::run(position[other_axis], 1, len),
+            _ => AxisSelection::run(0, 1, shape[other_axis]),
         });
         boxes.push(indices.collect());
-        at += len * strides[axis];
+        offset += len * strides[axis];
     }
     boxes
 }
@@ -74,18 +74,18 @@ mod tests {
             for start in 0..count {
                 for len in 0..=count - start {
                     let boxes = boxes(shape, Span { start, len });
-                    let mut found = Vec::new();
+                    let mut actual = Vec::new();
                     for area in &boxes {
-                        let mut numbers = vec![0];
+                        let mut flat_indices = vec![0];
                         for (indices, stride) in area.iter().zip(&strides) {
-                            let base = |number: &usize| {
-                                indices.iter().map(|index| number + index * stride).collect::<Vec<usize>>()
+                            let base = |flat_index: &usize| {
+                                indices.iter().map(|index| flat_index + index * stride).collect::<Vec<usize>>()
                             };
-                            numbers = numbers.iter().flat_map(base).collect();
+                            flat_indices = flat_indices.iter().flat_map(base).collect();
                         }
-                        found.extend(numbers);
+                        actual.extend(flat_indices);
                     }
-                    assert_eq!(found, (start..start + len).collect::<Vec<usize>>(), "{shape:?}");
+                    assert_eq!(actual, (start..start + len).collect::<Vec<usize>>(), "{shape:?}");
                     assert!(boxes.len() <= 2 * shape.len().max(1));
                 }
             }
@@ -96,14 +96,14 @@ mod tests {
     #[test]
     fn the_contiguous_cover_contains_the_selection() {
         let shape = [2, 4, 5];
-        let wanted: Area = [AxisSelection::run(1, 1, 1), AxisSelection::run(2, -1, 2), AxisSelection::run(3, 1, 2)]
+        let selection: Area = [AxisSelection::run(1, 1, 1), AxisSelection::run(2, -1, 2), AxisSelection::run(3, 1, 2)]
             .into_iter()
             .collect();
-        let rows = contiguous_cover(&shape, &wanted);
+        let cover = contiguous_cover(&shape, &selection);
         assert_eq!(
-            rows.as_slice(),
+            cover.as_slice(),
             [AxisSelection::run(1, 1, 1), AxisSelection::run(1, 1, 2), AxisSelection::run(0, 1, 5)]
         );
-        assert_eq!(run_of(&shape, &rows), Span { start: 25, len: 10 });
+        assert_eq!(flat_range(&shape, &cover), Span { start: 25, len: 10 });
     }
 }

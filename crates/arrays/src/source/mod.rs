@@ -112,7 +112,7 @@ impl Fused {
 
 impl Read {
     /// Reads a source without a view.
-    pub(crate) fn whole(source: u32) -> Read {
+    pub(crate) fn identity(source: u32) -> Read {
         Read { source, view: None }
     }
 
@@ -145,16 +145,16 @@ impl Source {
             SourceKind::Arranged { input, axes, .. } => {
                 visit(input, area.iter().zip(axes).map(|(indices, origin)| indices.map_through(origin).0).collect());
             }
-            SourceKind::Concat { inputs, axis, cuts } => {
+            SourceKind::Concat { inputs, axis, cuts: chunks } => {
                 let axis = usize::from(*axis);
-                for part in area[axis].parts(cuts) {
+                for part in area[axis].parts(chunks) {
                     if let Some(input) = inputs.get(part.block) {
                         visit(input, with_selection(area, axis, part.from));
                     }
                 }
             }
             SourceKind::Reshaped { input, from } => {
-                let boxes = flat::boxes(from, flat::run_of(&self.shape, area));
+                let boxes = flat::boxes(from, flat::flat_range(&self.shape, area));
                 boxes.into_iter().for_each(|area| visit(input, area));
             }
             _ => {}
@@ -167,58 +167,63 @@ impl Source {
             Some(run) => run.step == 0,
             None => indices.len() >= indices.span().len / 2,
         };
-        let dense =
+        let densify =
             |indices: AxisSelection| if is_dense(&indices) { AxisSelection::of_span(indices.span()) } else { indices };
         // A roll reads both ends of an axis. Do not compute the indices in between.
-        let is_needed =
+        let is_compact_chain =
             |indices: &AxisSelection| indices.is_chain() && indices.len() <= with_duplicates(indices.span().len);
         match &self.kind {
             SourceKind::Blocks { .. } => area,
             SourceKind::File { grid, .. } => {
-                let filled = |(indices, cuts): (AxisSelection, &Cuts)| match indices.single() {
+                let fill_gaps = |(indices, chunks): (AxisSelection, &Cuts)| match indices.single() {
                     // Larger steps skip entire blocks.
-                    Some(run) if run.step.unsigned_abs() <= cuts.longest() => AxisSelection::of_span(run.span()),
-                    _ => dense(indices),
+                    Some(run) if run.step.unsigned_abs() <= chunks.longest() => AxisSelection::of_span(run.span()),
+                    _ => densify(indices),
                 };
-                area.into_iter().zip(&grid.axes).map(filled).collect()
+                area.into_iter().zip(&grid.axes).map(fill_gaps).collect()
             }
             SourceKind::Reshaped { .. } => flat::contiguous_cover(&self.shape, &area),
-            _ => area.into_iter().map(|indices| if is_needed(&indices) { indices } else { dense(indices) }).collect(),
+            _ => area
+                .into_iter()
+                .map(|indices| if is_compact_chain(&indices) { indices } else { densify(indices) })
+                .collect(),
         }
     }
 
     /// Merges the requested areas into areas to compute, each of which contains some of them.
-    fn merge_areas(&self, wanted: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
+    fn merge_areas(&self, requested: SmallVec<[Area; 1]>) -> SmallVec<[Area; 1]> {
         // The union of two flat ranges need not be contiguous.
-        let may_join = !matches!(self.kind, SourceKind::Reshaped { .. });
+        let may_merge = !matches!(self.kind, SourceKind::Reshaped { .. });
         let mut covering: SmallVec<[Area; 1]> = SmallVec::new();
-        for area in wanted {
+        for area in requested {
             let area = self.widen_area(area);
-            // Reading scattered indices of a known area needs a copy, unless duplicating a few makes them contiguous.
-            let mut is_known = false;
+            // Reading scattered indices of a covering area needs a copy, unless duplicating a few makes them
+            // contiguous.
+            let mut is_covered = false;
             let mut positions = covering
                 .iter()
                 .rev()
                 .take(MERGE_CANDIDATES_MAX)
-                .filter_map(|known| selection::positions_in(&area, known));
-            let is_together = positions.any(|found| {
-                is_known = true;
+                .filter_map(|existing| selection::positions_in(&area, existing));
+            let is_strided_subset = positions.any(|found| {
+                is_covered = true;
                 found.iter().all(|indices| indices.single().is_some())
             });
-            if is_together {
+            if is_strided_subset {
                 continue;
             }
-            let is_worth = |known: &Area, both: &Area| {
-                !is_known || selection::volume(both) <= with_duplicates(selection::volume(known))
+            let is_worthwhile = |existing: &Area, union_area: &Area| {
+                !is_covered || selection::volume(union_area) <= with_duplicates(selection::volume(existing))
             };
-            let mut similar = covering.iter_mut().rev().take(MERGE_CANDIDATES_MAX).filter(|_| may_join);
-            let joined = similar.find_map(|known| {
-                let both = selection::union(&area, known).filter(|both| is_worth(known, both))?;
-                Some((known, both))
+            let mut candidates = covering.iter_mut().rev().take(MERGE_CANDIDATES_MAX).filter(|_| may_merge);
+            let merged = candidates.find_map(|existing| {
+                let union_area =
+                    selection::union(&area, existing).filter(|union_area| is_worthwhile(existing, union_area))?;
+                Some((existing, union_area))
             });
-            match joined {
-                Some((known, both)) => *known = both,
-                None if is_known => {}
+            match merged {
+                Some((existing, union_area)) => *existing = union_area,
+                None if is_covered => {}
                 None => covering.push(area),
             }
         }

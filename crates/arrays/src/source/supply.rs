@@ -58,7 +58,7 @@ pub(crate) type BlockKey = (u32, usize);
 /// The blocks that a task was given, in the order of their keys.
 #[derive(Default)]
 pub(crate) struct InputBlocks {
-    pub(crate) whole: Vec<(BlockKey, Arc<AnyBlock>)>,
+    pub(crate) unsplit: Vec<(BlockKey, Arc<AnyBlock>)>,
     /// The pieces of split blocks, in the order of [`Demand::pieces`], and how many were consumed.
     pub(crate) split: Vec<(BlockKey, Arc<Vec<AnyBlock>>, usize)>,
 }
@@ -68,16 +68,16 @@ impl InputBlocks {
     fn piece(&mut self, input: &StageInput, key: BlockKey, parts: &[&BlockPart]) -> Result<Chunk, SourceError> {
         let missing = || SourceError::Missing(key.1);
         if input.is_split {
-            let at = self.split.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
-            let (_, pieces, taken) = &mut self.split[at];
-            let AnyBlock(piece) = pieces.get(*taken).ok_or_else(missing)?;
-            *taken += 1;
+            let position = self.split.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
+            let (_, pieces, consumed) = &mut self.split[position];
+            let AnyBlock(piece) = pieces.get(*consumed).ok_or_else(missing)?;
+            *consumed += 1;
             let shape: Dims = parts.iter().map(|part| part.from.len()).collect();
             SourceError::check_chunk(piece, input.dtype, &shape, || format!("a piece of block {} of an input", key.1))?;
             return Ok(piece.clone());
         }
-        let at = self.whole.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
-        piece_of(&self.whole[at].1.0, input, key.1, parts)
+        let position = self.unsplit.binary_search_by_key(&key, |input| input.0).map_err(|_| missing())?;
+        piece_of(&self.unsplit[position].1.0, input, key.1, parts)
     }
 }
 
@@ -117,7 +117,7 @@ impl<'a> Supply<'a> {
         blocks: &mut InputBlocks,
     ) -> Result<Supply<'a>, SourceError> {
         Supply::empty(sources, inputs, demand)
-            .compute_all(|supply, number, area| supply.compute_area(&sources[number], area, blocks))
+            .compute_all(|supply, index, area| supply.compute_area(&sources[index], area, blocks))
     }
 
     /// Loads only the demanded areas of the materialized inputs. [`Supply::part`] computes the rest.
@@ -131,11 +131,11 @@ impl<'a> Supply<'a> {
         blocks: &mut InputBlocks,
     ) -> Result<Supply<'a>, SourceError> {
         let mut supply = Supply::empty(sources, inputs, demand);
-        for (number, source) in sources.iter().enumerate() {
+        for (index, source) in sources.iter().enumerate() {
             let SourceKind::Blocks { input } = source.kind else { continue };
-            for area in demand.areas(number) {
+            for area in demand.areas(index) {
                 let chunk = supply.assemble_input(input, area, blocks)?;
-                supply.chunks[number].push(chunk);
+                supply.chunks[index].push(chunk);
             }
         }
         Ok(supply)
@@ -146,10 +146,10 @@ impl<'a> Supply<'a> {
     /// # Errors
     /// If it does not, or an operation fails.
     pub(crate) fn part<'b>(&'b self, demand: &'b Demand) -> Result<Supply<'b>, SourceError> {
-        let mut nothing = InputBlocks::default();
-        Supply::empty(self.sources, self.inputs, demand).compute_all(|part, number, area| match &self.sources[number] {
-            Source { kind: SourceKind::Blocks { .. }, .. } => self.fetch(&Read::whole(number as u32), area),
-            source => part.compute_area(source, area, &mut nothing),
+        let mut no_inputs = InputBlocks::default();
+        Supply::empty(self.sources, self.inputs, demand).compute_all(|part, index, area| match &self.sources[index] {
+            Source { kind: SourceKind::Blocks { .. }, .. } => self.fetch(&Read::identity(index as u32), area),
+            source => part.compute_area(source, area, &mut no_inputs),
         })
     }
 
@@ -163,12 +163,12 @@ impl<'a> Supply<'a> {
         mut compute: impl FnMut(&Supply<'a>, usize, &Area) -> Result<Chunk, SourceError>,
     ) -> Result<Supply<'a>, SourceError> {
         let (sources, demand) = (self.sources, self.demand);
-        for (number, source) in sources.iter().enumerate() {
-            for area in demand.areas(number) {
-                let chunk = compute(&self, number, area)?;
-                self.chunks[number].push(chunk);
+        for (index, source) in sources.iter().enumerate() {
+            for area in demand.areas(index) {
+                let chunk = compute(&self, index, area)?;
+                self.chunks[index].push(chunk);
             }
-            for read in source.reads().iter().filter(|read| demand.ends_at(read, number)) {
+            for read in source.reads().iter().filter(|read| demand.is_last_reader(read, index)) {
                 self.chunks[read.source as usize].clear();
             }
         }
@@ -180,8 +180,8 @@ impl<'a> Supply<'a> {
     /// # Errors
     /// If the area was not computed.
     pub(crate) fn fetch(&self, read: &Read, area: &Area) -> Result<Chunk, SourceError> {
-        let number = read.source as usize;
-        let source = self.sources.get(number).ok_or(KernelError::Program("a source does not exist"))?;
+        let index = read.source as usize;
+        let source = self.sources.get(index).ok_or(KernelError::Program("a source does not exist"))?;
         if volume(area) == 0 {
             return Ok(Chunk::full(&lens(area), Scalar::new(false).cast(source.dtype)));
         }
@@ -189,8 +189,8 @@ impl<'a> Supply<'a> {
         let chunk = if source.is_generated() {
             generate_area(source, &base)?
         } else {
-            let mut known = self.demand.areas(number).iter().zip(&self.chunks[number]);
-            let found = known.find_map(|(known, chunk)| Some((chunk, positions_in(&base, known)?)));
+            let mut computed = self.demand.areas(index).iter().zip(&self.chunks[index]);
+            let found = computed.find_map(|(computed, chunk)| Some((chunk, positions_in(&base, computed)?)));
             let (chunk, indices) = found.ok_or(KernelError::Program("a source was not computed where it is read"))?;
             pick(chunk, &indices)?
         };
@@ -217,7 +217,7 @@ impl<'a> Supply<'a> {
     fn compute_area(&self, source: &Source, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
         match &source.kind {
             SourceKind::Blocks { input } => self.assemble_input(*input, area, blocks),
-            SourceKind::File { file, grid } => read(file, grid, source.dtype, area),
+            SourceKind::File { file, grid } => read_file_area(file, grid, source.dtype, area),
             SourceKind::Place { .. } | SourceKind::Random { .. } => generate_area(source, area),
             SourceKind::Fused(fused) => self.fused(fused, area),
             SourceKind::Arranged { input, axes, fill } => {
@@ -231,7 +231,7 @@ impl<'a> Supply<'a> {
                 let to = positions.into_iter().map(|to| to.unwrap_or(Target::From(0))).collect();
                 Ok(assemble(source.dtype, &shape, *fill, &[Piece { chunk, to }])?)
             }
-            SourceKind::Concat { inputs, axis, cuts } => {
+            SourceKind::Concat { inputs, axis, cuts: chunks } => {
                 let axis = usize::from(*axis);
                 let piece = |part: BlockPart| {
                     let input = inputs.get(part.block).ok_or(SourceError::Missing(part.block))?;
@@ -240,11 +240,11 @@ impl<'a> Supply<'a> {
                     Ok(Piece { chunk: self.fetch(input, &with_selection(area, axis, part.from))?, to })
                 };
                 let pieces: Vec<Piece> =
-                    area[axis].parts(cuts).into_iter().map(piece).collect::<Result<_, SourceError>>()?;
+                    area[axis].parts(chunks).into_iter().map(piece).collect::<Result<_, SourceError>>()?;
                 Ok(assemble(source.dtype, &lens(area), Scalar::new(false), &pieces)?)
             }
             SourceKind::Reshaped { input, from } => {
-                let run = flat::run_of(&source.shape, area);
+                let run = flat::flat_range(&source.shape, area);
                 let mut end = 0;
                 let piece = |area: Area| {
                     let len = volume(&area);
@@ -269,18 +269,18 @@ impl<'a> Supply<'a> {
         let program = &fused.program;
         match program.outputs.first() {
             // An identity program needs no new buffer.
-            Some(Src::Input(number)) => self.fetch(fused.operands.get(usize::from(*number)).ok_or(missing)?, area),
-            Some(Src::Constant(number)) => {
-                Ok(Chunk::full(&shape, *program.constants.get(usize::from(*number)).ok_or(missing)?))
+            Some(Src::Input(index)) => self.fetch(fused.operands.get(usize::from(*index)).ok_or(missing)?, area),
+            Some(Src::Constant(index)) => {
+                Ok(Chunk::full(&shape, *program.constants.get(usize::from(*index)).ok_or(missing)?))
             }
             _ => Ok(fused.kernel()?.map(&shape, &self.operands(fused, area)?)?.pop().ok_or(missing)?),
         }
     }
 
     /// Assembles an area of a materialized input. It is copied only if it spans several blocks.
-    fn assemble_input(&self, number: u32, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
-        let input = self.inputs.get(number as usize).ok_or(KernelError::Program("an input does not exist"))?;
-        assemble_area(input.dtype, &input.grid, area, |block, parts| blocks.piece(input, (number, block), parts))
+    fn assemble_input(&self, index: u32, area: &Area, blocks: &mut InputBlocks) -> Result<Chunk, SourceError> {
+        let input = self.inputs.get(index as usize).ok_or(KernelError::Program("an input does not exist"))?;
+        assemble_area(input.dtype, &input.grid, area, |block, parts| blocks.piece(input, (index, block), parts))
     }
 }
 
@@ -291,7 +291,8 @@ fn assemble_area(
     area: &Area,
     mut piece: impl FnMut(usize, &[&BlockPart]) -> Result<Chunk, SourceError>,
 ) -> Result<Chunk, SourceError> {
-    let axes: SmallVec<[Parts; 4]> = area.iter().zip(&grid.axes).map(|(indices, cuts)| indices.parts(cuts)).collect();
+    let axes: SmallVec<[Parts; 4]> =
+        area.iter().zip(&grid.axes).map(|(indices, chunks)| indices.parts(chunks)).collect();
     let mut pieces = Vec::new();
     for_each_combination(&axes, |parts| {
         let position: Dims = parts.iter().map(|part| part.block).collect();
@@ -303,7 +304,7 @@ fn assemble_area(
 }
 
 /// Reads an area of a file: a rectangular region at once, and scattered indices with one read per block of `grid`.
-fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chunk, SourceError> {
+fn read_file_area(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chunk, SourceError> {
     let read_box = |spans: &Spans| {
         let chunk = file.read(spans)?;
         let shape: Dims = spans.iter().map(|span| span.len).collect();
@@ -319,13 +320,13 @@ fn read(file: &FileSource, grid: &Grid, dtype: DType, area: &Area) -> Result<Chu
     }
     assemble_area(dtype, grid, area, |_, parts| {
         let inner: Spans = parts.iter().map(|part| part.from.span()).collect();
-        let spans = parts.iter().zip(&grid.axes).zip(&inner).map(|((part, cuts), inner)| {
-            let start = cuts.span(part.block).start + inner.start;
+        let spans = parts.iter().zip(&grid.axes).zip(&inner).map(|((part, chunks), inner)| {
+            let start = chunks.span(part.block).start + inner.start;
             Span { start, len: inner.len }
         });
         let chunk = read_box(&spans.collect())?;
-        let wanted: Area = parts.iter().map(|part| part.from.clone()).collect();
-        let indices = positions_in(&wanted, &area_of(&inner));
+        let selection: Area = parts.iter().map(|part| part.from.clone()).collect();
+        let indices = positions_in(&selection, &area_of(&inner));
         Ok(pick(&chunk, &indices.ok_or(KernelError::Program("indices are outside their span"))?)?)
     })
 }
@@ -343,7 +344,7 @@ fn generated_operand(source: &Source, read: &Read, area: &Area) -> Option<Operan
             })
         }
         SourceKind::Random { seed, distribution } => {
-            let (start, steps) = affine_index(&weights_of(&source.shape), read, area)?;
+            let (start, steps) = affine_index(&flat_strides(&source.shape), read, area)?;
             Some(Operand::Random(random::Source { seed, distribution, start: start as u64, steps }))
         }
         _ => None,
@@ -351,7 +352,7 @@ fn generated_operand(source: &Source, read: &Read, area: &Area) -> Option<Operan
 }
 
 /// The C-order strides of a shape.
-fn weights_of(shape: &[usize]) -> SmallVec<[i64; 4]> {
+fn flat_strides(shape: &[usize]) -> SmallVec<[i64; 4]> {
     dense_strides(shape).iter().map(|stride| *stride as i64).collect()
 }
 
@@ -360,15 +361,15 @@ fn weights_of(shape: &[usize]) -> SmallVec<[i64; 4]> {
 fn affine_index(weights: &[i64], read: &Read, area: &Area) -> Option<(i64, SmallVec<[i64; 4]>)> {
     let mut start = 0_i64;
     let mut steps = SmallVec::<[i64; 4]>::from_elem(0, area.len());
-    for (own, weight) in weights.iter().enumerate().filter(|(_, weight)| **weight != 0) {
-        let same = ViewAxis { axis: Some(own as u8), start: 0, step: 1 };
-        let axis = read.view.as_ref().map_or(Some(same), |view| view.axes.get(own).copied())?;
+    for (source_axis, weight) in weights.iter().enumerate().filter(|(_, weight)| **weight != 0) {
+        let identity = ViewAxis { axis: Some(source_axis as u8), start: 0, step: 1 };
+        let axis = read.view.as_ref().map_or(Some(identity), |view| view.axes.get(source_axis).copied())?;
         start = start.wrapping_add(weight.wrapping_mul(axis.start as i64));
-        if let Some(along) = axis.axis {
-            let run = area.get(usize::from(along))?.single()?;
+        if let Some(area_axis) = axis.axis {
+            let run = area.get(usize::from(area_axis))?.single()?;
             let weight = weight.wrapping_mul(axis.step as i64);
             start = start.wrapping_add(weight.wrapping_mul(run.start as i64));
-            let step = steps.get_mut(usize::from(along))?;
+            let step = steps.get_mut(usize::from(area_axis))?;
             *step = step.wrapping_add(weight.wrapping_mul(run.step as i64));
         }
     }
@@ -388,9 +389,9 @@ fn generate_area(source: &Source, area: &Area) -> Result<Chunk, SourceError> {
         }
         return Ok(chunk.broadcast(&shape)?);
     }
-    let same = Program { inputs: vec![source.dtype], outputs: vec![Src::Input(0)], ..Program::default() };
-    let kernel = Kernel::new(&same)?;
-    let read = Read::whole(0);
+    let identity = Program { inputs: vec![source.dtype], outputs: vec![Src::Input(0)], ..Program::default() };
+    let kernel = Kernel::new(&identity)?;
+    let read = Read::identity(0);
     // Each combination of runs is a strided area.
     let axes: SmallVec<[Parts; 4]> = area.iter().map(AxisSelection::by_run).collect();
     let mut pieces = Vec::new();

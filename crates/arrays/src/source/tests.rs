@@ -6,10 +6,10 @@ use super::selection::{AxisSelection, Origin, positions_in, to_base, union};
 use crate::axis_map::{AxisMap, AxisRun};
 use crate::grid::Cuts;
 use crate::test_rng::TestRng;
-use crate::view::{Steps, View};
+use crate::view::{StridedRange, View};
 
 /// Random chunks, including empty ones.
-fn cuts(rng: &mut TestRng, len: usize) -> Cuts {
+fn random_chunks(rng: &mut TestRng, len: usize) -> Cuts {
     if rng.one_in(2) {
         return Cuts::regular(len, rng.below(len + 2));
     }
@@ -25,18 +25,18 @@ fn indices(rng: &mut TestRng, len: usize) -> AxisSelection {
     AxisSelection::of_runs(runs)
 }
 
-fn run(rng: &mut TestRng, len: usize) -> Steps {
+fn run(rng: &mut TestRng, len: usize) -> StridedRange {
     let start = rng.below(len);
     let step = rng.below(7) as isize - 3;
-    let room = match step {
+    let max_len = match step {
         0 => 3,
         step if step > 0 => (len - 1 - start) / step as usize + 1,
         step => start / step.unsigned_abs() + 1,
     };
-    Steps { start, step, len: rng.below(room + 1) }
+    StridedRange { start, step, len: rng.below(max_len + 1) }
 }
 
-fn listed(indices: &AxisSelection) -> Vec<usize> {
+fn to_list(indices: &AxisSelection) -> Vec<usize> {
     indices.iter().collect()
 }
 
@@ -51,18 +51,18 @@ fn positions(target: &Target, len: usize) -> Vec<usize> {
 fn a_selection_keeps_the_indices_of_its_runs() {
     let mut rng = TestRng::new(1);
     for _ in 0..500 {
-        let runs: Vec<Steps> = (0..rng.below(5)).map(|_| run(&mut rng, 9)).collect();
+        let runs: Vec<StridedRange> = (0..rng.below(5)).map(|_| run(&mut rng, 9)).collect();
         let indices = AxisSelection::of_runs(runs.clone());
         let expected = runs.iter().flat_map(|run| {
             (0..run.len).map(|number| run.start.checked_add_signed(number as isize * run.step).unwrap())
         });
-        assert_eq!(listed(&indices), expected.collect::<Vec<_>>());
+        assert_eq!(to_list(&indices), expected.collect::<Vec<_>>());
         let span = indices.span();
         assert!(indices.iter().all(|index| (span.start..span.start + span.len).contains(&index)));
-        assert_eq!(indices.len(), listed(&indices).len());
+        assert_eq!(indices.len(), to_list(&indices).len());
     }
     assert_eq!(
-        AxisSelection::of_runs([3, 4, 5, 6].map(|start| Steps { start, step: 1, len: 1 })),
+        AxisSelection::of_runs([3, 4, 5, 6].map(|start| StridedRange { start, step: 1, len: 1 })),
         AxisSelection::run(3, 1, 4)
     );
 }
@@ -72,17 +72,17 @@ fn each_selected_index_is_in_exactly_one_part() {
     let mut rng = TestRng::new(2);
     for _ in 0..1000 {
         let len = rng.below(12) + 1;
-        let (cuts, wanted) = (cuts(&mut rng, len), indices(&mut rng, len));
-        let mut found = vec![usize::MAX; wanted.len()];
-        let parts = wanted.parts(&cuts);
+        let (chunks, selected) = (random_chunks(&mut rng, len), indices(&mut rng, len));
+        let mut found = vec![usize::MAX; selected.len()];
+        let parts = selected.parts(&chunks);
         for part in &parts {
-            let span = cuts.span(part.block);
+            let span = chunks.span(part.block);
             for (index, position) in part.from.iter().zip(positions(&part.to, part.from.len())) {
                 assert!(index < span.len);
                 assert_eq!(std::mem::replace(&mut found[position], span.start + index), usize::MAX);
             }
         }
-        assert_eq!(found, listed(&wanted), "{cuts:?}");
+        assert_eq!(found, to_list(&selected), "{chunks:?}");
         assert!(parts.windows(2).all(|pair| pair[0].block < pair[1].block));
     }
 }
@@ -94,7 +94,7 @@ fn selections_map_through_runs_and_lists() {
         let base = rng.below(8) + 1;
         let runs: Vec<AxisRun> = (0..rng.below(4) + 1)
             .map(|_| {
-                let Steps { start, step, len } = run(&mut rng, base);
+                let StridedRange { start, step, len } = run(&mut rng, base);
                 if rng.one_in(4) { AxisRun { len, from: None } } else { AxisRun { len, from: Some((start, step)) } }
             })
             .collect();
@@ -110,18 +110,18 @@ fn selections_map_through_runs_and_lists() {
         if expected.is_empty() {
             continue;
         }
-        let wanted = indices(&mut rng, expected.len());
+        let selected = indices(&mut rng, expected.len());
         let mut maps = vec![AxisMap::Runs(runs.into())];
         if let Some(list) = expected.iter().copied().collect::<Option<Vec<usize>>>() {
             maps.push(AxisMap::List(list.into()));
         }
         for map in maps {
-            let (origins, present) = wanted.map_through(&Origin::from(&map));
-            let mut found = vec![None; wanted.len()];
-            let present = present.map_or_else(|| (0..wanted.len()).collect(), |to| positions(&to, origins.len()));
+            let (origins, present) = selected.map_through(&Origin::from(&map));
+            let mut found = vec![None; selected.len()];
+            let present = present.map_or_else(|| (0..selected.len()).collect(), |to| positions(&to, origins.len()));
             assert_eq!(present.len(), origins.len());
             present.into_iter().zip(origins.iter()).for_each(|(position, origin)| found[position] = Some(origin));
-            assert_eq!(found, wanted.iter().map(|index| expected[index]).collect::<Vec<_>>());
+            assert_eq!(found, selected.iter().map(|index| expected[index]).collect::<Vec<_>>());
         }
     }
 }
@@ -133,11 +133,11 @@ fn a_union_contains_both_areas() {
     for _ in 0..2000 {
         let one = [AxisSelection::of_runs([run(&mut rng, 30)])].into_iter().collect();
         let other = [AxisSelection::of_runs([run(&mut rng, 30)])].into_iter().collect();
-        let Some(both) = union(&one, &other) else { continue };
+        let Some(merged) = union(&one, &other) else { continue };
         for area in [&one, &other] {
-            let positions = positions_in(area, &both).unwrap();
-            let both = listed(&both[0]);
-            assert_eq!(positions[0].iter().map(|at| both[at]).collect::<Vec<_>>(), listed(&area[0]));
+            let positions = positions_in(area, &merged).unwrap();
+            let merged = to_list(&merged[0]);
+            assert_eq!(positions[0].iter().map(|at| merged[at]).collect::<Vec<_>>(), to_list(&area[0]));
             count += 1;
         }
     }
@@ -147,21 +147,21 @@ fn a_union_contains_both_areas() {
 #[test]
 fn rolled_selections_merge_into_a_chain_that_contains_each_contiguously() {
     let rolled = |runs: [(usize, usize); 2]| {
-        [AxisSelection::of_runs(runs.map(|(start, len)| Steps { start, step: 1, len }))].into_iter().collect()
+        [AxisSelection::of_runs(runs.map(|(start, len)| StridedRange { start, step: 1, len }))].into_iter().collect()
     };
     let (before, base) = (rolled([(98, 2), (0, 28)]), rolled([(2, 28), (30, 2)]));
-    let both = union(&before, &base).unwrap();
-    let positions = [&before, &base].map(|area| positions_in(area, &both).unwrap()[0].single());
-    assert_eq!(positions, [(0, 30), (4, 30)].map(|(start, len)| Some(Steps { start, step: 1, len })));
+    let merged = union(&before, &base).unwrap();
+    let positions = [&before, &base].map(|area| positions_in(area, &merged).unwrap()[0].single());
+    assert_eq!(positions, [(0, 30), (4, 30)].map(|(start, len)| Some(StridedRange { start, step: 1, len })));
 }
 
 #[test]
 fn a_view_maps_a_selection_to_its_base_indices() {
-    let view = View::whole(&[6, 9]).sliced(1, 8, -2, 4).permuted(&[1, 0]).with_axis(1);
+    let view = View::identity(&[6, 9]).sliced(1, 8, -2, 4).permuted(&[1, 0]).with_axis(1);
     let area =
         [AxisSelection::run(1, 1, 2), AxisSelection::run(0, 1, 1), AxisSelection::run(5, -5, 2)].into_iter().collect();
     let found = to_base(&view, &area);
-    assert_eq!(found.iter().map(listed).collect::<Vec<_>>(), [vec![5, 0], vec![6, 4]]);
+    assert_eq!(found.iter().map(to_list).collect::<Vec<_>>(), [vec![5, 0], vec![6, 4]]);
     let repeated = to_base(
         &View::broadcast(&[1], &[3, 4]).unwrap(),
         &[AxisSelection::run(0, 1, 3), AxisSelection::run(1, 1, 2)].into_iter().collect(),

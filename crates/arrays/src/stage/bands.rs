@@ -32,24 +32,25 @@ impl Stage {
     pub(crate) fn bands(&self, root: &Read, block: usize, demand: &Demand) -> Option<Vec<Band>> {
         let is_computed = |kind: &SourceKind| matches!(kind, SourceKind::Fused(_));
         // Files are read in one piece, and reshapes need flat ranges rather than bands.
-        let is_whole = |kind: &SourceKind| matches!(kind, SourceKind::File { .. } | SourceKind::Reshaped { .. });
-        let computed = |demand: &Demand| {
-            let numbers = (0..self.sources.len()).filter(|number| is_computed(&self.sources[*number].kind));
-            numbers.map(|number| demand.volume(number)).sum::<usize>()
+        let prevents_bands = |kind: &SourceKind| matches!(kind, SourceKind::File { .. } | SourceKind::Reshaped { .. });
+        let computed_elements = |demand: &Demand| {
+            let fused_sources = (0..self.sources.len()).filter(|index| is_computed(&self.sources[*index].kind));
+            fused_sources.map(|index| demand.volume(index)).sum::<usize>()
         };
         let area = area_of(&self.grid.spans(block));
         let nbytes = volume(&area).saturating_mul(self.sources.get(root.source as usize)?.dtype.nbytes());
-        let whole = computed(demand);
-        if whole < volume(&area).saturating_mul(PASSES_MIN) || self.sources.iter().any(|source| is_whole(&source.kind))
+        let unbanded_elements = computed_elements(demand);
+        if unbanded_elements < volume(&area).saturating_mul(PASSES_MIN)
+            || self.sources.iter().any(|source| prevents_bands(&source.kind))
         {
             return None;
         }
-        let most = whole + whole / RECOMPUTE_RATIO;
+        let max_elements = unbanded_elements + unbanded_elements / RECOMPUTE_RATIO;
         let mut count = nbytes.div_ceil(BAND_BYTES);
         while count > 1 {
-            let bands = self.cut(root, block, count)?;
+            let bands = self.split_into_bands(root, block, count)?;
             let is_covered = bands.iter().all(|band| demand.covers(&band.demand, &self.sources));
-            if is_covered && bands.iter().map(|band| computed(&band.demand)).sum::<usize>() <= most {
+            if is_covered && bands.iter().map(|band| computed_elements(&band.demand)).sum::<usize>() <= max_elements {
                 return Some(bands);
             }
             count /= 2;
@@ -58,15 +59,15 @@ impl Stage {
     }
 
     /// About `count` bands along the block's first axis that is longer than 1; `None` if there is no such axis.
-    fn cut(&self, root: &Read, block: usize, count: usize) -> Option<Vec<Band>> {
+    fn split_into_bands(&self, root: &Read, block: usize, count: usize) -> Option<Vec<Band>> {
         let spans = self.grid.spans(block);
         let axis = spans.iter().position(|span| span.len > 1)?;
         let Span { start, len } = spans[axis];
         let width = len.div_ceil(count);
         let band = |from: usize| {
-            let mut own = spans.clone();
-            own[axis] = Span { start: start + from, len: width.min(len - from) };
-            let area = area_of(&own);
+            let mut band_spans = spans.clone();
+            band_spans[axis] = Span { start: start + from, len: width.min(len - from) };
+            let area = area_of(&band_spans);
             let mut to = vec![Target::From(0); spans.len()];
             to[axis] = Target::From(from);
             Band { demand: Demand::of(&self.sources, [(root, area.clone())]), area, to }
@@ -86,10 +87,10 @@ impl Stage {
         bands: &[Band],
         blocks: &mut InputBlocks,
     ) -> Result<Chunk, SourceError> {
-        let held = Supply::load_inputs(&self.sources, &self.inputs, demand, blocks)?;
+        let loaded = Supply::load_inputs(&self.sources, &self.inputs, demand, blocks)?;
         let piece = |band: &Band| {
             stop_if_cancelled();
-            let chunk = held.part(&band.demand)?.fetch(root, &band.area)?;
+            let chunk = loaded.part(&band.demand)?.fetch(root, &band.area)?;
             Ok(Piece { chunk, to: band.to.clone() })
         };
         let pieces = bands.iter().map(piece).collect::<Result<Vec<Piece>, SourceError>>()?;

@@ -9,8 +9,8 @@ impl Stage {
     /// For each input, true if every task needs exactly the blocks with the same numbers as its own.
     pub(crate) fn blockwise_inputs(&self) -> Vec<bool> {
         // Empty blocks are never needed.
-        let is_full = |cuts: &Cuts| matches!(cuts, Cuts::Regular { len, .. } if *len > 0);
-        let mut blockwise = vec![self.grid.axes.iter().all(is_full); self.sources.len()];
+        let is_non_empty = |chunks: &Cuts| matches!(chunks, Cuts::Regular { len, .. } if *len > 0);
+        let mut blockwise = vec![self.grid.axes.iter().all(is_non_empty); self.sources.len()];
         match &self.output {
             StageOutput::Store { root } => record_read(&mut blockwise, root, true),
             StageOutput::Reduce(spec) => {
@@ -24,16 +24,17 @@ impl Stage {
                 }
             }
         }
-        for (number, source) in self.sources.iter().enumerate().rev() {
-            let is_elementwise = matches!(source.kind, SourceKind::Fused(_)) && blockwise[number];
+        for (index, source) in self.sources.iter().enumerate().rev() {
+            let is_elementwise = matches!(source.kind, SourceKind::Fused(_)) && blockwise[index];
             source.reads().iter().for_each(|read| record_read(&mut blockwise, read, is_elementwise));
         }
         let mut blockwise_inputs = vec![false; self.inputs.len()];
         for (source, is_blockwise) in self.sources.iter().zip(blockwise) {
             if let SourceKind::Blocks { input } = source.kind
-                && let Some(known) = self.inputs.get(input as usize)
+                && let Some(stage_input) = self.inputs.get(input as usize)
             {
-                blockwise_inputs[input as usize] = is_blockwise && !known.is_split && known.grid == self.grid;
+                blockwise_inputs[input as usize] =
+                    is_blockwise && !stage_input.is_split && stage_input.grid == self.grid;
             }
         }
         blockwise_inputs

@@ -12,11 +12,11 @@ use starling_kernels::{KernelError, Op, Program, ProgramBuilder, Reduction, Src}
 
 use super::closure::Closure;
 use super::share::{MATERIALIZE_COST, NodeRoles, cost_of};
-use super::views::Views;
+use super::views::ViewInterner;
 use super::{Groups, ReductionSpec, Stage, StageOutput};
 use crate::grid::{Cuts, Grid};
 use crate::node::rechunk::rechunk_input;
-use crate::node::{Node, NodeKind, id_of, inputs_of};
+use crate::node::{Node, NodeKind, inputs_of, node_id};
 use crate::source::selection::Origin;
 use crate::source::{Fused, Read, Source, SourceKind, StageInput};
 
@@ -27,7 +27,7 @@ const REDUCED_BLOCKS_MAX: usize = 4096;
 const REDUCED_INPUTS_MAX: usize = 256;
 
 /// A stage, and the nodes that it was built from.
-pub(crate) struct Draft<'a> {
+pub(crate) struct StageDraft<'a> {
     pub(crate) stage: Stage,
     /// The nodes of the stage's inputs.
     pub(crate) inputs: Vec<&'a Arc<Node>>,
@@ -36,22 +36,23 @@ pub(crate) struct Draft<'a> {
 }
 
 /// Builds the stage that computes a node. For a reduction, `reductions` are all that share its pass, and each task
-/// reduces about `reduced_bytes`.
+/// reduces about `bytes_per_reduce_task`.
 ///
 /// # Errors
 /// If the plan is not valid.
 pub(crate) fn draft<'a>(
     root: &'a Arc<Node>,
     reductions: &[Reduction],
-    reduced_bytes: usize,
+    bytes_per_reduce_task: usize,
     roles: &NodeRoles,
-) -> Result<Draft<'a>, KernelError> {
+) -> Result<StageDraft<'a>, KernelError> {
     let (inputs, input_nodes) = (Vec::new(), Vec::new());
     let (sources, nodes, reads) = (Vec::new(), Vec::new(), HashMap::new());
-    let mut builder = Builder { root, roles, views: Views::default(), sources, nodes, inputs, input_nodes, reads };
+    let mut builder =
+        StageBuilder { root, roles, views: ViewInterner::default(), sources, nodes, inputs, input_nodes, reads };
     let (grid, output) = match &root.kind {
         NodeKind::Reduce { axes, .. } | NodeKind::Grouped { axes, .. } => {
-            builder.reduce_output(root, axes, reductions, reduced_bytes)?
+            builder.reduce_output(root, axes, reductions, bytes_per_reduce_task)?
         }
         NodeKind::Blocks { inputs, function, name, overlap, trims } => {
             let reads = inputs.iter().map(|input| Ok((builder.read(input)?, input.grid.clone())));
@@ -63,10 +64,10 @@ pub(crate) fn draft<'a>(
         _ => (root.grid.clone(), StageOutput::Store { root: builder.read(root)? }),
     };
     let stage = Stage::new(builder.sources, builder.inputs, grid, output);
-    Ok(Draft { stage, inputs: builder.input_nodes, nodes: builder.nodes })
+    Ok(StageDraft { stage, inputs: builder.input_nodes, nodes: builder.nodes })
 }
 
-impl<'a> Draft<'a> {
+impl<'a> StageDraft<'a> {
     /// Finds a node that the tasks would recompute so often that it should be materialized. `cache_bytes` is the
     /// cluster memory available for that.
     pub(crate) fn find_recomputed(&self, cache_bytes: usize) -> Option<&'a Arc<Node>> {
@@ -81,23 +82,23 @@ impl<'a> Draft<'a> {
     fn find_recomputed_by(&self, block: usize, cache_bytes: usize) -> Option<&'a Arc<Node>> {
         let grid = &self.stage.grid;
         let count = |shape: &[usize]| shape.iter().map(|len| *len as f64).product::<f64>();
-        let own = count(&grid.spans(block).iter().map(|span| span.len).collect::<Vec<_>>());
-        let part = own / count(&grid.shape()).max(1.0);
+        let block_elements = count(&grid.spans(block).iter().map(|span| span.len).collect::<Vec<_>>());
+        let block_fraction = block_elements / count(&grid.shape()).max(1.0);
         let demand = self.stage.demand(block);
         let mut wasted = 0.0;
-        for (number, source) in self.stage.sources.iter().enumerate().rev() {
-            let node = *self.nodes.get(number)?;
+        for (index, source) in self.stage.sources.iter().enumerate().rev() {
+            let node = *self.nodes.get(index)?;
             let cost = match &source.kind {
                 SourceKind::Fused(fused) => fused.program.code.iter().map(|instr| cost_of(instr.op)).sum::<usize>(),
                 SourceKind::Arranged { .. } | SourceKind::Concat { .. } => 1,
                 SourceKind::Reshaped { .. } => MATERIALIZE_COST,
                 _ => 0,
             };
-            let again = demand.volume(number) as f64 - part * count(&source.shape);
-            wasted += again.max(0.0) * cost as f64;
+            let recomputed = demand.volume(index) as f64 - block_fraction * count(&source.shape);
+            wasted += recomputed.max(0.0) * cost as f64;
             // Blocks that do not fit into memory are spilled to disk.
-            let kept_cost = if node.nbytes() <= cache_bytes { MATERIALIZE_COST } else { 16 * MATERIALIZE_COST };
-            if cost > 0 && again > 0.0 && wasted > own * kept_cost as f64 {
+            let materialize_cost = if node.nbytes() <= cache_bytes { MATERIALIZE_COST } else { 16 * MATERIALIZE_COST };
+            if cost > 0 && recomputed > 0.0 && wasted > block_elements * materialize_cost as f64 {
                 return Some(node);
             }
         }
@@ -114,7 +115,7 @@ struct NodeView<'a> {
 
 impl NodeView<'_> {
     fn key(&self) -> (usize, u32) {
-        (id_of(self.node), self.view)
+        (node_id(self.node), self.view)
     }
 }
 
@@ -127,7 +128,7 @@ struct UnboundProgram<'a> {
 /// An item on the explicit stack for building sources.
 enum SourceWork<'a> {
     /// Build a source for the node.
-    Begin(&'a Arc<Node>),
+    Visit(&'a Arc<Node>),
     /// The inputs of this gather, concatenation or reshape have sources.
     Arrange(&'a Arc<Node>),
     /// The operands of this node's program have sources.
@@ -137,16 +138,16 @@ enum SourceWork<'a> {
 /// An item on the explicit stack for emitting instructions.
 enum EmitWork<'a> {
     /// Find the value of the node.
-    Find(NodeView<'a>),
+    Resolve(NodeView<'a>),
     /// The arguments of this operation have values.
-    Push(NodeView<'a>, Op, SmallVec<[NodeView<'a>; 3]>),
+    Emit(NodeView<'a>, Op, SmallVec<[NodeView<'a>; 3]>),
 }
 
-struct Builder<'a, 'r> {
+struct StageBuilder<'a, 'r> {
     /// The node whose blocks the stage computes.
     root: &'a Arc<Node>,
     roles: &'r NodeRoles,
-    views: Views,
+    views: ViewInterner,
     sources: Vec<Source>,
     /// The nodes of the sources.
     nodes: Vec<&'a Arc<Node>>,
@@ -156,19 +157,19 @@ struct Builder<'a, 'r> {
     reads: HashMap<usize, Read>,
 }
 
-impl<'a> Builder<'a, '_> {
+impl<'a> StageBuilder<'a, '_> {
     /// The grid over which a reduction runs, and the reduction.
     fn reduce_output(
         &mut self,
         root: &'a Arc<Node>,
         axes: &[bool],
         reductions: &[Reduction],
-        reduced_bytes: usize,
+        bytes_per_reduce_task: usize,
     ) -> Result<(Grid, StageOutput), KernelError> {
         let [input, labels @ ..] = inputs_of(root) else {
             return Err(KernelError::Program("a reduction has no elements"));
         };
-        let mut unbound = self.fused(input)?;
+        let mut unbound = self.fuse(input)?;
         let output = *unbound.program.outputs.first().ok_or(KernelError::Program("the program has no output"))?;
         unbound.program.outputs = vec![output; if labels.is_empty() { reductions.len() } else { 1 }];
         for operand in &unbound.operands {
@@ -182,31 +183,43 @@ impl<'a> Builder<'a, '_> {
             }
             _ => None,
         };
-        let cuts = input.grid.axes.iter().zip(&root.grid.axes).zip(axes);
+        let axis_pairs = input.grid.axes.iter().zip(&root.grid.axes).zip(axes);
         let grid = Grid {
-            axes: cuts.map(|((own, result), is_reduced)| Cuts::clone(if *is_reduced { own } else { result })).collect(),
+            axes: axis_pairs
+                .map(|((input_chunks, result_chunks), is_reduced)| {
+                    Cuts::clone(if *is_reduced { input_chunks } else { result_chunks })
+                })
+                .collect(),
         };
         let block_bytes = grid.largest().saturating_mul(input.dtype.nbytes()).max(1);
-        let most = if self.inputs.is_empty() { REDUCED_BLOCKS_MAX } else { REDUCED_INPUTS_MAX };
-        let run = (reduced_bytes / block_bytes).clamp(1, most);
+        let max_blocks = if self.inputs.is_empty() { REDUCED_BLOCKS_MAX } else { REDUCED_INPUTS_MAX };
+        let blocks_per_task = (bytes_per_reduce_task / block_bytes).clamp(1, max_blocks);
         let (dtype, reductions, axes) = (input.dtype, reductions.to_vec(), axes.to_vec());
-        let mut spec =
-            ReductionSpec { fused, groups, dtype, reductions, axes, run, finishes: false, drops_axes: false };
-        spec.finishes = spec.reductions.len() == 1 && spec.runs(&grid) == 1;
+        let mut spec = ReductionSpec {
+            fused,
+            groups,
+            dtype,
+            reductions,
+            axes,
+            run: blocks_per_task,
+            finishes: false,
+            drops_axes: false,
+        };
+        spec.finishes = spec.reductions.len() == 1 && spec.tasks_per_block(&grid) == 1;
         Ok((grid, StageOutput::Reduce(Box::new(spec))))
     }
 
     /// True if the node is materialized before this stage runs.
     fn is_materialized(&self, node: &Arc<Node>) -> bool {
-        self.roles.is_kept(node) && !Arc::ptr_eq(node, self.root)
+        self.roles.is_materialized(node) && !Arc::ptr_eq(node, self.root)
     }
 
     /// Looks through views and rechunks, composing the views.
     fn skip_views(&mut self, mut node: &'a Arc<Node>, mut view: u32) -> NodeView<'a> {
         while !self.is_materialized(node) {
             match &node.kind {
-                NodeKind::View { input, view: own } => {
-                    view = self.views.of(view, own, &input.shape());
+                NodeKind::View { input, view: node_view } => {
+                    view = self.views.compose(view, node_view, &input.shape());
                     node = input;
                 }
                 _ => match rechunk_input(node) {
@@ -219,61 +232,61 @@ impl<'a> Builder<'a, '_> {
     }
 
     /// Fuses the operations that end in `root` into one program.
-    fn fused(&mut self, root: &'a Arc<Node>) -> Result<UnboundProgram<'a>, KernelError> {
-        const UNKNOWN: KernelError = KernelError::Program("an operation has no argument");
+    fn fuse(&mut self, root: &'a Arc<Node>) -> Result<UnboundProgram<'a>, KernelError> {
+        const MISSING_ARGUMENT: KernelError = KernelError::Program("an operation has no argument");
         let mut program = ProgramBuilder::new();
         let mut operands = Vec::new();
         let mut values: HashMap<(usize, u32), Src> = HashMap::new();
-        let whole = self.views.whole(&root.shape());
-        let result = self.skip_views(root, whole);
-        let mut work = vec![EmitWork::Find(result)];
+        let identity = self.views.identity(&root.shape());
+        let result = self.skip_views(root, identity);
+        let mut work = vec![EmitWork::Resolve(result)];
         while let Some(next) = work.pop() {
             match next {
-                EmitWork::Find(seen) if values.contains_key(&seen.key()) => {}
-                EmitWork::Find(seen) => match &seen.node.kind {
-                    _ if self.is_materialized(seen.node) => {
-                        values.insert(seen.key(), program.input(seen.node.dtype)?);
-                        operands.push(seen);
+                EmitWork::Resolve(node_view) if values.contains_key(&node_view.key()) => {}
+                EmitWork::Resolve(node_view) => match &node_view.node.kind {
+                    _ if self.is_materialized(node_view.node) => {
+                        values.insert(node_view.key(), program.input(node_view.node.dtype)?);
+                        operands.push(node_view);
                     }
                     NodeKind::Full(value) => {
-                        values.insert(seen.key(), program.constant(value.cast(seen.node.dtype))?);
+                        values.insert(node_view.key(), program.constant(value.cast(node_view.node.dtype))?);
                     }
                     NodeKind::Map { op, inputs }
-                        if Arc::ptr_eq(seen.node, root) || !self.roles.is_task_local(seen.node) =>
+                        if Arc::ptr_eq(node_view.node, root) || !self.roles.is_task_local(node_view.node) =>
                     {
-                        let shape = seen.node.shape();
+                        let shape = node_view.node.shape();
                         let mut args: SmallVec<[NodeView<'a>; 3]> = SmallVec::new();
                         for input in inputs {
-                            let view = self.views.of_broadcast(seen.view, &input.shape(), &shape);
+                            let view = self.views.compose_broadcast(node_view.view, &input.shape(), &shape);
                             args.push(self.skip_views(input, view));
                         }
-                        work.push(EmitWork::Push(seen, *op, args.clone()));
-                        work.extend(args.into_iter().rev().map(EmitWork::Find));
+                        work.push(EmitWork::Emit(node_view, *op, args.clone()));
+                        work.extend(args.into_iter().rev().map(EmitWork::Resolve));
                     }
                     _ => {
-                        values.insert(seen.key(), program.input(seen.node.dtype)?);
-                        operands.push(seen);
+                        values.insert(node_view.key(), program.input(node_view.node.dtype)?);
+                        operands.push(node_view);
                     }
                 },
-                EmitWork::Push(seen, op, args) => {
-                    let args = args.iter().map(|arg| values.get(&arg.key()).copied().ok_or(UNKNOWN));
+                EmitWork::Emit(node_view, op, args) => {
+                    let args = args.iter().map(|arg| values.get(&arg.key()).copied().ok_or(MISSING_ARGUMENT));
                     let args: SmallVec<[Src; 3]> = args.collect::<Result<_, _>>()?;
-                    values.insert(seen.key(), program.push(op, &args)?);
+                    values.insert(node_view.key(), program.push(op, &args)?);
                 }
             }
         }
-        let output = values.get(&result.key()).copied().ok_or(UNKNOWN)?;
+        let output = values.get(&result.key()).copied().ok_or(MISSING_ARGUMENT)?;
         Ok(UnboundProgram { program: program.finish(vec![output]), operands })
     }
 
     /// Binds a program's operands to their sources, which must exist.
     fn bind_operands(&self, unbound: UnboundProgram<'a>) -> Result<Fused, KernelError> {
-        let operand = |seen: &NodeView<'a>| {
-            let read = self.known(seen.node)?;
-            let own = self.views.get(seen.view, &seen.node.shape());
-            let view = match (own, &read.view) {
-                (Some(own), Some(inner)) => Some(own.of(inner)),
-                (own, inner) => own.or(inner.as_ref()).cloned(),
+        let operand = |node_view: &NodeView<'a>| {
+            let read = self.source_of(node_view.node)?;
+            let outer = self.views.get(node_view.view, &node_view.node.shape());
+            let view = match (outer, &read.view) {
+                (Some(outer), Some(inner)) => Some(outer.compose(inner)),
+                (outer, inner) => outer.or(inner.as_ref()).cloned(),
             };
             Ok(Read { source: read.source, view })
         };
@@ -281,17 +294,17 @@ impl<'a> Builder<'a, '_> {
         Ok(Fused::new(unbound.program, operands))
     }
 
-    fn known(&self, node: &Arc<Node>) -> Result<&Read, KernelError> {
-        self.reads.get(&id_of(node)).ok_or(KernelError::Program("a source is read before it exists"))
+    fn source_of(&self, node: &Arc<Node>) -> Result<&Read, KernelError> {
+        self.reads.get(&node_id(node)).ok_or(KernelError::Program("a source is read before it exists"))
     }
 
     /// Builds the sources for a node and its inputs.
     fn read(&mut self, node: &'a Arc<Node>) -> Result<Read, KernelError> {
-        let mut work = vec![SourceWork::Begin(node)];
+        let mut work = vec![SourceWork::Visit(node)];
         while let Some(next) = work.pop() {
             match next {
-                SourceWork::Begin(node) if self.reads.contains_key(&id_of(node)) => {}
-                SourceWork::Begin(node) => match &node.kind {
+                SourceWork::Visit(node) if self.reads.contains_key(&node_id(node)) => {}
+                SourceWork::Visit(node) => match &node.kind {
                     _ if self.is_materialized(node) => {
                         let input = self.inputs.len() as u32;
                         self.inputs.push(StageInput { dtype: node.dtype, grid: node.grid.clone(), is_split: false });
@@ -309,7 +322,7 @@ impl<'a> Builder<'a, '_> {
                         if rechunk_input(node).is_none() =>
                     {
                         work.push(SourceWork::Arrange(node));
-                        work.extend(inputs_of(node).iter().rev().map(SourceWork::Begin));
+                        work.extend(inputs_of(node).iter().rev().map(SourceWork::Visit));
                     }
                     NodeKind::Materialized(_)
                     | NodeKind::Reduce { .. }
@@ -319,15 +332,15 @@ impl<'a> Builder<'a, '_> {
                         return Err(KernelError::Program("a materialized array cannot be fused"));
                     }
                     _ => {
-                        let unbound = self.fused(node)?;
+                        let unbound = self.fuse(node)?;
                         let operands: Vec<SourceWork<'a>> =
-                            unbound.operands.iter().rev().map(|seen| SourceWork::Begin(seen.node)).collect();
+                            unbound.operands.iter().rev().map(|node_view| SourceWork::Visit(node_view.node)).collect();
                         work.push(SourceWork::Bind(node, unbound));
                         work.extend(operands);
                     }
                 },
                 SourceWork::Arrange(node) => {
-                    let kind = self.arranged(node)?;
+                    let kind = self.gather_source(node)?;
                     self.add(node, kind);
                 }
                 SourceWork::Bind(node, unbound) => {
@@ -335,21 +348,21 @@ impl<'a> Builder<'a, '_> {
                     match (fused.program.outputs.as_slice(), fused.operands.as_slice()) {
                         // A view needs no source of its own.
                         ([Src::Input(0)], [operand]) => {
-                            self.reads.insert(id_of(node), operand.clone());
+                            self.reads.insert(node_id(node), operand.clone());
                         }
                         _ => self.add(node, SourceKind::Fused(fused)),
                     }
                 }
             }
         }
-        self.known(node).cloned()
+        self.source_of(node).cloned()
     }
 
     /// The source for a gather, concatenation or reshape whose inputs have sources.
-    fn arranged(&self, node: &'a Arc<Node>) -> Result<SourceKind, KernelError> {
+    fn gather_source(&self, node: &'a Arc<Node>) -> Result<SourceKind, KernelError> {
         match &node.kind {
             NodeKind::Arranged { input, axes, fill } => {
-                let (input, axes) = (self.known(input)?.clone(), axes.iter().map(Origin::from).collect());
+                let (input, axes) = (self.source_of(input)?.clone(), axes.iter().map(Origin::from).collect());
                 Ok(SourceKind::Arranged { input, axes, fill: fill.cast(node.dtype) })
             }
             NodeKind::Concat { inputs, axis } => {
@@ -359,19 +372,19 @@ impl<'a> Builder<'a, '_> {
                     Some(*end)
                 }));
                 // Keep a boundary between any two inputs, even empty ones.
-                let cuts = Cuts::Irregular(starts.collect());
-                let inputs = inputs.iter().map(|input| self.known(input).cloned()).collect::<Result<_, _>>()?;
-                Ok(SourceKind::Concat { inputs, axis: *axis as u8, cuts })
+                let chunks = Cuts::Irregular(starts.collect());
+                let inputs = inputs.iter().map(|input| self.source_of(input).cloned()).collect::<Result<_, _>>()?;
+                Ok(SourceKind::Concat { inputs, axis: *axis as u8, cuts: chunks })
             }
             NodeKind::Reshaped { input } => {
-                Ok(SourceKind::Reshaped { input: self.known(input)?.clone(), from: input.shape() })
+                Ok(SourceKind::Reshaped { input: self.source_of(input)?.clone(), from: input.shape() })
             }
             _ => Err(KernelError::Program("a node is not a gather, concatenation or reshape")),
         }
     }
 
     fn add(&mut self, node: &'a Arc<Node>, kind: SourceKind) {
-        self.reads.insert(id_of(node), Read::whole(self.sources.len() as u32));
+        self.reads.insert(node_id(node), Read::identity(self.sources.len() as u32));
         self.sources.push(Source { dtype: node.dtype, shape: node.shape(), kind });
         self.nodes.push(node);
     }

@@ -32,7 +32,7 @@ pub(crate) struct Closure {
 }
 
 /// Converts an error to a task failure, prefixed with `context`.
-pub(crate) fn locate_error(error: impl Error, context: &str) -> FailureCause {
+pub(crate) fn failure_with_context(error: impl Error, context: &str) -> FailureCause {
     let mut sources = Vec::new();
     let mut source = error.source();
     while let Some(error) = source {
@@ -49,8 +49,9 @@ fn block_of(input: &Grid, grid: &Grid, block: usize) -> usize {
     }
     let position = grid.position(block);
     let missing = position.len().saturating_sub(input.axes.len());
-    let own = input.axes.iter().zip(position.iter().skip(missing)).map(|(cuts, at)| (*at).min(cuts.count() - 1));
-    input.number(&own.collect::<Dims>())
+    let input_position =
+        input.axes.iter().zip(position.iter().skip(missing)).map(|(chunks, index)| (*index).min(chunks.count() - 1));
+    input.number(&input_position.collect::<Dims>())
 }
 
 impl Closure {
@@ -59,9 +60,9 @@ impl Closure {
         let spans = input.spans(block);
         let missing = self.overlap.len().saturating_sub(spans.len());
         let overlap = self.overlap.iter().skip(missing).copied().chain(std::iter::repeat(0));
-        let extended = spans.iter().zip(&input.axes).zip(overlap).map(|((span, cuts), overlap)| {
+        let extended = spans.iter().zip(&input.axes).zip(overlap).map(|((span, chunks), overlap)| {
             let start = span.start.saturating_sub(overlap);
-            Span { start, len: (span.start + span.len).saturating_add(overlap).min(cuts.len()) - start }
+            Span { start, len: (span.start + span.len).saturating_add(overlap).min(chunks.len()) - start }
         });
         extended.collect()
     }
@@ -77,11 +78,11 @@ impl Closure {
     /// # Errors
     /// If a source does not exist.
     pub(super) fn check(&self, sources: &[Source]) -> Result<bool, KernelError> {
-        let mut is_right = !self.inputs.is_empty();
+        let mut is_consistent = !self.inputs.is_empty();
         for (read, grid) in &self.inputs {
-            is_right &= is_valid(grid, read.shape_in(sources)?);
+            is_consistent &= is_valid(grid, read.shape_in(sources)?);
         }
-        Ok(is_right)
+        Ok(is_consistent)
     }
 
     /// Runs the closure for a block of the result, which has the blocks of `grid`.
@@ -93,7 +94,7 @@ impl Closure {
         let chunks: Result<Vec<Chunk>, SourceError> =
             self.reads(grid, block).map(|(read, area)| supply.fetch(read, &area)).collect();
         let arguments = chunks.and_then(|chunks| Ok(self.arguments(chunks)?));
-        let (payload, blocks) = arguments.map_err(|error| locate_error(error, &context))?;
+        let (payload, blocks) = arguments.map_err(|error| failure_with_context(error, &context))?;
         let task = Tasks::linked().get(self.function.kind).ok_or_else(|| FailureCause::Error {
             message: format!(
                 "{context}: the closure is not in the worker's binary: start the worker from the program that \
@@ -102,23 +103,23 @@ impl Closure {
             sources: Vec::new(),
         })?;
         let output = TaskArgs::new(&payload, blocks).and_then(|mut args| (task.entries.call)(&mut args));
-        let output = output.map_err(|cause| in_block(cause, &context))?;
+        let output = output.map_err(|cause| with_block_context(cause, &context))?;
         let AnyBlock(chunk) = output.encode().and_then(|output| output.decode()).map_err(|error| {
             let context = format!("{context} did not return a block: return a `Block`, such as `array.into()`");
-            locate_error(error, &context)
+            failure_with_context(error, &context)
         })?;
         let expected: Dims = grid.spans(block).iter().map(|span| span.len).collect();
-        let chunk = self.trim_halo(chunk, &expected, block).map_err(|error| locate_error(error, &context))?;
+        let chunk = self.trim_halo(chunk, &expected, block).map_err(|error| failure_with_context(error, &context))?;
         SourceError::check_chunk(&chunk, self.dtype, &expected, || "the closure's result".to_owned())
-            .map_err(|error| locate_error(error, &context))?;
+            .map_err(|error| failure_with_context(error, &context))?;
         Ok(chunk)
     }
 
     /// The captured values and the blocks, as the payload and inputs of a task.
     fn arguments(&self, chunks: Vec<Chunk>) -> Result<(Bytes, Vec<Value>), CodecError> {
-        let numbers = 0..chunks.len() as u32;
+        let input_indices = 0..chunks.len() as u32;
         let args: Vec<Arg> =
-            std::iter::once(Arg::Value(self.function.captures.clone())).chain(numbers.map(Arg::Input)).collect();
+            std::iter::once(Arg::Value(self.function.captures.clone())).chain(input_indices.map(Arg::Input)).collect();
         // The closure takes a `Block<T>`. Only encoded values are read as one; this copies no elements.
         let blocks = chunks.into_iter().map(|chunk| Encoded::of(&AnyBlock(chunk)).map(Value::Encoded));
         Ok((Encoded::of(&args)?.head, blocks.collect::<Result<_, _>>()?))
@@ -130,16 +131,16 @@ impl Closure {
         else {
             return Ok(chunk);
         };
-        let (own, extended) = (input.spans(block), self.with_halo(input, block));
+        let (interior, extended) = (input.spans(block), self.with_halo(input, block));
         for (axis, len) in expected.iter().enumerate() {
             let overlap = self.overlap.get(axis).copied().unwrap_or_default();
-            let (Some(own), Some(extended)) = (own.get(axis), extended.get(axis)) else { continue };
-            let further = chunk.shape()[axis].saturating_sub(*len);
-            if further > 0 && further == 2 * overlap {
+            let (Some(interior), Some(extended)) = (interior.get(axis), extended.get(axis)) else { continue };
+            let excess = chunk.shape()[axis].saturating_sub(*len);
+            if excess > 0 && excess == 2 * overlap {
                 chunk = chunk.select(axis, overlap, 1, *len)?;
-            } else if further > 0 && further == extended.len - own.len {
+            } else if excess > 0 && excess == extended.len - interior.len {
                 // At an edge of the array, the halo is one-sided.
-                chunk = chunk.select(axis, own.start - extended.start, 1, *len)?;
+                chunk = chunk.select(axis, interior.start - extended.start, 1, *len)?;
             }
         }
         Ok(chunk)
@@ -147,7 +148,7 @@ impl Closure {
 }
 
 /// Prefixes the message of a closure's failure with the block's position.
-fn in_block(cause: FailureCause, context: &str) -> FailureCause {
+fn with_block_context(cause: FailureCause, context: &str) -> FailureCause {
     match cause {
         FailureCause::Error { message, sources } => {
             FailureCause::Error { message: format!("{context}: {message}"), sources }
@@ -190,15 +191,15 @@ mod tests {
     #[test]
     fn halos_are_trimmed_from_results() {
         let grid = Grid::regular(&[10], &[4]);
-        let closure = Closure { inputs: vec![(Read::whole(0), grid.clone())], ..closure(&[1]) };
+        let closure = Closure { inputs: vec![(Read::identity(0), grid.clone())], ..closure(&[1]) };
         for block in 0..3 {
             let span = closure.with_halo(&grid, block)[0];
-            let elements = (span.start..span.start + span.len).map(|context| context as f64).collect();
+            let elements = (span.start..span.start + span.len).map(|index| index as f64).collect();
             let chunk = Chunk::new::<f64>(&[span.len], elements).unwrap();
-            let own = grid.spans(block)[0];
-            let cut = closure.trim_halo(chunk, &[own.len], block).unwrap();
-            assert_eq!(cut.get(&[0]).unwrap().get::<f64>(), own.start as f64);
-            assert_eq!(cut.shape(), [own.len]);
+            let interior = grid.spans(block)[0];
+            let trimmed = closure.trim_halo(chunk, &[interior.len], block).unwrap();
+            assert_eq!(trimmed.get(&[0]).unwrap().get::<f64>(), interior.start as f64);
+            assert_eq!(trimmed.shape(), [interior.len]);
         }
     }
 }

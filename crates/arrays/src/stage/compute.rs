@@ -11,8 +11,8 @@ use starling_runtime::executor::stop_if_cancelled;
 use starling_runtime::parts::Parts;
 use starling_runtime::value::Value;
 
-use super::closure::locate_error;
-use super::{ReductionSpec, Stage, StageOutput, number_of, position_of};
+use super::closure::failure_with_context;
+use super::{ReductionSpec, Stage, StageOutput, ravel_index, unravel_index};
 use crate::block::AnyBlock;
 use crate::source::selection::{Area, area_of, lens};
 use crate::source::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
@@ -22,22 +22,22 @@ use crate::source::{BlockKey, InputBlocks, SourceError, Supply, piece_of};
 pub(crate) struct Partials(Vec<Vec<AnyBlock>>);
 
 /// The number of partial results that a task buffers before it merges them.
-const GATHERED_MAX: usize = 64;
+const BUFFERED_PARTIALS_MAX: usize = 64;
 
 /// The buffered size at which it merges earlier. There may be more groups than elements in a block.
-const GATHERED_BYTES: usize = 32 << 20;
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
 
 impl Partials {
     pub(crate) fn new(partials: Vec<Partial>) -> Partials {
         Partials(partials.into_iter().map(|partial| partial.0.into_iter().map(AnyBlock).collect()).collect())
     }
 
-    /// The partial result of the reduction with this number.
+    /// The partial result of the reduction at this index.
     ///
     /// # Errors
     /// If there is none.
-    pub(crate) fn get(&self, number: usize) -> Result<Partial, KernelError> {
-        let chunks = self.0.get(number).ok_or(KernelError::Program("a partial result is missing"))?;
+    pub(crate) fn get(&self, index: usize) -> Result<Partial, KernelError> {
+        let chunks = self.0.get(index).ok_or(KernelError::Program("a partial result is missing"))?;
         Ok(Partial(chunks.iter().map(|block| block.0.clone()).collect()))
     }
 }
@@ -57,32 +57,33 @@ pub(crate) fn merge_partials(reduction: Reduction, mut partials: Vec<Partial>) -
 ///
 /// # Errors
 /// If they do not exist.
-pub(crate) fn without_axes(chunk: Chunk, is_dropped: &[bool]) -> Result<Chunk, KernelError> {
+pub(crate) fn drop_axes(chunk: Chunk, is_dropped: &[bool]) -> Result<Chunk, KernelError> {
     let mut dropped = (0..is_dropped.len()).rev().filter(|axis| is_dropped[*axis]);
     dropped.try_fold(chunk, |chunk, axis| chunk.at(axis, 0))
 }
 
 /// Copies a chunk that uses less than half of its buffer, so that a small slice does not keep a large block alive.
 fn compact_chunk(chunk: Chunk) -> Chunk {
-    let held = with_element!(chunk.dtype(), T => chunk.buffer::<T>().map_or(0, size_of_val));
-    if held > 2 * chunk.nbytes() { contiguous(&chunk) } else { chunk }
+    let buffer_bytes = with_element!(chunk.dtype(), T => chunk.buffer::<T>().map_or(0, size_of_val));
+    if buffer_bytes > 2 * chunk.nbytes() { contiguous(&chunk) } else { chunk }
 }
 
 impl Stage {
-    /// Runs one task. `whole` and `split` are the inputs that [`needs`](Stage::needs) lists. The output is a block, or
-    /// [`Partials`].
+    /// Runs one task. `unsplit` and `split` are the inputs that [`dependencies`](Stage::dependencies) lists. The output
+    /// is a block, or [`Partials`].
     ///
     /// # Errors
     /// If the inputs are wrong, or an operation, file or closure fails. The error names the block.
     pub(crate) fn run(
         &self,
         task: usize,
-        whole: Vec<Arc<AnyBlock>>,
+        unsplit: Vec<Arc<AnyBlock>>,
         split: Vec<Arc<Parts>>,
     ) -> Result<Value, FailureCause> {
-        self.check().map_err(|error| locate_error(error, "a task"))?;
-        let mut blocks = self.input_blocks(task, whole, split).map_err(|error| locate_error(error, &self.text()))?;
-        let mut gathered = Vec::new();
+        self.check().map_err(|error| failure_with_context(error, "a task"))?;
+        let mut blocks =
+            self.input_blocks(task, unsplit, split).map_err(|error| failure_with_context(error, &self.text()))?;
+        let mut buffered = Vec::new();
         for block in self.blocks(task) {
             stop_if_cancelled();
             let context = || format!("block {:?} of {}", self.grid.position(block).as_slice(), self.text());
@@ -91,14 +92,14 @@ impl Stage {
                 && let Some(bands) = self.bands(root, block, &demand)
             {
                 let chunk = self.compute_banded(root, block, &demand, &bands, &mut blocks);
-                return Ok(Value::live(AnyBlock(chunk.map_err(|error| locate_error(error, &context()))?)));
+                return Ok(Value::live(AnyBlock(chunk.map_err(|error| failure_with_context(error, &context()))?)));
             }
             let supply = Supply::of(&self.sources, &self.inputs, &demand, &mut blocks);
-            let supply = supply.map_err(|error| locate_error(error, &context()))?;
+            let supply = supply.map_err(|error| failure_with_context(error, &context()))?;
             let area = area_of(&self.grid.spans(block));
             match &self.output {
                 StageOutput::Store { root } => {
-                    let chunk = supply.fetch(root, &area).map_err(|error| locate_error(error, &context()))?;
+                    let chunk = supply.fetch(root, &area).map_err(|error| failure_with_context(error, &context()))?;
                     return Ok(Value::live(AnyBlock(compact_chunk(chunk))));
                 }
                 StageOutput::Call(closure) => {
@@ -109,41 +110,42 @@ impl Stage {
                     let region =
                         Region { starts: spans.iter().map(|span| span.start).collect(), shape: self.grid.shape() };
                     let partials = spec.reduce_area(&supply, &area, &region);
-                    gathered.push(partials.map_err(|error| locate_error(error, &context()))?);
-                    let chunks = gathered.iter().flatten().flat_map(|partial| &partial.0);
+                    buffered.push(partials.map_err(|error| failure_with_context(error, &context()))?);
+                    let chunks = buffered.iter().flatten().flat_map(|partial| &partial.0);
                     let nbytes: usize = chunks.map(Chunk::nbytes).sum();
-                    if gathered.len() == GATHERED_MAX || gathered.len() > 1 && nbytes > GATHERED_BYTES {
-                        gathered =
-                            vec![spec.merge_gathered(gathered).map_err(|error| locate_error(error, &self.text()))?];
+                    if buffered.len() == BUFFERED_PARTIALS_MAX || buffered.len() > 1 && nbytes > BUFFERED_BYTES_MAX {
+                        buffered = vec![
+                            spec.merge_buffered(buffered).map_err(|error| failure_with_context(error, &self.text()))?,
+                        ];
                     }
                 }
             }
         }
         let StageOutput::Reduce(spec) = &self.output else {
-            return Err(locate_error(KernelError::Program("a task has no block"), &self.text()));
+            return Err(failure_with_context(KernelError::Program("a task has no block"), &self.text()));
         };
-        spec.finish_task(gathered).map_err(|error| locate_error(error, &self.text()))
+        spec.finish_task(buffered).map_err(|error| failure_with_context(error, &self.text()))
     }
 
     /// Pairs the task's inputs with their block keys.
     fn input_blocks(
         &self,
         task: usize,
-        whole: Vec<Arc<AnyBlock>>,
+        unsplit: Vec<Arc<AnyBlock>>,
         split: Vec<Arc<Parts>>,
     ) -> Result<InputBlocks, SourceError> {
-        let needs = self.needs(task);
-        if needs.len() != whole.len() + split.len() {
+        let dependencies = self.dependencies(task);
+        if dependencies.len() != unsplit.len() + split.len() {
             return Err(KernelError::Program("a task got the wrong number of inputs").into());
         }
-        let (names, split_names) = needs.split_at(whole.len());
-        let part = self.part_of(task);
-        let pieces = split_names.iter().zip(split).map(|(name, parts)| {
-            let pieces = parts.get::<Vec<AnyBlock>>(part)?.ok_or(SourceError::Missing(name.1))?;
-            Ok((*name, pieces, 0))
+        let (unsplit_keys, split_keys) = dependencies.split_at(unsplit.len());
+        let part = self.slice_chunk(task);
+        let pieces = split_keys.iter().zip(split).map(|(key, parts)| {
+            let pieces = parts.get::<Vec<AnyBlock>>(part)?.ok_or(SourceError::Missing(key.1))?;
+            Ok((*key, pieces, 0))
         });
         let split = pieces.collect::<Result<_, SourceError>>()?;
-        Ok(InputBlocks { whole: names.iter().copied().zip(whole).collect(), split })
+        Ok(InputBlocks { unsplit: unsplit_keys.iter().copied().zip(unsplit).collect(), split })
     }
 
     /// Splits an input block into one part per task, for the tasks at positions `first` to `last` that need some of it.
@@ -164,12 +166,12 @@ impl Stage {
         let mut parts: Vec<(u32, Vec<Chunk>)> = Vec::new();
         for number in 0..sides.iter().product::<usize>() {
             stop_if_cancelled();
-            let within = position_of(&sides, number);
-            let position: Dims = first.iter().zip(&within).map(|(first, at)| first + at).collect();
-            let task = number_of(&counts, &position);
+            let offset = unravel_index(&sides, number);
+            let position: Dims = first.iter().zip(&offset).map(|(first, index)| first + index).collect();
+            let task = ravel_index(&counts, &position);
             let mut pieces = Vec::new();
-            for wanted in self.blocks(task) {
-                self.demand(wanted).pieces(&self.sources, &self.inputs, |input_number, number, parts| {
+            for output_block in self.blocks(task) {
+                self.demand(output_block).pieces(&self.sources, &self.inputs, |input_number, number, parts| {
                     if (input_number, number) == key {
                         pieces.push(piece_of(&block.0, input, number, parts)?);
                     }
@@ -177,16 +179,16 @@ impl Stage {
                 })?;
             }
             if !pieces.is_empty() {
-                parts.push((self.part_of(task) as u32, pieces));
+                parts.push((self.slice_chunk(task) as u32, pieces));
             }
         }
         // If the pieces cover most of the block, they share its buffer.
-        let taken: usize = parts.iter().flat_map(|(_, pieces)| pieces).map(Chunk::nbytes).sum();
-        let keeps_block = taken > block.0.nbytes() / 2;
-        let own = |piece: Chunk| AnyBlock(if keeps_block { piece } else { compact_chunk(piece) });
+        let piece_bytes: usize = parts.iter().flat_map(|(_, pieces)| pieces).map(Chunk::nbytes).sum();
+        let shares_buffer = piece_bytes > block.0.nbytes() / 2;
+        let to_block = |piece: Chunk| AnyBlock(if shares_buffer { piece } else { compact_chunk(piece) });
         let parts = parts
             .into_iter()
-            .map(|(part, pieces)| (part, Value::live(pieces.into_iter().map(own).collect::<Vec<AnyBlock>>())));
+            .map(|(part, pieces)| (part, Value::live(pieces.into_iter().map(to_block).collect::<Vec<AnyBlock>>())));
         Ok(Parts::sparse(self.parts() as u32, parts.collect()))
     }
 }
@@ -210,10 +212,10 @@ impl ReductionSpec {
     }
 
     /// Merges the partial results of each reduction.
-    fn merge_gathered(&self, gathered: Vec<Vec<Partial>>) -> Result<Vec<Partial>, KernelError> {
+    fn merge_buffered(&self, buffered: Vec<Vec<Partial>>) -> Result<Vec<Partial>, KernelError> {
         let mut by_reduction: Vec<Vec<Partial>> = self.reductions.iter().map(|_| Vec::new()).collect();
-        for partials in gathered {
-            by_reduction.iter_mut().zip(partials).for_each(|(own, partial)| own.push(partial));
+        for partials in buffered {
+            by_reduction.iter_mut().zip(partials).for_each(|(list, partial)| list.push(partial));
         }
         self.reductions
             .iter()
@@ -223,12 +225,12 @@ impl ReductionSpec {
     }
 
     /// The output of a task.
-    fn finish_task(&self, gathered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
-        let partials = self.merge_gathered(gathered)?;
+    fn finish_task(&self, buffered: Vec<Vec<Partial>>) -> Result<Value, KernelError> {
+        let partials = self.merge_buffered(buffered)?;
         match (partials.as_slice(), self.reductions.first()) {
             ([partial], Some(reduction)) if self.finishes => {
                 let chunk = reduction.finish(self.dtype, partial)?;
-                let chunk = if self.drops_axes { without_axes(chunk, &self.axes)? } else { chunk };
+                let chunk = if self.drops_axes { drop_axes(chunk, &self.axes)? } else { chunk };
                 Ok(Value::live(AnyBlock(chunk)))
             }
             _ => Ok(Value::live(Partials::new(partials))),

@@ -20,12 +20,12 @@ pub(crate) struct TaskBytes {
     /// Fetched from other workers: all inputs but the largest, on whose worker the task runs.
     pub(crate) moved: usize,
     /// The output.
-    pub(crate) kept: usize,
+    pub(crate) output: usize,
     /// The peak memory.
     pub(crate) memory: usize,
 }
 
-/// The part of a input block that a task needs, in bytes.
+/// The part of an input block that a task needs, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct BlockUsage {
     /// The size of the block.
@@ -45,17 +45,17 @@ impl Stage {
         let tasks = self.tasks();
         let run = if let StageOutput::Reduce(spec) = &self.output { spec.run } else { 1 };
         let count = (SAMPLED_BLOCKS / run.max(1)).max(4).min(tasks);
-        (0..count).map(|number| (number as u128 * tasks as u128 / count as u128) as usize).collect()
+        (0..count).map(|index| (index as u128 * tasks as u128 / count as u128) as usize).collect()
     }
 
     /// The input blocks that a task needs.
     pub(crate) fn block_usage(&self, task: usize) -> BTreeMap<BlockKey, BlockUsage> {
         let mut usage: BTreeMap<BlockKey, BlockUsage> = BTreeMap::new();
         for block in self.blocks(task).into_iter().filter(|_| !self.inputs.is_empty()) {
-            let Ok(()) = self.demand(block).pieces(&self.sources, &self.inputs, |number, block, parts| {
-                if let Some(input) = self.inputs.get(number as usize) {
+            let Ok(()) = self.demand(block).pieces(&self.sources, &self.inputs, |index, block, parts| {
+                if let Some(input) = self.inputs.get(index as usize) {
                     let elements: usize = parts.iter().map(|part| part.from.len()).product();
-                    let entry = usage.entry((number, block)).or_default();
+                    let entry = usage.entry((index, block)).or_default();
                     entry.block_bytes = size_of(input.dtype, &input.grid.spans(block));
                     entry.needed_bytes += elements * input.dtype.nbytes();
                 }
@@ -82,8 +82,8 @@ impl Stage {
                 StageOutput::Reduce(spec) if spec.groups.is_some() => 2 * size_of(spec.dtype, &self.grid.spans(block)),
                 _ => 0,
             };
-            for (number, source) in self.sources.iter().enumerate() {
-                let nbytes = demand.volume(number).saturating_mul(source.dtype.nbytes());
+            for (index, source) in self.sources.iter().enumerate() {
+                let nbytes = demand.volume(index).saturating_mul(source.dtype.nbytes());
                 match source.kind {
                     // Input blocks are usually not copied.
                     SourceKind::Blocks { .. } => {}
@@ -95,10 +95,10 @@ impl Stage {
                 }
             }
             largest = largest.max(computed);
-            bytes.kept = size_of(dtype, &self.result_spans(block));
+            bytes.output = size_of(dtype, &self.result_spans(block));
         }
-        let has_result_apart = !matches!(self.output, StageOutput::Store { .. });
-        bytes.memory = input_bytes + largest + if has_result_apart { bytes.kept } else { 0 };
+        let has_separate_result = !matches!(self.output, StageOutput::Store { .. });
+        bytes.memory = input_bytes + largest + if has_separate_result { bytes.output } else { 0 };
         bytes
     }
 
@@ -106,9 +106,9 @@ impl Stage {
     fn result_spans(&self, block: usize) -> Spans {
         let mut spans = self.grid.spans(block);
         if let StageOutput::Reduce(spec) = &self.output {
-            let folded = spans.iter_mut().zip(&spec.axes).filter(|(_, is_reduced)| **is_reduced);
+            let reduced_spans = spans.iter_mut().zip(&spec.axes).filter(|(_, is_reduced)| **is_reduced);
             let len = spec.groups.as_ref().map_or(1, |groups| groups.count);
-            folded.for_each(|(span, _)| span.len = len);
+            reduced_spans.for_each(|(span, _)| span.len = len);
         }
         spans
     }

@@ -25,9 +25,9 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 use starling_kernels::{DType, Dims, KernelError, Reduction};
 
-pub(crate) use self::build::{Draft, draft};
-pub(crate) use self::closure::{Closure, locate_error};
-pub(crate) use self::compute::{Partials, merge_partials, without_axes};
+pub(crate) use self::build::{StageDraft, draft};
+pub(crate) use self::closure::{Closure, failure_with_context};
+pub(crate) use self::compute::{Partials, drop_axes, merge_partials};
 pub(crate) use self::estimate::TaskBytes;
 pub(crate) use self::share::{NodeRoles, order_nodes};
 
@@ -45,10 +45,10 @@ pub(crate) struct Stage {
     /// The blocks that tasks compute. They are those of the result, unless the output is a reduction.
     pub(crate) grid: Grid,
     pub(crate) output: StageOutput,
-    /// If blocks are split: along each axis of [`counts`](Stage::counts), the largest number of neighbouring tasks that
-    /// need pieces of the same block.
+    /// If blocks are split, the shape of the window of tasks that share a block: along each axis of
+    /// [`counts`](Stage::counts), the largest number of neighbouring tasks that need pieces of the same block.
     pub(crate) sides: Dims,
-    /// Filled once the stage was checked.
+    /// Set once the stage has been validated.
     #[serde(skip)]
     checked: OnceLock<()>,
 }
@@ -109,30 +109,30 @@ impl Groups {
     }
 }
 
-/// NumPy's `unravel_index`: the position of a flat number in a grid of shape `counts`.
-pub(crate) fn position_of(counts: &[usize], mut number: usize) -> Dims {
+/// NumPy's `unravel_index`: the position of a flat index in a grid of shape `counts`.
+pub(crate) fn unravel_index(counts: &[usize], mut flat_index: usize) -> Dims {
     let mut position = Dims::from_elem(0, counts.len());
-    for (at, count) in position.iter_mut().zip(counts).rev() {
-        *at = number % (*count).max(1);
-        number /= (*count).max(1);
+    for (index, count) in position.iter_mut().zip(counts).rev() {
+        *index = flat_index % (*count).max(1);
+        flat_index /= (*count).max(1);
     }
     position
 }
 
-/// The inverse of [`position_of`].
-pub(crate) fn number_of(counts: &[usize], position: &[usize]) -> usize {
-    counts.iter().zip(position).fold(0, |number, (count, at)| number * count + at)
+/// The inverse of [`unravel_index`].
+pub(crate) fn ravel_index(counts: &[usize], position: &[usize]) -> usize {
+    counts.iter().zip(position).fold(0, |flat_index, (count, index)| flat_index * count + index)
 }
 
 impl ReductionSpec {
     /// The number of blocks along the reduced axes; 1 for the others.
-    fn inner(&self, grid: &Grid) -> Dims {
+    fn reduced_counts(&self, grid: &Grid) -> Dims {
         grid.counts().iter().zip(&self.axes).map(|(count, is_reduced)| if *is_reduced { *count } else { 1 }).collect()
     }
 
     /// The number of tasks for each block of the result.
-    pub(crate) fn runs(&self, grid: &Grid) -> usize {
-        self.inner(grid).iter().product::<usize>().div_ceil(self.run.max(1))
+    pub(crate) fn tasks_per_block(&self, grid: &Grid) -> usize {
+        self.reduced_counts(grid).iter().product::<usize>().div_ceil(self.run.max(1))
     }
 }
 
@@ -146,9 +146,9 @@ impl Stage {
     pub(crate) fn counts(&self) -> Dims {
         let mut counts = self.grid.counts();
         if let StageOutput::Reduce(spec) = &self.output {
-            let folded = counts.iter_mut().zip(&spec.axes).filter(|(_, is_reduced)| **is_reduced);
-            folded.for_each(|(count, _)| *count = 1);
-            counts.push(spec.runs(&self.grid));
+            let reduced_counts = counts.iter_mut().zip(&spec.axes).filter(|(_, is_reduced)| **is_reduced);
+            reduced_counts.for_each(|(count, _)| *count = 1);
+            counts.push(spec.tasks_per_block(&self.grid));
         }
         counts
     }
@@ -158,19 +158,19 @@ impl Stage {
         self.counts().iter().product()
     }
 
-    /// The numbers of the blocks that a task computes, in their order.
+    /// The indices of the blocks that a task computes, in order.
     pub(crate) fn blocks(&self, task: usize) -> SmallVec<[usize; 1]> {
         let StageOutput::Reduce(spec) = &self.output else { return smallvec![task] };
-        let runs = spec.runs(&self.grid);
+        let runs = spec.tasks_per_block(&self.grid);
         let (result, run) = (task / runs, task % runs);
         let counts = self.grid.counts();
-        let inner = spec.inner(&self.grid);
+        let inner = spec.reduced_counts(&self.grid);
         let outer: Dims = counts.iter().zip(&inner).map(|(count, inner)| count / inner).collect();
-        let first = position_of(&outer, result);
+        let first = unravel_index(&outer, result);
         let end = inner.iter().product::<usize>().min((run + 1).saturating_mul(spec.run));
-        let block = |number: usize| {
-            let along = position_of(&inner, number);
-            let position: Dims = first.iter().zip(&along).map(|(first, along)| first + along).collect();
+        let block = |flat_index: usize| {
+            let offset = unravel_index(&inner, flat_index);
+            let position: Dims = first.iter().zip(&offset).map(|(first, offset)| first + offset).collect();
             self.grid.number(&position)
         };
         (run * spec.run..end).map(block).collect()
@@ -195,20 +195,20 @@ impl Stage {
     }
 
     /// The input blocks that a task needs, in argument order: unsplit blocks first, then split ones.
-    pub(crate) fn needs(&self, task: usize) -> Vec<BlockKey> {
-        let mut needs = Vec::new();
+    pub(crate) fn dependencies(&self, task: usize) -> Vec<BlockKey> {
+        let mut dependencies = Vec::new();
         if self.inputs.is_empty() {
-            return needs;
+            return dependencies;
         }
         for block in self.blocks(task) {
             let Ok(()) = self.demand(block).pieces(&self.sources, &self.inputs, |input, block, _| {
-                needs.push((input, block));
+                dependencies.push((input, block));
                 Ok::<(), Infallible>(())
             });
         }
-        needs.sort_unstable_by_key(|(input, block)| (self.is_split(*input), *input, *block));
-        needs.dedup();
-        needs
+        dependencies.sort_unstable_by_key(|(input, block)| (self.is_split(*input), *input, *block));
+        dependencies.dedup();
+        dependencies
     }
 
     /// True if tasks get pieces of this input array's blocks.
@@ -222,10 +222,10 @@ impl Stage {
     }
 
     /// The part of each split block that belongs to a task. Tasks that share a block have different parts.
-    pub(crate) fn part_of(&self, task: usize) -> usize {
-        let position = position_of(&self.counts(), task);
-        let within: Dims = position.iter().zip(&self.sides).map(|(at, side)| at % (*side).max(1)).collect();
-        number_of(&self.sides, &within)
+    pub(crate) fn slice_chunk(&self, task: usize) -> usize {
+        let position = unravel_index(&self.counts(), task);
+        let offsets: Dims = position.iter().zip(&self.sides).map(|(index, side)| index % (*side).max(1)).collect();
+        ravel_index(&self.sides, &offsets)
     }
 
     /// Checks a stage that came from another node.
@@ -238,7 +238,7 @@ impl Stage {
         }
         check(&self.sources, &self.inputs)?;
         let shape = self.grid.shape();
-        let is_right = is_valid(&self.grid, &shape)
+        let is_consistent = is_valid(&self.grid, &shape)
             && match &self.output {
                 StageOutput::Store { root } => root.shape_in(&self.sources)? == shape.as_slice(),
                 StageOutput::Reduce(spec) => {
@@ -251,7 +251,7 @@ impl Stage {
                 }
                 StageOutput::Call(closure) => closure.check(&self.sources)?,
             };
-        if !is_right {
+        if !is_consistent {
             return Err(KernelError::Program("its output does not fit its sources"));
         }
         self.checked.get_or_init(|| ());

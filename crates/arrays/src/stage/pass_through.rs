@@ -13,7 +13,7 @@ impl Stage {
         let (mut read, mut area) = (root, area_of(&self.grid.spans(task)));
         loop {
             if let Some(view) = &read.view {
-                let is_in_order = |(own, axis): (usize, Option<u8>)| axis == Some(own as u8);
+                let is_in_order = |(index, axis): (usize, Option<u8>)| axis == Some(index as u8);
                 let mut axes = view.axes.iter().map(|axis| axis.axis).enumerate();
                 if view.axes.len() != area.len() || !axes.all(is_in_order) {
                     return false;
@@ -25,25 +25,25 @@ impl Stage {
                     let Some(input) = self.inputs.get(*input as usize).filter(|input| !input.is_split) else {
                         return false;
                     };
-                    return area.iter().zip(&input.grid.axes).all(|(indices, cuts)| {
-                        let parts = indices.parts(cuts);
+                    return area.iter().zip(&input.grid.axes).all(|(indices, chunks)| {
+                        let parts = indices.parts(chunks);
                         let [part] = parts.as_slice() else { return false };
-                        part.from == AxisSelection::of_span(Span { start: 0, ..cuts.span(part.block) })
+                        part.from == AxisSelection::of_span(Span { start: 0, ..chunks.span(part.block) })
                     });
                 }
                 Some(SourceKind::Arranged { input, axes, .. }) => {
                     for (indices, origin) in area.iter_mut().zip(axes) {
-                        let (found, gaps) = indices.map_through(origin);
+                        let (mapped, gaps) = indices.map_through(origin);
                         if gaps.is_some() {
                             return false;
                         }
-                        *indices = found;
+                        *indices = mapped;
                     }
                     read = input;
                 }
-                Some(SourceKind::Concat { inputs, axis, cuts }) => {
+                Some(SourceKind::Concat { inputs, axis, cuts: chunks }) => {
                     let Some(indices) = area.get_mut(usize::from(*axis)) else { return false };
-                    let parts = indices.parts(cuts);
+                    let parts = indices.parts(chunks);
                     let [part] = parts.as_slice() else { return false };
                     let Some(input) = inputs.get(part.block) else { return false };
                     *indices = part.from.clone();

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use smallvec::{SmallVec, smallvec};
 use starling_kernels::Op;
 
-use super::views::Views;
+use super::views::ViewInterner;
 use crate::node::rechunk::rechunk_input;
-use crate::node::{Node, NodeKind, id_of, inputs_of};
+use crate::node::{Node, NodeKind, inputs_of, node_id};
 
 /// The cost of materializing an element and reading it back, in additions: writing 8 bytes to memory, and sending some
 /// of them to other workers.
@@ -31,7 +31,7 @@ const USES_MAX: usize = 10;
 #[derive(Default)]
 pub(crate) struct NodeRoles {
     /// Nodes that are materialized until their last use. Reductions, closures and algorithms always are.
-    kept: HashSet<usize>,
+    materialized: HashSet<usize>,
     /// Task-local intermediates: nodes that a task computes once, instead of once per consumer.
     task_local: HashSet<usize>,
 }
@@ -73,12 +73,12 @@ pub(crate) fn order_nodes<'a>(
     };
     let mut path = Vec::new();
     for root in roots.iter().copied().filter(|root| !is_materialized(root)) {
-        if seen.insert(id_of(root)) {
+        if seen.insert(node_id(root)) {
             path.push((root, inputs(root)));
         }
         while let Some((node, rest)) = path.last_mut() {
             match rest.next() {
-                Some(input) if seen.insert(id_of(input)) => path.push((input, inputs(input))),
+                Some(input) if seen.insert(node_id(input)) => path.push((input, inputs(input))),
                 Some(_) => {}
                 None => {
                     ordered.push(*node);
@@ -106,23 +106,24 @@ impl NodeRoles {
         cache_bytes: usize,
     ) -> NodeRoles {
         let order = order_nodes(roots, is_materialized);
-        let positions: HashMap<usize, usize> = order.iter().enumerate().map(|(at, node)| (id_of(node), at)).collect();
+        let positions: HashMap<usize, usize> =
+            order.iter().enumerate().map(|(index, node)| (node_id(node), index)).collect();
         let mut sharing = SharingPass {
             roles: NodeRoles::default(),
             uses: vec![Uses::new(); order.len()],
             positions,
-            views: Views::default(),
+            views: ViewInterner::default(),
             results: 0,
-            folds: HashMap::new(),
+            reduction_passes: HashMap::new(),
             cache_bytes,
         };
         for root in roots {
-            sharing.roles.keep(root);
+            sharing.roles.mark_materialized(root);
         }
         let costs = sharing.costs(&order, is_materialized);
         for (node, node_cost) in order.iter().copied().zip(costs).rev() {
             if is_materialized(node) {
-                sharing.roles.keep(node);
+                sharing.roles.mark_materialized(node);
             } else {
                 sharing.decide(node, node_cost);
             }
@@ -131,8 +132,8 @@ impl NodeRoles {
     }
 
     /// True if the blocks of the node are materialized.
-    pub(crate) fn is_kept(&self, node: &Arc<Node>) -> bool {
-        let is_always = matches!(
+    pub(crate) fn is_materialized(&self, node: &Arc<Node>) -> bool {
+        let is_always_materialized = matches!(
             node.kind,
             NodeKind::Materialized(_)
                 | NodeKind::Reduce { .. }
@@ -140,17 +141,17 @@ impl NodeRoles {
                 | NodeKind::Blocks { .. }
                 | NodeKind::Submitted { .. }
         );
-        is_always || self.kept.contains(&id_of(node))
+        is_always_materialized || self.materialized.contains(&node_id(node))
     }
 
     /// True if a task computes the operation once.
     pub(super) fn is_task_local(&self, node: &Arc<Node>) -> bool {
-        self.task_local.contains(&id_of(node))
+        self.task_local.contains(&node_id(node))
     }
 
     /// Marks a node for materialization. Returns false if it already was.
-    pub(crate) fn keep(&mut self, node: &Arc<Node>) -> bool {
-        self.kept.insert(id_of(node))
+    pub(crate) fn mark_materialized(&mut self, node: &Arc<Node>) -> bool {
+        self.materialized.insert(node_id(node))
     }
 }
 
@@ -161,11 +162,11 @@ struct SharingPass {
     uses: Vec<Uses>,
     /// The position of each node in the topological order.
     positions: HashMap<usize, usize>,
-    views: Views,
+    views: ViewInterner,
     /// The number of results that programs have so far.
     results: u32,
     /// The result numbers of reductions by inputs and axes. Reductions with the same key share a pass.
-    folds: HashMap<(Vec<usize>, Vec<bool>), u32>,
+    reduction_passes: HashMap<(Vec<usize>, Vec<bool>), u32>,
     cache_bytes: usize,
 }
 
@@ -175,10 +176,10 @@ impl SharingPass {
         for node in order {
             let mut sum = NodeCost::default();
             let inputs = inputs_of(node);
-            for (at, input) in inputs.iter().enumerate() {
-                let is_same = inputs.first().is_some_and(|first| at > 0 && Arc::ptr_eq(first, input));
+            for (index, input) in inputs.iter().enumerate() {
+                let is_same = inputs.first().is_some_and(|first| index > 0 && Arc::ptr_eq(first, input));
                 let node_cost =
-                    self.positions.get(&id_of(input)).and_then(|position| costs.get(*position)).filter(|_| !is_same);
+                    self.positions.get(&node_id(input)).and_then(|position| costs.get(*position)).filter(|_| !is_same);
                 let NodeCost { cost, operations } = node_cost.copied().unwrap_or_default();
                 sum.cost = sum.cost.saturating_add(cost);
                 sum.operations = sum.operations.saturating_add(operations);
@@ -188,7 +189,7 @@ impl SharingPass {
                 NodeKind::Map { op, .. } => {
                     let operations = sum.operations + 1;
                     if operations > OPERATIONS_MAX {
-                        self.roles.task_local.insert(id_of(node));
+                        self.roles.task_local.insert(node_id(node));
                     }
                     let operations = if operations > OPERATIONS_MAX { 1 } else { operations };
                     NodeCost { cost: sum.cost.saturating_add(cost_of(*op)), operations }
@@ -207,15 +208,15 @@ impl SharingPass {
 
     /// Decides for a node after all its consumers, and propagates its uses to its inputs.
     fn decide(&mut self, node: &Arc<Node>, node_cost: NodeCost) {
-        let position = self.positions.get(&id_of(node)).copied().unwrap_or_default();
+        let position = self.positions.get(&node_id(node)).copied().unwrap_or_default();
         let mut uses = std::mem::take(&mut self.uses[position]);
-        if matches!(node.kind, NodeKind::Map { .. }) && !self.roles.is_kept(node) {
-            self.share(node, &uses, node_cost);
+        if matches!(node.kind, NodeKind::Map { .. }) && !self.roles.is_materialized(node) {
+            self.choose_role(node, &uses, node_cost);
         }
         let shape = node.shape();
-        if self.roles.is_kept(node) {
+        if self.roles.is_materialized(node) {
             let stage = self.result_of(node);
-            uses = smallvec![NodeUse { stage, program: stage, view: self.views.whole(&shape) }];
+            uses = smallvec![NodeUse { stage, program: stage, view: self.views.identity(&shape) }];
         }
         match &node.kind {
             NodeKind::Map { inputs, .. } => {
@@ -224,67 +225,67 @@ impl SharingPass {
                 }
                 for input in inputs {
                     let from = input.shape();
-                    for own in &uses {
-                        let view = self.views.of_broadcast(own.view, &from, &shape);
-                        self.add_use(input, NodeUse { view, ..*own });
+                    for node_use in &uses {
+                        let view = self.views.compose_broadcast(node_use.view, &from, &shape);
+                        self.add_use(input, NodeUse { view, ..*node_use });
                     }
                 }
             }
             NodeKind::View { input, view } => {
-                for own in &uses {
-                    let view = self.views.of(own.view, view, &input.shape());
-                    self.add_use(input, NodeUse { view, ..*own });
+                for node_use in &uses {
+                    let view = self.views.compose(node_use.view, view, &input.shape());
+                    self.add_use(input, NodeUse { view, ..*node_use });
                 }
             }
             NodeKind::Arranged { input, .. } if rechunk_input(node).is_some() => {
-                uses.iter().for_each(|own| self.add_use(input, *own));
+                uses.iter().for_each(|node_use| self.add_use(input, *node_use));
             }
             NodeKind::Submitted { inputs, .. } => {
                 // Algorithms always take materialized inputs.
                 for input in inputs {
-                    self.roles.keep(input);
+                    self.roles.mark_materialized(input);
                 }
             }
             NodeKind::Reduce { .. } | NodeKind::Grouped { .. } => {
                 for input in inputs_of(node) {
-                    let view = self.views.whole(&input.shape());
-                    uses.iter().for_each(|own| self.add_use(input, NodeUse { view, ..*own }));
+                    let view = self.views.identity(&input.shape());
+                    uses.iter().for_each(|node_use| self.add_use(input, NodeUse { view, ..*node_use }));
                 }
             }
             _ => {
                 for input in inputs_of(node) {
                     let uses = self.start_programs(&uses, &input.shape());
-                    uses.iter().for_each(|own| self.add_use(input, *own));
+                    uses.iter().for_each(|node_use| self.add_use(input, *node_use));
                 }
             }
         }
     }
 
     /// Decides whether an operation is materialized, or computed once per task.
-    fn share(&mut self, node: &Arc<Node>, uses: &Uses, node_cost: NodeCost) {
+    fn choose_role(&mut self, node: &Arc<Node>, uses: &Uses, node_cost: NodeCost) {
         let stages = stages_of(uses);
         if stages.len() > 1 && node_cost.cost > MATERIALIZE_COST && node.nbytes() <= self.cache_bytes {
             self.cache_bytes -= node.nbytes();
-            self.roles.keep(node);
+            self.roles.mark_materialized(node);
             return;
         }
-        let most = stages.iter().map(|stage| uses.iter().filter(|own| own.stage == *stage).count()).max();
-        let again = most.unwrap_or_default().saturating_sub(1);
-        let is_repeated = uses.iter().any(|own| self.views.repeats(own.view));
-        if is_repeated || node_cost.cost.saturating_mul(again) > EXTRA_PASS_COST {
-            self.roles.task_local.insert(id_of(node));
+        let max_uses = stages.iter().map(|stage| uses.iter().filter(|node_use| node_use.stage == *stage).count()).max();
+        let extra_uses = max_uses.unwrap_or_default().saturating_sub(1);
+        let is_repeated = uses.iter().any(|node_use| self.views.repeats(node_use.view));
+        if is_repeated || node_cost.cost.saturating_mul(extra_uses) > EXTRA_PASS_COST {
+            self.roles.task_local.insert(node_id(node));
         }
     }
 
     /// Starts a new program in each stage of `uses`, and returns its uses of an array of this shape.
     fn start_programs(&mut self, uses: &Uses, shape: &[usize]) -> Uses {
-        let view = self.views.whole(shape);
-        let mut begun = Uses::new();
+        let view = self.views.identity(shape);
+        let mut program_uses = Uses::new();
         for stage in stages_of(uses) {
             self.results += 1;
-            begun.push(NodeUse { stage, program: self.results, view });
+            program_uses.push(NodeUse { stage, program: self.results, view });
         }
-        begun
+        program_uses
     }
 
     /// A new number for the result of a stage. Reductions that share a pass share it.
@@ -292,24 +293,24 @@ impl SharingPass {
         self.results += 1;
         match &node.kind {
             NodeKind::Reduce { axes, .. } | NodeKind::Grouped { axes, .. } => {
-                let inputs = inputs_of(node).iter().map(id_of).collect();
-                *self.folds.entry((inputs, axes.clone())).or_insert(self.results)
+                let inputs = inputs_of(node).iter().map(node_id).collect();
+                *self.reduction_passes.entry((inputs, axes.clone())).or_insert(self.results)
             }
             _ => self.results,
         }
     }
 
-    fn add_use(&mut self, node: &Arc<Node>, own: NodeUse) {
-        let uses = self.positions.get(&id_of(node)).and_then(|position| self.uses.get_mut(*position));
-        if let Some(uses) = uses.filter(|uses| uses.len() < USES_MAX && !uses.contains(&own)) {
-            uses.push(own);
+    fn add_use(&mut self, node: &Arc<Node>, node_use: NodeUse) {
+        let uses = self.positions.get(&node_id(node)).and_then(|position| self.uses.get_mut(*position));
+        if let Some(uses) = uses.filter(|uses| uses.len() < USES_MAX && !uses.contains(&node_use)) {
+            uses.push(node_use);
         }
     }
 }
 
 /// The stages in which a node is needed.
 fn stages_of(uses: &Uses) -> SmallVec<[u32; 2]> {
-    let mut stages: SmallVec<[u32; 2]> = uses.iter().map(|own| own.stage).collect();
+    let mut stages: SmallVec<[u32; 2]> = uses.iter().map(|node_use| node_use.stage).collect();
     stages.sort_unstable();
     stages.dedup();
     stages

@@ -54,17 +54,17 @@ impl Stage {
             };
             text.names.push(name);
         }
-        let end = match &self.output {
+        let output_text = match &self.output {
             // The last operation is shown, and is the result.
             StageOutput::Store { root } if text.operations.is_empty() => text.name(root).to_owned(),
             StageOutput::Store { .. } => String::new(),
             StageOutput::Reduce(spec) => {
-                let mut end = format_reductions(&text.results(&spec.fused), &spec.reductions, &spec.axes);
+                let mut output_text = format_reductions(&text.results(&spec.fused), &spec.reductions, &spec.axes);
                 if let Some(groups) = &spec.groups {
                     // Writing to a string cannot fail.
-                    let _ = write!(end, " in {} groups", groups.count);
+                    let _ = write!(output_text, " in {} groups", groups.count);
                 }
-                end
+                output_text
             }
             StageOutput::Call(closure) => {
                 let inputs: Vec<&str> = closure.inputs.iter().map(|(read, _)| text.name(read)).collect();
@@ -73,10 +73,10 @@ impl Stage {
         };
         let hidden = text.operations.len().saturating_sub(SHOWN_MAX);
         let mut parts: Vec<&str> = text.operations.iter().skip(hidden).map(String::as_str).collect();
-        parts.extend(Some(end.as_str()).filter(|end| !end.is_empty()));
+        parts.extend(Some(output_text.as_str()).filter(|output_text| !output_text.is_empty()));
         let line = parts.join("; ");
-        let shown = line.char_indices().map(|(at, _)| at).find(|at| *at >= BYTES_MAX);
-        let line = shown.map_or_else(|| line.clone(), |end| format!("{}...", &line[..end]));
+        let cutoff = line.char_indices().map(|(offset, _)| offset).find(|offset| *offset >= BYTES_MAX);
+        let line = cutoff.map_or_else(|| line.clone(), |output_text| format!("{}...", &line[..output_text]));
         if hidden > 0 { format!("{hidden} more; {line}") } else { line }
     }
 }
@@ -104,9 +104,9 @@ impl StageText {
     fn results(&mut self, fused: &Fused) -> Vec<String> {
         let first = self.operations.len();
         let program = &fused.program;
-        for (number, instr) in program.code.iter().enumerate() {
+        for (index, instr) in program.code.iter().enumerate() {
             let value = self.operation(fused, first, instr);
-            self.operations.push(format!("r{} = {value}", first + number));
+            self.operations.push(format!("r{} = {value}", first + index));
         }
         program.outputs.iter().map(|output| self.value(fused, first, *output)).collect()
     }
@@ -114,17 +114,17 @@ impl StageText {
     fn value(&self, fused: &Fused, first: usize, src: Src) -> String {
         let Program { constants, .. } = &fused.program;
         match src {
-            Src::Input(number) => {
-                fused.operands.get(usize::from(number)).map_or_else(String::new, |read| self.name(read).to_owned())
+            Src::Input(index) => {
+                fused.operands.get(usize::from(index)).map_or_else(String::new, |read| self.name(read).to_owned())
             }
-            Src::Constant(number) => constants.get(usize::from(number)).map_or_else(String::new, ToString::to_string),
-            Src::Value(number) => format!("r{}", first + usize::from(number)),
+            Src::Constant(index) => constants.get(usize::from(index)).map_or_else(String::new, ToString::to_string),
+            Src::Value(index) => format!("r{}", first + usize::from(index)),
         }
     }
 
     fn operation(&self, fused: &Fused, first: usize, instr: &Instr) -> String {
         let [a, b, c] = instr.args.map(|arg| self.value(fused, first, arg));
-        let between = match instr.op {
+        let operator = match instr.op {
             Op::Add => "+",
             Op::Sub => "-",
             Op::Mul => "*",
@@ -151,6 +151,6 @@ impl StageText {
                 return if op.arity() == 2 { format!("{name}({a}, {b})") } else { format!("{name}({a})") };
             }
         };
-        format!("{a} {between} {b}")
+        format!("{a} {operator} {b}")
     }
 }

@@ -69,7 +69,7 @@ impl<const N: usize> From<[f64; N]> for Bins {
 }
 
 /// The counts of a histogram, and the edges of its bins.
-type Binned<A> = Result<(A, Vec<f64>), ArrayError>;
+type HistogramResult<A> = Result<(A, Vec<f64>), ArrayError>;
 
 /// Histograms.
 impl AnyArray {
@@ -78,20 +78,20 @@ impl AnyArray {
     ///
     /// ```no_run
     /// # fn run(grades: starling_arrays::AnyArray) {
-    /// let of_each_grade = grades.bincount(7);
+    /// let grade_counts = grades.bincount(7);
     /// # }
     /// ```
     #[track_caller]
     pub fn bincount(&self, bins: usize) -> AnyArray {
-        self.then(&[], |node, _| Ok(count_node(values(node, true)?, Count::Indices(bins))))
+        self.derive(&[], |node, _| Ok(count_node(validated_inputs(node, true)?, Count::Indices(bins))))
     }
 
     /// The sum of the weights of the elements of each value from 0 to `bins - 1`, as `float64`. `weights` has one for
     /// each element. See [`bincount`](AnyArray::bincount).
     #[track_caller]
     pub fn bincount_with(&self, bins: usize, weights: &AnyArray) -> AnyArray {
-        self.then(&[weights], |node, weights| {
-            Ok(count_node(with_weights(values(node, true)?, &only_input(weights))?, Count::Indices(bins)))
+        self.derive(&[weights], |node, weights| {
+            Ok(count_node(with_weights(validated_inputs(node, true)?, &only_input(weights))?, Count::Indices(bins)))
         })
     }
 
@@ -106,15 +106,15 @@ impl AnyArray {
     #[track_caller]
     pub fn digitize(&self, edges: &[f64]) -> AnyArray {
         let (shape, elements) = ([edges.len()], Chunk::new::<f64>(&[edges.len()], edges.to_vec()));
-        let given = AnyArray::from_chunk(self.cluster(), &shape, DType::Float64, elements, Blocks::Auto);
-        self.then(&[&given], |node, given| {
+        let edge_array = AnyArray::from_chunk(self.cluster(), &shape, DType::Float64, elements, Blocks::Auto);
+        self.derive(&[&edge_array], |node, edge_array| {
             check_order(edges)?;
             check_real(node)?;
             let values = match node.dtype {
                 DType::Float64 => Arc::clone(node),
                 _ => Arc::new(Node::map(Op::Cast(DType::Float64), vec![Arc::clone(node)])?),
             };
-            search_node(&only_input(given), &values, Search::Behind)
+            search_node(&only_input(edge_array), &values, Search::Behind)
         })
     }
 
@@ -136,8 +136,8 @@ impl AnyArray {
     /// # Errors
     /// If the edges are not ascending, and if they depend on elements that cannot be computed or are not finite.
     #[track_caller]
-    pub fn histogram(&self, bins: impl Into<Bins>) -> BoxFuture<'static, Binned<AnyArray>> {
-        self.histogram_of(bins.into(), try_build(self, &[], |node, _| values(node, false)))
+    pub fn histogram(&self, bins: impl Into<Bins>) -> BoxFuture<'static, HistogramResult<AnyArray>> {
+        self.histogram_of(bins.into(), try_build(self, &[], |node, _| validated_inputs(node, false)))
     }
 
     /// The sum of the weights of the elements in each bin, as `float64`, and the edges of the bins. `weights` has one
@@ -146,9 +146,14 @@ impl AnyArray {
     /// # Errors
     /// As [`histogram`](AnyArray::histogram), and if the weights do not have the shape of the array.
     #[track_caller]
-    pub fn histogram_with(&self, bins: impl Into<Bins>, weights: &AnyArray) -> BoxFuture<'static, Binned<AnyArray>> {
-        let inputs =
-            try_build(self, &[weights], |node, weights| with_weights(values(node, false)?, &only_input(weights)));
+    pub fn histogram_with(
+        &self,
+        bins: impl Into<Bins>,
+        weights: &AnyArray,
+    ) -> BoxFuture<'static, HistogramResult<AnyArray>> {
+        let inputs = try_build(self, &[weights], |node, weights| {
+            with_weights(validated_inputs(node, false)?, &only_input(weights))
+        });
         self.histogram_of(bins.into(), inputs)
     }
 
@@ -157,7 +162,7 @@ impl AnyArray {
         &self,
         bins: Bins,
         inputs: Result<Vec<Arc<Node>>, ArrayError>,
-    ) -> BoxFuture<'static, Binned<AnyArray>> {
+    ) -> BoxFuture<'static, HistogramResult<AnyArray>> {
         let checked = try_build(self, &[], |_, _| {
             let edges = match &bins {
                 Bins::Edges(edges) => edges.clone(),
@@ -174,7 +179,7 @@ impl AnyArray {
         Box::pin(async move {
             let (inputs, mut edges) = (inputs?, checked?);
             if let Bins::Count(count) = bins {
-                let (low, high) = extent(&array).await?;
+                let (low, high) = value_range(&array).await?;
                 edges = edges_between(count, low, high);
             }
             let Node { dtype, grid, kind } = count_node(inputs, Count::Between(edges.clone()));
@@ -184,12 +189,12 @@ impl AnyArray {
 }
 
 typed_result! { Integer:
-    bincount(bins: usize) gives i64;
-    bincount_with(bins: usize, weights: &Array<f64>) gives f64;
+    bincount(bins: usize) => i64;
+    bincount_with(bins: usize, weights: &Array<f64>) => f64;
 }
 
 typed_result! { Real:
-    digitize(edges: &[f64]) gives i64;
+    digitize(edges: &[f64]) => i64;
 }
 
 impl<T: Real> Array<T> {
@@ -208,9 +213,9 @@ impl<T: Real> Array<T> {
     /// # Errors
     /// As [`AnyArray::histogram`].
     #[track_caller]
-    pub fn histogram(&self, bins: impl Into<Bins>) -> BoxFuture<'static, Binned<Array<i64>>> {
-        let counted = self.untyped().histogram(bins);
-        Box::pin(async move { counted.await.map(|(counts, edges)| (Array::of(counts), edges)) })
+    pub fn histogram(&self, bins: impl Into<Bins>) -> BoxFuture<'static, HistogramResult<Array<i64>>> {
+        let future = self.untyped().histogram(bins);
+        Box::pin(async move { future.await.map(|(counts, edges)| (Array::from_untyped(counts), edges)) })
     }
 
     /// The sum of the weights of the elements in each bin, and the edges of the bins. See
@@ -223,9 +228,9 @@ impl<T: Real> Array<T> {
         &self,
         bins: impl Into<Bins>,
         weights: &Array<f64>,
-    ) -> BoxFuture<'static, Binned<Array<f64>>> {
-        let counted = self.untyped().histogram_with(bins, weights);
-        Box::pin(async move { counted.await.map(|(sums, edges)| (Array::of(sums), edges)) })
+    ) -> BoxFuture<'static, HistogramResult<Array<f64>>> {
+        let future = self.untyped().histogram_with(bins, weights);
+        Box::pin(async move { future.await.map(|(sums, edges)| (Array::from_untyped(sums), edges)) })
     }
 }
 
@@ -251,7 +256,7 @@ fn check_real(node: &Node) -> Result<(), BuildError> {
 }
 
 /// The elements to count, as the only input.
-fn values(node: &Arc<Node>, are_bin_numbers: bool) -> Result<Vec<Arc<Node>>, BuildError> {
+fn validated_inputs(node: &Arc<Node>, are_bin_numbers: bool) -> Result<Vec<Arc<Node>>, BuildError> {
     check_real(node)?;
     if are_bin_numbers && !node.dtype.is_integer() {
         return Err(BuildError::DType { expected: DType::Int64, found: node.dtype });
@@ -263,8 +268,10 @@ fn values(node: &Arc<Node>, are_bin_numbers: bool) -> Result<Vec<Arc<Node>>, Bui
 fn with_weights(mut values: Vec<Arc<Node>>, weights: &Arc<Node>) -> Result<Vec<Arc<Node>>, BuildError> {
     check_real(weights)?;
     if let Some(values) = values.first().filter(|values| values.shape() != weights.shape()) {
-        let (shape, given) = (values.shape(), weights.shape());
-        return Err(BuildError::Shape(format!("weights of shape {given:?} do not fit elements of shape {shape:?}")));
+        let (shape, weights_shape) = (values.shape(), weights.shape());
+        return Err(BuildError::Shape(format!(
+            "weights of shape {weights_shape:?} do not fit elements of shape {shape:?}"
+        )));
     }
     values.extend(values.first().map(|values| rechunk_to(weights, values.grid.clone())));
     Ok(values)
@@ -280,7 +287,7 @@ fn count_node(inputs: Vec<Arc<Node>>, count: Count) -> Node {
 }
 
 /// The smallest and the largest element; 0 and 1 if there are none.
-async fn extent(array: &AnyArray) -> Result<(f64, f64), ArrayError> {
+async fn value_range(array: &AnyArray) -> Result<(f64, f64), ArrayError> {
     if array.shape().contains(&0) {
         return Ok((0.0, 1.0));
     }
@@ -324,17 +331,19 @@ impl Algorithm for Count {
         inputs: Vec<Materialized>,
     ) -> BoxFuture<'a, Result<Vec<Future<AnyBlock>>, ArrayError>> {
         let blocks = inputs.iter().take(1).flat_map(|input| input.blocks.iter()).enumerate();
-        let weights = |number: usize| -> Vec<Future<AnyBlock>> {
-            inputs.iter().skip(1).filter_map(|weights| weights.blocks.get(number).cloned()).collect()
+        let weights = |block_index: usize| -> Vec<Future<AnyBlock>> {
+            inputs.iter().skip(1).filter_map(|weights| weights.blocks.get(block_index).cloned()).collect()
         };
         let counts = match self {
             Count::Indices(bins) => blocks
-                .map(|(number, block)| cluster.submit(count_places::task(block, weights(number), *bins)))
+                .map(|(block_index, block)| cluster.submit(count_places::task(block, weights(block_index), *bins)))
                 .collect(),
             Count::Between(edges) => {
                 let edges = cluster.submit(shared_edges::task(edges));
                 blocks
-                    .map(|(number, block)| cluster.submit(count_between::task(block, weights(number), &edges)))
+                    .map(|(block_index, block)| {
+                        cluster.submit(count_between::task(block, weights(block_index), &edges))
+                    })
                     .collect()
             }
         };

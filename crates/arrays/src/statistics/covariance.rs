@@ -25,16 +25,16 @@ impl AnyArray {
     /// As [`cov`](AnyArray::cov), with the divisor `n - correction`.
     #[track_caller]
     pub fn cov_with(&self, correction: f64) -> AnyArray {
-        let numbers = if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) };
-        let mean = numbers.reduce(Reduction::new(Fold::Mean), -1).keepdims();
-        let distances = numbers.apply(Op::Sub, &[&mean]);
-        let mut others = if self.ndim() > 1 { distances.matrix_transpose() } else { distances.clone() };
-        if others.dtype().kind() == Kind::Complex {
-            others = others.apply(Op::Conj, &[]);
+        let values = if self.dtype().is_inexact() { self.clone() } else { self.astype(DType::Float64) };
+        let mean = values.reduce(Reduction::new(Fold::Mean), -1).keepdims();
+        let centered = values.apply(Op::Sub, &[&mean]);
+        let mut adjoint = if self.ndim() > 1 { centered.matrix_transpose() } else { centered.clone() };
+        if adjoint.dtype().kind() == Kind::Complex {
+            adjoint = adjoint.apply(Op::Conj, &[]);
         }
         let observations = self.shape().last().map_or(0.0, |len| *len as f64);
-        let divisor = Scalar::new((observations - correction).max(0.0)).cast(distances.dtype());
-        distances.matmul(&others).apply(Op::Div, &[&AnyArray::scalar(self.cluster(), divisor)])
+        let divisor = Scalar::new((observations - correction).max(0.0)).cast(centered.dtype());
+        centered.matmul(&adjoint).apply(Op::Div, &[&AnyArray::scalar(self.cluster(), divisor)])
     }
 
     /// The Pearson correlation matrix of the rows. A row with zero variance yields NaN.
@@ -54,7 +54,7 @@ impl AnyArray {
 }
 
 typed_result! { Real:
-    cov() gives T::Mean;
-    cov_with(correction: f64) gives T::Mean;
-    corrcoef() gives T::Mean;
+    cov() => T::Mean;
+    cov_with(correction: f64) => T::Mean;
+    corrcoef() => T::Mean;
 }

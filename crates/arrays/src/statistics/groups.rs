@@ -13,7 +13,7 @@ use crate::grid::{Cuts, Grid};
 use crate::handle::{AnyArray, Array};
 use crate::node::{Node, NodeKind};
 use crate::sizes::{Blocks, limit_block_size, max_grown_len};
-use crate::sorting::blocks::{only_input, with_cuts};
+use crate::sorting::blocks::{only_input, with_axis_chunks};
 use crate::types::{Number, Real};
 
 /// Up to this many labels are sent to every task. More are chunked like the values.
@@ -43,17 +43,17 @@ impl AnyArray {
     ) -> AnyArray {
         let labels = labels.as_ref();
         let (shape, elements) = ([labels.len()], Chunk::new::<i64>(&[labels.len()], labels.to_vec()));
-        let cuts = self.node().ok().and_then(|node| Some(node.grid.axes[node.axis(axis).ok()?].clone()));
-        let blocks = cuts.filter(|cuts| cuts.len() == labels.len() && cuts.len() > BROADCAST_LABELS_MAX);
-        let blocks = blocks.map_or(Blocks::Auto, |cuts| Grid { axes: [cuts].into_iter().collect() }.into());
-        let given = AnyArray::from_chunk(self.cluster(), &shape, DType::Int64, elements, blocks);
-        self.then(&[&given], |node, given| {
+        let chunks = self.node().ok().and_then(|node| Some(node.grid.axes[node.axis(axis).ok()?].clone()));
+        let blocks = chunks.filter(|chunks| chunks.len() == labels.len() && chunks.len() > BROADCAST_LABELS_MAX);
+        let blocks = blocks.map_or(Blocks::Auto, |chunks| Grid { axes: [chunks].into_iter().collect() }.into());
+        let label_array = AnyArray::from_chunk(self.cluster(), &shape, DType::Int64, elements, blocks);
+        self.derive(&[&label_array], |node, label_array| {
             if let Some((index, label)) = (0_usize..).zip(labels).find(|(_, label)| **label >= groups as i64) {
                 return Err(BuildError::Shape(format!(
                     "label {label} at index {index} has no group: there are {groups}, numbered from 0"
                 )));
             }
-            group_reduce_node(node, &only_input(given), groups, axis, reduction)
+            group_reduce_node(node, &only_input(label_array), groups, axis, reduction)
         })
     }
 
@@ -64,23 +64,23 @@ impl AnyArray {
     /// # use starling_arrays::{AnyArray, ArrayError, Fold, Reduction};
     /// # async fn run(shops: AnyArray, sales: AnyArray) -> Result<(), ArrayError> {
     /// let (shops, labels) = shops.unique_inverse().await?;
-    /// let of_each_shop = sales.group_reduce_by(&labels, shops.shape()[0], 0, Reduction::new(Fold::Sum));
+    /// let sales_per_shop = sales.group_reduce_by(&labels, shops.shape()[0], 0, Reduction::new(Fold::Sum));
     /// # Ok(())
     /// # }
     /// ```
     #[track_caller]
     pub fn group_reduce_by(&self, labels: &AnyArray, groups: usize, axis: isize, reduction: Reduction) -> AnyArray {
-        self.then(&[labels], |node, labels| group_reduce_node(node, &only_input(labels), groups, axis, reduction))
+        self.derive(&[labels], |node, labels| group_reduce_node(node, &only_input(labels), groups, axis, reduction))
     }
 }
 
 macro_rules! group_reductions {
-    ($bound:ident: $($(#[$doc:meta])* $name:ident $fold:ident gives $result:ty;)*) => {
+    ($bound:ident: $($(#[$doc:meta])* $name:ident $fold:ident => $result:ty;)*) => {
         impl<T: $bound> Array<T> {
             $($(#[$doc])*
             #[track_caller]
             pub fn $name(&self, labels: impl AsRef<[i64]>, groups: usize, axis: isize) -> Array<$result> {
-                Array::of(self.untyped().group_reduce(labels, groups, axis, Reduction::new(Fold::$fold)))
+                Array::from_untyped(self.untyped().group_reduce(labels, groups, axis, Reduction::new(Fold::$fold)))
             })*
         }
     };
@@ -88,7 +88,7 @@ macro_rules! group_reductions {
 
 group_reductions! { Number:
     /// The sum of the elements of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
-    group_sum Sum gives T::Sum;
+    group_sum Sum => T::Sum;
     /// The mean of the elements of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
     ///
     /// ```no_run
@@ -97,14 +97,14 @@ group_reductions! { Number:
     /// let climate = temperature.group_mean(&month_of_day, 12, 0);
     /// # }
     /// ```
-    group_mean Mean gives T::Mean;
+    group_mean Mean => T::Mean;
 }
 
 group_reductions! { Real:
     /// The smallest element of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
-    group_min Min gives T;
+    group_min Min => T;
     /// The largest element of each group along `axis`. See [`group_reduce`](AnyArray::group_reduce).
-    group_max Max gives T;
+    group_max Max => T;
 }
 
 fn group_reduce_node(
@@ -115,9 +115,9 @@ fn group_reduce_node(
     reduction: Reduction,
 ) -> Result<Node, BuildError> {
     let axis = node.axis(axis)?;
-    let (shape, cuts) = (labels.shape(), node.grid.axes[axis].clone());
-    if shape.as_slice() != [cuts.len()] {
-        let len = cuts.len();
+    let (shape, chunks) = (labels.shape(), node.grid.axes[axis].clone());
+    if shape.as_slice() != [chunks.len()] {
+        let len = chunks.len();
         return Err(BuildError::Shape(format!(
             "labels of shape {shape:?} do not fit axis {axis}: give one for each of its {len} indices"
         )));
@@ -129,8 +129,8 @@ fn group_reduce_node(
     };
     let dtype = reduction.result(node.dtype)?;
     // Each task has a table of all groups, so split the other axes if that table would be too large.
-    let grid = with_cuts(&node.grid, axis, Cuts::whole(groups));
+    let grid = with_axis_chunks(&node.grid, axis, Cuts::whole(groups));
     let grid = limit_block_size(grid, &[axis], max_grown_len(&node.grid, dtype));
-    let axes = (0..grid.axes.len()).map(|own| own == axis).collect();
+    let axes = (0..grid.axes.len()).map(|other_axis| other_axis == axis).collect();
     Ok(Node { dtype, grid, kind: NodeKind::Grouped { inputs: [Arc::clone(node), labels], reduction, axes } })
 }

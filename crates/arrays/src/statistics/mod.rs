@@ -28,7 +28,7 @@ use crate::view::View;
 /// A quantile needs a complete lane. If a lane does not fit into one block, its blocks are sorted separately, and a
 /// distributed selection finds the elements next to each quantile.
 impl AnyArray {
-    /// The quantile `at` along `axes`: 0 is the minimum, 0.5 the median and 1 the maximum. NaN propagates.
+    /// The quantile `q` along `axes`: 0 is the minimum, 0.5 the median and 1 the maximum. NaN propagates.
     ///
     /// ```no_run
     /// # use starling_arrays::{All, AnyArray};
@@ -38,14 +38,14 @@ impl AnyArray {
     /// # }
     /// ```
     #[track_caller]
-    pub fn quantile(&self, at: f64, axes: impl Into<Axes>) -> AnyArray {
-        self.single_quantile(at, axes.into(), false)
+    pub fn quantile(&self, q: f64, axes: impl Into<Axes>) -> AnyArray {
+        self.single_quantile(q, axes.into(), false)
     }
 
     /// As [`quantile`](AnyArray::quantile), ignoring NaN.
     #[track_caller]
-    pub fn nanquantile(&self, at: f64, axes: impl Into<Axes>) -> AnyArray {
-        self.single_quantile(at, axes.into(), true)
+    pub fn nanquantile(&self, q: f64, axes: impl Into<Axes>) -> AnyArray {
+        self.single_quantile(q, axes.into(), true)
     }
 
     /// Several quantiles at once, which cost little more than one. They are along a new first axis, as in NumPy.
@@ -56,16 +56,16 @@ impl AnyArray {
     /// # }
     /// ```
     #[track_caller]
-    pub fn quantiles(&self, at: &[f64], axes: impl Into<Axes>) -> AnyArray {
+    pub fn quantiles(&self, q: &[f64], axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| quantiles(node, &axes, at, false))
+        self.derive(&[], |node, _| quantiles(node, &axes, q, false))
     }
 
     /// As [`quantiles`](AnyArray::quantiles), ignoring NaN.
     #[track_caller]
-    pub fn nanquantiles(&self, at: &[f64], axes: impl Into<Axes>) -> AnyArray {
+    pub fn nanquantiles(&self, q: &[f64], axes: impl Into<Axes>) -> AnyArray {
         let axes = axes.into();
-        self.then(&[], |node, _| quantiles(node, &axes, at, true))
+        self.derive(&[], |node, _| quantiles(node, &axes, q, true))
     }
 
     /// The [`quantile`](AnyArray::quantile) at `percent / 100`.
@@ -99,51 +99,51 @@ impl AnyArray {
     }
 
     #[track_caller]
-    fn single_quantile(&self, at: f64, axes: Axes, skips_nan: bool) -> AnyArray {
-        self.then(&[], |node, _| {
-            let found = Arc::new(quantiles(node, &axes, &[at], skips_nan)?);
-            Ok(apply_view(&found, View::whole(&found.shape()).at(0, 0)))
+    fn single_quantile(&self, q: f64, axes: Axes, skips_nan: bool) -> AnyArray {
+        self.derive(&[], |node, _| {
+            let result = Arc::new(quantiles(node, &axes, &[q], skips_nan)?);
+            Ok(apply_view(&result, View::identity(&result.shape()).at(0, 0)))
         })
     }
 }
 
 typed_result! { Real:
-    quantile(at: f64, axes: impl Into<Axes>) gives T::Mean;
-    quantiles(at: &[f64], axes: impl Into<Axes>) gives T::Mean;
-    percentile(percent: f64, axes: impl Into<Axes>) gives T::Mean;
-    median(axes: impl Into<Axes>) gives T::Mean;
+    quantile(at: f64, axes: impl Into<Axes>) => T::Mean;
+    quantiles(at: &[f64], axes: impl Into<Axes>) => T::Mean;
+    percentile(percent: f64, axes: impl Into<Axes>) => T::Mean;
+    median(axes: impl Into<Axes>) => T::Mean;
 }
 
 typed_result! { Float:
-    nanquantile(at: f64, axes: impl Into<Axes>) gives T;
-    nanquantiles(at: &[f64], axes: impl Into<Axes>) gives T;
-    nanpercentile(percent: f64, axes: impl Into<Axes>) gives T;
-    nanmedian(axes: impl Into<Axes>) gives T;
+    nanquantile(at: f64, axes: impl Into<Axes>) => T;
+    nanquantiles(at: &[f64], axes: impl Into<Axes>) => T;
+    nanpercentile(percent: f64, axes: impl Into<Axes>) => T;
+    nanmedian(axes: impl Into<Axes>) => T;
 }
 
 /// The quantiles along these axes, as a new first axis.
-fn quantiles(node: &Arc<Node>, axes: &Axes, at: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
-    if let Some(wrong) = at.iter().find(|part| !(0.0..=1.0).contains(*part)) {
-        return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {wrong}")).into());
+fn quantiles(node: &Arc<Node>, axes: &Axes, q: &[f64], skips_nan: bool) -> Result<Node, BuildError> {
+    if let Some(invalid) = q.iter().find(|probability| !(0.0..=1.0).contains(*probability)) {
+        return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {invalid}")).into());
     }
-    let (flags, shape) = (axes.flags(node)?, node.shape());
-    let others: Dims = (0..shape.len()).filter(|axis| !flags[*axis]).collect();
-    if others.is_empty() {
-        return quantiles_of_all(node, at, skips_nan);
+    let (is_reduced, shape) = (axes.mask(node)?, node.shape());
+    let kept_axes: Dims = (0..shape.len()).filter(|axis| !is_reduced[*axis]).collect();
+    if kept_axes.is_empty() {
+        return quantiles_of_all(node, q, skips_nan);
     }
-    let folded: Dims = (0..shape.len()).filter(|axis| flags[*axis]).collect();
-    let (lines, axis) = match folded.as_slice() {
+    let reduced_axes: Dims = (0..shape.len()).filter(|axis| is_reduced[*axis]).collect();
+    let (lanes, axis) = match reduced_axes.as_slice() {
         [axis] => (Arc::clone(node), *axis),
         _ => {
             // Merge the reduced axes into one last axis.
-            let order: Dims = others.iter().chain(&folded).copied().collect();
-            let ordered = Arc::new(apply_view(node, View::whole(&shape).permuted(&order)));
-            let len: usize = folded.iter().map(|axis| shape[*axis]).product();
-            let joined: Dims = others.iter().map(|axis| shape[*axis]).chain([len]).collect();
-            (Arc::new(reshaped(&ordered, &joined)?), others.len())
+            let order: Dims = kept_axes.iter().chain(&reduced_axes).copied().collect();
+            let ordered = Arc::new(apply_view(node, View::identity(&shape).permuted(&order)));
+            let len: usize = reduced_axes.iter().map(|axis| shape[*axis]).product();
+            let merged_shape: Dims = kept_axes.iter().map(|axis| shape[*axis]).chain([len]).collect();
+            (Arc::new(reshaped(&ordered, &merged_shape)?), kept_axes.len())
         }
     };
-    let found = Arc::new(quantiles_along(&lines, axis, at, skips_nan)?);
-    let order: Dims = std::iter::once(axis).chain((0..=others.len()).filter(|other| *other != axis)).collect();
-    Ok(apply_view(&found, View::whole(&found.shape()).permuted(&order)))
+    let result = Arc::new(quantiles_along(&lanes, axis, q, skips_nan)?);
+    let order: Dims = std::iter::once(axis).chain((0..=kept_axes.len()).filter(|other| *other != axis)).collect();
+    Ok(apply_view(&result, View::identity(&result.shape()).permuted(&order)))
 }

@@ -11,37 +11,37 @@ fn numbers() -> Array3<f64> {
 }
 
 /// The quantile of a lane, with linear interpolation.
-fn quantile(line: impl IntoIterator<Item = f64>, at: f64) -> f64 {
-    let mut line: Vec<f64> = line.into_iter().collect();
-    line.sort_by(f64::total_cmp);
-    let index = at * (line.len() - 1) as f64;
-    let (low, high) = (line[index.floor() as usize], line[index.ceil() as usize]);
+fn quantile(lane: impl IntoIterator<Item = f64>, q: f64) -> f64 {
+    let mut lane: Vec<f64> = lane.into_iter().collect();
+    lane.sort_by(f64::total_cmp);
+    let index = q * (lane.len() - 1) as f64;
+    let (low, high) = (lane[index.floor() as usize], lane[index.ceil() as usize]);
     low + (high - low) * index.fract()
 }
 
 fn assert_near(found: &ArrayD<f64>, expected: &ArrayD<f64>) {
     assert_eq!(found.shape(), expected.shape());
-    let distance = (found - expected).iter().fold(0.0_f64, |most, distance| most.max(distance.abs()));
+    let distance = (found - expected).iter().fold(0.0_f64, |max, distance| max.max(distance.abs()));
     assert!(distance < 1e-9, "{found} is not {expected}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quantiles_match_a_naive_version_for_any_chunking() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = numbers();
+    let reference = numbers();
     for blocks in [[0, 0, 0], [4, 3, 2], [1, 4, 5]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
         for axis in 0..3 {
-            let expected = plain.map_axis(Axis(axis), |line| quantile(line.iter().copied(), 0.3));
+            let expected = reference.map_axis(Axis(axis), |lane| quantile(lane.iter().copied(), 0.3));
             assert_near(&x.quantile(0.3, axis as isize).compute().await.unwrap(), &expected.into_dyn());
         }
-        assert!((x.median(All).value().await.unwrap() - quantile(plain.iter().copied(), 0.5)).abs() < 1e-9);
+        assert!((x.median(All).value().await.unwrap() - quantile(reference.iter().copied(), 0.5)).abs() < 1e-9);
         let several = x.quantiles(&[0.9, 0.1], [0, 2]).compute().await.unwrap();
         assert_eq!(several.shape(), [2, 4]);
-        let expected = plain.axis_iter(Axis(1)).map(|part| quantile(part.iter().copied(), 0.1));
+        let expected = reference.axis_iter(Axis(1)).map(|part| quantile(part.iter().copied(), 0.1));
         assert_near(&several.index_axis(Axis(0), 1).to_owned(), &expected.collect::<Array1<f64>>().into_dyn());
     }
-    let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
+    let x = Array::from_ndarray(&cluster, reference, Blocks::Auto);
     assert_eq!(x.quantiles(&[], 1).compute().await.unwrap().shape(), [0, 9, 5]);
     assert!(x.percentile(101.0, 0).check().unwrap_err().to_string().starts_with("a quantile must be between 0 and 1"));
 }
@@ -58,9 +58,9 @@ async fn the_median_propagates_or_skips_nan() {
 #[tokio::test(flavor = "multi_thread")]
 async fn elements_are_counted_in_bins() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = arr2(&[[0.0, 0.5, 1.0], [2.0, f64::NAN, 3.0], [-1.0, 2.5, 3.5]]);
+    let reference = arr2(&[[0.0, 0.5, 1.0], [2.0, f64::NAN, 3.0], [-1.0, 2.5, 3.5]]);
     for blocks in [[0, 0], [1, 2], [2, 1]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
         let (counts, edges) = x.histogram([0.0, 1.0, 2.0, 3.0]).await.unwrap();
         assert_eq!((counts.compute().await.unwrap(), edges.len()), (arr1(&[2, 1, 3]).into_dyn(), 4));
         let (sums, _) = x.histogram_with(Bins::Range { count: 2, low: 0.0, high: 3.0 }, &(&x * 2.0)).await.unwrap();
@@ -71,7 +71,7 @@ async fn elements_are_counted_in_bins() {
         let (counts, edges) = x.at(0, 2).histogram(3).await.unwrap();
         assert_eq!((counts.compute().await.unwrap(), edges), (arr1(&[1, 0, 2]).into_dyn(), vec![-1.0, 0.5, 2.0, 3.5]));
     }
-    let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
+    let x = Array::from_ndarray(&cluster, reference, Blocks::Auto);
     let error = x.histogram([1.0, 0.0]).await.unwrap_err().to_string();
     assert!(error.starts_with("the edges [1.0, 0.0] are not in ascending order (built at"), "{error}");
 }
@@ -90,27 +90,27 @@ async fn bincount_counts_integers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn elements_are_reduced_by_group() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = Array2::from_shape_fn((20, 3), |(row, column)| (row * 3 + column) as f64);
+    let reference = Array2::from_shape_fn((20, 3), |(row, column)| (row * 3 + column) as f64);
     let labels: Vec<i64> = (0..20).map(|row| if row == 7 { -1 } else { row * 5 % 4 }).collect();
     let rows = |group: i64| (0..20).filter(|row| labels[*row] == group).collect::<Vec<usize>>();
     for blocks in [[0, 0], [3, 2], [1, 3]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
         let (means, largest) = (x.group_mean(&labels, 4, 0), x.group_max(&labels, 4, 0));
         let (means, largest) = (means.compute().await.unwrap(), largest.compute().await.unwrap());
         let first = x.group_reduce(&labels, 4, 0, Reduction::new(Fold::ArgMin)).typed::<i64>().unwrap();
         let first = first.compute().await.unwrap();
         for group in 0..4 {
-            let own = plain.select(Axis(0), &rows(group as i64));
+            let members = reference.select(Axis(0), &rows(group as i64));
             let found = means.index_axis(Axis(0), group).to_owned();
-            assert_near(&found, &own.mean_axis(Axis(0)).unwrap().into_dyn());
-            assert_eq!(largest[[group, 1]], own.column(1).fold(0.0, |most: f64, next| most.max(*next)));
+            assert_near(&found, &members.mean_axis(Axis(0)).unwrap().into_dyn());
+            assert_eq!(largest[[group, 1]], members.column(1).fold(0.0, |max: f64, next| max.max(*next)));
             assert_eq!(first[[group, 2]], rows(group as i64)[0] as i64);
         }
-        let given = Array::from_ndarray(&cluster, arr1(&labels), [6]).astype::<i32>();
-        let sums = x.group_reduce_by(&given, 5, -2, Reduction::new(Fold::Sum)).typed::<f64>().unwrap();
+        let label_array = Array::from_ndarray(&cluster, arr1(&labels), [6]).astype::<i32>();
+        let sums = x.group_reduce_by(&label_array, 5, -2, Reduction::new(Fold::Sum)).typed::<f64>().unwrap();
         assert_eq!(sums.compute().await.unwrap()[[4, 0]], 0.0);
     }
-    let x = Array::from_ndarray(&cluster, plain, Blocks::Auto);
+    let x = Array::from_ndarray(&cluster, reference, Blocks::Auto);
     let error = |labels: &[i64], axis| x.group_sum(labels, 2, axis).check().unwrap_err().to_string();
     assert!(error(&[0, 1, 2], 1).starts_with("label 2 at index 2 has no group: there are 2, numbered from 0"));
     assert!(error(&[0, 1], 1).starts_with("labels of shape [2] do not fit axis 1: give one for each of its 3 indices"));
@@ -128,9 +128,9 @@ async fn group_reductions_are_fused_with_their_input() {
 #[tokio::test(flavor = "multi_thread")]
 async fn covariance_and_correlation_of_rows() {
     let cluster = Cluster::local(2).await.unwrap();
-    let plain = arr2(&[[1_i32, 2, 3, 6], [2, 4, 6, 12], [3, 0, 3, 0]]);
+    let reference = arr2(&[[1_i32, 2, 3, 6], [2, 4, 6, 12], [3, 0, 3, 0]]);
     for blocks in [[0, 0], [2, 3]] {
-        let x = Array::from_ndarray(&cluster, plain.clone(), blocks);
+        let x = Array::from_ndarray(&cluster, reference.clone(), blocks);
         let covariances = arr2(&[[14.0 / 3.0, 28.0 / 3.0, -2.0], [28.0 / 3.0, 56.0 / 3.0, -4.0], [-2.0, -4.0, 3.0]]);
         assert_near(&x.cov().compute().await.unwrap(), &covariances.into_dyn());
         let correlations = x.corrcoef().compute().await.unwrap();

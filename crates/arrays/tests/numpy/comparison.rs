@@ -15,16 +15,16 @@ pub(crate) enum Tolerance {
 }
 
 impl Tolerance {
-    fn allows(&self, dtype: DType, at: usize, found: Complex64, expected: Complex64) -> bool {
-        let allowed = match self {
+    fn allows(&self, dtype: DType, index: usize, found: Complex64, expected: Complex64) -> bool {
+        let max_error = match self {
             Tolerance::Same => {
                 return has_same_bits(found.re, expected.re) && has_same_bits(found.im, expected.im);
             }
-            Tolerance::Ulps(ulps) => ulps * unit(expected.re.abs().max(expected.im.abs()), dtype),
-            Tolerance::Within(differences) => differences[at],
+            Tolerance::Ulps(ulps) => ulps * ulp(expected.re.abs().max(expected.im.abs()), dtype),
+            Tolerance::Within(differences) => differences[index],
         };
         let is_near = |found: f64, expected: f64| {
-            found == expected || (found.is_nan() && expected.is_nan()) || (found - expected).abs() <= allowed
+            found == expected || (found.is_nan() && expected.is_nan()) || (found - expected).abs() <= max_error
         };
         is_near(found.re, expected.re) && is_near(found.im, expected.im)
     }
@@ -35,7 +35,7 @@ fn has_same_bits(found: f64, expected: f64) -> bool {
 }
 
 /// One ULP: the distance from a number to the next larger one of its type.
-fn unit(x: f64, dtype: DType) -> f64 {
+fn ulp(x: f64, dtype: DType) -> f64 {
     match dtype.part() {
         DType::Float32 => f64::from((x as f32).next_up()) - x,
         _ => x.next_up() - x,
@@ -43,7 +43,7 @@ fn unit(x: f64, dtype: DType) -> f64 {
 }
 
 /// Describes the first difference between a result and the expected one, if any.
-pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Tolerance) -> Option<String> {
+pub(crate) fn difference(found: &Chunk, expected: &Chunk, tolerance: &Tolerance) -> Option<String> {
     if found.dtype() != expected.dtype() || found.shape() != expected.shape() {
         return Some(format!("the result is {found:?}, not {expected:?}"));
     }
@@ -53,13 +53,13 @@ pub(crate) fn difference(found: &Chunk, expected: &Chunk, nearness: &Tolerance) 
             chunk.elements::<T>().unwrap().iter().map(|stored| <T as Element>::of_stored(*stored)).collect()
         };
         let pairs = elements(&found).into_iter().zip(elements(&expected)).enumerate();
-        let mut wrong = pairs.filter(|(at, (found, expected))| match <T as Element>::DTYPE {
+        let mut mismatches = pairs.filter(|(index, (found, expected))| match <T as Element>::DTYPE {
             dtype if dtype.is_inexact() => {
-                !nearness.allows(dtype, *at, found.cast::<Complex64>(), expected.cast::<Complex64>())
+                !tolerance.allows(dtype, *index, found.cast::<Complex64>(), expected.cast::<Complex64>())
             }
             _ => found != expected,
         });
-        let (at, (found, expected)) = wrong.next()?;
-        Some(format!("element {at} is {found:?}, not {expected:?}, and {} others differ", wrong.count()))
+        let (index, (found, expected)) = mismatches.next()?;
+        Some(format!("element {index} is {found:?}, not {expected:?}, and {} others differ", mismatches.count()))
     })
 }

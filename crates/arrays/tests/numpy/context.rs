@@ -16,23 +16,23 @@ const SEED: &str = "STARLING_NUMPY_SEED";
 
 /// The seed of this run.
 pub(crate) fn seed() -> u64 {
-    let given = env::var(SEED).ok().and_then(|seed| seed.parse().ok());
-    let seed = given.unwrap_or_else(|| RandomState::new().hash_one(()));
+    let from_env = env::var(SEED).ok().and_then(|seed| seed.parse().ok());
+    let seed = from_env.unwrap_or_else(|| RandomState::new().hash_one(()));
     eprintln!("{SEED}={seed}");
     seed
 }
 
-/// What expressions need besides their inputs.
+/// The environment in which expressions are evaluated.
 pub(crate) struct Context<'a> {
     pub(crate) cluster: &'a Cluster,
     /// A temporary directory for files.
-    pub(crate) folder: &'a Path,
+    pub(crate) directory: &'a Path,
     state: RefCell<SplitMix64>,
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, folder: &'a Path, seed: u64) -> Context<'a> {
-        Context { cluster, folder, state: RefCell::new(SplitMix64::new(seed)) }
+    pub(crate) fn new(cluster: &'a Cluster, directory: &'a Path, seed: u64) -> Context<'a> {
+        Context { cluster, directory, state: RefCell::new(SplitMix64::new(seed)) }
     }
 
     /// A random number below `end`, by SplitMix64.
@@ -42,10 +42,10 @@ impl<'a> Context<'a> {
 
     /// A random grid with a few blocks.
     pub(crate) fn blocks(&self, shape: &[usize]) -> Blocks {
-        let cuts = (3 / shape.len().max(1)).max(1);
+        let max_splits = (3 / shape.len().max(1)).max(1);
         let axes = shape.iter().map(|len| {
-            let cuts = (0..self.below(cuts + 1)).map(|_| self.below(*len));
-            let mut ends: Vec<usize> = cuts.filter(|end| *end > 0).collect();
+            let splits = (0..self.below(max_splits + 1)).map(|_| self.below(*len));
+            let mut ends: Vec<usize> = splits.filter(|end| *end > 0).collect();
             ends.push(*len);
             ends.sort_unstable();
             ends.dedup();
@@ -56,7 +56,7 @@ impl<'a> Context<'a> {
     }
 
     /// An array of these elements: local in C or Fortran order, or already on the cluster.
-    pub(crate) async fn given(&self, elements: &Chunk) -> Result<AnyArray, ArrayError> {
+    pub(crate) async fn array_from(&self, elements: &Chunk) -> Result<AnyArray, ArrayError> {
         let (shape, elements) = (IxDyn(elements.shape()), elements.to_contiguous());
         let array = with_element!(elements.dtype(), T => {
             let stored = elements.elements::<T>().unwrap().iter();

@@ -1,4 +1,4 @@
-"""The side of xarray in `xarray.rs`: `datasets.py write FOLDER`, then `datasets.py check FOLDER`."""
+"""The xarray half of the test in `xarray.rs`: `datasets.py write DIR`, then `datasets.py check DIR`."""
 
 import sys
 from pathlib import Path
@@ -21,7 +21,7 @@ ENCODINGS: dict[str, dict[str, object]] = {
 }
 
 
-def write(folder: Path, version: int) -> None:
+def write(directory: Path, version: int) -> None:
     """Writes a variable in each encoding. One chunk has only missing values."""
     values = np.arange(24.0).reshape(4, 6)
     values[2:, :3] = values[0, 1] = np.nan
@@ -30,26 +30,26 @@ def write(folder: Path, version: int) -> None:
         for name, encoding in ENCODINGS.items()
     }
     for name in ("theirs.zarr", "shared"):
-        xr.Dataset(variables, attrs=ATTRIBUTES).to_zarr(folder / name, zarr_format=version, consolidated=True)
+        xr.Dataset(variables, attrs=ATTRIBUTES).to_zarr(directory / name, zarr_format=version, consolidated=True)
 
 
-def check(folder: Path, version: int) -> None:
+def check(directory: Path, version: int) -> None:
     """Compares what Starling has written with xarray's own reading of the original."""
-    theirs = xr.open_zarr(folder / "theirs.zarr", zarr_format=version, consolidated=True)
+    theirs = xr.open_zarr(directory / "theirs.zarr", zarr_format=version, consolidated=True)
     for group in ("decoded", "copied"):
-        ours = xr.open_zarr(folder / "theirs.zarr", group=group, zarr_format=version, consolidated=True)
+        ours = xr.open_zarr(directory / "theirs.zarr", group=group, zarr_format=version, consolidated=True)
         for name in ENCODINGS:
             np.testing.assert_array_equal(ours[name].values, theirs[name].values, f"{group}/{name}", strict=True)
             assert ours[name].dims == ("time", "x")
             assert ours[name].attrs.keys() == ATTRIBUTES.keys()
             assert ours[name].attrs["units"] == "°C"
 
-    shared = xr.open_zarr(folder / "shared", consolidated=True)
+    shared = xr.open_zarr(directory / "shared", consolidated=True)
     xr.testing.assert_equal(shared["packed"], theirs["plain"])
     np.testing.assert_equal(shared.attrs, ATTRIBUTES)
     np.testing.assert_equal(shared["plain"].attrs, ATTRIBUTES)
 
-    zeros = xr.open_zarr(folder / "zeros.zarr", consolidated=False)
+    zeros = xr.open_zarr(directory / "zeros.zarr", consolidated=False)
     assert len(zeros) == 13
     for name, variable in zeros.items():
         np.testing.assert_array_equal(variable.values, np.zeros(variable.shape, name), strict=True)

@@ -1,10 +1,10 @@
 """NumPy's side of the expressions in `expressions.rs`.
 
-An expression is the number of an input, or a pair of a method and the expressions that it is applied to. A method is a
+An expression is the index of an input, or a pair of a method and the expressions that it is applied to. A method is a
 name, or an object with the name and its parameters. Functions here have the names of the methods.
 
-Functions whose results are rounded are computed in a wider type where there is one. So their results are the nearest
-numbers, whatever instructions this machine's NumPy uses.
+Functions whose results are rounded are computed in a wider type where there is one. Their results are thus correctly
+rounded, whichever SIMD instructions this machine's NumPy uses.
 """
 
 import io
@@ -100,13 +100,13 @@ def evaluate(expression, inputs):
     if isinstance(expression, int):
         return inputs[expression]
     method, arguments = expression
-    name, parameters = named(method)
+    name, parameters = split_method(method)
     arrays = [evaluate(argument, inputs) for argument in arguments]
     with np.errstate(all="ignore"):
         return np.asarray(METHODS[name](*arrays, **parameters))
 
 
-def named(method):
+def split_method(method):
     return (method, {}) if isinstance(method, str) else next(iter(method.items()))
 
 
@@ -378,18 +378,18 @@ def eye(rows, columns, diagonal, dtype):
 
 def fold_of(fold):
     """The name of a fold, and the correction that variances have."""
-    name, parameters = named(fold)
+    name, parameters = split_method(fold)
     return name, {"correction": parameters["correction"]} if parameters else {}
 
 
 @method
 def reduce(x, fold, skips_nan, axes, keeps_dims):
     axis = axes_of(axes)
-    name, further = fold_of(fold)
+    name, fold_options = fold_of(fold)
     function = getattr(np, ("nan" if skips_nan else "") + name.lower().replace("countnonzero", "count_nonzero"))
     if name in ("ArgMin", "ArgMax"):
         axis = None if axis is None or len(axis) == x.ndim else axis[0]
-    return function(x, axis=axis, keepdims=keeps_dims, **further)
+    return function(x, axis=axis, keepdims=keeps_dims, **fold_options)
 
 
 @method
@@ -433,8 +433,8 @@ def argsort(x, axis, is_descending):
     if not is_descending:
         return np.argsort(x, axis, stable=True)
     # Equal elements keep their order in descending order, too.
-    turned = np.argsort(np.flip(x, axis), axis, stable=True)
-    return np.flip(x.shape[axis] - 1 - turned, axis)
+    reversed_order = np.argsort(np.flip(x, axis), axis, stable=True)
+    return np.flip(x.shape[axis] - 1 - reversed_order, axis)
 
 
 @method
@@ -584,8 +584,8 @@ def map_blocks(x):
 @method
 def map_overlap(x):
     """The sum of each element and its neighbours along the first axis; the edges are repeated."""
-    wide = np.pad(x, [(1, 1)] + [(0, 0)] * (x.ndim - 1), "edge")
-    return wide[:-2] + wide[1:-1] + wide[2:]
+    padded = np.pad(x, [(1, 1)] + [(0, 0)] * (x.ndim - 1), "edge")
+    return padded[:-2] + padded[1:-1] + padded[2:]
 
 
 @method

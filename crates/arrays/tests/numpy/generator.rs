@@ -8,16 +8,20 @@ use crate::expressions::{Expression, Method, Padding, Part};
 /// Arrays do not become larger than this.
 const ELEMENTS_MAX: usize = 5_000;
 
-/// Numbers that choose a method and its parameters.
-pub(crate) type Step = [u16; 3];
+/// Random numbers that select a method and its parameters.
+pub(crate) type MethodChoice = [u16; 3];
 
 /// An expression over the first input, with one method per step. Steps that are invalid for their array are skipped.
-pub(crate) async fn random_expression(steps: &[Step], inputs: &[AnyArray], context: &Context<'_>) -> Expression {
+pub(crate) async fn random_expression(
+    steps: &[MethodChoice],
+    inputs: &[AnyArray],
+    context: &Context<'_>,
+) -> Expression {
     let (mut expression, mut array) = (Expression::Input(0), inputs[0].clone());
     for (number, step) in steps.iter().enumerate() {
         let next = match number + 1 == steps.len() {
-            true => rounded(*step, &expression, &array),
-            false => exact(*step, &expression, &array),
+            true => append_rounded(*step, &expression, &array),
+            false => append_exact(*step, &expression, &array),
         };
         let Ok(result) = next.evaluate(context, inputs).await else { continue };
         if result.check().is_ok() && result.shape().iter().product::<usize>() <= ELEMENTS_MAX {
@@ -32,7 +36,7 @@ fn call(method: Method, arguments: &[&Expression]) -> Expression {
 }
 
 /// Appends a method whose results are exact.
-fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
+fn append_exact(step: MethodChoice, x: &Expression, array: &AnyArray) -> Expression {
     let [kind, a, b] = step.map(usize::from);
     let (shape, dtype, axes) = (array.shape(), array.dtype(), array.ndim());
     // Most methods are invalid for a zero-dimensional array, and are skipped.
@@ -40,17 +44,17 @@ fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
     let (axis, len) = (position as isize, shape.get(position).copied().unwrap_or_default());
     let is_complex = dtype.part() != dtype;
     let neighbour = || call(Method::Roll { shift: b as isize % 5 + 1, axis }, &[x]);
-    let whole = Part::Range(0, None, 1);
+    let full_range = Part::Range(0, None, 1);
     let method = match kind % 18 {
         0 | 1 => {
             let start = b % (len + 1);
             let end = start + (b / 7) % (len + 1 - start);
             let step = [1, 2, -1, -3][b % 4];
-            let mut parts = vec![whole; position];
+            let mut parts = vec![full_range; position];
             parts.push(Part::Range(start as isize, Some(end as isize), step));
             Method::Slice { parts }
         }
-        2 => Method::Slice { parts: vec![whole, Part::New, Part::Index(b as isize % 3)] },
+        2 => Method::Slice { parts: vec![full_range, Part::New, Part::Index(b as isize % 3)] },
         3 => Method::Flip { axes: Some(vec![axis]) },
         4 => Method::T,
         5 => Method::Roll { shift: b as isize % 9 - 4, axis },
@@ -102,7 +106,7 @@ fn exact(step: Step, x: &Expression, array: &AnyArray) -> Expression {
 }
 
 /// Appends the last method, whose results may be rounded.
-fn rounded(step: Step, x: &Expression, array: &AnyArray) -> Expression {
+fn append_rounded(step: MethodChoice, x: &Expression, array: &AnyArray) -> Expression {
     let [kind, a, _] = step.map(usize::from);
     let axis = (a % array.ndim().max(1)) as isize;
     let reduced = |fold: Fold| {

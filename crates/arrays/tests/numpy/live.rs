@@ -33,27 +33,27 @@ const PACKAGES: [&str; 3] = ["numpy==2.4.6", "xarray==2026.9.0", "zarr==3.1.6"];
 /// The number of random expressions.
 const EXPRESSIONS: u32 = 150;
 
-/// The path of a Python that has the packages; `None` if this machine cannot have it.
+/// The path of a Python that has the packages; `None` if they cannot be installed.
 pub(crate) fn python() -> Option<PathBuf> {
     let packages = PACKAGES.join(", ");
     environment().inspect_err(|error| skip("numpy", &format!("pip cannot install {packages}: {error}"))).ok()
 }
 
 fn environment() -> io::Result<PathBuf> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("numpy");
-    fs::create_dir_all(&folder)?;
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("numpy");
+    fs::create_dir_all(&directory)?;
     // Another test may create the environment at the same time.
-    let lock = File::create(folder.join("lock"))?;
+    let lock = File::create(directory.join("lock"))?;
     lock.lock()?;
-    let (venv, mark, wanted) = (folder.join("venv"), folder.join("installed"), PACKAGES.join(" "));
+    let (venv, marker, requirements) = (directory.join("venv"), directory.join("installed"), PACKAGES.join(" "));
     let python = venv.join("bin/python");
-    if python.exists() && fs::read_to_string(&mark).is_ok_and(|installed| installed == wanted) {
+    if python.exists() && fs::read_to_string(&marker).is_ok_and(|installed| installed == requirements) {
         return Ok(python);
     }
     run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
     let install = "-m pip install --quiet --no-cache-dir --disable-pip-version-check --retries 1 --only-binary :all:";
     run(Command::new(&python).args(install.split(' ')).args(PACKAGES))?;
-    fs::write(mark, wanted)?;
+    fs::write(marker, requirements)?;
     Ok(python)
 }
 
@@ -63,15 +63,15 @@ fn run(command: &mut Command) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
-    Err(io::Error::other(printed.lines().last().unwrap_or("it ended with an error").to_owned()))
+    let error_output = String::from_utf8_lossy(&output.stderr).into_owned();
+    Err(io::Error::other(error_output.lines().last().unwrap_or("the command failed").to_owned()))
 }
 
 /// A running `live.py`.
 struct Numpy {
     process: Child,
     requests: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    responses: BufReader<ChildStdout>,
 }
 
 #[derive(Serialize)]
@@ -83,7 +83,7 @@ enum Request<'a> {
 }
 
 #[derive(Deserialize)]
-struct Answer {
+struct Response {
     /// The number of bytes that follow.
     nbytes: usize,
     array: Option<StoredArray>,
@@ -92,7 +92,7 @@ struct Answer {
 }
 
 impl Numpy {
-    /// Starts NumPy; `None` if this machine cannot have it.
+    /// Starts NumPy; `None` if it cannot be installed.
     fn start() -> Option<Numpy> {
         let python = python()?;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numpy/live.py");
@@ -101,25 +101,25 @@ impl Numpy {
         command.arg("-B").arg(script).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let requests = process.stdin.take().unwrap();
-        let answers = BufReader::new(process.stdout.take().unwrap());
-        Some(Numpy { process, requests, answers })
+        let responses = BufReader::new(process.stdout.take().unwrap());
+        Some(Numpy { process, requests, responses })
     }
 
     /// Sends a request with its `elements`. Returns the response and the elements of its arrays.
-    fn request(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Answer, Bytes), String> {
+    fn request(&mut self, request: &Request<'_>, elements: &[u8]) -> Result<(Response, Bytes), String> {
         let mut request = json!(request);
         request["nbytes"] = json!(elements.len());
         writeln!(self.requests, "{request}").unwrap();
         self.requests.write_all(elements).unwrap();
         self.requests.flush().unwrap();
         let mut line = String::new();
-        self.answers.read_line(&mut line).unwrap();
-        let answer: Answer = serde_json::from_str(&line).unwrap();
-        let mut elements = vec![0; answer.nbytes];
-        self.answers.read_exact(&mut elements).unwrap();
-        match answer.error {
+        self.responses.read_line(&mut line).unwrap();
+        let response: Response = serde_json::from_str(&line).unwrap();
+        let mut elements = vec![0; response.nbytes];
+        self.responses.read_exact(&mut elements).unwrap();
+        match response.error {
             Some(error) => Err(error),
-            None => Ok((answer, elements.into())),
+            None => Ok((response, elements.into())),
         }
     }
 
@@ -127,16 +127,16 @@ impl Numpy {
     fn evaluate(&mut self, expression: &Expression, input: &Chunk) -> Result<(Chunk, Tolerance), String> {
         let mut elements = Vec::new();
         let inputs = vec![StoredArray::add(input, &mut elements)];
-        let (answer, elements) = self.request(&Request::Evaluate { expression, inputs }, &elements)?;
+        let (response, elements) = self.request(&Request::Evaluate { expression, inputs }, &elements)?;
         // An intermediate operation may return either signed zero.
-        let nearness = answer.near.map_or(Tolerance::Ulps(0.0), |near| near.nearness(&elements));
-        Ok((answer.array.unwrap().chunk(&elements), nearness))
+        let tolerance = response.near.map_or(Tolerance::Ulps(0.0), |near| near.tolerance(&elements));
+        Ok((response.array.unwrap().chunk(&elements), tolerance))
     }
 
     /// The array in a file.
     fn load(&mut self, path: &str) -> Chunk {
-        let (answer, elements) = self.request(&Request::Load { path }, &[]).unwrap();
-        answer.array.unwrap().chunk(&elements)
+        let (response, elements) = self.request(&Request::Load { path }, &[]).unwrap();
+        response.array.unwrap().chunk(&elements)
     }
 
     fn save(&mut self, array: &Chunk, path: &str, layout: &str) {
@@ -175,14 +175,14 @@ fn random_expressions_match_numpy() {
     let runtime = Runtime::new().unwrap();
     let _entered = runtime.enter();
     let cluster = runtime.block_on(Cluster::local(2)).unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let plans = (select(DType::ALL.to_vec()), vec(0..7_usize, 0..4), vec(any::<[u16; 3]>(), 1..7), any::<u64>());
     let config = Config { cases: EXPRESSIONS, failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&plans, |(dtype, shape, steps, seed)| {
-        let context = Context::new(&cluster, folder.path(), seed);
+        let context = Context::new(&cluster, directory.path(), seed);
         let input = numbers(dtype, &shape, &context);
         let computed = runtime.block_on(async {
-            let inputs = [context.given(&input).await?];
+            let inputs = [context.array_from(&input).await?];
             let expression = random_expression(&steps, &inputs, &context).await;
             let result = expression.evaluate(&context, &inputs).await?.compute_chunk().await;
             Ok::<_, ArrayError>((expression, result))
@@ -193,8 +193,8 @@ fn random_expressions_match_numpy() {
             Err(error) if error.to_string().contains("does not fit into 64 bits") => None,
             Err(error) => Some(error.to_string()),
             Ok(found) => match numpy.borrow_mut().evaluate(&expression, &input) {
-                Ok((expected, nearness)) => difference(&found, &expected, &nearness),
-                Err(error) => Some(format!("NumPy refuses it: {error}")),
+                Ok((expected, tolerance)) => difference(&found, &expected, &tolerance),
+                Err(error) => Some(format!("NumPy failed: {error}")),
             },
         };
         problem.map_or(Ok(()), |problem| Err(TestCaseError::fail(format!("{}: {problem}", json!(expression)))))
@@ -208,13 +208,13 @@ const SHAPES: [&[usize]; 4] = [&[5, 7], &[], &[0, 3], &[4, 1, 6]];
 #[tokio::test(flavor = "multi_thread")]
 async fn npy_files_are_read_by_either_side() {
     let Some(mut numpy) = Numpy::start() else { return };
-    let (cluster, folder) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
-    let context = Context::new(&cluster, folder.path(), seed());
+    let (cluster, directory) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
+    let context = Context::new(&cluster, directory.path(), seed());
     for (number, dtype) in DType::ALL.into_iter().enumerate() {
         let elements = numbers(dtype, SHAPES[number % SHAPES.len()], &context);
-        let path = |layout: &str| folder.path().join(format!("{dtype}-{layout}.npy")).display().to_string();
+        let path = |layout: &str| directory.path().join(format!("{dtype}-{layout}.npy")).display().to_string();
         let ours = path("ours");
-        context.given(&elements).await.unwrap().to_npy(&ours).await.unwrap();
+        context.array_from(&elements).await.unwrap().to_npy(&ours).await.unwrap();
         assert_eq!(difference(&numpy.load(&ours), &elements, &Tolerance::Same), None, "{ours}");
         for layout in ["rows", "columns"] {
             let theirs = path(layout);
@@ -244,15 +244,15 @@ async fn zarr_arrays_are_read_by_either_side() {
         "3-sharded",
     ];
     let Some(mut numpy) = Numpy::start() else { return };
-    let (cluster, folder) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
-    let context = Context::new(&cluster, folder.path(), seed());
+    let (cluster, directory) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
+    let context = Context::new(&cluster, directory.path(), seed());
     for (number, dtype) in DType::ALL.into_iter().enumerate() {
         let elements = numbers(dtype, SHAPES[number % SHAPES.len()], &context);
-        let path = |layout: &str| folder.path().join(format!("{dtype}-{layout}")).display().to_string();
+        let path = |layout: &str| directory.path().join(format!("{dtype}-{layout}")).display().to_string();
         for version in [ZarrVersion::V2, ZarrVersion::V3] {
             let ours = path(&format!("ours-{version:?}"));
             let options = ZarrOptions { version, ..ZarrOptions::default() };
-            context.given(&elements).await.unwrap().to_zarr(&ours, options).await.unwrap();
+            context.array_from(&elements).await.unwrap().to_zarr(&ours, options).await.unwrap();
             assert_eq!(difference(&numpy.load(&ours), &elements, &Tolerance::Same), None, "{ours}");
         }
         // Three for each type, so that each layout is read with several types. An array without axes has no shards.

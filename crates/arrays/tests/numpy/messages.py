@@ -5,7 +5,7 @@ import numpy as np
 from expressions import dtype_of, name_of
 
 
-class Elements:
+class ArrayBuffer:
     """The concatenated data of several arrays. Duplicates are stored once."""
 
     def __init__(self):
@@ -13,7 +13,7 @@ class Elements:
         self.size = 0
 
     def add(self, x):
-        """The description of an array, whose elements are added."""
+        """Appends an array's data, and returns its JSON description."""
         bytes = np.ascontiguousarray(x).tobytes()
         if bytes not in self.offsets:
             self.offsets[bytes] = self.size

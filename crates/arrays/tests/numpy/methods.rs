@@ -40,7 +40,7 @@ macro_rules! with_real {
     };
 }
 
-fn named(axes: &Option<Vec<isize>>) -> Axes {
+fn to_axes(axes: &Option<Vec<isize>>) -> Axes {
     axes.clone().map_or(All, Axes::from)
 }
 
@@ -88,7 +88,7 @@ impl Method {
                 Ok(if *part == 0 { counts } else { edges.untyped().clone() })
             }
             Method::FromNpy => {
-                let file = tempfile::Builder::new().suffix(".npy").tempfile_in(context.folder).unwrap();
+                let file = tempfile::Builder::new().suffix(".npy").tempfile_in(context.directory).unwrap();
                 let (_, path) = file.keep().unwrap();
                 fs::write(&path, x.compute_chunk().await?.to_bytes()).unwrap();
                 AnyArray::from_npy(context.cluster, path.to_str().unwrap()).await
@@ -100,17 +100,18 @@ impl Method {
     /// Evaluates a constructor.
     fn call_constructor(&self, context: &Context<'_>) -> AnyArray {
         let cluster = context.cluster;
-        let line = || [context.below(9) + 1];
+        let random_blocks = || [context.below(9) + 1];
         match self {
             Method::Full { shape, value, dtype } => with_element!(*dtype, T => {
                 Array::<T>::full(cluster, shape, value.cast::<T>(), context.blocks(shape)).untyped().clone()
             }),
             Method::Arange { start, stop, step, dtype } => with_real!(*dtype, T => {
                 let [start, stop, step] = [start, stop, step].map(|number| number.cast::<T>());
-                Array::<T>::arange(cluster, start, stop, step, line()).untyped().clone()
+                Array::<T>::arange(cluster, start, stop, step, random_blocks()).untyped().clone()
             }),
             Method::Linspace { start, stop, len, dtype } => with_one_of!(*dtype, T in [f32 f64] => {
-                Array::<T>::linspace(cluster, start.cast::<T>(), stop.cast::<T>(), *len, line()).untyped().clone()
+                let (start, stop) = (start.cast::<T>(), stop.cast::<T>());
+                Array::<T>::linspace(cluster, start, stop, *len, random_blocks()).untyped().clone()
             }),
             Method::Eye { rows, columns, diagonal, dtype } => with_element!(*dtype, T => {
                 let blocks = context.blocks(&[*rows, *columns]);
@@ -118,7 +119,7 @@ impl Method {
             }),
             Method::Random { distribution, parameters, seed, len } => {
                 let (shape, blocks) = ([*len, 1], context.blocks(&[*len, 1]));
-                let whole = |number: f64| number as i64;
+                let to_integer = |number: f64| number as i64;
                 match (distribution.as_str(), parameters.as_slice()) {
                     ("uniform", [low, high]) => {
                         random::uniform(cluster, shape, *low, *high, *seed, blocks).untyped().clone()
@@ -133,11 +134,13 @@ impl Method {
                         random::gamma(cluster, shape, *parameter, *scale, *seed, blocks).untyped().clone()
                     }
                     ("integers", [low, high]) => {
-                        random::integers(cluster, shape, whole(*low), whole(*high), *seed, blocks).untyped().clone()
+                        random::integers(cluster, shape, to_integer(*low), to_integer(*high), *seed, blocks)
+                            .untyped()
+                            .clone()
                     }
                     ("poisson", [mean]) => random::poisson(cluster, shape, *mean, *seed, blocks).untyped().clone(),
                     ("binomial", [trials, chance]) => {
-                        random::binomial(cluster, shape, whole(*trials), *chance, *seed, blocks).untyped().clone()
+                        random::binomial(cluster, shape, to_integer(*trials), *chance, *seed, blocks).untyped().clone()
                     }
                     ("geometric", [chance]) => {
                         random::geometric(cluster, shape, *chance, *seed, blocks).untyped().clone()
@@ -145,16 +148,18 @@ impl Method {
                     _ => panic!("there is no distribution {distribution} of {parameters:?}"),
                 }
             }
-            Method::Permutation { len, seed } => random::permutation(cluster, *len, *seed, line()).untyped().clone(),
+            Method::Permutation { len, seed } => {
+                random::permutation(cluster, *len, *seed, random_blocks()).untyped().clone()
+            }
             _ => panic!("{self:?} needs an array"),
         }
     }
 
     /// Evaluates a lazy method.
     fn call_lazy(&self, x: &AnyArray, others: &[AnyArray]) -> Result<AnyArray, ArrayError> {
-        let all: Vec<&AnyArray> = others.iter().collect();
+        let other_refs: Vec<&AnyArray> = others.iter().collect();
         Ok(match self {
-            Method::Map { op } => x.apply(*op, &all),
+            Method::Map { op } => x.apply(*op, &other_refs),
             Method::Clip { low, high } => with_real!(x.dtype(), T => {
                 x.typed::<T>()?.clip(low.cast::<T>(), high.cast::<T>()).untyped().clone()
             }),
@@ -168,13 +173,13 @@ impl Method {
             Method::Slice { parts } => x.slice(slice_of(parts)),
             Method::At { axis, index } => x.at(*axis, *index),
             Method::Take { indices, axis } => x.take(indices, *axis),
-            Method::Flip { axes } => x.flip(named(axes)),
+            Method::Flip { axes } => x.flip(to_axes(axes)),
             Method::PermuteDims { order } => x.permute_dims(order),
             Method::T => x.t(),
             Method::MatrixTranspose => x.matrix_transpose(),
             Method::Swapaxes { one, other } => x.swapaxes(*one, *other),
             Method::Moveaxis { one, other } => x.moveaxis(*one, *other),
-            Method::Squeeze { axes } => x.squeeze(named(axes)),
+            Method::Squeeze { axes } => x.squeeze(to_axes(axes)),
             Method::ExpandDims { axis } => x.expand_dims(*axis),
             Method::BroadcastTo { shape } => x.broadcast_to(shape),
             Method::Diagonal { offset } => x.diagonal(*offset),
@@ -215,7 +220,7 @@ impl Method {
             }
 
             Method::Reduce { fold, skips_nan, axes, keeps_dims } => {
-                let reduced = x.reduce(Reduction { fold: *fold, skips_nan: *skips_nan }, named(axes));
+                let reduced = x.reduce(Reduction { fold: *fold, skips_nan: *skips_nan }, to_axes(axes));
                 if *keeps_dims { reduced.keepdims() } else { reduced }
             }
             Method::CumulativeSum { axis } => x.cumulative_sum(*axis),
@@ -233,10 +238,10 @@ impl Method {
             Method::SearchSorted { is_right: false } => x.search_sorted(&others[0]),
             Method::SearchSorted { .. } => x.search_sorted_right(&others[0]),
             Method::Isin => x.isin(&others[0]),
-            Method::Quantiles { at, axes, skips_nan: false } => x.quantiles(at, named(axes)),
-            Method::Quantiles { at, axes, .. } => x.nanquantiles(at, named(axes)),
-            Method::Median { axes, skips_nan: false } => x.median(named(axes)),
-            Method::Median { axes, .. } => x.nanmedian(named(axes)),
+            Method::Quantiles { at, axes, skips_nan: false } => x.quantiles(at, to_axes(axes)),
+            Method::Quantiles { at, axes, .. } => x.nanquantiles(at, to_axes(axes)),
+            Method::Median { axes, skips_nan: false } => x.median(to_axes(axes)),
+            Method::Median { axes, .. } => x.nanmedian(to_axes(axes)),
             Method::Bincount { bins } => match others {
                 [] => x.bincount(*bins),
                 [weights, ..] => x.bincount_with(*bins, weights),
@@ -251,7 +256,7 @@ impl Method {
             Method::Matmul => x.matmul(&others[0]),
             Method::Dot => x.dot(&others[0]),
             Method::Tensordot { axes, others: paired } => x.tensordot(&others[0], axes, paired),
-            Method::Einsum { subscripts } => x.einsum(subscripts, &all),
+            Method::Einsum { subscripts } => x.einsum(subscripts, &other_refs),
             Method::Outer => x.outer(&others[0]),
             Method::Vecdot { axis } => x.vecdot(&others[0], *axis),
             Method::Kron => x.kron(&others[0]),

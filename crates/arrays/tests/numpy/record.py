@@ -5,7 +5,7 @@ Run it in an environment of its own:
     python3 -m venv /tmp/numpy && /tmp/numpy/bin/pip install numpy==2.4.6
     /tmp/numpy/bin/python -B crates/arrays/tests/numpy/record.py
 
-The file is compressed. It has a line of JSON with the cases, and behind it the elements of all arrays.
+The file is compressed. It has a line of JSON with the cases, followed by the raw data of all arrays.
 """
 
 import gzip
@@ -18,8 +18,8 @@ from pathlib import Path
 import numpy as np
 
 from expressions import evaluate, name_of
-from messages import Elements
-from nearness import nearness
+from messages import ArrayBuffer
+from tolerances import tolerance_for
 
 VERSION = "2.4.6"
 SEED = 2026
@@ -31,7 +31,7 @@ REAL = INTEGERS + FLOATS
 NUMBERS = REAL + COMPLEX
 ALL = ["bool", *NUMBERS]
 
-random = np.random.default_rng(SEED)
+rng = np.random.default_rng(SEED)
 
 
 def call(method, *arguments, **parameters):
@@ -43,66 +43,70 @@ def elementwise(op, *arguments):
     return call("map", *arguments, op=op)
 
 
-def plain(dtype, *shape):
+def small_values(dtype, *shape):
     """Small numbers, whose sums and products are exact: integers, quarters and, if the type has a sign, negative
     ones."""
     dtype = np.dtype(dtype)
     if dtype.kind == "b":
-        return random.integers(0, 2, shape).astype(bool)
+        return rng.integers(0, 2, shape).astype(bool)
     if dtype.kind == "u":
-        return random.integers(0, 10, shape).astype(dtype)
+        return rng.integers(0, 10, shape).astype(dtype)
     if dtype.kind == "i":
-        return random.integers(-9, 10, shape).astype(dtype)
-    numbers = random.integers(-36, 37, shape) / 4
-    return (numbers + (1j * random.integers(-36, 37, shape) / 4 if dtype.kind == "c" else 0)).astype(dtype)
+        return rng.integers(-9, 10, shape).astype(dtype)
+    numbers = rng.integers(-36, 37, shape) / 4
+    return (numbers + (1j * rng.integers(-36, 37, shape) / 4 if dtype.kind == "c" else 0)).astype(dtype)
 
 
 SPECIAL = [np.nan, np.inf, -np.inf, 0.0, -0.0, 1.0, -1.0, 0.5, -2.5, 1.5]
 
 
-def wild(dtype, *shape):
-    """Any numbers: all bits for integers; for others all magnitudes, with NaN, infinities and both zeros."""
+def extreme_values(dtype, *shape):
+    """Values from the dtype's full range. Inexact dtypes include NaN, infinities and signed zeros."""
     dtype = np.dtype(dtype)
     if dtype.kind == "c":
         x = np.empty(shape, dtype)
-        x.real, x.imag = wild(x.real.dtype, *shape), wild(x.real.dtype, *shape)
+        x.real, x.imag = extreme_values(x.real.dtype, *shape), extreme_values(x.real.dtype, *shape)
         return x
     if dtype.kind != "f":
         info = None if dtype.kind == "b" else np.iinfo(dtype)
-        x = plain(dtype, *shape) if info is None else random.integers(info.min, info.max, shape, dtype, endpoint=True)
-        ends = [] if info is None else [info.min, info.max, 0, 1]
+        x = (
+            small_values(dtype, *shape)
+            if info is None
+            else rng.integers(info.min, info.max, shape, dtype, endpoint=True)
+        )
+        edge_values = [] if info is None else [info.min, info.max, 0, 1]
     else:
         digits = 30 if dtype == np.float32 else 250
-        x = (random.normal(size=shape) * 10.0 ** random.uniform(-digits, digits, shape)).astype(dtype)
-        ends = [*SPECIAL, np.finfo(dtype).max, np.finfo(dtype).smallest_subnormal]
+        x = (rng.normal(size=shape) * 10.0 ** rng.uniform(-digits, digits, shape)).astype(dtype)
+        edge_values = [*SPECIAL, np.finfo(dtype).max, np.finfo(dtype).smallest_subnormal]
     flat = x.reshape(-1)
-    for index, value in zip(random.permutation(flat.size)[: flat.size // 2], random.permutation(ends), strict=False):
+    for index, value in zip(rng.permutation(flat.size)[: flat.size // 2], rng.permutation(edge_values), strict=False):
         flat[index] = value
     return flat.reshape(shape)
 
 
-def tame(dtype, *shape):
-    """Any numbers, but small ones if they are complex: products of others overflow in one way or another."""
-    return (plain if np.dtype(dtype).kind == "c" else wild)(dtype, *shape)
+def non_overflowing_values(dtype, *shape):
+    """Extreme values, except for complex dtypes, whose products would overflow in implementation-defined ways."""
+    return (small_values if np.dtype(dtype).kind == "c" else extreme_values)(dtype, *shape)
 
 
-def within(low, high, dtype, *shape):
+def uniform_values(low, high, dtype, *shape):
     """Numbers, or parts of complex numbers, between two limits."""
-    numbers = random.uniform(low, high, shape)
-    return (numbers + (1j * random.uniform(low, high, shape) if np.dtype(dtype).kind == "c" else 0)).astype(dtype)
+    numbers = rng.uniform(low, high, shape)
+    return (numbers + (1j * rng.uniform(low, high, shape) if np.dtype(dtype).kind == "c" else 0)).astype(dtype)
 
 
-def thinned(cases):
-    """Every second one. In a product with an odd number of types, neighbours get different halves of these."""
+def every_second(cases):
+    """Every second case. With an odd number of dtypes, consecutive operations get alternating halves of them."""
     return itertools.islice(cases, 0, None, 2)
 
 
 def conversions():
-    for old, new in thinned(itertools.permutations(ALL, 2)):
-        x = wild(old, 3, 5)
+    for old, new in every_second(itertools.permutations(ALL, 2)):
+        x = extreme_values(old, 3, 5)
         if np.dtype(old).kind in "fc" and np.dtype(new).kind in "iu":
             # An out-of-range cast to an integer is undefined.
-            x = within(-100 if new.startswith("int") else 0, 100, old, 3, 5)
+            x = uniform_values(-100 if new.startswith("int") else 0, 100, old, 3, 5)
         yield elementwise({"Cast": name_of(np.dtype(new))}, x)
 
 
@@ -113,45 +117,54 @@ PAIRS = [((4, 5), (4, 5)), ((4, 1, 3), (5, 3)), ((7,), ()), ((0, 3), (3,)), ((1,
 def operations():
     pairs = itertools.cycle(PAIRS)
 
-    def both(op, dtypes, left=wild, right=wild):
+    def binary_cases(op, dtypes, left=extreme_values, right=extreme_values):
         for dtype in dtypes:
             one, other = next(pairs)
             yield elementwise(op, left(dtype, *one), right(dtype, *other))
 
-    def each(op, dtypes, numbers=wild):
+    def unary_cases(op, dtypes, numbers=extreme_values):
         for dtype in dtypes:
             yield elementwise(op, numbers(dtype, *next(pairs)[0]))
 
     bits = ["bool", *INTEGERS]
-    for op, left in [("Add", wild), ("Mul", tame), ("Eq", plain), ("Ne", plain)]:
-        yield from both(op, ALL, left, plain if left is tame else left)
-    yield from both("Sub", NUMBERS)
-    yield from both("Div", FLOATS + COMPLEX, tame, tame)
+    for op, left in [
+        ("Add", extreme_values),
+        ("Mul", non_overflowing_values),
+        ("Eq", small_values),
+        ("Ne", small_values),
+    ]:
+        yield from binary_cases(op, ALL, left, small_values if left is non_overflowing_values else left)
+    yield from binary_cases("Sub", NUMBERS)
+    yield from binary_cases("Div", FLOATS + COMPLEX, non_overflowing_values, non_overflowing_values)
     for op in ["FloorDiv", "Rem"]:
-        yield from both(op, REAL, wild, plain)
-        yield from both(op, FLOATS)
-    for op, dtype in thinned(itertools.product(["Min", "Max", "Lt", "Le", "Gt", "Ge"], ["bool", *REAL])):
-        yield from both(op, [dtype])
-    for op, dtype in thinned(itertools.product(["And", "Or", "Xor", "Not"], bits)):
-        yield from both(op, [dtype]) if op != "Not" else each(op, [dtype])
+        yield from binary_cases(op, REAL, extreme_values, small_values)
+        yield from binary_cases(op, FLOATS)
+    for op, dtype in every_second(itertools.product(["Min", "Max", "Lt", "Le", "Gt", "Ge"], ["bool", *REAL])):
+        yield from binary_cases(op, [dtype])
+    for op, dtype in every_second(itertools.product(["And", "Or", "Xor", "Not"], bits)):
+        yield from binary_cases(op, [dtype]) if op != "Not" else unary_cases(op, [dtype])
     for op in ["Shl", "Shr"]:
-        yield from both(op, INTEGERS, wild, lambda dtype, *shape: within(0, 70, dtype, *shape))
-    yield from both("Pow", INTEGERS, wild, lambda dtype, *shape: within(0, 9, dtype, *shape))
-    yield from both("Pow", FLOATS, lambda dtype, *shape: within(0, 20, dtype, *shape), plain)
-    yield from both("Pow", FLOATS + COMPLEX, plain, lambda dtype, *shape: plain("int8", *shape).astype(dtype))
+        yield from binary_cases(
+            op, INTEGERS, extreme_values, lambda dtype, *shape: uniform_values(0, 70, dtype, *shape)
+        )
+    yield from binary_cases("Pow", INTEGERS, extreme_values, lambda dtype, *shape: uniform_values(0, 9, dtype, *shape))
+    yield from binary_cases("Pow", FLOATS, lambda dtype, *shape: uniform_values(0, 20, dtype, *shape), small_values)
+    yield from binary_cases(
+        "Pow", FLOATS + COMPLEX, small_values, lambda dtype, *shape: small_values("int8", *shape).astype(dtype)
+    )
     for op in ["Atan2", "Hypot", "CopySign"]:
-        yield from both(op, FLOATS)
-    yield from both("LogAddExp", FLOATS, plain, plain)
+        yield from binary_cases(op, FLOATS)
+    yield from binary_cases("LogAddExp", FLOATS, small_values, small_values)
 
-    for op, dtype in thinned(itertools.product(["Neg", "Abs", "Sign", "Square"], [*REAL, "complex64"])):
-        yield from each(op, [dtype], tame)
+    for op, dtype in every_second(itertools.product(["Neg", "Abs", "Sign", "Square"], [*REAL, "complex64"])):
+        yield from unary_cases(op, [dtype], non_overflowing_values)
     for op in ["Floor", "Ceil", "Trunc", "Round"]:
-        yield from each(op, ["int8", "uint64"])
-        yield from each(op, FLOATS)
-        yield from each(op, FLOATS, plain)
+        yield from unary_cases(op, ["int8", "uint64"])
+        yield from unary_cases(op, FLOATS)
+        yield from unary_cases(op, FLOATS, small_values)
     for op in ["Conj", "Real", "Imag", "IsNan", "IsFinite", "IsInf"]:
-        yield from each(op, ["int16", *FLOATS, *COMPLEX])
-    yield from each("SignBit", FLOATS)
+        yield from unary_cases(op, ["int16", *FLOATS, *COMPLEX])
+    yield from unary_cases("SignBit", FLOATS)
 
     # The range in which each function is sampled, in addition to arbitrary numbers.
     ranges = {
@@ -178,33 +191,33 @@ def operations():
     for op, (low, high) in ranges.items():
         for dtype in FLOATS:
             low, high = (low / 10, high / 10) if high == 700 and dtype == "float32" else (low, high)
-            yield elementwise(op, np.concat([within(low, high, dtype, 40), wild(dtype, 20)]))
+            yield elementwise(op, np.concat([uniform_values(low, high, dtype, 40), extreme_values(dtype, 20)]))
         for dtype in COMPLEX:
-            yield elementwise(op, within(0.3, 1.4, dtype, 2, 8))
+            yield elementwise(op, uniform_values(0.3, 1.4, dtype, 2, 8))
 
     for number, dtype in enumerate(ALL):
-        mask, shape = plain("bool", 4, 1), [(4, 5), (5,), ()][number % 3]
-        yield elementwise("Select", mask, wild(dtype, *shape), wild(dtype, 4, 5))
+        mask, shape = small_values("bool", 4, 1), [(4, 5), (5,), ()][number % 3]
+        yield elementwise("Select", mask, extreme_values(dtype, *shape), extreme_values(dtype, 4, 5))
     for dtype in REAL:
-        yield call("clip", wild(dtype, 3, 4), low=2, high=100)
+        yield call("clip", extreme_values(dtype, 3, 4), low=2, high=100)
     for dtype in FLOATS:
         x = np.array([1.0, 1.0, 1e-9, np.nan, np.inf, np.inf, 100.0, 100.0], dtype)
         y = np.array([1.0, 1.001, 0.0, np.nan, np.inf, -np.inf, 100.0005, 100.5], dtype)
         yield call("isclose", x, y)
-        yield call("nan_to_num", wild(dtype, 4, 6))
+        yield call("nan_to_num", extreme_values(dtype, 4, 6))
     # Several operations, which are computed as one program.
     for dtype in FLOATS:
-        x, y = wild(dtype, 9, 7), wild(dtype, 7)
+        x, y = extreme_values(dtype, 9, 7), extreme_values(dtype, 7)
         product = elementwise("Mul", elementwise("Add", x, y), elementwise("Sub", x, y))
         yield elementwise("Select", elementwise("Lt", x, y), elementwise("Sqrt", product), elementwise("Neg", x))
 
 
-def far_complex():
+def complex_edge_cases():
     """Complex numbers where simple formulas lose digits or overflow, and on both sides of the branch cuts."""
-    far = [3e-6 + 2e-6j, -4e5 + 7e5j, 400 - 1j, 1 + 400j, 1 + 1e-9j, 1e-9 - 1j]
-    cuts = [(2.0, 0.0), (2.0, -0.0), (-2.0, 0.0), (-2.0, -0.0), (0.0, 2.0), (-0.0, -2.0)]
+    ill_conditioned = [3e-6 + 2e-6j, -4e5 + 7e5j, 400 - 1j, 1 + 400j, 1 + 1e-9j, 1e-9 - 1j]
+    branch_cuts = [(2.0, 0.0), (2.0, -0.0), (-2.0, 0.0), (-2.0, -0.0), (0.0, 2.0), (-0.0, -2.0)]
     for op in ["Sqrt", "Log", "Asin", "Acos", "Atan", "Asinh", "Acosh", "Atanh", "Tan", "Tanh"]:
-        yield elementwise(op, np.array(far + [complex(*parts) for parts in cuts]))
+        yield elementwise(op, np.array(ill_conditioned + [complex(*parts) for parts in branch_cuts]))
 
 
 def part(start=None, end=None, step=1):
@@ -219,7 +232,7 @@ def views():
     dtypes = itertools.cycle(ALL)
 
     def x(*shape):
-        return wild(next(dtypes), *shape)
+        return extreme_values(next(dtypes), *shape)
 
     slices = [
         [part(1, 4)],
@@ -284,25 +297,25 @@ def assignments():
     ]
     for parts, shape in slices:
         dtype = next(dtypes)
-        yield call("with_slice", wild(dtype, 7, 6), wild(dtype, *shape), parts=parts)
+        yield call("with_slice", extreme_values(dtype, 7, 6), extreme_values(dtype, *shape), parts=parts)
     for dtype in ALL:
         shape = [(5, 4), (4,), ()][ALL.index(dtype) % 3]
-        yield call("with_where", wild(dtype, 5, 4), plain("bool", 5, 1), wild(dtype, *shape))
-        yield call("compress", wild(dtype, 5, 4), plain("bool", 5, 4))
-    yield call("compress", wild("int16", 3, 4), np.zeros((3, 4), bool))
-    yield call("compress", wild("float64", 0, 4), np.zeros((0, 4), bool))
-    yield call("compress_along", wild("int32", 6, 4), np.array([1, 0, 0, 1, 1, 0], bool), axis=0)
-    yield call("compress_along", wild("complex64", 3, 5), np.array([0, 0, 1, 0, 1], bool), axis=-1)
+        yield call("with_where", extreme_values(dtype, 5, 4), small_values("bool", 5, 1), extreme_values(dtype, *shape))
+        yield call("compress", extreme_values(dtype, 5, 4), small_values("bool", 5, 4))
+    yield call("compress", extreme_values("int16", 3, 4), np.zeros((3, 4), bool))
+    yield call("compress", extreme_values("float64", 0, 4), np.zeros((0, 4), bool))
+    yield call("compress_along", extreme_values("int32", 6, 4), np.array([1, 0, 0, 1, 1, 0], bool), axis=0)
+    yield call("compress_along", extreme_values("complex64", 3, 5), np.array([0, 0, 1, 0, 1], bool), axis=-1)
     for dtype in ["bool", "int8", "float32", "complex128"]:
-        yield call("argwhere", plain(dtype, 3, 4))
+        yield call("argwhere", small_values(dtype, 3, 4))
     yield call("argwhere", np.array([0.0, -0.0, np.nan, np.inf, 2.0]))
 
 
-def arrangements():
+def manipulations():
     dtypes = itertools.cycle(ALL)
 
     def x(*shape):
-        return wild(next(dtypes), *shape)
+        return extreme_values(next(dtypes), *shape)
 
     for shape, other in [
         ((12,), (3, 4)),
@@ -334,27 +347,29 @@ def arrangements():
     yield call("sliding_windows", x(6, 3), len=3, axis=0)
     yield call("sliding_windows", x(2, 5), len=5, axis=-1)
     for dtype in ALL:
-        yield call("diff", wild(dtype, 3, 6), axis=ALL.index(dtype) % 2)
+        yield call("diff", extreme_values(dtype, 3, 6), axis=ALL.index(dtype) % 2)
     for diagonal in [0, -1, 2]:
         yield call("tril", x(4, 5), diagonal=diagonal)
         yield call("triu", x(2, 3, 3), diagonal=diagonal)
     yield call("diag", x(5))
-    for which in range(3):
-        yield call("split", x(7, 2), parts=3, axis=0, part=which)
-        yield call("split_at", x(2, 7), places=[2, 2], axis=1, part=which)
+    for part_index in range(3):
+        yield call("split", x(7, 2), parts=3, axis=0, part=part_index)
+        yield call("split_at", x(2, 7), places=[2, 2], axis=1, part=part_index)
     yield call("unstack", x(2, 3, 4), axis=1, part=2)
 
     for dtype in ALL:
-        yield call("concat", wild(dtype, 2, 3), wild(dtype, 0, 3), wild(dtype, 4, 3), axis=0)
+        yield call(
+            "concat", extreme_values(dtype, 2, 3), extreme_values(dtype, 0, 3), extreme_values(dtype, 4, 3), axis=0
+        )
     for axis in [0, 1, -1]:
-        yield call("stack", wild("int16", 3, 2), wild("int16", 3, 2), axis=axis)
-    yield call("concat", wild("float32", 2, 3), call("t", wild("float32", 4, 2)), axis=1)
+        yield call("stack", extreme_values("int16", 3, 2), extreme_values("int16", 3, 2), axis=axis)
+    yield call("concat", extreme_values("float32", 2, 3), call("t", extreme_values("float32", 4, 2)), axis=1)
     for shapes in [((3,), (2,)), ((3, 2), (3, 1)), ((), ())]:
-        yield call("hstack", *(wild("uint32", *shape) for shape in shapes))
+        yield call("hstack", *(extreme_values("uint32", *shape) for shape in shapes))
     for shapes in [((3,), (3,)), ((1, 2), (3, 2)), ((), ())]:
-        yield call("vstack", *(wild("complex64", *shape) for shape in shapes))
-    for which, is_xy in itertools.product(range(2), [True, False]):
-        yield call("meshgrid", wild("float64", 3), wild("float64", 4), is_xy=is_xy, part=which)
+        yield call("vstack", *(extreme_values("complex64", *shape) for shape in shapes))
+    for part_index, is_xy in itertools.product(range(2), [True, False]):
+        yield call("meshgrid", extreme_values("float64", 3), extreme_values("float64", 4), is_xy=is_xy, part=part_index)
 
 
 def creations():
@@ -363,7 +378,7 @@ def creations():
         yield call("eye", rows=4, columns=5, diagonal=-1, dtype=dtype)
     yield call("full", shape=[], value=2.5, dtype="Float64")
     yield call("full", shape=[0, 2], value=2.5, dtype="Float32")
-    yield call("full_like", wild("int32", 3, 2), value=7)
+    yield call("full_like", extreme_values("int32", 3, 2), value=7)
     for start, stop, step, dtype in [
         (0, 10, 1, "Int64"),
         (10, 0, -3, "Int16"),
@@ -400,114 +415,118 @@ FOLDS = [
     {"Var": {"correction": 0}},
     {"Std": {"correction": 1}},
 ]
-ORDERS = ["Min", "Max", "ArgMin", "ArgMax"]
+ORDERED_FOLDS = ["Min", "Max", "ArgMin", "ArgMax"]
 
 
-def folded(x, fold, axes=None, skips_nan=False, keeps_dims=False):
+def reduce_call(x, fold, axes=None, skips_nan=False, keeps_dims=False):
     return call("reduce", x, fold=fold, skips_nan=skips_nan, axes=axes, keeps_dims=keeps_dims)
 
 
 def reductions():
-    ways = [((4, 5), None), ((4, 5), [0]), ((3, 4, 5), [1]), ((3, 4, 5), [-1]), ((40, 1), [0]), ((), None)]
-    ways = itertools.cycle(ways)
-    for fold, dtype in thinned(itertools.product(FOLDS, ALL)):
-        if fold in ORDERS and np.dtype(dtype).kind == "c":
+    layouts = [((4, 5), None), ((4, 5), [0]), ((3, 4, 5), [1]), ((3, 4, 5), [-1]), ((40, 1), [0]), ((), None)]
+    layouts = itertools.cycle(layouts)
+    for fold, dtype in every_second(itertools.product(FOLDS, ALL)):
+        if fold in ORDERED_FOLDS and np.dtype(dtype).kind == "c":
             continue
-        shape, axes = next(ways)
+        shape, axes = next(layouts)
         # A product of few factors fits into every type.
-        x = plain(dtype, *(shape if fold != "Prod" else shape[-1:]))
-        yield folded(x, fold, axes if fold != "Prod" else None, keeps_dims=len(shape) > 2)
+        x = small_values(dtype, *(shape if fold != "Prod" else shape[-1:]))
+        yield reduce_call(x, fold, axes if fold != "Prod" else None, keeps_dims=len(shape) > 2)
     for fold in FOLDS:
         for dtype in FLOATS:
-            x = within(-5, 20, dtype, 11, 30)
+            x = uniform_values(-5, 20, dtype, 11, 30)
             if dtype == "float64":
-                yield folded(x, fold, [0])
-                yield folded(call("slice", x, parts=[part(0, None, -2), part(3)]), fold, [1])
-                yield folded(call("t", x), fold)
+                yield reduce_call(x, fold, [0])
+                yield reduce_call(call("slice", x, parts=[part(0, None, -2), part(3)]), fold, [1])
+                yield reduce_call(call("t", x), fold)
             # NaN and infinities in some of the rows only.
             x[3, 4], x[3, 9], x[7, 2], x[8, 2] = np.nan, np.inf, -np.inf, np.nan
-            yield folded(x, fold, [1])
+            yield reduce_call(x, fold, [1])
             if fold not in ("Any", "All", "CountNonzero"):
-                yield folded(x, fold, [1], skips_nan=True)
-        if fold not in ORDERS:
-            yield folded(wild("int32", 3, 0), fold, [1])
-            yield folded(call("slice", within(-1, 1, "complex128", 6, 5), parts=[part(0, None, -1)]), fold, [0])
+                yield reduce_call(x, fold, [1], skips_nan=True)
+        if fold not in ORDERED_FOLDS:
+            yield reduce_call(extreme_values("int32", 3, 0), fold, [1])
+            yield reduce_call(
+                call("slice", uniform_values(-1, 1, "complex128", 6, 5), parts=[part(0, None, -1)]), fold, [0]
+            )
     for fold in ["Sum", "Prod", "Mean", {"Var": {"correction": 0}}]:
-        x = plain("complex64", 4, 6)
+        x = small_values("complex64", 4, 6)
         x[1, 2] = complex(np.nan, 1)
-        yield folded(x, fold, [1], skips_nan=True)
+        yield reduce_call(x, fold, [1], skips_nan=True)
     for axes in [[0, 2], [0, 1, 2], [-1, 0], []]:
-        yield folded(plain("float64", 3, 4, 5), "Sum", axes)
-        yield folded(plain("int16", 3, 4, 5), "Max", axes, keeps_dims=True)
+        yield reduce_call(small_values("float64", 3, 4, 5), "Sum", axes)
+        yield reduce_call(small_values("int16", 3, 4, 5), "Max", axes, keeps_dims=True)
     # A program that ends in a reduction, and one that continues after it.
-    x = within(-9, 9, "float64", 20, 7)
-    yield folded(elementwise("Mul", elementwise("Add", x, x), x), "Sum", [0])
-    yield elementwise("Sub", plain("float64", 8, 4), folded(plain("float64", 8, 4), "Max", [0], keeps_dims=True))
+    x = uniform_values(-9, 9, "float64", 20, 7)
+    yield reduce_call(elementwise("Mul", elementwise("Add", x, x), x), "Sum", [0])
+    yield elementwise(
+        "Sub", small_values("float64", 8, 4), reduce_call(small_values("float64", 8, 4), "Max", [0], keeps_dims=True)
+    )
 
     for name in ["cumulative_sum", "cumulative_prod"]:
         for dtype in ALL:
-            yield call(name, plain(dtype, 3, 8), axis=ALL.index(dtype) % 2)
+            yield call(name, small_values(dtype, 3, 8), axis=ALL.index(dtype) % 2)
     for name in ["cummax", "cummin"]:
         for dtype in REAL:
-            yield call(name, wild(dtype, 9, 3), axis=0)
+            yield call(name, extreme_values(dtype, 9, 3), axis=0)
     for name in ["nancumsum", "nancumprod"]:
         yield call(name, np.array([1.0, 2.0, np.nan, 3.0, np.nan, 0.5]), axis=0)
-    yield call("cumulative_sum", wild("float32", 0, 3), axis=0)
+    yield call("cumulative_sum", extreme_values("float32", 0, 3), axis=0)
 
 
-def orders():
+def sorting():
     for dtype in ALL:
         is_complex = np.dtype(dtype).kind == "c"
-        x = plain(dtype, 6, 7) if is_complex else wild(dtype, 6, 7)
+        x = small_values(dtype, 6, 7) if is_complex else extreme_values(dtype, 6, 7)
         number = ALL.index(dtype)
         yield call("sort", x, axis=number % 2, is_descending=number % 3 == 0)
-        yield call("argsort", plain(dtype, 9, 2), axis=0, is_descending=number % 3 != 0)
+        yield call("argsort", small_values(dtype, 9, 2), axis=0, is_descending=number % 3 != 0)
         yield call("topk", x, k=3, axis=0)
-        yield call("unique", plain(dtype, 4, 10), part=0)
-        yield call("unique", plain(dtype, 4, 10), part=1 + number % 2)
-        borders = np.sort(plain(dtype, 8))
-        yield call("search_sorted", borders, plain(dtype, 3, 4), is_right=is_complex)
-        yield call("isin", plain(dtype, 4, 5), plain(dtype, 3))
-    holes = np.array([3.0, np.nan, -np.inf, 3.0, np.nan, 0.0, np.inf])
-    for which in range(2):
-        yield call("unique", holes, part=which)
-    yield call("search_sorted", np.sort(holes), np.array([np.nan, 0.0, np.inf, 5.0]), is_right=False)
-    yield call("isin", holes, np.array([np.nan, 3.0]))
-    yield call("argsort", holes, axis=0, is_descending=False)
-    yield call("sort", wild("int64", 0, 4), axis=0, is_descending=False)
+        yield call("unique", small_values(dtype, 4, 10), part=0)
+        yield call("unique", small_values(dtype, 4, 10), part=1 + number % 2)
+        sorted_values = np.sort(small_values(dtype, 8))
+        yield call("search_sorted", sorted_values, small_values(dtype, 3, 4), is_right=is_complex)
+        yield call("isin", small_values(dtype, 4, 5), small_values(dtype, 3))
+    with_nan = np.array([3.0, np.nan, -np.inf, 3.0, np.nan, 0.0, np.inf])
+    for part_index in range(2):
+        yield call("unique", with_nan, part=part_index)
+    yield call("search_sorted", np.sort(with_nan), np.array([np.nan, 0.0, np.inf, 5.0]), is_right=False)
+    yield call("isin", with_nan, np.array([np.nan, 3.0]))
+    yield call("argsort", with_nan, axis=0, is_descending=False)
+    yield call("sort", extreme_values("int64", 0, 4), axis=0, is_descending=False)
 
 
 def statistics():
     for dtype in REAL:
-        x = plain(dtype, 5, 8)
+        x = small_values(dtype, 5, 8)
         yield call("quantiles", x, at=[0, 0.1, 0.5, 0.75, 1], axes=[REAL.index(dtype) % 2], skips_nan=False)
         yield call("median", x, axes=None, skips_nan=False)
         yield call("digitize", x, edges=[-3, 0, 0.5, 4])
         yield call("histogram", x, bins=[-5, -1, 0, 2.5, 9], part=0)
-    x = within(-3, 3, "float64", 4, 5, 6)
+    x = uniform_values(-3, 3, "float64", 4, 5, 6)
     x[1, 2, 3] = x[2, 2, 2] = np.nan
     yield call("median", np.array([[1.0, np.inf], [-np.inf, 5.0], [np.inf, np.inf]]), axes=[1], skips_nan=False)
     for skips_nan in [False, True]:
         yield call("median", x, axes=[0, 2], skips_nan=skips_nan)
         yield call("quantiles", x, at=[0.3], axes=[-1], skips_nan=skips_nan)
-    for which in range(2):
-        yield call("histogram", within(-3, 8, "float64", 50), bins=7, part=which)
-        yield call("histogram", plain("int16", 6, 6), plain("float64", 6, 6), bins=4, part=which)
+    for part_index in range(2):
+        yield call("histogram", uniform_values(-3, 8, "float64", 50), bins=7, part=part_index)
+        yield call("histogram", small_values("int16", 6, 6), small_values("float64", 6, 6), bins=4, part=part_index)
     for dtype in INTEGERS:
-        yield call("bincount", np.abs(plain(dtype, 5, 6)), bins=12)
-    yield call("bincount", np.abs(plain("int32", 30)), plain("float64", 30), bins=10)
+        yield call("bincount", np.abs(small_values(dtype, 5, 6)), bins=12)
+    yield call("bincount", np.abs(small_values("int32", 30)), small_values("float64", 30), bins=10)
     labels = [2, 0, 1, 0, 2, 2, 1, 0]
     for fold in ["Sum", "Mean", "Max", {"Var": {"correction": 0}}]:
-        yield call("group_reduce", plain("float64", 8, 3), labels=labels, groups=3, axis=0, fold=fold)
-        yield call("group_reduce", plain("int32", 3, 8), labels=labels, groups=3, axis=1, fold=fold)
-    yield call("cov", within(-2, 2, "float64", 4, 9), correction=1)
-    yield call("cov", plain("int16", 3, 7), correction=0)
-    yield call("corrcoef", within(-2, 2, "float64", 3, 12))
+        yield call("group_reduce", small_values("float64", 8, 3), labels=labels, groups=3, axis=0, fold=fold)
+        yield call("group_reduce", small_values("int32", 3, 8), labels=labels, groups=3, axis=1, fold=fold)
+    yield call("cov", uniform_values(-2, 2, "float64", 4, 9), correction=1)
+    yield call("cov", small_values("int16", 3, 7), correction=0)
+    yield call("corrcoef", uniform_values(-2, 2, "float64", 3, 12))
 
 
 def products():
     for dtype in ALL:
-        yield call("matmul", plain(dtype, 4, 5), plain(dtype, 5, 3))
+        yield call("matmul", small_values(dtype, 4, 5), small_values(dtype, 5, 3))
     for one, other in [
         ((5,), (5,)),
         ((3, 5), (5,)),
@@ -516,10 +535,12 @@ def products():
         ((2, 1, 3, 4), (5, 4, 3)),
         ((3, 0), (0, 2)),
     ]:
-        yield call("matmul", within(-1, 1, "float64", *one), within(-1, 1, "float64", *other))
-    yield call("matmul", call("t", within(-1, 1, "float32", 30, 20)), within(-1, 1, "float32", 30, 25))
-    yield call("dot", plain("int32", 2, 3, 4), plain("int32", 5, 4, 2))
-    yield call("tensordot", plain("float64", 3, 4, 5), plain("float64", 5, 3, 2), axes=[0, 2], others=[1, 0])
+        yield call("matmul", uniform_values(-1, 1, "float64", *one), uniform_values(-1, 1, "float64", *other))
+    yield call("matmul", call("t", uniform_values(-1, 1, "float32", 30, 20)), uniform_values(-1, 1, "float32", 30, 25))
+    yield call("dot", small_values("int32", 2, 3, 4), small_values("int32", 5, 4, 2))
+    yield call(
+        "tensordot", small_values("float64", 3, 4, 5), small_values("float64", 5, 3, 2), axes=[0, 2], others=[1, 0]
+    )
     for subscripts, *shapes in [
         ("ij,jk->ik", (3, 4), (4, 2)),
         ("ii->i", (4, 4)),
@@ -528,46 +549,46 @@ def products():
         ("...i,i", (2, 3, 4), (4,)),
         ("ij,ij->j", (3, 4), (3, 4)),
     ]:
-        yield call("einsum", *(plain("int64", *shape) for shape in shapes), subscripts=subscripts)
-    yield call("outer", plain("float32", 2, 3), plain("float32", 4))
-    yield call("vecdot", plain("complex128", 3, 4), plain("complex128", 4), axis=-1)
-    yield call("kron", plain("int8", 2, 3), plain("int8", 2))
+        yield call("einsum", *(small_values("int64", *shape) for shape in shapes), subscripts=subscripts)
+    yield call("outer", small_values("float32", 2, 3), small_values("float32", 4))
+    yield call("vecdot", small_values("complex128", 3, 4), small_values("complex128", 4), axis=-1)
+    yield call("kron", small_values("int8", 2, 3), small_values("int8", 2))
     for dtype in ["int16", "uint8", "float32", "complex64"]:
-        yield call("trace", plain(dtype, 5, 4), offset=1)
+        yield call("trace", small_values(dtype, 5, 4), offset=1)
 
 
 def blocks():
     for shape in [(9,), (5, 4), (0, 3)]:
-        yield call("map_blocks", plain("float64", *shape))
+        yield call("map_blocks", small_values("float64", *shape))
     for shape in [(9,), (6, 4)]:
-        yield call("map_overlap", plain("float64", *shape))
+        yield call("map_overlap", small_values("float64", *shape))
 
 
 def files():
-    def saved(x, version=None):
+    def npy_bytes(x, version=None):
         """The bytes of an `.npy` file."""
         file = io.BytesIO()
         np.lib.format.write_array(file, x, version)
         return np.frombuffer(file.getvalue(), np.uint8)
 
     for dtype in ALL:
-        yield call("from_npy", saved(wild(dtype, 4, 3)))
-    x = wild("float64", 3, 4, 2)
+        yield call("from_npy", npy_bytes(extreme_values(dtype, 4, 3)))
+    x = extreme_values("float64", 3, 4, 2)
     for version in [(1, 0), (2, 0), (3, 0)]:
-        yield call("from_npy", saved(np.asfortranarray(x), version))
+        yield call("from_npy", npy_bytes(np.asfortranarray(x), version))
     # Byte-swapped results are compared in native byte order.
-    yield call("from_npy", saved(x.astype(">f8")))
-    yield call("from_npy", saved(np.asfortranarray(wild("int16", 5, 4)).astype(">i2")))
+    yield call("from_npy", npy_bytes(x.astype(">f8")))
+    yield call("from_npy", npy_bytes(np.asfortranarray(extreme_values("int16", 5, 4)).astype(">i2")))
     for shape in [(), (0, 3), (1,)]:
-        yield call("from_npy", saved(wild("int32", *shape)))
+        yield call("from_npy", npy_bytes(extreme_values("int32", *shape)))
 
 
-# The largest difference between the share of our random numbers below a limit, and NumPy's.
-SHARE_ERROR = 0.025
+# The largest allowed difference between the empirical CDF of our random numbers and NumPy's.
+CDF_TOLERANCE = 0.025
 
 
 def distributions():
-    """The share of random numbers that are not above some limits."""
+    """The empirical CDF of each distribution at a few quantiles."""
     for distribution, *parameters in [
         ("uniform", -1.0, 3.0),
         ("normal", 3.0, 2.0),
@@ -583,30 +604,32 @@ def distributions():
     ]:
         numbers = call("random", distribution=distribution, parameters=parameters, seed=7, len=20_000)
         limits = np.quantile(evaluate(numbers, []), [0.03, 0.25, 0.5, 0.75, 0.97])
-        is_whole = distribution in ("integers", "poisson", "binomial", "geometric")
-        yield folded(elementwise("Le", numbers, limits.astype(np.int64 if is_whole else np.float64)), "Mean", [0])
+        is_integer = distribution in ("integers", "poisson", "binomial", "geometric")
+        yield reduce_call(
+            elementwise("Le", numbers, limits.astype(np.int64 if is_integer else np.float64)), "Mean", [0]
+        )
     yield call("sort", call("permutation", len=50, seed=3), axis=0, is_descending=False)
 
 
 def matrices():
-    def regular(dtype, *shape):
+    def well_conditioned(dtype, *shape):
         """Well-conditioned square matrices that need pivoting."""
         side = shape[-1]
-        return within(-1, 1, dtype, *shape) + (2 * side * np.eye(side)[::-1]).astype(dtype)
+        return uniform_values(-1, 1, dtype, *shape) + (2 * side * np.eye(side)[::-1]).astype(dtype)
 
     for dtype in FLOATS + COMPLEX:
         for shape in [(6, 6), (1, 1), (2, 3, 3)]:
-            x = regular(dtype, *shape)
-            yield call("linalg", x, within(-1, 1, dtype, *shape[:-1], 2), function="solve")
+            x = well_conditioned(dtype, *shape)
+            yield call("linalg", x, uniform_values(-1, 1, dtype, *shape[:-1], 2), function="solve")
             yield call("linalg", x, function="inv")
             yield call("linalg", x, function="det")
             positive = x @ np.conj(np.matrix_transpose(x))
             yield call("linalg", positive, function="cholesky")
             yield call("linalg", positive, function="eigvalsh")
-        yield call("linalg", regular(dtype, 5, 5), within(-1, 1, dtype, 5), function="solve")
+        yield call("linalg", well_conditioned(dtype, 5, 5), uniform_values(-1, 1, dtype, 5), function="solve")
         for shape in [(9, 4), (3, 7), (2, 5, 3)]:
-            yield call("linalg", within(-1, 1, dtype, *shape), function="svdvals")
-            yield call("linalg", within(-1, 1, dtype, *shape), function="pinv")
+            yield call("linalg", uniform_values(-1, 1, dtype, *shape), function="svdvals")
+            yield call("linalg", uniform_values(-1, 1, dtype, *shape), function="pinv")
 
 
 def transforms():
@@ -615,11 +638,11 @@ def transforms():
     ):
         functions = [("fft", real), ("fft", complex_), ("ifft", complex_), ("rfft", real), ("irfft", complex_)]
         for function, dtype in functions:
-            yield call("fft", within(-1, 1, dtype, *shape), function=function, axis=axis)
+            yield call("fft", uniform_values(-1, 1, dtype, *shape), function=function, axis=axis)
 
 
 def with_inputs(expression, inputs):
-    """The expression with numbers in place of its arrays, which are added to the inputs."""
+    """The expression with input indices in place of its arrays, which are added to the inputs."""
     if not isinstance(expression, list):
         inputs.append(np.asarray(expression))
         return len(inputs) - 1
@@ -630,17 +653,17 @@ def with_inputs(expression, inputs):
 def main():
     assert np.__version__ == VERSION, f"install numpy=={VERSION}"
     warnings.simplefilter("ignore")
-    elements, cases = Elements(), []
+    elements, cases = ArrayBuffer(), []
     topics = [
         conversions,
         operations,
-        far_complex,
+        complex_edge_cases,
         views,
         assignments,
-        arrangements,
+        manipulations,
         creations,
         reductions,
-        orders,
+        sorting,
         statistics,
         products,
         blocks,
@@ -655,12 +678,12 @@ def main():
             expression = with_inputs(expression, inputs)
             result = evaluate(expression, inputs)
             result = result.astype(result.dtype.newbyteorder("="))
-            near = {"within": np.full(result.shape, SHARE_ERROR)} if topic is distributions else None
-            near = near or nearness(expression, inputs, result)
-            if near and "within" in near:
-                near = {"within": elements.add(near["within"])}
+            tolerance = {"within": np.full(result.shape, CDF_TOLERANCE)} if topic is distributions else None
+            tolerance = tolerance or tolerance_for(expression, inputs, result)
+            if tolerance and "within" in tolerance:
+                tolerance = {"within": elements.add(tolerance["within"])}
             case = {"expression": expression, "inputs": [elements.add(x) for x in inputs]}
-            cases.append(case | {"result": elements.add(result), "near": near})
+            cases.append(case | {"result": elements.add(result), "near": tolerance})
         print(f"{topic.__name__}: {len(cases)} cases so far")
     path = Path(__file__).with_name("cases.gz")
     with open(path, "wb") as file, gzip.GzipFile("", "wb", 9, file, mtime=0) as packed:

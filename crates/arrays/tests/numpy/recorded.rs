@@ -14,10 +14,10 @@ use crate::expressions::Expression;
 use crate::stored::{StoredArray, StoredTolerance};
 
 /// The number of cases that are computed at the same time.
-const AT_ONCE: usize = 16;
+const CONCURRENT_CASES: usize = 16;
 
 /// The number of differences that a failure shows.
-const SHOWN: usize = 40;
+const REPORTED_MAX: usize = 40;
 
 #[derive(Deserialize)]
 struct Case {
@@ -33,13 +33,13 @@ impl Case {
         let computed = async {
             let mut inputs = Vec::with_capacity(self.inputs.len());
             for input in &self.inputs {
-                inputs.push(context.given(&input.chunk(elements)).await?);
+                inputs.push(context.array_from(&input.chunk(elements)).await?);
             }
             self.expression.evaluate(context, &inputs).await?.compute_chunk().await
         };
-        let nearness = self.near.as_ref().map_or(Tolerance::Same, |near| near.nearness(elements));
+        let tolerance = self.near.as_ref().map_or(Tolerance::Same, |near| near.tolerance(elements));
         match computed.await {
-            Ok(found) => difference(&found, &self.result.chunk(elements), &nearness),
+            Ok(found) => difference(&found, &self.result.chunk(elements), &tolerance),
             Err(error) => Some(error.to_string()),
         }
     }
@@ -58,17 +58,18 @@ fn cases() -> (Vec<Case>, Bytes) {
 async fn results_match_recorded_numpy_for_any_chunking() {
     let (mut cases, elements) = cases();
     cases.retain(|case| case.expression.has_features());
-    let (cluster, folder, seed) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap(), seed());
-    let (cluster, folder, elements) = (&cluster, folder.path(), &elements);
+    let (cluster, directory, seed) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap(), seed());
+    let (cluster, directory, elements) = (&cluster, directory.path(), &elements);
     let problems = stream::iter(cases.iter().enumerate()).map(|(number, case)| {
-        let context = Context::new(cluster, folder, seed.wrapping_add(number as u64));
+        let context = Context::new(cluster, directory, seed.wrapping_add(number as u64));
         async move {
             let problem = case.problem(elements, &context).await?;
             let expression = serde_json::to_string(&case.expression).unwrap();
             Some(format!("case {number}, {expression}: {problem}"))
         }
     });
-    let problems: Vec<String> = problems.buffer_unordered(AT_ONCE).filter_map(std::future::ready).collect().await;
-    let shown = problems.iter().take(SHOWN).cloned().collect::<Vec<_>>().join("\n");
+    let problems: Vec<String> =
+        problems.buffer_unordered(CONCURRENT_CASES).filter_map(std::future::ready).collect().await;
+    let shown = problems.iter().take(REPORTED_MAX).cloned().collect::<Vec<_>>().join("\n");
     assert!(problems.is_empty(), "{} of {} cases differ:\n{shown}", problems.len(), cases.len());
 }

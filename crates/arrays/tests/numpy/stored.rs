@@ -29,7 +29,7 @@ impl StoredArray {
     }
 }
 
-/// The tolerance for a result, in the format of `nearness.py`.
+/// The tolerance for a result, in the format of `tolerances.py`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StoredTolerance {
@@ -38,7 +38,7 @@ pub(crate) enum StoredTolerance {
 }
 
 impl StoredTolerance {
-    pub(crate) fn nearness(&self, elements: &Bytes) -> Tolerance {
+    pub(crate) fn tolerance(&self, elements: &Bytes) -> Tolerance {
         match self {
             StoredTolerance::Ulps(ulps) => Tolerance::Ulps((*ulps).into()),
             StoredTolerance::Within(differences) => {

@@ -16,9 +16,9 @@ use crate::live::python;
 const VARIABLES: [&str; 10] =
     ["plain", "masked", "packed", "scaled", "both", "short", "zero", "long", "missing", "unsigned"];
 
-fn run_xarray(python: &Path, step: &str, folder: &Path) {
+fn run_xarray(python: &Path, step: &str, directory: &Path) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/numpy/datasets.py");
-    let output = Command::new(python).arg("-B").arg(script).arg(step).arg(folder).output().unwrap();
+    let output = Command::new(python).arg("-B").arg(script).arg(step).arg(directory).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -55,11 +55,11 @@ async fn write_back(cluster: &Cluster, store: &str, name: &str, version: ZarrVer
 #[tokio::test(flavor = "multi_thread")]
 async fn xarray_and_starling_read_each_others_stores() {
     let Some(python) = python() else { return };
-    let (cluster, folder) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
-    let context = Context::new(&cluster, folder.path(), seed());
-    run_xarray(&python, "write", folder.path());
+    let (cluster, directory) = (Cluster::local(2).await.unwrap(), tempfile::tempdir().unwrap());
+    let context = Context::new(&cluster, directory.path(), seed());
+    run_xarray(&python, "write", directory.path());
     for version in [ZarrVersion::V2, ZarrVersion::V3] {
-        let root = format!("{}/{version:?}", folder.path().display());
+        let root = format!("{}/{version:?}", directory.path().display());
         let store = format!("{root}/theirs.zarr");
         assert_eq!(
             Value::Object(zarr_attributes(&cluster, &store).await.unwrap()),
@@ -70,16 +70,19 @@ async fn xarray_and_starling_read_each_others_stores() {
         }
 
         let options = ZarrOptions { version, overwrite: true, ..ZarrOptions::default() };
-        let plain = Array::<f64>::from_zarr(&cluster, &format!("{store}/plain")).await.unwrap();
-        plain.to_zarr_with_dimensions(&format!("{root}/shared/packed"), &["time", "x"], options.clone()).await.unwrap();
+        let reference = Array::<f64>::from_zarr(&cluster, &format!("{store}/plain")).await.unwrap();
+        reference
+            .to_zarr_with_dimensions(&format!("{root}/shared/packed"), &["time", "x"], options.clone())
+            .await
+            .unwrap();
 
         // These arrays have no dimension names, and have different shapes within one group.
         for (number, dtype) in DType::ALL.into_iter().enumerate() {
             let shape = vec![number + 1; number % 3];
             let zeros = Chunk::new::<u8>(&shape, vec![0; shape.iter().product()]).unwrap();
-            let zeros = context.given(&zeros).await.unwrap().astype(dtype);
+            let zeros = context.array_from(&zeros).await.unwrap().astype(dtype);
             zeros.to_zarr(&format!("{root}/zeros.zarr/{dtype}"), options.clone()).await.unwrap();
         }
     }
-    run_xarray(&python, "check", folder.path());
+    run_xarray(&python, "check", directory.path());
 }

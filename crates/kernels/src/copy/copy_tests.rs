@@ -95,9 +95,9 @@ fn views_of_every_type_become_contiguous() {
 #[test]
 fn large_transposed_chunks_are_copied_in_tiles() {
     let shape = [3, 70, 45];
-    let whole = Chunk::new::<i32>(&shape, (0..3 * 70 * 45).collect()).unwrap();
+    let block = Chunk::new::<i32>(&shape, (0..3 * 70 * 45).collect()).unwrap();
     for order in [[2, 1, 0], [0, 2, 1], [1, 2, 0], [2, 0, 1]] {
-        let view = whole.permuted(&order).unwrap();
+        let view = block.permuted(&order).unwrap();
         assert_eq!(scalars(&contiguous(&view)), scalars(&view), "{order:?}");
     }
 }
@@ -115,35 +115,35 @@ fn assemble_positions_pieces_and_the_last_one_wins() {
         // Half of the blocks have no index lists, so that many take the single-pass path.
         let lists = rng.below(2);
         for _ in 0..rng.below(4) {
-            let mut own = Dims::new();
+            let mut piece_shape = Dims::new();
             let mut to = Vec::new();
             for len in &shape {
                 let count = rng.below(len + 1);
-                own.push(count);
+                piece_shape.push(count);
                 to.push(match rng.below(2) * lists {
                     0 => Target::From(rng.below(len - count + 1)),
                     _ => Target::List((0..count).map(|_| rng.below(*len)).collect()),
                 });
             }
             let chunk = match axes {
-                2 => rng.dense(dtype, &[own[1], own[0]]).permuted(&[1, 0]).unwrap(),
-                _ => rng.dense(dtype, &own),
+                2 => rng.dense(dtype, &[piece_shape[1], piece_shape[0]]).permuted(&[1, 0]).unwrap(),
+                _ => rng.dense(dtype, &piece_shape),
             };
             let piece = Piece { chunk, to };
-            for index in all_indices(&own) {
-                let number = shape.iter().enumerate().fold(0, |number, (axis, len)| {
-                    number * len
+            for index in all_indices(&piece_shape) {
+                let flat_index = shape.iter().enumerate().fold(0, |flat_index, (axis, len)| {
+                    flat_index * len
                         + match &piece.to[axis] {
                             Target::From(start) => start + index[axis],
                             Target::List(indices) => indices[index[axis]],
                         }
                 });
-                expected[number] = piece.chunk.get(&index).unwrap();
+                expected[flat_index] = piece.chunk.get(&index).unwrap();
             }
             pieces.push(piece);
         }
-        let whole = assemble(dtype, &shape, fill, &pieces).unwrap();
-        assert_eq!((whole.shape(), scalars(&whole)), (&shape[..], expected), "round {round}");
+        let block = assemble(dtype, &shape, fill, &pieces).unwrap();
+        assert_eq!((block.shape(), scalars(&block)), (&shape[..], expected), "round {round}");
     }
 }
 
@@ -151,8 +151,8 @@ fn assemble_positions_pieces_and_the_last_one_wins() {
 fn a_piece_that_is_the_whole_block_is_not_copied() {
     let chunk = Chunk::new::<f64>(&[2, 2], vec![1.0, 2.0, 3.0, 4.0]).unwrap();
     let piece = Piece { chunk: chunk.clone(), to: vec![Target::From(0), Target::From(0)] };
-    let whole = assemble(DType::Float64, &[2, 2], Scalar::new(0.0), &[piece]).unwrap();
-    assert_eq!(whole.buffer::<f64>().unwrap().as_ptr(), chunk.buffer::<f64>().unwrap().as_ptr());
+    let block = assemble(DType::Float64, &[2, 2], Scalar::new(0.0), &[piece]).unwrap();
+    assert_eq!(block.buffer::<f64>().unwrap().as_ptr(), chunk.buffer::<f64>().unwrap().as_ptr());
 }
 
 #[test]
@@ -161,8 +161,8 @@ fn an_empty_block_is_empty_for_any_number_of_pieces() {
         chunk: Chunk::new::<f64>(&[1, 0], Vec::new()).unwrap(),
         to: vec![Target::From(start), Target::From(0)],
     };
-    let whole = assemble(DType::Float64, &[2, 0], Scalar::new(0.0), &[piece(0), piece(1)]).unwrap();
-    assert_eq!(whole.shape(), [2, 0]);
+    let block = assemble(DType::Float64, &[2, 0], Scalar::new(0.0), &[piece(0), piece(1)]).unwrap();
+    assert_eq!(block.shape(), [2, 0]);
 }
 
 #[test]
@@ -186,12 +186,12 @@ fn take_works_along_any_axis() {
     for round in 0..400 {
         let view = rng.view(DType::ALL[round % DType::ALL.len()]);
         for (axis, len) in view.shape().iter().enumerate() {
-            let chosen: Vec<usize> = (0..rng.below(6) * len.min(&1)).map(|_| rng.below(*len)).collect();
-            let taken = take(&view, axis, &chosen).unwrap();
+            let indices: Vec<usize> = (0..rng.below(6) * len.min(&1)).map(|_| rng.below(*len)).collect();
+            let taken = take(&view, axis, &indices).unwrap();
             let expected: Vec<Scalar> = all_indices(taken.shape())
                 .into_iter()
                 .map(|mut index| {
-                    index[axis] = chosen[index[axis]];
+                    index[axis] = indices[index[axis]];
                     view.get(&index).unwrap()
                 })
                 .collect();

@@ -39,22 +39,22 @@ pub(crate) trait BitCopy: Pod {
     type As: Pod;
 }
 
-macro_rules! movable {
-    ($($stored:ty => $moved:ty),*) => {
+macro_rules! impl_bit_copy {
+    ($($stored:ty => $bits:ty),*) => {
         $(impl BitCopy for $stored {
-            type As = $moved;
+            type As = $bits;
         })*
     };
 }
 
-movable!(u8 => u8, u16 => u16, u32 => u32, u64 => u64, i8 => u8, i16 => u16, i32 => u32, i64 => u64);
-movable!(f32 => u32, f64 => u64, Complex32 => Complex32, Complex64 => Complex64);
+impl_bit_copy!(u8 => u8, u16 => u16, u32 => u32, u64 => u64, i8 => u8, i16 => u16, i32 => u32, i64 => u64);
+impl_bit_copy!(f32 => u32, f64 => u64, Complex32 => Complex32, Complex64 => Complex64);
 
 /// Maps the indices along one axis to element offsets, relative to index 0.
 #[derive(Clone, Copy, Debug)]
 enum AxisOffsets<'a> {
     /// A constant stride.
-    Step(isize),
+    Stride(isize),
     /// A list of indices, and the stride of the axis that they index.
     List(&'a [usize], isize),
 }
@@ -63,25 +63,25 @@ impl AxisOffsets<'_> {
     #[inline(always)]
     fn at(self, index: usize) -> isize {
         match self {
-            AxisOffsets::Step(step) => index as isize * step,
-            AxisOffsets::List(indices, step) => indices[index] as isize * step,
+            AxisOffsets::Stride(stride) => index as isize * stride,
+            AxisOffsets::List(indices, stride) => indices[index] as isize * stride,
         }
     }
 }
 
 /// One axis of a copy, with its source and destination offsets.
 #[derive(Clone, Copy, Debug)]
-struct Axis<'a> {
+struct CopyAxis<'a> {
     len: usize,
     from: AxisOffsets<'a>,
     to: AxisOffsets<'a>,
 }
 
-impl Axis<'_> {
+impl CopyAxis<'_> {
     /// The source and destination strides, unless one side is an index list.
-    fn steps(self) -> Option<(isize, isize)> {
+    fn strides(self) -> Option<(isize, isize)> {
         match (self.from, self.to) {
-            (AxisOffsets::Step(from), AxisOffsets::Step(to)) => Some((from, to)),
+            (AxisOffsets::Stride(from), AxisOffsets::Stride(to)) => Some((from, to)),
             _ => None,
         }
     }
@@ -91,14 +91,14 @@ impl Axis<'_> {
 struct CopyPlan<'a> {
     from: isize,
     to: isize,
-    axes: SmallVec<[Axis<'a>; 4]>,
+    axes: SmallVec<[CopyAxis<'a>; 4]>,
     /// True if the last two axes are copied in tiles, because the source is transposed relative to the destination.
     is_tiled: bool,
 }
 
 impl<'a> CopyPlan<'a> {
     /// Coalesces contiguous axes, and drops axes of length 1.
-    fn new(from: usize, to: usize, axes: impl IntoIterator<Item = Axis<'a>>) -> CopyPlan<'a> {
+    fn new(from: usize, to: usize, axes: impl IntoIterator<Item = CopyAxis<'a>>) -> CopyPlan<'a> {
         let mut plan = CopyPlan { from: from as isize, to: to as isize, axes: SmallVec::new(), is_tiled: false };
         for axis in axes {
             if axis.len == 1 {
@@ -107,11 +107,11 @@ impl<'a> CopyPlan<'a> {
                 continue;
             }
             let len = axis.len as isize;
-            let joined = plan.axes.last_mut().filter(|outer| {
-                outer.steps().zip(axis.steps()).is_some_and(|(outer, axis)| outer == (axis.0 * len, axis.1 * len))
+            let coalesced = plan.axes.last_mut().filter(|outer| {
+                outer.strides().zip(axis.strides()).is_some_and(|(outer, axis)| outer == (axis.0 * len, axis.1 * len))
             });
-            match joined {
-                Some(outer) => *outer = Axis { len: outer.len * axis.len, ..axis },
+            match coalesced {
+                Some(outer) => *outer = CopyAxis { len: outer.len * axis.len, ..axis },
                 None => plan.axes.push(axis),
             }
         }
@@ -121,13 +121,16 @@ impl<'a> CopyPlan<'a> {
 
     /// Enables tiling if an outer axis has a smaller source stride than the last axis, and makes it the second to last.
     fn enable_tiling(&mut self) {
-        let step = |axis: &Axis<'_>| axis.steps().map(|(from, _)| from.unsigned_abs()).filter(|step| *step > 0);
+        let stride =
+            |axis: &CopyAxis<'_>| axis.strides().map(|(from, _)| from.unsigned_abs()).filter(|stride| *stride > 0);
         let Some((last, outer)) = self.axes.split_last() else { return };
-        let nearest = (0..outer.len()).filter(|at| step(&outer[*at]).is_some()).min_by_key(|at| step(&outer[*at]));
-        if let (Some(nearest), Some(own)) = (nearest, step(last))
-            && step(&outer[nearest]) < Some(own)
+        let densest = (0..outer.len())
+            .filter(|position| stride(&outer[*position]).is_some())
+            .min_by_key(|position| stride(&outer[*position]));
+        if let (Some(densest), Some(last_stride)) = (densest, stride(last))
+            && stride(&outer[densest]) < Some(last_stride)
         {
-            let axis = self.axes.remove(nearest);
+            let axis = self.axes.remove(densest);
             self.axes.insert(self.axes.len() - 1, axis);
             self.is_tiled = true;
         }
@@ -158,7 +161,7 @@ fn copy_into<T: Pod>(
     from: isize,
     target: &mut [T],
     to: isize,
-    axes: &[Axis<'_>],
+    axes: &[CopyAxis<'_>],
     tile: &mut [[T; TILE]],
 ) {
     match axes {
@@ -166,26 +169,26 @@ fn copy_into<T: Pod>(
         [row] => copy_row(source, from, target, to, *row),
         [outer, row] if !tile.is_empty() => copy_tiled(source, from, target, to, [*outer, *row], tile),
         [outer, inner @ ..] => {
-            for at in 0..outer.len {
-                copy_into(source, from + outer.from.at(at), target, to + outer.to.at(at), inner, tile);
+            for position in 0..outer.len {
+                copy_into(source, from + outer.from.at(position), target, to + outer.to.at(position), inner, tile);
             }
         }
     }
 }
 
-fn copy_row<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, row: Axis<'_>) {
+fn copy_row<T: Pod>(source: &[T], from: isize, target: &mut [T], to: isize, row: CopyAxis<'_>) {
     let (start, first) = (from as usize, to as usize);
-    match row.steps() {
+    match row.strides() {
         Some((1, 1)) => target[first..first + row.len].copy_from_slice(&source[start..start + row.len]),
         Some((0, 1)) => target[first..first + row.len].fill(source[start]),
-        Some((step, 1)) => {
-            for (at, element) in target[first..first + row.len].iter_mut().enumerate() {
-                *element = source[(from + at as isize * step) as usize];
+        Some((stride, 1)) => {
+            for (position, element) in target[first..first + row.len].iter_mut().enumerate() {
+                *element = source[(from + position as isize * stride) as usize];
             }
         }
         _ => {
-            for at in 0..row.len {
-                target[(to + row.to.at(at)) as usize] = source[(from + row.from.at(at)) as usize];
+            for position in 0..row.len {
+                target[(to + row.to.at(position)) as usize] = source[(from + row.from.at(position)) as usize];
             }
         }
     }
@@ -201,7 +204,7 @@ fn copy_tiled<T: Pod>(
     from: isize,
     target: &mut [T],
     to: isize,
-    [outer, row]: [Axis<'_>; 2],
+    [outer, row]: [CopyAxis<'_>; 2],
     tile: &mut [[T; TILE]],
 ) {
     for top in (0..outer.len).step_by(TILE) {
@@ -210,13 +213,13 @@ fn copy_tiled<T: Pod>(
             let width = TILE.min(row.len - left);
             let from = from + outer.from.at(top) + row.from.at(left);
             for (x, line) in tile[..width].iter_mut().enumerate() {
-                let along = Axis { len: height, from: outer.from, to: AxisOffsets::Step(1) };
-                copy_row(source, from + row.from.at(x), line, 0, along);
+                let column = CopyAxis { len: height, from: outer.from, to: AxisOffsets::Stride(1) };
+                copy_row(source, from + row.from.at(x), line, 0, column);
             }
             let to = to + outer.to.at(top) + row.to.at(left);
             for y in 0..height {
                 let start = (to + outer.to.at(y)) as usize;
-                if let AxisOffsets::Step(1) = row.to {
+                if let AxisOffsets::Stride(1) = row.to {
                     for (element, line) in target[start..start + width].iter_mut().zip(&*tile) {
                         *element = line[y];
                     }
@@ -231,23 +234,23 @@ fn copy_tiled<T: Pod>(
 }
 
 /// Appends the elements in the order of the axes.
-fn append<T: Pod>(source: &[T], from: isize, target: &mut Vec<T>, axes: &[Axis<'_>]) {
+fn append<T: Pod>(source: &[T], from: isize, target: &mut Vec<T>, axes: &[CopyAxis<'_>]) {
     let start = from as usize;
     match axes {
         [] => target.push(source[start]),
         [row] => match row.from {
-            AxisOffsets::Step(1) => target.extend_from_slice(&source[start..start + row.len]),
-            AxisOffsets::Step(0) => target.extend(repeat_n(source[start], row.len)),
-            AxisOffsets::Step(step) => {
-                target.extend((0..row.len).map(|at| source[(from + at as isize * step) as usize]));
+            AxisOffsets::Stride(1) => target.extend_from_slice(&source[start..start + row.len]),
+            AxisOffsets::Stride(0) => target.extend(repeat_n(source[start], row.len)),
+            AxisOffsets::Stride(stride) => {
+                target.extend((0..row.len).map(|position| source[(from + position as isize * stride) as usize]));
             }
-            AxisOffsets::List(indices, step) => {
-                target.extend(indices.iter().map(|index| source[(from + *index as isize * step) as usize]));
+            AxisOffsets::List(indices, stride) => {
+                target.extend(indices.iter().map(|index| source[(from + *index as isize * stride) as usize]));
             }
         },
         [outer, inner @ ..] => {
-            for at in 0..outer.len {
-                append(source, from + outer.from.at(at), target, inner);
+            for position in 0..outer.len {
+                append(source, from + outer.from.at(position), target, inner);
             }
         }
     }
@@ -273,23 +276,26 @@ pub(crate) fn contiguous_slice<T: Element>(chunk: &Chunk) -> Result<&[T::Stored]
 /// # Errors
 /// If the elements have another type.
 pub(crate) fn to_vec<T: Element<Stored: BitCopy>>(chunk: &Chunk) -> Result<Vec<T::Stored>, KernelError> {
-    gather::<T>(chunk, chunk.shape(), |axis| AxisOffsets::Step(chunk.strides()[axis]))
+    gather::<T>(chunk, chunk.shape(), |axis| AxisOffsets::Stride(chunk.strides()[axis]))
 }
 
-/// Gathers the elements at the offsets that `along` returns for each axis, in C order.
+/// Gathers the elements at the offsets that `source_offsets` returns for each axis, in C order.
 fn gather<'a, T: Element<Stored: BitCopy>>(
     chunk: &Chunk,
     shape: &[usize],
-    along: impl Fn(usize) -> AxisOffsets<'a>,
+    source_offsets: impl Fn(usize) -> AxisOffsets<'a>,
 ) -> Result<Vec<T::Stored>, KernelError> {
     let source = chunk.buffer::<T>()?;
     let count = element_count(shape)?;
     if count == 0 {
         return Ok(Vec::new());
     }
-    let targets = dense_strides(shape);
-    let axes =
-        (0..shape.len()).map(|axis| Axis { len: shape[axis], from: along(axis), to: AxisOffsets::Step(targets[axis]) });
+    let target_strides = dense_strides(shape);
+    let axes = (0..shape.len()).map(|axis| CopyAxis {
+        len: shape[axis],
+        from: source_offsets(axis),
+        to: AxisOffsets::Stride(target_strides[axis]),
+    });
     let plan = CopyPlan::new(chunk.offset(), 0, axes);
     Ok(cast_vec(plan.gather::<<T::Stored as BitCopy>::As>(cast_slice(source), count)))
 }
@@ -337,28 +343,33 @@ pub fn assemble(dtype: DType, shape: &[usize], fill: Scalar, pieces: &[Piece]) -
 
 impl Piece {
     fn check(&self, dtype: DType, shape: &[usize]) -> Result<(), KernelError> {
-        let own = self.chunk.shape();
+        let piece_shape = self.chunk.shape();
         if self.chunk.dtype() != dtype {
             return Err(KernelError::DType { expected: dtype, found: self.chunk.dtype() });
         }
-        if own.len() != shape.len() || self.to.len() != shape.len() {
-            let (own, axes, targets) = (own.len(), shape.len(), self.to.len());
-            let text = format!("a piece with {own} axes and {targets} targets does not match a block with {axes} axes");
-            return Err(KernelError::Argument(text));
+        if piece_shape.len() != shape.len() || self.to.len() != shape.len() {
+            let (piece_axes, axes, targets) = (piece_shape.len(), shape.len(), self.to.len());
+            let message =
+                format!("a piece with {piece_axes} axes and {targets} targets does not match a block with {axes} axes");
+            return Err(KernelError::Argument(message));
         }
         for (axis, (target, len)) in self.to.iter().zip(shape).enumerate() {
-            let outside = match target {
+            let out_of_bounds = match target {
                 Target::From(start) => {
-                    let end = start.saturating_add(own[axis]);
-                    (own[axis] > 0 && end > *len).then(|| end - 1)
+                    let end = start.saturating_add(piece_shape[axis]);
+                    (piece_shape[axis] > 0 && end > *len).then(|| end - 1)
                 }
-                Target::List(indices) if indices.len() != own[axis] => {
-                    let text = format!("{} indices do not fit {} elements along axis {axis}", indices.len(), own[axis]);
-                    return Err(KernelError::Argument(text));
+                Target::List(indices) if indices.len() != piece_shape[axis] => {
+                    let message = format!(
+                        "{} indices do not fit {} elements along axis {axis}",
+                        indices.len(),
+                        piece_shape[axis]
+                    );
+                    return Err(KernelError::Argument(message));
                 }
                 Target::List(indices) => indices.iter().copied().find(|index| index >= len),
             };
-            if let Some(index) = outside {
+            if let Some(index) = out_of_bounds {
                 return Err(KernelError::Index { index: index as i64, axis, len: *len });
             }
         }
@@ -371,19 +382,19 @@ impl Piece {
         block: &mut [T::Stored],
         shape: &[usize],
     ) -> Result<(), KernelError> {
-        let steps = dense_strides(shape);
+        let strides = dense_strides(shape);
         let mut first = 0;
         let axes = self.to.iter().enumerate().map(|(axis, target)| {
             let to = match target {
                 Target::From(start) => {
-                    first += start * steps[axis] as usize;
-                    AxisOffsets::Step(steps[axis])
+                    first += start * strides[axis] as usize;
+                    AxisOffsets::Stride(strides[axis])
                 }
-                Target::List(indices) => AxisOffsets::List(indices, steps[axis]),
+                Target::List(indices) => AxisOffsets::List(indices, strides[axis]),
             };
-            Axis { len: self.chunk.shape()[axis], from: AxisOffsets::Step(self.chunk.strides()[axis]), to }
+            CopyAxis { len: self.chunk.shape()[axis], from: AxisOffsets::Stride(self.chunk.strides()[axis]), to }
         });
-        let axes: SmallVec<[Axis<'_>; 4]> = axes.collect();
+        let axes: SmallVec<[CopyAxis<'_>; 4]> = axes.collect();
         let source = self.chunk.buffer::<T>()?;
         let plan = CopyPlan::new(self.chunk.offset(), first, axes);
         plan.copy_into::<<T::Stored as BitCopy>::As>(cast_slice(source), cast_slice_mut(block));
@@ -397,16 +408,16 @@ impl Piece {
 /// If the axis or an index does not exist.
 pub fn take(chunk: &Chunk, axis: usize, indices: &[usize]) -> Result<Chunk, KernelError> {
     let len = *chunk.shape().get(axis).ok_or(KernelError::Axis { axis, axes: chunk.shape().len() })?;
-    if let Some(outside) = indices.iter().find(|index| **index >= len) {
-        return Err(KernelError::Index { index: *outside as i64, axis, len });
+    if let Some(out_of_bounds) = indices.iter().find(|index| **index >= len) {
+        return Err(KernelError::Index { index: *out_of_bounds as i64, axis, len });
     }
     let mut shape: Dims = chunk.shape().into();
     shape[axis] = indices.len();
-    let along = |at: usize| match chunk.strides()[at] {
-        step if at == axis => AxisOffsets::List(indices, step),
-        step => AxisOffsets::Step(step),
+    let source_offsets = |source_axis: usize| match chunk.strides()[source_axis] {
+        stride if source_axis == axis => AxisOffsets::List(indices, stride),
+        stride => AxisOffsets::Stride(stride),
     };
-    with_element!(chunk.dtype(), T => Chunk::new::<T>(&shape, gather::<T>(chunk, &shape, along)?))
+    with_element!(chunk.dtype(), T => Chunk::new::<T>(&shape, gather::<T>(chunk, &shape, source_offsets)?))
 }
 
 #[cfg(test)]

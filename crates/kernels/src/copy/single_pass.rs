@@ -6,7 +6,7 @@ use std::iter::repeat_n;
 use bytemuck::{Pod, cast, cast_slice, cast_vec};
 use smallvec::SmallVec;
 
-use super::{Axis, AxisOffsets, BitCopy, CopyPlan, Piece, Target, append};
+use super::{AxisOffsets, BitCopy, CopyAxis, CopyPlan, Piece, Target, append};
 use crate::chunk::{Dims, dense_strides};
 use crate::{Element, KernelError, Strides};
 
@@ -16,12 +16,12 @@ const PIECES_MAX: usize = 64;
 /// A piece's buffer, strides and extent in the block.
 struct PieceLayout<'a, T> {
     source: &'a [T],
-    steps: &'a [isize],
+    strides: &'a [isize],
     starts: Dims,
     lens: &'a [usize],
 }
 
-/// A piece that intersects the current index of the outer axes: its number, and its source offset at that index.
+/// A piece that intersects the current index of the outer axes: its position in `layouts`, and its source offset there.
 type ActivePiece = (usize, isize);
 
 struct BlockWriter<'a, T> {
@@ -54,7 +54,7 @@ pub(super) fn assemble_single_pass<T: Element<Stored: BitCopy>>(
         let Some(starts) = starts.collect::<Option<Dims>>() else { return Ok(None) };
         let layout: PieceLayout<'_, <T::Stored as BitCopy>::As> = PieceLayout {
             source: cast_slice(piece.chunk.buffer::<T>()?),
-            steps: piece.chunk.strides(),
+            strides: piece.chunk.strides(),
             starts,
             lens: piece.chunk.shape(),
         };
@@ -79,11 +79,11 @@ impl<T: Pod> PieceLayout<'_, T> {
     }
 
     fn is_transposed(&self) -> bool {
-        let targets = dense_strides(self.lens);
-        let axis = |at: usize| Axis {
-            len: self.lens[at],
-            from: AxisOffsets::Step(self.steps[at]),
-            to: AxisOffsets::Step(targets[at]),
+        let target_strides = dense_strides(self.lens);
+        let axis = |inner_axis: usize| CopyAxis {
+            len: self.lens[inner_axis],
+            from: AxisOffsets::Stride(self.strides[inner_axis]),
+            to: AxisOffsets::Stride(target_strides[inner_axis]),
         };
         CopyPlan::new(0, 0, (0..self.lens.len()).map(axis)).is_tiled
     }
@@ -97,27 +97,27 @@ impl<T: Pod> BlockWriter<'_, T> {
         while index < len {
             // The set of active pieces is constant up to `end`.
             let mut end = len;
-            let mut present: SmallVec<[ActivePiece; 4]> = SmallVec::new();
-            for (number, first) in active {
-                let layout = &self.layouts[*number];
+            let mut intersecting: SmallVec<[ActivePiece; 4]> = SmallVec::new();
+            for (piece_index, first) in active {
+                let layout = &self.layouts[*piece_index];
                 let (start, stop) = (layout.starts[axis], layout.starts[axis] + layout.lens[axis]);
                 if start > index {
                     end = end.min(start);
                 } else if stop > index {
                     end = end.min(stop);
-                    present.push((*number, first + (index - start) as isize * layout.steps[axis]));
+                    intersecting.push((*piece_index, first + (index - start) as isize * layout.strides[axis]));
                 }
             }
-            match present[..] {
+            match intersecting[..] {
                 [] => self.target.extend(repeat_n(self.fill, (end - index) * width)),
-                [(number, first)] if self.layouts[number].lens[axis + 1..] == self.shape[axis + 1..] => {
-                    self.append(number, first, axis, end - index);
+                [(piece_index, first)] if self.layouts[piece_index].lens[axis + 1..] == self.shape[axis + 1..] => {
+                    self.append(piece_index, first, axis, end - index);
                 }
                 _ => {
                     for _ in index..end {
-                        self.write_axis(axis + 1, &present);
-                        for (number, first) in &mut present {
-                            *first += self.layouts[*number].steps[axis];
+                        self.write_axis(axis + 1, &intersecting);
+                        for (piece_index, first) in &mut intersecting {
+                            *first += self.layouts[*piece_index].strides[axis];
                         }
                     }
                 }
@@ -127,19 +127,19 @@ impl<T: Pod> BlockWriter<'_, T> {
     }
 
     /// Appends `len` elements of a piece along `axis`, each with all of the inner axes.
-    fn append(&mut self, number: usize, first: isize, axis: usize, len: usize) {
-        let layout = &self.layouts[number];
-        let along = |at: usize, len| Axis {
+    fn append(&mut self, piece_index: usize, first: isize, axis: usize, len: usize) {
+        let layout = &self.layouts[piece_index];
+        let copy_axis = |inner_axis: usize, len| CopyAxis {
             len,
-            from: AxisOffsets::Step(layout.steps[at]),
-            to: AxisOffsets::Step(self.block_strides[at]),
+            from: AxisOffsets::Stride(layout.strides[inner_axis]),
+            to: AxisOffsets::Stride(self.block_strides[inner_axis]),
         };
         if axis + 1 == self.shape.len() {
-            append(layout.source, first, &mut self.target, &[along(axis, len)]);
+            append(layout.source, first, &mut self.target, &[copy_axis(axis, len)]);
             return;
         }
-        let inner = (axis + 1..self.shape.len()).map(|at| along(at, self.shape[at]));
-        let plan = CopyPlan::new(first as usize, 0, [along(axis, len)].into_iter().chain(inner));
+        let inner = (axis + 1..self.shape.len()).map(|inner_axis| copy_axis(inner_axis, self.shape[inner_axis]));
+        let plan = CopyPlan::new(first as usize, 0, [copy_axis(axis, len)].into_iter().chain(inner));
         append(layout.source, plan.from, &mut self.target, &plan.axes);
     }
 }

@@ -12,7 +12,7 @@ use std::f64::consts::{FRAC_PI_2, LN_2, LOG2_E};
 pub(crate) const TRIG_MAX: f64 = 1.0e6;
 
 /// 1.5 * 2^52. Adding it to a number below 2^51 rounds that number to an integer, stored in the sum's low bits.
-const ROUNDER: f64 = 6_755_399_441_055_744.0;
+const ROUNDING_SHIFT: f64 = 6_755_399_441_055_744.0;
 
 /// Pi / 2 in three parts.
 const HALF_PI: [f64; 3] = [FRAC_PI_2, 6.123233995736766e-17, -1.4973849048591698e-33];
@@ -48,8 +48,8 @@ const COSINE: [f64; 6] = [
 /// Evaluates a polynomial by Horner's method. Coefficients are in ascending order of degree.
 #[inline(always)]
 fn eval_polynomial(x: f64, coefficients: &[f64]) -> f64 {
-    let Some((last, others)) = coefficients.split_last() else { return 0.0 };
-    others.iter().rev().fold(*last, |sum, coefficient| sum.mul_add(x, *coefficient))
+    let Some((last, lower_terms)) = coefficients.split_last() else { return 0.0 };
+    lower_terms.iter().rev().fold(*last, |sum, coefficient| sum.mul_add(x, *coefficient))
 }
 
 /// Negates `value` if bit 1 of `quadrant` is set.
@@ -69,41 +69,41 @@ fn map_to_quadrant(sine: f64, cosine: f64, quadrant: u64) -> (f64, f64) {
 /// the low bits. The low part matters near multiples of pi/2, where cancellation is severe.
 #[inline(always)]
 fn reduce_angle(x: f64) -> (f64, f64, u64) {
-    let rounded = x.mul_add(1.0 / HALF_PI[0], ROUNDER);
-    let count = rounded - ROUNDER;
-    let near = (-count).mul_add(HALF_PI[0], x); // exact
+    let rounded = x.mul_add(1.0 / HALF_PI[0], ROUNDING_SHIFT);
+    let count = rounded - ROUNDING_SHIFT;
+    let first_remainder = (-count).mul_add(HALF_PI[0], x); // exact
     let product = count * HALF_PI[1];
-    let product_rest = count.mul_add(HALF_PI[1], -product);
+    let product_error = count.mul_add(HALF_PI[1], -product);
     // The difference and its rounding error, whichever of the two numbers is larger.
-    let rest = near - product;
-    let taken = rest - near;
-    let lost = (near - (rest - taken)) - (product + taken);
-    let small = (-count).mul_add(HALF_PI[2], lost - product_rest);
-    let sum = rest + small;
-    (sum, small - (sum - rest), rounded.to_bits())
+    let high = first_remainder - product;
+    let rounded_term = high - first_remainder;
+    let error = (first_remainder - (high - rounded_term)) - (product + rounded_term);
+    let low = (-count).mul_add(HALF_PI[2], error - product_error);
+    let sum = high + low;
+    (sum, low - (sum - high), rounded.to_bits())
 }
 
 /// The sine of a reduced angle, and its rounding error.
 #[inline(always)]
-fn sin_parts(rest: f64, small: f64) -> (f64, f64) {
-    let square = rest * rest;
+fn sin_parts(high: f64, low: f64) -> (f64, f64) {
+    let square = high * high;
     let higher = eval_polynomial(square, &SINE[1..]);
-    let cube = square * rest;
-    let below = cube.mul_add(-SINE[0], square * (0.5 * small - cube * higher) - small);
-    let sine = rest - below;
-    (sine, (rest - sine) - below)
+    let cube = square * high;
+    let correction = cube.mul_add(-SINE[0], square * (0.5 * low - cube * higher) - low);
+    let sine = high - correction;
+    (sine, (high - sine) - correction)
 }
 
 /// The cosine of a reduced angle, and its rounding error.
 #[inline(always)]
-fn cos_parts(rest: f64, small: f64) -> (f64, f64) {
-    let square = rest * rest;
+fn cos_parts(high: f64, low: f64) -> (f64, f64) {
+    let square = high * high;
     let higher = eval_polynomial(square, &COSINE);
     let half = 0.5 * square;
-    let most = 1.0 - half;
-    let below = ((1.0 - most) - half) + (square * (square * higher) - rest * small);
-    let cosine = most + below;
-    (cosine, (most - cosine) + below)
+    let leading = 1.0 - half;
+    let correction = ((1.0 - leading) - half) + (square * (square * higher) - high * low);
+    let cosine = leading + correction;
+    (cosine, (leading - cosine) + correction)
 }
 
 /// The sine, for magnitudes up to [`TRIG_MAX`].
@@ -121,8 +121,8 @@ pub(crate) fn cos_f64(x: f64) -> f64 {
 /// Sine and cosine, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 pub(crate) fn sin_cos_f64(x: f64) -> (f64, f64) {
-    let (rest, small, quadrant) = reduce_angle(x);
-    let ((sine, _), (cosine, _)) = (sin_parts(rest, small), cos_parts(rest, small));
+    let (high, low, quadrant) = reduce_angle(x);
+    let ((sine, _), (cosine, _)) = (sin_parts(high, low), cos_parts(high, low));
     let (sine, cosine) = map_to_quadrant(sine, cosine, quadrant);
     (if x == 0.0 { x } else { sine }, cosine)
 }
@@ -130,13 +130,13 @@ pub(crate) fn sin_cos_f64(x: f64) -> (f64, f64) {
 /// The tangent, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 pub(crate) fn tan_f64(x: f64) -> f64 {
-    let (rest, small, quadrant) = reduce_angle(x);
-    let (sine, cosine) = (sin_parts(rest, small), cos_parts(rest, small));
-    let (above, below) = if quadrant & 1 == 0 { (sine, cosine) } else { ((-cosine.0, -cosine.1), sine) };
-    let quotient = above.0 / below.0;
+    let (high, low, quadrant) = reduce_angle(x);
+    let (sine, cosine) = (sin_parts(high, low), cos_parts(high, low));
+    let (numerator, denominator) = if quadrant & 1 == 0 { (sine, cosine) } else { ((-cosine.0, -cosine.1), sine) };
+    let quotient = numerator.0 / denominator.0;
     // One refinement step of the division, which includes the low parts.
-    let remainder = (-quotient).mul_add(below.0, above.0) + (above.1 - quotient * below.1);
-    if x == 0.0 { x } else { quotient + remainder / below.0 }
+    let remainder = (-quotient).mul_add(denominator.0, numerator.0) + (numerator.1 - quotient * denominator.1);
+    if x == 0.0 { x } else { quotient + remainder / denominator.0 }
 }
 
 /// The exponential.
@@ -144,14 +144,14 @@ pub(crate) fn tan_f64(x: f64) -> f64 {
 pub(crate) fn exp_f64(x: f64) -> f64 {
     const MAX: f64 = 709.782712893384;
     const MIN: f64 = -746.0;
-    let near = if x > MAX { MAX } else { x };
-    let near = if near < MIN { MIN } else { near };
-    let rounded = near.mul_add(LOG2_E, ROUNDER);
-    let exponent = rounded - ROUNDER;
-    let most = (-exponent).mul_add(LN_2_PARTS[0], near); // exact
-    let rest = (-exponent).mul_add(LN_2_PARTS[1], most);
+    let clamped = if x > MAX { MAX } else { x };
+    let clamped = if clamped < MIN { MIN } else { clamped };
+    let rounded = clamped.mul_add(LOG2_E, ROUNDING_SHIFT);
+    let exponent = rounded - ROUNDING_SHIFT;
+    let reduced_high = (-exponent).mul_add(LN_2_PARTS[0], clamped); // exact
+    let reduced = (-exponent).mul_add(LN_2_PARTS[1], reduced_high);
     let higher = eval_polynomial(
-        rest,
+        reduced,
         &[
             0.5000000000000012,
             0.166666666666667,
@@ -165,11 +165,11 @@ pub(crate) fn exp_f64(x: f64) -> f64 {
             2.511784567196189e-08,
         ],
     );
-    let sum = 1.0 + rest;
-    let power = sum + (rest * rest).mul_add(higher, rest - (sum - 1.0));
+    let sum = 1.0 + reduced;
+    let power = sum + (reduced * reduced).mul_add(higher, reduced - (sum - 1.0));
     // Scale in two steps, since the result may be subnormal or the power of two may overflow. The shift is unsigned,
     // because few CPUs have a SIMD instruction for the signed one.
-    let biased = rounded.to_bits().wrapping_sub(ROUNDER.to_bits()).wrapping_add(2 * 1023);
+    let biased = rounded.to_bits().wrapping_sub(ROUNDING_SHIFT.to_bits()).wrapping_add(2 * 1023);
     let half = biased >> 1;
     let result = power * f64::from_bits(half << 52) * f64::from_bits(biased.wrapping_sub(half) << 52);
     if x > MAX { f64::INFINITY } else { result }
@@ -188,7 +188,7 @@ fn split_float(x: f64) -> (f64, f64) {
 
 /// Returns `ln` for positive finite `x`, and handles the special cases otherwise.
 #[inline(always)]
-fn ln_or_limit(x: f64, ln: f64) -> f64 {
+fn ln_with_special_cases(x: f64, ln: f64) -> f64 {
     let limit = if x == 0.0 { f64::NEG_INFINITY } else { f64::NAN };
     let limit = if x == f64::INFINITY { x } else { limit };
     if x > 0.0 && x < f64::INFINITY { ln } else { limit }
@@ -200,7 +200,7 @@ pub(crate) fn ln_f64(x: f64) -> f64 {
     const POWER_54: f64 = 18_014_398_509_481_984.0;
     let is_subnormal = x < f64::MIN_POSITIVE;
     let (x_normal, shift) = if is_subnormal { (x * POWER_54, 54.0) } else { (x, 0.0) };
-    ln_or_limit(x, ln_shifted(x_normal, shift))
+    ln_with_special_cases(x, ln_shifted(x_normal, shift))
 }
 
 /// The natural logarithm of a positive number that is neither subnormal nor infinite.
@@ -230,34 +230,34 @@ fn ln_shifted(x: f64, shift: f64) -> f64 {
             ],
         );
     let half = 0.5 * f * f;
-    let below = half - exponent.mul_add(LN_2_PARTS[1], ratio * (half + higher));
-    exponent.mul_add(LN_2_PARTS[0], f - below)
+    let correction = half - exponent.mul_add(LN_2_PARTS[1], ratio * (half + higher));
+    exponent.mul_add(LN_2_PARTS[0], f - correction)
 }
 
 /// Sine and cosine of `2 * pi * turns`, for `turns` from 0 to 1. The absolute error is about 2 ULP of 1.
 #[inline(always)]
 pub(crate) fn sin_cos_turns(turns: f64) -> (f64, f64) {
-    let rounded = 4.0 * turns + ROUNDER;
-    let rest = (4.0 * turns - (rounded - ROUNDER)) * HALF_PI[0];
-    let square = rest * rest;
-    let sine = (rest * square).mul_add(eval_polynomial(square, &SINE), rest);
+    let rounded = 4.0 * turns + ROUNDING_SHIFT;
+    let reduced = (4.0 * turns - (rounded - ROUNDING_SHIFT)) * HALF_PI[0];
+    let square = reduced * reduced;
+    let sine = (reduced * square).mul_add(eval_polynomial(square, &SINE), reduced);
     let cosine = (square * square).mul_add(eval_polynomial(square, &COSINE), 1.0 - 0.5 * square);
     map_to_quadrant(sine, cosine, rounded.to_bits())
 }
 
 /// Sine and cosine in double precision, accurate to about 34 bits, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
-fn sin_cos_short(x: f32) -> (f64, f64) {
+fn sin_cos_low_precision(x: f32) -> (f64, f64) {
     let x = f64::from(x);
-    let rounded = x.mul_add(1.0 / HALF_PI[0], ROUNDER);
-    let count = rounded - ROUNDER;
-    let rest = (-count).mul_add(HALF_PI[1], (-count).mul_add(HALF_PI[0], x));
-    let square = rest * rest;
+    let rounded = x.mul_add(1.0 / HALF_PI[0], ROUNDING_SHIFT);
+    let count = rounded - ROUNDING_SHIFT;
+    let reduced = (-count).mul_add(HALF_PI[1], (-count).mul_add(HALF_PI[0], x));
+    let square = reduced * reduced;
     let sine = eval_polynomial(
         square,
         &[-0.16666666641617742, 0.008333329384795673, -0.00019839334471740175, 2.718307944880311e-06],
     );
-    let sine = (rest * square).mul_add(sine, rest);
+    let sine = (reduced * square).mul_add(sine, reduced);
     let cosine = eval_polynomial(
         square,
         &[1.0, -0.49999999725260896, 0.0416666233329444, -0.0013886763910153591, 2.4390451971538383e-05],
@@ -280,14 +280,14 @@ pub(crate) fn cos_f32(x: f32) -> f32 {
 /// Sine and cosine, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 pub(crate) fn sin_cos_f32(x: f32) -> (f32, f32) {
-    let (sine, cosine) = sin_cos_short(x);
+    let (sine, cosine) = sin_cos_low_precision(x);
     (if x == 0.0 { x } else { sine as f32 }, cosine as f32)
 }
 
 /// The tangent, for magnitudes up to [`TRIG_MAX`].
 #[inline(always)]
 pub(crate) fn tan_f32(x: f32) -> f32 {
-    let (sine, cosine) = sin_cos_short(x);
+    let (sine, cosine) = sin_cos_low_precision(x);
     if x == 0.0 { x } else { (sine / cosine) as f32 }
 }
 
@@ -295,12 +295,12 @@ pub(crate) fn tan_f32(x: f32) -> f32 {
 #[inline(always)]
 pub(crate) fn exp_f32(x: f32) -> f32 {
     let x = f64::from(x);
-    let near = if x > 100.0 { 100.0 } else { x };
-    let near = if near < -110.0 { -110.0 } else { near };
-    let rounded = near.mul_add(LOG2_E, ROUNDER);
-    let rest = (-(rounded - ROUNDER)).mul_add(LN_2, near);
+    let clamped = if x > 100.0 { 100.0 } else { x };
+    let clamped = if clamped < -110.0 { -110.0 } else { clamped };
+    let rounded = clamped.mul_add(LOG2_E, ROUNDING_SHIFT);
+    let reduced = (-(rounded - ROUNDING_SHIFT)).mul_add(LN_2, clamped);
     let power = eval_polynomial(
-        rest,
+        reduced,
         &[
             1.0,
             1.0,
@@ -311,7 +311,7 @@ pub(crate) fn exp_f32(x: f32) -> f32 {
             0.0013950455361058628,
         ],
     );
-    let exponent = rounded.to_bits().wrapping_sub(ROUNDER.to_bits()).wrapping_add(1023);
+    let exponent = rounded.to_bits().wrapping_sub(ROUNDING_SHIFT.to_bits()).wrapping_add(1023);
     (power * f64::from_bits(exponent << 52)) as f32
 }
 
@@ -322,7 +322,7 @@ pub(crate) fn ln_f32(x: f32) -> f32 {
     let (f, exponent) = split_float(x);
     let ratio = f / (2.0 + f);
     let series = eval_polynomial(ratio * ratio, &[2.0, 0.6666677633993742, 0.399775429378456, 0.298717577036243]);
-    ln_or_limit(x, exponent.mul_add(LN_2, ratio * series)) as f32
+    ln_with_special_cases(x, exponent.mul_add(LN_2, ratio * series)) as f32
 }
 
 /// Defines a function over a tile. Elements above [`TRIG_MAX`] fall back to libm individually, so a result never

@@ -37,15 +37,15 @@ pub(super) fn exp_m1(z: Complex64) -> Complex64 {
 }
 
 pub(super) fn ln(z: Complex64) -> Complex64 {
-    let length = z.norm();
-    let re = if (0.5..2.0).contains(&length) {
+    let modulus = z.norm();
+    let re = if (0.5..2.0).contains(&modulus) {
         // The squared modulus is near 1, so the rounding errors of the squares matter.
         let (large, small) = (z.re.abs().max(z.im.abs()), z.re.abs().min(z.im.abs()));
         let squares = [large * large, small * small];
-        let lost = large.mul_add(large, -squares[0]) + small.mul_add(small, -squares[1]);
-        (squares[0] - 1.0 + squares[1] + lost).ln_1p() / 2.0
+        let rounding_error = large.mul_add(large, -squares[0]) + small.mul_add(small, -squares[1]);
+        (squares[0] - 1.0 + squares[1] + rounding_error).ln_1p() / 2.0
     } else {
-        length.ln()
+        modulus.ln()
     };
     Complex64::new(re, z.im.atan2(z.re))
 }
@@ -116,8 +116,8 @@ pub(super) fn tanh(z: Complex64) -> Complex64 {
     }
     let (tan, sinh) = (z.im.tan(), z.re.sinh());
     let slope = 1.0 + tan * tan;
-    let below = 1.0 + slope * sinh * sinh;
-    Complex64::new(slope * (1.0 + sinh * sinh).sqrt() * sinh / below, tan / below)
+    let denominator = 1.0 + slope * sinh * sinh;
+    Complex64::new(slope * (1.0 + sinh * sinh).sqrt() * sinh / denominator, tan / denominator)
 }
 
 pub(super) fn sin(z: Complex64) -> Complex64 {
@@ -141,26 +141,26 @@ pub(super) fn asin(z: Complex64) -> Complex64 {
     if z.re.is_infinite() || z.im.is_infinite() {
         return Complex64::new(z.re.atan2(z.im.abs()), f64::INFINITY.copysign(z.im));
     }
-    let (below, above) = roots(z);
-    Complex64::new(z.re.atan2((below * above).re), (below.conj() * above).im.asinh())
+    let (root_minus, root_plus) = roots(z);
+    Complex64::new(z.re.atan2((root_minus * root_plus).re), (root_minus.conj() * root_plus).im.asinh())
 }
 
 pub(super) fn acos(z: Complex64) -> Complex64 {
     if z.re.is_infinite() || z.im.is_infinite() {
         return Complex64::new(z.im.abs().atan2(z.re), f64::INFINITY.copysign(-z.im));
     }
-    let (below, above) = roots(z);
-    Complex64::new(2.0 * below.re.atan2(above.re), (above.conj() * below).im.asinh())
+    let (root_minus, root_plus) = roots(z);
+    Complex64::new(2.0 * root_minus.re.atan2(root_plus.re), (root_plus.conj() * root_minus).im.asinh())
 }
 
 pub(super) fn atanh(z: Complex64) -> Complex64 {
     if z.re.is_infinite() || z.im.is_infinite() {
         return Complex64::new(0.0_f64.copysign(z.re), FRAC_PI_2.copysign(z.im));
     }
-    let (re, rest) = (z.re.abs(), 1.0 - z.re.abs());
-    let length = (4.0 * re / (rest * rest + z.im * z.im)).ln_1p() / 4.0;
-    let angle = (2.0 * z.im).atan2(rest * (1.0 + re) - z.im * z.im) / 2.0;
-    Complex64::new(length.copysign(z.re), angle)
+    let (re, one_minus_re) = (z.re.abs(), 1.0 - z.re.abs());
+    let real_part = (4.0 * re / (one_minus_re * one_minus_re + z.im * z.im)).ln_1p() / 4.0;
+    let angle = (2.0 * z.im).atan2(one_minus_re * (1.0 + re) - z.im * z.im) / 2.0;
+    Complex64::new(real_part.copysign(z.re), angle)
 }
 
 pub(super) fn asinh(z: Complex64) -> Complex64 {

@@ -10,14 +10,14 @@ pub(crate) fn cast(from: DType, to: DType) -> Loop {
     // An integer cast yields the same bits for a signed and an unsigned target.
     let to = if from.is_inexact() { to } else { unsigned(to) };
     match from {
-        DType::Bool | DType::UInt8 => of_integer::<u8>(to),
-        DType::UInt16 => of_integer::<u16>(to),
-        DType::UInt32 => of_integer::<u32>(to),
-        DType::UInt64 => of_integer::<u64>(to),
-        DType::Int8 => of_integer::<i8>(to),
-        DType::Int16 => of_integer::<i16>(to),
-        DType::Int32 => of_integer::<i32>(to),
-        DType::Int64 => of_integer::<i64>(to),
+        DType::Bool | DType::UInt8 => integer_cast_loop::<u8>(to),
+        DType::UInt16 => integer_cast_loop::<u16>(to),
+        DType::UInt32 => integer_cast_loop::<u32>(to),
+        DType::UInt64 => integer_cast_loop::<u64>(to),
+        DType::Int8 => integer_cast_loop::<i8>(to),
+        DType::Int16 => integer_cast_loop::<i16>(to),
+        DType::Int32 => integer_cast_loop::<i32>(to),
+        DType::Int64 => integer_cast_loop::<i64>(to),
         DType::Float32 => with_element!(to, T => convert::<f32, T> as Loop),
         DType::Float64 => with_element!(to, T => convert::<f64, T> as Loop),
         DType::Complex64 => with_element!(to, T => convert_complex::<Complex32, T> as Loop),
@@ -36,7 +36,7 @@ pub(crate) fn unsigned(dtype: DType) -> DType {
     }
 }
 
-fn of_integer<T: Element>(to: DType) -> Loop {
+fn integer_cast_loop<T: Element>(to: DType) -> Loop {
     match to {
         DType::Bool => convert::<T, bool>,
         DType::UInt8 => convert::<T, u8>,

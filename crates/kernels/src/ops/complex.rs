@@ -89,16 +89,16 @@ macro_rules! complex {
             /// `a / |a|`.
             #[inline(always)]
             fn sign(a: $Complex) -> $Complex {
-                let length = a.norm();
-                if length == 0.0 {
+                let modulus = a.norm();
+                if modulus == 0.0 {
                     $Complex::default()
-                } else if length.is_infinite() {
+                } else if modulus.is_infinite() {
                     let part = |part: $Float| if part.is_infinite() { part.signum() } else { 0.0 };
                     let is_diagonal = a.re.is_infinite() && a.im.is_infinite();
-                    let none = $Complex::new($Float::NAN, $Float::NAN);
-                    if is_diagonal { none } else { $Complex::new(part(a.re), part(a.im)) }
+                    let nan = $Complex::new($Float::NAN, $Float::NAN);
+                    if is_diagonal { nan } else { $Complex::new(part(a.re), part(a.im)) }
                 } else {
-                    $Complex::new(a.re / length, a.im / length)
+                    $Complex::new(a.re / modulus, a.im / modulus)
                 }
             }
         }

@@ -208,14 +208,14 @@ macro_rules! float {
             /// Python's `divmod`: the floored quotient, and the remainder with the sign of `b`.
             #[inline(always)]
             fn div_mod(a: $Float, b: $Float) -> ($Float, $Float) {
-                let rest = a % b;
-                let quotient = (a - rest) / b;
-                if rest == 0.0 {
+                let modulo = a % b;
+                let quotient = (a - modulo) / b;
+                if modulo == 0.0 {
                     (quotient, (0.0 as $Float).copysign(b))
-                } else if (rest < 0.0) != (b < 0.0) {
-                    (quotient - 1.0, rest + b)
+                } else if (modulo < 0.0) != (b < 0.0) {
+                    (quotient - 1.0, modulo + b)
                 } else {
-                    (quotient, rest)
+                    (quotient, modulo)
                 }
             }
 
@@ -248,27 +248,27 @@ macro_rules! float {
                 }
             }
 
-            /// The library's function overflows for the largest numbers.
+            /// The standard library's `asinh` overflows for the largest numbers.
             fn asinh(a: $Float) -> $Float {
                 const LARGE: $Float = 1e10;
                 if a.abs() > LARGE { (a.abs().ln() + std::$Float::consts::LN_2).copysign(a) } else { a.asinh() }
             }
 
-            /// The library's function loses bits near 1.
+            /// The standard library's `acosh` loses precision near 1.
             fn acosh(a: $Float) -> $Float {
                 const LARGE: $Float = 1e10;
-                let more = a - 1.0;
+                let excess = a - 1.0;
                 if a > LARGE {
                     a.ln() + std::$Float::consts::LN_2
                 } else {
-                    (more + more.sqrt() * (more + 2.0).sqrt()).ln_1p()
+                    (excess + excess.sqrt() * (excess + 2.0).sqrt()).ln_1p()
                 }
             }
 
-            /// The library's function loses bits near -1.
+            /// The standard library's `atanh` loses precision near -1.
             fn atanh(a: $Float) -> $Float {
-                let size = a.abs();
-                ((2.0 * size / (1.0 - size)).ln_1p() / 2.0).copysign(a)
+                let magnitude = a.abs();
+                ((2.0 * magnitude / (1.0 - magnitude)).ln_1p() / 2.0).copysign(a)
             }
 
             #[inline(always)]

@@ -18,7 +18,7 @@ pub(super) fn find_loop(op: Op, dtype: DType) -> Option<Loop> {
 }
 
 /// Operations that depend on signedness.
-macro_rules! ordered {
+macro_rules! sign_dependent_loop {
     ($op:expr, $Int:ident, $Bits:ident) => {
         match $op {
             Op::Min => simd_loop!(|a: $Int, b: $Int| a.min(b)),
@@ -26,8 +26,12 @@ macro_rules! ordered {
             Op::Lt => simd_loop!(|a: $Int, b: $Int| u8::from(a < b)),
             Op::Le => simd_loop!(|a: $Int, b: $Int| u8::from(a <= b)),
             Op::Shr => simd_loop!(|a: $Int, b: $Int| {
-                let all = $Int::BITS as $Bits;
-                if (b as $Bits) < all { a >> (b as $Bits) } else { a >> (all / 2) >> (all / 2 - 1) >> 1 }
+                let bit_width = $Int::BITS as $Bits;
+                if (b as $Bits) < bit_width {
+                    a >> (b as $Bits)
+                } else {
+                    a >> (bit_width / 2) >> (bit_width / 2 - 1) >> 1
+                }
             }),
             _ => return None,
         }
@@ -53,7 +57,7 @@ macro_rules! unsigned {
                 Op::Rem => scalar_loop!(|a: $Int, b: $Int| a.checked_rem(b).unwrap_or(0)),
                 Op::Pow => scalar_loop!(|a: $Int, b: $Int| power(a, b.into(), 1, $Int::wrapping_mul)),
                 Op::Sign => simd_loop!(|a: $Int| a.min(1)),
-                _ => ordered!(op, $Int, $Int),
+                _ => sign_dependent_loop!(op, $Int, $Int),
             })
         })*
     };
@@ -74,14 +78,14 @@ macro_rules! signed {
                     0
                 } else {
                     let quotient = a.wrapping_div(b);
-                    let rest = a.wrapping_rem(b);
-                    quotient.wrapping_sub((rest != 0 && (rest < 0) != (b < 0)).into())
+                    let remainder = a.wrapping_rem(b);
+                    quotient.wrapping_sub((remainder != 0 && (remainder < 0) != (b < 0)).into())
                 }),
                 Op::Rem => scalar_loop!(|a: $Int, b: $Int| if b == 0 {
                     0
                 } else {
-                    let rest = a.wrapping_rem(b);
-                    if rest != 0 && (rest < 0) != (b < 0) { rest + b } else { rest }
+                    let remainder = a.wrapping_rem(b);
+                    if remainder != 0 && (remainder < 0) != (b < 0) { remainder + b } else { remainder }
                 }),
                 Op::Pow => scalar_loop!(|a: $Int, b: $Int| match (a, u64::try_from(b)) {
                     (_, Ok(exponent)) => power(a, exponent, 1, $Int::wrapping_mul),
@@ -91,7 +95,7 @@ macro_rules! signed {
                 }),
                 Op::Abs => simd_loop!(|a: $Int| a.wrapping_abs()),
                 Op::Sign => simd_loop!(|a: $Int| a.signum()),
-                _ => ordered!(op, $Int, $Bits),
+                _ => sign_dependent_loop!(op, $Int, $Bits),
             })
         })*
     };
@@ -106,13 +110,13 @@ signed! {
 
 /// `base` to the power of `exponent`, by squaring.
 #[inline(always)]
-pub(super) fn power<T: Copy>(mut base: T, mut exponent: u64, one: T, times: impl Fn(T, T) -> T) -> T {
+pub(super) fn power<T: Copy>(mut base: T, mut exponent: u64, one: T, multiply: impl Fn(T, T) -> T) -> T {
     let mut product = one;
     while exponent > 0 {
         if exponent & 1 == 1 {
-            product = times(product, base);
+            product = multiply(product, base);
         }
-        base = times(base, base);
+        base = multiply(base, base);
         exponent >>= 1;
     }
     product

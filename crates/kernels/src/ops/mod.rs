@@ -33,7 +33,7 @@ pub(crate) use transpose::{to_column_major, transpose};
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SimdLevel {
     /// The baseline of the target architecture.
-    Common,
+    Baseline,
     /// AVX2 and FMA.
     #[cfg(target_arch = "x86_64")]
     V3(pulp::x86::V3),
@@ -46,14 +46,14 @@ impl SimdLevel {
         if let Some(v3) = pulp::x86::V3::try_new() {
             return SimdLevel::V3(v3);
         }
-        SimdLevel::Common
+        SimdLevel::Baseline
     }
 
     /// Calls `work`, which is compiled once per instruction set. It and everything it calls must be inlined.
     #[inline(always)]
     pub(crate) fn run<R>(self, work: impl FnOnce() -> R) -> R {
         match self {
-            SimdLevel::Common => work(),
+            SimdLevel::Baseline => work(),
             #[cfg(target_arch = "x86_64")]
             SimdLevel::V3(v3) => v3.vectorize(work),
         }
@@ -303,5 +303,5 @@ pub(crate) use with_bits;
 
 /// The loop for NumPy's `where`.
 fn select(dtype: DType) -> Loop {
-    with_bits!(dtype, Bits => simd_loop!(|mask: u8, yes: Bits, no: Bits| if mask != 0 { yes } else { no }))
+    with_bits!(dtype, Bits => simd_loop!(|mask: u8, a: Bits, b: Bits| if mask != 0 { a } else { b }))
 }

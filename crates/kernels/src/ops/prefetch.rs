@@ -42,9 +42,9 @@ impl<'a> Prefetcher<'a> {
     /// Issues the prefetches for one block.
     #[inline(always)]
     pub(crate) fn prefetch_block(&mut self) {
-        let (now, later) = self.current.split_at(self.bytes_per_block.min(self.current.len()));
-        self.simd.prefetch(now);
-        self.current = if later.is_empty() { self.queued.pop().unwrap_or_default() } else { later };
+        let (head, tail) = self.current.split_at(self.bytes_per_block.min(self.current.len()));
+        self.simd.prefetch(head);
+        self.current = if tail.is_empty() { self.queued.pop().unwrap_or_default() } else { tail };
     }
 
     /// Issues the prefetches for `len` elements at once, for loops that do not interleave them.
@@ -63,10 +63,10 @@ mod tests {
         let mut prefetcher = Prefetcher::new(100);
         prefetcher.push(&memory[..50]);
         prefetcher.push(&memory);
-        let left = [(); 4].map(|()| {
+        let remaining = [(); 4].map(|()| {
             prefetcher.prefetch_block();
             prefetcher.current.len()
         });
-        assert_eq!(left, [172, 44, 50, 0]);
+        assert_eq!(remaining, [172, 44, 50, 0]);
     }
 }

@@ -221,23 +221,23 @@ fn complex(op: Op, a: Complex64, b: Complex64) -> Scalar {
 }
 
 /// True if two numbers agree within `ulps`, relative to the larger component. NaN equals NaN.
-pub(crate) fn is_near(found: Scalar, expected: Scalar, ulps: f64) -> bool {
-    let epsilon = match found.dtype().part() {
+pub(crate) fn is_near(actual: Scalar, expected: Scalar, ulps: f64) -> bool {
+    let epsilon = match actual.dtype().part() {
         DType::Float32 => f64::from(f32::EPSILON),
         _ => f64::EPSILON,
     };
-    if found.dtype() != expected.dtype() {
+    if actual.dtype() != expected.dtype() {
         return false;
     }
-    if !found.dtype().is_inexact() {
-        return found == expected;
+    if !actual.dtype().is_inexact() {
+        return actual == expected;
     }
-    let (found, expected) = (found.get::<Complex64>(), expected.get::<Complex64>());
-    let size = expected.re.abs().max(expected.im.abs());
-    let is_near = |found: f64, expected: f64| {
-        found == expected
-            || (found.is_nan() && expected.is_nan())
-            || (found - expected).abs() <= ulps * epsilon * size.max(f64::MIN_POSITIVE)
+    let (actual, expected) = (actual.get::<Complex64>(), expected.get::<Complex64>());
+    let magnitude = expected.re.abs().max(expected.im.abs());
+    let is_near = |actual: f64, expected: f64| {
+        actual == expected
+            || (actual.is_nan() && expected.is_nan())
+            || (actual - expected).abs() <= ulps * epsilon * magnitude.max(f64::MIN_POSITIVE)
     };
-    is_near(found.re, expected.re) && is_near(found.im, expected.im)
+    is_near(actual.re, expected.re) && is_near(actual.im, expected.im)
 }

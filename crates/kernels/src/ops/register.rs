@@ -7,7 +7,7 @@ const SPACING: usize = PAGE / 4;
 /// A buffer for one tile, aligned to a cache line.
 ///
 /// A load stalls behind a pending store to the same offset in another page (4K aliasing). Registers that a loop uses
-/// together therefore have different numbers, which give them distant page offsets. None is near the start of a page,
+/// together therefore have different indices, which give them distant page offsets. None is near the start of a page,
 /// where large allocations begin.
 #[derive(Debug, Default)]
 pub(crate) struct Register {
@@ -17,10 +17,10 @@ pub(crate) struct Register {
 }
 
 impl Register {
-    /// Allocates `len` bytes for the register with this number.
-    pub(crate) fn new(len: usize, number: usize) -> Register {
+    /// Allocates `len` bytes for the register with this index.
+    pub(crate) fn new(len: usize, index: usize) -> Register {
         let memory = vec![0; len + PAGE];
-        let offset = (number % (PAGE / SPACING - 1) + 1) * SPACING;
+        let offset = (index % (PAGE / SPACING - 1) + 1) * SPACING;
         let start = memory.as_ptr().wrapping_sub(offset).align_offset(PAGE).min(PAGE);
         Register { memory, start, len }
     }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn adjacent_registers_have_distant_page_offsets() {
-        let registers = [0, 1, 2].map(|number| Register::new(100, number));
+        let registers = [0, 1, 2].map(|index| Register::new(100, index));
         let offsets = registers.each_ref().map(|register| register.bytes().as_ptr().addr() % PAGE);
         assert_eq!(offsets, [SPACING, 2 * SPACING, 3 * SPACING]);
     }

@@ -17,7 +17,7 @@ fn transpose_bits<T: Pod>(simd: SimdLevel, memory: &[T], step: usize, cols: usiz
     /// from the cache before they are read.
     const PREFETCH_ROWS: usize = 2 * BATCH_ROWS;
     let len = out.len() / cols;
-    let row = |number: usize| memory.get(number * step..).unwrap_or_default();
+    let row = |index: usize| memory.get(index * step..).unwrap_or_default();
     for col in (0..cols).step_by(BATCH_ROWS) {
         for ahead in col + PREFETCH_ROWS..col + PREFETCH_ROWS + BATCH_ROWS {
             let row = row(ahead);
@@ -29,9 +29,9 @@ fn transpose_bits<T: Pod>(simd: SimdLevel, memory: &[T], step: usize, cols: usiz
             }
             return;
         }
-        let rows: [&[T]; BATCH_ROWS] = std::array::from_fn(|at| &row(col + at)[..len]);
-        for (at, out) in out.chunks_exact_mut(cols).enumerate() {
-            out[col..col + BATCH_ROWS].iter_mut().zip(rows).for_each(|(out, row)| *out = row[at]);
+        let rows: [&[T]; BATCH_ROWS] = std::array::from_fn(|offset| &row(col + offset)[..len]);
+        for (offset, out) in out.chunks_exact_mut(cols).enumerate() {
+            out[col..col + BATCH_ROWS].iter_mut().zip(rows).for_each(|(out, row)| *out = row[offset]);
         }
     }
 }

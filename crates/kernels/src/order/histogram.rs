@@ -65,8 +65,8 @@ impl Weights {
         let Some(weights) = weights else { return Ok(Weights(None)) };
         if weights.shape() != elements.shape() {
             let (found, expected) = (weights.shape(), elements.shape());
-            let text = format!("weights of shape {found:?} do not fit elements of shape {expected:?}");
-            return Err(KernelError::Argument(text));
+            let message = format!("weights of shape {found:?} do not fit elements of shape {expected:?}");
+            return Err(KernelError::Argument(message));
         }
         if weights.dtype().kind() == Kind::Complex {
             return Err(KernelError::NoReduction { reduction, dtype: weights.dtype() });

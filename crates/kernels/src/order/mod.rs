@@ -72,16 +72,16 @@ pub fn largest(chunk: &Chunk, axis: usize, count: usize) -> Result<Chunk, Kernel
     let count = count.min(len);
     with_element!(chunk.dtype(), T => {
         let mut elements = to_vec::<T>(&lanes.chunk)?;
-        let mut found = Vec::with_capacity(elements.len() / lanes.len() * count);
+        let mut top_elements = Vec::with_capacity(elements.len() / lanes.len() * count);
         for lane in elements.chunks_mut(lanes.len()).filter(|_| count > 0) {
             if count < len {
                 lane.select_nth_unstable_by_key(len - count, |element| <T as SortKey>::key(*element));
             }
             let top = &mut lane[len - count..];
             <T as SortKey>::sort(top, false);
-            found.extend(top.iter().rev());
+            top_elements.extend(top.iter().rev());
         }
-        lanes.finish::<T>(count, found)
+        lanes.finish::<T>(count, top_elements)
     })
 }
 
@@ -132,8 +132,8 @@ pub fn search_sorted(sorted: &Chunk, values: &Chunk, is_right: bool) -> Result<C
 /// If the shapes differ, or the mask is not of `bool`.
 pub fn compress(chunk: &Chunk, mask: &Chunk) -> Result<Chunk, KernelError> {
     if chunk.shape() != mask.shape() {
-        let text = format!("a mask of shape {:?} does not fit elements of shape {:?}", mask.shape(), chunk.shape());
-        return Err(KernelError::Argument(text));
+        let message = format!("a mask of shape {:?} does not fit elements of shape {:?}", mask.shape(), chunk.shape());
+        return Err(KernelError::Argument(message));
     }
     let (chunk, mask) = (chunk.to_contiguous(), mask.to_contiguous());
     let mask = contiguous_slice::<bool>(&mask)?;

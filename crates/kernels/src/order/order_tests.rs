@@ -44,23 +44,23 @@ fn sorting_is_stable_along_any_axis() {
         let is_descending = rng.below(2) == 1;
         for (axis, len) in view.shape().iter().enumerate() {
             let sorted = sort(&view, axis, is_descending).unwrap();
-            let order_of = argsort(&view, axis, is_descending).unwrap();
+            let sort_indices = argsort(&view, axis, is_descending).unwrap();
             let top = largest(&view, axis, 3).unwrap();
-            assert_eq!((sorted.shape(), order_of.shape()), (view.shape(), view.shape()));
+            assert_eq!((sorted.shape(), sort_indices.shape()), (view.shape(), view.shape()));
             assert_eq!(top.shape()[axis], *len.min(&3));
             for index in all_indices(view.shape()).into_iter().filter(|index| index[axis] == 0) {
-                let own = lane(&view, axis, &index);
-                let mut expected: Vec<i64> = (0..own.len() as i64).collect();
+                let values = lane(&view, axis, &index);
+                let mut expected: Vec<i64> = (0..values.len() as i64).collect();
                 expected.sort_by(|one, other| {
-                    let order = order(&own[*one as usize], &own[*other as usize]);
+                    let order = order(&values[*one as usize], &values[*other as usize]);
                     if is_descending { order.reverse() } else { order }
                 });
-                let found: Vec<i64> = lane(&order_of, axis, &index).iter().map(|index| index.get()).collect();
-                assert_eq!(found, expected, "round {round}: {own:?}");
-                let is_equal = |(one, other): (&Scalar, &i64)| order(one, &own[*other as usize]).is_eq();
-                assert!(lane(&sorted, axis, &index).iter().zip(&expected).all(is_equal), "round {round}: {own:?}");
+                let found: Vec<i64> = lane(&sort_indices, axis, &index).iter().map(|index| index.get()).collect();
+                assert_eq!(found, expected, "round {round}: {values:?}");
+                let is_equal = |(one, other): (&Scalar, &i64)| order(one, &values[*other as usize]).is_eq();
+                assert!(lane(&sorted, axis, &index).iter().zip(&expected).all(is_equal), "round {round}: {values:?}");
                 if !is_descending {
-                    assert!(lane(&top, axis, &index).iter().zip(expected.iter().rev()).all(is_equal), "{own:?}");
+                    assert!(lane(&top, axis, &index).iter().zip(expected.iter().rev()).all(is_equal), "{values:?}");
                 }
             }
         }
@@ -163,12 +163,12 @@ fn quantiles_interpolate_linearly() {
     // Many quantiles take the sorting path, and few take quickselect.
     let mut rng = TestRng(10);
     let lane = floats(&(0..81).map(|_| rng.below(1000) as f64).collect::<Vec<_>>());
-    let parts: Vec<f64> = (0..=16).map(|part| f64::from(part) / 16.0).collect();
-    let together = elements::<f64>(&quantiles(&lane, 0, &parts, false).unwrap());
+    let probabilities: Vec<f64> = (0..=16).map(|q| f64::from(q) / 16.0).collect();
+    let batched = elements::<f64>(&quantiles(&lane, 0, &probabilities, false).unwrap());
     let sorted = elements::<f64>(&sort(&lane, 0, false).unwrap());
-    for (number, part) in parts.iter().enumerate() {
-        assert_eq!(elements::<f64>(&quantiles(&lane, 0, &[*part], false).unwrap()), [together[number]]);
-        assert_eq!(together[number], sorted[number * 5]);
+    for (number, q) in probabilities.iter().enumerate() {
+        assert_eq!(elements::<f64>(&quantiles(&lane, 0, &[*q], false).unwrap()), [batched[number]]);
+        assert_eq!(batched[number], sorted[number * 5]);
     }
 }
 

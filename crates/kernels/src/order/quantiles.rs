@@ -8,43 +8,43 @@ use crate::{Chunk, DType, Element, KernelError, Kind, with_element};
 /// With at least this many quantiles, a lane is fully sorted instead of using quickselect.
 const FULL_SORT_MIN: usize = 8;
 
-/// The quantiles `at`, each between 0 and 1, along an axis, with linear interpolation. The axis gets the length of
-/// `at`. The result is `float32` for `float32`, else `float64`.
+/// The quantiles `probabilities`, each between 0 and 1, along an axis, with linear interpolation. The axis gets the
+/// length of `probabilities`. The result is `float32` for `float32`, else `float64`.
 ///
 /// An empty lane yields NaN, as does a lane that contains NaN unless `skips_nan`.
 ///
 /// # Errors
 /// If the axis does not exist, the elements are complex, or a quantile is not between 0 and 1.
-pub fn quantiles(chunk: &Chunk, axis: usize, at: &[f64], skips_nan: bool) -> Result<Chunk, KernelError> {
+pub fn quantiles(chunk: &Chunk, axis: usize, probabilities: &[f64], skips_nan: bool) -> Result<Chunk, KernelError> {
     if chunk.dtype().kind() == Kind::Complex {
         return Err(KernelError::NoReduction { reduction: "quantile", dtype: chunk.dtype() });
     }
-    if let Some(wrong) = at.iter().find(|q| !(0.0..=1.0).contains(*q)) {
-        return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {wrong}")));
+    if let Some(invalid) = probabilities.iter().find(|q| !(0.0..=1.0).contains(*q)) {
+        return Err(KernelError::Argument(format!("a quantile must be between 0 and 1, not {invalid}")));
     }
     let lanes = Lanes::new(chunk, axis)?;
-    let mut order: Vec<usize> = (0..at.len()).collect();
-    order.sort_by(|one, other| at[*one].total_cmp(&at[*other]));
-    let mut found = vec![f64::NAN; lanes.count() * at.len()];
+    let mut order: Vec<usize> = (0..probabilities.len()).collect();
+    order.sort_by(|left, right| probabilities[*left].total_cmp(&probabilities[*right]));
+    let mut results = vec![f64::NAN; lanes.count() * probabilities.len()];
     let elements = lanes.chunk.to_contiguous();
     with_element!(chunk.dtype(), T => {
         let mut lane = Lane::default();
         let elements = contiguous_slice::<T>(&elements)?.chunks(lanes.len());
-        for (elements, found) in elements.zip(found.chunks_mut(at.len().max(1))) {
-            let numbers = elements.iter().map(|element| <T as Element>::of_stored(*element).cast::<f64>());
-            lane.fill(numbers, at.len() >= FULL_SORT_MIN);
+        for (elements, results) in elements.zip(results.chunks_mut(probabilities.len().max(1))) {
+            let values = elements.iter().map(|element| <T as Element>::of_stored(*element).cast::<f64>());
+            lane.fill(values, probabilities.len() >= FULL_SORT_MIN);
             if lane.keys.is_empty() || (lane.has_nan && !skips_nan) {
                 continue;
             }
-            for at_order in &order {
-                found[*at_order] = lane.quantile(at[*at_order]);
+            for index in &order {
+                results[*index] = lane.quantile(probabilities[*index]);
             }
         }
     });
     if chunk.dtype() == DType::Float32 {
-        return lanes.finish::<f32>(at.len(), found.into_iter().map(|value| value as f32).collect());
+        return lanes.finish::<f32>(probabilities.len(), results.into_iter().map(|value| value as f32).collect());
     }
-    lanes.finish::<f64>(at.len(), found)
+    lanes.finish::<f64>(probabilities.len(), results)
 }
 
 /// The elements of a lane without NaN.
@@ -74,12 +74,12 @@ impl Lane {
     /// The quantile `q`, which must not be below that of the previous call.
     fn quantile(&mut self, q: f64) -> f64 {
         let rank = q * (self.keys.len() - 1) as f64;
-        let below = rank.floor();
-        let (low, weight) = (self.nth(below as usize), rank - below);
+        let lower_rank = rank.floor();
+        let (low, weight) = (self.nth(lower_rank as usize), rank - lower_rank);
         if weight == 0.0 {
             return low;
         }
-        let high = self.nth(below as usize + 1);
+        let high = self.nth(lower_rank as usize + 1);
         if low == high {
             return low;
         }

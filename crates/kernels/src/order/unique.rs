@@ -7,14 +7,14 @@ use crate::{Chunk, KernelError, with_element};
 /// The unique values in ascending order, and their counts as `int64`. All NaN are equal, and so are -0.0 and 0.0.
 ///
 /// # Errors
-/// None that a chunk can cause.
+/// Never fails for a valid chunk.
 pub fn unique(chunk: &Chunk) -> Result<(Chunk, Chunk), KernelError> {
     with_element!(chunk.dtype(), T => {
         let mut elements = to_vec::<T>(chunk)?;
         elements.iter_mut().for_each(|element| *element = <T as SortKey>::canonical(*element));
         <T as SortKey>::sort(&mut elements, false);
-        let equal = elements.chunk_by(|one, next| <T as SortKey>::key(*one) == <T as SortKey>::key(*next));
-        let (values, counts) = equal.map(|equal| (equal[0], equal.len() as i64)).collect::<(Vec<_>, Vec<_>)>();
+        let runs = elements.chunk_by(|previous, next| <T as SortKey>::key(*previous) == <T as SortKey>::key(*next));
+        let (values, counts) = runs.map(|run| (run[0], run.len() as i64)).collect::<(Vec<_>, Vec<_>)>();
         Ok((Chunk::new::<T>(&[values.len()], values)?, Chunk::new::<i64>(&[counts.len()], counts)?))
     })
 }
@@ -31,8 +31,8 @@ pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), Kernel
         let mut entries = Vec::with_capacity(parts.iter().map(|(values, _)| values.len()).sum());
         for (values, counts) in parts {
             if values.shape() != counts.shape() {
-                let text = format!("{} elements do not fit {} counts", values.len(), counts.len());
-                return Err(KernelError::Argument(text));
+                let message = format!("{} elements do not fit {} counts", values.len(), counts.len());
+                return Err(KernelError::Argument(message));
             }
             let (values, counts) = (values.to_contiguous(), counts.to_contiguous());
             let (values, counts) = (contiguous_slice::<T>(&values)?, contiguous_slice::<i64>(&counts)?);
@@ -40,8 +40,8 @@ pub fn merge_unique(parts: &[(&Chunk, &Chunk)]) -> Result<(Chunk, Chunk), Kernel
         }
         // The stable sort exploits that each part is already sorted.
         entries.sort_by_key(|(value, _)| <T as SortKey>::key(*value));
-        let equal = entries.chunk_by(|(one, _), (next, _)| <T as SortKey>::key(*one) == <T as SortKey>::key(*next));
-        let sums = equal.map(|equal| (equal[0].0, equal.iter().map(|(_, count)| count).sum::<i64>()));
+        let runs = entries.chunk_by(|(a, _), (b, _)| <T as SortKey>::key(*a) == <T as SortKey>::key(*b));
+        let sums = runs.map(|run| (run[0].0, run.iter().map(|(_, count)| count).sum::<i64>()));
         let (values, counts) = sums.collect::<(Vec<_>, Vec<_>)>();
         Ok((Chunk::new::<T>(&[values.len()], values)?, Chunk::new::<i64>(&[counts.len()], counts)?))
     })

@@ -11,9 +11,9 @@ const REJECTION_MEAN_MIN: f64 = 10.0;
 #[inline(always)]
 pub(super) fn integers(run: CounterRun, (low, high): (i64, i64), out: &mut [i64]) {
     // The result is the high half of `word * range`. To avoid bias, words are rejected if the low half is below
-    // `surplus`.
+    // `threshold`.
     let range = high.wrapping_sub(low) as u64;
-    let surplus = range.wrapping_neg().checked_rem(range).unwrap_or(0);
+    let threshold = range.wrapping_neg().checked_rem(range).unwrap_or(0);
     let product = |word: u64| u128::from(word) * u128::from(range);
     run.fill_by_pairs(
         out,
@@ -24,29 +24,29 @@ pub(super) fn integers(run: CounterRun, (low, high): (i64, i64), out: &mut [i64]
     for out in out {
         let mut scaled = product(*out as u64);
         let mut stream = 0;
-        while (scaled as u64) < surplus {
+        while (scaled as u64) < threshold {
             stream += 1;
             scaled = product(element.words(stream).0);
         }
-        element = element.after(1);
+        element = element.skip(1);
         *out = low.wrapping_add((scaled >> 64) as i64);
     }
 }
 
 /// Samples from the geometric distribution.
 #[inline(always)]
-pub(super) fn geometric(run: CounterRun, chance: f64, out: &mut [i64]) {
-    let scale = 1.0 / ln_1p(-chance);
+pub(super) fn geometric(run: CounterRun, probability: f64, out: &mut [i64]) {
+    let scale = 1.0 / ln_1p(-probability);
     run.fill_by_pairs(
         out,
         #[inline(always)]
-        |a, b| (trials_up_to(a, scale), trials_up_to(b, scale)),
+        |a, b| (geometric_sample(a, scale), geometric_sample(b, scale)),
     );
 }
 
 /// The number of trials up to the first success, where `scale` is `1 / ln(1 - p)`.
 #[inline(always)]
-fn trials_up_to(word: u64, scale: f64) -> i64 {
+fn geometric_sample(word: u64, scale: f64) -> i64 {
     (ln_normal(1.0 - unit_float(word)) * scale).ceil().max(1.0) as i64
 }
 
@@ -63,7 +63,7 @@ pub(super) fn poisson(run: CounterRun, mean: f64, out: &mut [i64]) {
         width,
         tail: 0.02483 * width - 0.059,
         height: 1.1239 + 1.1328 / (width - 3.4),
-        inner: 0.9277 - 3.6224 / (width - 2.0),
+        squeeze: 0.9277 - 3.6224 / (width - 2.0),
     };
     hat.fill(
         run,
@@ -76,35 +76,37 @@ pub(super) fn poisson(run: CounterRun, mean: f64, out: &mut [i64]) {
 
 /// Samples from the binomial distribution.
 #[inline(always)]
-pub(super) fn binomial(run: CounterRun, (trials, chance): (i64, f64), out: &mut [i64]) {
+pub(super) fn binomial(run: CounterRun, (trials, probability): (i64, f64), out: &mut [i64]) {
     // Count the rarer outcome.
-    let rare = chance.min(1.0 - chance);
-    let (count, often) = (trials as f64, 1.0 - rare);
+    let rare = probability.min(1.0 - probability);
+    let (count, common) = (trials as f64, 1.0 - rare);
     let mean = count * rare;
     if mean < REJECTION_MEAN_MIN {
-        let ratio = rare / often;
-        let table = CdfTable::new(mean, exp_f64(count * ln_1p(-rare)), |at| (count - at + 1.0) / at * ratio);
+        let ratio = rare / common;
+        let table = CdfTable::new(mean, exp_f64(count * ln_1p(-rare)), |successes| {
+            (count - successes + 1.0) / successes * ratio
+        });
         table.fill(run, out);
     } else {
-        let deviation = (mean * often).sqrt();
+        let deviation = (mean * common).sqrt();
         let width = 1.15 + 2.53 * deviation;
-        let top = binomial_log_pmf(((count + 1.0) * rare).floor(), count, rare);
+        let log_pmf_at_mode = binomial_log_pmf(((count + 1.0) * rare).floor(), count, rare);
         let hat = RejectionHat {
             center: mean + 0.5,
             width,
             tail: 0.0248 * width + 0.01 * rare - 0.0873,
             height: (2.83 + 5.1 / width) * deviation,
-            inner: 0.92 - 4.2 / width,
+            squeeze: 0.92 - 4.2 / width,
         };
         hat.fill(
             run,
             out,
             count,
             #[inline(always)]
-            |at| binomial_log_pmf(at, count, rare) - top,
+            |successes| binomial_log_pmf(successes, count, rare) - log_pmf_at_mode,
         );
     }
-    if chance > 0.5 {
+    if probability > 0.5 {
         out.iter_mut().for_each(|out| *out = trials - *out);
     }
 }
@@ -117,9 +119,9 @@ fn poisson_log_pmf(count: f64, mean: f64) -> f64 {
 
 /// The log probability mass of the binomial distribution, up to an additive constant.
 #[inline(always)]
-fn binomial_log_pmf(successes: f64, trials: f64, chance: f64) -> f64 {
+fn binomial_log_pmf(successes: f64, trials: f64, probability: f64) -> f64 {
     let failures = trials - successes;
-    let deviances = deviance(successes, trials * chance) + deviance(failures, trials * (1.0 - chance));
+    let deviances = deviance(successes, trials * probability) + deviance(failures, trials * (1.0 - probability));
     -deviances - stirling_remainder(successes) - stirling_remainder(failures)
 }
 
@@ -131,16 +133,16 @@ impl CdfTable {
     #[inline(always)]
     fn new(mean: f64, first: f64, ratio: impl Fn(f64) -> f64) -> CdfTable {
         let mut sums = [f64::INFINITY; 64];
-        let (mut chance, mut sum) = (first, 0.0);
+        let (mut mass, mut sum) = (first, 0.0);
         for (count, entry) in sums.iter_mut().enumerate() {
             let count = count as f64;
             if count > 0.0 {
-                chance *= ratio(count);
+                mass *= ratio(count);
             }
-            if count > mean && chance < f64::EPSILON / 16.0 {
+            if count > mean && mass < f64::EPSILON / 16.0 {
                 break;
             }
-            sum += chance;
+            sum += mass;
             *entry = sum;
         }
         CdfTable(sums)
@@ -171,7 +173,7 @@ struct RejectionHat {
     tail: f64,
     height: f64,
     /// The squeeze: candidates near the center and below this height are always accepted.
-    inner: f64,
+    squeeze: f64,
 }
 
 impl RejectionHat {
@@ -180,10 +182,10 @@ impl RejectionHat {
     fn fill(&self, run: CounterRun, out: &mut [i64], max: f64, log_pmf: impl Fn(f64) -> f64) {
         let mut counts = [0.0; 64];
         for (block, out) in out.chunks_mut(counts.len()).enumerate() {
-            let done = block * counts.len();
+            let offset = block * counts.len();
             let counts = &mut counts[..out.len()];
             fill_by_rejection(
-                run.after(done),
+                run.skip(offset),
                 counts,
                 #[inline(always)]
                 |[a, b, c, d]| {
@@ -201,12 +203,12 @@ impl RejectionHat {
     #[inline(always)]
     fn attempt(&self, a: u64, b: u64, max: f64, log_pmf: &impl Fn(f64) -> f64) -> f64 {
         let (offset, height) = (unit_float(a) - 0.5, unit_float(b));
-        let end = 0.5 - offset.abs();
-        let count = ((2.0 * self.tail / end + self.width) * offset + self.center).floor();
-        if end >= 0.07 && height <= self.inner {
+        let edge_distance = 0.5 - offset.abs();
+        let count = ((2.0 * self.tail / edge_distance + self.width) * offset + self.center).floor();
+        if edge_distance >= 0.07 && height <= self.squeeze {
             return count;
         }
-        let scale = self.height / (self.tail / (end * end) + self.width);
+        let scale = self.height / (self.tail / (edge_distance * edge_distance) + self.width);
         let is_accepted = count >= 0.0 && count <= max && ln_f64(height * scale) <= log_pmf(count);
         if is_accepted { count } else { f64::NAN }
     }
@@ -244,8 +246,8 @@ fn stirling_remainder(count: f64) -> f64 {
         1.9690705693065629,
         2.0268062840554952,
     ];
-    if let Some(rest) = SMALL.get(count as usize) {
-        return *rest;
+    if let Some(remainder) = SMALL.get(count as usize) {
+        return *remainder;
     }
     // Stirling's series.
     let square = 1.0 / (count * count);

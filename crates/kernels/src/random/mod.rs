@@ -123,10 +123,10 @@ pub struct Source {
     pub steps: SmallVec<[i64; 4]>,
 }
 
-/// Generates the elements with the counters `number`, `number + step` and so on. The distribution must be validated,
+/// Generates the elements with the counters `counter`, `number + step` and so on. The distribution must be validated,
 /// and have dtype `float64`.
-pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64]) {
-    let (run, distribution) = (CounterRun { seed: source.seed, number, step }, source.distribution);
+pub(crate) fn fill_f64(source: &Source, counter: u64, step: i64, out: &mut [f64]) {
+    let (run, distribution) = (CounterRun { seed: source.seed, counter, step }, source.distribution);
     // Moving `out` makes the closure `FnOnce`. Other closures are called through a shim that is not inlined, and so not
     // vectorized.
     SimdLevel::detect().run(
@@ -139,8 +139,8 @@ pub(crate) fn fill_f64(source: &Source, number: u64, step: i64, out: &mut [f64])
 }
 
 /// Like [`fill_f64`], for distributions with dtype `int64`.
-pub(crate) fn fill_i64(source: &Source, number: u64, step: i64, out: &mut [i64]) {
-    let (run, distribution) = (CounterRun { seed: source.seed, number, step }, source.distribution);
+pub(crate) fn fill_i64(source: &Source, counter: u64, step: i64, out: &mut [i64]) {
+    let (run, distribution) = (CounterRun { seed: source.seed, counter, step }, source.distribution);
     SimdLevel::detect().run(
         #[inline(always)]
         move || {

@@ -2,7 +2,7 @@
 //! loops that fill slices from it.
 
 /// The batch size of [`CounterRun::fill_by_pairs`], in pairs.
-const PAIRS: usize = 64;
+const BATCH_PAIRS: usize = 64;
 
 /// Two random words for a counter. Streams with the same seed are independent.
 #[inline(always)]
@@ -12,8 +12,13 @@ pub(super) fn philox(counter: u64, stream: u64, seed: u64) -> (u64, u64) {
     let (mut a, mut b, mut c, mut d) = (counter, counter >> 32, stream, stream >> 32);
     let (mut key, mut other_key) = (seed as u32, (seed >> 32) as u32);
     for _ in 0..10 {
-        let (one, other) = ((a & LOW) * 0xD251_1F53, (c & LOW) * 0xCD9E_8D57);
-        (a, b, c, d) = ((other >> 32) ^ b ^ u64::from(key), other, (one >> 32) ^ d ^ u64::from(other_key), one);
+        let (product_a, product_c) = ((a & LOW) * 0xD251_1F53, (c & LOW) * 0xCD9E_8D57);
+        (a, b, c, d) = (
+            (product_c >> 32) ^ b ^ u64::from(key),
+            product_c,
+            (product_a >> 32) ^ d ^ u64::from(other_key),
+            product_a,
+        );
         key = key.wrapping_add(0x9E37_79B9);
         other_key = other_key.wrapping_add(0xBB67_AE85);
     }
@@ -32,21 +37,21 @@ pub(super) fn unit_float(word: u64) -> f64 {
 pub(super) struct CounterRun {
     pub(super) seed: u64,
     /// The counter of the first element.
-    pub(super) number: u64,
+    pub(super) counter: u64,
     pub(super) step: i64,
 }
 
 impl CounterRun {
     /// Skips `count` elements.
     #[inline(always)]
-    pub(super) fn after(self, count: usize) -> CounterRun {
-        CounterRun { number: self.number.wrapping_add_signed(self.step.wrapping_mul(count as i64)), ..self }
+    pub(super) fn skip(self, count: usize) -> CounterRun {
+        CounterRun { counter: self.counter.wrapping_add_signed(self.step.wrapping_mul(count as i64)), ..self }
     }
 
     /// Two random words that only the first element uses. Stream 0 is reserved for pairs of elements.
     #[inline(always)]
     pub(super) fn words(self, stream: u64) -> (u64, u64) {
-        philox(self.number, stream, self.seed)
+        philox(self.counter, stream, self.seed)
     }
 
     /// Fills `out`. `pair` maps the two words of counter `n` to the elements `2n` and `2n + 1`.
@@ -55,13 +60,13 @@ impl CounterRun {
         if self.step != 1 {
             return self.fill_strided(out, &pair);
         }
-        let (head, rest) = out.split_at_mut(out.len().min((self.number & 1) as usize));
+        let (head, rest) = out.split_at_mut(out.len().min((self.counter & 1) as usize));
         self.fill_strided(head, &pair);
-        let mut counter = self.after(head.len()).number >> 1;
+        let mut counter = self.skip(head.len()).counter >> 1;
         // A single combined loop would need too many registers to vectorize.
-        let (mut words, mut other_words) = ([0; PAIRS], [0; PAIRS]);
-        let (mut evens, mut odds) = ([T::default(); PAIRS], [T::default(); PAIRS]);
-        for out in rest.chunks_mut(2 * PAIRS) {
+        let (mut words, mut other_words) = ([0; BATCH_PAIRS], [0; BATCH_PAIRS]);
+        let (mut evens, mut odds) = ([T::default(); BATCH_PAIRS], [T::default(); BATCH_PAIRS]);
+        for out in rest.chunks_mut(2 * BATCH_PAIRS) {
             let count = out.len().div_ceil(2);
             let (words, other_words) = (&mut words[..count], &mut other_words[..count]);
             let (evens, odds) = (&mut evens[..count], &mut odds[..count]);
@@ -86,10 +91,10 @@ impl CounterRun {
     #[inline(always)]
     fn fill_strided<T: Copy>(mut self, out: &mut [T], pair: &impl Fn(u64, u64) -> (T, T)) {
         for out in out {
-            let (a, b) = philox(self.number >> 1, 0, self.seed);
+            let (a, b) = philox(self.counter >> 1, 0, self.seed);
             let (even, odd) = pair(a, b);
-            *out = if self.number & 1 == 0 { even } else { odd };
-            self = self.after(1);
+            *out = if self.counter & 1 == 0 { even } else { odd };
+            self = self.skip(1);
         }
     }
 }

@@ -1,17 +1,17 @@
 use super::philox::philox;
 use super::*;
 
-fn floats(distribution: Distribution, number: u64, step: i64, count: usize) -> Vec<f64> {
+fn floats(distribution: Distribution, counter: u64, step: i64, count: usize) -> Vec<f64> {
     let source = Source { seed: 42, distribution, start: 0, steps: SmallVec::new() };
     let mut out = vec![0.0; count];
-    fill_f64(&source, number, step, &mut out);
+    fill_f64(&source, counter, step, &mut out);
     out
 }
 
-fn integers(distribution: Distribution, number: u64, step: i64, count: usize) -> Vec<i64> {
+fn integers(distribution: Distribution, counter: u64, step: i64, count: usize) -> Vec<i64> {
     let source = Source { seed: 42, distribution, start: 0, steps: SmallVec::new() };
     let mut out = vec![0; count];
-    fill_i64(&source, number, step, &mut out);
+    fill_i64(&source, counter, step, &mut out);
     out
 }
 
@@ -47,17 +47,17 @@ fn philox_matches_the_known_answers() {
 #[test]
 fn an_element_does_not_depend_on_how_it_is_generated() {
     for distribution in FLOATS {
-        let whole = floats(distribution, 0, 1, 500);
-        for (number, step, count) in [(0, 1, 1), (1, 1, 301), (7, 1, 256), (2, 3, 100), (499, -7, 60), (5, 0, 3)] {
-            let expected: Vec<f64> = (0..count).map(|at| whole[(number + at * step) as usize]).collect();
-            assert_eq!(floats(distribution, number as u64, step, count as usize), expected, "{distribution:?}");
+        let full_sequence = floats(distribution, 0, 1, 500);
+        for (counter, step, count) in [(0, 1, 1), (1, 1, 301), (7, 1, 256), (2, 3, 100), (499, -7, 60), (5, 0, 3)] {
+            let expected: Vec<f64> = (0..count).map(|at| full_sequence[(counter + at * step) as usize]).collect();
+            assert_eq!(floats(distribution, counter as u64, step, count as usize), expected, "{distribution:?}");
         }
     }
     for distribution in INTEGERS {
-        let whole = integers(distribution, 0, 1, 500);
-        for (number, step, count) in [(0, 1, 1), (1, 1, 301), (7, 1, 256), (2, 3, 100), (499, -7, 60), (5, 0, 3)] {
-            let expected: Vec<i64> = (0..count).map(|at| whole[(number + at * step) as usize]).collect();
-            assert_eq!(integers(distribution, number as u64, step, count as usize), expected, "{distribution:?}");
+        let full_sequence = integers(distribution, 0, 1, 500);
+        for (counter, step, count) in [(0, 1, 1), (1, 1, 301), (7, 1, 256), (2, 3, 100), (499, -7, 60), (5, 0, 3)] {
+            let expected: Vec<i64> = (0..count).map(|at| full_sequence[(counter + at * step) as usize]).collect();
+            assert_eq!(integers(distribution, counter as u64, step, count as usize), expected, "{distribution:?}");
         }
     }
     assert_eq!(floats(Distribution::Uniform, u64::MAX, 1, 2)[1], floats(Distribution::Uniform, 0, 1, 1)[0]);
@@ -68,9 +68,9 @@ fn check_moments(values: &[f64], mean: f64, variance: f64, kurtosis: f64, name: 
     let count = values.len() as f64;
     let found = values.iter().sum::<f64>() / count;
     assert!((found - mean).abs() <= 5.0 * (variance / count).sqrt(), "{name}: mean {found}, not {mean}");
-    let spread = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count;
+    let sample_variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count;
     let error = variance * ((kurtosis - 1.0) / count).sqrt();
-    assert!((spread - variance).abs() <= 5.0 * error, "{name}: variance {spread}, not {variance}");
+    assert!((sample_variance - variance).abs() <= 5.0 * error, "{name}: variance {sample_variance}, not {variance}");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn integers_are_equally_likely_in_their_range() {
 
 #[test]
 fn invalid_parameters_are_rejected() {
-    let wrong = [
+    let invalid = [
         Distribution::Integers { low: 3, high: 3 },
         Distribution::Gamma { shape: -1.0 },
         Distribution::Gamma { shape: f64::INFINITY },
@@ -174,7 +174,7 @@ fn invalid_parameters_are_rejected() {
         Distribution::Binomial { trials: 1, chance: 1.1 },
         Distribution::Geometric { chance: 0.0 },
     ];
-    for distribution in wrong {
+    for distribution in invalid {
         assert!(matches!(distribution.check(), Err(KernelError::Argument(_))), "{distribution:?}");
     }
     assert!(FLOATS.iter().chain(&INTEGERS).all(|distribution| distribution.check().is_ok()));

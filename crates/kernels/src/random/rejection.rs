@@ -27,7 +27,7 @@ pub(super) fn fill_by_rejection(mut run: CounterRun, out: &mut [f64], attempt: i
                 *out = attempt([a, b, c, d]);
                 stream += 2;
             }
-            run = run.after(1);
+            run = run.skip(1);
         }
     }
 }
@@ -36,7 +36,7 @@ pub(super) fn fill_by_rejection(mut run: CounterRun, out: &mut [f64], attempt: i
 fn fill_words(mut run: CounterRun, stream: u64, a: &mut [u64; BLOCK], b: &mut [u64; BLOCK]) {
     for (a, b) in a.iter_mut().zip(b) {
         (*a, *b) = run.words(stream);
-        run = run.after(1);
+        run = run.skip(1);
     }
 }
 
@@ -46,12 +46,12 @@ fn fill_words(mut run: CounterRun, stream: u64, a: &mut [u64; BLOCK], b: &mut [u
 pub(super) fn gamma(shape: f64, [a, b, c, d]: [u64; 4]) -> f64 {
     // For a shape below 1, sample with `shape + 1` and scale by `uniform^(1 / shape)`.
     let (shape, power) = if shape < 1.0 { (shape + 1.0, (1.0 / shape).min(f64::MAX)) } else { (shape, 0.0) };
-    let most = shape - 1.0 / 3.0;
+    let shifted_shape = shape - 1.0 / 3.0;
     let normal = box_muller([a, b]).0;
-    let root = 1.0 + normal / (9.0 * most).sqrt();
+    let root = 1.0 + normal / (9.0 * shifted_shape).sqrt();
     let cube = root * root * root;
-    let limit = 0.5 * normal * normal + most * (1.0 - cube + ln_f64(cube));
-    let smaller = if power > 0.0 { exp_f64(ln_normal(1.0 - unit_float(d)) * power) } else { 1.0 };
+    let limit = 0.5 * normal * normal + shifted_shape * (1.0 - cube + ln_f64(cube));
+    let boost = if power > 0.0 { exp_f64(ln_normal(1.0 - unit_float(d)) * power) } else { 1.0 };
     // A negative cube makes the limit NaN, which rejects the candidate.
-    if ln_normal(1.0 - unit_float(c)) < limit { most * cube * smaller } else { f64::NAN }
+    if ln_normal(1.0 - unit_float(c)) < limit { shifted_shape * cube * boost } else { f64::NAN }
 }

@@ -8,7 +8,7 @@ use crate::ops::{BLOCK, Prefetcher, SimdLevel};
 use crate::{Chunk, Element, KernelError};
 
 /// The index that marks an accumulator without elements.
-pub(super) const NONE: i64 = -1;
+pub(super) const NO_INDEX: i64 = -1;
 
 /// The number of SIMD lanes.
 const LANES: usize = 32;
@@ -106,7 +106,7 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for E
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
-                    let best = &mut self.0[span.at + row * span.row_step];
+                    let best = &mut self.0[span.offset + row * span.row_step];
                     *best = ExtremeRule::<IS_MAX, SKIPS_NAN>::best(
                         *best,
                         ExtremeRule::<IS_MAX, SKIPS_NAN>::best_of(prefetcher, values),
@@ -117,7 +117,7 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for E
     }
 
     fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
-        let bests = &mut self.0[span.at..span.at + span.cols];
+        let bests = &mut self.0[span.offset..span.offset + span.cols];
         let values = cast_slice::<u8, T>(values);
         simd.run(
             #[inline(always)]
@@ -139,7 +139,7 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for E
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         Ok(smallvec![Chunk::new::<T>(shape, self.0)?])
     }
 }
@@ -152,7 +152,7 @@ pub(super) struct ArgExtremes<T, const IS_MAX: bool, const SKIPS_NAN: bool> {
 
 impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> ArgExtremes<T, IS_MAX, SKIPS_NAN> {
     pub(super) fn new(len: usize) -> Self {
-        ArgExtremes { values: vec![ExtremeRule::<IS_MAX, SKIPS_NAN>::identity(); len], indices: vec![NONE; len] }
+        ArgExtremes { values: vec![ExtremeRule::<IS_MAX, SKIPS_NAN>::identity(); len], indices: vec![NO_INDEX; len] }
     }
 }
 
@@ -167,10 +167,10 @@ fn keep_better<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool>(
     let (is_nan, was_nan) = (next.is_nan(), best.is_nan());
     let is_better = ExtremeRule::<IS_MAX, SKIPS_NAN>::is_better(next, *best) | (is_nan & !was_nan);
     let is_equal = (next == *best) | (is_nan & was_nan);
-    let is_first = (*best_index == NONE) | is_better | (is_equal & (index < *best_index));
-    let stays = (index != NONE) & is_first & !(SKIPS_NAN & is_nan);
-    *best = if stays { next } else { *best };
-    *best_index = if stays { index } else { *best_index };
+    let is_first = (*best_index == NO_INDEX) | is_better | (is_equal & (index < *best_index));
+    let replaces = (index != NO_INDEX) & is_first & !(SKIPS_NAN & is_nan);
+    *best = if replaces { next } else { *best };
+    *best_index = if replaces { index } else { *best_index };
 }
 
 impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for ArgExtremes<T, IS_MAX, SKIPS_NAN> {
@@ -180,15 +180,15 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for A
                 #[inline(always)]
                 || ExtremeRule::<IS_MAX, SKIPS_NAN>::best_of(prefetcher, values),
             );
-            let at = span.at + row * span.row_step;
-            let (known, known_index) = (&mut self.values[at], &mut self.indices[at]);
-            if *known_index != NONE && ExtremeRule::<IS_MAX, SKIPS_NAN>::is_better(*known, best) {
+            let offset = span.offset + row * span.row_step;
+            let (current, current_index) = (&mut self.values[offset], &mut self.indices[offset]);
+            if *current_index != NO_INDEX && ExtremeRule::<IS_MAX, SKIPS_NAN>::is_better(*current, best) {
                 continue;
             }
             let col = values.iter().position(|value| *value == best || value.is_nan() && best.is_nan());
             let (row_step, col_step) = span.index_steps;
             let index = span.index + row as i64 * row_step + col.unwrap_or_default() as i64 * col_step;
-            keep_better::<T, IS_MAX, SKIPS_NAN>(known, known_index, best, index);
+            keep_better::<T, IS_MAX, SKIPS_NAN>(current, current_index, best, index);
         }
     }
 
@@ -200,7 +200,7 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for A
                 let (row_step, _) = span.index_steps;
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
                     let index = span.index + row as i64 * row_step;
-                    let states = self.values[span.at..].iter_mut().zip(&mut self.indices[span.at..]);
+                    let states = self.values[span.offset..].iter_mut().zip(&mut self.indices[span.offset..]);
                     for ((best, best_index), value) in states.zip(values) {
                         keep_better::<T, IS_MAX, SKIPS_NAN>(best, best_index, *value, index);
                     }
@@ -212,13 +212,13 @@ impl<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool> Accumulator for A
     fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.values.len();
         let (values, indices) = (column::<T>(chunks, 0, len)?, column::<i64>(chunks, 1, len)?);
-        for (at, (value, index)) in values.iter().zip(indices.iter()).enumerate() {
-            keep_better::<T, IS_MAX, SKIPS_NAN>(&mut self.values[at], &mut self.indices[at], *value, *index);
+        for (offset, (value, index)) in values.iter().zip(indices.iter()).enumerate() {
+            keep_better::<T, IS_MAX, SKIPS_NAN>(&mut self.values[offset], &mut self.indices[offset], *value, *index);
         }
         Ok(2)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         Ok(smallvec![Chunk::new::<T>(shape, self.values)?, Chunk::new::<i64>(shape, self.indices)?])
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn finish(reduction: Reduction, dtype: DType, partial: &Partial) -> R
         }
         Fold::ArgMin | Fold::ArgMax => {
             let indices = state.column::<i64>(1)?;
-            if indices.contains(&extremes::NONE) {
+            if indices.contains(&extremes::NO_INDEX) {
                 return Err(KernelError::Empty(reduction.name()));
             }
             state.values::<i64>(indices.into_owned())
@@ -109,16 +109,16 @@ impl PartialState<'_> {
             let (high, low) = (self.column::<i64>(0)?, self.column::<i64>(1)?);
             high.iter().zip(low.iter()).map(|(high, low)| Some((i128::from(*high) << 32) + i128::from(*low))).collect()
         } else {
-            let (sizes, signs) = (self.column::<u64>(0)?, self.column::<i8>(1)?);
-            sizes.iter().zip(signs.iter()).map(|(size, sign)| products::value(*size, *sign)).collect()
+            let (magnitudes, signs) = (self.column::<u64>(0)?, self.column::<i8>(1)?);
+            magnitudes.iter().zip(signs.iter()).map(|(magnitude, sign)| products::value(*magnitude, *sign)).collect()
         };
         let overflow = || KernelError::Overflow(reduction.name());
         let values = values.into_iter();
         if self.to == DType::UInt64 {
-            let fit = values.map(|value| u64::try_from(value?).ok()).collect::<Option<_>>();
-            return Chunk::new::<u64>(self.shape, fit.ok_or_else(overflow)?);
+            let converted = values.map(|value| u64::try_from(value?).ok()).collect::<Option<_>>();
+            return Chunk::new::<u64>(self.shape, converted.ok_or_else(overflow)?);
         }
-        let fit = values.map(|value| i64::try_from(value?).ok()).collect::<Option<_>>();
-        Chunk::new::<i64>(self.shape, fit.ok_or_else(overflow)?)
+        let converted = values.map(|value| i64::try_from(value?).ok()).collect::<Option<_>>();
+        Chunk::new::<i64>(self.shape, converted.ok_or_else(overflow)?)
     }
 }

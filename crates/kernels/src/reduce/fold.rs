@@ -18,7 +18,7 @@ pub(crate) struct TileSpan {
     pub(crate) rows: usize,
     pub(crate) cols: usize,
     /// The output offset of the first element.
-    pub(crate) at: usize,
+    pub(crate) offset: usize,
     /// The output stride between rows; 0 if the rows are reduced.
     pub(crate) row_step: usize,
     /// The flat index of the first element over the reduced axes, and its row and column strides. Only [`Fold::ArgMin`]
@@ -35,8 +35,8 @@ pub(super) trait Accumulator {
     /// Accumulates rows into per-column states. Call [`flush_rows`](Accumulator::flush_rows) after a run of rows.
     fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan);
 
-    /// Merges the buffered rows into the `cols` states that start at `at`.
-    fn flush_rows(&mut self, _vectors: SimdLevel, _at: usize, _cols: usize) {}
+    /// Merges the buffered rows into the `cols` states that start at `offset`.
+    fn flush_rows(&mut self, _simd: SimdLevel, _at: usize, _cols: usize) {}
 
     /// Merges a partial state from the front of `chunks`. Returns the number of chunks consumed.
     ///
@@ -44,20 +44,24 @@ pub(super) trait Accumulator {
     /// If the chunks have the wrong dtype or length.
     fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError>;
 
-    /// Converts the state to chunks of this shape. `folded` holds the element count of each state.
+    /// Converts the state to chunks of this shape. `element_counts` holds the element count of each state.
     ///
     /// # Errors
     /// If the shape does not match.
-    fn chunks(self: Box<Self>, shape: &[usize], folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError>;
+    fn chunks(self: Box<Self>, shape: &[usize], element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError>;
 }
 
 /// The elements of one chunk of a partial result. It is validated, since partials come from other nodes.
 ///
 /// # Errors
 /// If there is no such chunk, or it has another type or length.
-pub(super) fn column<T: Element>(chunks: &[Chunk], at: usize, len: usize) -> Result<Cow<'_, [T::Stored]>, KernelError> {
+pub(super) fn column<T: Element>(
+    chunks: &[Chunk],
+    offset: usize,
+    len: usize,
+) -> Result<Cow<'_, [T::Stored]>, KernelError> {
     let mismatch = KernelError::Program("a partial result does not belong to its reduction");
-    let chunk = chunks.get(at).filter(|chunk| chunk.dtype() == T::DTYPE && chunk.len() == len).ok_or(mismatch)?;
+    let chunk = chunks.get(offset).filter(|chunk| chunk.dtype() == T::DTYPE && chunk.len() == len).ok_or(mismatch)?;
     Ok(match chunk.elements::<T>() {
         Some(elements) => Cow::Borrowed(elements),
         None => Cow::Owned(chunk.to_contiguous().elements::<T>().unwrap_or_default().to_vec()),
@@ -72,7 +76,7 @@ const NARROW_COLS: usize = 16;
 
 /// A reduction of one block, in progress.
 pub(crate) struct BlockReduction {
-    parts: SmallVec<[AccumulatorInput; 2]>,
+    inputs: SmallVec<[AccumulatorInput; 2]>,
     /// Scratch buffers for the preprocessing loops.
     scratch: [Register; 2],
 }
@@ -93,10 +97,11 @@ impl BlockReduction {
     /// If the reduction does not support the type.
     pub(crate) fn new(reduction: Reduction, dtype: DType, len: usize) -> Result<BlockReduction, KernelError> {
         reduction.result(dtype)?;
-        let wide = accumulator_dtype(reduction.fold, dtype);
+        let acc_dtype = accumulator_dtype(reduction.fold, dtype);
         let skips_nan = reduction.skips_nan && dtype.is_inexact();
-        let cast = (dtype != wide).then(|| (ops::cast(dtype, wide), wide));
-        let fill_nan_loop = |fill_value: FillValue| skips_nan.then(|| (ops::fill_nan_loop(wide, fill_value), wide));
+        let cast = (dtype != acc_dtype).then(|| (ops::cast(dtype, acc_dtype), acc_dtype));
+        let fill_nan_loop =
+            |fill_value: FillValue| skips_nan.then(|| (ops::fill_nan_loop(acc_dtype, fill_value), acc_dtype));
         let flags = |code: Loop| Some((code, DType::Bool));
         // Up to two preprocessing loops per accumulator.
         let loops = match reduction.fold {
@@ -107,18 +112,18 @@ impl BlockReduction {
                 [[cast, fill_nan_loop(FillValue::Zero)], [flags(ops::not_nan_loop(dtype)), None]]
             }
             // A NaN in one component must exclude the other as well.
-            Fold::Var { .. } | Fold::Std { .. } if wide == DType::Complex128 => {
+            Fold::Var { .. } | Fold::Std { .. } if acc_dtype == DType::Complex128 => {
                 [[cast, fill_nan_loop(FillValue::Nan)], [None; 2]]
             }
             _ => [[cast, None], [None; 2]],
         };
-        let states = new_accumulators(Reduction { skips_nan, ..reduction }, wide, len, false)?;
-        let parts = loops.into_iter().zip(states).enumerate().map(|(number, (loops, states))| {
+        let states = new_accumulators(Reduction { skips_nan, ..reduction }, acc_dtype, len, false)?;
+        let inputs = loops.into_iter().zip(states).enumerate().map(|(position, (loops, states))| {
             let loops = loops.into_iter().flatten().collect::<SmallVec<[_; 2]>>();
             let output = loops.last().map(|(_, dtype)| *dtype);
-            AccumulatorInput { loops, dtype: output.or((number == 0).then_some(dtype)), states }
+            AccumulatorInput { loops, dtype: output.or((position == 0).then_some(dtype)), states }
         });
-        Ok(BlockReduction { parts: parts.collect(), scratch: Default::default() })
+        Ok(BlockReduction { inputs: inputs.collect(), scratch: Default::default() })
     }
 
     /// Accumulates a row-major tile. If `folds_cols`, each row has one result, else each column. `is_last` is true
@@ -132,16 +137,16 @@ impl BlockReduction {
         is_last: bool,
     ) {
         let simd = prefetcher.simd;
-        for part in &mut self.parts {
-            let Some(dtype) = part.dtype else { continue };
+        for input in &mut self.inputs {
+            let Some(dtype) = input.dtype else { continue };
             let len = span.rows * span.cols;
             let [output, spare] = &mut self.scratch;
-            for (number, (code, dtype)) in part.loops.iter().enumerate() {
+            for (position, (code, dtype)) in input.loops.iter().enumerate() {
                 std::mem::swap(output, spare);
-                let from = if number == 0 { values } else { spare.bytes() };
+                let from = if position == 0 { values } else { spare.bytes() };
                 code(prefetcher, output.reserve(len * dtype.nbytes()), [from; 3]);
             }
-            let values = if part.loops.is_empty() { values } else { &output.bytes()[..len * dtype.nbytes()] };
+            let values = if input.loops.is_empty() { values } else { &output.bytes()[..len * dtype.nbytes()] };
             let is_narrow = span.cols < NARROW_COLS && span.rows >= NARROW_COLS;
             if is_narrow || !folds_cols {
                 prefetcher.prefetch_all(len);
@@ -152,37 +157,38 @@ impl BlockReduction {
             if is_narrow && folds_cols && span.row_step == 1 {
                 // Transpose many short rows, to vectorize across them.
                 let values = transpose(dtype, values, span, spare);
-                part.states.fold_rows(simd, values, &transposed);
-                part.states.flush_rows(simd, span.at, span.rows);
+                input.states.fold_rows(simd, values, &transposed);
+                input.states.flush_rows(simd, span.offset, span.rows);
             } else if is_narrow && !folds_cols && span.row_step == 0 {
                 // Transpose a few long columns, to vectorize along them.
                 let values = transpose(dtype, values, span, spare);
-                part.states.fold_cols(prefetcher, values, &TileSpan { row_step: 1, ..transposed });
+                input.states.fold_cols(prefetcher, values, &TileSpan { row_step: 1, ..transposed });
             } else if folds_cols {
-                part.states.fold_cols(prefetcher, values, span);
+                input.states.fold_cols(prefetcher, values, span);
             } else if span.row_step == 0 {
-                part.states.fold_rows(simd, values, span);
+                input.states.fold_rows(simd, values, span);
                 if is_last {
-                    part.states.flush_rows(simd, span.at, span.cols);
+                    input.states.flush_rows(simd, span.offset, span.cols);
                 }
             } else {
                 for (row, values) in values.chunks(span.cols * dtype.nbytes()).enumerate() {
-                    let (at, index) = (span.at + row * span.row_step, span.index + row as i64 * span.index_steps.0);
-                    part.states.fold_rows(simd, values, &TileSpan { rows: 1, at, index, ..*span });
-                    part.states.flush_rows(simd, at, span.cols);
+                    let (offset, index) =
+                        (span.offset + row * span.row_step, span.index + row as i64 * span.index_steps.0);
+                    input.states.fold_rows(simd, values, &TileSpan { rows: 1, offset, index, ..*span });
+                    input.states.flush_rows(simd, offset, span.cols);
                 }
             }
         }
     }
 
-    /// Returns the partial result. `folded` holds the element count of each output element.
+    /// Returns the partial result. `element_counts` holds the element count of each output element.
     ///
     /// # Errors
     /// If the shape does not have as many elements as there are results.
-    pub(crate) fn finish(self, shape: &[usize], folded: &Chunk) -> Result<Partial, KernelError> {
+    pub(crate) fn finish(self, shape: &[usize], element_counts: &Chunk) -> Result<Partial, KernelError> {
         let mut chunks = Vec::new();
-        for part in self.parts {
-            chunks.extend(part.states.chunks(shape, folded)?);
+        for input in self.inputs {
+            chunks.extend(input.states.chunks(shape, element_counts)?);
         }
         Ok(Partial(chunks))
     }
@@ -209,18 +215,18 @@ pub(super) fn merge(reduction: Reduction, partials: &[&Partial]) -> Result<Parti
         }
         let mut chunks = &partial.0[..];
         for states in &mut states {
-            let taken = states.merge_partial(chunks)?;
-            chunks = chunks.get(taken..).unwrap_or_default();
+            let consumed = states.merge_partial(chunks)?;
+            chunks = chunks.get(consumed..).unwrap_or_default();
         }
     }
-    let folding = BlockReduction {
-        parts: states
+    let merged = BlockReduction {
+        inputs: states
             .into_iter()
             .map(|states| AccumulatorInput { loops: SmallVec::new(), dtype: None, states })
             .collect(),
         scratch: Default::default(),
     };
-    folding.finish(first.shape(), first)
+    merged.finish(first.shape(), first)
 }
 
 /// The dtype of the accumulator.
@@ -240,32 +246,37 @@ fn boxed(states: impl Accumulator + 'static) -> Box<dyn Accumulator> {
 
 type Accumulators = SmallVec<[Box<dyn Accumulator>; 2]>;
 
-/// Creates the accumulators for values of dtype `wide`. If `merges`, they sum the counts of partial results.
+/// Creates the accumulators for values of dtype `acc_dtype`. If `merges`, they sum the counts of partial results.
 ///
 /// # Errors
 /// If the dtype is not supported.
-fn new_accumulators(reduction: Reduction, wide: DType, len: usize, merges: bool) -> Result<Accumulators, KernelError> {
-    let counts = |counted| boxed(Counts::new(len, if merges { CountMode::True } else { counted }));
-    let is_complex = wide == DType::Complex128;
-    let is_signed = wide != DType::UInt64;
+fn new_accumulators(
+    reduction: Reduction,
+    acc_dtype: DType,
+    len: usize,
+    merges: bool,
+) -> Result<Accumulators, KernelError> {
+    let counts = |mode| boxed(Counts::new(len, if merges { CountMode::True } else { mode }));
+    let is_complex = acc_dtype == DType::Complex128;
+    let is_signed = acc_dtype != DType::UInt64;
     let skips_nan = reduction.skips_nan;
     let sums = || match is_complex {
         true => boxed(Sums::<2>::new(len)),
         false => boxed(Sums::<1>::new(len)),
     };
     Ok(match reduction.fold {
-        Fold::Sum if wide.is_inexact() => smallvec![sums()],
+        Fold::Sum if acc_dtype.is_inexact() => smallvec![sums()],
         Fold::Sum => smallvec![boxed(IntegerSums::new(len, is_signed))],
         Fold::Prod if is_complex => smallvec![boxed(Products::<Complex64>::new(len))],
-        Fold::Prod if wide.is_inexact() => smallvec![boxed(Products::<f64>::new(len))],
+        Fold::Prod if acc_dtype.is_inexact() => smallvec![boxed(Products::<f64>::new(len))],
         Fold::Prod => smallvec![boxed(IntegerProducts::new(len, is_signed))],
         Fold::Any | Fold::CountNonzero => smallvec![counts(CountMode::True)],
         Fold::All => smallvec![counts(CountMode::False)],
         Fold::Mean => smallvec![sums(), counts(if skips_nan { CountMode::True } else { CountMode::All })],
-        Fold::Min => smallvec![extreme_accumulator::<false>(wide, skips_nan, false, len), counts(CountMode::All)],
-        Fold::Max => smallvec![extreme_accumulator::<true>(wide, skips_nan, false, len), counts(CountMode::All)],
-        Fold::ArgMin => smallvec![extreme_accumulator::<false>(wide, skips_nan, true, len)],
-        Fold::ArgMax => smallvec![extreme_accumulator::<true>(wide, skips_nan, true, len)],
+        Fold::Min => smallvec![extreme_accumulator::<false>(acc_dtype, skips_nan, false, len), counts(CountMode::All)],
+        Fold::Max => smallvec![extreme_accumulator::<true>(acc_dtype, skips_nan, false, len), counts(CountMode::All)],
+        Fold::ArgMin => smallvec![extreme_accumulator::<false>(acc_dtype, skips_nan, true, len)],
+        Fold::ArgMax => smallvec![extreme_accumulator::<true>(acc_dtype, skips_nan, true, len)],
         Fold::Var { .. } | Fold::Std { .. } => smallvec![match (is_complex, skips_nan) {
             (true, true) => boxed(Moments::<2, true>::new(len)),
             (true, false) => boxed(Moments::<2, false>::new(len)),
@@ -277,12 +288,12 @@ fn new_accumulators(reduction: Reduction, wide: DType, len: usize, merges: bool)
 
 /// Creates the accumulator for `min` or `max`, or for `argmin` or `argmax`.
 fn extreme_accumulator<const IS_MAX: bool>(
-    wide: DType,
+    acc_dtype: DType,
     skips_nan: bool,
     has_indices: bool,
     len: usize,
 ) -> Box<dyn Accumulator> {
-    fn of<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool>(
+    fn build<T: Comparable, const IS_MAX: bool, const SKIPS_NAN: bool>(
         has_indices: bool,
         len: usize,
     ) -> Box<dyn Accumulator> {
@@ -291,10 +302,10 @@ fn extreme_accumulator<const IS_MAX: bool>(
             false => Box::new(Extremes::<T, IS_MAX, SKIPS_NAN>::new(len)),
         }
     }
-    match wide {
-        DType::UInt64 => of::<u64, IS_MAX, false>(has_indices, len),
-        DType::Int64 => of::<i64, IS_MAX, false>(has_indices, len),
-        _ if skips_nan => of::<f64, IS_MAX, true>(has_indices, len),
-        _ => of::<f64, IS_MAX, false>(has_indices, len),
+    match acc_dtype {
+        DType::UInt64 => build::<u64, IS_MAX, false>(has_indices, len),
+        DType::Int64 => build::<i64, IS_MAX, false>(has_indices, len),
+        _ if skips_nan => build::<f64, IS_MAX, true>(has_indices, len),
+        _ => build::<f64, IS_MAX, false>(has_indices, len),
     }
 }

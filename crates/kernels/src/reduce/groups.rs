@@ -34,20 +34,20 @@ pub fn grouped(
 
     let inner = shape[axis + 1..].iter().product::<usize>();
     let outer = shape[..axis].iter().product::<usize>();
-    let mut folding = BlockReduction::new(reduction, values.dtype(), outer * groups * inner)?;
+    let mut block_reduction = BlockReduction::new(reduction, values.dtype(), outer * groups * inner)?;
     let elements = take(values, axis, &indices)?.to_bytes();
     let nbytes = values.dtype().nbytes();
     let mut prefetcher = Prefetcher::new(0);
     let outer = if inner == 0 { 0 } else { outer };
     for row in 0..outer {
         for (group, (start, end)) in starts().zip(&ends).enumerate().filter(|(_, (start, end))| start < *end) {
-            let at = (row * groups + group) * inner;
+            let offset = (row * groups + group) * inner;
             let mut fold = |from: usize, rows: usize, col: usize, cols: usize, is_last: bool| {
                 let index_steps = if inner == 1 { (0, 1) } else { (1, 0) };
-                let span = TileSpan { rows, cols, at: at + col, row_step: 0, index: from as i64, index_steps };
+                let span = TileSpan { rows, cols, offset: offset + col, row_step: 0, index: from as i64, index_steps };
                 let begin = ((row * indices.len() + from) * inner + col) * nbytes;
                 let elements = &elements[begin..][..rows * cols * nbytes];
-                folding.fold(&mut prefetcher, elements, &span, inner == 1, is_last);
+                block_reduction.fold(&mut prefetcher, elements, &span, inner == 1, is_last);
             };
             if inner == 1 {
                 (start..*end).step_by(TILE).for_each(|from| fold(from, 1, 0, TILE.min(end - from), true));
@@ -63,20 +63,20 @@ pub fn grouped(
         }
     }
 
-    let mut grouped = Dims::from(shape);
-    grouped[axis] = groups;
+    let mut result_shape = Dims::from(shape);
+    result_shape[axis] = groups;
     let counts = starts().zip(&ends).map(|(start, end)| (end - start) as i64).collect();
-    let mut one_axis = Dims::from_elem(1, shape.len());
-    one_axis[axis] = groups;
-    let counts = Chunk::new::<i64>(&one_axis, counts)?.broadcast(&grouped)?;
-    let mut partial = folding.finish(&grouped, &counts)?;
-    if let (Fold::ArgMin | Fold::ArgMax, Some(found)) = (reduction.fold, partial.0.get_mut(1)) {
+    let mut counts_shape = Dims::from_elem(1, shape.len());
+    counts_shape[axis] = groups;
+    let counts = Chunk::new::<i64>(&counts_shape, counts)?.broadcast(&result_shape)?;
+    let mut partial = block_reduction.finish(&result_shape, &counts)?;
+    if let (Fold::ArgMin | Fold::ArgMax, Some(arg_indices)) = (reduction.fold, partial.0.get_mut(1)) {
         // Map indices into the sorted elements back to indices into the array.
-        let found_indices = found.elements::<i64>().unwrap_or_default().iter().map(|index| {
+        let array_indices = arg_indices.elements::<i64>().unwrap_or_default().iter().map(|index| {
             let index = usize::try_from(*index).ok().and_then(|index| indices.get(index));
-            index.map_or(super::extremes::NONE, |index| first.saturating_add(*index) as i64)
+            index.map_or(super::extremes::NO_INDEX, |index| first.saturating_add(*index) as i64)
         });
-        *found = Chunk::new::<i64>(&grouped, found_indices.collect())?;
+        *arg_indices = Chunk::new::<i64>(&result_shape, array_indices.collect())?;
     }
     Ok(partial)
 }
@@ -96,9 +96,9 @@ fn sort_by_label(labels: &[i64], groups: usize) -> Result<(Vec<usize>, Vec<usize
     let mut next = std::iter::once(0).chain(ends.iter().copied()).collect::<Vec<_>>();
     let mut indices = vec![0; sum];
     for (index, label) in labels.iter().enumerate().filter(|(_, label)| **label >= 0) {
-        let at = &mut next[*label as usize];
-        indices[*at] = index;
-        *at += 1;
+        let offset = &mut next[*label as usize];
+        indices[*offset] = index;
+        *offset += 1;
     }
     Ok((indices, ends))
 }

@@ -79,7 +79,7 @@ impl Reduction {
 
     /// The name of the function in NumPy, such as `nanmean`.
     pub fn name(self) -> &'static str {
-        let [plain, skipping] = match self.fold {
+        let [name, nan_name] = match self.fold {
             Fold::Sum => ["sum", "nansum"],
             Fold::Prod => ["prod", "nanprod"],
             Fold::Min => ["min", "nanmin"],
@@ -93,7 +93,7 @@ impl Reduction {
             Fold::Var { .. } => ["var", "nanvar"],
             Fold::Std { .. } => ["std", "nanstd"],
         };
-        if self.skips_nan { skipping } else { plain }
+        if self.skips_nan { nan_name } else { name }
     }
 
     /// The type of the result for elements of type `dtype`.

@@ -58,11 +58,11 @@ impl Moment {
     #[inline(always)]
     fn merge(self, other: Moment) -> Moment {
         let count = self.count + other.count;
-        let share = other.count / if count > 0.0 { count } else { 1.0 };
+        let weight = other.count / if count > 0.0 { count } else { 1.0 };
         let distance = if other.count > 0.0 { other.mean - self.mean } else { 0.0 };
         // This order of factors avoids overflow if one side is empty and the distance is large.
-        let between = distance * share * self.count * distance;
-        Moment { count, mean: self.mean + distance * share, squares: self.squares + other.squares + between }
+        let between_groups = distance * weight * self.count * distance;
+        Moment { count, mean: self.mean + distance * weight, squares: self.squares + other.squares + between_groups }
     }
 }
 
@@ -73,15 +73,15 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
     }
 
     #[inline(always)]
-    fn merge_at(&mut self, at: usize, other: Moment) {
-        let known = Moment { count: self.counts[at], mean: self.means[at], squares: self.squares[at] };
-        let joined = known.merge(other);
-        (self.counts[at], self.means[at], self.squares[at]) = (joined.count, joined.mean, joined.squares);
+    fn merge_at(&mut self, offset: usize, other: Moment) {
+        let current = Moment { count: self.counts[offset], mean: self.means[offset], squares: self.squares[offset] };
+        let merged = current.merge(other);
+        (self.counts[offset], self.means[offset], self.squares[offset]) = (merged.count, merged.mean, merged.squares);
     }
 
     /// The moments of each component.
     #[inline(always)]
-    fn of(prefetcher: &mut Prefetcher<'_>, values: &[f64]) -> [Moment; PARTS] {
+    fn tile_moments(prefetcher: &mut Prefetcher<'_>, values: &[f64]) -> [Moment; PARTS] {
         let origins: [f64; PARTS] = std::array::from_fn(|part| {
             let mut values = values.iter().skip(part).step_by(PARTS);
             values.find(|value| !SKIPS_NAN || !value.is_nan()).copied().unwrap_or_default()
@@ -115,10 +115,10 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Moments<PARTS, SKIPS_NAN> {
             squares[lane] += distance * distance;
             counts[lane] += 1.0;
         }
-        let whole = (values.len() / PARTS) as f64;
+        let element_count = (values.len() / PARTS) as f64;
         std::array::from_fn(|part| {
             let total = |lanes: &[f64; LANES]| lanes.iter().skip(part).step_by(PARTS).sum::<f64>();
-            let count = if SKIPS_NAN { total(&counts) } else { whole };
+            let count = if SKIPS_NAN { total(&counts) } else { element_count };
             Moment::new(count, origins[part], total(&sums), total(&squares))
         })
     }
@@ -129,10 +129,10 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Accumulator for Moments<PARTS, S
         for (row, values) in cast_slice::<u8, f64>(values).chunks_exact(span.cols * PARTS).enumerate() {
             let moments = prefetcher.simd.run(
                 #[inline(always)]
-                || Self::of(prefetcher, values),
+                || Self::tile_moments(prefetcher, values),
             );
             for (part, moment) in moments.into_iter().enumerate() {
-                self.merge_at((span.at + row * span.row_step) * PARTS + part, moment);
+                self.merge_at((span.offset + row * span.row_step) * PARTS + part, moment);
             }
         }
     }
@@ -152,18 +152,18 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Accumulator for Moments<PARTS, S
         );
     }
 
-    fn flush_rows(&mut self, simd: SimdLevel, at: usize, cols: usize) {
+    fn flush_rows(&mut self, simd: SimdLevel, offset: usize, cols: usize) {
         let rows = std::mem::take(&mut self.rows);
         simd.run(
             #[inline(always)]
             || {
-                let (counts, means) = (&mut self.counts[at * PARTS..], &mut self.means[at * PARTS..]);
-                let states = counts.iter_mut().zip(means).zip(&mut self.squares[at * PARTS..]);
+                let (counts, means) = (&mut self.counts[offset * PARTS..], &mut self.means[offset * PARTS..]);
+                let states = counts.iter_mut().zip(means).zip(&mut self.squares[offset * PARTS..]);
                 for (col, ((count, mean), squares)) in states.take(cols * PARTS).enumerate() {
                     let rows_count = if SKIPS_NAN { rows.counts[col] } else { rows.len as f64 };
                     let moment = Moment::new(rows_count, rows.origins[col], rows.sums[col], rows.squares[col]);
-                    let joined = Moment { count: *count, mean: *mean, squares: *squares }.merge(moment);
-                    (*count, *mean, *squares) = (joined.count, joined.mean, joined.squares);
+                    let merged = Moment { count: *count, mean: *mean, squares: *squares }.merge(moment);
+                    (*count, *mean, *squares) = (merged.count, merged.mean, merged.squares);
                 }
             },
         );
@@ -173,22 +173,22 @@ impl<const PARTS: usize, const SKIPS_NAN: bool> Accumulator for Moments<PARTS, S
     fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.means.len() / PARTS;
         let counts = column::<i64>(chunks, 2, len)?;
-        let mut join = |means: &[f64], squares: &[f64]| {
-            for (at, (mean, squares)) in means.iter().zip(squares).enumerate() {
-                self.merge_at(at, Moment { count: counts[at / PARTS] as f64, mean: *mean, squares: *squares });
+        let mut merge_moments = |means: &[f64], squares: &[f64]| {
+            for (offset, (mean, squares)) in means.iter().zip(squares).enumerate() {
+                self.merge_at(offset, Moment { count: counts[offset / PARTS] as f64, mean: *mean, squares: *squares });
             }
         };
         match PARTS {
-            1 => join(&column::<f64>(chunks, 0, len)?, &column::<f64>(chunks, 1, len)?),
+            1 => merge_moments(&column::<f64>(chunks, 0, len)?, &column::<f64>(chunks, 1, len)?),
             _ => {
                 let (means, squares) = (column::<Complex64>(chunks, 0, len)?, column::<Complex64>(chunks, 1, len)?);
-                join(cast_slice(&means), cast_slice(&squares));
+                merge_moments(cast_slice(&means), cast_slice(&squares));
             }
         }
         Ok(3)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         let counts = self.counts.iter().step_by(PARTS).map(|count| *count as i64).collect();
         Ok(smallvec![
             chunk_from_components::<PARTS>(shape, self.means)?,

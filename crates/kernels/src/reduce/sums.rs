@@ -32,10 +32,10 @@ impl<const PARTS: usize> Accumulator for Sums<PARTS> {
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols * PARTS).enumerate() {
-                    let at = (span.at + row * span.row_step) * PARTS;
+                    let offset = (span.offset + row * span.row_step) * PARTS;
                     let sums = sum::<PARTS>(prefetcher, values);
-                    for (at, sum) in (at..).zip(sums) {
-                        compensated_add(&mut self.sums[at], &mut self.compensation[at], sum);
+                    for (offset, sum) in (offset..).zip(sums) {
+                        compensated_add(&mut self.sums[offset], &mut self.compensation[offset], sum);
                     }
                 }
             },
@@ -61,8 +61,8 @@ impl<const PARTS: usize> Accumulator for Sums<PARTS> {
         );
     }
 
-    fn flush_rows(&mut self, simd: SimdLevel, at: usize, cols: usize) {
-        let (from, to) = (at * PARTS, (at + cols) * PARTS);
+    fn flush_rows(&mut self, simd: SimdLevel, offset: usize, cols: usize) {
+        let (from, to) = (offset * PARTS, (offset + cols) * PARTS);
         let states = self.sums[from..to].iter_mut().zip(&mut self.compensation[from..to]);
         let rows = &mut self.rows;
         simd.run(
@@ -78,25 +78,25 @@ impl<const PARTS: usize> Accumulator for Sums<PARTS> {
 
     fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.sums.len() / PARTS;
-        let mut join = |sums: &[f64]| {
+        let mut merge_sums = |sums: &[f64]| {
             for ((sum, compensation), other) in self.sums.iter_mut().zip(&mut self.compensation).zip(sums) {
                 compensated_add(sum, compensation, *other);
             }
         };
         match PARTS {
-            1 => join(&column::<f64>(chunks, 0, len)?),
-            _ => join(cast_slice(&column::<Complex64>(chunks, 0, len)?)),
+            1 => merge_sums(&column::<f64>(chunks, 0, len)?),
+            _ => merge_sums(cast_slice(&column::<Complex64>(chunks, 0, len)?)),
         }
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
-        let whole = self
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+        let totals = self
             .sums
             .iter()
             .zip(&self.compensation)
             .map(|(sum, compensation)| if compensation.is_finite() { sum + compensation } else { *sum });
-        Ok(smallvec![chunk_from_components::<PARTS>(shape, whole.collect())?])
+        Ok(smallvec![chunk_from_components::<PARTS>(shape, totals.collect())?])
     }
 }
 
@@ -202,18 +202,18 @@ impl Accumulator for IntegerSums {
             #[inline(always)]
             || {
                 for (row, values) in values.chunks_exact(span.cols).enumerate() {
-                    let at = span.at + row * span.row_step;
+                    let offset = span.offset + row * span.row_step;
                     let (highs, lows) = (values.iter().map(|value| high(*value, is_signed)), values.iter());
-                    self.high[at] = highs.fold(self.high[at], i64::wrapping_add);
-                    self.low[at] = lows.fold(self.low[at], |sum, value| sum.wrapping_add(value & LOW_MASK));
-                    carry(&mut self.high[at], &mut self.low[at]);
+                    self.high[offset] = highs.fold(self.high[offset], i64::wrapping_add);
+                    self.low[offset] = lows.fold(self.low[offset], |sum, value| sum.wrapping_add(value & LOW_MASK));
+                    carry(&mut self.high[offset], &mut self.low[offset]);
                 }
             },
         );
     }
 
     fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
-        let columns = span.at..span.at + span.cols;
+        let columns = span.offset..span.offset + span.cols;
         let (highs, lows) = (&mut self.high[columns.clone()], &mut self.low[columns]);
         let is_signed = self.is_signed;
         let values = cast_slice::<u8, i64>(values);
@@ -230,8 +230,8 @@ impl Accumulator for IntegerSums {
         );
     }
 
-    fn flush_rows(&mut self, _vectors: SimdLevel, at: usize, cols: usize) {
-        for (high, low) in self.high[at..at + cols].iter_mut().zip(&mut self.low[at..at + cols]) {
+    fn flush_rows(&mut self, _simd: SimdLevel, offset: usize, cols: usize) {
+        for (high, low) in self.high[offset..offset + cols].iter_mut().zip(&mut self.low[offset..offset + cols]) {
             carry(high, low);
         }
     }
@@ -239,15 +239,15 @@ impl Accumulator for IntegerSums {
     fn merge_partial(&mut self, chunks: &[Chunk]) -> Result<usize, KernelError> {
         let len = self.high.len();
         let (highs, lows) = (column::<i64>(chunks, 0, len)?, column::<i64>(chunks, 1, len)?);
-        for (at, (high, low)) in highs.iter().zip(lows.iter()).enumerate() {
-            self.high[at] = self.high[at].wrapping_add(*high);
-            self.low[at] = self.low[at].wrapping_add(*low);
-            carry(&mut self.high[at], &mut self.low[at]);
+        for (offset, (high, low)) in highs.iter().zip(lows.iter()).enumerate() {
+            self.high[offset] = self.high[offset].wrapping_add(*high);
+            self.low[offset] = self.low[offset].wrapping_add(*low);
+            carry(&mut self.high[offset], &mut self.low[offset]);
         }
         Ok(2)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], _folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], _element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         Ok(smallvec![Chunk::new::<i64>(shape, self.high)?, Chunk::new::<i64>(shape, self.low)?])
     }
 }
@@ -266,18 +266,18 @@ pub(super) enum CountMode {
 /// Counts of booleans.
 pub(super) struct Counts {
     trues: Vec<i64>,
-    counted: CountMode,
+    mode: CountMode,
 }
 
 impl Counts {
-    pub(super) fn new(len: usize, counted: CountMode) -> Counts {
-        Counts { trues: vec![0; len], counted }
+    pub(super) fn new(len: usize, mode: CountMode) -> Counts {
+        Counts { trues: vec![0; len], mode }
     }
 }
 
 impl Accumulator for Counts {
     fn fold_cols(&mut self, prefetcher: &mut Prefetcher<'_>, values: &[u8], span: &TileSpan) {
-        if self.counted == CountMode::All {
+        if self.mode == CountMode::All {
             return;
         }
         prefetcher.prefetch_all(values.len());
@@ -292,17 +292,17 @@ impl Accumulator for Counts {
                         trues += word.try_into().map_or(0, u64::from_ne_bytes).count_ones();
                     }
                     trues += words.remainder().iter().map(|value| u32::from(*value)).sum::<u32>();
-                    self.trues[span.at + row * span.row_step] += i64::from(trues);
+                    self.trues[span.offset + row * span.row_step] += i64::from(trues);
                 }
             },
         );
     }
 
     fn fold_rows(&mut self, simd: SimdLevel, values: &[u8], span: &TileSpan) {
-        if self.counted == CountMode::All {
+        if self.mode == CountMode::All {
             return;
         }
-        let trues = &mut self.trues[span.at..span.at + span.cols];
+        let trues = &mut self.trues[span.offset..span.offset + span.cols];
         simd.run(
             #[inline(always)]
             || {
@@ -323,13 +323,14 @@ impl Accumulator for Counts {
         Ok(1)
     }
 
-    fn chunks(self: Box<Self>, shape: &[usize], folded: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
+    fn chunks(self: Box<Self>, shape: &[usize], element_counts: &Chunk) -> Result<SmallVec<[Chunk; 3]>, KernelError> {
         let trues = Chunk::new::<i64>(shape, self.trues)?;
-        Ok(smallvec![match self.counted {
+        Ok(smallvec![match self.mode {
             CountMode::True => trues,
-            CountMode::All => folded.clone(),
+            CountMode::All => element_counts.clone(),
             CountMode::False => {
-                let (all, trues) = (column::<i64>(std::slice::from_ref(folded), 0, folded.len())?, trues);
+                let (all, trues) =
+                    (column::<i64>(std::slice::from_ref(element_counts), 0, element_counts.len())?, trues);
                 let trues = trues.elements::<i64>().unwrap_or_default();
                 Chunk::new::<i64>(shape, all.iter().zip(trues).map(|(all, trues)| all - trues).collect())?
             }

@@ -21,18 +21,18 @@ pub(super) struct Interpreter<'a> {
 
 impl<'a> Interpreter<'a> {
     /// The registers for a program.
-    pub(super) fn new(steps: &'a LoweredProgram) -> Interpreter<'a> {
-        let inputs = steps.inputs.iter().map(|(dtype, _)| dtype.nbytes());
-        let widest = steps.registers.iter().copied().chain(inputs).max();
+    pub(super) fn new(program: &'a LoweredProgram) -> Interpreter<'a> {
+        let inputs = program.inputs.iter().map(|(dtype, _)| dtype.nbytes());
+        let widest = program.registers.iter().copied().chain(inputs).max();
         let len = TILE_BYTES / widest.unwrap_or(1);
-        let registers = steps.registers.iter().enumerate();
-        let mut registers = registers.map(|(number, nbytes)| Register::new(len * nbytes, number)).collect::<Vec<_>>();
-        for (register, value) in &steps.constants {
+        let registers = program.registers.iter().enumerate();
+        let mut registers = registers.map(|(index, nbytes)| Register::new(len * nbytes, index)).collect::<Vec<_>>();
+        for (register, value) in &program.constants {
             with_element!(value.dtype(), T => {
                 bytemuck::cast_slice_mut(registers[*register].bytes_mut()).fill(value.get::<T>().to_stored());
             });
         }
-        Interpreter { steps: &steps.steps, registers, nbytes: &steps.registers, len }
+        Interpreter { steps: &program.steps, registers, nbytes: &program.registers, len }
     }
 
     /// The largest number of elements of a tile.
@@ -49,15 +49,15 @@ impl<'a> Interpreter<'a> {
             let mut out = std::mem::take(&mut self.registers[step.out]);
             let bytes = &mut out.bytes_mut()[..len * self.nbytes[step.out]];
             match step.code {
-                LoopKind::One(code) => {
+                LoopKind::Single(code) => {
                     let [a, b, c] = &step.args;
-                    code(prefetcher, bytes, [a, b, c].map(|arg| self.slot(inputs, *arg)));
+                    code(prefetcher, bytes, [a, b, c].map(|arg| self.location(inputs, *arg)));
                 }
-                LoopKind::Two(code, number) => {
-                    let mut second = std::mem::take(&mut self.registers[number]);
-                    let second_bytes = &mut second.bytes_mut()[..len * self.nbytes[number]];
-                    code(prefetcher, [bytes, second_bytes], self.slot(inputs, step.args[0]));
-                    self.registers[number] = second;
+                LoopKind::Pair(code, index) => {
+                    let mut second = std::mem::take(&mut self.registers[index]);
+                    let second_bytes = &mut second.bytes_mut()[..len * self.nbytes[index]];
+                    code(prefetcher, [bytes, second_bytes], self.location(inputs, step.args[0]));
+                    self.registers[index] = second;
                 }
             }
             self.registers[step.out] = out;
@@ -66,15 +66,15 @@ impl<'a> Interpreter<'a> {
 
     /// The elements of an output in the tile that was computed last.
     pub(super) fn get<'t>(&'t self, inputs: &'t Inputs<'_>, output: &Output, tile: &Tile<'_>) -> &'t [u8] {
-        &self.slot(inputs, output.slot)[..tile.len() * output.dtype.nbytes()]
+        &self.location(inputs, output.location)[..tile.len() * output.dtype.nbytes()]
     }
 
     /// The memory of a value, which may be longer than the tile.
     #[inline(always)]
-    fn slot<'t>(&'t self, inputs: &'t Inputs<'_>, slot: ValueLocation) -> &'t [u8] {
-        match slot {
-            ValueLocation::Input(number) => inputs.get(number),
-            ValueLocation::Register(number) => self.registers[number].bytes(),
+    fn location<'t>(&'t self, inputs: &'t Inputs<'_>, location: ValueLocation) -> &'t [u8] {
+        match location {
+            ValueLocation::Input(index) => inputs.get(index),
+            ValueLocation::Register(index) => self.registers[index].bytes(),
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::ops::{BLOCK, Prefetcher, Register, SimdLevel, transpose, with_bits};
 use crate::{Chunk, DType, KernelError, random, with_element};
 
 /// The inputs of a run.
-pub(super) struct Inputs<'a>(Vec<Input<'a>>);
+pub(super) struct Inputs<'a>(Vec<LoadedInput<'a>>);
 
 impl<'a> Inputs<'a> {
     /// Returns the inputs and their strided layouts. `dtypes` has each input's dtype, and whether it is used.
@@ -27,7 +27,7 @@ impl<'a> Inputs<'a> {
             return Err(KernelError::Argument(format!("a block of shape {shape:?} does not fit into memory")));
         }
         let inputs = dtypes.iter().zip(operands).map(|((dtype, is_used), operand)| {
-            let (mut input, layout) = Input::new(shape, *dtype, operand)?;
+            let (mut input, layout) = LoadedInput::new(shape, *dtype, operand)?;
             if *is_used {
                 return Ok((input, layout));
             }
@@ -58,20 +58,20 @@ impl<'a> Inputs<'a> {
 
     /// The current tile of an input.
     #[inline(always)]
-    pub(super) fn get(&self, number: usize) -> &[u8] {
-        let input = &self.0[number];
-        let memory = match input.now.storage {
+    pub(super) fn get(&self, index: usize) -> &[u8] {
+        let input = &self.0[index];
+        let memory = match input.current.storage {
             Storage::Memory => input.memory(),
             Storage::Copied => input.copied.bytes(),
             Storage::Panel => input.panel.bytes(),
         };
-        &memory[input.now.start..][..input.now.len]
+        &memory[input.current.start..][..input.current.len]
     }
 }
 
 /// An input during a run.
 #[derive(Debug)]
-struct Input<'a> {
+struct LoadedInput<'a> {
     source: InputSource<'a>,
     dtype: DType,
     /// The size of an element.
@@ -79,11 +79,11 @@ struct Input<'a> {
     /// The gathered tile, if it is not contiguous in the operand.
     copied: Register,
     /// The cache key of `copied`: start, rows and columns.
-    copy_of: Option<(i64, usize, usize)>,
+    cached_tile: Option<(i64, usize, usize)>,
     /// The transposed panel, if the operand is column-major.
     panel: Register,
     /// The location of the current tile.
-    now: LoadedTile,
+    current: LoadedTile,
 }
 
 /// The byte range that holds a loaded tile.
@@ -109,12 +109,16 @@ enum InputSource<'a> {
     Unused,
 }
 
-impl<'a> Input<'a> {
+impl<'a> LoadedInput<'a> {
     /// Returns the input and its strided layout.
     ///
     /// # Errors
     /// If the operand has the wrong shape or dtype, or an invalid distribution.
-    fn new(shape: &[usize], dtype: DType, operand: &'a Operand) -> Result<(Input<'a>, StridedLayout), KernelError> {
+    fn new(
+        shape: &[usize],
+        dtype: DType,
+        operand: &'a Operand,
+    ) -> Result<(LoadedInput<'a>, StridedLayout), KernelError> {
         let found = match operand {
             Operand::Chunk(chunk) => chunk.dtype(),
             Operand::Place { .. } => DType::Int64,
@@ -139,14 +143,14 @@ impl<'a> Input<'a> {
             }
             Operand::Random(_) => return Err(KernelError::Program("a random operand has the wrong number of axes")),
         };
-        let input = Input {
+        let input = LoadedInput {
             source,
             dtype,
             nbytes: dtype.nbytes(),
             copied: Register::default(),
-            copy_of: None,
+            cached_tile: None,
             panel: Register::default(),
-            now: LoadedTile { storage: Storage::Copied, start: 0, len: 0 },
+            current: LoadedTile { storage: Storage::Copied, start: 0, len: 0 },
         };
         Ok((input, layout))
     }
@@ -160,48 +164,48 @@ impl<'a> Input<'a> {
         if let InputSource::Unused = self.source {
             return;
         }
-        let run = tile.run(layout);
+        let plane = tile.plane(layout);
         let len = tile.len() * self.nbytes;
         let is_stored = matches!(self.source, InputSource::Memory(_));
-        self.now = if is_stored && run.col_step == 1 && (tile.rows == 1 || run.row_step == tile.cols as i64) {
+        self.current = if is_stored && plane.col_step == 1 && (tile.rows == 1 || plane.row_step == tile.cols as i64) {
             let next = (tile.layouts[layout].at(tile.next.0, tile.next.1) as usize).saturating_mul(self.nbytes);
             let memory = self.memory().get(next..).unwrap_or_default();
             prefetcher.push(&memory[..len.min(memory.len())]);
-            LoadedTile { storage: Storage::Memory, start: run.start as usize * self.nbytes, len }
-        } else if is_stored && run.row_step != 0 && run.row_step.unsigned_abs() < run.col_step.unsigned_abs() {
+            LoadedTile { storage: Storage::Memory, start: plane.start as usize * self.nbytes, len }
+        } else if is_stored && plane.row_step != 0 && plane.row_step.unsigned_abs() < plane.col_step.unsigned_abs() {
             // The operand is column-major, so transpose the entire panel at once.
             if tile.begins_panel() {
                 let len = tile.panel.1 * tile.cols * self.nbytes;
-                self.source.load(prefetcher.simd, self.dtype, &run, tile.cols, self.panel.reserve(len));
+                self.source.load(prefetcher.simd, self.dtype, &plane, tile.cols, self.panel.reserve(len));
             }
             LoadedTile { storage: Storage::Panel, start: (tile.row - tile.panel.0) * tile.cols * self.nbytes, len }
         } else {
             // Consecutive tiles often need the same elements of a broadcast operand.
-            let copy = (run.start, tile.rows, tile.cols);
-            if self.copy_of != Some(copy) {
-                if is_stored && run.col_step == 1 {
+            let copy = (plane.start, tile.rows, tile.cols);
+            if self.cached_tile != Some(copy) {
+                if is_stored && plane.col_step == 1 {
                     self.copy_rows(prefetcher.simd, tile, layout, len);
                 } else {
-                    self.source.load(prefetcher.simd, self.dtype, &run, tile.cols, self.copied.reserve(len));
+                    self.source.load(prefetcher.simd, self.dtype, &plane, tile.cols, self.copied.reserve(len));
                 }
-                self.copy_of = Some(copy);
+                self.cached_tile = Some(copy);
             }
             LoadedTile { storage: Storage::Copied, start: 0, len }
         };
     }
 }
 
-impl Input<'_> {
+impl LoadedInput<'_> {
     /// Copies the rows of a tile (`len` bytes), and prefetches those of the next. They may be in other pages, which the
     /// hardware prefetcher does not reach.
     fn copy_rows(&mut self, simd: SimdLevel, tile: &Tile<'_>, layout: usize, len: usize) {
-        let (memory, nbytes, run) = (self.memory(), self.nbytes, tile.run(layout));
-        let next = PlaneLayout { start: tile.layouts[layout].at(tile.next.0, tile.next.1), ..run };
+        let (memory, nbytes, plane) = (self.memory(), self.nbytes, tile.plane(layout));
+        let next = PlaneLayout { start: tile.layouts[layout].at(tile.next.0, tile.next.1), ..plane };
         let width = tile.cols * nbytes;
         for (row, out) in self.copied.reserve(len).chunks_exact_mut(width).enumerate() {
-            let prefetcher = memory.get((next.at(row, 0) as usize).saturating_mul(nbytes)..).unwrap_or_default();
-            simd.prefetch(&prefetcher[..width.min(prefetcher.len())]);
-            out.copy_from_slice(&memory[run.at(row, 0) as usize * nbytes..][..width]);
+            let next_row = memory.get((next.at(row, 0) as usize).saturating_mul(nbytes)..).unwrap_or_default();
+            simd.prefetch(&next_row[..width.min(next_row.len())]);
+            out.copy_from_slice(&memory[plane.at(row, 0) as usize * nbytes..][..width]);
         }
     }
 }
@@ -216,40 +220,45 @@ fn in_memory<'a>(shape: &[usize], chunk: &'a Chunk) -> Result<(InputSource<'a>, 
         steps: chunk.strides().iter().map(|stride| *stride as i64).collect(),
     };
     // Check the bounds once, so that the loops need not.
-    let reach = shape.iter().zip(&layout.steps).map(|(len, step)| i128::from(*step) * (*len as i128 - 1));
-    let (before, after) = reach.fold((0, 0), |(before, after), reach| (before + reach.min(0), after + reach.max(0)));
+    let extent = shape.iter().zip(&layout.steps).map(|(len, step)| i128::from(*step) * (*len as i128 - 1));
+    let (min_offset, max_offset) = extent
+        .fold((0, 0), |(min_offset, max_offset), extent| (min_offset + extent.min(0), max_offset + extent.max(0)));
     let start = i128::from(layout.start);
-    let is_inside = start + before >= 0 && start + after < (memory.len() / chunk.dtype().nbytes()) as i128;
-    if chunk.is_empty() || is_inside { Ok((InputSource::Memory(memory), layout)) } else { Err(KernelError::Misaligned) }
+    let is_in_bounds = start + min_offset >= 0 && start + max_offset < (memory.len() / chunk.dtype().nbytes()) as i128;
+    if chunk.is_empty() || is_in_bounds {
+        Ok((InputSource::Memory(memory), layout))
+    } else {
+        Err(KernelError::Misaligned)
+    }
 }
 
 impl InputSource<'_> {
     /// Fills `out` with rows of `cols` elements.
-    fn load(&self, simd: SimdLevel, dtype: DType, run: &PlaneLayout, cols: usize, out: &mut [u8]) {
+    fn load(&self, simd: SimdLevel, dtype: DType, plane: &PlaneLayout, cols: usize, out: &mut [u8]) {
         match self {
-            InputSource::Memory(memory) if run.row_step == 1 && run.col_step > 1 => {
-                let start = run.start as usize * dtype.nbytes();
-                transpose(simd, dtype, &memory[start..], run.col_step as usize, cols, out);
+            InputSource::Memory(memory) if plane.row_step == 1 && plane.col_step > 1 => {
+                let start = plane.start as usize * dtype.nbytes();
+                transpose(simd, dtype, &memory[start..], plane.col_step as usize, cols, out);
             }
             InputSource::Memory(memory) => {
-                with_bits!(dtype, Bits => gather::<Bits>(cast_slice(memory), run, cols, cast_slice_mut(out)));
+                with_bits!(dtype, Bits => gather::<Bits>(cast_slice(memory), plane, cols, cast_slice_mut(out)));
             }
             InputSource::Index => {
                 for (row, out) in cast_slice_mut::<u8, i64>(out).chunks_mut(cols).enumerate() {
-                    let mut value = run.at(row, 0);
+                    let mut value = plane.at(row, 0);
                     for out in out {
                         *out = value;
-                        value = value.wrapping_add(run.col_step);
+                        value = value.wrapping_add(plane.col_step);
                     }
                 }
             }
             InputSource::Unused => {}
             InputSource::Random(source) => {
                 for (row, out) in out.chunks_mut(cols * dtype.nbytes()).enumerate() {
-                    let number = run.at(row, 0) as u64;
+                    let counter = plane.at(row, 0) as u64;
                     match dtype {
-                        DType::Int64 => random::fill_i64(source, number, run.col_step, cast_slice_mut(out)),
-                        _ => random::fill_f64(source, number, run.col_step, cast_slice_mut(out)),
+                        DType::Int64 => random::fill_i64(source, counter, plane.col_step, cast_slice_mut(out)),
+                        _ => random::fill_f64(source, counter, plane.col_step, cast_slice_mut(out)),
                     }
                 }
             }
@@ -258,15 +267,15 @@ impl InputSource<'_> {
 }
 
 /// Gathers strided elements.
-fn gather<T: Pod>(memory: &[T], run: &PlaneLayout, cols: usize, out: &mut [T]) {
+fn gather<T: Pod>(memory: &[T], plane: &PlaneLayout, cols: usize, out: &mut [T]) {
     for (row, out) in out.chunks_mut(cols).enumerate() {
-        let from = run.at(row, 0);
-        match run.col_step {
+        let from = plane.at(row, 0);
+        match plane.col_step {
             0 => out.fill(memory[from as usize]),
             1 => out.copy_from_slice(&memory[from as usize..][..cols]),
             step => {
-                for (at, out) in out.iter_mut().enumerate() {
-                    *out = memory[(from + at as i64 * step) as usize];
+                for (col, out) in out.iter_mut().enumerate() {
+                    *out = memory[(from + col as i64 * step) as usize];
                 }
             }
         }

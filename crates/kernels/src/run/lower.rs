@@ -24,15 +24,15 @@ pub(super) struct LoopCall {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LoopKind {
-    One(Loop),
+    Single(Loop),
     /// A loop with a second result, which goes to this register.
-    Two(PairLoop, usize),
+    Pair(PairLoop, usize),
 }
 
 /// An output of a program.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Output {
-    pub(super) slot: ValueLocation,
+    pub(super) location: ValueLocation,
     pub(super) dtype: DType,
     /// The value, if the output is constant.
     pub(super) constant: Option<Scalar>,
@@ -58,46 +58,47 @@ impl LoweredProgram {
     /// If the program is not valid.
     pub(super) fn new(program: &Program) -> Result<LoweredProgram, KernelError> {
         let graph = Graph::new(program)?;
-        let used = || graph.nodes.iter().enumerate().filter(|(number, _)| graph.is_used(*number));
+        let used = || graph.nodes.iter().enumerate().filter(|(index, _)| graph.is_used(*index));
         let mut last_uses = HashMap::new();
-        for (number, node) in used() {
-            last_uses.extend(node.args[..node.arity()].iter().map(|arg| (*arg, number)));
+        for (index, node) in used() {
+            last_uses.extend(node.args[..node.arity()].iter().map(|arg| (*arg, index)));
         }
         last_uses.extend(graph.outputs.iter().map(|(output, _)| (*output, usize::MAX)));
 
         let mut registers = RegisterAllocator::default();
         let mut constants = Vec::new();
-        for (number, value) in graph.constants.iter().enumerate() {
-            if last_uses.contains_key(&Value::Constant(number)) {
-                constants.push((registers.take(Value::Constant(number), value.dtype().nbytes()), *value));
+        for (index, value) in graph.constants.iter().enumerate() {
+            if last_uses.contains_key(&Value::Constant(index)) {
+                constants.push((registers.allocate(Value::Constant(index), value.dtype().nbytes()), *value));
             }
         }
         let mut steps = Vec::new();
-        for (number, node) in used() {
-            let args = node.args.map(|arg| registers.slot(arg));
-            let results = [Value::Node(number), Value::Cosine(number)];
-            let outs = results.map(|value| graph.uses.contains_key(&value).then(|| registers.take(value, node.nbytes)));
+        for (index, node) in used() {
+            let args = node.args.map(|arg| registers.location(arg));
+            let results = [Value::Node(index), Value::Cosine(index)];
+            let outs =
+                results.map(|value| graph.uses.contains_key(&value).then(|| registers.allocate(value, node.nbytes)));
             let (code, out) = match outs {
-                [Some(sine), Some(cosine)] => (ops::sin_cos(node.dtype).map(|code| LoopKind::Two(code, cosine)), sine),
-                [None, Some(cosine)] => (node.code(true).map(LoopKind::One), cosine),
-                [out, _] => (node.code(false).map(LoopKind::One), out.unwrap_or_default()),
+                [Some(sine), Some(cosine)] => (ops::sin_cos(node.dtype).map(|code| LoopKind::Pair(code, cosine)), sine),
+                [None, Some(cosine)] => (node.code(true).map(LoopKind::Single), cosine),
+                [out, _] => (node.code(false).map(LoopKind::Single), out.unwrap_or_default()),
             };
             steps.push(LoopCall { code: code.ok_or(KernelError::Program("an operation has no loop"))?, out, args });
             for arg in &node.args[..node.arity()] {
-                if last_uses.get(arg) == Some(&number) && !matches!(arg, Value::Constant(_)) {
+                if last_uses.get(arg) == Some(&index) && !matches!(arg, Value::Constant(_)) {
                     registers.release(*arg);
                 }
             }
         }
         let outputs = graph.outputs.iter().map(|(value, dtype)| {
             // A cast that keeps the bits has no step, so the constant may have another type.
-            let constant = if let Value::Constant(number) = value { Some(graph.constants[*number]) } else { None };
+            let constant = if let Value::Constant(index) = value { Some(graph.constants[*index]) } else { None };
             let constant = constant.map(|constant| constant.cast(*dtype));
-            Output { slot: registers.slot(*value), dtype: *dtype, constant }
+            Output { location: registers.location(*value), dtype: *dtype, constant }
         });
         let outputs = outputs.collect();
         let inputs = program.inputs.iter().enumerate();
-        let inputs = inputs.map(|(number, dtype)| (*dtype, last_uses.contains_key(&Value::Input(number)))).collect();
+        let inputs = inputs.map(|(index, dtype)| (*dtype, last_uses.contains_key(&Value::Input(index)))).collect();
         Ok(LoweredProgram { inputs, steps, registers: registers.nbytes, constants, outputs })
     }
 
@@ -115,30 +116,30 @@ struct RegisterAllocator {
     /// The registers that hold no value, by the size of an element.
     free: HashMap<usize, Vec<usize>>,
     /// The registers of the live values.
-    holds: HashMap<Value, usize>,
+    assigned: HashMap<Value, usize>,
 }
 
 impl RegisterAllocator {
-    fn take(&mut self, value: Value, nbytes: usize) -> usize {
+    fn allocate(&mut self, value: Value, nbytes: usize) -> usize {
         let free = self.free.get_mut(&nbytes).and_then(Vec::pop);
         let register = free.unwrap_or_else(|| {
             self.nbytes.push(nbytes);
             self.nbytes.len() - 1
         });
-        self.holds.insert(value, register);
+        self.assigned.insert(value, register);
         register
     }
 
     fn release(&mut self, value: Value) {
-        if let Some(register) = self.holds.remove(&value) {
+        if let Some(register) = self.assigned.remove(&value) {
             self.free.entry(self.nbytes[register]).or_default().push(register);
         }
     }
 
-    fn slot(&self, value: Value) -> ValueLocation {
+    fn location(&self, value: Value) -> ValueLocation {
         match value {
-            Value::Input(number) => ValueLocation::Input(number),
-            other => ValueLocation::Register(self.holds.get(&other).copied().unwrap_or_default()),
+            Value::Input(index) => ValueLocation::Input(index),
+            other => ValueLocation::Register(self.assigned.get(&other).copied().unwrap_or_default()),
         }
     }
 }

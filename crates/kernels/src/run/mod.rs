@@ -51,7 +51,7 @@ pub enum Operand {
 /// A validated and lowered program, reusable for many blocks.
 #[derive(Clone, Debug)]
 pub struct Kernel {
-    steps: LoweredProgram,
+    program: LoweredProgram,
 }
 
 impl Kernel {
@@ -60,7 +60,7 @@ impl Kernel {
     /// # Errors
     /// If the program is not valid.
     pub fn new(program: &Program) -> Result<Kernel, KernelError> {
-        Ok(Kernel { steps: LoweredProgram::new(program)? })
+        Ok(Kernel { program: LoweredProgram::new(program)? })
     }
 
     /// Computes one chunk per output. An output that is just an input is returned without a copy.
@@ -68,9 +68,10 @@ impl Kernel {
     /// # Errors
     /// If the operands do not have the program's types, or the shape.
     pub fn map(&self, shape: &[usize], operands: &[Operand]) -> Result<Vec<Chunk>, KernelError> {
-        let (mut inputs, mut layouts) = Inputs::new(shape, &self.steps.inputs, operands)?;
-        let known = self.steps.outputs.iter().map(|output| trivial_output(output, shape, operands)).collect::<Vec<_>>();
-        let computed = self.steps.outputs.iter().zip(&known).filter(|(_, known)| known.is_none());
+        let (mut inputs, mut layouts) = Inputs::new(shape, &self.program.inputs, operands)?;
+        let trivial =
+            self.program.outputs.iter().map(|output| trivial_output(output, shape, operands)).collect::<Vec<_>>();
+        let computed = self.program.outputs.iter().zip(&trivial).filter(|(_, trivial)| trivial.is_none());
         let mut computed = computed.map(|(output, _)| (output, new_builder(output.dtype, shape))).collect::<Vec<_>>();
         if !computed.is_empty() {
             let out = layouts.len();
@@ -79,8 +80,8 @@ impl Kernel {
                 steps: dense_strides(shape).iter().map(|stride| *stride as i64).collect(),
             });
             let space = IterationSpace::new(shape, layouts);
-            let mut interpreter = Interpreter::new(&self.steps);
-            let mut prefetcher = inputs.prefetcher(self.steps.passes());
+            let mut interpreter = Interpreter::new(&self.program);
+            let mut prefetcher = inputs.prefetcher(self.program.passes());
             let tiling = space.choose_tiling(interpreter.len(), &inputs.stored(), None);
             let is_in_order = space.is_in_order(&tiling);
             space.walk(&tiling, |tile| {
@@ -94,7 +95,7 @@ impl Kernel {
         }
         let mut computed = computed.into_iter().map(|(_, builder)| builder.finish(shape));
         let missing = || Err(KernelError::Program("an output was not computed"));
-        known.into_iter().map(|known| known.map(Ok).or_else(|| computed.next()).unwrap_or_else(missing)).collect()
+        trivial.into_iter().map(|trivial| trivial.map(Ok).or_else(|| computed.next()).unwrap_or_else(missing)).collect()
     }
 }
 
@@ -103,8 +104,8 @@ fn trivial_output(output: &Output, shape: &[usize], operands: &[Operand]) -> Opt
     if let Some(value) = output.constant {
         return Some(Chunk::full(shape, value));
     }
-    let ValueLocation::Input(number) = output.slot else { return None };
-    match operands.get(number)? {
+    let ValueLocation::Input(index) = output.location else { return None };
+    match operands.get(index)? {
         // Some casts keep the bits, so that their value is the memory of the input.
         Operand::Chunk(chunk) if chunk.dtype() == output.dtype => Some(chunk.clone()),
         _ => None,

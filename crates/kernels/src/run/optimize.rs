@@ -49,7 +49,7 @@ pub(super) struct Graph {
     /// The use count of each live value.
     pub(super) uses: HashMap<Value, usize>,
     /// The nodes for sines and cosines, by their argument.
-    angles: HashMap<(Value, DType), usize>,
+    sin_cos_nodes: HashMap<(Value, DType), usize>,
 }
 
 impl Graph {
@@ -61,25 +61,25 @@ impl Graph {
         let types = program.types()?;
         let mut graph = Graph { constants: program.constants.clone(), ..Graph::default() };
         let mut values = Vec::with_capacity(program.code.len());
-        let known = |values: &[(Value, DType)], src: Src| match src {
-            Src::Input(number) => (Value::Input(number.into()), program.inputs[usize::from(number)]),
-            Src::Constant(number) => (Value::Constant(number.into()), program.constants[usize::from(number)].dtype()),
-            Src::Value(number) => values[usize::from(number)],
+        let resolve = |values: &[(Value, DType)], src: Src| match src {
+            Src::Input(index) => (Value::Input(index.into()), program.inputs[usize::from(index)]),
+            Src::Constant(index) => (Value::Constant(index.into()), program.constants[usize::from(index)].dtype()),
+            Src::Value(index) => values[usize::from(index)],
         };
         for (instr, result) in program.code.iter().zip(types) {
-            let args = instr.args.map(|arg| known(&values, arg));
+            let args = instr.args.map(|arg| resolve(&values, arg));
             let dtype = args[usize::from(instr.op == Op::Select)].1;
             values.push((graph.push(instr.op, dtype, result, args.map(|(value, _)| value)), result));
         }
-        graph.outputs = program.outputs.iter().map(|output| known(&values, *output)).collect();
+        graph.outputs = program.outputs.iter().map(|output| resolve(&values, *output)).collect();
         graph.count_uses();
         graph.fuse_pairs();
         Ok(graph)
     }
 
     /// True if a result of the node is used.
-    pub(super) fn is_used(&self, number: usize) -> bool {
-        self.uses.contains_key(&Value::Node(number)) || self.uses.contains_key(&Value::Cosine(number))
+    pub(super) fn is_used(&self, index: usize) -> bool {
+        self.uses.contains_key(&Value::Node(index)) || self.uses.contains_key(&Value::Cosine(index))
     }
 
     /// Adds an operation on `dtype` and returns its value, or simplifies it to an existing value.
@@ -122,11 +122,11 @@ impl Graph {
         let node = Node { operation: Operation::Single(op), dtype, nbytes: result.nbytes(), args };
         let next = self.nodes.len();
         if matches!(op, Sin | Cos) && kind == Kind::Float {
-            let number = *self.angles.entry((a, dtype)).or_insert(next);
-            if number == next {
+            let index = *self.sin_cos_nodes.entry((a, dtype)).or_insert(next);
+            if index == next {
                 self.nodes.push(Node { operation: Operation::SinCos, ..node });
             }
-            return if op == Sin { Value::Node(number) } else { Value::Cosine(number) };
+            return if op == Sin { Value::Node(index) } else { Value::Cosine(index) };
         }
         self.nodes.push(node);
         Value::Node(next)
@@ -138,8 +138,8 @@ impl Graph {
     }
 
     fn is_two(&self, value: Value) -> bool {
-        let Value::Constant(number) = value else { return false };
-        let value = self.constants[number];
+        let Value::Constant(index) = value else { return false };
+        let value = self.constants[index];
         value == Scalar::new(2_u8).cast(value.dtype())
     }
 
@@ -147,8 +147,8 @@ impl Graph {
         for (output, _) in &self.outputs {
             *self.uses.entry(*output).or_default() += 1;
         }
-        for (number, node) in self.nodes.iter().enumerate().rev() {
-            if self.is_used(number) {
+        for (index, node) in self.nodes.iter().enumerate().rev() {
+            if self.is_used(index) {
                 for arg in &node.args[..node.arity()] {
                     *self.uses.entry(*arg).or_default() += 1;
                 }
@@ -158,22 +158,22 @@ impl Graph {
 
     /// Fuses single-use values into the loop of their consumer.
     fn fuse_pairs(&mut self) {
-        for number in 0..self.nodes.len() {
-            let fused = (0..2).find_map(|position| self.try_fuse(number, position));
-            if let Some((inner, node)) = fused.filter(|_| self.is_used(number)) {
-                self.nodes[number] = node;
+        for index in 0..self.nodes.len() {
+            let fused = (0..2).find_map(|position| self.try_fuse(index, position));
+            if let Some((inner, node)) = fused.filter(|_| self.is_used(index)) {
+                self.nodes[index] = node;
                 self.uses.remove(&inner);
             }
         }
     }
 
     /// Tries to fuse a node with its argument at `position`. Returns the eliminated value and the fused node.
-    fn try_fuse(&self, number: usize, position: usize) -> Option<(Value, Node)> {
-        let node = &self.nodes[number];
+    fn try_fuse(&self, index: usize, position: usize) -> Option<(Value, Node)> {
+        let node = &self.nodes[index];
         let Operation::Single(second) = node.operation else { return None };
         let inner = *node.args[..node.arity()].get(position)?;
-        let Value::Node(inner_number) = inner else { return None };
-        let Node { operation: Operation::Single(first), args: [a, b, _], .. } = self.nodes[inner_number] else {
+        let Value::Node(inner_index) = inner else { return None };
+        let Node { operation: Operation::Single(first), args: [a, b, _], .. } = self.nodes[inner_index] else {
             return None;
         };
         let (first, b) = if first == Op::Square { (Op::Mul, a) } else { (first, b) };
@@ -201,7 +201,7 @@ impl Node {
         match self.operation {
             Operation::Single(op) => ops::find_loop(op, self.dtype),
             Operation::Fused { first, second, is_rhs } => {
-                let is_constant = [1, 2].map(|at| matches!(self.args[at], Value::Constant(_)));
+                let is_constant = [1, 2].map(|position| matches!(self.args[position], Value::Constant(_)));
                 ops::fused_loop(first, second, is_rhs, self.dtype, is_constant)
             }
             Operation::SinCos => ops::find_loop(if is_cosine { Op::Cos } else { Op::Sin }, self.dtype),

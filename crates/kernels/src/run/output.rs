@@ -18,22 +18,22 @@ pub(super) trait ChunkBuilder {
     fn finish(self: Box<Self>, shape: &[usize]) -> Result<Chunk, KernelError>;
 }
 
-struct Elements<T: Element>(Vec<T::Stored>);
+struct VecBuilder<T: Element>(Vec<T::Stored>);
 
 /// An empty builder with capacity for `shape`.
 pub(super) fn new_builder(dtype: DType, shape: &[usize]) -> Box<dyn ChunkBuilder> {
-    with_element!(dtype, T => Box::new(Elements::<T>(Vec::with_capacity(shape.iter().product()))))
+    with_element!(dtype, T => Box::new(VecBuilder::<T>(Vec::with_capacity(shape.iter().product()))))
 }
 
-impl<T: Element> ChunkBuilder for Elements<T> {
+impl<T: Element> ChunkBuilder for VecBuilder<T> {
     fn push(&mut self, tile: &[u8]) {
         self.0.extend_from_slice(cast_slice(tile));
     }
 
     fn write_tile(&mut self, tile: &Tile<'_>, layout: usize, elements: &[u8]) {
-        let run = tile.run(layout);
+        let plane = tile.plane(layout);
         for (row, elements) in cast_slice::<u8, T::Stored>(elements).chunks(tile.cols).enumerate() {
-            let start = run.at(row, 0) as usize;
+            let start = plane.at(row, 0) as usize;
             let end = start + elements.len();
             if self.0.len() < end {
                 self.0.resize(end, T::Stored::default());

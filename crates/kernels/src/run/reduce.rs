@@ -26,10 +26,10 @@ impl Kernel {
         if [axes.len(), region.starts.len(), region.shape.len()] != [shape.len(); 3] {
             return Err(KernelError::Program("a reduction has the wrong number of axes"));
         }
-        if reductions.len() != self.steps.outputs.len() {
+        if reductions.len() != self.program.outputs.len() {
             return Err(KernelError::Program("not every output has one reduction"));
         }
-        let (mut inputs, mut layouts) = Inputs::new(shape, &self.steps.inputs, operands)?;
+        let (mut inputs, mut layouts) = Inputs::new(shape, &self.program.inputs, operands)?;
         let order = iteration_order(shape, inputs.stored().iter().map(|stored| &layouts[stored.layout]));
         let needs_indices = reductions.iter().any(|reduction| matches!(reduction.fold, Fold::ArgMin | Fold::ArgMax));
         let (results, indices) = (layouts.len(), layouts.len() + 1);
@@ -45,33 +45,35 @@ impl Kernel {
             &in_order(shape, &order),
             layouts.iter().map(|layout| layout.in_order(&order)).collect(),
         );
-        let mut interpreter = Interpreter::new(&self.steps);
-        let mut prefetcher = inputs.prefetcher(self.steps.passes());
+        let mut interpreter = Interpreter::new(&self.program);
+        let mut prefetcher = inputs.prefetcher(self.program.passes());
         let tiling = space.choose_tiling(interpreter.len(), &inputs.stored(), Some(results));
-        let foldings = self.steps.outputs.iter().zip(reductions);
-        let foldings =
-            foldings.map(|(output, reduction)| Ok((output, BlockReduction::new(*reduction, output.dtype, len)?)));
-        let mut foldings = foldings.collect::<Result<Vec<_>, KernelError>>()?;
+        let block_reductions = self.program.outputs.iter().zip(reductions);
+        let block_reductions = block_reductions
+            .map(|(output, reduction)| Ok((output, BlockReduction::new(*reduction, output.dtype, len)?)));
+        let mut block_reductions = block_reductions.collect::<Result<Vec<_>, KernelError>>()?;
         space.walk(&tiling, |tile| {
             interpreter.compute(&mut inputs, &mut prefetcher, tile);
             let span = tile_span(tile, results, indices);
-            let folds_cols = tile.run(results).col_step == 0;
-            for (output, folding) in &mut foldings {
+            let folds_cols = tile.plane(results).col_step == 0;
+            for (output, block_reduction) in &mut block_reductions {
                 let values = interpreter.get(&inputs, output, tile);
-                folding.fold(&mut prefetcher, values, &span, folds_cols, tile.ends_panel());
+                block_reduction.fold(&mut prefetcher, values, &span, folds_cols, tile.ends_panel());
             }
         });
 
-        let folded = shape.iter().zip(axes).filter(|(_, is_folded)| **is_folded).map(|(len, _)| len).product::<usize>();
-        let kept = shape.iter().zip(axes).map(|(len, is_folded)| if *is_folded { 1 } else { *len }).collect::<Dims>();
+        let element_counts =
+            shape.iter().zip(axes).filter(|(_, is_reduced)| **is_reduced).map(|(len, _)| len).product::<usize>();
+        let result_shape =
+            shape.iter().zip(axes).map(|(len, is_reduced)| if *is_reduced { 1 } else { *len }).collect::<Dims>();
         // The results are in iteration order.
-        let walked = in_order(&kept, &order);
-        let mut back = Dims::from_elem(0, order.len());
-        order.iter().enumerate().for_each(|(at, axis)| back[*axis] = at);
-        let folded = Chunk::full(&walked, Scalar::new(folded as i64));
-        let partials = foldings.into_iter().map(|(_, folding)| {
-            let chunks = folding.finish(&walked, &folded)?.0;
-            Ok(Partial(chunks.iter().map(|chunk| chunk.permuted(&back)).collect::<Result<_, _>>()?))
+        let permuted_shape = in_order(&result_shape, &order);
+        let mut inverse_order = Dims::from_elem(0, order.len());
+        order.iter().enumerate().for_each(|(position, axis)| inverse_order[*axis] = position);
+        let element_counts = Chunk::full(&permuted_shape, Scalar::new(element_counts as i64));
+        let partials = block_reductions.into_iter().map(|(_, block_reduction)| {
+            let chunks = block_reduction.finish(&permuted_shape, &element_counts)?.0;
+            Ok(Partial(chunks.iter().map(|chunk| chunk.permuted(&inverse_order)).collect::<Result<_, _>>()?))
         });
         partials.collect()
     }
@@ -79,14 +81,14 @@ impl Kernel {
 
 /// Maps a tile to its output offsets and argmin/argmax indices.
 fn tile_span(tile: &Tile<'_>, results: usize, indices: usize) -> TileSpan {
-    let (result, index) = (tile.run(results), tile.run(indices));
+    let (result, index) = (tile.plane(results), tile.plane(indices));
     let is_one_row =
         [result.row_step, result.col_step] == [0; 2] && index.row_step == index.col_step * tile.cols as i64;
     TileSpan {
         // If all elements go to the same result with consecutive indices, treat them as one long row.
         rows: if is_one_row { 1 } else { tile.rows },
         cols: if is_one_row { tile.len() } else { tile.cols },
-        at: result.start as usize,
+        offset: result.start as usize,
         row_step: result.row_step as usize,
         index: index.start,
         index_steps: (index.row_step, index.col_step),
@@ -125,15 +127,15 @@ fn results_layout(shape: &[usize], axes: &[bool], order: &[usize]) -> (StridedLa
 /// # Errors
 /// If the block is out of bounds, or the indices overflow.
 fn indices_layout(shape: &[usize], axes: &[bool], region: &Region) -> Result<StridedLayout, KernelError> {
-    const OUTSIDE: KernelError = KernelError::Program("a block is out of bounds");
+    const OUT_OF_BOUNDS: KernelError = KernelError::Program("a block is out of bounds");
     let mut layout = StridedLayout::flat(axes.len());
     let mut step = 1_i64;
     for axis in (0..axes.len()).rev().filter(|axis| axes[*axis]) {
-        let (start, whole) = (region.starts[axis], region.shape[axis]);
-        if start.checked_add(shape[axis]).is_none_or(|end| end > whole) {
-            return Err(OUTSIDE);
+        let (start, axis_len) = (region.starts[axis], region.shape[axis]);
+        if start.checked_add(shape[axis]).is_none_or(|end| end > axis_len) {
+            return Err(OUT_OF_BOUNDS);
         }
-        let len = i64::try_from(whole).ok().and_then(|whole| step.checked_mul(whole)).ok_or(OUTSIDE)?;
+        let len = i64::try_from(axis_len).ok().and_then(|axis_len| step.checked_mul(axis_len)).ok_or(OUT_OF_BOUNDS)?;
         layout.steps[axis] = step;
         // `start <= len`, so this cannot exceed the number of elements.
         layout.start += step * start as i64;

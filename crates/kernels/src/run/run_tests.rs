@@ -52,7 +52,7 @@ fn chunk(elements: &[Scalar]) -> Chunk {
 }
 
 /// The results of an operation for each of the arguments.
-fn computed(op: Op, args: &[[Scalar; 3]]) -> Vec<Scalar> {
+fn run_op(op: Op, args: &[[Scalar; 3]]) -> Vec<Scalar> {
     let mut program = ProgramBuilder::new();
     let columns = (0..op.arity()).map(|index| chunk(&args.iter().map(|args| args[index]).collect::<Vec<_>>()));
     let columns = columns.collect::<Vec<_>>();
@@ -83,7 +83,7 @@ fn every_operation_matches_the_reference_for_every_dtype() {
                 _ => [*a, *b, *a],
             });
             let args = args.collect::<Vec<_>>();
-            for (args, found) in args.iter().zip(computed(op, &args)) {
+            for (args, found) in args.iter().zip(run_op(op, &args)) {
                 let expected = reference(op, *args);
                 let text = format!("{op:?} of {:?} is {found:?}, not {expected:?}", &args[..op.arity()]);
                 assert!(is_near(found, expected, ulps(op, dtype)), "{text}");
@@ -98,11 +98,11 @@ fn quotients_of_infinite_and_inexact_numbers_are_rounded_down() {
     let cases =
         [(-5.0, f64::INFINITY, -1.0, f64::INFINITY), (1.0, 0.1, 9.0, 0.09999999999999995), (-0.5, 2.0, -1.0, 1.5)];
     for (a, b, quotient, rest) in cases.map(|(a, b, quotient, rest)| (Scalar::new(a), Scalar::new(b), quotient, rest)) {
-        assert_eq!(computed(FloorDiv, &[[a, b, a]]), [Scalar::new(quotient)]);
-        assert_eq!(computed(Rem, &[[a, b, a]]), [Scalar::new(rest)]);
+        assert_eq!(run_op(FloorDiv, &[[a, b, a]]), [Scalar::new(quotient)]);
+        assert_eq!(run_op(Rem, &[[a, b, a]]), [Scalar::new(rest)]);
     }
     assert_eq!(
-        computed(FloorDiv, &[[Scalar::new(1.0), Scalar::new(0.0), Scalar::new(0.0)]]),
+        run_op(FloorDiv, &[[Scalar::new(1.0), Scalar::new(0.0), Scalar::new(0.0)]]),
         [Scalar::new(f64::INFINITY)]
     );
 }
@@ -110,7 +110,7 @@ fn quotients_of_infinite_and_inexact_numbers_are_rounded_down() {
 #[test]
 fn inverse_hyperbolic_functions_take_the_largest_numbers() {
     for op in [Asinh, Acosh] {
-        let found = computed(op, &[[Scalar::new(f64::MAX); 3]])[0];
+        let found = run_op(op, &[[Scalar::new(f64::MAX); 3]])[0];
         assert!(is_near(found, Scalar::new(710.4758600739439), 2.0), "{op:?} is {found}");
     }
 }
@@ -130,7 +130,7 @@ fn functions_of_complex_numbers_are_right_at_their_branch_cuts_and_zeros() {
     ];
     for (op, from, to) in cases {
         let [from, to] = [from, to].map(|(re, im)| Scalar::new(Complex64::new(re, im)));
-        let found = computed(op, &[[from; 3]])[0];
+        let found = run_op(op, &[[from; 3]])[0];
         assert!(is_near(found, to, 4.0), "{op:?} of {from} is {found}, not {to}");
     }
 }
@@ -147,9 +147,9 @@ pub(crate) fn view(rng: &mut TestRng, dtype: DType, shape: &[usize]) -> Chunk {
         let (first, step) = if rng.below(4) == 0 { (view.shape()[index].max(1) - 1, -step) } else { (0, step) };
         view = view.select(index, first, step, len).unwrap();
     }
-    let mut back = order.clone();
-    order.iter().enumerate().for_each(|(index, axis)| back[*axis] = index);
-    view.permuted(&back).unwrap().broadcast(shape).unwrap()
+    let mut inverse_order = order.clone();
+    order.iter().enumerate().for_each(|(index, axis)| inverse_order[*axis] = index);
+    view.permuted(&inverse_order).unwrap().broadcast(shape).unwrap()
 }
 
 /// Shapes that need tiles of all kinds.
@@ -181,8 +181,8 @@ fn program(rng: &mut TestRng, inputs: &[DType]) -> Program {
     for _ in 0..rng.below(30) {
         let a = values[rng.below(values.len())];
         let dtype = program.dtype(a).unwrap();
-        let alike = values.iter().copied().filter(|value| program.dtype(*value) == Ok(dtype)).collect::<Vec<_>>();
-        let b = alike[rng.below(alike.len())];
+        let same_dtype = values.iter().copied().filter(|value| program.dtype(*value) == Ok(dtype)).collect::<Vec<_>>();
+        let b = same_dtype[rng.below(same_dtype.len())];
         let masks = values.iter().copied().filter(|value| program.dtype(*value) == Ok(DType::Bool));
         let (op, args) = match (rng.below(10), masks.collect::<Vec<_>>().last().copied()) {
             (0, _) => (Cast(inputs[rng.below(inputs.len())]), [a, a, a]),
@@ -197,7 +197,7 @@ fn program(rng: &mut TestRng, inputs: &[DType]) -> Program {
 }
 
 /// The outputs of a program for one element of each input.
-fn evaluated(program: &Program, inputs: &[Scalar]) -> Vec<Scalar> {
+fn evaluate_scalar(program: &Program, inputs: &[Scalar]) -> Vec<Scalar> {
     let mut values = Vec::new();
     let get = |values: &[Scalar], src| match src {
         Src::Input(number) => inputs[usize::from(number)],
@@ -233,7 +233,7 @@ proptest! {
                 Operand::Place { axis, start, step } => Scalar::new(start + step * index[*axis] as i64),
                 Operand::Random(_) => unreachable!("there are none"),
             });
-            let expected = evaluated(&program, &inputs.collect::<Vec<_>>());
+            let expected = evaluate_scalar(&program, &inputs.collect::<Vec<_>>());
             for (result, expected) in results.iter().zip(expected) {
                 let found = result.get(&index).unwrap();
                 prop_assert!(is_near(found, expected, 0.0), "{found:?}, not {expected:?} at {index:?} of {program:?}");
@@ -249,11 +249,11 @@ fn fused_operations_accept_constants_in_both_positions() {
     let mut program = ProgramBuilder::new();
     let [a, b] = [0; 2].map(|_| program.input(DType::Float64).unwrap());
     let [three, seven] = [3.0, 7.0].map(|value| program.constant(Scalar::new(value)).unwrap());
-    let mut joined = |second: Src, third: Src| {
+    let mut multiply_subtract = |second: Src, third: Src| {
         let product = program.push(Mul, &[a, second]).unwrap();
         program.push(Sub, &[product, third]).unwrap()
     };
-    let outputs = vec![joined(three, seven), joined(seven, b), joined(b, three)];
+    let outputs = vec![multiply_subtract(three, seven), multiply_subtract(seven, b), multiply_subtract(b, three)];
     let results = Kernel::new(&program.finish(outputs)).unwrap().map(&[3], &[x, y].map(Operand::Chunk)).unwrap();
     let found: Vec<&[f64]> = results.iter().map(|result| result.elements::<f64>().unwrap()).collect();
     assert_eq!(found, [[-4.0, -1.0, 8.0], [3.0, 10.0, 31.0], [1.0, 5.0, 17.0]]);
@@ -268,9 +268,9 @@ fn random_operands_do_not_depend_on_the_tiling() {
     let x = program.input(DType::Float64).unwrap();
     let kernel = Kernel::new(&program.finish(vec![x])).unwrap();
     let whole = &kernel.map(&[50, 80], &[Operand::Random(source(0, [80, 1]))]).unwrap()[0];
-    let turned = &kernel.map(&[30, 20], &[Operand::Random(source(10 * 80 + 5, [1, 80]))]).unwrap()[0];
+    let transposed = &kernel.map(&[30, 20], &[Operand::Random(source(10 * 80 + 5, [1, 80]))]).unwrap()[0];
     let part = whole.select(0, 10, 1, 20).unwrap().select(1, 5, 1, 30).unwrap();
-    assert_eq!(*turned, part.permuted(&[1, 0]).unwrap());
+    assert_eq!(*transposed, part.permuted(&[1, 0]).unwrap());
 }
 
 #[test]

@@ -70,15 +70,15 @@ impl IterationSpace {
         };
         for (axis, len) in shape.iter().enumerate().filter(|(_, len)| **len != 1) {
             let mut merged = space.layouts.iter().zip(&layouts);
-            let is_even = merged.all(|(merged, layout)| {
+            let is_coalescible = merged.all(|(merged, layout)| {
                 merged.steps.last().is_some_and(|last| *last == layout.steps[axis].wrapping_mul(*len as i64))
             });
             match space.lens.last_mut() {
-                Some(last) if is_even => *last *= len,
+                Some(last) if is_coalescible => *last *= len,
                 _ => space.lens.push(*len),
             }
             for (merged, layout) in space.layouts.iter_mut().zip(&layouts) {
-                if is_even {
+                if is_coalescible {
                     merged.steps.pop();
                 }
                 merged.steps.push(layout.steps[axis]);
@@ -91,8 +91,8 @@ impl IterationSpace {
         space
     }
 
-    /// Chooses tiles of at most `limit` elements. For a reduction, `folded` is the number of the results' layout.
-    pub(super) fn choose_tiling(&self, limit: usize, stored: &[StoredOperand], folded: Option<usize>) -> Tiling {
+    /// Chooses tiles of at most `limit` elements. For a reduction, `result_layout` is the index of the results' layout.
+    pub(super) fn choose_tiling(&self, limit: usize, stored: &[StoredOperand], result_layout: Option<usize>) -> Tiling {
         let last = self.lens.len() - 1;
         let cols = self.lens[last];
         if let Some((row_axis, nbytes)) = stored.iter().find_map(|stored| self.transposed_axis(*stored)) {
@@ -102,12 +102,13 @@ impl IterationSpace {
         // A tile holds several short rows.
         let is_short = cols < limit / 4;
         let rows = if is_short { limit / cols.max(1) } else { 1 };
-        let even = cols.div_ceil(cols.div_ceil(limit).max(1)).next_multiple_of(32).min(limit);
-        let tiling = Tiling { row_axis: last - 1, panel_rows: rows, rows, cols: if is_short { cols } else { even } };
-        let folds = |axis: usize| folded.is_some_and(|layout| self.layouts[layout].steps[axis] == 0);
-        if folded.is_some() && !folds(last) {
+        let balanced_cols = cols.div_ceil(cols.div_ceil(limit).max(1)).next_multiple_of(32).min(limit);
+        let tiling =
+            Tiling { row_axis: last - 1, panel_rows: rows, rows, cols: if is_short { cols } else { balanced_cols } };
+        let is_reduced = |axis: usize| result_layout.is_some_and(|layout| self.layouts[layout].steps[axis] == 0);
+        if result_layout.is_some() && !is_reduced(last) {
             // The rows of a panel are reduced into the same results, which stay in the cache.
-            let row_axis = (0..last).rev().find(|axis| folds(*axis)).unwrap_or(last - 1);
+            let row_axis = (0..last).rev().find(|axis| is_reduced(*axis)).unwrap_or(last - 1);
             return Tiling { row_axis, panel_rows: rows.max(FOLDED_ROWS), ..tiling };
         }
         // If there are too few rows to fill a tile, use the longest axis for the rows.
@@ -118,13 +119,14 @@ impl IterationSpace {
 
     /// If an operand is contiguous along another axis than the last, returns that axis and the element size.
     fn transposed_axis(&self, StoredOperand { layout, nbytes }: StoredOperand) -> Option<(usize, usize)> {
-        const SHORT: usize = 8;
+        const AXIS_LEN_MIN: usize = 8;
         let last = self.lens.len() - 1;
-        let distance = |axis: usize| self.layouts[layout].steps[axis].unsigned_abs().saturating_mul(nbytes as u64);
-        let axes = (0..last).filter(|axis| self.lens[*axis] >= SHORT && distance(*axis) > 0);
-        let near = axes.min_by_key(|axis| distance(*axis))?;
-        let is_transposed = distance(near) < CACHE_LINE && distance(last) >= CACHE_LINE && self.lens[last] >= SHORT;
-        is_transposed.then_some((near, nbytes))
+        let stride_bytes = |axis: usize| self.layouts[layout].steps[axis].unsigned_abs().saturating_mul(nbytes as u64);
+        let axes = (0..last).filter(|axis| self.lens[*axis] >= AXIS_LEN_MIN && stride_bytes(*axis) > 0);
+        let densest = axes.min_by_key(|axis| stride_bytes(*axis))?;
+        let is_transposed =
+            stride_bytes(densest) < CACHE_LINE && stride_bytes(last) >= CACHE_LINE && self.lens[last] >= AXIS_LEN_MIN;
+        is_transposed.then_some((densest, nbytes))
     }
 
     /// True if the tiles are visited in C order.
@@ -170,8 +172,8 @@ fn visit_plane(
         let end = rows.min(panel + tiling.panel_rows);
         for col in (0..cols).step_by(tiling.cols) {
             for row in (panel..end).step_by(tiling.rows) {
-                let below = row + tiling.rows;
-                let next = if below < end { (below, col) } else { (panel, col + tiling.cols) };
+                let next_row = row + tiling.rows;
+                let next = if next_row < end { (next_row, col) } else { (panel, col + tiling.cols) };
                 visit(&Tile {
                     layouts,
                     row,
@@ -223,9 +225,9 @@ impl Tile<'_> {
     }
 
     /// A layout that starts at the tile's first element.
-    pub(super) fn run(&self, layout: usize) -> PlaneLayout {
-        let run = self.layouts[layout];
-        PlaneLayout { start: run.at(self.row, self.col), ..run }
+    pub(super) fn plane(&self, layout: usize) -> PlaneLayout {
+        let plane = self.layouts[layout];
+        PlaneLayout { start: plane.at(self.row, self.col), ..plane }
     }
 
     pub(super) fn begins_panel(&self) -> bool {

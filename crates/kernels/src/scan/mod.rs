@@ -45,54 +45,54 @@ impl Scan {
     }
 }
 
-/// Scans along an axis. `before` is the carry: the last results of the previous block, with length 1 along the axis.
+/// Scans along an axis. `carry` is the carry: the last results of the previous block, with length 1 along the axis.
 /// With `skips_nan`, NaN is ignored.
 ///
 /// # Errors
-/// If the axis does not exist, `before` has the wrong shape, an integer sum or product overflows 64 bits, or a minimum
+/// If the axis does not exist, `carry` has the wrong shape, an integer sum or product overflows 64 bits, or a minimum
 /// or maximum of complex numbers is requested.
 pub fn scan(
     chunk: &Chunk,
     axis: usize,
     scan: Scan,
     skips_nan: bool,
-    before: Option<&Chunk>,
+    carry: Option<&Chunk>,
 ) -> Result<Chunk, KernelError> {
     match scan.result(chunk.dtype())? {
         result if matches!(scan, Scan::Min | Scan::Max) => {
-            with_element!(result, T => extremes::<T>(chunk, axis, scan == Scan::Max, skips_nan, before))
+            with_element!(result, T => extremes::<T>(chunk, axis, scan == Scan::Max, skips_nan, carry))
         }
-        DType::Int64 => totals::<i64>(chunk, axis, scan, skips_nan, before),
-        DType::UInt64 => totals::<u64>(chunk, axis, scan, skips_nan, before),
-        DType::Float32 => totals::<f32>(chunk, axis, scan, skips_nan, before),
-        DType::Float64 => totals::<f64>(chunk, axis, scan, skips_nan, before),
-        DType::Complex64 => totals::<Complex32>(chunk, axis, scan, skips_nan, before),
-        _ => totals::<Complex64>(chunk, axis, scan, skips_nan, before),
+        DType::Int64 => totals::<i64>(chunk, axis, scan, skips_nan, carry),
+        DType::UInt64 => totals::<u64>(chunk, axis, scan, skips_nan, carry),
+        DType::Float32 => totals::<f32>(chunk, axis, scan, skips_nan, carry),
+        DType::Float64 => totals::<f64>(chunk, axis, scan, skips_nan, carry),
+        DType::Complex64 => totals::<Complex32>(chunk, axis, scan, skips_nan, carry),
+        _ => totals::<Complex64>(chunk, axis, scan, skips_nan, carry),
     }
 }
 
 /// The accumulator type of a sum or product. Each operation also returns an overflow flag.
-trait Total: SortKey<Stored = Self> {
+trait ScanAccumulator: SortKey<Stored = Self> {
     const ONE: Self;
 
-    fn plus(self, next: Self) -> (Self, bool);
+    fn add_checked(self, next: Self) -> (Self, bool);
 
-    fn times(self, next: Self) -> (Self, bool);
+    fn mul_checked(self, next: Self) -> (Self, bool);
 }
 
 macro_rules! total {
-    ($($type:ident: $one:expr, $plus:expr, $times:expr;)*) => {
-        $(impl Total for $type {
+    ($($type:ident: $one:expr, $add:expr, $mul:expr;)*) => {
+        $(impl ScanAccumulator for $type {
             const ONE: $type = $one;
 
             #[inline(always)]
-            fn plus(self, next: $type) -> ($type, bool) {
-                $plus(self, next)
+            fn add_checked(self, next: $type) -> ($type, bool) {
+                $add(self, next)
             }
 
             #[inline(always)]
-            fn times(self, next: $type) -> ($type, bool) {
-                $times(self, next)
+            fn mul_checked(self, next: $type) -> ($type, bool) {
+                $mul(self, next)
             }
         })*
     };
@@ -108,16 +108,16 @@ total! {
 }
 
 /// Sums or products.
-fn totals<T: Total>(
+fn totals<T: ScanAccumulator>(
     chunk: &Chunk,
     axis: usize,
     scan: Scan,
     skips_nan: bool,
-    before: Option<&Chunk>,
+    carry: Option<&Chunk>,
 ) -> Result<Chunk, KernelError> {
-    let whole = chunk.to_contiguous();
+    let dense = chunk.to_contiguous();
     let mut elements: Vec<T> = with_element!(chunk.dtype(), U => {
-        contiguous_slice::<U>(&whole)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
+        contiguous_slice::<U>(&dense)?.iter().map(|element| <U as Element>::of_stored(*element).cast::<T>()).collect()
     });
     let is_sum = scan == Scan::Sum;
     if skips_nan {
@@ -126,12 +126,12 @@ fn totals<T: Total>(
         elements.iter_mut().filter(|element| T::is_nan(**element)).for_each(|element| *element = identity);
     }
     let mut has_overflow = false;
-    let done = scan_with::<T>(chunk.shape(), axis, elements, before, |one, next| {
-        let (result, is_over) = if is_sum { one.plus(next) } else { one.times(next) };
-        has_overflow |= is_over;
+    let scanned = scan_with::<T>(chunk.shape(), axis, elements, carry, |previous, next| {
+        let (result, overflowed) = if is_sum { previous.add_checked(next) } else { previous.mul_checked(next) };
+        has_overflow |= overflowed;
         result
     })?;
-    if has_overflow { Err(KernelError::Overflow(scan.name())) } else { Ok(done) }
+    if has_overflow { Err(KernelError::Overflow(scan.name())) } else { Ok(scanned) }
 }
 
 /// Smallest or largest elements.
@@ -140,14 +140,14 @@ fn extremes<T: SortKey>(
     axis: usize,
     is_max: bool,
     skips_nan: bool,
-    before: Option<&Chunk>,
+    carry: Option<&Chunk>,
 ) -> Result<Chunk, KernelError> {
-    scan_with::<T>(chunk.shape(), axis, to_vec::<T>(chunk)?, before, |one, next| {
-        let keeps_first = match (T::is_nan(one), T::is_nan(next)) {
-            (false, false) => one == next || (T::key(one) > T::key(next)) == is_max,
+    scan_with::<T>(chunk.shape(), axis, to_vec::<T>(chunk)?, carry, |previous, next| {
+        let keeps_first = match (T::is_nan(previous), T::is_nan(next)) {
+            (false, false) => previous == next || (T::key(previous) > T::key(next)) == is_max,
             (is_first_nan, _) => is_first_nan != skips_nan,
         };
-        if keeps_first { one } else { next }
+        if keeps_first { previous } else { next }
     })
 }
 
@@ -156,27 +156,27 @@ fn scan_with<T: Element>(
     shape: &[usize],
     axis: usize,
     mut elements: Vec<T::Stored>,
-    before: Option<&Chunk>,
+    carry: Option<&Chunk>,
     mut operation: impl FnMut(T::Stored, T::Stored) -> T::Stored,
 ) -> Result<Chunk, KernelError> {
     let len = *shape.get(axis).ok_or(KernelError::Axis { axis, axes: shape.len() })?;
-    let before = before.map(Chunk::to_contiguous);
-    let mut first: Dims = shape.into();
-    first[axis] = 1;
-    if let Some(wrong) = before.as_ref().filter(|before| before.shape() != first.as_slice()) {
-        let text = format!("the carry of a scan must have the shape {first:?}, not {:?}", wrong.shape());
-        return Err(KernelError::Argument(text));
+    let carry = carry.map(Chunk::to_contiguous);
+    let mut carry_shape: Dims = shape.into();
+    carry_shape[axis] = 1;
+    if let Some(invalid) = carry.as_ref().filter(|carry| carry.shape() != carry_shape.as_slice()) {
+        let message = format!("the carry of a scan must have the shape {carry_shape:?}, not {:?}", invalid.shape());
+        return Err(KernelError::Argument(message));
     }
-    let before = before.as_ref().map(contiguous_slice::<T>).transpose()?;
+    let carry = carry.as_ref().map(contiguous_slice::<T>).transpose()?;
     // Each index of the axis covers `width` contiguous elements.
     let width = shape[axis + 1..].iter().product::<usize>();
     if elements.is_empty() {
         return Chunk::new::<T>(shape, elements);
     }
-    for (number, block) in elements.chunks_mut(len * width).enumerate() {
-        if let Some(before) = before {
-            for (element, before) in block.iter_mut().zip(&before[number * width..(number + 1) * width]) {
-                *element = operation(*before, *element);
+    for (block_index, block) in elements.chunks_mut(len * width).enumerate() {
+        if let Some(carry) = carry {
+            for (element, carry) in block.iter_mut().zip(&carry[block_index * width..(block_index + 1) * width]) {
+                *element = operation(*carry, *element);
             }
         }
         if width == 1 {
@@ -188,8 +188,8 @@ fn scan_with<T: Element>(
             continue;
         }
         for index in 1..len {
-            let (done, rest) = block.split_at_mut(index * width);
-            for (element, last) in rest[..width].iter_mut().zip(&done[(index - 1) * width..]) {
+            let (scanned, rest) = block.split_at_mut(index * width);
+            for (element, last) in rest[..width].iter_mut().zip(&scanned[(index - 1) * width..]) {
                 *element = operation(*last, *element);
             }
         }

@@ -56,22 +56,22 @@ fn scans_continue_from_the_previous_block_along_any_axis() {
             if kind == Scan::Prod && *len > 7 {
                 continue;
             }
-            let done = scan(&view, axis, kind, skips_nan, None).unwrap();
-            assert_eq!((done.dtype(), done.shape()), (kind.result(dtype).unwrap(), view.shape()));
+            let scanned = scan(&view, axis, kind, skips_nan, None).unwrap();
+            assert_eq!((scanned.dtype(), scanned.shape()), (kind.result(dtype).unwrap(), view.shape()));
             for index in all_indices(view.shape()) {
                 let value = |chunk: &Chunk, at: usize| {
                     let mut index = index.clone();
                     index[axis] = at;
                     chunk.get(&index).unwrap().get::<Complex64>()
                 };
-                let own = value(&view, index[axis]);
+                let element = value(&view, index[axis]);
                 let expected = match index[axis] {
-                    0 if skips_nan && own.is_nan() && kind == Scan::Sum => Complex64::ZERO,
-                    0 if skips_nan && own.is_nan() && kind == Scan::Prod => Complex64::ONE,
-                    0 => own,
-                    at => next(kind, skips_nan, value(&done, at - 1), own),
+                    0 if skips_nan && element.is_nan() && kind == Scan::Sum => Complex64::ZERO,
+                    0 if skips_nan && element.is_nan() && kind == Scan::Prod => Complex64::ONE,
+                    0 => element,
+                    at => next(kind, skips_nan, value(&scanned, at - 1), element),
                 };
-                assert!(is_same(value(&done, index[axis]), expected), "round {round}: {kind:?} {dtype}");
+                assert!(is_same(value(&scanned, index[axis]), expected), "round {round}: {kind:?} {dtype}");
             }
             if *len > 1 {
                 let half = len / 2;
@@ -80,7 +80,7 @@ fn scans_continue_from_the_previous_block_along_any_axis() {
                 let left = scan(&left, axis, kind, skips_nan, None).unwrap();
                 let last = left.select(axis, half - 1, 1, 1).unwrap();
                 let right = scan(&right, axis, kind, skips_nan, Some(&last)).unwrap();
-                let expected = done.select(axis, half, 1, len - half).unwrap();
+                let expected = scanned.select(axis, half, 1, len - half).unwrap();
                 let same = |index: &Dims| is_same(right.get(index).unwrap().get(), expected.get(index).unwrap().get());
                 assert!(all_indices(right.shape()).iter().all(same), "round {round}: {kind:?} {dtype}");
             }
@@ -94,14 +94,14 @@ fn integer_overflow_is_an_error() {
     assert_eq!(scan(&values, 0, Scan::Sum, false, None), Err(KernelError::Overflow("a cumulative sum")));
     let values = Chunk::full(&[65], Scalar::new(2_u8));
     assert_eq!(scan(&values, 0, Scan::Prod, false, None), Err(KernelError::Overflow("a cumulative product")));
-    let before = Chunk::full(&[1], Scalar::new(u64::MAX));
-    assert!(scan(&values, 0, Scan::Sum, false, Some(&before)).is_err());
+    let carry = Chunk::full(&[1], Scalar::new(u64::MAX));
+    assert!(scan(&values, 0, Scan::Sum, false, Some(&carry)).is_err());
 }
 
 #[test]
 fn the_carry_must_match_the_block() {
     let values = Chunk::full(&[2, 3], Scalar::new(2.0));
-    let attempt = |before: Chunk| scan(&values, 1, Scan::Sum, false, Some(&before));
+    let attempt = |carry: Chunk| scan(&values, 1, Scan::Sum, false, Some(&carry));
     assert!(attempt(Chunk::full(&[2, 1], Scalar::new(1.0))).is_ok());
     assert!(attempt(Chunk::full(&[2, 3], Scalar::new(1.0))).is_err());
     assert!(attempt(Chunk::full(&[2, 1], Scalar::new(1_i64))).is_err());

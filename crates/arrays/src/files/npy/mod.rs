@@ -27,7 +27,7 @@ use crate::node::{Node, NodeKind};
 use crate::view::View;
 
 /// The number of files whose headers a task reads.
-const HEADERS_AT_ONCE: usize = 32;
+const HEADERS_PER_TASK: usize = 32;
 
 impl<T: Element> Array<T> {
     /// Opens an `.npy` file, as written by `np.save`. Each task reads only its own block.
@@ -103,9 +103,9 @@ impl AnyArray {
 async fn open_files(cluster: &Cluster, path: &str) -> Result<Vec<(String, Node)>, ArrayError> {
     let name = if is_url(path) { path.to_owned() } else { absolute(path) };
     let files = cluster.submit(find::task(name)).result().await?;
-    let read = files.chunks(HEADERS_AT_ONCE).map(|files| cluster.submit(read_headers::task(files)));
-    let read: Vec<_> = read.collect();
-    let sources = try_join_all(read.iter().map(|sources| sources.result())).await?;
+    let header_futures = files.chunks(HEADERS_PER_TASK).map(|files| cluster.submit(read_headers::task(files)));
+    let header_futures: Vec<_> = header_futures.collect();
+    let sources = try_join_all(header_futures.iter().map(|sources| sources.result())).await?;
     let node = |source: NpySource| {
         let (dtype, grid, name) = (source.dtype, source.grid(), source.path().to_owned());
         (name, Node { dtype, grid, kind: NodeKind::File(Arc::new(FileSource::Npy(source))) })
@@ -131,7 +131,7 @@ fn read_headers(files: Vec<FoundFile>) -> Result<Vec<NpySource>, ArrayError> {
 fn with_first_axis(node: Node) -> Node {
     let (dtype, mut grid) = (node.dtype, node.grid.clone());
     grid.axes.insert(0, Cuts::whole(1));
-    let view = View::whole(&node.shape()).with_axis(0);
+    let view = View::identity(&node.shape()).with_axis(0);
     Node { dtype, grid, kind: NodeKind::View { input: Arc::new(node), view } }
 }
 
@@ -140,23 +140,25 @@ fn concatenate_files(cluster: &Cluster, mut arrays: Vec<(String, Node)>, path: &
     let node = if arrays.len() == 1 {
         arrays.remove(0).1
     } else {
-        let Some((first, like)) = arrays.first() else { return Err(file_error(path, "there is no such file")) };
-        let shape = like.shape();
+        let Some((first_name, first_node)) = arrays.first() else {
+            return Err(file_error(path, "there is no such file"));
+        };
+        let shape = first_node.shape();
         for (name, node) in &arrays {
-            let own = node.shape();
-            if own.is_empty() {
+            let file_shape = node.shape();
+            if file_shape.is_empty() {
                 return Err(file_error(
                     name,
                     "the array has no axes, so it cannot be concatenated with others: use from_npy_stack",
                 ));
             }
-            if node.dtype != like.dtype || own.len() != shape.len() || own[1..] != shape[1..] {
-                let (found, expected) = (node.dtype, like.dtype);
+            if node.dtype != first_node.dtype || file_shape.len() != shape.len() || file_shape[1..] != shape[1..] {
+                let (found, expected) = (node.dtype, first_node.dtype);
                 return Err(file_error(
                     name,
                     format!(
-                        "the array has {found} in the shape {own:?}, and that in {first} has {expected} in the shape \
-                         {shape:?}: open them one by one"
+                        "the array has {found} in the shape {file_shape:?}, and that in {first_name} has {expected} \
+                         in the shape {shape:?}: open them one by one"
                     ),
                 ));
             }

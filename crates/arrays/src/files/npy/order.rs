@@ -4,16 +4,16 @@
 pub(super) fn sort_key(name: &str) -> String {
     let mut key = String::with_capacity(name.len() + 8);
     let mut rest = name;
-    while let Some(start) = rest.find(|letter: char| letter.is_ascii_digit()) {
-        let (before, from_number) = rest.split_at(start);
-        let end = from_number.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(from_number.len());
-        let number = from_number[..end].trim_start_matches('0');
+    while let Some(start) = rest.find(|character: char| character.is_ascii_digit()) {
+        let (before, from_digits) = rest.split_at(start);
+        let end = from_digits.find(|character: char| !character.is_ascii_digit()).unwrap_or(from_digits.len());
+        let number = from_digits[..end].trim_start_matches('0');
         key.push_str(before);
         // Of two numbers, the one with more digits is larger.
         key.push('0');
         key.extend(char::from_u32(number.len() as u32));
         key.push_str(number);
-        rest = &from_number[end..];
+        rest = &from_digits[end..];
     }
     key + rest
 }

@@ -6,7 +6,7 @@ use starling_files::plain::FoundFile;
 use starling_kernels::{Chunk, DType};
 
 use crate::compute::chunk_of;
-use crate::files::samples::{numbers, part_of, scatter_chunk};
+use crate::files::samples::{numbers, scatter_chunk, slice_chunk};
 use crate::formats::FileSource;
 use crate::formats::npy::header::encode_header;
 use crate::formats::npy::source::NpySource;
@@ -29,20 +29,20 @@ fn save(path: &Path, chunk: &Chunk) {
 
 #[test]
 fn only_the_requested_region_is_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.npy");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.npy");
     for dtype in DType::ALL {
         let chunk = numbers(dtype, &[5, 6, 7]);
         save(&path, &chunk);
         let source = open(&path).unwrap();
-        for part in [
+        for region in [
             spans([(0, 5), (0, 6), (0, 7)]),
             spans([(1, 3), (0, 6), (0, 7)]),
             spans([(4, 1), (2, 3), (6, 1)]),
             spans([(0, 5), (5, 1), (1, 5)]),
             spans([(2, 0), (0, 6), (3, 1)]),
         ] {
-            assert_eq!(source.read(&part).unwrap(), part_of(&chunk, &part), "{dtype} {part:?}");
+            assert_eq!(source.read(&region).unwrap(), slice_chunk(&chunk, &region), "{dtype} {region:?}");
         }
         assert!(source.read(&spans([(3, 3), (0, 6), (0, 7)])).is_err());
     }
@@ -53,8 +53,8 @@ fn only_the_requested_region_is_read() {
 
 #[test]
 fn swapped_byte_order_and_fortran_order_are_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.npy");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.npy");
     let header = "{'descr': '>c8', 'fortran_order': True, 'shape': (2, 3), }\n";
     let mut bytes = [&b"\x93NUMPY\x02\x00"[..], &(header.len() as u32).to_le_bytes(), header.as_bytes()].concat();
     // Column by column; the imaginary part of each element is its number.
@@ -71,8 +71,8 @@ fn swapped_byte_order_and_fortran_order_are_read() {
 
 #[test]
 fn errors_name_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("short.npy");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("short.npy");
     let chunk = numbers(DType::Int64, &[100]);
     save(&path, &chunk);
     let source = open(&path).unwrap();
@@ -95,8 +95,8 @@ fn errors_name_the_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_array_round_trips_through_npy() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("new/a.npy");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("new/a.npy");
     let path = path.to_str().unwrap();
     for (shape, block) in
         [(&[7, 5, 4][..], &[3, 2, 3][..]), (&[9][..], &[4][..]), (&[0, 3][..], &[0, 2][..]), (&[][..], &[][..])]
@@ -110,7 +110,7 @@ async fn an_array_round_trips_through_npy() {
         assert_eq!(chunk_of(&back).await.unwrap(), chunk);
     }
     // Nothing else is left in the directory.
-    assert_eq!(fs::read_dir(folder.path().join("new")).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(directory.path().join("new")).unwrap().count(), 1);
     let error = Array::<i64>::from_npy(&cluster, path).await.unwrap_err().to_string();
     assert!(error.contains("the elements are float64, not int64"), "{error}");
     assert!(AnyArray::from_npy(&cluster, "/no/such/file.npy").await.is_err());
@@ -119,8 +119,8 @@ async fn an_array_round_trips_through_npy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_explanation_names_the_file() {
     let cluster = Cluster::local(1).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.npy");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.npy");
     save(&path, &numbers(DType::Int16, &[6, 4]));
     let array = AnyArray::from_npy(&cluster, path.to_str().unwrap()).await.unwrap();
     assert_eq!(array.explain().unwrap().steps[0].files, [path.display().to_string()]);
@@ -129,18 +129,18 @@ async fn an_explanation_names_the_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn several_files_are_concatenated() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let whole = numbers(DType::Int16, &[6, 4]);
     for (number, start) in [0, 2, 4].into_iter().enumerate() {
-        save(&folder.path().join(format!("{number}.npy")), &part_of(&whole, &spans([(start, 2), (0, 4)])));
+        save(&directory.path().join(format!("{number}.npy")), &slice_chunk(&whole, &spans([(start, 2), (0, 4)])));
     }
-    let pattern = folder.path().join("*.npy");
+    let pattern = directory.path().join("*.npy");
     let pattern = pattern.to_str().unwrap();
     let joined = AnyArray::from_npy(&cluster, pattern).await.unwrap();
     assert_eq!(chunk_of(&joined).await.unwrap(), whole);
     let stacked = AnyArray::from_npy_stack(&cluster, pattern).await.unwrap();
     assert_eq!(chunk_of(&stacked).await.unwrap(), whole.reshaped(&[3, 2, 4]).unwrap());
-    save(&folder.path().join("3.npy"), &numbers(DType::Int16, &[2, 5]));
+    save(&directory.path().join("3.npy"), &numbers(DType::Int16, &[2, 5]));
     let error = AnyArray::from_npy(&cluster, pattern).await.unwrap_err().to_string();
     assert!(error.contains("3.npy: the array has int16 in the shape [2, 5]"), "{error}");
 }

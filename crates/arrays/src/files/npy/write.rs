@@ -64,15 +64,15 @@ impl AnyArray {
         };
         let file = blocking(create).await?;
         let is_shared = is_shared(self.cluster(), file.path()).await?;
-        let held = Run::new(self.cluster()).materialize(&rechunk_for_writing(node)).await?;
+        let materialized = Run::new(self.cluster()).materialize(&rechunk_for_writing(node)).await?;
         let destination = Place { part: file.path().display().to_string(), start, shape };
-        let here = destination.clone();
+        let local_destination = destination.clone();
         write_blocks(
             self.cluster(),
-            held,
+            materialized,
             is_shared,
             |block, spans| write_block::task(block, &destination, spans),
-            move |block, spans| here.write(&block.0, spans),
+            move |block, spans| local_destination.write(&block.0, spans),
         )
         .await?;
         blocking(move || {
@@ -99,17 +99,18 @@ fn rechunk_for_writing(node: &Arc<Node>) -> Arc<Node> {
 /// Creates a hidden temporary file next to `path`, with the header and space for `nbytes` of data.
 fn create_temp_file(path: &str, header: &[u8], nbytes: u64) -> io::Result<NamedTempFile> {
     let path = Path::new(path);
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"));
     };
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(directory)?;
     let prefix = format!(".{}.", name.to_string_lossy());
     // Without these permissions, only its owner could use the file.
     let permissions = Permissions::from_mode(0o666);
-    let file = tempfile::Builder::new().prefix(&prefix).suffix(".part").permissions(permissions).tempfile_in(folder)?;
+    let file =
+        tempfile::Builder::new().prefix(&prefix).suffix(".part").permissions(permissions).tempfile_in(directory)?;
     file.as_file().write_all_at(header, 0)?;
     file.as_file().set_len(header.len() as u64 + nbytes)?;
     Ok(file)
@@ -135,19 +136,19 @@ impl Place {
     }
 
     fn write_to(&self, file: &File, chunk: &Chunk, spans: &Spans) -> io::Result<()> {
-        let fits = spans.len() == self.shape.len() && spans.iter().map(|span| &span.len).eq(chunk.shape());
-        if !fits {
+        let has_planned_shape = spans.len() == self.shape.len() && spans.iter().map(|span| &span.len).eq(chunk.shape());
+        if !has_planned_shape {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "a block does not have the planned shape"));
         }
         if chunk.is_empty() {
             return Ok(());
         }
-        let size = chunk.dtype().nbytes();
+        let element_size = chunk.dtype().nbytes();
         let bytes = chunk.to_bytes();
         let Runs { len, starts, .. } = runs(&self.shape, spans);
-        for (start, run) in starts.zip(bytes.chunks_exact(len * size)) {
+        for (start, run) in starts.zip(bytes.chunks_exact(len * element_size)) {
             stop_if_cancelled();
-            file.write_all_at(run, self.start + (start * size) as u64)?;
+            file.write_all_at(run, self.start + (start * element_size) as u64)?;
         }
         Ok(())
     }

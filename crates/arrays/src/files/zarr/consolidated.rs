@@ -8,19 +8,19 @@ use serde_json::{Map, Value, json};
 
 use crate::error::ArrayError;
 use crate::formats::zarr::json::{read_for_edit, write_edited};
-use crate::formats::zarr::metadata::{ZarrNode, inspect_folder};
+use crate::formats::zarr::metadata::{ZarrNode, inspect_directory};
 use crate::formats::zarr::options::ZarrVersion;
 
 /// Serializes updates within a process, so that concurrent writes do not lose each other's entries.
-static EDITING: Mutex<()> = Mutex::new(());
+static UPDATE_LOCK: Mutex<()> = Mutex::new(());
 
 pub(super) fn update(array: &str, version: ZarrVersion) -> Result<(), ArrayError> {
-    let _editing = EDITING.lock();
+    let _guard = UPDATE_LOCK.lock();
     let mut members = vec![array];
-    let folders = array.rmatch_indices('/').map(|(at, _)| &array[..at]);
+    let directories = array.rmatch_indices('/').map(|(end, _)| &array[..end]);
     // The user need not have access to the directory above a store.
-    for group in
-        folders.take_while(|folder| inspect_folder(folder).is_ok_and(|found| found == ZarrNode::Group(version)))
+    for group in directories
+        .take_while(|directory| inspect_directory(directory).is_ok_and(|found| found == ZarrNode::Group(version)))
     {
         update_group(group, &members, version)?;
         members.push(group);

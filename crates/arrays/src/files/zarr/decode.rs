@@ -24,30 +24,31 @@ pub(super) struct Decoding {
 impl Decoding {
     /// Fails with the reason if an attribute is not a number.
     pub(super) fn new(stored: DType, encoding: &Map<String, Value>) -> Result<Decoding, String> {
-        let given = |name: &str| encoding.get(name).filter(|value| !value.is_null() && stored != DType::Bool);
-        let wrong = |name: &str, value: &Value| {
+        let attribute = |name: &str| encoding.get(name).filter(|value| !value.is_null() && stored != DType::Bool);
+        let not_a_number = |name: &str, value: &Value| {
             format!(
                 "the attribute {name} is {value}, which is not a number: correct it, or read without mask_and_scale"
             )
         };
         let number = |name: &str| {
-            let Some(value) = given(name) else { return Ok(None) };
+            let Some(value) = attribute(name) else { return Ok(None) };
             let float = if let [single] = as_list(value) { parse_float(single) } else { None };
-            float.map(Some).ok_or_else(|| wrong(name, value))
+            float.map(Some).ok_or_else(|| not_a_number(name, value))
         };
-        let reinterpreted = given("_Unsigned").and_then(|flag| with_sign(stored, flag)).unwrap_or(stored);
-        let fill = given(FILL_VALUE).map(|value| (FILL_VALUE, value));
-        let others = given("missing_value").into_iter().flat_map(as_list).map(|value| ("missing_value", value));
+        let reinterpreted = attribute("_Unsigned").and_then(|flag| with_sign(stored, flag)).unwrap_or(stored);
+        let fill = attribute(FILL_VALUE).map(|value| (FILL_VALUE, value));
+        let missing_values =
+            attribute("missing_value").into_iter().flat_map(as_list).map(|value| ("missing_value", value));
         let mut missing = Vec::new();
-        for (name, value) in fill.into_iter().chain(others) {
+        for (name, value) in fill.into_iter().chain(missing_values) {
             match parse_element(value, stored).or_else(|| parse_element(value, reinterpreted)) {
                 Some(element) if !element.get::<f64>().is_nan() => missing.push(element.cast(stored)),
-                None if parse_float(value).is_none() => return Err(wrong(name, value)),
+                None if parse_float(value).is_none() => return Err(not_a_number(name, value)),
                 // No element is equal to this number.
                 _ => {}
             }
         }
-        let has_mask = given(FILL_VALUE).or(given("missing_value")).is_some();
+        let has_mask = attribute(FILL_VALUE).or(attribute("missing_value")).is_some();
         Ok(Decoding {
             stored,
             reinterpreted,

@@ -202,6 +202,6 @@ fn open_array(root: &str) -> Opened {
 /// The attributes as JSON.
 #[task(crate = starling_runtime, json = false)]
 fn read_attributes(root: &str) -> Result<String, ArrayError> {
-    let none = || file_error(root, "there is neither a Zarr array nor a group: correct the path");
-    Ok(Value::Object(metadata::user_attributes(root)?.ok_or_else(none)?).to_string())
+    let not_found = || file_error(root, "there is neither a Zarr array nor a group: correct the path");
+    Ok(Value::Object(metadata::user_attributes(root)?.ok_or_else(not_found)?).to_string())
 }

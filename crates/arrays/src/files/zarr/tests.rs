@@ -10,7 +10,7 @@ use starling_kernels::{Chunk, DType, Scalar};
 use super::zarr_attributes;
 use crate::compute::chunk_of;
 use crate::error::ArrayError;
-use crate::files::samples::{numbers, part_of, scatter_chunk};
+use crate::files::samples::{numbers, scatter_chunk, slice_chunk};
 use crate::formats::FileSource;
 use crate::formats::zarr::options::{ZarrCompression, ZarrOptions, ZarrReadOptions, ZarrVersion};
 use crate::formats::zarr::source::ZarrSource;
@@ -34,8 +34,8 @@ fn save_first_chunk(root: &Path, dtype: &str, fill: Value, chunk: &[u8]) {
 
 #[test]
 fn missing_chunks_are_filled_and_damaged_ones_are_errors() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("a");
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("a");
     let name = root.to_str().unwrap();
     save_first_chunk(&root, ">i2", json!(-7), &[0, 1, 0, 2, 0, 3]);
     let (source, chunk) = ZarrSource::open(name).unwrap();
@@ -58,8 +58,8 @@ fn missing_chunks_are_filled_and_damaged_ones_are_errors() {
 
 #[test]
 fn open_errors_give_the_reason() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("t.zarr");
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("t.zarr");
     let error = |root: &Path| ZarrSource::open(root.to_str().unwrap()).map(drop).unwrap_err().to_string();
     assert!(error(&root).contains("there is no Zarr array"));
     save_first_chunk(&root.join("wind"), "<f2", json!(0), &[]);
@@ -74,8 +74,8 @@ fn open_errors_give_the_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_array_is_an_error_of_its_own() {
     let cluster = Cluster::local(1).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("none").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("none").display().to_string();
     let error = AnyArray::from_zarr(&cluster, &path).await.unwrap_err();
     assert!(matches!(&error, ArrayError::Missing { path: missing } if *missing == path), "{error}");
 }
@@ -83,22 +83,22 @@ async fn a_missing_array_is_an_error_of_its_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_array_that_cannot_be_read_is_not_a_missing_one() {
     let cluster = Cluster::local(1).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     // The metadata path is not a file.
-    fs::create_dir_all(folder.path().join("zarr.json")).unwrap();
-    let error = AnyArray::from_zarr(&cluster, folder.path().to_str().unwrap()).await.unwrap_err();
+    fs::create_dir_all(directory.path().join("zarr.json")).unwrap();
+    let error = AnyArray::from_zarr(&cluster, directory.path().to_str().unwrap()).await.unwrap_err();
     assert!(matches!(&error, ArrayError::File { .. }) && error.to_string().contains("zarr.json"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_array_round_trips_through_zarr() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let compressions = [ZarrCompression::None, ZarrCompression::Gzip { level: 1 }, ZarrCompression::default()];
     let cases =
-        [ZarrVersion::V2, ZarrVersion::V3].into_iter().flat_map(|version| compressions.map(|own| (version, own)));
+        [ZarrVersion::V2, ZarrVersion::V3].into_iter().flat_map(|version| compressions.map(|codec| (version, codec)));
     for (number, (version, compression)) in cases.enumerate() {
-        let path = folder.path().join(format!("{number}.zarr")).display().to_string();
+        let path = directory.path().join(format!("{number}.zarr")).display().to_string();
         for dtype in DType::ALL {
             let chunk = numbers(dtype, &[5, 7]);
             // The blocks are not aligned to the chunks.
@@ -108,8 +108,8 @@ async fn an_array_round_trips_through_zarr() {
             assert_eq!(chunk_of(&back).await.unwrap(), chunk, "{version:?} {compression:?}");
         }
         // The `.zarr` directory is a group, and has no leftover files.
-        let mark = if version == ZarrVersion::V2 { ".zgroup" } else { "zarr.json" };
-        assert!(Path::new(&path).join(mark).exists());
+        let group_file = if version == ZarrVersion::V2 { ".zgroup" } else { "zarr.json" };
+        assert!(Path::new(&path).join(group_file).exists());
         assert_eq!(fs::read_dir(&path).unwrap().count(), DType::ALL.len() + 1);
     }
 }
@@ -117,9 +117,9 @@ async fn an_array_round_trips_through_zarr() {
 #[tokio::test(flavor = "multi_thread")]
 async fn arrays_without_axes_or_elements_are_written_too() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for (number, shape) in [&[][..], &[0, 3], &[1, 1]].into_iter().enumerate() {
-        let path = folder.path().join(number.to_string()).display().to_string();
+        let path = directory.path().join(number.to_string()).display().to_string();
         let chunk = numbers(DType::Float32, shape);
         let array = scatter_chunk(&cluster, &chunk, Grid::whole(shape)).await;
         array.to_zarr(&path, ZarrOptions::default()).await.unwrap();
@@ -131,8 +131,8 @@ async fn arrays_without_axes_or_elements_are_written_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_array_is_replaced_only_on_request() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a").display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a").display().to_string();
     let old = numbers(DType::Int32, &[6, 6]);
     let attributes = json!({ "units": "m/s" }).as_object().unwrap().clone();
     let with_attributes = ZarrOptions { attributes: attributes.clone(), ..ZarrOptions::default() };
@@ -152,9 +152,9 @@ async fn an_array_is_replaced_only_on_request() {
     let back = AnyArray::from_zarr(&cluster, &path).await.unwrap();
     assert_eq!(chunk_of(&back).await.unwrap(), old);
     assert!(zarr_attributes(&cluster, &path).await.unwrap().is_empty());
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
 
-    let other = folder.path().join("other");
+    let other = directory.path().join("other");
     fs::create_dir(&other).unwrap();
     fs::write(other.join("notes.txt"), "mine").unwrap();
     let overwrite = ZarrOptions { overwrite: true, ..ZarrOptions::default() };
@@ -165,8 +165,8 @@ async fn an_array_is_replaced_only_on_request() {
 #[test]
 fn parts_of_a_chunk_are_read_from_a_shard() {
     // A shard with two chunks, followed by its index.
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("a");
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("a");
     let codec = |name: &str, configuration: Value| json!({ "name": name, "configuration": configuration });
     let bytes = codec("bytes", json!({ "endian": "little" }));
     let sharding = json!({ "chunk_shape": [2], "codecs": [bytes], "index_codecs": [bytes], "index_location": "end" });
@@ -183,13 +183,13 @@ fn parts_of_a_chunk_are_read_from_a_shard() {
     let source = FileSource::Zarr(ZarrSource::open(root.to_str().unwrap()).unwrap().0);
     let whole = Chunk::new::<u8>(&[4], vec![5, 6, 9, 9]).unwrap();
     for (start, len) in [(0, 4), (1, 2), (3, 1)] {
-        let part = [Span { start, len }].into_iter().collect();
-        assert_eq!(source.read(&part).unwrap(), part_of(&whole, &part));
+        let region = [Span { start, len }].into_iter().collect();
+        assert_eq!(source.read(&region).unwrap(), slice_chunk(&whole, &region));
     }
 }
 
 /// Serves a directory on loopback, without range requests, until the process exits. Returns the URL.
-fn serve_directory(folder: PathBuf) -> String {
+fn serve_directory(directory: PathBuf) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -197,7 +197,7 @@ fn serve_directory(folder: PathBuf) -> String {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let request: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
             let Some(path) = request.first().and_then(|line| line.split(' ').nth(1)) else { continue };
-            let file = fs::read(folder.join(path.trim_start_matches('/')));
+            let file = fs::read(directory.join(path.trim_start_matches('/')));
             let (status, body) = file.map_or(("404 Not Found", Vec::new()), |body| ("200 OK", body));
             let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
             let body = if request[0].starts_with("HEAD") { &[][..] } else { &body };
@@ -211,18 +211,18 @@ fn serve_directory(folder: PathBuf) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_array_is_read_from_a_web_server() {
     let cluster = Cluster::local(2).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let url = serve_directory(folder.path().to_owned());
+    let directory = tempfile::tempdir().unwrap();
+    let url = serve_directory(directory.path().to_owned());
     let chunk = numbers(DType::Float32, &[5, 7]);
     let array = scatter_chunk(&cluster, &chunk, Grid::whole(&[5, 7])).await;
     for version in [ZarrVersion::V2, ZarrVersion::V3] {
-        let path = folder.path().join(format!("{version:?}")).display().to_string();
+        let path = directory.path().join(format!("{version:?}")).display().to_string();
         array.to_zarr(&path, options(version, ZarrCompression::default())).await.unwrap();
         let back = AnyArray::from_zarr(&cluster, &format!("{url}/{version:?}")).await.unwrap();
         assert_eq!(chunk_of(&back).await.unwrap(), chunk, "{version:?}");
     }
 
-    save_first_chunk(&folder.path().join("gaps"), "<i2", json!(-7), &[1, 0, 2, 0, 3, 0]);
+    save_first_chunk(&directory.path().join("gaps"), "<i2", json!(-7), &[1, 0, 2, 0, 3, 0]);
     let with_gaps = AnyArray::from_zarr(&cluster, &format!("{url}/gaps")).await.unwrap();
     assert_eq!(chunk_of(&with_gaps).await.unwrap(), Chunk::new::<i16>(&[4], vec![1, 2, 3, -7]).unwrap());
     let error = AnyArray::from_zarr(&cluster, &format!("{url}/none")).await.unwrap_err();
@@ -231,18 +231,18 @@ async fn an_array_is_read_from_a_web_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_default_fill_value_masks_nothing_and_wrong_metadata_is_named() {
-    let (cluster, folder) = (Cluster::local(1).await.unwrap(), tempfile::tempdir().unwrap());
-    let path = folder.path().to_str().unwrap();
+    let (cluster, directory) = (Cluster::local(1).await.unwrap(), tempfile::tempdir().unwrap());
+    let path = directory.path().to_str().unwrap();
     let decode = || AnyArray::from_zarr_with(&cluster, path, ZarrReadOptions::default().mask_and_scale(true));
-    save_first_chunk(folder.path(), "|u1", json!(0), &[0, 1, 255]);
-    fs::write(folder.path().join(".zattrs"), r#"{"missing_value": [-1, 1.5, NaN]}"#).unwrap();
+    save_first_chunk(directory.path(), "|u1", json!(0), &[0, 1, 255]);
+    fs::write(directory.path().join(".zattrs"), r#"{"missing_value": [-1, 1.5, NaN]}"#).unwrap();
     let array = decode().await.unwrap();
     assert_eq!(array.compute_chunk().await.unwrap(), Chunk::new::<u8>(&[4], vec![0, 1, 255, 0]).unwrap());
 
     let error = array.to_zarr_with_dimensions(path, &["x", "y"], ZarrOptions::default()).await.unwrap_err();
     assert!(error.to_string().contains("give one name for each axis"), "{error}");
     for name in ["scale_factor", "missing_value"] {
-        fs::write(folder.path().join(".zattrs"), json!({ name: "unknown" }).to_string()).unwrap();
+        fs::write(directory.path().join(".zattrs"), json!({ name: "unknown" }).to_string()).unwrap();
         let error = decode().await.unwrap_err().to_string();
         assert!(error.contains(&format!("{name} is \"unknown\", which is not a number")), "{error}");
         AnyArray::from_zarr(&cluster, path).await.unwrap();

@@ -21,10 +21,10 @@ use crate::block::AnyBlock;
 use crate::error::ArrayError;
 use crate::files::writing::{blocking, is_shared, write_blocks};
 use crate::formats::errors::file_error;
-use crate::formats::zarr::metadata::{Described, array, array_files};
+use crate::formats::zarr::metadata::{MetadataFile, array, array_files};
 use crate::formats::zarr::options::{ZarrOptions, ZarrVersion};
 use crate::formats::zarr::source::{single_threaded_options, stored_array};
-use crate::formats::zarr::store::Store;
+use crate::formats::zarr::store::ZarrStorage;
 use crate::formats::zarr::variable::implied_dimensions;
 use crate::grid::{Cuts, Grid, Spans};
 use crate::handle::AnyArray;
@@ -89,82 +89,91 @@ impl AnyArray {
         let writer = ChunkWriter { root: target.clone(), metadata: metadata.to_string(), chunk };
         let files = array_files(metadata, node.dtype, &dimensions, &options);
         if is_url(&target) {
-            self.to_store(&node, writer, files, &options).await
+            self.write_to_store(&node, writer, files, &options).await
         } else {
-            self.to_folder(&node, writer, files, &options).await
+            self.write_to_directory(&node, writer, files, &options).await
         }
     }
 
-    async fn to_folder(
+    async fn write_to_directory(
         &self,
         node: &Arc<Node>,
         mut writer: ChunkWriter,
-        files: Vec<Described>,
+        files: Vec<MetadataFile>,
         options: &ZarrOptions,
     ) -> Result<(), ArrayError> {
         let (target, version, overwrite) = (writer.root.clone(), options.version, options.overwrite);
         let create = {
             let target = target.clone();
             move || {
-                destination::check(&target, version, overwrite)
+                destination::check_destination(&target, version, overwrite)
                     .and_then(|_| destination::create_temp_directory(&target, &files))
             }
         };
-        let folder = blocking(create).await?;
-        writer.root = folder.path().display().to_string();
-        let is_shared = is_shared(self.cluster(), folder.path()).await?;
-        let held = Run::new(self.cluster()).materialize(node).await?;
-        self.write_all(held, is_shared, writer).await?;
-        blocking(move || destination::commit_directory(&folder, &target, version, overwrite)).await
+        let directory = blocking(create).await?;
+        writer.root = directory.path().display().to_string();
+        let is_shared = is_shared(self.cluster(), directory.path()).await?;
+        let materialized = Run::new(self.cluster()).materialize(node).await?;
+        self.write_all(materialized, is_shared, writer).await?;
+        blocking(move || destination::commit_directory(&directory, &target, version, overwrite)).await
     }
 
-    async fn to_store(
+    async fn write_to_store(
         &self,
         node: &Arc<Node>,
         writer: ChunkWriter,
-        files: Vec<Described>,
+        files: Vec<MetadataFile>,
         options: &ZarrOptions,
     ) -> Result<(), ArrayError> {
         let (cluster, target) = (self.cluster(), writer.root.clone());
-        let replaces = cluster.submit(check_store::task(&target, options.version, options.overwrite)).result().await?;
-        let held = Run::new(cluster).materialize(node).await?;
-        if replaces {
+        let replaces_existing =
+            cluster.submit(check_store::task(&target, options.version, options.overwrite)).result().await?;
+        let materialized = Run::new(cluster).materialize(node).await?;
+        if replaces_existing {
             // The array may be computed from the one that it replaces.
-            try_join_all(held.blocks.iter().map(|block| block.wait())).await?;
+            try_join_all(materialized.blocks.iter().map(|block| block.wait())).await?;
             cluster.submit(clear_store::task(&target)).result().await?;
         }
-        if let Err(error) = self.write_all(held, true, writer).await {
+        if let Err(error) = self.write_all(materialized, true, writer).await {
             if let Err(error) = cluster.submit(clear_store::task(&target)).result().await {
                 tracing::warn!(url = target, %error, "chunks of an unfinished array are left");
             }
             return Err(error);
         }
         // Two workers would overwrite each other's changes of consolidated metadata.
-        let turn = cluster.extension(DescribeLock::default);
-        let _turn = turn.0.lock().await;
+        let metadata_lock = cluster.extension(MetadataLock::default);
+        let _guard = metadata_lock.0.lock().await;
         Ok(cluster.submit(describe_store::task(target, files, options.version)).result().await?)
     }
 
-    async fn write_all(&self, held: Materialized, is_shared: bool, writer: ChunkWriter) -> Result<(), ArrayError> {
-        let here = writer.clone();
+    async fn write_all(
+        &self,
+        materialized: Materialized,
+        is_shared: bool,
+        writer: ChunkWriter,
+    ) -> Result<(), ArrayError> {
+        let local_writer = writer.clone();
         write_blocks(
             self.cluster(),
-            held,
+            materialized,
             is_shared,
             |block, spans| write_chunks::task(block, &writer, spans),
-            move |block, spans| here.write(&block.0, spans),
+            move |block, spans| local_writer.write(&block.0, spans),
         )
         .await
     }
 }
 
+/// The name under which the signature of `describe_store`, which nodes compare, refers to a metadata file.
+type Described = MetadataFile;
+
 /// Held while a worker writes the metadata of one of this client's arrays.
 #[derive(Default)]
-struct DescribeLock(tokio::sync::Mutex<()>);
+struct MetadataLock(tokio::sync::Mutex<()>);
 
 #[task(crate = starling_runtime, json = false)]
 fn check_store(target: &str, version: ZarrVersion, overwrite: bool) -> Result<bool, ArrayError> {
-    destination::check(target, version, overwrite)
+    destination::check_destination(target, version, overwrite)
 }
 
 #[task(crate = starling_runtime, json = false)]
@@ -195,19 +204,19 @@ fn chunk_shape(node: &Node, chunks: Option<&[usize]>) -> Result<Dims, String> {
         let lengths = chunks.iter().zip(&shape).map(|(chunk, len)| if *chunk == 0 { *len } else { *chunk.min(len) });
         return Ok(lengths.map(|len| len.max(1)).collect());
     }
-    let is_regular = node.grid.axes.iter().all(|cuts| matches!(cuts, Cuts::Regular { .. }));
+    let is_regular = node.grid.axes.iter().all(|axis_chunks| matches!(axis_chunks, Cuts::Regular { .. }));
     let auto = auto_grid(&shape, node.dtype);
     let grid = if is_regular && node.grid.largest() <= 2 * auto_len(node.dtype) { &node.grid } else { &auto };
-    Ok(grid.axes.iter().map(|cuts| cuts.longest().max(1)).collect())
+    Ok(grid.axes.iter().map(|axis_chunks| axis_chunks.longest().max(1)).collect())
 }
 
 /// Rechunks so that blocks are aligned to the stored chunks, and no two tasks write the same chunk.
 fn align_to_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
-    let is_over = |(cuts, chunk): (&Cuts, &usize)| match cuts {
+    let is_aligned = |(axis_chunks, chunk): (&Cuts, &usize)| match axis_chunks {
         Cuts::Regular { len, block } => block >= len || block.is_multiple_of(*chunk),
         Cuts::Irregular(starts) => starts.iter().rev().skip(1).all(|start| start.is_multiple_of(*chunk)),
     };
-    if node.grid.axes.iter().zip(chunk).all(is_over) {
+    if node.grid.axes.iter().zip(chunk).all(is_aligned) {
         return Arc::clone(node);
     }
     let shape = node.shape();
@@ -217,7 +226,7 @@ fn align_to_chunks(node: &Arc<Node>, chunk: &[usize]) -> Arc<Node> {
 /// Writes the chunks of a new array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ChunkWriter {
-    /// The directory or URL that gets the chunks.
+    /// The directory or URL to which the chunks are written.
     root: String,
     /// The array's metadata, without attributes.
     metadata: String,
@@ -228,44 +237,44 @@ struct ChunkWriter {
 impl ChunkWriter {
     /// Writes the chunks of a block, which must start at a chunk boundary.
     fn write(&self, block: &Chunk, spans: &Spans) -> Result<(), ArrayError> {
-        let fits = spans.len() == self.chunk.len()
+        let is_aligned = spans.len() == self.chunk.len()
             && spans.iter().map(|span| &span.len).eq(block.shape())
             && spans.iter().zip(&self.chunk).all(|(span, chunk)| *chunk > 0 && span.start.is_multiple_of(*chunk));
-        if !fits {
+        if !is_aligned {
             return Err(file_error(&self.root, "a block does not have the planned shape"));
         }
         if block.is_empty() {
             return Ok(());
         }
-        let store = Arc::new(Store::new(&self.root));
+        let store = Arc::new(ZarrStorage::new(&self.root));
         let array = stored_array(&store, &self.root, &self.metadata)?;
         // Without a fill value the elements of a missing chunk are undefined.
         let lacks_fill =
             serde_json::from_str::<serde_json::Value>(&self.metadata).is_ok_and(|json| json["fill_value"].is_null());
         let options = single_threaded_options().with_store_empty_chunks(lacks_fill);
         let grid = Grid::regular(block.shape(), &self.chunk);
-        for number in 0..grid.count() {
-            let part = grid.spans(number);
-            let indices = spans.iter().zip(&part).zip(&self.chunk);
+        for chunk_index in 0..grid.count() {
+            let region = grid.spans(chunk_index);
+            let indices = spans.iter().zip(&region).zip(&self.chunk);
             let index: Vec<u64> =
-                indices.map(|((span, part), chunk)| ((span.start + part.start) / chunk) as u64).collect();
-            let chunk = self.padded_chunk(block, &part).map_err(|error| file_error(&self.root, error.to_string()))?;
+                indices.map(|((span, region), chunk)| ((span.start + region.start) / chunk) as u64).collect();
+            let chunk = self.padded_chunk(block, &region).map_err(|error| file_error(&self.root, error.to_string()))?;
             let bytes = chunk.to_bytes();
             array
                 .store_chunk_opt(&index, ArrayBytes::new_flen(&bytes[..]), &options)
-                .map_err(|error| file_error(&store.last(), error.to_string()))?;
+                .map_err(|error| file_error(&store.last_path(), error.to_string()))?;
         }
         Ok(())
     }
 
     /// Extracts one chunk from the block, zero-padded at the end of an axis.
-    fn padded_chunk(&self, block: &Chunk, part: &Spans) -> Result<Chunk, KernelError> {
+    fn padded_chunk(&self, block: &Chunk, region: &Spans) -> Result<Chunk, KernelError> {
         let mut chunk = block.clone();
-        for (axis, span) in part.iter().enumerate() {
+        for (axis, span) in region.iter().enumerate() {
             chunk = chunk.select(axis, span.start, 1, span.len)?;
         }
         let zero = Scalar::new(false).cast(block.dtype());
-        let to = vec![Target::From(0); part.len()];
+        let to = vec![Target::From(0); region.len()];
         assemble(block.dtype(), &self.chunk, zero, &[Piece { chunk, to }])
     }
 }

@@ -21,11 +21,11 @@ decoder!(
 
 fn npy_file(bytes: &[u8]) {
     let file = tempfile::NamedTempFile::new().expect("there is a temporary directory");
-    std::fs::write(&file, bytes).expect("the disk has room");
-    let found = FoundFile::find(&file.path().to_string_lossy()).into_iter().flatten();
-    for source in found.flat_map(NpySource::open) {
+    std::fs::write(&file, bytes).expect("the disk has free space");
+    let files = FoundFile::find(&file.path().to_string_lossy()).into_iter().flatten();
+    for source in files.flat_map(NpySource::open) {
         assert_eq!(source.grid().shape(), source.shape);
-        let whole = source.shape.iter().map(|len| Span { start: 0, len: *len }).collect();
-        drop(FileSource::Npy(source).read(&whole));
+        let all_spans = source.shape.iter().map(|len| Span { start: 0, len: *len }).collect();
+        drop(FileSource::Npy(source).read(&all_spans));
     }
 }

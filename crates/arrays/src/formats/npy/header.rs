@@ -16,7 +16,7 @@ const HEADER_BYTES_MAX: usize = 1 << 20;
 const ALIGNMENT: usize = 64;
 
 /// NumPy's type code for each dtype, without the byte order.
-const CODES: [(DType, &str); 13] = [
+const TYPE_CODES: [(DType, &str); 13] = [
     (DType::Bool, "b1"),
     (DType::Int8, "i1"),
     (DType::Int16, "i2"),
@@ -83,10 +83,10 @@ impl Header {
             }
             _ => return Err(corrupt()),
         };
-        let (dtype, is_swapped) = element(descr).ok_or_else(|| {
-            let known = CODES.map(|(dtype, _)| dtype.name()).join(", ");
+        let (dtype, is_swapped) = parse_descr(descr).ok_or_else(|| {
+            let supported = TYPE_CODES.map(|(dtype, _)| dtype.name()).join(", ");
             format!(
-                "elements of type {descr:?} cannot be read: convert them by astype to one of {known}, and save them"
+                "elements of type {descr:?} cannot be read: convert them by astype to one of {supported}, and save them"
             )
         })?;
         let lengths = shape.iter().map(|len| if let Literal::Number(len) = len { Some(*len) } else { None });
@@ -96,9 +96,9 @@ impl Header {
 }
 
 /// Parses a `descr`: the dtype, and whether its byte order is not the native one.
-fn element(descr: &str) -> Option<(DType, bool)> {
+fn parse_descr(descr: &str) -> Option<(DType, bool)> {
     let (order, code) = descr.split_at_checked(1)?;
-    let (dtype, _) = CODES.into_iter().find(|(_, known)| *known == code)?;
+    let (dtype, _) = TYPE_CODES.into_iter().find(|(_, candidate)| *candidate == code)?;
     let is_swapped = match order {
         "<" => cfg!(target_endian = "big"),
         ">" => cfg!(target_endian = "little"),
@@ -110,7 +110,7 @@ fn element(descr: &str) -> Option<(DType, bool)> {
 
 /// NumPy's type code for a dtype. In a file it is preceded by the byte order, or by `|` for one-byte types.
 pub(crate) fn code(dtype: DType) -> &'static str {
-    CODES.into_iter().find(|(known, _)| *known == dtype).map_or("", |(_, code)| code)
+    TYPE_CODES.into_iter().find(|(candidate, _)| *candidate == dtype).map_or("", |(_, code)| code)
 }
 
 /// Encodes the header for data in native byte order and C order.
@@ -171,7 +171,7 @@ impl<'a> LiteralParser<'a> {
             '{' => {
                 let entry = |parser: &mut LiteralParser<'a>| {
                     let key = parser.value(depth + 1)?;
-                    parser.take(':')?;
+                    parser.consume(':')?;
                     Some((key, parser.value(depth + 1)?))
                 };
                 self.list('}', entry).map(Literal::Dict)
@@ -194,10 +194,10 @@ impl<'a> LiteralParser<'a> {
     fn list<T>(&mut self, close: char, mut element: impl FnMut(&mut LiteralParser<'a>) -> Option<T>) -> Option<Vec<T>> {
         self.rest = &self.rest[1..];
         let mut elements = Vec::new();
-        while self.take(close).is_none() {
+        while self.consume(close).is_none() {
             elements.push(element(self)?);
-            if self.take(',').is_none() {
-                self.take(close)?;
+            if self.consume(',').is_none() {
+                self.consume(close)?;
                 break;
             }
         }
@@ -205,8 +205,8 @@ impl<'a> LiteralParser<'a> {
     }
 
     /// Consumes a character; `None` if the next one differs.
-    fn take(&mut self, wanted: char) -> Option<()> {
-        self.rest = self.rest.trim_start().strip_prefix(wanted)?;
+    fn consume(&mut self, expected: char) -> Option<()> {
+        self.rest = self.rest.trim_start().strip_prefix(expected)?;
         Some(())
     }
 }
@@ -243,10 +243,10 @@ mod tests {
         assert_eq!((header.dtype, header.is_swapped, header.is_fortran), (DType::Complex128, true, true));
         assert_eq!(header.shape.as_slice(), [2, 3]);
         assert!(!parse("{'descr': '>i1', 'fortran_order': False, 'shape': ()}").unwrap().is_swapped);
-        let mut second = *b"\x93NUMPY\x02\x00\x00\x01\x00\x00";
-        assert_eq!(header_range(&second), Ok(12..268));
-        second[6] = 9;
-        assert!(header_range(&second).unwrap_err().contains("version 9"));
+        let mut v2_prefix = *b"\x93NUMPY\x02\x00\x00\x01\x00\x00";
+        assert_eq!(header_range(&v2_prefix), Ok(12..268));
+        v2_prefix[6] = 9;
+        assert!(header_range(&v2_prefix).unwrap_err().contains("version 9"));
     }
 
     #[test]

@@ -17,20 +17,20 @@ pub(crate) struct Runs<S> {
 /// The runs of a non-empty region in a C-order array of this shape.
 pub(crate) fn runs(shape: &[usize], spans: &Spans) -> Runs<impl Iterator<Item = usize>> {
     let strides: Vec<usize> = dense_strides(shape).iter().map(|stride| stride.unsigned_abs()).collect();
-    let whole = spans.iter().zip(shape).rev().take_while(|(span, len)| span.len == **len).count();
+    let full_axes = spans.iter().zip(shape).rev().take_while(|(span, len)| span.len == **len).count();
     // A run covers all fully selected trailing axes, and the last partly selected axis.
-    let outer = (spans.len() - whole).saturating_sub(1);
-    let len: usize = spans[outer..].iter().map(|span| span.len).product();
-    let step = if outer == 0 { len } else { strides[outer - 1] };
+    let outer_axes = (spans.len() - full_axes).saturating_sub(1);
+    let len: usize = spans[outer_axes..].iter().map(|span| span.len).product();
+    let step = if outer_axes == 0 { len } else { strides[outer_axes - 1] };
     let first = spans.iter().zip(&strides).map(|(span, stride)| span.start * stride).sum::<usize>();
-    let axes: Vec<(usize, usize)> = (0..outer).rev().map(|axis| (spans[axis].len, strides[axis])).collect();
+    let axes: Vec<(usize, usize)> = (0..outer_axes).rev().map(|axis| (spans[axis].len, strides[axis])).collect();
     let count = axes.iter().map(|(len, _)| len).product::<usize>();
     let starts = (0..count).map(move |run| {
         let mut rest = run;
         axes.iter().fold(first, |start, (len, stride)| {
-            let at = rest % len;
+            let position = rest % len;
             rest /= len;
-            start + at * stride
+            start + position * stride
         })
     });
     Runs { len, step, starts }

@@ -30,36 +30,36 @@ pub(crate) struct NpySource {
 impl NpySource {
     /// Reads the header of a file.
     pub(crate) fn open(file: FoundFile) -> Result<NpySource, ArrayError> {
-        let failed = |reason: String| file_error(file.path(), reason);
+        let invalid = |reason: String| file_error(file.path(), reason);
         let nbytes = file.nbytes();
-        let short = |wanted: u64| {
-            failed(format!("the file has {nbytes} bytes, and its header declares {wanted}: copy it again in full"))
+        let truncated = |expected: u64| {
+            invalid(format!("the file has {nbytes} bytes, and its header declares {expected}: copy it again in full"))
         };
         if nbytes < PREFIX_LEN as u64 {
-            return Err(short(PREFIX_LEN as u64));
+            return Err(truncated(PREFIX_LEN as u64));
         }
-        let open = file.open()?;
+        let open_file = file.open()?;
         let mut prefix = [0; PREFIX_LEN];
-        open.read_at(0, &mut prefix)?;
-        let text = header_range(&prefix).map_err(failed)?;
-        let start = text.end as u64;
+        open_file.read_at(0, &mut prefix)?;
+        let header_bytes = header_range(&prefix).map_err(invalid)?;
+        let start = header_bytes.end as u64;
         if nbytes < start {
-            return Err(short(start));
+            return Err(truncated(start));
         }
-        let mut header = vec![0; text.len()];
-        open.read_at(text.start as u64, &mut header)?;
-        let Header { dtype, is_swapped, is_fortran, shape } = Header::parse(&header).map_err(failed)?;
+        let mut header = vec![0; header_bytes.len()];
+        open_file.read_at(header_bytes.start as u64, &mut header)?;
+        let Header { dtype, is_swapped, is_fortran, shape } = Header::parse(&header).map_err(invalid)?;
         let size = shape.iter().try_fold(dtype.nbytes() as u64, |size, len| size.checked_mul(*len as u64));
         let end = size.and_then(|size| size.checked_add(start)).unwrap_or(u64::MAX);
         if nbytes < end {
-            return Err(short(end));
+            return Err(truncated(end));
         }
         // An array without elements needs no bytes, but the strides of its other axes must not overflow.
         let span = shape.iter().try_fold(dtype.nbytes(), |span, len| span.checked_mul((*len).max(1)));
         if span.is_none_or(|span| isize::try_from(span).is_err()) {
-            return Err(failed(format!("the shape {shape:?} is too large, so the file is damaged: copy it again")));
+            return Err(invalid(format!("the shape {shape:?} is too large, so the file is damaged: copy it again")));
         }
-        drop(open);
+        drop(open_file);
         Ok(NpySource { file, dtype, shape, is_swapped, is_fortran, start })
     }
 
@@ -101,15 +101,15 @@ impl NpySource {
 
     fn read_rows(&self, shape: &[usize], spans: &Spans) -> Result<Chunk, ArrayError> {
         let lens: Dims = spans.iter().map(|span| span.len).collect();
-        let size = self.dtype.nbytes();
-        let mut bytes = vec![0; lens.iter().product::<usize>() * size];
+        let element_size = self.dtype.nbytes();
+        let mut bytes = vec![0; lens.iter().product::<usize>() * element_size];
         let Runs { len, step, starts } = runs(shape, spans);
-        let open = self.file.open()?;
-        let mut reader = ReadAhead::new(&self.file, &open, (step * size) as u64);
-        for (start, run) in starts.zip(bytes.chunks_exact_mut(len * size)) {
-            reader.read(self.start + (start * size) as u64, run)?;
+        let open_file = self.file.open()?;
+        let mut reader = ReadAhead::new(&self.file, &open_file, (step * element_size) as u64);
+        for (start, run) in starts.zip(bytes.chunks_exact_mut(len * element_size)) {
+            reader.read(self.start + (start * element_size) as u64, run)?;
         }
-        open.check()?;
+        open_file.check()?;
         if self.is_swapped {
             swap_bytes(&mut bytes, self.dtype);
         }
@@ -122,7 +122,7 @@ struct ReadAhead<'a> {
     file: &'a FoundFile,
     open: &'a OpenFile<'a>,
     /// The read-ahead size in bytes; 0 to read each run separately.
-    ahead: u64,
+    read_ahead_bytes: u64,
     /// The file offset of `bytes`.
     start: u64,
     bytes: Vec<u8>,
@@ -132,26 +132,26 @@ impl<'a> ReadAhead<'a> {
     /// `step` is the distance of the runs in bytes.
     fn new(file: &'a FoundFile, open: &'a OpenFile<'a>, step: u64) -> ReadAhead<'a> {
         // A request to an object store costs as much as reading megabytes; a disk read as much as kilobytes.
-        let ahead: u64 = if is_url(file.path()) { 8 << 20 } else { 1 << 20 };
-        let ahead = if !file.has_ranges() {
+        let read_ahead_bytes: u64 = if is_url(file.path()) { 8 << 20 } else { 1 << 20 };
+        let read_ahead_bytes = if !file.has_ranges() {
             file.nbytes()
-        } else if step <= ahead / 16 {
-            ahead
+        } else if step <= read_ahead_bytes / 16 {
+            read_ahead_bytes
         } else {
             0
         };
-        ReadAhead { file, open, ahead, start: 0, bytes: Vec::new() }
+        ReadAhead { file, open, read_ahead_bytes, start: 0, bytes: Vec::new() }
     }
 
     fn read(&mut self, start: u64, run: &mut [u8]) -> Result<(), ArrayError> {
         let end = start + run.len() as u64;
-        if run.len() as u64 >= self.ahead {
+        if run.len() as u64 >= self.read_ahead_bytes {
             stop_if_cancelled();
             return Ok(self.open.read_at(start, run)?);
         }
         if start < self.start || end > self.start + self.bytes.len() as u64 {
             stop_if_cancelled();
-            let len = self.ahead.min(self.file.nbytes().saturating_sub(start)).max(run.len() as u64);
+            let len = self.read_ahead_bytes.min(self.file.nbytes().saturating_sub(start)).max(run.len() as u64);
             self.bytes.resize(len as usize, 0);
             self.start = start;
             self.open.read_at(start, &mut self.bytes)?;
@@ -164,13 +164,13 @@ impl<'a> ReadAhead<'a> {
 
 /// Swaps the byte order in place. The components of a complex number are swapped separately.
 fn swap_bytes(bytes: &mut [u8], dtype: DType) {
-    fn each<const N: usize>(bytes: &mut [u8]) {
+    fn swap_words<const N: usize>(bytes: &mut [u8]) {
         bytes.as_chunks_mut::<N>().0.iter_mut().for_each(|number| number.reverse());
     }
     match dtype.part().nbytes() {
-        2 => each::<2>(bytes),
-        4 => each::<4>(bytes),
-        8 => each::<8>(bytes),
+        2 => swap_words::<2>(bytes),
+        4 => swap_words::<4>(bytes),
+        8 => swap_words::<8>(bytes),
         _ => {}
     }
 }

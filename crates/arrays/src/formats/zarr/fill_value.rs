@@ -32,8 +32,8 @@ pub(crate) fn parse_element(value: &Value, dtype: DType) -> Option<Scalar> {
         }
         (Kind::Float | Kind::Complex, _) => Scalar::new(parse_float(value)?),
         (Kind::Signed | Kind::Unsigned, _) => {
-            let whole = || parse_float(value).filter(|float| float.fract() == 0.0).map(|float| float as i128);
-            let integer = value.as_number().and_then(|number| number.as_i128()).or_else(whole)?;
+            let integral_float = || parse_float(value).filter(|float| float.fract() == 0.0).map(|float| float as i128);
+            let integer = value.as_number().and_then(|number| number.as_i128()).or_else(integral_float)?;
             let count = 1_i128 << (8 * dtype.nbytes());
             let min = if dtype.kind() == Kind::Signed { -count / 2 } else { 0 };
             (min..min + count).contains(&integer).then(|| Scalar::new(integer as i64))?

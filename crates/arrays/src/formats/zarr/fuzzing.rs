@@ -32,10 +32,13 @@ fn zarr_metadata(bytes: &[u8]) {
     assert!(quoted == bytes || serde_json::from_slice::<Value>(bytes).is_err(), "valid JSON stays as it is");
     let Ok(Value::Object(json)) = serde_json::from_slice(&quoted) else { return };
     json.values().for_each(|value| _ = DType::ALL.map(|dtype| parse_element(value, dtype)));
-    let folder = tempfile::tempdir().expect("there is a temporary directory");
+    let directory = tempfile::tempdir().expect("there is a temporary directory");
     let names: &[&str] = if json.contains_key("node_type") { &["zarr.json"] } else { &[".zarray", ".zattrs"] };
-    names.iter().try_for_each(|name| std::fs::write(folder.path().join(name), bytes)).expect("the disk has room");
-    let root = folder.path().to_string_lossy();
+    names
+        .iter()
+        .try_for_each(|name| std::fs::write(directory.path().join(name), bytes))
+        .expect("the disk has free space");
+    let root = directory.path().to_string_lossy();
     if let (Ok(Some(attributes)), Ok((source, _))) = (user_attributes(&root), ZarrSource::open(&root)) {
         drop(source.variable(&Value::Object(attributes).to_string()));
     }

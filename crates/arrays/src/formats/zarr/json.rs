@@ -28,8 +28,8 @@ pub(crate) fn write_edited(name: &str, json: &Value) -> Result<(), ArrayError> {
 
 fn read_with_prefix(name: &str, prefix: &str) -> Result<Option<Map<String, Value>>, ArrayError> {
     let Some(bytes) = blobs::read(name, None)? else { return Ok(None) };
-    let damaged = |error: serde_json::Error| file_error(name, format!("the file is damaged: {error}; copy it again"));
-    serde_json::from_slice(&quote_non_finite(&bytes, prefix)).map(Some).map_err(damaged)
+    let corrupt = |error: serde_json::Error| file_error(name, format!("the file is damaged: {error}; copy it again"));
+    serde_json::from_slice(&quote_non_finite(&bytes, prefix)).map(Some).map_err(corrupt)
 }
 
 /// Turns the bare words into strings that begin with `prefix`.

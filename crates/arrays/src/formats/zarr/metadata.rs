@@ -28,7 +28,7 @@ pub(crate) enum ZarrNode {
 }
 
 /// Detects the kind of node in a directory.
-pub(crate) fn inspect_folder(root: &str) -> Result<ZarrNode, ArrayError> {
+pub(crate) fn inspect_directory(root: &str) -> Result<ZarrNode, ArrayError> {
     if let Some(mut json) = read_object(&format!("{root}/zarr.json"))? {
         json.remove("attributes");
         return match json.get("node_type").and_then(Value::as_str) {
@@ -58,7 +58,7 @@ pub(crate) fn attributes(root: &str) -> Result<Option<Map<String, Value>>, Array
     if let Some(attributes) = read_object(&format!("{root}/.zattrs"))? {
         return Ok(Some(attributes));
     }
-    Ok((inspect_folder(root)? != ZarrNode::Nothing).then(Map::new))
+    Ok((inspect_directory(root)? != ZarrNode::Nothing).then(Map::new))
 }
 
 /// As [`attributes`], without the names of dimensions that an array got by default.
@@ -74,7 +74,7 @@ pub(crate) fn user_attributes(root: &str) -> Result<Option<Map<String, Value>>, 
 }
 
 /// A metadata file to write: its name and contents.
-pub(crate) type Described = (String, String);
+pub(crate) type MetadataFile = (String, String);
 
 /// The metadata of a new array, without its attributes.
 pub(crate) fn array(dtype: DType, shape: &[usize], chunk: &[usize], options: &ZarrOptions) -> Value {
@@ -134,7 +134,7 @@ pub(crate) fn array_files(
     dtype: DType,
     dimensions: &[String],
     options: &ZarrOptions,
-) -> Vec<Described> {
+) -> Vec<MetadataFile> {
     let mut attributes = options.attributes.clone();
     let missing = missing_element(dtype, options);
     if missing.is_none()
@@ -160,7 +160,7 @@ pub(crate) fn array_files(
 }
 
 /// The metadata file of a new group.
-pub(crate) fn group_file(version: ZarrVersion) -> Described {
+pub(crate) fn group_file(version: ZarrVersion) -> MetadataFile {
     match version {
         ZarrVersion::V3 => {
             let group = json!({ "zarr_format": 3, "node_type": "group", "attributes": {} });

@@ -13,8 +13,8 @@ use zarrs::array::{Array as StoredArray, ArrayBytes, ArrayMetadata, ArraySharded
 use zarrs::plugin::ExtensionName;
 
 use super::fill_value::with_complex_default;
-use super::metadata::{ZarrNode, inspect_folder};
-use super::store::Store;
+use super::metadata::{ZarrNode, inspect_directory};
+use super::store::ZarrStorage;
 use super::variable::ZarrVariable;
 use crate::error::ArrayError;
 use crate::formats::errors::{as_chunk, file_error};
@@ -26,7 +26,7 @@ use crate::sizes::auto_len;
 pub(crate) struct ZarrSource {
     /// The path or URL, without a slash at the end.
     root: String,
-    /// The array's metadata, as returned by [`inspect_folder`].
+    /// The array's metadata, as returned by [`inspect_directory`].
     metadata: String,
     pub(crate) dtype: DType,
     pub(crate) shape: Dims,
@@ -38,8 +38,12 @@ pub(crate) fn single_threaded_options() -> CodecOptions {
 }
 
 /// Creates a `zarrs` array from its metadata.
-pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Result<StoredArray<Store>, ArrayError> {
-    let described = || {
+pub(crate) fn stored_array(
+    store: &Arc<ZarrStorage>,
+    root: &str,
+    metadata: &str,
+) -> Result<StoredArray<ZarrStorage>, ArrayError> {
+    let array_metadata = || {
         let metadata: Value = serde_json::from_str(metadata)?;
         Ok(if metadata["zarr_format"] == 2 {
             ArrayMetadata::V2(serde_json::from_value(with_complex_default(metadata))?)
@@ -47,8 +51,9 @@ pub(crate) fn stored_array(store: &Arc<Store>, root: &str, metadata: &str) -> Re
             ArrayMetadata::V3(serde_json::from_value(metadata)?)
         })
     };
-    let described = described().map_err(|error: serde_json::Error| unsupported_error(root, &error))?;
-    StoredArray::new_with_metadata(Arc::clone(store), "/", described).map_err(|error| unsupported_error(root, &error))
+    let array_metadata = array_metadata().map_err(|error: serde_json::Error| unsupported_error(root, &error))?;
+    StoredArray::new_with_metadata(Arc::clone(store), "/", array_metadata)
+        .map_err(|error| unsupported_error(root, &error))
 }
 
 /// An error about an array that this program cannot read.
@@ -65,17 +70,17 @@ fn unsupported_error(root: &str, error: &dyn std::error::Error) -> ArrayError {
 impl ZarrSource {
     /// Opens the array at a path or URL. Returns it with the shape of its stored chunks.
     pub(crate) fn open(root: &str) -> Result<(ZarrSource, Dims), ArrayError> {
-        let metadata = match inspect_folder(root)? {
+        let metadata = match inspect_directory(root)? {
             ZarrNode::Array(metadata) => metadata,
             ZarrNode::Group(_) => return Err(file_error(root, group_error_message(root))),
             ZarrNode::Nothing => return Err(ArrayError::Missing { path: shown_url(root) }),
         };
-        let store = Arc::new(Store::new(root));
+        let store = Arc::new(ZarrStorage::new(root));
         // This reads the metadata again, and rejects unknown fields marked `must_understand`.
         let array = StoredArray::open(Arc::clone(&store), "/").map_err(|error| unsupported_error(root, &error))?;
         let dtype = DType::named(&array.data_type().name_v3().unwrap_or_default()).ok_or_else(|| {
-            let known = DType::ALL.map(DType::name).join(", ");
-            let reason = format!("elements of type {} cannot be read: write them as {known}", array.data_type());
+            let supported = DType::ALL.map(DType::name).join(", ");
+            let reason = format!("elements of type {} cannot be read: write them as {supported}", array.data_type());
             file_error(root, reason)
         })?;
         let lengths = array.shape().iter().map(|len| usize::try_from(*len).ok());
@@ -98,29 +103,29 @@ impl ZarrSource {
 
     /// Reads a non-empty region that is within bounds. Missing chunks have the fill value.
     pub(crate) fn read(&self, spans: &Spans) -> Result<Chunk, ArrayError> {
-        let store = Arc::new(Store::new(&self.root));
+        let store = Arc::new(ZarrStorage::new(&self.root));
         let array = stored_array(&store, &self.root, &self.metadata)?;
         let subset = ArraySubset::from(spans.iter().map(|span| span.start as u64..(span.start + span.len) as u64));
-        let read = array.retrieve_array_subset_opt::<ArrayBytes<'static>>(&subset, &single_threaded_options());
-        let read = read.and_then(|bytes| Ok(bytes.into_fixed()?));
-        let last = store.last();
-        // If the array was deleted, its chunks must not be errorn for missing ones.
-        if read.is_err() || store.has_missing_files() || !is_url(&self.root) {
+        let result = array.retrieve_array_subset_opt::<ArrayBytes<'static>>(&subset, &single_threaded_options());
+        let result = result.and_then(|bytes| Ok(bytes.into_fixed()?));
+        let last_path = store.last_path();
+        // If the array was deleted, its chunks must not be mistaken for missing ones.
+        if result.is_err() || store.has_missing_files() || !is_url(&self.root) {
             self.check()?;
         }
-        let bytes = read.map_err(|error| {
+        let bytes = result.map_err(|error| {
             file_error(
-                &last,
+                &last_path,
                 format!("the chunk is damaged or cannot be read: {error}; copy it again, or write the array again"),
             )
         })?;
         let lens: Dims = spans.iter().map(|span| span.len).collect();
-        as_chunk(&last, self.dtype, &lens, Bytes::from(bytes.into_owned()))
+        as_chunk(&last_path, self.dtype, &lens, Bytes::from(bytes.into_owned()))
     }
 
     /// Fails if the array is not there any more, or was replaced.
     fn check(&self) -> Result<(), ArrayError> {
-        let reason = match inspect_folder(&self.root)? {
+        let reason = match inspect_directory(&self.root)? {
             ZarrNode::Array(metadata) if metadata == self.metadata => return Ok(()),
             ZarrNode::Nothing => {
                 "the array is not here: it was removed, or this worker does not see it under this path, as all must"
@@ -132,7 +137,7 @@ impl ZarrSource {
 }
 
 /// The shape of the read unit: the chunks, or the subchunks of very large shards.
-fn chunk_shape(array: &StoredArray<Store>, dtype: DType, shape: &[usize]) -> Dims {
+fn chunk_shape(array: &StoredArray<ZarrStorage>, dtype: DType, shape: &[usize]) -> Dims {
     let lengths = |chunk: Vec<NonZeroU64>| -> Dims { chunk.iter().map(|len| len.get() as usize).collect() };
     let Ok(chunk) = array.chunk_shape(&vec![0; shape.len()]).map(lengths) else {
         return Dims::from_elem(0, shape.len());
@@ -151,6 +156,6 @@ fn group_error_message(root: &str) -> String {
     names.sort_unstable();
     names.truncate(20);
     let names: Vec<&str> = names.iter().map(|name| name.trim_end_matches('/')).collect();
-    let known = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
-    format!("this is a group: add the name of one of its arrays to the path{known}")
+    let member_list = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
+    format!("this is a group: add the name of one of its arrays to the path{member_list}")
 }

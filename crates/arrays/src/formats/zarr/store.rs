@@ -24,11 +24,11 @@ use super::json::quote_non_finite;
 const GAP_BYTES_MAX: u64 = 256 << 10;
 
 /// The directory or store prefix of an array. Each task has its own instance.
-pub(crate) struct Store {
+pub(crate) struct ZarrStorage {
     /// The path or URL, without a slash at the end.
     root: String,
     /// The file that was used last, for errors.
-    last: Mutex<String>,
+    last_path: Mutex<String>,
     /// True once a requested file was missing.
     has_missing_files: AtomicBool,
 }
@@ -54,14 +54,18 @@ fn normalize_metadata(text: &[u8]) -> Bytes {
     serde_json::from_slice(&text).map_or(text.into(), |json| with_complex_default(json).to_string().into())
 }
 
-impl Store {
-    pub(crate) fn new(root: &str) -> Store {
-        Store { root: root.to_owned(), last: Mutex::new(root.to_owned()), has_missing_files: AtomicBool::new(false) }
+impl ZarrStorage {
+    pub(crate) fn new(root: &str) -> ZarrStorage {
+        ZarrStorage {
+            root: root.to_owned(),
+            last_path: Mutex::new(root.to_owned()),
+            has_missing_files: AtomicBool::new(false),
+        }
     }
 
     /// The path or URL of the file that was used last.
-    pub(crate) fn last(&self) -> String {
-        self.last.lock().clone()
+    pub(crate) fn last_path(&self) -> String {
+        self.last_path.lock().clone()
     }
 
     /// True if a requested file was missing.
@@ -73,7 +77,7 @@ impl Store {
     fn path(&self, key: &StoreKey) -> String {
         stop_if_cancelled();
         let path = format!("{}/{key}", self.root);
-        self.last.lock().clone_from(&path);
+        self.last_path.lock().clone_from(&path);
         path
     }
 
@@ -108,7 +112,7 @@ impl Store {
     }
 }
 
-impl ReadableStorageTraits for Store {
+impl ReadableStorageTraits for ZarrStorage {
     fn get(&self, key: &StoreKey) -> Result<MaybeBytes, StorageError> {
         let bytes = self.read(&self.path(key), None)?;
         let is_json = matches!(key.as_str(), "zarr.json" | ".zarray" | ".zattrs");
@@ -129,8 +133,8 @@ impl ReadableStorageTraits for Store {
         let Some(bounds) = self.bounds(&path, &ranges)? else { return Ok(None) };
         let first = bounds.iter().map(|range| range.start).min().unwrap_or_default();
         let end = bounds.iter().map(|range| range.end).max().unwrap_or_default();
-        let wanted = bounds.iter().fold(0_u64, |sum, range| sum.saturating_add(range.end - range.start));
-        let parts: Vec<Bytes> = if end - first <= wanted.saturating_add(wanted.max(GAP_BYTES_MAX)) {
+        let requested_bytes = bounds.iter().fold(0_u64, |sum, range| sum.saturating_add(range.end - range.start));
+        let parts: Vec<Bytes> = if end - first <= requested_bytes.saturating_add(requested_bytes.max(GAP_BYTES_MAX)) {
             let Some(bytes) = self.read(&path, Some(first..end))? else { return Ok(None) };
             let part = |range: Range<u64>| bytes.slice((range.start - first) as usize..(range.end - first) as usize);
             bounds.into_iter().map(part).collect()
@@ -151,7 +155,7 @@ impl ReadableStorageTraits for Store {
     }
 }
 
-impl WritableStorageTraits for Store {
+impl WritableStorageTraits for ZarrStorage {
     fn set(&self, key: &StoreKey, value: Bytes) -> Result<(), StorageError> {
         let path = self.path(key);
         // The temporary directory is removed when the write ends, and must not be recreated.

@@ -24,13 +24,13 @@ pub struct ZarrVariable {
 
 impl ZarrVariable {
     pub(super) fn new(array: &Value, shape: &[usize], mut attributes: Map<String, Value>) -> ZarrVariable {
-        let of_attribute = attributes.remove(DIMENSIONS);
+        let attribute_dimensions = attributes.remove(DIMENSIONS);
         let fill = &array["fill_value"];
         // Writers other than xarray default to a fill value of 0, which does not mark missing data.
-        if array["zarr_format"] == 2 && !fill.is_null() && (of_attribute.is_some() || !is_zero(fill)) {
+        if array["zarr_format"] == 2 && !fill.is_null() && (attribute_dimensions.is_some() || !is_zero(fill)) {
             attributes.insert(FILL_VALUE.to_owned(), fill.clone());
         }
-        let names = array.get("dimension_names").or(of_attribute.as_ref()).unwrap_or(&Value::Null);
+        let names = array.get("dimension_names").or(attribute_dimensions.as_ref()).unwrap_or(&Value::Null);
         let name = |(axis, default): (usize, String)| names[axis].as_str().map_or(default, str::to_owned);
         let dimensions = default_dimensions(shape).into_iter().enumerate().map(name).collect();
         let (encoding, attributes) = attributes.into_iter().partition(|(name, _)| ENCODING.contains(&name.as_str()));
@@ -49,11 +49,13 @@ pub(super) fn default_dimensions(shape: &[usize]) -> Vec<String> {
 
 /// The dimension names of a new array without explicit ones: from its attributes, or else the defaults.
 pub(crate) fn implied_dimensions(shape: &[usize], attributes: &Map<String, Value>) -> Vec<String> {
-    if let Some(given) = attributes.get(DIMENSIONS) {
-        match serde_json::from_value::<Vec<String>>(given.clone()) {
+    if let Some(declared) = attributes.get(DIMENSIONS) {
+        match serde_json::from_value::<Vec<String>>(declared.clone()) {
             Ok(names) if names.len() == shape.len() => return names,
             _ => {
-                tracing::warn!("the attribute {DIMENSIONS} is ignored, since {given} does not fit the shape {shape:?}")
+                tracing::warn!(
+                    "the attribute {DIMENSIONS} is ignored, since {declared} does not fit the shape {shape:?}"
+                )
             }
         }
     }

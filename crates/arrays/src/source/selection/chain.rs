@@ -3,26 +3,26 @@
 
 use smallvec::SmallVec;
 
-use super::{AxisSelection, CHAINED_MAX, nth_index};
-use crate::view::Steps;
+use super::{AxisSelection, CHAIN_RUNS_MAX, nth_index};
+use crate::view::StridedRange;
 
 impl AxisSelection {
     /// True if the selection consists of a few ranges with step 1.
     pub(in crate::source) fn is_chain(&self) -> bool {
-        self.0.len() <= CHAINED_MAX && self.0.iter().all(|run| run.step == 1)
+        self.0.len() <= CHAIN_RUNS_MAX && self.0.iter().all(|run| run.step == 1)
     }
 
     /// The runs of the `len` indices from position `start` on.
-    fn cut(&self, start: usize, len: usize) -> SmallVec<[Steps; 2]> {
-        let (mut skipped, mut left) = (start, len);
+    fn slice_runs(&self, start: usize, len: usize) -> SmallVec<[StridedRange; 2]> {
+        let (mut to_skip, mut remaining) = (start, len);
         let mut runs = SmallVec::new();
         for run in &self.0 {
-            let first = skipped.min(run.len);
-            let len = left.min(run.len - first);
-            skipped -= first;
-            left -= len;
+            let first = to_skip.min(run.len);
+            let len = remaining.min(run.len - first);
+            to_skip -= first;
+            remaining -= len;
             if len > 0 {
-                runs.push(Steps { start: nth_index(run, first), step: run.step, len });
+                runs.push(StridedRange { start: nth_index(run, first), step: run.step, len });
             }
         }
         runs
@@ -31,16 +31,16 @@ impl AxisSelection {
     /// Extends this chain by another that starts within it; `None` if they disagree where they overlap.
     pub(super) fn extend_chain(&self, other: &AxisSelection) -> Option<AxisSelection> {
         let first = other.0.first()?.start;
-        let mut before = 0;
+        let mut offset = 0;
         for run in &self.0 {
             let distance = first.checked_sub(run.start).filter(|distance| *distance < run.len);
-            let start = distance.map(|distance| before + distance);
-            before += run.len;
+            let start = distance.map(|distance| offset + distance);
+            offset += run.len;
             let Some(start) = start else { continue };
-            let shared = other.len().min(self.len() - start);
-            if self.cut(start, shared) == other.cut(0, shared) {
-                let further = other.cut(shared, other.len() - shared);
-                return Some(AxisSelection::of_runs(self.0.iter().copied().chain(further)))
+            let overlap = other.len().min(self.len() - start);
+            if self.slice_runs(start, overlap) == other.slice_runs(0, overlap) {
+                let suffix = other.slice_runs(overlap, other.len() - overlap);
+                return Some(AxisSelection::of_runs(self.0.iter().copied().chain(suffix)))
                     .filter(AxisSelection::is_chain);
             }
         }

@@ -15,14 +15,14 @@ use starling_kernels::{Chunk, Dims, KernelError};
 
 use crate::axis_map::AxisMap;
 use crate::grid::{Cuts, Span, Spans};
-use crate::view::{Steps, View, ViewAxis};
+use crate::view::{StridedRange, View, ViewAxis};
 
 /// An ordered selection of indices along one axis, as a sequence of strided runs. No run is empty, and a run of one
 /// index has step 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct AxisSelection(SmallVec<[Steps; 1]>);
+pub(crate) struct AxisSelection(SmallVec<[StridedRange; 1]>);
 
-/// A selection along each axis of an array (outer indexing).
+/// A rectangular selection: the selected indices along each axis of an array (outer indexing).
 pub(crate) type Area = SmallVec<[AxisSelection; 4]>;
 
 /// The part of an axis selection that falls into one block.
@@ -39,7 +39,7 @@ pub(crate) struct BlockPart {
 /// The parts of one axis.
 pub(crate) type Parts = SmallVec<[BlockPart; 2]>;
 
-/// An [`AxisMap`] with cumulative run ends, for binary search.
+/// An index map along one axis: an [`AxisMap`] with cumulative run ends, for binary search.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Origin {
     /// The identity.
@@ -75,21 +75,21 @@ impl From<&AxisMap> for Origin {
     }
 }
 
-/// The index with this number in a run.
-fn nth_index(run: &Steps, number: usize) -> usize {
-    run.start.wrapping_add_signed(run.step.wrapping_mul(number as isize))
+/// The index at position `n` of a run.
+fn nth_index(run: &StridedRange, n: usize) -> usize {
+    run.start.wrapping_add_signed(run.step.wrapping_mul(n as isize))
 }
 
-/// The number of a run's indices, from number `at` on, that are in `span`. Index number `at` must be in it.
-fn count_in_span(run: &Steps, at: usize, span: Span) -> usize {
-    let left = run.len - at;
-    let here = nth_index(run, at);
-    let further = match run.step {
-        0 => left,
-        step if step > 0 => (span.start + span.len).saturating_sub(here.saturating_add(1)) / step.unsigned_abs(),
-        step => here.saturating_sub(span.start) / step.unsigned_abs(),
+/// The number of a run's indices, from `position` on, that are in `span`. The index at `position` must be in it.
+fn count_in_span(run: &StridedRange, position: usize, span: Span) -> usize {
+    let remaining = run.len - position;
+    let index = nth_index(run, position);
+    let steps_in_span = match run.step {
+        0 => remaining,
+        step if step > 0 => (span.start + span.len).saturating_sub(index.saturating_add(1)) / step.unsigned_abs(),
+        step => index.saturating_sub(span.start) / step.unsigned_abs(),
     };
-    left.min(further.saturating_add(1))
+    remaining.min(steps_in_span.saturating_add(1))
 }
 
 /// Converts positions to a copy target, which is a list only if they are not consecutive.
@@ -101,7 +101,7 @@ fn target(positions: &AxisSelection) -> Target {
 }
 
 /// The maximum number of runs in a chain. Longer selections are not searched run by run.
-const CHAINED_MAX: usize = 8;
+const CHAIN_RUNS_MAX: usize = 8;
 
 /// `count` plus the duplicates that may be computed to avoid a copy.
 pub(super) fn with_duplicates(count: usize) -> usize {
@@ -113,8 +113,8 @@ impl AxisSelection {
     pub(crate) fn run(start: usize, step: isize, len: usize) -> AxisSelection {
         match len {
             0 => AxisSelection::default(),
-            1 => AxisSelection(smallvec![Steps { start, step: 1, len }]),
-            _ => AxisSelection(smallvec![Steps { start, step, len }]),
+            1 => AxisSelection(smallvec![StridedRange { start, step: 1, len }]),
+            _ => AxisSelection(smallvec![StridedRange { start, step, len }]),
         }
     }
 
@@ -124,26 +124,26 @@ impl AxisSelection {
     }
 
     /// Concatenates runs, and merges those that continue each other.
-    pub(crate) fn of_runs(runs: impl IntoIterator<Item = Steps>) -> AxisSelection {
-        let mut joined: SmallVec<[Steps; 1]> = SmallVec::new();
+    pub(crate) fn of_runs(runs: impl IntoIterator<Item = StridedRange>) -> AxisSelection {
+        let mut joined: SmallVec<[StridedRange; 1]> = SmallVec::new();
         for run in runs.into_iter().filter(|run| run.len > 0) {
             if let Some(last) = joined.last_mut() {
                 let distance = run.start.wrapping_sub(last.start) as isize;
                 let step = if last.len == 1 { distance } else { last.step };
                 let continues = distance == step.wrapping_mul(last.len as isize);
                 if continues && (run.len == 1 || run.step == step) {
-                    *last = Steps { start: last.start, step, len: last.len + run.len };
+                    *last = StridedRange { start: last.start, step, len: last.len + run.len };
                     continue;
                 }
                 // Move the second of two indices to the next run: `[9, 0], [1, 2, 3]` becomes `[9], [0, 1, 2, 3]`.
                 let second = nth_index(last, 1);
                 if last.len == 2 && run.len > 1 && run.step == 1 && second.wrapping_add(1) == run.start {
-                    *last = Steps { start: last.start, step: 1, len: 1 };
-                    joined.push(Steps { start: second, step: 1, len: run.len + 1 });
+                    *last = StridedRange { start: last.start, step: 1, len: 1 };
+                    joined.push(StridedRange { start: second, step: 1, len: run.len + 1 });
                     continue;
                 }
             }
-            joined.push(if run.len == 1 { Steps { step: 1, ..run } } else { run });
+            joined.push(if run.len == 1 { StridedRange { step: 1, ..run } } else { run });
         }
         AxisSelection(joined)
     }
@@ -154,9 +154,9 @@ impl AxisSelection {
     }
 
     /// The only run, which is empty if there are no indices; `None` if there are several.
-    pub(crate) fn single(&self) -> Option<Steps> {
+    pub(crate) fn single(&self) -> Option<StridedRange> {
         match self.0.as_slice() {
-            [] => Some(Steps { start: 0, step: 1, len: 0 }),
+            [] => Some(StridedRange { start: 0, step: 1, len: 0 }),
             [run] => Some(*run),
             _ => None,
         }
@@ -170,16 +170,16 @@ impl AxisSelection {
     /// The smallest span that has all of the indices.
     pub(crate) fn span(&self) -> Span {
         let spans = self.0.iter().map(|run| run.span());
-        let both = |one: Span, other: Span| {
-            let start = one.start.min(other.start);
-            Span { start, len: (one.start + one.len).max(other.start + other.len) - start }
+        let enclose = |left: Span, right: Span| {
+            let start = left.start.min(right.start);
+            Span { start, len: (left.start + left.len).max(right.start + right.len) - start }
         };
-        spans.reduce(both).unwrap_or(Span { start: 0, len: 0 })
+        spans.reduce(enclose).unwrap_or(Span { start: 0, len: 0 })
     }
 
     /// Maps indices of a view to indices of its base array.
     fn to_base(&self, axis: &ViewAxis) -> AxisSelection {
-        let base = |run: &Steps| Steps {
+        let base = |run: &StridedRange| StridedRange {
             start: axis.start.wrapping_add_signed((run.start as isize).wrapping_mul(axis.step)),
             step: if run.len == 1 { 1 } else { run.step.wrapping_mul(axis.step) },
             len: run.len,
@@ -192,58 +192,64 @@ impl AxisSelection {
         let runs = match origin {
             Origin::Same => return (self.clone(), None),
             Origin::List(indices) => {
-                let found = self.iter().filter_map(|index| indices.get(index));
-                return (AxisSelection::of_runs(found.map(|index| Steps { start: *index, step: 1, len: 1 })), None);
+                let mapped = self.iter().filter_map(|index| indices.get(index));
+                return (
+                    AxisSelection::of_runs(mapped.map(|index| StridedRange { start: *index, step: 1, len: 1 })),
+                    None,
+                );
             }
             Origin::Runs(runs) => runs,
         };
-        let (mut found, mut positions) = (Vec::new(), Vec::new());
+        let (mut mapped, mut positions) = (Vec::new(), Vec::new());
         let mut position = 0;
-        for wanted in &self.0 {
-            let mut at = 0;
-            while at < wanted.len {
-                let here = nth_index(wanted, at);
-                let number = runs.partition_point(|run| run.end <= here);
-                let start = number.checked_sub(1).and_then(|before| runs.get(before)).map_or(0, |run| run.end);
-                let run = runs.get(number).copied().unwrap_or(OriginRun { end: here.saturating_add(1), from: None });
-                let len = count_in_span(wanted, at, Span { start, len: run.end.saturating_sub(start) });
+        for selected in &self.0 {
+            let mut offset = 0;
+            while offset < selected.len {
+                let source_index = nth_index(selected, offset);
+                let run_index = runs.partition_point(|run| run.end <= source_index);
+                let start = run_index.checked_sub(1).and_then(|before| runs.get(before)).map_or(0, |run| run.end);
+                let run = runs
+                    .get(run_index)
+                    .copied()
+                    .unwrap_or(OriginRun { end: source_index.saturating_add(1), from: None });
+                let len = count_in_span(selected, offset, Span { start, len: run.end.saturating_sub(start) });
                 if let Some((first, step)) = run.from {
-                    let start = first.wrapping_add_signed(step.wrapping_mul((here - start) as isize));
-                    found.push(Steps { start, step: step.wrapping_mul(wanted.step), len });
-                    positions.push(Steps { start: position, step: 1, len });
+                    let start = first.wrapping_add_signed(step.wrapping_mul((source_index - start) as isize));
+                    mapped.push(StridedRange { start, step: step.wrapping_mul(selected.step), len });
+                    positions.push(StridedRange { start: position, step: 1, len });
                 }
-                at += len;
+                offset += len;
                 position += len;
             }
         }
-        let (found, positions) = (AxisSelection::of_runs(found), AxisSelection::of_runs(positions));
+        let (mapped, positions) = (AxisSelection::of_runs(mapped), AxisSelection::of_runs(positions));
         let has_gaps = positions.len() < position;
-        (found, has_gaps.then(|| target(&positions)))
+        (mapped, has_gaps.then(|| target(&positions)))
     }
 
     /// Splits the selection by block, in block order.
-    pub(crate) fn parts(&self, cuts: &Cuts) -> Parts {
-        let mut found: SmallVec<[(usize, Steps, Steps); 2]> = SmallVec::new();
+    pub(crate) fn parts(&self, chunks: &Cuts) -> Parts {
+        let mut segments: SmallVec<[(usize, StridedRange, StridedRange); 2]> = SmallVec::new();
         let mut position = 0;
         for run in &self.0 {
-            let mut at = 0;
-            while at < run.len {
-                let here = nth_index(run, at);
-                let block = cuts.block_of(here);
-                let span = cuts.span(block);
-                let len = count_in_span(run, at, span);
-                let from = Steps { start: here.wrapping_sub(span.start), step: run.step, len };
-                found.push((block, from, Steps { start: position, step: 1, len }));
-                at += len;
+            let mut offset = 0;
+            while offset < run.len {
+                let index = nth_index(run, offset);
+                let block = chunks.block_of(index);
+                let span = chunks.span(block);
+                let len = count_in_span(run, offset, span);
+                let from = StridedRange { start: index.wrapping_sub(span.start), step: run.step, len };
+                segments.push((block, from, StridedRange { start: position, step: 1, len }));
+                offset += len;
                 position += len;
             }
         }
-        found.sort_by_key(|part| part.0);
-        let blocks = found.chunk_by(|one, next| one.0 == next.0);
-        let part = |same: &[(usize, Steps, Steps)]| BlockPart {
-            block: same.first().map_or(0, |part| part.0),
-            from: AxisSelection::of_runs(same.iter().map(|part| part.1)),
-            to: target(&AxisSelection::of_runs(same.iter().map(|part| part.2))),
+        segments.sort_by_key(|part| part.0);
+        let blocks = segments.chunk_by(|previous, next| previous.0 == next.0);
+        let part = |group: &[(usize, StridedRange, StridedRange)]| BlockPart {
+            block: group.first().map_or(0, |part| part.0),
+            from: AxisSelection::of_runs(group.iter().map(|part| part.1)),
+            to: target(&AxisSelection::of_runs(group.iter().map(|part| part.2))),
         };
         blocks.map(part).collect()
     }
@@ -251,39 +257,41 @@ impl AxisSelection {
     /// Each run as a separate part.
     pub(super) fn by_run(&self) -> Parts {
         let mut position = 0;
-        let part = |(number, run): (usize, &Steps)| {
+        let part = |(run_index, run): (usize, &StridedRange)| {
             let to = Target::From(position);
             position += run.len;
-            BlockPart { block: number, from: AxisSelection(smallvec![*run]), to }
+            BlockPart { block: run_index, from: AxisSelection(smallvec![*run]), to }
         };
         self.0.iter().enumerate().map(part).collect()
     }
 
-    /// The positions of these indices within `others`; `None` unless `others` has few runs and each run is within one.
-    fn positions_in(&self, others: &AxisSelection) -> Option<AxisSelection> {
-        if self == others {
+    /// The positions of these indices within `superset`; `None` unless `superset` has few runs and each run is within
+    /// one.
+    fn positions_in(&self, superset: &AxisSelection) -> Option<AxisSelection> {
+        if self == superset {
             return Some(AxisSelection::run(0, 1, self.len()));
         }
-        let count = others.0.len();
-        if count > CHAINED_MAX {
+        let count = superset.0.len();
+        if count > CHAIN_RUNS_MAX {
             return None;
         }
         // An index may occur several times, so first try the run after the previous match.
         let mut next = 0;
         let runs = self.0.iter().map(|run| {
-            let mut candidates = (0..count).map(|at| (next + at) % count);
-            let (at, found) = candidates.find_map(|at| Some((at, within(run, &others.0[at])?)))?;
-            next = at + 1;
-            let before: usize = others.0[..at].iter().map(|run| run.len).sum();
-            Some(Steps { start: before + found.start, ..found })
+            let mut candidates = (0..count).map(|run_index| (next + run_index) % count);
+            let (run_index, found) =
+                candidates.find_map(|run_index| Some((run_index, run_positions_in(run, &superset.0[run_index])?)))?;
+            next = run_index + 1;
+            let before: usize = superset.0[..run_index].iter().map(|run| run.len).sum();
+            Some(StridedRange { start: before + found.start, ..found })
         });
-        runs.collect::<Option<Vec<Steps>>>().map(AxisSelection::of_runs)
+        runs.collect::<Option<Vec<StridedRange>>>().map(AxisSelection::of_runs)
     }
 
     /// A selection that contains both: a chain with few duplicates, or a single ascending run, which may include many
     /// other indices. `None` if there is neither.
     fn union(&self, other: &AxisSelection) -> Option<AxisSelection> {
-        let (Some(one), Some(two)) = (self.single(), other.single()) else {
+        let (Some(left), Some(right)) = (self.single(), other.single()) else {
             if !self.is_chain() || !other.is_chain() {
                 return None;
             }
@@ -292,31 +300,31 @@ impl AxisSelection {
             let shortest = chains.into_iter().flatten().min_by_key(AxisSelection::len);
             return shortest.filter(|chain| chain.len() <= with_duplicates(chain.span().len)).or_else(spanned);
         };
-        let step = match (one.len, two.len) {
-            (0 | 1, _) => two.step.unsigned_abs(),
-            (_, 0 | 1) => one.step.unsigned_abs(),
-            _ => Some(one.step.unsigned_abs()).filter(|step| *step == two.step.unsigned_abs())?,
+        let step = match (left.len, right.len) {
+            (0 | 1, _) => right.step.unsigned_abs(),
+            (_, 0 | 1) => left.step.unsigned_abs(),
+            _ => Some(left.step.unsigned_abs()).filter(|step| *step == right.step.unsigned_abs())?,
         };
         let step = step.max(1);
-        let (one, two) = (one.span(), two.span());
-        let start = one.start.min(two.start);
-        let end = (one.start + one.len).max(two.start + two.len);
-        let is_aligned = one.start.abs_diff(two.start).is_multiple_of(step);
+        let (left, right) = (left.span(), right.span());
+        let start = left.start.min(right.start);
+        let end = (left.start + left.len).max(right.start + right.len);
+        let is_aligned = left.start.abs_diff(right.start).is_multiple_of(step);
         is_aligned.then(|| AxisSelection::run(start, step as isize, (end - start).div_ceil(step)))
     }
 }
 
 /// The positions of a run's indices within another run, if that has them all.
-fn within(run: &Steps, whole: &Steps) -> Option<Steps> {
-    let number = |index: usize| {
-        let distance = index.wrapping_sub(whole.start) as isize;
-        let number = distance.checked_div(whole.step).filter(|number| number * whole.step == distance)?;
-        usize::try_from(number).ok().filter(|number| *number < whole.len)
+fn run_positions_in(run: &StridedRange, superset: &StridedRange) -> Option<StridedRange> {
+    let position_of = |index: usize| {
+        let distance = index.wrapping_sub(superset.start) as isize;
+        let position = distance.checked_div(superset.step).filter(|position| position * superset.step == distance)?;
+        usize::try_from(position).ok().filter(|position| *position < superset.len)
     };
-    let (first, last) = (number(run.start)?, number(nth_index(run, run.len - 1))?);
+    let (first, last) = (position_of(run.start)?, position_of(nth_index(run, run.len - 1))?);
     let step = if run.len == 1 { 1 } else { (last as isize - first as isize) / (run.len as isize - 1) };
-    // If the steps do not match, the indices between the ends are not in `whole`.
-    (run.len == 1 || step * whole.step == run.step).then_some(Steps { start: first, step, len: run.len })
+    // If the steps do not match, the indices between the ends are not in `superset`.
+    (run.len == 1 || step * superset.step == run.step).then_some(StridedRange { start: first, step, len: run.len })
 }
 
 /// The number of elements in an area.
@@ -336,25 +344,25 @@ pub(crate) fn area_of(spans: &Spans) -> Area {
 
 /// Maps an area of a view to its base array. [`View::apply`] gives those elements the shape of the area.
 pub(crate) fn to_base(view: &View, area: &Area) -> Area {
-    let along = |axis: &ViewAxis| match axis.axis.and_then(|own| area.get(usize::from(own))) {
+    let base_selection = |axis: &ViewAxis| match axis.axis.and_then(|view_axis| area.get(usize::from(view_axis))) {
         Some(indices) if axis.step != 0 => indices.to_base(axis),
         Some(indices) => AxisSelection::run(axis.start, 1, indices.len().min(1)),
         None => AxisSelection::run(axis.start, 1, 1),
     };
-    view.axes.iter().map(along).collect()
+    view.axes.iter().map(base_selection).collect()
 }
 
-/// The positions of an area's indices within another area; `None` if that does not have them all.
-pub(crate) fn positions_in(area: &Area, others: &Area) -> Option<Area> {
-    area.iter().zip(others).map(|(own, others)| own.positions_in(others)).collect()
+/// The positions of an area's indices within `superset`; `None` if some are missing there.
+pub(crate) fn positions_in(area: &Area, superset: &Area) -> Option<Area> {
+    area.iter().zip(superset).map(|(indices, superset)| indices.positions_in(superset)).collect()
 }
 
 /// Merges two areas; `None` unless that saves a quarter of their elements. The shifted slices of a stencil are thus
 /// read once, and distant slices separately.
 pub(crate) fn union(one: &Area, other: &Area) -> Option<Area> {
-    let joined: Area = one.iter().zip(other).map(|(one, other)| one.union(other)).collect::<Option<_>>()?;
-    let apart = volume(one).saturating_add(volume(other));
-    (volume(&joined) <= apart - apart / 4).then_some(joined)
+    let merged: Area = one.iter().zip(other).map(|(one, other)| one.union(other)).collect::<Option<_>>()?;
+    let separate_volume = volume(one).saturating_add(volume(other));
+    (volume(&merged) <= separate_volume - separate_volume / 4).then_some(merged)
 }
 
 /// Selects these indices of a chunk, as a view where possible.
@@ -384,19 +392,20 @@ pub(crate) fn for_each_combination<E>(
     axes: &[Parts],
     mut visit: impl FnMut(&[&BlockPart]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let Some(mut chosen) = axes.iter().map(|parts| parts.first()).collect::<Option<SmallVec<[&BlockPart; 4]>>>() else {
+    let Some(mut combination) = axes.iter().map(|parts| parts.first()).collect::<Option<SmallVec<[&BlockPart; 4]>>>()
+    else {
         return Ok(());
     };
     let mut position = Dims::from_elem(0, axes.len());
     loop {
-        visit(&chosen)?;
+        visit(&combination)?;
         // Advance the last axis that has another part, and reset the axes after it.
         let Some(axis) = (0..axes.len()).rev().find(|axis| position[*axis] + 1 < axes[*axis].len()) else {
             return Ok(());
         };
         position[axis] += 1;
         position[axis + 1..].fill(0);
-        let moved = chosen.iter_mut().zip(axes).zip(&position).skip(axis);
-        moved.for_each(|((chosen, parts), at)| *chosen = &parts[*at]);
+        let changed = combination.iter_mut().zip(axes).zip(&position).skip(axis);
+        changed.for_each(|((combination, parts), index)| *combination = &parts[*index]);
     }
 }

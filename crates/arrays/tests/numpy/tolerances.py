@@ -2,13 +2,13 @@
 
 import numpy as np
 
-from expressions import COMPLEX_ROUNDED, METHODS, ROUNDED, evaluate, fold_of, named, reduce
+from expressions import COMPLEX_ROUNDED, METHODS, ROUNDED, evaluate, fold_of, reduce, split_method
 
 # Methods that may return either signed zero.
-ZEROS = {"clip", "sort", "topk", "cummax", "cummin", "unique"}
+SIGNED_ZERO_METHODS = {"clip", "sort", "topk", "cummax", "cummin", "unique"}
 
 # Sums of products. Their errors are limited by the same sums of the absolute values.
-SUMS = {
+SUM_METHODS = {
     "cumulative_sum",
     "nancumsum",
     "matmul",
@@ -22,27 +22,27 @@ SUMS = {
 }
 
 
-def nearness(expression, inputs, result):
+def tolerance_for(expression, inputs, result):
     """`None` for the same bits, `{"ulps": n}` for units in the last place, or `{"within": differences}`."""
     if isinstance(expression, int) or result.dtype.kind not in "fc":
         return None
     method, arguments = expression
-    name, parameters = named(method)
+    name, parameters = split_method(method)
     arrays = [evaluate(argument, inputs) for argument in arguments]
     if name == "map":
-        return None if isinstance(parameters["op"], dict) else elementwise(parameters["op"], result, arrays)
-    if name in ZEROS:
+        return None if isinstance(parameters["op"], dict) else elementwise_tolerance(parameters["op"], result, arrays)
+    if name in SIGNED_ZERO_METHODS:
         return {"ulps": 0}
     with np.errstate(all="ignore"):
-        allowed = difference(name, parameters, result, arrays)
-    if allowed is None:
+        bound = error_bound(name, parameters, result, arrays)
+    if bound is None:
         return None
     # Infinities and NaN must match exactly.
-    allowed = np.where(np.isfinite(result) & np.isfinite(allowed), allowed, 0.0)
-    return {"within": allowed.astype(np.float64)}
+    bound = np.where(np.isfinite(result) & np.isfinite(bound), bound, 0.0)
+    return {"within": bound.astype(np.float64)}
 
 
-def elementwise(op, result, arrays):
+def elementwise_tolerance(op, result, arrays):
     is_complex = "c" in (result.dtype.kind, arrays[-1].dtype.kind)
     if op in ROUNDED:
         return {"ulps": 32 if is_complex else 2}
@@ -51,25 +51,25 @@ def elementwise(op, result, arrays):
     return {"ulps": 0} if op in ("Min", "Max") else None
 
 
-def size(x):
+def magnitude(x):
     """The absolute values, in a type in which their sums do not overflow."""
     return np.abs(x).astype(np.float64)
 
 
 def largest(x):
-    return np.max(size(x)[np.isfinite(size(x))], initial=0.0)
+    return np.max(magnitude(x)[np.isfinite(magnitude(x))], initial=0.0)
 
 
-def difference(name, parameters, result, arrays):
-    """The differences that rounding may cause; `None` if there are none."""
+def error_bound(name, parameters, result, arrays):
+    """The absolute error that rounding may cause; `None` if the method is exact."""
     epsilon = float(np.finfo(result.dtype).eps)
     count = max(sum(array.size for array in arrays), 1)
     if name == "reduce":
-        return epsilon * reduction(result, count, *arrays, **parameters)
-    if name in SUMS:
-        return epsilon * count * METHODS[name](*map(size, arrays), **parameters)
+        return epsilon * reduction_error_bound(result, count, *arrays, **parameters)
+    if name in SUM_METHODS:
+        return epsilon * count * METHODS[name](*map(magnitude, arrays), **parameters)
     if name in ("cumulative_prod", "nancumprod"):
-        return epsilon * count * size(result)
+        return epsilon * count * magnitude(result)
     if name in ("quantiles", "median", "group_reduce"):
         return 8 * epsilon * largest(arrays[0])
     if name in ("cov", "corrcoef"):
@@ -83,17 +83,17 @@ def difference(name, parameters, result, arrays):
     return None
 
 
-def reduction(result, count, x, fold, skips_nan, axes, keeps_dims):
-    """The differences in units of the precision."""
+def reduction_error_bound(result, count, x, fold, skips_nan, axes, keeps_dims):
+    """The error bound of a reduction, in multiples of the machine epsilon."""
     name, _ = fold_of(fold)
     if name in ("Min", "Max"):
         return 0.0
     if name == "Prod":
-        return count * size(result)
+        return count * magnitude(result)
     if name in ("Sum", "Mean"):
-        return (count + 1) * reduce(size(x), name, skips_nan, axes, keeps_dims)
+        return (count + 1) * reduce(magnitude(x), name, skips_nan, axes, keeps_dims)
     # The distance of an element from the mean is at most twice the largest element.
     squares = 8 * count * (2 * largest(x)) ** 2
     if name == "Var":
         return squares
-    return squares / np.maximum(size(result), 1e-6 * largest(x) + 1e-300)
+    return squares / np.maximum(magnitude(result), 1e-6 * largest(x) + 1e-300)
