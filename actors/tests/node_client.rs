@@ -30,7 +30,7 @@ async fn a_nodes_client_is_one_until_it_is_lost_and_leaves_the_mesh_alone() {
     ));
     let first = client_of(&node_client).await;
     assert!(Arc::ptr_eq(&first, &client_of(&node_client).await));
-    first.lose("gone");
+    first.fail_all("gone");
     let second = client_of(&node_client).await;
     assert!(!Arc::ptr_eq(&first, &second) && second.is_usable());
     assert_ne!(first.job(), second.job());
@@ -42,7 +42,7 @@ async fn a_nodes_client_is_one_until_it_is_lost_and_leaves_the_mesh_alone() {
     assert!(third.is_usable());
 
     node.mesh().close();
-    third.lose("the node is gone");
+    third.fail_all("the node is gone");
     let node_client = Arc::clone(&node_client);
     let refused = tokio::task::spawn_blocking(move || node_client.client().err()).await.unwrap();
     assert!(refused.is_some());

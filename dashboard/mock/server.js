@@ -206,7 +206,7 @@ function simulation(name) {
 
 const WHY = {
   waiting: "waits for 2 inputs:\n  flights::load_chunk (1576326952.4411), which is processing\n  flights::load_chunk (1576326952.4412), which is queued",
-  queued: "is queued: its inputs are there, and no worker has room for it\n  300 tasks are in its queue; the next is flights::clean (1576326952.812), which is queued\n  alpha: has 6 tasks, which are expected to take 41 ms",
+  queued: "is queued: its inputs are there, and no worker has capacity for it\n  300 tasks are in its queue; the next is flights::clean (1576326952.812), which is queued\n  alpha: has 6 tasks, which are expected to take 41 ms",
   no_worker: "could run, but no worker may run it:\n  alpha: has 0 of the resource gpu, and the task takes 1\n  beta: has 0 of the resource gpu, and the task takes 1",
   erred: "has failed: task flights::clean (1576326952.812) failed: line 90412 has 11 fields and not 12",
 };

@@ -38,7 +38,7 @@ thread_local! {
     static ON_DISK_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Runs `count`, and returns its result with the number of counted bytes that are on disk already: see [`count_aside`].
+/// Runs `count`, and returns its result with the number of counted bytes that are on disk already: see [`count_on_disk`].
 pub(crate) fn with_disk_bytes<R>(count: impl FnOnce() -> R) -> (R, u64) {
     let previous = ON_DISK_BYTES.replace(0);
     let counted = count();
@@ -47,7 +47,7 @@ pub(crate) fn with_disk_bytes<R>(count: impl FnOnce() -> R) -> (R, u64) {
 
 /// Reports that `nbytes` of the counted bytes are not in memory, since the value has put them on disk. Only for use
 /// while [`is_counting`] returns true.
-pub fn count_aside(nbytes: u64) {
+pub fn count_on_disk(nbytes: u64) {
     ON_DISK_BYTES.set(ON_DISK_BYTES.get().saturating_add(nbytes));
 }
 

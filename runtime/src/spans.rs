@@ -82,7 +82,7 @@ fn hash<const N: usize>(numbers: &[u32]) -> [u8; N] {
 /// The value of a span attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums)]
-pub enum Fact {
+pub enum AttributeValue {
     /// A string.
     Text(String),
     /// A number.
@@ -102,9 +102,9 @@ pub struct Span {
     /// The end time.
     pub end_us: u64,
     /// The span's attributes.
-    pub facts: Vec<(&'static str, Fact)>,
+    pub attributes: Vec<(&'static str, AttributeValue)>,
     /// The span's events: names and timestamps.
-    pub moments: Vec<(&'static str, u64)>,
+    pub events: Vec<(&'static str, u64)>,
     /// The reason for a failure; `None` if there was none.
     pub failure: Option<String>,
 }
@@ -137,14 +137,14 @@ pub struct Spans {
 
 impl Spans {
     /// Creates a queue with its two ends.
-    pub fn queue() -> (Spans, WaitingSpans) {
+    pub fn queue() -> (Spans, SpanReceiver) {
         Spans::queue_of(SPANS_WAITING_MAX)
     }
 
-    fn queue_of(capacity: usize) -> (Spans, WaitingSpans) {
+    fn queue_of(capacity: usize) -> (Spans, SpanReceiver) {
         let (queue, spans) = mpsc::channel(capacity);
         let lost: Arc<AtomicU64> = Arc::default();
-        (Spans { queue, lost: Arc::clone(&lost) }, WaitingSpans { spans, lost })
+        (Spans { queue, lost: Arc::clone(&lost) }, SpanReceiver { spans, lost })
     }
 
     /// Sets the queue for nodes that start in this process from now on. `None` disables tracing for them.
@@ -167,12 +167,12 @@ impl Spans {
 
 /// The receiving side of the span queue.
 #[derive(Debug)]
-pub struct WaitingSpans {
+pub struct SpanReceiver {
     spans: mpsc::Receiver<Span>,
     lost: Arc<AtomicU64>,
 }
 
-impl WaitingSpans {
+impl SpanReceiver {
     /// Moves up to `count` spans to the end of `into`, and waits until there is one. Returns their number, which is 0
     /// once all [`Spans`] of the queue are dropped.
     pub async fn take(&mut self, into: &mut Vec<Span>, count: usize) -> usize {
@@ -198,8 +198,8 @@ mod tests {
             name: "job".into(),
             begin_us: 1,
             end_us: 2,
-            facts: Vec::new(),
-            moments: Vec::new(),
+            attributes: Vec::new(),
+            events: Vec::new(),
             failure: None,
         }
     }

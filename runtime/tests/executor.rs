@@ -14,8 +14,8 @@ use starling_core::ids::{Attempt, JobId, TaskId};
 use starling_core::worker::{Event, Execution, Outcome};
 use starling_macros::task;
 use starling_runtime::executor::{
-    Cancellation, EXTRA_THREADS_MAX, Executor, TakesAhead, block_on, current_task, is_cancelled, pass_on, preparing,
-    run_command,
+    Cancellation, EXTRA_THREADS_MAX, Executor, TaskPipeline, block_on, current_task, forward_next_task, is_cancelled,
+    preparing, run_command,
 };
 use starling_runtime::store::Store;
 use starling_runtime::task::items::ItemBlock;
@@ -158,13 +158,13 @@ fn thread_name() -> String {
 #[derive(Default)]
 struct IdleProcess(Mutex<Vec<(TaskId, Attempt)>>);
 
-impl TakesAhead for IdleProcess {
+impl TaskPipeline for IdleProcess {
     fn take(&self, task: TaskId, attempt: Attempt, _: &mut TaskArgs) -> bool {
         self.0.lock().unwrap().push((task, attempt));
         true
     }
 
-    fn give_back(&self) -> Vec<(TaskId, Attempt)> {
+    fn recall_unstarted(&self) -> Vec<(TaskId, Attempt)> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
 }
@@ -172,8 +172,8 @@ impl TakesAhead for IdleProcess {
 /// Forwards the next task, and then keeps its slot until the gate is open.
 #[task(crate = starling_runtime)]
 fn passes_on(gate: u64) -> u64 {
-    let process: Arc<dyn TakesAhead> = Arc::new(IdleProcess::default());
-    while !pass_on(number::task(0_u64).into_parts().unwrap().def, &process) {
+    let process: Arc<dyn TaskPipeline> = Arc::new(IdleProcess::default());
+    while !forward_next_task(number::task(0_u64).into_parts().unwrap().def, &process) {
         std::thread::sleep(Duration::from_millis(1));
     }
     hold_at(gate);

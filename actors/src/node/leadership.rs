@@ -72,7 +72,7 @@ impl Leadership {
                 self.quorum_member.report_candidates();
             }
             if let Some((term, leader)) = self.quorum_member.leader() {
-                self.leaders.hear(term, leader);
+                self.leaders.observe_leader(term, leader);
             }
             let leading_term = view.is_leader.then_some(view.term);
             if active_term.is_some() && active_term != leading_term {
@@ -134,7 +134,7 @@ impl Leadership {
         let (expected, recovery_timeout) =
             if is_first { (Vec::new(), RECOVERY_TIMEOUT) } else { self.expected_workers() };
         tracing::info!(term = term.number(), kept = ledger.kept.len(), workers = expected.len(), "this node leads");
-        self.leaders.hear(term, self.mesh.node());
+        self.leaders.observe_leader(term, self.mesh.node());
         let leader_term = LeaderTerm { id: term, raft_term, quorum: quorum.clone() };
         self.inboxes.directory.push(directory_actor::DirectoryInput::BeginTerm(Box::new(
             directory_actor::DirectoryTerm {

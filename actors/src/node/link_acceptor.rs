@@ -54,16 +54,16 @@ impl LinkAcceptor {
             match event {
                 MeshEvent::MemberUp(member) => {
                     tracing::info!(node = %member.node, name = %member.info.name, role = ?member.info.role, "member up");
-                    self.leaders.is_up(&member);
+                    self.leaders.on_member_up(&member);
                     if member.info.role != Role::Client {
                         self.registry.inbox.push(registry_actor::RegistryInput::NodeUp(member.node));
                     }
                 }
                 MeshEvent::MemberDown { node, reason } => {
                     tracing::info!(%node, ?reason, "member down");
-                    self.leaders.is_down(node, reason);
+                    self.leaders.on_member_down(node, reason);
                     if let Some(quorum_member) = &self.quorum_member {
-                        quorum_member.quorum.is_down(node);
+                        quorum_member.quorum.on_member_down(node);
                     }
                     self.registry.inbox.push(registry_actor::RegistryInput::NodeDown(node));
                     if let Some(inboxes) = &self.inboxes {
@@ -103,7 +103,7 @@ impl LinkAcceptor {
         let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leader_inboxes) {
             (Ok(Hello::Registry), _) => return registry_actor::serve(link, self.registry.inbox).await,
             (Ok(Hello::Actors), _) => return self.actors.serve(link).await,
-            (Ok(Hello::Leads { term }), _) => return self.leaders.hear_from(&self.mesh, term, link.peer),
+            (Ok(Hello::Leads { term }), _) => return self.leaders.observe_claim(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();
                 let status = super::status::query_status(&self.mesh, &self.name, &self.leaders, quorum_member);

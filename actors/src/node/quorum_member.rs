@@ -91,7 +91,7 @@ impl QuorumMember {
         let should_bootstrap =
             self.quorum.is_new() && !had_peers && (is_alone || role == NodeRole::Scheduler && !has_other_candidates);
         if should_bootstrap {
-            self.quorum.found().await?;
+            self.quorum.bootstrap().await?;
         }
         let has_leader = async {
             tokio::select! {

@@ -124,7 +124,7 @@ async fn fail_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
     if AssertUnwindSafe(work).catch_unwind().await.is_err()
         && let Some(client) = client.upgrade()
     {
-        client.lose("the client's connection task panicked, which is a bug");
+        client.fail_all("the client's connection task panicked, which is a bug");
     }
 }
 
@@ -132,7 +132,7 @@ async fn fail_on_panic(client: Weak<JobClient>, work: BoxFuture<'static, ()>) {
 async fn fail_on_invalid_ticket(client: Weak<JobClient>, mesh: Mesh) {
     let refusal = mesh.dismissed().await;
     if let Some(client) = client.upgrade() {
-        client.lose(&refusal.to_string());
+        client.fail_all(&refusal.to_string());
     }
 }
 
@@ -204,7 +204,7 @@ impl JobLink {
                 Ok(None) => return,
                 Err(cause) => {
                     if let Some(client) = self.client.upgrade() {
-                        client.lose(&format!("{reason}, and {cause}"));
+                        client.fail_all(&format!("{reason}, and {cause}"));
                     }
                     return;
                 }
@@ -258,13 +258,13 @@ impl JobLink {
                     }
                     match self.resume(SchedulerLink::new(link, term)).await {
                         Ok(scheduler_link) => return Ok(scheduler_link),
-                        Err(error) => search.has_failed(error),
+                        Err(error) => search.record_failure(error),
                     }
                 }
-                Some(_) => search.has_failed(LinkRefusal::BadHello.to_string()),
+                Some(_) => search.record_failure(LinkRefusal::BadHello.to_string()),
                 None => {}
             }
-            search.next_try(true).await?;
+            search.wait_to_retry(true).await?;
         }
     }
 
@@ -315,11 +315,11 @@ async fn handle_mesh_events(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, l
                 if let Ok(hello @ Hello::Leads { term }) = postcard::from_bytes(&hello)
                     && hello.check_opener(&link).is_ok()
                 {
-                    leaders.hear_from(&mesh, term, link.peer);
+                    leaders.observe_claim(&mesh, term, link.peer);
                 }
             }
-            MeshEvent::MemberUp(member) => leaders.is_up(&member),
-            MeshEvent::MemberDown { node, reason } => leaders.is_down(node, reason),
+            MeshEvent::MemberUp(member) => leaders.on_member_up(&member),
+            MeshEvent::MemberDown { node, reason } => leaders.on_member_down(node, reason),
             MeshEvent::Refused { .. } => {}
         }
     }

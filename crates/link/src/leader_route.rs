@@ -71,7 +71,7 @@ impl LeaderSearch<'_> {
     }
 
     /// Records why the answer of the last attempt was unusable.
-    pub fn has_failed(&mut self, reason: String) {
+    pub fn record_failure(&mut self, reason: String) {
         self.last_error = reason;
     }
 
@@ -80,7 +80,7 @@ impl LeaderSearch<'_> {
     /// # Errors
     /// The mesh or the cluster has shut down, the deadline has passed, or `should_retry` is false. The error string
     /// gives the reason.
-    pub async fn next_try(&self, should_retry: bool) -> Result<(), String> {
+    pub async fn wait_to_retry(&self, should_retry: bool) -> Result<(), String> {
         let LeaderRoute { mesh, leaders, .. } = self.route;
         if mesh.is_closed() {
             return Err(MeshError::Closed.to_string());
@@ -155,14 +155,14 @@ mod tests {
         let (short_timeout, long_timeout) = (route(Duration::ZERO), route(Duration::from_secs(3_600)));
         let mut search = short_timeout.search();
         assert!(search.ask(&Hello::Directory).await.is_none());
-        assert_eq!(search.next_try(true).await, Err("no other scheduler was found".to_owned()));
-        search.has_failed("it is busy".to_owned());
-        assert_eq!(search.next_try(true).await, Err("it is busy".to_owned()));
+        assert_eq!(search.wait_to_retry(true).await, Err("no other scheduler was found".to_owned()));
+        search.record_failure("it is busy".to_owned());
+        assert_eq!(search.wait_to_retry(true).await, Err("it is busy".to_owned()));
 
         let search = long_timeout.search();
-        assert_eq!(search.next_try(true).await, Ok(()));
-        assert_eq!(search.next_try(false).await, Err("no other scheduler was found".to_owned()));
+        assert_eq!(search.wait_to_retry(true).await, Ok(()));
+        assert_eq!(search.wait_to_retry(false).await, Err("no other scheduler was found".to_owned()));
         mesh.close();
-        assert_eq!(search.next_try(true).await, Err(MeshError::Closed.to_string()));
+        assert_eq!(search.wait_to_retry(true).await, Err(MeshError::Closed.to_string()));
     }
 }

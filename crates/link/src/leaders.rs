@@ -55,12 +55,12 @@ impl Leaders {
     }
 
     /// Records that a member has joined.
-    pub fn is_up(&self, member: &Member) {
+    pub fn on_member_up(&self, member: &Member) {
         self.departed.lock().remove(&member.node);
     }
 
     /// Records that a member is down.
-    pub fn is_down(&self, node: NodeId, reason: DownReason) {
+    pub fn on_member_down(&self, node: NodeId, reason: DownReason) {
         let is_leader = self.known().is_some_and(|(_, leader)| leader == node);
         if reason == DownReason::Left && is_leader {
             self.departed.lock().insert(node);
@@ -83,7 +83,7 @@ impl Leaders {
     }
 
     /// Records that a node leads, or has led, in this term. Older terms than the known one are ignored.
-    pub fn hear(&self, term: Term, node: NodeId) {
+    pub fn observe_leader(&self, term: Term, node: NodeId) {
         self.latest.send_if_modified(|latest| {
             let is_newer = latest.is_none_or(|(latest, _)| latest < term);
             if is_newer {
@@ -94,9 +94,9 @@ impl Leaders {
     }
 
     /// Records a member's claim that it leads, if the member may lead.
-    pub fn hear_from(&self, mesh: &Mesh, term: Term, node: NodeId) {
+    pub fn observe_claim(&self, mesh: &Mesh, term: Term, node: NodeId) {
         if member_may_lead(mesh, node) {
-            self.hear(term, node);
+            self.observe_leader(term, node);
             // A search may have learned of this term, and tried its leader before that was ready.
             self.latest.send_modify(|_| {});
         } else {
@@ -183,7 +183,7 @@ impl Leaders {
             match answer {
                 Ok(Ok((_, Welcome::Refused(LinkRefusal::NotScheduler { leader })))) => {
                     if let Some((term, leader)) = leader {
-                        self.hear(term, leader);
+                        self.observe_leader(term, leader);
                     }
                 }
                 Ok(Ok((link, welcome))) => match welcome.term() {
@@ -191,7 +191,7 @@ impl Leaders {
                         tracing::warn!(%node, term = term.number(), "ignored a scheduler of an older term");
                     }
                     Some(term) => {
-                        self.hear(term, node);
+                        self.observe_leader(term, node);
                         let keeps = mesh.member(node).is_some_and(|member| member.info.keeps);
                         self.may_restart.store(keeps, Ordering::Relaxed);
                         return Ok(Some((link, welcome)));
@@ -261,7 +261,7 @@ mod tests {
         client.join(&scheduler.listen_addrs()[0]).await.unwrap();
         scheduler.shutdown().await;
         let leaders = Leaders::new();
-        leaders.hear(Term(1), scheduler.node());
+        leaders.observe_leader(Term(1), scheduler.node());
         let noticed = async {
             while !leaders.have_left(&client) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -275,12 +275,12 @@ mod tests {
         let leaders = Leaders::new();
         let [a, b] = [NodeId([1; 32]), NodeId([2; 32])];
         assert!(leaders.is_current(Term(0)));
-        leaders.hear(Term(4), a);
-        leaders.hear(Term(4), b);
-        leaders.hear(Term(3), b);
+        leaders.observe_leader(Term(4), a);
+        leaders.observe_leader(Term(4), b);
+        leaders.observe_leader(Term(3), b);
         assert_eq!(leaders.known(), Some((Term(4), a)));
         assert!(leaders.is_current(Term(4)) && !leaders.is_current(Term(3)));
-        leaders.hear(Term(5), b);
+        leaders.observe_leader(Term(5), b);
         assert_eq!(leaders.known(), Some((Term(5), b)));
     }
 
@@ -289,10 +289,10 @@ mod tests {
         let leaders = Leaders::new();
         let delay = Duration::from_millis(1);
         assert!(!leaders.later_within(Term(0), delay).await);
-        leaders.hear(Term(4), NodeId([1; 32]));
+        leaders.observe_leader(Term(4), NodeId([1; 32]));
         assert!(!leaders.later_within(Term(4), delay).await);
         let hour = Duration::from_secs(3_600);
-        let announcement = async { leaders.hear(Term(5), NodeId([2; 32])) };
+        let announcement = async { leaders.observe_leader(Term(5), NodeId([2; 32])) };
         let (is_later, ()) = tokio::join!(leaders.later_within(Term(4), hour), announcement);
         assert!(is_later);
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::ids::{Attempt, TaskId};
-use starling_runtime::executor::TakesAhead;
+use starling_runtime::executor::TaskPipeline;
 use starling_runtime::task::TaskArgs;
 
 use crate::frame::{Frame, Header, Kind, QUIET};
@@ -99,7 +99,7 @@ impl PrefetchQueue {
         !state.is_closed && state.tasks.len() < TASKS_MAX
     }
 
-    /// Publishes the [queued](TakesAhead::take) tasks to the process. After an error they can still be recalled.
+    /// Publishes the [queued](TaskPipeline::take) tasks to the process. After an error they can still be recalled.
     pub(crate) fn publish_pending(&self) -> io::Result<()> {
         self.state().prefetch.publish_pending()
     }
@@ -168,7 +168,7 @@ impl PrefetchQueue {
     }
 }
 
-impl TakesAhead for PrefetchQueue {
+impl TaskPipeline for PrefetchQueue {
     fn take(&self, task: TaskId, attempt: Attempt, args: &mut TaskArgs) -> bool {
         // Check only now that the task has arrived, so that any earlier setup call or restart has taken effect.
         let Some(process) = self.process.upgrade().filter(|process| process.allows_prefetch()) else { return false };
@@ -188,7 +188,7 @@ impl TakesAhead for PrefetchQueue {
         true
     }
 
-    fn give_back(&self) -> Vec<(TaskId, Attempt)> {
+    fn recall_unstarted(&self) -> Vec<(TaskId, Attempt)> {
         let mut state = self.state();
         let tickets = if state.is_closed { Vec::new() } else { state.prefetch.recall() };
         state.split_off(&tickets)
@@ -242,7 +242,7 @@ mod tests {
     fn unstarted_tasks_are_recalled_in_order() {
         let (_process, queue, files) = with_three_tasks();
         take_one(&files);
-        assert_eq!(queue.give_back(), [task(1), task(2)]);
+        assert_eq!(queue.recall_unstarted(), [task(1), task(2)]);
     }
 
     #[test]
@@ -257,7 +257,7 @@ mod tests {
     fn the_current_task_is_not_recalled() {
         let (_process, queue, files) = with_three_tasks();
         queue.make_current(task(0).0, task(0).1).unwrap();
-        queue.give_back();
+        queue.recall_unstarted();
         take_one(&files);
         assert!(!queue.has_tasks());
     }
@@ -267,7 +267,7 @@ mod tests {
         let (_process, queue, files) = with_three_tasks();
         take_one(&files);
         queue.close().unwrap();
-        assert_eq!(queue.give_back().len(), 3);
+        assert_eq!(queue.recall_unstarted().len(), 3);
     }
 
     #[test]

@@ -18,7 +18,9 @@ use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
 use starling_core::ids::{Attempt, TaskId};
-use starling_runtime::executor::{TakesAhead, block_on, current_task, is_cancelled, pass_on, preparing, take_all_back};
+use starling_runtime::executor::{
+    TaskPipeline, block_on, current_task, forward_next_task, is_cancelled, preparing, recall_forwarded_tasks,
+};
 use starling_runtime::os;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -375,11 +377,11 @@ impl Slot {
         }
         let has_to_wait = self.buffered_results.is_empty() && reader.is_empty();
         if has_to_wait || task.is_multiple_of(REFILL_PERIOD) {
-            let prefetcher: Arc<dyn TakesAhead> = Arc::<PrefetchQueue>::clone(queue);
-            while queue.has_capacity() && self.process.allows_prefetch() && pass_on(&PYTHON, &prefetcher) {}
+            let prefetcher: Arc<dyn TaskPipeline> = Arc::<PrefetchQueue>::clone(queue);
+            while queue.has_capacity() && self.process.allows_prefetch() && forward_next_task(&PYTHON, &prefetcher) {}
             if let Err(error) = queue.publish_pending() {
                 tracing::debug!(%error, "a Python process cannot prefetch tasks");
-                take_all_back();
+                recall_forwarded_tasks();
             }
         }
         if let Some(time) = has_to_wait.then(|| queue.batch_delay()).flatten() {
@@ -413,7 +415,7 @@ impl Slot {
     fn stop_prefetching(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(queue) = self.queue.take() else { return Ok(None) };
         let unclaimed = queue.close();
-        take_all_back();
+        recall_forwarded_tasks();
         unclaimed
     }
 

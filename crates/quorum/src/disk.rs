@@ -1,4 +1,4 @@
-//! Storage backends: [`DirectoryDisk`] keeps a node's files on disk, and [`Memory`] keeps them in memory, for tests and
+//! Storage backends: [`DirectoryDisk`] keeps a node's files on disk, and [`MemoryDisk`] keeps them in memory, for tests and
 //! for nodes without a data directory.
 
 use std::collections::BTreeMap;
@@ -117,16 +117,16 @@ impl Disk for DirectoryDisk {
 
 /// Files in memory. Clones share the files, so that a test can restart a node on the files of a stopped one.
 #[derive(Clone, Default)]
-pub struct Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
+pub struct MemoryDisk(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
 
 // Unwind safety is part of the public API, and the locks of `parking_lot` lack it.
-impl std::panic::RefUnwindSafe for Memory {}
-impl std::panic::UnwindSafe for Memory {}
+impl std::panic::RefUnwindSafe for MemoryDisk {}
+impl std::panic::UnwindSafe for MemoryDisk {}
 
-impl Memory {
+impl MemoryDisk {
     /// Creates an empty set of files.
-    pub fn new() -> Memory {
-        Memory::default()
+    pub fn new() -> MemoryDisk {
+        MemoryDisk::default()
     }
 
     fn files(&self) -> MutexGuard<'_, BTreeMap<String, Vec<u8>>> {
@@ -134,13 +134,13 @@ impl Memory {
     }
 }
 
-impl fmt::Debug for Memory {
+impl fmt::Debug for MemoryDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.files().iter().map(|(name, content)| (name, content.len()))).finish()
     }
 }
 
-impl Disk for Memory {
+impl Disk for MemoryDisk {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
         Ok(self.files().get(name).cloned())
     }

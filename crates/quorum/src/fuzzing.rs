@@ -5,7 +5,7 @@ use starling_core::ids::NodeId;
 use starling_core::protocol::{LedgerEntry, LedgerState};
 use starling_testing::fuzzing::{decoder, encode, invent, invent_encoded, sequence};
 
-use crate::disk::{Disk, Memory};
+use crate::disk::{Disk, MemoryDisk};
 use crate::raft::{AppendRequest, LogId, RaftEntry, SnapshotMeta, Vote};
 use crate::record;
 use crate::store::{ClusterId, FORMAT, LOG, QuorumStore, SNAPSHOT, VOTE};
@@ -59,7 +59,7 @@ fn files(bytes: &[u8]) {
 /// Opens files with valid checksums. The input has the records of `vote` and `snapshot`, and then those of `log`.
 fn open(bytes: &[u8]) -> Option<LedgerState> {
     let mut records = sequence::<&[u8]>(bytes).filter_map(record::frame);
-    let mut disk = Memory::new();
+    let mut disk = MemoryDisk::new();
     disk.replace(VOTE, &records.next()?).ok()?;
     disk.replace(SNAPSHOT, &records.next()?).ok()?;
     disk.replace(LOG, &records.collect::<Vec<_>>().concat()).ok()?;

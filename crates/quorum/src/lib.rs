@@ -45,7 +45,7 @@ mod view;
 mod wire;
 
 pub use config::{QuorumConfig, RaftTimeouts};
-pub use disk::{DirectoryDisk, Disk, Memory};
+pub use disk::{DirectoryDisk, Disk, MemoryDisk};
 pub use error::{ProposeError, QuorumError, TransportError};
 pub use network::Transport;
 pub use node::Quorum;

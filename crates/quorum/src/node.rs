@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::answer::IncomingSnapshot;
 use crate::config::QuorumConfig;
-use crate::disk::{DirectoryDisk, Disk, Memory};
+use crate::disk::{DirectoryDisk, Disk, MemoryDisk};
 use crate::driver;
 use crate::error::{ProposeError, QuorumError};
 use crate::lease::LeaderLease;
@@ -54,7 +54,7 @@ impl Drop for DriverHandle {
 
 impl Quorum {
     /// Starts a node from the files in its directory. A node without a log waits until it
-    /// [bootstraps](Quorum::found) a cluster, or until the leader of a cluster sends it the log. A leader does so for
+    /// [bootstraps](Self::bootstrap) a cluster, or until the leader of a cluster sends it the log. A leader does so for
     /// each of its [candidates](Quorum::candidates).
     ///
     /// # Errors
@@ -142,7 +142,7 @@ impl Quorum {
     }
 
     /// Bootstraps a cluster with this node as the only voter, and waits until it is the leader.
-    pub async fn found(&self) -> Result<(), QuorumError> {
+    pub async fn bootstrap(&self) -> Result<(), QuorumError> {
         let shared = &self.shared;
         // Read the problem before dropping the future: that cancels the wait for disk space, which clears the problem.
         let mut bootstrap = self.bootstrap_boxed();
@@ -281,7 +281,7 @@ impl Quorum {
 
     /// Reports that the mesh has lost another node. If that was the leader, its followers start an election as
     /// soon as its lease is over. The node counts as live again once it is among the [candidates](Quorum::candidates).
-    pub fn is_down(&self, node: NodeId) {
+    pub fn on_member_down(&self, node: NodeId) {
         self.shared.set_down(node);
     }
 
@@ -332,7 +332,7 @@ impl Quorum {
 
 /// Opens the files in a directory, or creates in-memory storage if there is none.
 async fn open_disk(data: Option<PathBuf>) -> Result<Box<dyn Disk>, QuorumError> {
-    let Some(path) = data else { return Ok(Box::new(Memory::new())) };
+    let Some(path) = data else { return Ok(Box::new(MemoryDisk::new())) };
     let opened = tokio::task::spawn_blocking(move || open(&path)).await;
     let directory = opened.map_err(|error| QuorumError::Stopped(error.to_string()))??;
     Ok(Box::new(directory))

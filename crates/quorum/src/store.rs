@@ -25,7 +25,7 @@ use starling_core::wire::PROTOCOL_VERSION;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::disk::{Disk, Memory};
+use crate::disk::{Disk, MemoryDisk};
 use crate::error::QuorumError;
 use crate::raft::{LogId, RaftEntry, SnapshotMeta, Vote};
 use crate::record;
@@ -155,7 +155,7 @@ impl QuorumStore {
     /// Closes the files, so that another store can open them.
     pub(crate) fn close(&self) {
         self.mark_failed("it was stopped".to_owned());
-        *self.disk() = Box::new(Memory::new());
+        *self.disk() = Box::new(MemoryDisk::new());
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
@@ -589,7 +589,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_delayed_snapshot_does_not_replace_a_newer_one() {
-        let (node, disk) = (NodeId([1; 32]), Memory::new());
+        let (node, disk) = (NodeId([1; 32]), MemoryDisk::new());
         let (store, _) = QuorumStore::open(node, Box::new(disk.clone())).unwrap();
         let (store, ledger) = (Arc::new(store), Arc::new(Vec::new()));
         let up_to = |index| Some(LogId::new(CommittedLeaderId::new(1, node), index));

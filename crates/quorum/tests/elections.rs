@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use common::{Net, config, id, jobs_entry, rank, wait_for_view};
 use starling_core::ids::{JobId, Term};
-use starling_quorum::{Memory, ProposeError, QuorumConfig, QuorumError, RaftTimeouts, Rank};
+use starling_quorum::{MemoryDisk, ProposeError, QuorumConfig, QuorumError, RaftTimeouts, Rank};
 use tokio::time::{Instant, advance, sleep};
 
 #[tokio::test(start_paused = true)]
 async fn a_single_node_restarts_with_its_ledger_in_a_later_term() {
-    let (net, disk) = (Net::default(), Memory::new());
+    let (net, disk) = (Net::default(), MemoryDisk::new());
     let node = net.start(1, Box::new(disk.clone())).await.unwrap();
     assert!(node.is_new() && node.still_leads().is_none());
-    node.found().await.unwrap();
+    node.bootstrap().await.unwrap();
     assert_eq!((node.still_leads(), node.is_new()), (Some(Term(1)), false));
     node.propose(jobs_entry(40)).await.unwrap();
     assert_eq!(node.ledger().jobs_below, JobId(40));
-    assert!(matches!(node.found().await, Err(QuorumError::NotNew)));
+    assert!(matches!(node.bootstrap().await, Err(QuorumError::NotNew)));
 
     net.kill(1);
     drop(node);
@@ -28,19 +28,19 @@ async fn a_single_node_restarts_with_its_ledger_in_a_later_term() {
     let view = net.wait_for_view(1, |view| view.is_leader).await;
     assert_eq!((view.term, view.leader, view.has_quorum, view.problem), (Term(2), Some(id(1)), true, None));
     assert_eq!(node.ledger().jobs_below, JobId(40));
-    assert!(matches!(node.found().await, Err(QuorumError::NotNew)));
+    assert!(matches!(node.bootstrap().await, Err(QuorumError::NotNew)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn two_nodes_have_one_voter_and_the_third_makes_it_three() {
     let net = Net::default();
-    net.start(1, Box::new(Memory::new())).await.unwrap();
-    net.node(1).found().await.unwrap();
-    net.start(2, Box::new(Memory::new())).await.unwrap();
+    net.start(1, Box::new(MemoryDisk::new())).await.unwrap();
+    net.node(1).bootstrap().await.unwrap();
+    net.start(2, Box::new(MemoryDisk::new())).await.unwrap();
     net.announce_candidates();
     let view = net.wait_for_view(2, |view| view.leader == Some(id(1))).await;
     assert_eq!((view.voters, view.learners), (vec![id(1)], vec![id(2)]));
-    net.start(3, Box::new(Memory::new())).await.unwrap();
+    net.start(3, Box::new(MemoryDisk::new())).await.unwrap();
     net.announce_candidates();
     for number in 1..=3 {
         let view = net.wait_for_view(number, |view| view.voters.len() == 3).await;
@@ -76,7 +76,7 @@ async fn a_hint_that_the_leader_is_down_makes_it_faster_and_never_faster_than_th
         net.kill(1);
         sleep(Duration::from_millis(1)).await;
         if has_hint {
-            net.all().iter().for_each(|node| node.is_down(id(1)));
+            net.all().iter().for_each(|node| node.on_member_down(id(1)));
         }
         net.wait_for_view(3, |view| view.is_leader).await;
         failover_times.push(killed_at.elapsed());
@@ -186,7 +186,7 @@ async fn five_voters_survive_two_failures_but_not_three() {
 async fn a_voter_is_replaced_only_after_a_long_absence() {
     let net = Net::default();
     net.cluster(3).await;
-    net.start(4, Box::new(Memory::new())).await.unwrap();
+    net.start(4, Box::new(MemoryDisk::new())).await.unwrap();
     net.announce_candidates();
     net.wait_for_view(1, |view| view.learners == [id(4)]).await;
     net.isolate(2);
@@ -243,7 +243,7 @@ async fn non_leaders_refuse_proposals_and_name_the_leader() {
     net.cluster(3).await;
     net.wait_for_view(2, |view| view.leader.is_some()).await;
     assert_eq!(net.node(2).propose(jobs_entry(1)).await, Err(ProposeError::NotLeader { leader: Some(id(1)) }));
-    let non_member = net.start(9, Box::new(Memory::new())).await.unwrap();
+    let non_member = net.start(9, Box::new(MemoryDisk::new())).await.unwrap();
     assert_eq!(non_member.propose(jobs_entry(1)).await, Err(ProposeError::NotLeader { leader: None }));
     non_member.clone().shutdown().await;
     assert_eq!(non_member.propose(jobs_entry(1)).await, Err(ProposeError::Closed));
@@ -255,7 +255,7 @@ async fn invalid_settings_are_refused() {
     let even = QuorumConfig { voters_max: 2, ..config(1) };
     let too_short = RaftTimeouts { lease: Duration::from_millis(300), ..RaftTimeouts::default() };
     for bad in [even, QuorumConfig { timeouts: too_short, ..config(1) }] {
-        let started = net.start_with(bad, Box::new(Memory::new())).await;
+        let started = net.start_with(bad, Box::new(MemoryDisk::new())).await;
         assert!(matches!(started.err(), Some(QuorumError::Config(_))));
     }
 }

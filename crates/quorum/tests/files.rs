@@ -17,7 +17,7 @@ use futures::FutureExt;
 use starling_core::ids::{JobId, Term};
 use starling_core::ledger::{Entry, KeptEntry};
 use starling_core::wire::KeptName;
-use starling_quorum::{Disk, Memory, ProposeError, Quorum, QuorumConfig, QuorumError};
+use starling_quorum::{Disk, MemoryDisk, ProposeError, Quorum, QuorumConfig, QuorumError};
 use tokio::time::{sleep, timeout};
 
 /// Starts node 1 in this directory, once the node that used it before has closed its files.
@@ -36,7 +36,7 @@ async fn start(net: &Net, path: &Path) -> Result<Quorum, QuorumError> {
 async fn write_and_crash(path: &Path) {
     let net = Net::default();
     let node = start(&net, path).await.unwrap();
-    node.found().await.unwrap();
+    node.bootstrap().await.unwrap();
     for below in [10, 20, 30] {
         node.propose(jobs_entry(below)).await.unwrap();
     }
@@ -134,7 +134,7 @@ async fn a_vote_that_is_damaged_or_missing_does_not_start() {
 
 #[tokio::test(start_paused = true)]
 async fn files_of_another_node_are_left_alone() {
-    let (net, disk) = (Net::default(), Memory::new());
+    let (net, disk) = (Net::default(), MemoryDisk::new());
     net.start(1, Box::new(disk.clone())).await.unwrap().shutdown().await;
     let started = net.start(2, Box::new(disk)).await;
     assert!(matches!(started.err(), Some(QuorumError::OtherNode { node, .. }) if node == id(1)));
@@ -158,7 +158,7 @@ async fn a_long_log_becomes_a_snapshot_from_which_nodes_start_and_others_catch_u
     let net = Net::default();
     let node = start(&net, temp_dir.path()).await.unwrap();
     net.add(1, node.clone());
-    node.found().await.unwrap();
+    node.bootstrap().await.unwrap();
     for round in 0..60 {
         node.propose(large_entry("same", 300_000 + round)).await.unwrap();
         sleep(Duration::from_secs(1)).await;
@@ -176,7 +176,7 @@ async fn a_long_log_becomes_a_snapshot_from_which_nodes_start_and_others_catch_u
 
     let node = start(&net, temp_dir.path()).await.unwrap();
     net.add(1, node.clone());
-    let second = net.start(2, Box::new(Memory::new())).await.unwrap();
+    let second = net.start(2, Box::new(MemoryDisk::new())).await.unwrap();
     net.announce_candidates();
     net.wait_for_view(2, |view| view.learners == [id(2)]).await;
     let mut applied = second.applied();
@@ -202,7 +202,7 @@ async fn the_largest_entry_fits_and_a_larger_one_is_refused() {
 }
 
 /// A disk with space for a limited number of writes. It accepts half of the next append, and nothing after that.
-struct LimitedDisk(Memory, Arc<AtomicUsize>);
+struct LimitedDisk(MemoryDisk, Arc<AtomicUsize>);
 
 impl LimitedDisk {
     fn consume_space(&self) -> io::Result<()> {
@@ -246,11 +246,11 @@ impl Disk for LimitedDisk {
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
     let net = Net::default();
-    let (disk, writes_left) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
+    let (disk, writes_left) = (MemoryDisk::new(), Arc::new(AtomicUsize::new(usize::MAX)));
     let full = net.start(1, Box::new(LimitedDisk(disk.clone(), Arc::clone(&writes_left)))).await.unwrap();
-    full.found().await.unwrap();
+    full.bootstrap().await.unwrap();
     for number in 2..=3 {
-        net.start(number, Box::new(Memory::new())).await.unwrap();
+        net.start(number, Box::new(MemoryDisk::new())).await.unwrap();
     }
     net.announce_candidates();
     net.wait_for_view(2, |view| view.voters.len() == 3).await;
@@ -297,7 +297,7 @@ async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
 
 /// A disk that becomes full when the flag is set. The next append then waits at the barrier at its beginning and its
 /// end.
-struct BlockingDisk(Memory, Arc<AtomicBool>, Arc<Barrier>);
+struct BlockingDisk(MemoryDisk, Arc<AtomicBool>, Arc<Barrier>);
 
 impl BlockingDisk {
     fn consume_space(&self) -> io::Result<()> {
@@ -336,9 +336,9 @@ impl Disk for BlockingDisk {
 #[tokio::test]
 async fn a_node_can_shut_down_during_a_write_to_a_full_disk() {
     let (is_full, barrier) = (Arc::new(AtomicBool::new(false)), Arc::new(Barrier::new(2)));
-    let disk = BlockingDisk(Memory::new(), Arc::clone(&is_full), Arc::clone(&barrier));
+    let disk = BlockingDisk(MemoryDisk::new(), Arc::clone(&is_full), Arc::clone(&barrier));
     let node = Net::default().start(1, Box::new(disk)).await.unwrap();
-    node.found().await.unwrap();
+    node.bootstrap().await.unwrap();
     let rendezvous = || {
         let barrier = Arc::clone(&barrier);
         tokio::task::spawn_blocking(move || barrier.wait())
@@ -357,9 +357,9 @@ async fn a_node_can_shut_down_during_a_write_to_a_full_disk() {
 #[tokio::test(start_paused = true)]
 async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
     let net = Net::default();
-    let (disk, writes_left) = (Memory::new(), Arc::new(AtomicUsize::new(usize::MAX)));
+    let (disk, writes_left) = (MemoryDisk::new(), Arc::new(AtomicUsize::new(usize::MAX)));
     let node = net.start(1, Box::new(LimitedDisk(disk.clone(), Arc::clone(&writes_left)))).await.unwrap();
-    node.found().await.unwrap();
+    node.bootstrap().await.unwrap();
     node.propose(jobs_entry(10)).await.unwrap();
     for round in 1..3 {
         // The disk has space for no write in the first round and for one in the second. An entry needs two.
@@ -403,11 +403,11 @@ async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
 async fn bootstrap_reports_a_full_disk() {
     let net = Net::default();
     for writes_left in 0..6 {
-        let disk = LimitedDisk(Memory::new(), Arc::new(AtomicUsize::new(writes_left)));
+        let disk = LimitedDisk(MemoryDisk::new(), Arc::new(AtomicUsize::new(writes_left)));
         match net.start(1, Box::new(disk)).await {
             Err(error) => assert!(matches!(&error, QuorumError::Io { .. }), "{error}"),
             Ok(node) => {
-                let error = node.found().await.expect_err("the disk is full");
+                let error = node.bootstrap().await.expect_err("the disk is full");
                 let is_reported = matches!(error, QuorumError::Io { .. } | QuorumError::Stopped(_));
                 assert!(is_reported && error.to_string().contains("/full"), "space for {writes_left} writes: {error}");
             }
@@ -418,11 +418,11 @@ async fn bootstrap_reports_a_full_disk() {
 #[tokio::test(start_paused = true)]
 async fn a_node_of_another_cluster_is_refused_and_both_sides_report_it() {
     let net = Net::default();
-    let foreign_node = net.start(2, Box::new(Memory::new())).await.unwrap();
-    foreign_node.found().await.unwrap();
+    let foreign_node = net.start(2, Box::new(MemoryDisk::new())).await.unwrap();
+    foreign_node.bootstrap().await.unwrap();
     foreign_node.propose(jobs_entry(5)).await.unwrap();
-    net.start(1, Box::new(Memory::new())).await.unwrap();
-    net.node(1).found().await.unwrap();
+    net.start(1, Box::new(MemoryDisk::new())).await.unwrap();
+    net.node(1).bootstrap().await.unwrap();
     net.node(1).candidates(vec![(id(2), common::rank(2))]);
     let foreign_view = net.wait_for_view(2, |view| view.problem.is_some()).await;
     let problem = foreign_view.problem.unwrap();

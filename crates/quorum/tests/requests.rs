@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId, Term};
 use starling_core::protocol::LedgerEntry;
-use starling_quorum::{Memory, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport, TransportError};
+use starling_quorum::{MemoryDisk, Quorum, QuorumConfig, REQUEST_BYTES_MAX, Transport, TransportError};
 use tokio::time::{sleep, timeout};
 
 /// Forwards requests, and records each with its sender.
@@ -31,10 +31,10 @@ async fn record_requests(net: &Net) -> Vec<(NodeId, Bytes)> {
     let recorded = Arc::new(Mutex::new(Vec::new()));
     for number in 1..=3 {
         let tap = RecordingTransport(net.transport(number), id(number), Arc::clone(&recorded));
-        let quorum = Quorum::start_on(config(number), Arc::new(tap), Box::new(Memory::new())).await.unwrap();
+        let quorum = Quorum::start_on(config(number), Arc::new(tap), Box::new(MemoryDisk::new())).await.unwrap();
         net.add(number, quorum);
     }
-    net.node(1).found().await.unwrap();
+    net.node(1).bootstrap().await.unwrap();
     net.announce_candidates();
     for number in 1..=3 {
         net.wait_for_view(number, |view| view.voters.len() == 3 && view.learners.is_empty()).await;
@@ -121,7 +121,7 @@ async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
         problem.starts_with(&format!("node {} cannot read the ledger, which needs protocol 11", id(3))),
         "{problem}"
     );
-    net.start(4, Box::new(Memory::new())).await.unwrap();
+    net.start(4, Box::new(MemoryDisk::new())).await.unwrap();
     net.announce_candidates();
     net.wait_for_view(1, |view| view.voters == [id(1), id(2), id(4)]).await;
 }
@@ -129,10 +129,10 @@ async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
 #[tokio::test(start_paused = true)]
 async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
     let net = Net::default();
-    let disk = Memory::new();
+    let disk = MemoryDisk::new();
     let compacting = || QuorumConfig { log_bytes_max: 1, ..config(1) };
     let first = net.start_with(compacting(), Box::new(disk.clone())).await.unwrap();
-    first.found().await.unwrap();
+    first.bootstrap().await.unwrap();
     first.propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
     // The entry leaves the log, and the leader is restarted.
     for below in 0..100 {
@@ -144,7 +144,7 @@ async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
 
     for number in [2, 3] {
         net.set_outdated(number, true);
-        net.start(number, Box::new(Memory::new())).await.unwrap();
+        net.start(number, Box::new(MemoryDisk::new())).await.unwrap();
     }
     net.announce_candidates();
     sleep(Duration::from_secs(60)).await;

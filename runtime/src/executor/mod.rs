@@ -13,7 +13,7 @@
 //! output, [`Executor::cancel`] and `abandon` claim it too, and the first claim wins. A running task can poll its
 //! [`Cancellation`], and a blocked task is unwound. A cancelled task keeps its slot until it returns.
 //!
-//! **Pipelining.** A thread whose task runs in another process may forward the next tasks to it ([`pass_on`]).
+//! **Pipelining.** A thread whose task runs in another process may forward the next tasks to it ([`forward_next_task`]).
 //!
 //! **Spinning.** Waking a thread costs more than a small task. A thread reports each finished task through `done`,
 //! which may submit the next one. While tasks arrive in quick succession, it spins for some microseconds before
@@ -41,7 +41,7 @@ use self::claim::ExecutionClaim;
 pub use self::claim::{Cancellation, is_cancelled, stop_if_cancelled};
 pub use self::command::{TaskChild, run_command};
 use self::pipelining::ForwardedTasks;
-pub use self::pipelining::{TakesAhead, pass_on, take_all_back};
+pub use self::pipelining::{TaskPipeline, forward_next_task, recall_forwarded_tasks};
 use self::preparing::Preparation;
 pub use self::preparing::preparing;
 use self::run::{install_panic_hook, run};

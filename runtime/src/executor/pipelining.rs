@@ -16,20 +16,20 @@ use super::{ExecutorShared, ExecutorState, ThreadState, current_executor};
 use crate::task::{TaskArgs, TaskDef, Tasks};
 
 /// A process that accepts pipelined tasks and runs them in order.
-pub trait TakesAhead: Send + Sync {
+pub trait TaskPipeline: Send + Sync {
     /// Accepts a task with these arguments. Returns false if it cannot.
     fn take(&self, task: TaskId, attempt: Attempt, args: &mut TaskArgs) -> bool;
 
     /// Releases all tasks that have not started, and returns them in order. Called under the executor's lock, so it
     /// must not block or call the executor.
-    fn give_back(&self) -> Vec<(TaskId, Attempt)>;
+    fn recall_unstarted(&self) -> Vec<(TaskId, Attempt)>;
 }
 
 /// The tasks that a thread has forwarded, in execution order.
 #[derive(Default)]
 pub(super) struct ForwardedTasks {
     tasks: VecDeque<ForwardedTask>,
-    helper: Option<Arc<dyn TakesAhead>>,
+    helper: Option<Arc<dyn TaskPipeline>>,
 }
 
 struct ForwardedTask {
@@ -40,7 +40,7 @@ struct ForwardedTask {
 
 /// Forwards the next queued task to `helper`, if it calls the function `def` and no other thread is free to run it.
 /// Must be called on a task's thread. Returns false if no task was forwarded.
-pub fn pass_on(def: &'static TaskDef, helper: &Arc<dyn TakesAhead>) -> bool {
+pub fn forward_next_task(def: &'static TaskDef, helper: &Arc<dyn TaskPipeline>) -> bool {
     let Some((shared, thread_index)) = current_executor() else { return false };
     let Some(next) = shared.reserve(thread_index, def, helper) else { return false };
     // Reading the arguments is slow, so it happens outside the executor's lock.
@@ -53,7 +53,7 @@ pub fn pass_on(def: &'static TaskDef, helper: &Arc<dyn TakesAhead>) -> bool {
 }
 
 /// Requeues the tasks that this thread has forwarded and that have not started.
-pub fn take_all_back() {
+pub fn recall_forwarded_tasks() {
     if let Some((shared, thread_index)) = current_executor() {
         let mut state = shared.state.lock();
         state.recall_from(thread_index);
@@ -63,7 +63,7 @@ pub fn take_all_back() {
 
 impl ExecutorShared {
     /// Dequeues the next task so that this thread can forward it.
-    fn reserve(&self, thread_index: usize, def: &'static TaskDef, helper: &Arc<dyn TakesAhead>) -> Option<Execution> {
+    fn reserve(&self, thread_index: usize, def: &'static TaskDef, helper: &Arc<dyn TaskPipeline>) -> Option<Execution> {
         let mut state = self.state.lock();
         let calls_def =
             |next: &Execution| Tasks::linked().get(next.kind).is_some_and(|task| std::ptr::eq(task.def, def));
@@ -73,7 +73,7 @@ impl ExecutorShared {
         {
             return None;
         }
-        let is_same = |previous: &Arc<dyn TakesAhead>| Arc::ptr_eq(previous, helper);
+        let is_same = |previous: &Arc<dyn TaskPipeline>| Arc::ptr_eq(previous, helper);
         if !state.forwarded(thread_index).helper.as_ref().is_some_and(is_same) {
             state.recall_from(thread_index);
             state.forwarded(thread_index).helper = Some(Arc::clone(helper));
@@ -114,7 +114,7 @@ impl ExecutorState {
         let Some(forwarded) = self.forwarded.get(thread_index).filter(|forwarded| !forwarded.tasks.is_empty()) else {
             return;
         };
-        let not_started = forwarded.helper.as_ref().map(|helper| helper.give_back()).unwrap_or_default();
+        let not_started = forwarded.helper.as_ref().map(|helper| helper.recall_unstarted()).unwrap_or_default();
         self.return_to_queue(thread_index, &not_started);
     }
 

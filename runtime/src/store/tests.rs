@@ -433,7 +433,7 @@ struct MostlyOnDisk;
 impl Serialize for MostlyOnDisk {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if size::is_counting() {
-            size::count_aside(90_000);
+            size::count_on_disk(90_000);
             return size::count(serializer, 100_000);
         }
         vec![0_u8; 100].serialize(serializer)

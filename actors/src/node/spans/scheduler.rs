@@ -10,7 +10,7 @@ use starling_core::ids::{Attempt, ClientId, JobId, TaskId, Time, WorkerId};
 use starling_core::protocol::{ClientMessage, ClientReply, Input, WorkerMessage, WorkerOrder};
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{FromClient, FromWorker, ToClient, ToWorker};
-use starling_runtime::spans::{Fact, Span, Spans, Subject, UnixClock};
+use starling_runtime::spans::{AttributeValue, Span, Spans, Subject, UnixClock};
 
 use super::name_of;
 
@@ -165,8 +165,8 @@ impl SchedulerSpans {
             name: name.into(),
             begin_us: self.clock.us(traced.opened_at),
             end_us: self.clock.us(now),
-            facts: vec![("starling.job", Fact::Text(job.0.to_string()))],
-            moments: Vec::new(),
+            attributes: vec![("starling.job", AttributeValue::Text(job.0.to_string()))],
+            events: Vec::new(),
             failure: None,
         });
     }
@@ -185,19 +185,19 @@ impl SchedulerSpans {
         }
         let Some(traced) = self.tasks.remove(&task) else { return };
         let worker = self.workers.get(&traced.worker).cloned().unwrap_or_default();
-        let mut facts = vec![
-            ("starling.task", Fact::Text(task.to_string())),
-            ("starling.attempt", Fact::Number(u64::from(attempt.number()))),
-            ("starling.worker", Fact::Text(worker)),
+        let mut attributes = vec![
+            ("starling.task", AttributeValue::Text(task.to_string())),
+            ("starling.attempt", AttributeValue::Number(u64::from(attempt.number()))),
+            ("starling.worker", AttributeValue::Text(worker)),
         ];
         let failure = match outcome {
             AttemptOutcome::Finished(nbytes) => {
-                facts.push(("starling.output.bytes", Fact::Number(nbytes)));
+                attributes.push(("starling.output.bytes", AttributeValue::Number(nbytes)));
                 None
             }
             AttemptOutcome::Failed(failure) => Some(failure),
             AttemptOutcome::Withdrawn(reason) => {
-                facts.push(("starling.withdrawn", Fact::Text(reason.to_owned())));
+                attributes.push(("starling.withdrawn", AttributeValue::Text(reason.to_owned())));
                 None
             }
         };
@@ -206,8 +206,8 @@ impl SchedulerSpans {
             name: traced.function.into(),
             begin_us: self.clock.us(traced.started_at),
             end_us: self.clock.us(now),
-            facts,
-            moments: vec![("assigned", self.clock.us(traced.assigned_at))],
+            attributes,
+            events: vec![("assigned", self.clock.us(traced.assigned_at))],
             failure,
         });
     }
@@ -229,7 +229,7 @@ mod tests {
     use starling_core::protocol::V11;
     use starling_core::spec::TaskOptions;
     use starling_core::wire::{Assignment, Priority, WorkerInfo};
-    use starling_runtime::spans::WaitingSpans;
+    use starling_runtime::spans::SpanReceiver;
 
     use super::*;
 
@@ -239,7 +239,7 @@ mod tests {
     const FIRST: Attempt = Attempt(1);
 
     /// The spans of a scheduler that has given the only task of the job `nightly` to the worker alpha.
-    fn with_assigned_task() -> (SchedulerSpans, WaitingSpans) {
+    fn with_assigned_task() -> (SchedulerSpans, SpanReceiver) {
         let (spans, span_queue) = Spans::queue();
         let mut spans = SchedulerSpans::new(spans, Instant::now());
         let from_client = |message| Input::FromClient { client: ClientId(1), message: ClientMessage::Base(message) };
@@ -288,7 +288,7 @@ mod tests {
     }
 
     /// The spans after that of the job.
-    async fn attempt_spans(spans: SchedulerSpans, mut span_queue: WaitingSpans) -> Vec<Span> {
+    async fn attempt_spans(spans: SchedulerSpans, mut span_queue: SpanReceiver) -> Vec<Span> {
         drop(spans);
         let mut all = Vec::new();
         while span_queue.take(&mut all, 100).await > 0 {}
@@ -318,8 +318,8 @@ mod tests {
         spans.event(Time(90), &finished(FIRST));
         assert!(
             attempt_spans(spans, span_queue).await[0]
-                .facts
-                .contains(&("starling.worker", Fact::Text("alpha".to_owned())))
+                .attributes
+                .contains(&("starling.worker", AttributeValue::Text("alpha".to_owned())))
         );
     }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use starling_core::ids::{NodeId, TaskId, Time};
 use starling_core::worker::{Effect, Event, Execution, Outcome};
-use starling_runtime::spans::{Fact, Span, Spans, Subject, UnixClock};
+use starling_runtime::spans::{AttributeValue, Span, Spans, Subject, UnixClock};
 
 use super::name_of;
 
@@ -49,10 +49,10 @@ impl WorkerSpans {
             Event::Executed { task, attempt, run_us, outcome } => {
                 let Some(function) = self.running.remove(task) else { return };
                 let end_us = self.clock.us(now);
-                let mut facts = self.facts(*task);
+                let mut attributes = self.attributes(*task);
                 let failure = match outcome {
                     Outcome::Stored { nbytes, .. } => {
-                        facts.push(("starling.output.bytes", Fact::Number(*nbytes)));
+                        attributes.push(("starling.output.bytes", AttributeValue::Number(*nbytes)));
                         None
                     }
                     Outcome::Failed { cause, .. } => Some(cause.to_string()),
@@ -62,8 +62,8 @@ impl WorkerSpans {
                     name: format!("run {function}").into(),
                     begin_us: end_us.saturating_sub(*run_us),
                     end_us,
-                    facts,
-                    moments: Vec::new(),
+                    attributes,
+                    events: Vec::new(),
                     failure,
                 });
             }
@@ -109,25 +109,28 @@ impl WorkerSpans {
             else {
                 continue;
             };
-            let mut facts = self.facts(task);
-            facts.push(("starling.input", Fact::Text(input.to_string())));
-            facts.push(("starling.input.bytes", Fact::Number(nbytes)));
-            facts.extend(from.map(|node| ("starling.input.node", Fact::Text(node.to_string()))));
+            let mut attributes = self.attributes(task);
+            attributes.push(("starling.input", AttributeValue::Text(input.to_string())));
+            attributes.push(("starling.input.bytes", AttributeValue::Number(nbytes)));
+            attributes.extend(from.map(|node| ("starling.input.node", AttributeValue::Text(node.to_string()))));
             self.spans.add(Span {
                 subject: Subject::Fetch(task, execution.attempt, *input),
                 name: "fetch an input".into(),
                 begin_us: self.clock.us(started_at),
                 end_us: self.clock.us(completion),
-                facts,
-                moments: Vec::new(),
+                attributes,
+                events: Vec::new(),
                 failure: None,
             });
         }
         self.running.insert(task, name_of(execution.kind));
     }
 
-    fn facts(&self, task: TaskId) -> Vec<(&'static str, Fact)> {
-        vec![("starling.task", Fact::Text(task.to_string())), ("starling.worker", Fact::Text(self.worker.clone()))]
+    fn attributes(&self, task: TaskId) -> Vec<(&'static str, AttributeValue)> {
+        vec![
+            ("starling.task", AttributeValue::Text(task.to_string())),
+            ("starling.worker", AttributeValue::Text(self.worker.clone())),
+        ]
     }
 }
 
@@ -135,14 +138,14 @@ impl WorkerSpans {
 mod tests {
     use bytes::Bytes;
     use starling_core::ids::{Attempt, JobId, KindId, WorkerId};
-    use starling_runtime::spans::WaitingSpans;
+    use starling_runtime::spans::SpanReceiver;
 
     use super::*;
 
     const INPUT: TaskId = TaskId::new(JobId(7), 0);
     const TASK: TaskId = TaskId::new(JobId(7), 1);
 
-    fn observer() -> (WorkerSpans, WaitingSpans) {
+    fn observer() -> (WorkerSpans, SpanReceiver) {
         let (spans, span_queue) = Spans::queue();
         (WorkerSpans::new(spans, Instant::now(), "alpha".to_owned()), span_queue)
     }
@@ -167,7 +170,7 @@ mod tests {
         spans.event(Time(40), &Event::Fetched { from, outcome: vec![(INPUT, Some(64))] });
     }
 
-    async fn all(spans: WorkerSpans, mut span_queue: WaitingSpans) -> Vec<Span> {
+    async fn all(spans: WorkerSpans, mut span_queue: SpanReceiver) -> Vec<Span> {
         drop(spans);
         let mut all = Vec::new();
         while span_queue.take(&mut all, 100).await > 0 {}

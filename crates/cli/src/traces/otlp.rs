@@ -2,7 +2,7 @@
 //! 64-bit numbers are strings.
 
 use serde_json::{Value, json};
-use starling_runtime::spans::{Fact, Span};
+use starling_runtime::spans::{AttributeValue, Span};
 
 /// `SPAN_KIND_INTERNAL`: neither a client nor a server span.
 const KIND_INTERNAL: u32 = 1;
@@ -12,7 +12,8 @@ const STATUS_ERROR: u32 = 2;
 pub(super) fn request(node: &str, spans: &[Span]) -> Value {
     let resource = [("service.name", "starling"), ("service.version", env!("CARGO_PKG_VERSION"))];
     let resource = resource.into_iter().chain([("service.instance.id", node)]);
-    let resource: Vec<Value> = resource.map(|(name, text)| attribute(name, &Fact::Text(text.to_owned()))).collect();
+    let resource: Vec<Value> =
+        resource.map(|(name, text)| attribute(name, &AttributeValue::Text(text.to_owned()))).collect();
     let spans: Vec<Value> = spans.iter().map(span).collect();
     json!({
         "resourceSpans": [{
@@ -23,9 +24,9 @@ pub(super) fn request(node: &str, spans: &[Span]) -> Value {
 }
 
 fn span(span: &Span) -> Value {
-    let attributes: Vec<Value> = span.facts.iter().map(|(name, fact)| attribute(name, fact)).collect();
+    let attributes: Vec<Value> = span.attributes.iter().map(|(name, fact)| attribute(name, fact)).collect();
     let event = |(name, at_us): &(&'static str, u64)| json!({ "name": name, "timeUnixNano": nanos(*at_us) });
-    let events: Vec<Value> = span.moments.iter().map(event).collect();
+    let events: Vec<Value> = span.events.iter().map(event).collect();
     let status = match &span.failure {
         Some(message) => json!({ "code": STATUS_ERROR, "message": message }),
         None => json!({}),
@@ -45,10 +46,10 @@ fn span(span: &Span) -> Value {
     })
 }
 
-fn attribute(name: &str, fact: &Fact) -> Value {
+fn attribute(name: &str, fact: &AttributeValue) -> Value {
     let value = match fact {
-        Fact::Text(text) => json!({ "stringValue": text }),
-        Fact::Number(number) => json!({ "intValue": number.to_string() }),
+        AttributeValue::Text(text) => json!({ "stringValue": text }),
+        AttributeValue::Number(number) => json!({ "intValue": number.to_string() }),
     };
     json!({ "key": name, "value": value })
 }
@@ -75,8 +76,8 @@ mod tests {
             name: "my::count".into(),
             begin_us: 5,
             end_us: 9,
-            facts: vec![("starling.output.bytes", Fact::Number(64))],
-            moments: vec![("assigned", 6)],
+            attributes: vec![("starling.output.bytes", AttributeValue::Number(64))],
+            events: vec![("assigned", 6)],
             failure: Some("failed: no such file".to_owned()),
         };
         request("alpha", &[span])["resourceSpans"][0]["scopeSpans"][0]["spans"][0].take()

@@ -82,8 +82,8 @@ async fn the_last_spans_are_sent_with_the_headers_before_the_end() {
     let export = plan_for(mock.url.as_str(), &environment).start("alpha");
     let name = "nightly".into();
     let subject = Subject::Job(JobId(7));
-    let (facts, moments) = (Vec::new(), Vec::new());
-    Spans::installed().unwrap().add(Span { subject, name, begin_us: 1, end_us: 2, facts, moments, failure: None });
+    let (attributes, events) = (Vec::new(), Vec::new());
+    Spans::installed().unwrap().add(Span { subject, name, begin_us: 1, end_us: 2, attributes, events, failure: None });
     export.finish().await;
     let request = mock.requests().remove(0);
     assert!(request.head.starts_with("POST /v1/traces HTTP/1.1\r\n"));

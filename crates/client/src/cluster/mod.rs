@@ -547,7 +547,7 @@ impl Cluster {
             return;
         }
         self.client.hand_over_tasks().await;
-        self.client.lose("the client was shut down");
+        self.client.fail_all("the client was shut down");
         self.client.mesh().shutdown().await;
         if let Some(nodes) = self.embedded() {
             nodes.leave().await;

@@ -94,10 +94,10 @@ async fn connect(
         let requested_at = Instant::now();
         match search.ask(&hello).await {
             Some((link, Welcome::Session { term })) => return Ok(OpenedLink { link, term, requested_at }),
-            Some(_) => search.has_failed("it answered another request".to_owned()),
+            Some(_) => search.record_failure("it answered another request".to_owned()),
             None => {}
         }
-        let next = search.next_try(!session.is_leaving()).await;
+        let next = search.wait_to_retry(!session.is_leaving()).await;
         next.map_err(|cause| CoordinationError::SchedulerLost(format!("{reason}, and {cause}")))?;
     }
 }

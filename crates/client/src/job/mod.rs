@@ -533,12 +533,12 @@ impl JobClient {
         // Submissions are validated before they are sent, and never exceed the limit. So a rejection is a bug in
         // Starling, and leaves all later task indices out of sequence.
         if let Some(reason) = rejected {
-            self.lose(&reason);
+            self.fail_all(&reason);
         }
     }
 
     /// Fails everything that is unfinished, because no scheduler can be found.
-    pub fn lose(&self, reason: &str) {
+    pub fn fail_all(&self, reason: &str) {
         let mut state = self.lock();
         // Keep the first reason, since later errors are its consequences.
         state.lost.get_or_insert_with(|| reason.to_owned());

@@ -87,7 +87,7 @@ impl JobClient {
     fn handle_send_error(&self, failure: &SendError) {
         match failure {
             SendError::Link(LinkError::Closed) => {}
-            failure => self.lose(&failure.to_string()),
+            failure => self.fail_all(&failure.to_string()),
         }
     }
 

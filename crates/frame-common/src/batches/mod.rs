@@ -280,7 +280,7 @@ impl Serialize for Batches {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if size::is_counting() {
             let spilled = |batch: &OutputBatch| matches!(batch, OutputBatch::Spilled(_)).then(|| batch.nbytes());
-            size::count_aside(self.batches.iter().filter_map(spilled).sum());
+            size::count_on_disk(self.batches.iter().filter_map(spilled).sum());
             return size::count(serializer, self.nbytes);
         }
         self.encode().map_err(S::Error::custom)?.serialize(serializer)

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use starling_client::CurrentNode;
 use starling_core::ids::NodeId;
 use starling_core::wire::PinKind;
-use starling_runtime::executor::{is_cancelled, preparing, take_all_back};
+use starling_runtime::executor::{is_cancelled, preparing, recall_forwarded_tasks};
 use starling_runtime::value::Value;
 
 use super::{POLL_INTERVAL, PinnedOutput};
@@ -98,7 +98,7 @@ impl Reference {
             .map(|process| Arc::clone(&process.results))
             .find(|pinned_results| has_result(pinned_results));
         let pinned_results = pinned_results.unwrap_or_default();
-        take_all_back();
+        recall_forwarded_tasks();
         pinned_results.waiters.fetch_add(1, Ordering::Relaxed);
         let (started, mut last_seen) = (Instant::now(), Instant::now());
         let acquired = preparing(|| {

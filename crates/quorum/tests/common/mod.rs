@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use starling_core::ids::{JobId, NodeId};
 use starling_core::ledger::Entry;
 use starling_quorum::{
-    Disk, Memory, Quorum, QuorumConfig, QuorumError, RaftTimeouts, Rank, Transport, TransportError, View,
+    Disk, MemoryDisk, Quorum, QuorumConfig, QuorumError, RaftTimeouts, Rank, Transport, TransportError, View,
 };
 use tokio::time::{sleep, timeout};
 
@@ -149,9 +149,9 @@ impl Net {
     /// Starts a cluster of the nodes 1 to `count`. All of them vote, and node 1 leads.
     pub async fn cluster(&self, count: u8) {
         for number in 1..=count {
-            self.start(number, Box::new(Memory::new())).await.unwrap();
+            self.start(number, Box::new(MemoryDisk::new())).await.unwrap();
         }
-        self.node(1).found().await.unwrap();
+        self.node(1).bootstrap().await.unwrap();
         self.announce_candidates();
         for number in 1..=count {
             self.wait_for_view(number, |view| view.voters.len() == usize::from(count) && view.learners.is_empty())

@@ -102,7 +102,7 @@ impl ElectionCluster {
                 self.running().map(|(other, _)| other.id).filter(|other| is_reachable(*other)).collect();
             for other in &self.nodes {
                 if !live.contains(&other.id) {
-                    quorum.is_down(other.id);
+                    quorum.on_member_down(other.id);
                 }
             }
             quorum.candidates(self.ranked(&live));

@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use starling_quorum::{Disk, Memory};
+use starling_quorum::{Disk, MemoryDisk};
 
 /// A node's disk. Its files outlive the node. A dead node writes nothing more.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SimDisk {
-    files: Memory,
+    files: MemoryDisk,
     state: Arc<Mutex<SimDiskState>>,
 }
 
@@ -110,15 +110,15 @@ impl Disk for MountedDisk {
         MountedDisk::fail_if_torn(written_percent)
     }
 
-    fn cut(&mut self, name: &str, len: u64) -> io::Result<()> {
+    fn truncate(&mut self, name: &str, len: u64) -> io::Result<()> {
         let written_percent = self.write()?;
         if written_percent >= 50 {
-            self.disk.files.cut(name, len)?;
+            self.disk.files.truncate(name, len)?;
         }
         MountedDisk::fail_if_torn(written_percent)
     }
 
-    fn place(&self, name: &str) -> String {
+    fn display_path(&self, name: &str) -> String {
         format!("/sim/{name}")
     }
 

@@ -67,7 +67,7 @@ impl ElectionRun {
     async fn bootstrap(&mut self) -> Result<(), String> {
         self.cluster.start(0).await?;
         let first_node = self.cluster.nodes[0].quorum.clone().ok_or("the first node is down")?;
-        first_node.found().await.map_err(|error| format!("founding: {error}"))?;
+        first_node.bootstrap().await.map_err(|error| format!("founding: {error}"))?;
         drop(first_node);
         for number in 1..self.cluster.nodes.len() {
             self.cluster.start(number).await?;

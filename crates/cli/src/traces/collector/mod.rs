@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode, Url};
-use starling_runtime::spans::{Span, WaitingSpans};
+use starling_runtime::spans::{Span, SpanReceiver};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{HEADERS_VARIABLE, otlp};
@@ -44,7 +44,7 @@ impl Collector {
     }
 
     /// Sends spans until the node has stopped.
-    pub(super) async fn export(mut self, mut queue: WaitingSpans) {
+    pub(super) async fn export(mut self, mut queue: SpanReceiver) {
         let mut batch = Vec::new();
         while queue.take(&mut batch, BATCH_MAX).await > 0 {
             let fill_batch = async {

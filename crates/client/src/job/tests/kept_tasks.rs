@@ -248,7 +248,7 @@ async fn all_pending_operations_fail_when_the_scheduler_is_lost() {
     let jobs = spawn_call(&client, |cluster| async move { cluster.jobs().await });
     let kept = watched(&client, KEPT).await;
     tokio::task::yield_now().await;
-    client.lose("gone");
+    client.fail_all("gone");
     assert!(is_lost(detaching.await.unwrap()));
     assert!(is_lost(jobs.await.unwrap()));
     assert!(is_lost(kept.result().await));

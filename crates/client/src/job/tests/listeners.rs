@@ -47,7 +47,7 @@ async fn a_listener_is_notified_when_the_scheduler_is_lost() {
     let client = client().await;
     let future = submit(&client, call());
     let listener = listen(&client, &future);
-    client.lose("gone");
+    client.fail_all("gone");
     assert_eq!(*listener.0.lock().unwrap(), [(9, true)]);
 }
 

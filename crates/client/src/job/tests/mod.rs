@@ -165,7 +165,7 @@ async fn requests_fail_when_the_scheduler_is_lost() {
         async move { client.replicate(&[TaskId::new(JOB, 0)], 2).await }
     });
     next_message(&client).await;
-    client.lose("gone");
+    client.fail_all("gone");
     assert!(is_lost(pending.await.unwrap()));
     assert!(is_lost(client.explain(TaskId::new(JOB, 0)).await));
     client.cancel_job();
@@ -350,7 +350,7 @@ async fn backpressure_stalls_the_queue_but_not_cancellation() {
     client.cancel_job();
     assert_eq!(take_sendable(&client), Some((0, vec![cancel])));
     assert_eq!(take_sendable(&client), None);
-    client.lose("gone");
+    client.fail_all("gone");
     assert!(matches!(client.next_to_send(), NextToSend::End));
     drop(held);
 }
