@@ -8,8 +8,8 @@ fn url(text: &str) -> String {
     parse_endpoint(text).unwrap().0.unwrap().to_string()
 }
 
-fn plan(given: Option<&str>, variable: Option<&str>, in_file: Option<&str>) -> Option<String> {
-    let options = TraceOptions { otlp_endpoint: given.map(|text| parse_endpoint(text).unwrap()) };
+fn plan(argument: Option<&str>, variable: Option<&str>, in_file: Option<&str>) -> Option<String> {
+    let options = TraceOptions { otlp_endpoint: argument.map(|text| parse_endpoint(text).unwrap()) };
     let file = ConfigFile { otlp_endpoint: in_file.map(str::to_owned), ..ConfigFile::default() };
     let endpoint = variable.map(|text| ("VARIABLE", text.to_owned()));
     let environment = Environment { endpoint, ..Environment::default() };
@@ -82,8 +82,8 @@ async fn the_last_spans_are_sent_with_the_headers_before_the_end() {
     let export = plan_for(mock.url.as_str(), &environment).start("alpha");
     let name = "nightly".into();
     let subject = Subject::Job(JobId(7));
-    let (facts, moments) = (Vec::new(), Vec::new());
-    Spans::installed().unwrap().add(Span { subject, name, begin_us: 1, end_us: 2, facts, moments, failure: None });
+    let (attributes, events) = (Vec::new(), Vec::new());
+    Spans::installed().unwrap().add(Span { subject, name, begin_us: 1, end_us: 2, attributes, events, failure: None });
     export.finish().await;
     let request = mock.requests().remove(0);
     assert!(request.head.starts_with("POST /v1/traces HTTP/1.1\r\n"));
