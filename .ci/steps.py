@@ -137,7 +137,14 @@ upgrade = Step(
     "upgrade",
     "rolling upgrades from the previous protocol",
     f"{AS_USER} integration-tests/upgrade/check target/debug/node",
-    ("integration-tests/upgrade", "crates/core/src/wire.rs", "crates/testing/golden", "crates/link", "crates/quorum"),
+    (
+        "integration-tests/upgrade",
+        "crates/core/src/wire.rs",
+        "crates/testing/golden",
+        "crates/link",
+        "crates/quorum",
+        "python/starling",
+    ),
 )
 rehearsal = Step(
     "rehearsal",

@@ -96,6 +96,12 @@ class Cluster:
         self.clients.append(ClientProcess(self, build))
         return self.clients[-1]
 
+    def run_client(self, build, script):
+        """Runs a script of this folder to its end."""
+        command = [sys.executable, "-B", str(Path(__file__).with_name(script)), self.address]
+        process, _ = self.spawn("client", build, command, stdin=subprocess.DEVNULL)
+        assert process.wait(TIMEOUT_SECONDS) == 0, f"the client of protocol {build.protocol} has failed"
+
     def workers(self):
         return [name for name, node in self.nodes.items() if node.role != "scheduler"]
 

@@ -7,6 +7,7 @@ import json
 import re
 import sys
 import time
+from dataclasses import replace
 
 from processes import Build, Cluster, wait_for
 
@@ -139,6 +140,17 @@ def old_voters_are_refused_once_the_ledger_needs_the_new_protocol(cluster, old, 
     wait_for("end of the fired task", (cluster.home / "fired").exists)
 
 
+def collections_run_on_workers_with_the_other_package(cluster, old, new):
+    # The previous program is built without SQL, which the engine for data frames needs. Only the packages differ here.
+    old = replace(old, program=new.program)
+    cluster.start_node("scheduler", new, "scheduler")
+    cluster.start_node("local", old, "worker")
+    cluster.run_client(new, "dask_client.py")
+    cluster.nodes["local"].stop()
+    cluster.nodes["local"].start(new)
+    cluster.run_client(old, "dask_client.py")
+
+
 def main():
     protocol = int(sys.argv[1])
     old, new = Build(protocol - 1, *sys.argv[2:4]), Build(protocol, *sys.argv[4:6])
@@ -147,6 +159,7 @@ def main():
         three_voters_then_the_workers,
         a_task_that_the_worker_lacks_fails_with_its_name,
         old_voters_are_refused_once_the_ledger_needs_the_new_protocol,
+        collections_run_on_workers_with_the_other_package,
     ):
         begun = time.monotonic()
         with Cluster() as cluster:
