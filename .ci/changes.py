@@ -12,21 +12,21 @@ RECENT_SECONDS = 6 * 3600
 
 
 def git(*arguments: str) -> str | None:
-    """The output, or None if the command fails."""
-    ended = subprocess.run(["git", *arguments], capture_output=True, text=True)
-    return ended.stdout.strip() if ended.returncode == 0 else None
+    """Runs git and returns its output, or None if it fails."""
+    result = subprocess.run(["git", *arguments], capture_output=True, text=True)
+    return result.stdout.strip() if result.returncode == 0 else None
 
 
 def find_base() -> str | None:
     """The commit before the change, or None if the clone has none.
 
-    It is STARLING_CI_BASE, or the last one that passed with this cache, or the point where this branch leaves
-    `origin/main`, or the last one that is six hours older than HEAD.
+    In order of preference: STARLING_CI_BASE, the last commit that passed with this cache, the merge base with
+    `origin/main`, or the newest commit that is at least six hours older than HEAD.
     """
     base = os.environ.get("STARLING_CI_BASE") or last_passed()
     if base is None and (base := git("merge-base", "HEAD", "origin/main")) in (None, git("rev-parse", "HEAD")):
-        committed = int(git("log", "-1", "--format=%ct") or 0)
-        base = git("rev-list", "-1", "--first-parent", f"--before=@{committed - RECENT_SECONDS}", "HEAD")
+        head_time = int(git("log", "-1", "--format=%ct") or 0)
+        base = git("rev-list", "-1", "--first-parent", f"--before=@{head_time - RECENT_SECONDS}", "HEAD")
     return git("rev-parse", "--short", "--verify", f"{base}^{{commit}}") if base else None
 
 

@@ -1,10 +1,10 @@
-# What ./demo and ./test share: the check of the tools, and the build of the minimal program.
-# Source it in the root of the repository. It keeps to bash 3.2 and POSIX tools, which macOS has.
+# Shared by ./demo and ./test: checks the required tools, and builds the minimal program.
+# Source it from the repository root. It uses only bash 3.2 and POSIX tools, for macOS.
 # shellcheck shell=bash
 
 export CARGO_TARGET_DIR=$PWD/target
 
-# Prints all missing or outdated tools, and fails if there is one. The argument is the oldest version of Python.
+# Prints all missing or outdated tools, and fails if there are any. The argument is the minimum Python version.
 check_tools() {
     local python_min=$1 rust_min found problems=()
     rust_min=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
@@ -59,8 +59,8 @@ base_packages=(
 )
 base_selection=("${base_packages[@]/#/--package=}")
 
-# Builds target/quick/starling-minimal. Asking for its test gives the dependencies the features that the tests of the base
-# need, so ./test compiles none of them again.
+# Builds target/quick/starling-minimal. Selecting its test enables the dependency features that the base crates' tests
+# need, so ./test does not recompile any dependency.
 build_minimal() {
     cargo build --locked --profile quick "${base_selection[@]}" --test minimal "$@"
 }

@@ -1,4 +1,4 @@
-"""Counts the tests of a step from its output and its records of skips, and prints the summary of `./test`."""
+"""Counts a step's tests from its output and skip records, and prints the summary of `./test`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from steps import Step
 SKIPPED_STATUS = 77
 """The exit code of a script that has called `.ci/skip`."""
 REASONS_MAX = 4
-"""The number of reasons that the summary prints for each need."""
+"""The maximum number of skip reasons printed per need (the id of a missing prerequisite; see `.ci/skip`)."""
 
 CARGO_TOTALS = re.compile(r"^(?:test result: \w+\. | +Summary \[.*\] [\d/]+ tests? run: )(.*)$", re.MULTILINE)
 PYTEST_TOTALS = re.compile(r"^(?:=+ )?(\d+ \w+(?:, \d+ \w+)*) in [\d.]+s\b", re.MULTILINE)
@@ -47,19 +47,20 @@ class Outcome(NamedTuple):
 
 
 def read_outcome(step: Step, status: int, seconds: float, log: str, records: str) -> Outcome:
-    """The outcome of a step that has ended with this exit code, output and file of skips."""
+    """Builds the outcome of a finished step from its exit code, output and skip records."""
     skips = [Skip(*line.split("\t", 2)) for line in dict.fromkeys(records.split("\n")) if line]
     log = re.sub(r"\x1b\[[\d;]*m", "", log)
-    of_cargo = CARGO_TOTALS.findall(log)
+    cargo_totals = CARGO_TOTALS.findall(log)
     totals = [
-        (word, number) for number, word in re.findall(r"(\d+) (\w+)", " ".join(of_cargo + PYTEST_TOTALS.findall(log)))
+        (word, number)
+        for number, word in re.findall(r"(\d+) (\w+)", " ".join(cargo_totals + PYTEST_TOTALS.findall(log)))
     ]
     counts: Counter[str] = Counter()
     for word, number in totals + NODEJS_TOTALS.findall(log):
         if word in KINDS:
             counts[KINDS[word]] += int(number)
     counts["skipped"] = len({skip.where for skip in skips})
-    if of_cargo:
+    if cargo_totals:
         # Rust's runners count a test that returns early as passed.
         counts["passed"] -= len({skip.where for skip in skips if ".py" not in skip.where})
     has_failed = status != 0 and not (status == SKIPPED_STATUS and skips)
@@ -76,7 +77,7 @@ def allowed_needs() -> set[str]:
 
 
 def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[Step]], seconds: float) -> bool:
-    """Returns whether the run has passed. Where the variable CI is set, a skip fails it unless its need is allowed."""
+    """Returns whether the run passed. If CI is set, a skip fails the run unless `allowed-skips` lists its need."""
     print("\nSteps:", *(f"  {outcome.step.name:20} {outcome}" for outcome in outcomes), sep="\n")
     skips = [skip for outcome in outcomes for skip in outcome.skips]
     needs = sorted({skip.need for skip in skips})
@@ -87,9 +88,9 @@ def print_summary(outcomes: Sequence[Outcome], left_out: Mapping[str, Sequence[S
         print(*(f"  {need}: {count} x {reason}" for reason, count in reasons.most_common(REASONS_MAX)), sep="\n")
         if len(reasons) > REASONS_MAX:
             print(f"  {need}: {len(reasons) - REASONS_MAX} further reasons")
-    for why, steps in left_out.items():
+    for omission_reason, steps in left_out.items():
         if steps:
-            print(f"\nLeft out ({why}):", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
+            print(f"\nLeft out ({omission_reason}):", *(f"  {step.name:20} {step.purpose}" for step in steps), sep="\n")
 
     problems = [outcome.step.name for outcome in outcomes if outcome.has_failed]
     if os.environ.get("CI"):

@@ -1,4 +1,4 @@
-"""Runs the steps of `steps.py` for `./test`, and ends with the counts and with what was left out."""
+"""Runs the steps of `steps.py` for `./test`, then prints the test counts and the steps that were not run."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Lane:
             )
 
     def poll(self) -> Outcome | None:
-        """The outcome of the running step, once it has ended."""
+        """Returns the outcome of the current step, or None while it is running."""
         if (status := self.process.poll()) is None:
             return None
         log = self.log.read_text(errors="replace")
@@ -61,17 +61,17 @@ class Lane:
         return outcome
 
     def stop(self) -> None:
-        """Ends the running step, and waits until it has cleaned up."""
+        """Terminates the running step, and waits until it has cleaned up."""
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGTERM)
         self.process.wait()
 
 
-def run_stages(stages: Sequence[Stage], chosen: Sequence[Step]) -> list[Outcome]:
-    """Runs the chosen steps, until one fails that later ones need."""
+def run_stages(stages: Sequence[Stage], selected: Sequence[Step]) -> list[Outcome]:
+    """Runs the selected steps, and stops early if a prerequisite fails."""
     outcomes: list[Outcome] = []
     for stage in stages:
-        lanes = [Lane(steps) for lane in stage if (steps := [step for step in lane if step in chosen])]
+        lanes = [Lane(steps) for lane in stage if (steps := [step for step in lane if step in selected])]
         try:
             while lanes := [lane for lane in lanes if lane.steps]:
                 time.sleep(0.2)
@@ -100,25 +100,25 @@ def parse_options() -> argparse.Namespace:
         description="Tests the Rust crates of the minimal program, and the Python package on that program.",
         epilog="Other arguments go to cargo-nextest, for all crates: ./test -E 'package(node)'",
     )
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument("--all", action="store_true", help="run every step")
-    which.add_argument("--rest", action="store_true", help="run the other steps, and slow ones if their paths changed")
-    which.add_argument("--only", nargs="+", metavar="STEP", help="run these steps, on the builds that are there")
-    which.add_argument("--list", action="store_true", help="list the steps")
-    which.add_argument("--doc", action="store_true", help="run the examples in Rust's documentation")
-    which.add_argument("--no-doc", action="store_true", help="run all other Rust tests")
-    options, others = parser.parse_known_args()
-    if others and (options.all or options.rest or options.only or options.list):
-        parser.error(f"unrecognized arguments: {' '.join(others)}")
-    is_rust = others or options.doc or options.no_doc
-    options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *others])
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--all", action="store_true", help="run every step")
+    mode.add_argument("--rest", action="store_true", help="run the other steps, and slow ones if their paths changed")
+    mode.add_argument("--only", nargs="+", metavar="STEP", help="run these steps, on the builds that are there")
+    mode.add_argument("--list", action="store_true", help="list the steps")
+    mode.add_argument("--doc", action="store_true", help="run the examples in Rust's documentation")
+    mode.add_argument("--no-doc", action="store_true", help="run all other Rust tests")
+    options, extra_args = parser.parse_known_args()
+    if extra_args and (options.all or options.rest or options.only or options.list):
+        parser.error(f"unrecognized arguments: {' '.join(extra_args)}")
+    is_rust = extra_args or options.doc or options.no_doc
+    options.rust_command = is_rust and shlex.join([".ci/rust-tests", "doc" if options.doc else "all", *extra_args])
     if unknown := set(options.only or ()) - {step.name for step in steps_of(BASE + REST)}:
         parser.error(f"there is no step {', '.join(sorted(unknown))}: ./test --list has the names")
     return options
 
 
 def choose_steps(options: argparse.Namespace) -> tuple[list[Step], dict[str, list[Step]]]:
-    """The steps to run, and those that are left out, by the reason."""
+    """Returns the steps to run, and the omitted steps grouped by reason."""
     base, rest = steps_of(BASE), steps_of(REST)
     if not (options.only or options.all or options.rest):
         print("From nothing this takes 10 to 15 minutes on 2 cores. It builds and installs in target/.")
@@ -132,9 +132,9 @@ def choose_steps(options: argparse.Namespace) -> tuple[list[Step], dict[str, lis
         print("This takes hours on 2 cores. As root, some steps install Debian's packages, and say so.")
         return base + rest, {}
     commit = changes.find_base()
-    chosen = [step for step in rest if step.paths is None or changes.have_changed(step.paths, commit)]
-    return chosen, {
-        f"their paths are as in {commit}": [step for step in rest if step.paths and step not in chosen],
+    selected = [step for step in rest if step.paths is None or changes.have_changed(step.paths, commit)]
+    return selected, {
+        f"their paths are as in {commit}": [step for step in rest if step.paths and step not in selected],
         "only ./test --all runs them": [step for step in rest if step.paths == ()],
     }
 
@@ -151,13 +151,13 @@ def main() -> int:
     started = time.monotonic()
     stages, left_out = BASE + REST, dict[str, list[Step]]()
     if options.rust_command:
-        chosen = [Step("rust", f"{options.rust_command}, with its output in {LOGS}/rust.log", options.rust_command)]
-        stages = [[chosen]]
+        selected = [Step("rust", f"{options.rust_command}, with its output in {LOGS}/rust.log", options.rust_command)]
+        stages = [[selected]]
     else:
-        chosen, left_out = choose_steps(options)
-    outcomes = run_stages(stages, chosen)
-    ended = [outcome.step for outcome in outcomes]
-    left_out["an earlier step has failed"] = [step for step in chosen if step not in ended]
+        selected, left_out = choose_steps(options)
+    outcomes = run_stages(stages, selected)
+    finished = [outcome.step for outcome in outcomes]
+    left_out["an earlier step has failed"] = [step for step in selected if step not in finished]
     has_passed = print_summary(outcomes, left_out, time.monotonic() - started)
     if has_passed and (options.rest or options.all):
         changes.record_pass()

@@ -1,4 +1,4 @@
-"""`./test` counts honestly, and `./demo` names missing tools before it builds."""
+"""Tests how `./test` counts results and selects steps, and that `./demo` reports missing tools before it builds."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_the_demo_names_all_unfit_tools(tmp_path: Path, tools: dict[str, str], p
     for name, version in tools.items():
         (tmp_path / name).write_text(f"#!/bin/sh\necho '{version}'\n")
         (tmp_path / name).chmod(0o700)
-    ended = subprocess.run([ROOT / "demo"], env={**os.environ, "PATH": str(tmp_path)}, capture_output=True, text=True)
-    assert ended.returncode == 1
-    assert [problem for problem in problems if problem not in ended.stderr] == []
-    assert all(line.startswith("error: ") for line in ended.stderr.splitlines())
+    result = subprocess.run([ROOT / "demo"], env={**os.environ, "PATH": str(tmp_path)}, capture_output=True, text=True)
+    assert result.returncode == 1
+    assert [problem for problem in problems if problem not in result.stderr] == []
+    assert all(line.startswith("error: ") for line in result.stderr.splitlines())

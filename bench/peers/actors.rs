@@ -1,8 +1,8 @@
-//! The common part of the actor peers: the protocol with `bench`, which is that of the Python drivers (see
-//! protocol.py), the process of the other side, and the measurement of each case.
+//! Shared harness for benchmarking other actor libraries: the protocol with `bench` (see protocol.py), the child
+//! process that hosts the remote actor, and the measurement of each case.
 //!
-//! As with Starling, messages between processes are handled by one thread in each, which is pinned to a core of its
-//! own. Messages within a process use two threads, which are not pinned.
+//! As in Starling's benchmark, remote messages are handled by one thread per process, pinned to its own core. Local
+//! messages use two unpinned threads. An "ask" is a request with a reply, and a "tell" is a one-way message.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -24,13 +24,13 @@ pub fn first_byte(number: u64) -> u8 {
 /// A connection to the actor of the other process.
 pub trait Remote: Sized {
     async fn connect(address: &str) -> anyhow::Result<Self>;
-    /// Asks for an echo of the message with this number. Returns true if the answer is the same message.
+    /// Sends the message with this number as an echo request. Returns true if the reply equals the request.
     async fn ask(&self, number: u64) -> anyhow::Result<bool>;
-    /// Tells `tells` messages. Returns the count once all are handled.
+    /// Sends `tells` one-way messages. Returns the actor's totals once it has handled all of them.
     async fn tell(&self, tells: u64) -> anyhow::Result<Counted>;
 }
 
-/// A request of `bench`.
+/// A request from `bench`.
 #[derive(Deserialize)]
 struct Request {
     case: String,
@@ -39,104 +39,107 @@ struct Request {
     budget_s: f64,
 }
 
-/// Runs the program. `host` runs the other process: it starts the actor, passes on its address, and does not return.
-/// `local` tells messages within the process, and returns the time and the count.
+/// Runs the benchmark. `host` runs in the child process: it starts the actor, reports its address, and never returns.
+/// `local` sends one-way messages within the process, and returns the elapsed time and the actor's totals.
 pub fn main<R: Remote>(
     host: impl AsyncFnOnce(fn(&str)) -> anyhow::Result<()>,
     local: impl AsyncFn(u64) -> anyhow::Result<(Duration, Counted)>,
     note: &str,
 ) -> anyhow::Result<()> {
-    let all = sched_getaffinity(None)?;
-    let cores: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| all.is_set(*core)).collect();
-    let own = *cores.first().context("no core may be used")?;
+    let allowed_cores = sched_getaffinity(None)?;
+    let cores: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| allowed_cores.is_set(*core)).collect();
+    let driver_core = *cores.first().context("no core may be used")?;
     if std::env::args().nth(1).as_deref() == Some("host") {
-        pin(*cores.get(1).unwrap_or(&own))?;
-        end_with_starter();
-        return one_thread()?.block_on(host(say));
+        pin(*cores.get(1).unwrap_or(&driver_core))?;
+        exit_with_parent();
+        return single_thread_runtime()?.block_on(host(print_line));
     }
     let (_host, address) = start_host()?;
-    pin(own)?;
-    let runtime = one_thread()?;
+    pin(driver_core)?;
+    let runtime = single_thread_runtime()?;
     let remote = match runtime.block_on(R::connect(&address)) {
         Ok(remote) => remote,
         Err(error) => {
-            say(&json!({"error": format!("{error:#}")}).to_string());
+            print_line(&json!({"error": format!("{error:#}")}).to_string());
             return Ok(());
         }
     };
-    say(&json!({"ready": true}).to_string());
+    print_line(&json!({"ready": true}).to_string());
     for line in std::io::stdin().lock().lines() {
         let request: Request = serde_json::from_str(&line?)?;
         let answer = match request.case.as_str() {
-            "ask" => runtime.block_on(asks(&remote, &request)),
-            "tell-remote" => runtime.block_on(tells(&request, async |tells| {
+            "ask" => runtime.block_on(measure_asks(&remote, &request)),
+            "tell-remote" => runtime.block_on(measure_tells(&request, async |tells| {
                 let started = Instant::now();
                 let counted = remote.tell(tells).await?;
                 Ok((started.elapsed(), counted))
             })),
             "tell-local" => {
-                sched_setaffinity(None, &all)?;
-                let two = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-                let answer = two.block_on(tells(&request, &local));
-                pin(own)?;
+                sched_setaffinity(None, &allowed_cores)?;
+                let local_runtime =
+                    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+                let answer = local_runtime.block_on(measure_tells(&request, &local));
+                pin(driver_core)?;
                 answer
             }
             other => bail!("there is no case {other}"),
         };
-        say(&match answer {
-            Ok(seconds) => json!({"seconds": seconds, "ok": true, "note": note}),
-            Err(error) => json!({"error": format!("{error:#}")}),
-        }
-        .to_string());
+        print_line(
+            &match answer {
+                Ok(seconds) => json!({"seconds": seconds, "ok": true, "note": note}),
+                Err(error) => json!({"error": format!("{error:#}")}),
+            }
+            .to_string(),
+        );
     }
     Ok(())
 }
 
-/// The median time of an ask for each run.
-async fn asks<R: Remote>(remote: &R, request: &Request) -> anyhow::Result<Vec<f64>> {
+/// Returns the median round-trip time of each run.
+async fn measure_asks<R: Remote>(remote: &R, request: &Request) -> anyhow::Result<Vec<f64>> {
     let mut runs = Vec::new();
-    let begun = Instant::now();
-    while wants_more(request, &runs, begun) {
-        let mut trips = Vec::new();
-        // The first tenth does not count: it opens connections.
-        let warm = request.n / 10;
-        for number in 0..warm + request.n {
+    let first_run_started = Instant::now();
+    while should_repeat(request, &runs, first_run_started) {
+        let mut latencies = Vec::new();
+        // The first tenth is a warm-up, which opens connections.
+        let warmup = request.n / 10;
+        for number in 0..warmup + request.n {
             let started = Instant::now();
-            let echo = remote.ask(number).await?;
-            if number >= warm {
-                trips.push(started.elapsed().as_secs_f64());
+            let is_echo = remote.ask(number).await?;
+            if number >= warmup {
+                latencies.push(started.elapsed().as_secs_f64());
             }
-            ensure!(echo, "the answer differs from the message");
+            ensure!(is_echo, "the answer differs from the message");
         }
-        trips.sort_by(f64::total_cmp);
-        runs.push(*trips.get(trips.len() / 2).context("nothing was asked")?);
+        latencies.sort_by(f64::total_cmp);
+        runs.push(*latencies.get(latencies.len() / 2).context("the run had no requests")?);
     }
     Ok(runs)
 }
 
-/// The time of all tells for each run.
-async fn tells(
+/// Returns the total time of each run of one-way messages.
+async fn measure_tells(
     request: &Request,
     tell: impl AsyncFn(u64) -> anyhow::Result<(Duration, Counted)>,
 ) -> anyhow::Result<Vec<f64>> {
     let mut runs = Vec::new();
     let expected: Counted = (request.n, (0..request.n).map(|number| u64::from(first_byte(number))).sum());
-    let begun = Instant::now();
-    while wants_more(request, &runs, begun) {
-        let (took, counted) = tell(request.n).await?;
+    let first_run_started = Instant::now();
+    while should_repeat(request, &runs, first_run_started) {
+        let (elapsed, counted) = tell(request.n).await?;
         ensure!(counted == expected, "the count is {counted:?} instead of {expected:?}");
-        runs.push(took.as_secs_f64());
+        runs.push(elapsed.as_secs_f64());
     }
     Ok(runs)
 }
 
-fn wants_more(request: &Request, runs: &[f64], begun: Instant) -> bool {
+fn should_repeat(request: &Request, runs: &[f64], first_run_started: Instant) -> bool {
     let done = runs.len() as u32;
-    let spent = begun.elapsed().as_secs_f64();
+    let spent = first_run_started.elapsed().as_secs_f64();
     done == 0 || done < request.runs && spent + spent / f64::from(done) <= request.budget_s
 }
 
-fn one_thread() -> std::io::Result<tokio::runtime::Runtime> {
+fn single_thread_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
@@ -147,25 +150,25 @@ fn pin(core: usize) -> anyhow::Result<()> {
 }
 
 /// Prints a line to standard output.
-fn say(line: &str) {
+fn print_line(line: &str) {
     let mut stdout = std::io::stdout().lock();
-    // The program that started this one may have ended. Then the input ends too.
+    // A write fails if the parent has exited. Standard input is then closed too, so this process exits.
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());
 }
 
-fn end_with_starter() {
+fn exit_with_parent() {
     std::thread::spawn(|| {
         let _ = std::io::stdin().lock().read_to_end(&mut Vec::new());
         std::process::exit(0);
     });
 }
 
-/// Starts the other process, which ends when its standard input closes. Returns it with its address.
+/// Spawns the host process, which exits when its standard input closes. Returns it with its address.
 fn start_host() -> anyhow::Result<(Child, String)> {
     let mut command = Command::new(std::env::current_exe()?);
     let mut host = command.arg("host").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let mut address = String::new();
-    BufReader::new(host.stdout.take().context("the host says nothing")?).read_line(&mut address)?;
+    BufReader::new(host.stdout.take().context("the host has no standard output")?).read_line(&mut address)?;
     ensure!(!address.trim().is_empty(), "the host did not start");
     Ok((host, address.trim().to_owned()))
 }

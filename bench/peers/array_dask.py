@@ -1,5 +1,4 @@
-"""The computations over arrays in dask.array over a distributed cluster, whose workers have the inputs before the time
-begins.
+"""The array benchmarks on dask.array with a distributed cluster. Inputs are persisted before timing starts.
 
 Arguments: the scheduler's address, the number of workers.
 """
@@ -23,39 +22,39 @@ import protocol
 client: Client
 
 
-def kept(x: da.Array) -> da.Array:
-    """Computes an array, and leaves it on the workers."""
+def persist(x: da.Array) -> da.Array:
+    """Persists an array on the workers, and waits until it is computed."""
     x = client.persist(x)
     wait(x)
     return x
 
 
-def known_tasks() -> Any:
+def scheduler_task_count() -> Any:
     return client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.tasks))
 
 
-def numbers(rows: int, columns: int, down: int = 31, right: int = 17, chunks: Any = "auto") -> da.Array:
+def make_matrix(rows: int, columns: int, row_step: int = 31, column_step: int = 17, chunks: Any = "auto") -> da.Array:
     def element(row: np.ndarray, column: np.ndarray) -> np.ndarray:
-        return (row * down + column * right) % 1009 / 1009
+        return (row * row_step + column * column_step) % 1009 / 1009
 
-    return kept(da.fromfunction(element, chunks=chunks, shape=(rows, columns), dtype=float))
+    return persist(da.fromfunction(element, chunks=chunks, shape=(rows, columns), dtype=float))
 
 
-def sweep(wide: np.ndarray) -> np.ndarray:
-    """A block with its neighbours' edges. Its own edges are cut off later."""
-    result = np.empty_like(wide)
-    neighbours = wide[:-2, 1:-1] + wide[2:, 1:-1] + wide[1:-1, :-2] + wide[1:-1, 2:]
-    result[1:-1, 1:-1] = wide[1:-1, 1:-1] / 2 + neighbours / 8
+def stencil_step(padded: np.ndarray) -> np.ndarray:
+    """One stencil step on a block with its halo. `map_overlap` trims the halo afterwards."""
+    result = np.empty_like(padded)
+    neighbours = padded[:-2, 1:-1] + padded[2:, 1:-1] + padded[1:-1, :-2] + padded[1:-1, 2:]
+    result[1:-1, 1:-1] = padded[1:-1, 1:-1] / 2 + neighbours / 8
     return result
 
 
 def stencil(x: da.Array) -> da.Array:
     for _ in range(10):
-        x = x.map_overlap(sweep, depth=1, boundary="periodic", dtype=float)
-    return kept(x)
+        x = x.map_overlap(stencil_step, depth=1, boundary="periodic", dtype=float)
+    return persist(x)
 
 
-def elements(request: protocol.Request, x: Any) -> list[float]:
+def sample_elements(request: protocol.Request, x: Any) -> list[float]:
     return [float(x[row, column].compute()) for row, column in request["places"]]
 
 
@@ -63,7 +62,7 @@ def square_sum(_: protocol.Request, x: da.Array) -> list[float]:
     return [float((x * x).sum().compute())]
 
 
-def values(_: protocol.Request, x: Iterable[Any]) -> list[float]:
+def as_floats(_: protocol.Request, x: Iterable[Any]) -> list[float]:
     return [float(value) for value in x]
 
 
@@ -91,8 +90,8 @@ def small_blocks(n: int) -> list[Any]:
     return [da.arange(100 * n, chunks=100, dtype=float).sum().compute()]
 
 
-def rows_of(path: str, block_info: Any = None) -> np.ndarray:
-    """The rows of a block in an `.npy` file."""
+def read_block(path: str, block_info: Any = None) -> np.ndarray:
+    """Reads the rows of one block from an `.npy` file."""
     (start, end), _ = block_info[None]["array-location"]
     return np.array(np.load(path, mmap_mode="r")[start:end])
 
@@ -101,64 +100,64 @@ def beyond_memory(path: str, n: int) -> tuple[Any, ...]:
     # Blocks of 32 MB: several of them fit into a worker.
     rows = max((32 << 20) // (8 * n), 1)
     chunks = da.core.normalize_chunks((rows, n), shape=(n, n))
-    x = da.map_blocks(rows_of, path, chunks=chunks, dtype=float, meta=np.empty((0, 0)))
+    x = da.map_blocks(read_block, path, chunks=chunks, dtype=float, meta=np.empty((0, 0)))
     largest = abs(x - x.mean(axis=0)).max(axis=0).compute()
     return largest[1], largest[-1]
 
 
-def square(request: protocol.Request) -> tuple[da.Array]:
-    return (numbers(request["n"], request["n"]),)
+def square_input(request: protocol.Request) -> tuple[da.Array]:
+    return (make_matrix(request["n"], request["n"]),)
 
 
 def rows(request: protocol.Request) -> tuple[da.Array]:
-    return (numbers(request["n"], request["n"], chunks=("auto", -1)),)
+    return (make_matrix(request["n"], request["n"], chunks=("auto", -1)),)
 
 
-def tall(request: protocol.Request) -> tuple[da.Array]:
-    return (numbers(request["n"], 64, chunks=("auto", -1)),)
+def tall_input(request: protocol.Request) -> tuple[da.Array]:
+    return (make_matrix(request["n"], 64, chunks=("auto", -1)),)
 
 
-def factors(request: protocol.Request) -> tuple[da.Array, da.Array]:
-    return numbers(request["n"], request["n"]), numbers(request["n"], request["n"], 7, 23)
+def matmul_inputs(request: protocol.Request) -> tuple[da.Array, da.Array]:
+    return make_matrix(request["n"], request["n"]), make_matrix(request["n"], request["n"], 7, 23)
 
 
-def in_folder(run: protocol.Case) -> protocol.Case:
-    """A case with a place for a Zarr array, which is removed in the end."""
+def with_zarr_path(run: protocol.Case) -> protocol.Case:
+    """Wraps a case so that its request has a temporary path for a Zarr array."""
 
-    def within(request: protocol.Request) -> protocol.Answer:
+    def run_with_path(request: protocol.Request) -> protocol.Answer:
         with tempfile.TemporaryDirectory(dir=request["folder"]) as folder:
             return run(request | {"zarr": f"{folder}/numbers"})
 
-    return within
+    return run_with_path
 
 
-def to_write(request: protocol.Request) -> tuple[da.Array, str]:
-    return *square(request), request["zarr"]
+def zarr_write_inputs(request: protocol.Request) -> tuple[da.Array, str]:
+    return *square_input(request), request["zarr"]
 
 
-def written(request: protocol.Request) -> tuple[str]:
-    write_zarr(*to_write(request))
+def zarr_read_inputs(request: protocol.Request) -> tuple[str]:
+    write_zarr(*zarr_write_inputs(request))
     return (request["zarr"],)
 
 
 def case(prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
-    """`compute` is timed; its arguments, which `prepare` makes, and the `answer` from its last result are not."""
+    """Builds a case that times only `compute`. `prepare` creates its arguments; `answer` summarizes its last result."""
 
     def run(request: protocol.Request) -> protocol.Answer:
-        arguments, last = prepare(request), None
-        inputs = known_tasks()
+        arguments, last_result = prepare(request), None
+        input_task_count = scheduler_task_count()
 
-        def once(_: int) -> tuple[bool, float]:
-            nonlocal last
-            # Dask answers with the last result for as long as it knows it.
-            last = None
-            while known_tasks() > inputs:
+        def run_once(_: int) -> tuple[bool, float]:
+            nonlocal last_result
+            # Dask would reuse the previous result until the scheduler has forgotten its tasks.
+            last_result = None
+            while scheduler_task_count() > input_task_count:
                 time.sleep(0.01)
             before = time.perf_counter()
-            last = compute(*arguments)
+            last_result = compute(*arguments)
             return True, time.perf_counter() - before
 
-        return {**protocol.timed(request, once), "answer": answer(request, last)}
+        return {**protocol.timed(request, run_once), "answer": answer(request, last_result)}
 
     return run
 
@@ -170,21 +169,21 @@ def setup() -> None:
 
 
 CASES = {
-    "chain-sum": case(square, lambda x: [((x * 2 + 1) * x - 0.5).sum().compute()], values),
-    "sin2-cos2": case(square, lambda x: [(da.sin(x) ** 2 + da.cos(x) ** 2).sum().compute()], values),
-    "transpose-mean": case(square, lambda x: [(x + x.T).mean().compute()], values),
-    "mean-std": case(square, mean_std, values),
-    "stencil-10": case(square, stencil, elements),
-    "normal-mean": case(lambda request: (request["n"],), normal, values),
-    "matmul": case(factors, lambda x, y: kept(x @ y), elements),
-    "qr-tall": case(tall, lambda x: kept(da.linalg.qr(x)[0]), square_sum),
-    "svd-tall": case(tall, lambda x: kept(da.linalg.svd(x)[0]), square_sum),
-    "svd-compressed": case(square, svd_compressed, values),
-    "rechunk": case(rows, lambda x: kept(x.rechunk({0: -1, 1: "auto"})), elements),
-    "zarr-write": in_folder(case(to_write, write_zarr, elements)),
-    "zarr-read": in_folder(case(written, lambda path: [da.from_zarr(path).sum().compute()], values)),
-    "small-blocks": case(lambda request: (request["n"],), small_blocks, values),
-    "beyond-memory": case(lambda request: (request["path"], request["n"]), beyond_memory, values),
+    "chain-sum": case(square_input, lambda x: [((x * 2 + 1) * x - 0.5).sum().compute()], as_floats),
+    "sin2-cos2": case(square_input, lambda x: [(da.sin(x) ** 2 + da.cos(x) ** 2).sum().compute()], as_floats),
+    "transpose-mean": case(square_input, lambda x: [(x + x.T).mean().compute()], as_floats),
+    "mean-std": case(square_input, mean_std, as_floats),
+    "stencil-10": case(square_input, stencil, sample_elements),
+    "normal-mean": case(lambda request: (request["n"],), normal, as_floats),
+    "matmul": case(matmul_inputs, lambda x, y: persist(x @ y), sample_elements),
+    "qr-tall": case(tall_input, lambda x: persist(da.linalg.qr(x)[0]), square_sum),
+    "svd-tall": case(tall_input, lambda x: persist(da.linalg.svd(x)[0]), square_sum),
+    "svd-compressed": case(square_input, svd_compressed, as_floats),
+    "rechunk": case(rows, lambda x: persist(x.rechunk({0: -1, 1: "auto"})), sample_elements),
+    "zarr-write": with_zarr_path(case(zarr_write_inputs, write_zarr, sample_elements)),
+    "zarr-read": with_zarr_path(case(zarr_read_inputs, lambda path: [da.from_zarr(path).sum().compute()], as_floats)),
+    "small-blocks": case(lambda request: (request["n"],), small_blocks, as_floats),
+    "beyond-memory": case(lambda request: (request["path"], request["n"]), beyond_memory, as_floats),
 }
 
 

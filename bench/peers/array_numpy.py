@@ -1,4 +1,4 @@
-"""The computations over arrays in NumPy, in one process.
+"""The array benchmarks on NumPy, in one process.
 
 Arguments: unused, and the number of threads for products and decompositions.
 """
@@ -19,19 +19,19 @@ import zarr
 import protocol
 
 
-def numbers(rows: int, columns: int, down: int = 31, right: int = 17) -> np.ndarray:
-    places = np.arange(rows)[:, None] * down + np.arange(columns) * right
-    return places % 1009 / 1009
+def make_matrix(rows: int, columns: int, row_step: int = 31, column_step: int = 17) -> np.ndarray:
+    offsets = np.arange(rows)[:, None] * row_step + np.arange(columns) * column_step
+    return offsets % 1009 / 1009
 
 
 def stencil(x: np.ndarray) -> np.ndarray:
     for _ in range(10):
-        wide = np.pad(x, 1, "wrap")
-        x = wide[1:-1, 1:-1] / 2 + (wide[:-2, 1:-1] + wide[2:, 1:-1] + wide[1:-1, :-2] + wide[1:-1, 2:]) / 8
+        padded = np.pad(x, 1, "wrap")
+        x = padded[1:-1, 1:-1] / 2 + (padded[:-2, 1:-1] + padded[2:, 1:-1] + padded[1:-1, :-2] + padded[1:-1, 2:]) / 8
     return x
 
 
-def elements(request: protocol.Request, x: Any) -> list[float]:
+def sample_elements(request: protocol.Request, x: Any) -> list[float]:
     return [float(x[row, column]) for row, column in request["places"]]
 
 
@@ -39,7 +39,7 @@ def square_sum(_: protocol.Request, x: np.ndarray) -> list[float]:
     return [float(np.sum(x * x))]
 
 
-def values(_: protocol.Request, x: Iterable[Any]) -> list[float]:
+def as_floats(_: protocol.Request, x: Iterable[Any]) -> list[float]:
     return [float(value) for value in x]
 
 
@@ -49,7 +49,7 @@ def mean_std(x: np.ndarray) -> tuple[Any, ...]:
 
 
 def svd_compressed(x: np.ndarray) -> np.ndarray:
-    """NumPy has no such function. These are the steps of the other systems: 20 directions, which are turned twice."""
+    """Randomized SVD, which NumPy lacks. As in the other systems, it uses 20 samples and two power iterations."""
     basis = np.linalg.qr(x @ np.random.default_rng(1).standard_normal((x.shape[1], 20)))[0]
     for _ in range(2):
         basis = np.linalg.qr(x @ np.linalg.qr(x.T @ basis)[0])[0]
@@ -64,71 +64,73 @@ def write_zarr(x: np.ndarray, path: str) -> Any:
     return stored
 
 
-def square(request: protocol.Request) -> tuple[np.ndarray]:
-    return (numbers(request["n"], request["n"]),)
+def square_input(request: protocol.Request) -> tuple[np.ndarray]:
+    return (make_matrix(request["n"], request["n"]),)
 
 
-def tall(request: protocol.Request) -> tuple[np.ndarray]:
-    return (numbers(request["n"], 64),)
+def tall_input(request: protocol.Request) -> tuple[np.ndarray]:
+    return (make_matrix(request["n"], 64),)
 
 
-def factors(request: protocol.Request) -> tuple[np.ndarray, np.ndarray]:
-    return numbers(request["n"], request["n"]), numbers(request["n"], request["n"], 7, 23)
+def matmul_inputs(request: protocol.Request) -> tuple[np.ndarray, np.ndarray]:
+    return make_matrix(request["n"], request["n"]), make_matrix(request["n"], request["n"], 7, 23)
 
 
-def in_folder(run: protocol.Case) -> protocol.Case:
-    """A case with a place for a Zarr array, which is removed in the end."""
+def with_zarr_path(run: protocol.Case) -> protocol.Case:
+    """Wraps a case so that its request has a temporary path for a Zarr array."""
 
-    def within(request: protocol.Request) -> protocol.Answer:
+    def run_with_path(request: protocol.Request) -> protocol.Answer:
         with tempfile.TemporaryDirectory(dir=request["folder"]) as folder:
             return run(request | {"zarr": f"{folder}/numbers"})
 
-    return within
+    return run_with_path
 
 
-def to_write(request: protocol.Request) -> tuple[np.ndarray, str]:
-    return *square(request), request["zarr"]
+def zarr_write_inputs(request: protocol.Request) -> tuple[np.ndarray, str]:
+    return *square_input(request), request["zarr"]
 
 
-def written(request: protocol.Request) -> tuple[str]:
-    write_zarr(*to_write(request))
+def zarr_read_inputs(request: protocol.Request) -> tuple[str]:
+    write_zarr(*zarr_write_inputs(request))
     return (request["zarr"],)
 
 
 def case(prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
-    """`compute` is timed; its arguments, which `prepare` makes, and the `answer` from its last result are not."""
+    """Builds a case that times only `compute`. `prepare` creates its arguments; `answer` summarizes its last result."""
 
     def run(request: protocol.Request) -> protocol.Answer:
-        arguments, last = prepare(request), None
+        arguments, last_result = prepare(request), None
 
-        def once(_: int) -> bool:
-            nonlocal last
-            # The last result does not take memory from the next one.
-            last = None
-            last = compute(*arguments)
+        def run_once(_: int) -> bool:
+            nonlocal last_result
+            # Free the previous result before computing the next one.
+            last_result = None
+            last_result = compute(*arguments)
             return True
 
-        return {**protocol.timed(request, once), "answer": answer(request, last)}
+        return {**protocol.timed(request, run_once), "answer": answer(request, last_result)}
 
     return run
 
 
 CASES = {
-    "chain-sum": case(square, lambda x: [((x * 2 + 1) * x - 0.5).sum()], values),
-    "sin2-cos2": case(square, lambda x: [(np.sin(x) ** 2 + np.cos(x) ** 2).sum()], values),
-    "transpose-mean": case(square, lambda x: [(x + x.T).mean()], values),
-    "mean-std": case(square, mean_std, values),
-    "stencil-10": case(square, stencil, elements),
+    "chain-sum": case(square_input, lambda x: [((x * 2 + 1) * x - 0.5).sum()], as_floats),
+    "sin2-cos2": case(square_input, lambda x: [(np.sin(x) ** 2 + np.cos(x) ** 2).sum()], as_floats),
+    "transpose-mean": case(square_input, lambda x: [(x + x.T).mean()], as_floats),
+    "mean-std": case(square_input, mean_std, as_floats),
+    "stencil-10": case(square_input, stencil, sample_elements),
     "normal-mean": case(
-        lambda request: (request["n"],), lambda n: [np.random.default_rng().standard_normal((n, n)).mean()], values
+        lambda request: (request["n"],), lambda n: [np.random.default_rng().standard_normal((n, n)).mean()], as_floats
     ),
-    "matmul": case(factors, lambda x, y: x @ y, elements),
-    "qr-tall": case(tall, lambda x: np.linalg.qr(x)[0], square_sum),
-    "svd-tall": case(tall, lambda x: np.linalg.svd(x, full_matrices=False)[0], square_sum),
-    "svd-compressed": case(square, svd_compressed, values),
-    "rechunk": case(square, np.asfortranarray, elements),
-    "zarr-write": in_folder(case(to_write, write_zarr, elements)),
-    "zarr-read": in_folder(case(written, lambda path: [zarr.open_array(path, mode="r")[...].sum()], values)),
+    "matmul": case(matmul_inputs, lambda x, y: x @ y, sample_elements),
+    "qr-tall": case(tall_input, lambda x: np.linalg.qr(x)[0], square_sum),
+    "svd-tall": case(tall_input, lambda x: np.linalg.svd(x, full_matrices=False)[0], square_sum),
+    "svd-compressed": case(square_input, svd_compressed, as_floats),
+    "rechunk": case(square_input, np.asfortranarray, sample_elements),
+    "zarr-write": with_zarr_path(case(zarr_write_inputs, write_zarr, sample_elements)),
+    "zarr-read": with_zarr_path(
+        case(zarr_read_inputs, lambda path: [zarr.open_array(path, mode="r")[...].sum()], as_floats)
+    ),
 }
 
 

@@ -1,4 +1,4 @@
-"""The jobs over bags on dask.bag over a distributed cluster, in blocks of 16 MB.
+"""The bag benchmarks on dask.bag with a distributed cluster, in blocks of 16 MB.
 
 Arguments: the scheduler's address, the number of workers.
 """
@@ -34,7 +34,7 @@ def words_answer(counts: list[tuple[str, int]]) -> dict[str, int]:
     return {"words": sum(count for _, count in counts), "distinct": len(counts), "crc32": checksum}
 
 
-def is_wanted(account: dict[str, Any]) -> Any:
+def matches_filter(account: dict[str, Any]) -> Any:
     return account["name"] < "N"
 
 
@@ -47,13 +47,13 @@ def add(sums: tuple[int, int], account: dict[str, Any]) -> tuple[int, int]:
     return sums[0] + len(transactions), sums[1] + sum(transaction["amount"] for transaction in transactions)
 
 
-def combine(one: tuple[int, int], other: tuple[int, int]) -> tuple[int, int]:
-    return one[0] + other[0], one[1] + other[1]
+def combine(left: tuple[int, int], right: tuple[int, int]) -> tuple[int, int]:
+    return left[0] + right[0], left[1] + right[1]
 
 
 def accounts(path: str) -> list[tuple[str, tuple[int, int]]]:
-    wanted = read(path).map(json.loads).filter(is_wanted)
-    return list(client.compute(wanted.foldby(name_of, add, (0, 0), combine, (0, 0))).result())
+    filtered = read(path).map(json.loads).filter(matches_filter)
+    return list(client.compute(filtered.foldby(name_of, add, (0, 0), combine, (0, 0))).result())
 
 
 def accounts_answer(groups: list[tuple[str, tuple[int, int]]]) -> list[list[Any]]:
@@ -62,15 +62,15 @@ def accounts_answer(groups: list[tuple[str, tuple[int, int]]]) -> list[list[Any]
 
 def case(job: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
     def run(request: protocol.Request) -> protocol.Answer:
-        last = None
+        last_result = None
 
-        def once(_: int) -> bool:
-            nonlocal last
-            last = job(request["path"])
+        def run_once(_: int) -> bool:
+            nonlocal last_result
+            last_result = job(request["path"])
             return True
 
-        times = protocol.timed(request, once)
-        return {**times, "answer": answer(last)}
+        times = protocol.timed(request, run_once)
+        return {**times, "answer": answer(last_result)}
 
     return run
 

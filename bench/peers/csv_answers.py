@@ -1,5 +1,7 @@
-"""The common part of the CSV drivers: the file's columns, and the form of the answers, which is that of the generator's
-right answers. Every system gets the columns, as Starling does from its row types, and does not have to infer them."""
+"""Shared by the CSV drivers: the file's schema, and conversion of results to the format of the expected answers.
+
+Every system is given the schema, as Starling is by its row types, so none has to infer it.
+"""
 
 from __future__ import annotations
 

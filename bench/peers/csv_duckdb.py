@@ -16,7 +16,7 @@ import protocol
 connection: duckdb.DuckDBPyConnection
 
 
-def rows(path: str, query: str) -> Any:
+def run_query(path: str, query: str) -> Any:
     # The dialect and the columns are given, since detecting them takes half of the time. `max_line_size` keeps its
     # default: a larger one would make the parallel reader's buffers too large to share.
     types = {name: "BIGINT" if name in csv_answers.NUMBERS else "VARCHAR" for name in csv_answers.COLUMNS}
@@ -28,11 +28,11 @@ def rows(path: str, query: str) -> Any:
 
 
 def count(path: str) -> dict[str, Any]:
-    return csv_answers.count(rows(path, "select count(*) from {posts}")[0][0])
+    return csv_answers.count(run_query(path, "select count(*) from {posts}")[0][0])
 
 
 def by_type(path: str) -> dict[str, Any]:
-    return csv_answers.by_type(rows(path, "select PostTypeId, count(*), sum(Score) from {posts} group by 1"))
+    return csv_answers.by_type(run_query(path, "select PostTypeId, count(*), sum(Score) from {posts} group by 1"))
 
 
 def top_tags(path: str) -> dict[str, Any]:
@@ -41,12 +41,12 @@ def top_tags(path: str) -> dict[str, Any]:
             select unnest(string_split(trim(Tags, '<>'), '><')) as tag from {posts} where PostTypeId = 1
         ) where tag <> '' group by 1
     """
-    return csv_answers.top_tags(rows(path, query))
+    return csv_answers.top_tags(run_query(path, query))
 
 
 def months(path: str) -> dict[str, Any]:
     query = "select substr(CreationDate, 1, 7), count(*) from {posts} where PostTypeId = 1 group by 1"
-    return csv_answers.months(rows(path, query))
+    return csv_answers.months(run_query(path, query))
 
 
 def setup() -> None:

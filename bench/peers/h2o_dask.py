@@ -30,29 +30,29 @@ def compute(frame: Any) -> Any:
     return client.compute(frame).result()
 
 
-def grouped(request: protocol.Request, keys: list[str], sums: dict[str, str]) -> pd.DataFrame:
-    frame = table(request, "x", *keys, *sums)
-    return compute(frame.groupby(keys).agg(sums)).reset_index()
+def aggregate(request: protocol.Request, keys: list[str], aggregations: dict[str, str]) -> pd.DataFrame:
+    frame = table(request, "x", *keys, *aggregations)
+    return compute(frame.groupby(keys).agg(aggregations)).reset_index()
 
 
 def q01(request: protocol.Request) -> pd.DataFrame:
-    return grouped(request, ["id1"], {"v1": "sum"})
+    return aggregate(request, ["id1"], {"v1": "sum"})
 
 
 def q02(request: protocol.Request) -> pd.DataFrame:
-    return grouped(request, ["id1", "id2"], {"v1": "sum"})
+    return aggregate(request, ["id1", "id2"], {"v1": "sum"})
 
 
 def q03(request: protocol.Request) -> pd.DataFrame:
-    return grouped(request, ["id3"], {"v1": "sum", "v3": "mean"})
+    return aggregate(request, ["id3"], {"v1": "sum", "v3": "mean"})
 
 
 def q04(request: protocol.Request) -> pd.DataFrame:
-    return grouped(request, ["id4"], {"v1": "mean", "v2": "mean", "v3": "mean"})
+    return aggregate(request, ["id4"], {"v1": "mean", "v2": "mean", "v3": "mean"})
 
 
 def q05(request: protocol.Request) -> pd.DataFrame:
-    return grouped(request, ["id6"], {"v1": "sum", "v2": "sum", "v3": "sum"})
+    return aggregate(request, ["id6"], {"v1": "sum", "v2": "sum", "v3": "sum"})
 
 
 def q06(request: protocol.Request) -> pd.DataFrame:
@@ -63,7 +63,7 @@ def q06(request: protocol.Request) -> pd.DataFrame:
 
 
 def q07(request: protocol.Request) -> pd.DataFrame:
-    answer = grouped(request, ["id3"], {"v1": "max", "v2": "min"})
+    answer = aggregate(request, ["id3"], {"v1": "max", "v2": "min"})
     return pd.DataFrame({"id3": answer.id3, "range_v1_v2": answer.v1 - answer.v2})
 
 

@@ -2,8 +2,8 @@
 standard output.
 
 A request is a JSON object with `case`, `n`, `runs` and `budget_s`, and the fields of its case. The answer has
-`seconds` (one number for each run; there are fewer runs if the budget is spent), `ok` (true if every answer was right)
-and `note`, or else `error`. Output of libraries goes to standard error, so that it is not taken for an answer.
+`seconds` (one number per run; there are fewer runs if the time budget runs out), `ok` (true if every result was
+correct) and `note`, or else `error`. Library output is redirected to standard error, to keep it out of the protocol.
 """
 
 from __future__ import annotations
@@ -25,29 +25,29 @@ def serve(
     cases: Mapping[str, Case], setup: Callable[[], object] | None = None, teardown: Callable[[], object] | None = None
 ) -> None:
     """Answers requests until standard input ends. `cases` maps a case's name to a function of the request."""
-    answers = os.fdopen(os.dup(1), "w", buffering=1)
+    replies = os.fdopen(os.dup(1), "w", buffering=1)
     os.dup2(2, 1)
     sys.stdout = sys.stderr
 
-    def answer(value: Any) -> None:
-        answers.write(json.dumps(value) + "\n")
+    def send_reply(value: Any) -> None:
+        replies.write(json.dumps(value) + "\n")
 
     try:
         if setup is not None:
             setup()
     except BaseException as error:
         traceback.print_exc()
-        answer({"error": describe(error)})
+        send_reply({"error": describe(error)})
         return
-    answer({"ready": True})
+    send_reply({"ready": True})
     try:
         for line in sys.stdin:
             request = json.loads(line)
             try:
-                answer(cases[request["case"]](request))
+                send_reply(cases[request["case"]](request))
             except Exception as error:
                 traceback.print_exc()
-                answer({"error": describe(error)})
+                send_reply({"error": describe(error)})
     finally:
         if teardown is not None:
             teardown()
@@ -60,39 +60,39 @@ def describe(error: BaseException) -> str:
 
 
 def timed(request: Request, run: Callable[[int], bool | tuple[bool, float]]) -> Answer:
-    """Times `run(n)` as often as the request says and its budget allows. `run` returns true if its answer was right, or
-    a pair of that and the seconds if it measures its time itself."""
+    """Times `run(n)` for the requested number of runs, within the time budget. `run` returns whether its result was
+    correct, or `(correct, seconds)` if it does its own timing."""
     seconds, ok = [], True
     started = time.perf_counter()
     for _ in range(request["runs"]):
         before = time.perf_counter()
-        right = run(request["n"])
-        took = time.perf_counter() - before
-        if isinstance(right, tuple):
-            right, took = right
-        ok = bool(right) and ok
-        seconds.append(took)
-        spent = time.perf_counter() - started
-        if spent + spent / len(seconds) > request["budget_s"]:
+        is_correct = run(request["n"])
+        elapsed = time.perf_counter() - before
+        if isinstance(is_correct, tuple):
+            is_correct, elapsed = is_correct
+        ok = bool(is_correct) and ok
+        seconds.append(elapsed)
+        total_elapsed = time.perf_counter() - started
+        if total_elapsed + total_elapsed / len(seconds) > request["budget_s"]:
             break
     return {"seconds": seconds, "ok": ok, "note": ""}
 
 
-def timed_trips(request: Request, trip: Callable[[int], object]) -> Answer:
-    """Times `n` single trips in each run. The figure of a run is the median trip in seconds."""
+def timed_trips(request: Request, round_trip: Callable[[int], object]) -> Answer:
+    """Times `n` round trips in each run, and reports each run's median in seconds."""
     runs, p99s, ok = [], [], True
     started = time.perf_counter()
     for _ in range(request["runs"]):
-        trips = []
+        latencies = []
         for number in range(request["n"]):
             before = time.perf_counter()
-            ok = trip(number) == number and ok
-            trips.append(time.perf_counter() - before)
-        trips.sort()
-        runs.append(trips[len(trips) // 2])
-        p99s.append(trips[min(len(trips) - 1, len(trips) * 99 // 100)])
-        spent = time.perf_counter() - started
-        if spent + spent / len(runs) > request["budget_s"]:
+            ok = round_trip(number) == number and ok
+            latencies.append(time.perf_counter() - before)
+        latencies.sort()
+        runs.append(latencies[len(latencies) // 2])
+        p99s.append(latencies[min(len(latencies) - 1, len(latencies) * 99 // 100)])
+        total_elapsed = time.perf_counter() - started
+        if total_elapsed + total_elapsed / len(runs) > request["budget_s"]:
             break
     p99s.sort()
     return {"seconds": runs, "ok": ok, "note": "", "extra": {"p99_us": round(p99s[len(p99s) // 2] * 1e6, 1)}}
@@ -105,19 +105,19 @@ def queries(
     months: Callable[..., Any],
     tell_quoted: bool = False,
 ) -> dict[str, Case]:
-    """The CSV cases. Each function takes the file's path, and with `tell_quoted` a flag for newlines in quoted fields.
-    It returns the answer. The answer of the last run is sent with the times, and the program checks it."""
+    """Builds the CSV cases. Each function takes the file's path and, if `tell_quoted` is set, whether the file has
+    newlines in quoted fields. The result of the last run is sent with the timings, and `bench` checks it."""
 
     def case(query: Callable[..., Any]) -> Case:
         def run(request: Request) -> Answer:
-            last = None
+            last_result = None
 
-            def once(_: int) -> bool:
-                nonlocal last
-                last = query(request["path"], request["quoted"]) if tell_quoted else query(request["path"])
+            def run_once(_: int) -> bool:
+                nonlocal last_result
+                last_result = query(request["path"], request["quoted"]) if tell_quoted else query(request["path"])
                 return True
 
-            return {**timed(request, once), "answer": last}
+            return {**timed(request, run_once), "answer": last_result}
 
         return run
 
@@ -126,7 +126,7 @@ def queries(
 
 def spin(micros: float, value: Any) -> Any:
     """Keeps a core busy for `micros` microseconds, then returns `value`."""
-    until = time.perf_counter() + micros / 1e6
-    while time.perf_counter() < until:
+    deadline = time.perf_counter() + micros / 1e6
+    while time.perf_counter() < deadline:
         pass
     return value

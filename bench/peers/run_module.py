@@ -1,7 +1,4 @@
-"""Runs a module's command line.
-
-It ends with the program that started it, which holds the other end of standard input.
-"""
+"""Runs a module as `python -m` does, and exits when the parent process closes standard input."""
 
 from __future__ import annotations
 
@@ -11,13 +8,13 @@ import sys
 import threading
 
 
-def end_with_starter() -> None:
+def exit_with_parent() -> None:
     sys.stdin.buffer.read()
     os._exit(0)
 
 
 if __name__ == "__main__":
-    threading.Thread(target=end_with_starter, daemon=True).start()
+    threading.Thread(target=exit_with_parent, daemon=True).start()
     module = sys.argv[1]
     sys.argv = sys.argv[1:]
     runpy.run_module(module, run_name="__main__", alter_sys=True)

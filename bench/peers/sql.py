@@ -1,4 +1,4 @@
-"""Cases that are queries in SQL over Parquet files. The answer goes to a Parquet file, which the program compares."""
+"""Benchmark cases for SQL queries over Parquet files. Each result is written to a Parquet file for `bench` to check."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ from typing import Any
 import protocol
 
 
-def case(ask: Callable[..., Any], write: Callable[..., Any]) -> protocol.Case:
-    """A case of a driver: `ask(request)` returns the whole answer, and `write(answer, path)` writes it to a file."""
+def case(execute: Callable[..., Any], write: Callable[..., Any]) -> protocol.Case:
+    """Builds a case: `execute(request)` returns the full result, and `write(result, path)` writes it to a file."""
 
     def run(request: protocol.Request) -> protocol.Answer:
-        last = None
+        last_result = None
 
-        def once(_: int) -> bool:
-            nonlocal last
-            last = None
-            last = ask(request)
+        def run_once(_: int) -> bool:
+            nonlocal last_result
+            last_result = None
+            last_result = execute(request)
             return True
 
-        answer = protocol.timed(request, once)
-        write(last, request["answer"])
+        answer = protocol.timed(request, run_once)
+        write(last_result, request["answer"])
         return answer
 
     return run
 
 
-def serve(ask: Callable[..., Any], write: Callable[..., Any], setup: Callable[[], object] | None = None) -> None:
-    protocol.serve({"sql": case(ask, write)}, setup)
+def serve(execute: Callable[..., Any], write: Callable[..., Any], setup: Callable[[], object] | None = None) -> None:
+    protocol.serve({"sql": case(execute, write)}, setup)

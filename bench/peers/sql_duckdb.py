@@ -17,7 +17,7 @@ connection = duckdb.connect()
 registered: set[str] = set()
 
 
-def ask(request: protocol.Request) -> pyarrow.Table:
+def execute(request: protocol.Request) -> pyarrow.Table:
     for name, path in request["tables"].items():
         if name not in registered:
             connection.execute(f"create view {name} as select * from read_parquet('{path}')")
@@ -27,4 +27,4 @@ def ask(request: protocol.Request) -> pyarrow.Table:
 
 if __name__ == "__main__":
     connection.execute(f"set threads = {int(sys.argv[2])}")
-    sql.serve(ask, lambda table, path: pyarrow.parquet.write_table(table, path))
+    sql.serve(execute, lambda table, path: pyarrow.parquet.write_table(table, path))

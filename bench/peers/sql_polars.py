@@ -1,4 +1,4 @@
-"""Queries on Polars' SQL, in this process, by its streaming engine, over the Parquet files.
+"""SQL queries over Parquet files on Polars' streaming engine, in this process.
 
 Arguments: (none), the number of threads.
 """
@@ -16,10 +16,10 @@ import protocol
 import sql
 
 
-def ask(request: protocol.Request) -> polars.DataFrame:
+def execute(request: protocol.Request) -> polars.DataFrame:
     context = polars.SQLContext({name: polars.scan_parquet(path) for name, path in request["tables"].items()})
     return context.execute(request["sql"]).collect(engine="streaming")
 
 
 if __name__ == "__main__":
-    sql.serve(ask, lambda frame, path: frame.write_parquet(path))
+    sql.serve(execute, lambda frame, path: frame.write_parquet(path))

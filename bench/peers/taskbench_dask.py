@@ -1,8 +1,8 @@
-"""METG(50%) of Task Bench's patterns on Dask: futures of the distributed client, as a user submits them.
+"""Task Bench on Dask's futures: the minimum effective task granularity (METG) at 50% efficiency.
 
-Arguments: the scheduler's address, the number of workers. A request holds the graph, `rows` of tasks, each
-`[seed, columns of the row before, whether its output is checked]`, and `threads`. The kernel keeps a core busy by the
-clock.
+Arguments: the scheduler's address, the number of workers. A request has `threads` and the graph as `rows` of tasks.
+A task is `[seed, its dependencies' columns in the previous row, whether its output is checked]`. The kernel
+busy-waits for a given wall-clock time.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ import protocol
 
 client: Client
 MASK = (1 << 64) - 1
-GOAL, ENOUGH = 0.5, 0.4
+TARGET_EFFICIENCY, STOP_EFFICIENCY = 0.5, 0.4
 FIRST_US, LARGEST_US, SMALLEST_US = 8192.0, 131072.0, 16.0
 
 
 # Annotations would go into the pickle of each small task, so those functions have their types in comments.
-def mixed(number):  # type: (int) -> int
+def splitmix64(number):  # type: (int) -> int
     number = (number + 0x9E3779B97F4A7C15) & MASK
     number = ((number ^ (number >> 30)) * 0xBF58476D1CE4E5B9) & MASK
     number = ((number ^ (number >> 27)) * 0x94D049BB133111EB) & MASK
@@ -32,44 +32,46 @@ def mixed(number):  # type: (int) -> int
 def cell(micros, seed, inputs):  # type: (float, int, list[int]) -> int
     protocol.spin(micros, None)
     for value in inputs:
-        seed = mixed(seed ^ ((value << 1 | value >> 63) & MASK))
+        seed = splitmix64(seed ^ ((value << 1 | value >> 63) & MASK))
     return seed
 
 
 def run(rows: list[list[Any]], micros: float) -> Any:
-    """The outputs that are checked, row by row."""
-    last: list[Any] = []
-    before: list[Any] = []
+    """Runs the graph, and returns the outputs to check in row order."""
+    checked: list[Any] = []
+    previous_row: list[Any] = []
     for row in rows:
         submitted = []
-        for seed, columns, is_last in row:
-            future = client.submit(cell, micros, seed, [before[column] for column in columns], pure=False)
+        for seed, columns, is_checked in row:
+            future = client.submit(cell, micros, seed, [previous_row[column] for column in columns], pure=False)
             submitted.append(future)
-            if is_last:
-                last.append(future)
-        before = submitted
-    return client.gather(last)
+            if is_checked:
+                checked.append(future)
+        previous_row = submitted
+    return client.gather(checked)
 
 
-def crossing(points: list[tuple[float, float]]) -> float:
-    """The granularity at which the curve through the points, largest kernel first, last falls below the goal. `metg` in
-    `src/taskbench/metg.rs` does the same."""
-    above = max((at for at, (_, efficiency) in enumerate(points) if efficiency >= GOAL), default=None)
-    if above is None:
+def interpolate_metg(points: list[tuple[float, float]]) -> float:
+    """Interpolates the granularity at which efficiency last falls below the target. `points` are ordered from the
+    largest kernel down. `metg` in `src/taskbench/metg.rs` does the same."""
+    last_above = max(
+        (index for index, (_, efficiency) in enumerate(points) if efficiency >= TARGET_EFFICIENCY), default=None
+    )
+    if last_above is None:
         raise RuntimeError("no kernel was large enough for an efficiency of 50%")
-    granularity, efficiency = points[above]
-    if above + 1 == len(points):
+    granularity, efficiency = points[last_above]
+    if last_above + 1 == len(points):
         return granularity
-    below_granularity, below_efficiency = points[above + 1]
-    share = (efficiency - GOAL) / (efficiency - below_efficiency)
-    return min(granularity, granularity * (below_granularity / granularity) ** share)
+    below_granularity, below_efficiency = points[last_above + 1]
+    fraction = (efficiency - TARGET_EFFICIENCY) / (efficiency - below_efficiency)
+    return min(granularity, granularity * (below_granularity / granularity) ** fraction)
 
 
 def metg(request: protocol.Request) -> protocol.Answer:
     """Measures METG(50%) in seconds. A run is a sweep of kernels."""
     outputs: list[int] = []
 
-    def point(micros: float, n: int) -> tuple[float, float]:
+    def measure_point(micros: float, n: int) -> tuple[float, float]:
         started = time.perf_counter()
         outputs[:] = run(request["rows"], micros)
         granularity = (time.perf_counter() - started) * 1e6 * request["threads"] / n
@@ -77,15 +79,15 @@ def metg(request: protocol.Request) -> protocol.Answer:
 
     def sweep(n: int) -> tuple[bool, float]:
         micros = FIRST_US
-        points = [point(micros, n)]
-        while points[0][1] < GOAL and micros < LARGEST_US:
+        points = [measure_point(micros, n)]
+        while points[0][1] < TARGET_EFFICIENCY and micros < LARGEST_US:
             micros *= 2
-            points.insert(0, point(micros, n))
+            points.insert(0, measure_point(micros, n))
         if len(points) == 1:
-            while points[-1][1] >= ENOUGH and micros > SMALLEST_US:
+            while points[-1][1] >= STOP_EFFICIENCY and micros > SMALLEST_US:
                 micros /= 2
-                points.append(point(micros, n))
-        return True, crossing(points) / 1e6
+                points.append(measure_point(micros, n))
+        return True, interpolate_metg(points) / 1e6
 
     answer = protocol.timed(request, sweep)
     return {**answer, "answer": outputs, "note": "the kernel spins by the clock"}

@@ -13,7 +13,7 @@ from distributed import Client, wait
 import protocol
 
 client: Client
-held: list[Any] = []
+retained_futures: list[Any] = []
 
 
 # Annotations would go into the pickle of each small task, so those functions have their types in comments.
@@ -50,10 +50,10 @@ def tree(n: int) -> bool:
 
 
 def chain(n: int) -> bool:
-    link = client.submit(noop, 0, pure=False)
+    tail = client.submit(noop, 0, pure=False)
     for _ in range(n):
-        link = client.submit(increment, link, pure=False)
-    return bool(link.result() == n)
+        tail = client.submit(increment, tail, pure=False)
+    return bool(tail.result() == n)
 
 
 def shuffle(n: int) -> bool:
@@ -67,14 +67,14 @@ def spin(n: int) -> bool:
     return bool(client.submit(total, parts, pure=False).result() == n * (n - 1) // 2)
 
 
-def trip(number: int) -> Any:
+def round_trip(number: int) -> Any:
     return client.submit(noop, number, pure=False).result()
 
 
 def hold(request: protocol.Request) -> protocol.Answer:
-    """Leaves `n` finished tasks alive, so that the program can measure the scheduler's memory."""
-    held.extend(client.map(noop, range(request["n"]), pure=False))
-    wait(held)
+    """Keeps `n` finished futures alive, so that `bench` can measure the scheduler's memory."""
+    retained_futures.extend(client.map(noop, range(request["n"]), pure=False))
+    wait(retained_futures)
     return {"seconds": [0.0], "ok": True, "note": ""}
 
 
@@ -86,7 +86,7 @@ def setup() -> None:
 
 
 def teardown() -> None:
-    held.clear()
+    retained_futures.clear()
     client.close()
 
 
@@ -98,7 +98,7 @@ if __name__ == "__main__":
             "chain": lambda request: protocol.timed(request, chain),
             "shuffle": lambda request: protocol.timed(request, shuffle),
             "spin": lambda request: protocol.timed(request, spin),
-            "roundtrip": lambda request: protocol.timed_trips(request, trip),
+            "roundtrip": lambda request: protocol.timed_trips(request, round_trip),
             "hold": hold,
         },
         setup,

@@ -1,8 +1,8 @@
 """The graphs of `bench tasks` on HyperQueue: its tasks are programs, so a no-op is the program `true`.
 
-A task has no value, so the check is that every task of the job has finished. The library asks only once a second
-whether a job is done, which would round the time to seconds. So each graph ends with a task that creates a file, and
-the time ends when the file exists.
+Tasks return no value, so the check is that all of them finished. The client library polls for job completion only
+once a second, which would round the timings. So each graph ends with a task that creates a marker file, and timing
+stops when that file exists.
 
 Arguments: (none), the number of workers of one core each.
 """
@@ -26,52 +26,51 @@ directory: tempfile.TemporaryDirectory[str]
 Job: Any
 
 
-def run(job: Any, last: Sequence[Any]) -> tuple[bool, float]:
-    """Submits the job with one more task after `last`. Returns true if all tasks finished, and the seconds until
-    then."""
-    done = os.path.join(directory.name, "done")
-    job.program(["touch", done], deps=last, stdout=None, stderr=None)
+def run(job: Any, sinks: Sequence[Any]) -> tuple[bool, float]:
+    """Submits the job with a marker task after `sinks`. Returns whether all tasks finished, and the elapsed seconds."""
+    marker = os.path.join(directory.name, "done")
+    job.program(["touch", marker], deps=sinks, stdout=None, stderr=None)
     started = time.perf_counter()
     submitted = client.submit(job)
-    give_up = started + 300
-    while not os.path.exists(done) and time.perf_counter() < give_up:
+    deadline = started + 300
+    while not os.path.exists(marker) and time.perf_counter() < deadline:
         time.sleep(0.001)
     seconds = time.perf_counter() - started
-    finished = os.path.exists(done) and client.wait_for_jobs([submitted])
-    os.unlink(done)
+    finished = os.path.exists(marker) and client.wait_for_jobs([submitted])
+    os.unlink(marker)
     client.forget(submitted)
     return finished, seconds
 
 
-def program(job: Any, deps: Sequence[Any] = ()) -> Any:
+def add_noop(job: Any, deps: Sequence[Any] = ()) -> Any:
     return job.program(["true"], deps=deps, stdout=None, stderr=None)
 
 
 def merge(n: int) -> tuple[bool, float]:
     job = Job()
-    return run(job, [program(job) for _ in range(n)])
+    return run(job, [add_noop(job) for _ in range(n)])
 
 
 def tree(n: int) -> tuple[bool, float]:
     job = Job()
-    level = [program(job) for _ in range(n)]
+    level = [add_noop(job) for _ in range(n)]
     while len(level) > 2:
-        level = [program(job, pair) for pair in zip(level[::2], level[1::2], strict=False)]
+        level = [add_noop(job, pair) for pair in zip(level[::2], level[1::2], strict=False)]
     return run(job, level)
 
 
 def chain(n: int) -> tuple[bool, float]:
     job = Job()
-    link = program(job)
+    tail = add_noop(job)
     for _ in range(n - 1):
-        link = program(job, [link])
-    return run(job, [link])
+        tail = add_noop(job, [tail])
+    return run(job, [tail])
 
 
 def shuffle(n: int) -> tuple[bool, float]:
     job = Job()
-    producers = [program(job) for _ in range(n)]
-    return run(job, [program(job, producers) for _ in range(n)])
+    producers = [add_noop(job) for _ in range(n)]
+    return run(job, [add_noop(job, producers) for _ in range(n)])
 
 
 def setup() -> None:

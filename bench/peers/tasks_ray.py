@@ -50,10 +50,10 @@ def tree(n: int) -> bool:
 
 
 def chain(n: int) -> bool:
-    link = noop.remote(0)
+    tail = noop.remote(0)
     for _ in range(n):
-        link = increment.remote(link)
-    return bool(ray.get(link) == n)
+        tail = increment.remote(tail)
+    return bool(ray.get(tail) == n)
 
 
 def shuffle(n: int) -> bool:
@@ -65,7 +65,7 @@ def spin(n: int) -> bool:
     return bool(ray.get(total.remote(*[spin_task.remote(1000, i) for i in range(n)])) == n * (n - 1) // 2)
 
 
-def trip(number: int) -> Any:
+def round_trip(number: int) -> Any:
     return ray.get(noop.remote(number))
 
 
@@ -87,7 +87,7 @@ if __name__ == "__main__":
             "chain": lambda request: protocol.timed(request, chain),
             "shuffle": lambda request: protocol.timed(request, shuffle),
             "spin": lambda request: protocol.timed(request, spin),
-            "roundtrip": lambda request: protocol.timed_trips(request, trip),
+            "roundtrip": lambda request: protocol.timed_trips(request, round_trip),
         },
         setup,
         ray.shutdown,

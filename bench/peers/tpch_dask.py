@@ -1,5 +1,5 @@
 """TPC-H on dask.dataframe over a distributed cluster: each query is written by hand, as for pandas. Small
-results are sorted and cut off by pandas at the client.
+results are sorted and truncated by pandas on the client.
 
 Arguments: the scheduler's address, the number of workers.
 """
@@ -24,7 +24,7 @@ ROW_GROUPS = 4
 
 
 class Tables:
-    """The tables of a request by name."""
+    """Reads the tables of a request by name."""
 
     def __init__(self, request: protocol.Request) -> None:
         self.paths = request["tables"]
@@ -86,8 +86,8 @@ def q02(t: Tables) -> pd.DataFrame:
     parts = parts[(parts.p_size == 15) & parts.p_type.str.endswith("BRASS")]
     offers = offers.merge(parts, left_on="ps_partkey", right_on="p_partkey")
     offers = offers.merge(suppliers, left_on="ps_suppkey", right_on="s_suppkey")
-    least = offers.groupby("p_partkey").ps_supplycost.min().rename("least").reset_index()
-    offers = offers.merge(least, on="p_partkey")
+    min_costs = offers.groupby("p_partkey").ps_supplycost.min().rename("least").reset_index()
+    offers = offers.merge(min_costs, on="p_partkey")
     columns = ["s_acctbal", "s_name", "n_name", "p_partkey", "p_mfgr", "s_address", "s_phone", "s_comment"]
     answer = compute(offers[offers.ps_supplycost == offers.least][columns])
     order = ["s_acctbal", "n_name", "s_name", "p_partkey"]
@@ -231,11 +231,11 @@ def q11(t: Tables) -> pd.DataFrame:
     offers = offers.merge(suppliers[["s_suppkey"]], left_on="ps_suppkey", right_on="s_suppkey")
     offers = offers.assign(value=offers.ps_supplycost * offers.ps_availqty)
     values = compute(offers.groupby("ps_partkey").value.sum())
-    # The share depends on the scale factor.
-    found = re.search(r"\* (0\.\d+)", t.sql)
-    assert found is not None
-    share = float(found.group(1))
-    answer = values[values > values.sum() * share].reset_index()
+    # The threshold fraction depends on the scale factor.
+    match = re.search(r"\* (0\.\d+)", t.sql)
+    assert match is not None
+    fraction = float(match.group(1))
+    answer = values[values > values.sum() * fraction].reset_index()
     return answer.sort_values("value", ascending=False)
 
 
@@ -287,12 +287,12 @@ def q15(t: Tables) -> pd.DataFrame:
 
 def q16(t: Tables) -> pd.DataFrame:
     s = t("supplier", "s_suppkey", "s_comment")
-    complained = compute(s[s.s_comment.str.contains("Customer.*Complaints", regex=True)].s_suppkey)
+    excluded_suppliers = compute(s[s.s_comment.str.contains("Customer.*Complaints", regex=True)].s_suppkey)
     p = t("part", "p_partkey", "p_brand", "p_type", "p_size")
     p = p[(p.p_brand != "Brand#45") & ~p.p_type.str.startswith("MEDIUM POLISHED")]
     p = p[p.p_size.isin([49, 14, 23, 45, 19, 3, 36, 9])]
     offers = t("partsupp", "ps_partkey", "ps_suppkey")
-    offers = offers[~offers.ps_suppkey.isin(complained.tolist())]
+    offers = offers[~offers.ps_suppkey.isin(excluded_suppliers.tolist())]
     offers = offers.merge(p, left_on="ps_partkey", right_on="p_partkey")
     keys = ["p_brand", "p_type", "p_size"]
     pairs = offers[[*keys, "ps_suppkey"]].drop_duplicates()
@@ -328,15 +328,15 @@ def q19(t: Tables) -> pd.DataFrame:
     p = t("part", "p_partkey", "p_brand", "p_container", "p_size")
     lines = items.merge(p, left_on="l_partkey", right_on="p_partkey")
 
-    def kind(brand: str, size: str, containers: list[str], most: int, least: int) -> dd.Series:
+    def matches(brand: str, size: str, containers: list[str], size_max: int, quantity_min: int) -> dd.Series:
         containers = [f"{size} {container}" for container in containers]
-        chosen = (lines.p_brand == brand) & lines.p_container.isin(containers) & lines.p_size.between(1, most)
-        return chosen & lines.l_quantity.between(least, least + 10)
+        part_matches = (lines.p_brand == brand) & lines.p_container.isin(containers) & lines.p_size.between(1, size_max)
+        return part_matches & lines.l_quantity.between(quantity_min, quantity_min + 10)
 
     lines = lines[
-        kind("Brand#12", "SM", ["CASE", "BOX", "PACK", "PKG"], 5, 1)
-        | kind("Brand#23", "MED", ["BAG", "BOX", "PKG", "PACK"], 10, 10)
-        | kind("Brand#34", "LG", ["CASE", "BOX", "PACK", "PKG"], 15, 20)
+        matches("Brand#12", "SM", ["CASE", "BOX", "PACK", "PKG"], 5, 1)
+        | matches("Brand#23", "MED", ["BAG", "BOX", "PKG", "PACK"], 10, 10)
+        | matches("Brand#34", "LG", ["CASE", "BOX", "PACK", "PKG"], 15, 20)
     ]
     return pd.DataFrame({"revenue": [compute(revenue(lines).sum())]})
 
@@ -364,10 +364,10 @@ def q21(t: Tables) -> pd.DataFrame:
     late = items[items.l_receiptdate > items.l_commitdate][["l_orderkey", "l_suppkey"]]
     # An order has several suppliers if the smallest id differs from the largest, and one late supplier if both are
     # equal.
-    every = items.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
-    several = every[every["min"] != every["max"]][["l_orderkey"]]
-    alone = late.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
-    alone = alone[alone["min"] == alone["max"]][["l_orderkey"]]
+    supplier_range = items.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
+    multi_supplier = supplier_range[supplier_range["min"] != supplier_range["max"]][["l_orderkey"]]
+    one_late = late.groupby("l_orderkey").l_suppkey.agg(["min", "max"]).reset_index()
+    one_late = one_late[one_late["min"] == one_late["max"]][["l_orderkey"]]
     nations = t("nation", "n_nationkey", "n_name")
     suppliers = t("supplier", "s_suppkey", "s_nationkey", "s_name").merge(
         nations[nations.n_name == "SAUDI ARABIA"], left_on="s_nationkey", right_on="n_nationkey"
@@ -375,7 +375,7 @@ def q21(t: Tables) -> pd.DataFrame:
     o = t("orders", "o_orderkey", "o_orderstatus")
     lines = late.merge(suppliers[["s_suppkey", "s_name"]], left_on="l_suppkey", right_on="s_suppkey")
     lines = lines.merge(o[o.o_orderstatus == "F"], left_on="l_orderkey", right_on="o_orderkey")
-    lines = lines.merge(several, on="l_orderkey").merge(alone, on="l_orderkey")
+    lines = lines.merge(multi_supplier, on="l_orderkey").merge(one_late, on="l_orderkey")
     answer = compute(lines.groupby("s_name").size()).rename("numwait").reset_index()
     return answer.sort_values(["numwait", "s_name"], ascending=[False, True]).head(100)
 
@@ -386,8 +386,8 @@ def q22(t: Tables) -> pd.DataFrame:
     c = c[c.cntrycode.isin(["13", "31", "23", "29", "30", "18", "17"])]
     mean = compute(c[c.c_acctbal > 0.0].c_acctbal.mean())
     rich = c[c.c_acctbal > mean]
-    ordering = t("orders", "o_custkey").drop_duplicates()
-    rich = rich.merge(ordering, how="left", left_on="c_custkey", right_on="o_custkey")
+    customers_with_orders = t("orders", "o_custkey").drop_duplicates()
+    rich = rich.merge(customers_with_orders, how="left", left_on="c_custkey", right_on="o_custkey")
     rich = rich[rich.o_custkey.isna()]
     sums = compute(rich.groupby("cntrycode").c_acctbal.agg(["count", "sum"])).sort_index()
     return sums.reset_index()

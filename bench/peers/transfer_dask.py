@@ -1,4 +1,4 @@
-"""A value from one Dask worker to another.
+"""Benchmarks the transfer of a value between two Dask workers.
 
 Arguments: the scheduler's address, the number of workers.
 """
@@ -24,7 +24,7 @@ def make_bytes(nbytes: int) -> bytes:
     return os.getpid().to_bytes(8, "little") + bytes(nbytes - 8)
 
 
-def take_bytes(value: bytes) -> tuple[int, int, int]:
+def consume_bytes(value: bytes) -> tuple[int, int, int]:
     return int.from_bytes(value[:8], "little"), os.getpid(), len(value)
 
 
@@ -34,20 +34,22 @@ def make_arrow(nbytes: int) -> pyarrow.Table:
     return pyarrow.table({"value": pyarrow.Array.from_buffers(pyarrow.int64(), rows, [None, column])})
 
 
-def take_arrow(value: pyarrow.Table) -> tuple[int, int, int]:
+def consume_arrow(value: pyarrow.Table) -> tuple[int, int, int]:
     return value.column(0)[0].as_py(), os.getpid(), value.num_rows * 8
 
 
-def moved(request: protocol.Request, make: Callable[..., Any], take: Callable[..., Any]) -> protocol.Answer:
-    """The seconds from the consumer's submission to its result. The value is created before."""
+def time_transfer(
+    request: protocol.Request, produce: Callable[..., Any], consume: Callable[..., Any]
+) -> protocol.Answer:
+    """Times the consumer task from submission to result. The value is created beforehand, on another worker."""
     nbytes = request["n"]
     seconds, ok = [], True
     started = time.perf_counter()
     for _ in range(request["runs"]):
-        value = client.submit(make, nbytes, pure=False, workers=[workers[0]])
+        value = client.submit(produce, nbytes, pure=False, workers=[workers[0]])
         wait(value)
         before = time.perf_counter()
-        producer, consumer, size = client.submit(take, value, pure=False, workers=[workers[1]]).result()
+        producer, consumer, size = client.submit(consume, value, pure=False, workers=[workers[1]]).result()
         seconds.append(time.perf_counter() - before)
         ok = ok and producer != consumer and size == nbytes
         del value
@@ -66,8 +68,8 @@ def setup() -> None:
 if __name__ == "__main__":
     protocol.serve(
         {
-            "bytes": lambda request: moved(request, make_bytes, take_bytes),
-            "arrow": lambda request: moved(request, make_arrow, take_arrow),
+            "bytes": lambda request: time_transfer(request, make_bytes, consume_bytes),
+            "arrow": lambda request: time_transfer(request, make_arrow, consume_arrow),
         },
         setup,
         lambda: client.close(),

@@ -1,7 +1,7 @@
 // Simulates a cluster with many workers and short tasks, with messages as large as a real node's.
 //
 // The limits are those of `crates/observe/`: a row for each worker, bars of up to a quarter of a second, 100 transfers.
-// Workers and jobs come and go, so that a leak in the page shows in its memory.
+// Workers and jobs are replaced continually, so that a leak in the page shows in its memory use.
 
 const TICK_MS = 500;
 /** The number of steps simulated before the first viewer connects. */
@@ -47,7 +47,7 @@ export function large(size, random) {
     return name;
   }
 
-  /** Replaces a worker that does not vote. */
+  /** Replaces a non-voting worker. */
   function replace() {
     const id = Number(Object.keys(state.workers)[3 + Math.floor(random() * (size - 3))]);
     const { name } = state.workers[id];

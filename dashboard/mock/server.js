@@ -162,7 +162,7 @@ function simulation(name) {
         memory: Math.round((0.25 + 0.2 * Math.sin(state.at_ms / 20_000 + Number(id)) + (open.length > 0 ? 0.1 : -0.2)) * worker.memory_limit * (open.length > 0 ? 1 : 0.1)),
         on_disk: isBad ? 3 * 1024 * MIB : 0, outputs: open.length > 0 ? 240 + Math.floor(random() * 40) : 0,
       });
-      // One worker does not answer.
+      // One worker is unresponsive.
       if (!isBad || id !== "4") worker.vitals = vitals(worker, worker.memory + Math.round((300 + 900 * load) * MIB));
     }
     transfer();
@@ -258,7 +258,7 @@ function answer(state, url) {
 /**
  * Starts a mock node for a scenario. With a token, it requires that token. Port 0 picks a free port.
  *
- * Time passes `speed` times as fast as it does, or only by `play` if that is 0. `workers` is the size of the cluster "large".
+ * The clock runs at `speed` times real time, or only through `play` if that is 0. `workers` sizes the "large" scenario.
  */
 export async function start(scenario, { port = 0, token, speed = 1, workers = SCENARIOS[scenario].workers } = {}) {
   const { state, step, resume } = scenario === "large" ? large(workers, numbers(7)) : simulation(scenario);

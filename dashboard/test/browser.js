@@ -43,7 +43,7 @@ export async function open(context, scenario, { path = "", width, ...options } =
   return { node, page, errors };
 }
 
-/** Opens a file, which ends with the test, too. */
+/** Opens a file in a page that closes with the test. */
 export async function openFile(context, path) {
   const { page, errors } = await newPage(context);
   await page.goto(`file://${path}`);
@@ -67,7 +67,7 @@ export async function until(what, ask) {
   throw new Error(`waited in vain until ${what}`);
 }
 
-/** The task stream's hint at a point, given as a fraction of the width and a distance from the top. */
+/** The task stream's tooltip at a point, given as a fraction of the width and a distance from the top. */
 export async function hintAt(page, part, y) {
   const box = await page.locator(".timeline canvas").boundingBox();
   await page.mouse.move(box.x + part * box.width, box.y + y, { steps: 2 });

@@ -11,7 +11,7 @@ import { until } from "./browser.js";
 const PROGRAM = process.env.STARLING_PROGRAM;
 if (!PROGRAM) throw new Error("name the program of the nodes in STARLING_PROGRAM");
 
-/** Starts a node of each name, with these extra options. All can be elected, and have a dashboard. */
+/** Starts one node per name, with these extra options. Each can be elected leader and serves a dashboard. */
 export async function startCluster(names, options = []) {
   const home = await mkdtemp(join(tmpdir(), "starling-page-"));
   const processes = [];
@@ -27,7 +27,7 @@ export async function startCluster(names, options = []) {
     return running;
   }
 
-  /** The output of a subcommand that has to succeed. */
+  /** Runs a subcommand that must succeed, and returns its output. */
   async function answer(...args) {
     const running = run(...args, "--join", nodes[0].addr);
     const [code] = await running.ended;

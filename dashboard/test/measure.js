@@ -1,5 +1,5 @@
-// Measures the task stream with the mock's 1,000 workers: `npm run measure`. It prints the memory of the page over an hour of the
-// cluster's time, and the frames in each second before and after that hour.
+// Benchmarks the task stream with 1,000 mock workers: `npm run measure`. Prints the page's memory use over an hour of
+// simulated time, and the frame rate before and after that hour.
 
 import { cpus, loadavg } from "node:os";
 import { test } from "node:test";
@@ -9,7 +9,7 @@ import { open, used } from "./browser.js";
 const MINUTE = 60_000;
 const FRAMES_MS = 10_000;
 
-/** Counts the frames of the page while the cluster's time passes at its true speed. */
+/** Counts the page's frames while the cluster's clock runs in real time. */
 async function frames(node, page, inspector) {
   const busy = async () => (await inspector.send("Performance.getMetrics")).metrics.find(({ name }) => name === "ThreadTime").value;
   const timer = setInterval(node.tell, 500);

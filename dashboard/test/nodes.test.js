@@ -67,7 +67,7 @@ test("a job is watched from its beginning to its end", async (context) => {
   const [, node] = cluster.nodes;
   const { page, errors } = await open(context, node);
   await page.getByText("There is no job").waitFor();
-  // The client stays until its output is read, which is more than a pipe holds.
+  // The client stays connected until its output is read, because the output exceeds the pipe's buffer.
   const client = sql(node, `${QUERY}; SELECT repeat('x', 4000) FROM sales`);
   client.child.stdout.pause();
   context.after(() => client.child.stdout.resume());

@@ -31,12 +31,12 @@ READ_PUBLISHED = "from starling import Client; assert Client().get_dataset('kept
 
 
 def run(*command: str | Path, stdin: str = "", environment: Mapping[str, str] | None = None) -> str:
-    """The output of a command that must succeed."""
-    done = subprocess.run(
+    """Runs a command that must succeed, and returns its output."""
+    result = subprocess.run(
         command, input=stdin, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, check=False
     )
-    assert done.returncode == 0, f"{command} has exited with {done.returncode}:\n{done.stdout}{done.stderr}"
-    return done.stdout
+    assert result.returncode == 0, f"{command} has exited with {result.returncode}:\n{result.stdout}{result.stderr}"
+    return result.stdout
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
@@ -47,7 +47,7 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
 
 
 def read_released(path: str) -> str:
-    """A file of `deploy` as the last release had it."""
+    """Returns a file in `deploy` as of the last release."""
     commit = (CHECKS / "released-commit").read_text().strip()
     return run("git", "-C", DEPLOY, "show", f"{commit}:deploy/{path}")
 
@@ -84,7 +84,7 @@ class ContainerSpec(NamedTuple):
 
 
 class Engine:
-    """The network, the names and the files that containers share."""
+    """The bridge network, hosts file and storage that containers share."""
 
     def __init__(self, image: Image, folder: Path) -> None:
         self.image = image
@@ -106,7 +106,7 @@ class Engine:
         return folder
 
     def set_names(self, names: Sequence[tuple[str, str]]) -> None:
-        """Replaces the names that containers resolve, by pairs of a name and an address."""
+        """Replaces the shared hosts file with these (name, address) pairs."""
         lines = "".join(f"{address} {name}\n" for name, address in [("localhost", "127.0.0.1"), *names])
         # One write of a fixed size, so that a reader never finds the file empty.
         self.hosts.touch()
@@ -116,7 +116,7 @@ class Engine:
 
 @contextlib.contextmanager
 def start_engine() -> Iterator[Engine]:
-    """An engine for the image that the command line names. A failure prints the ends of the containers' logs."""
+    """Yields an engine for the image given on the command line. On failure, prints the tail of the containers' logs."""
     if os.getpid() != 1 or len(sys.argv) != 2:
         sys.exit("this needs namespaces of its own: run deploy/check/image")
     image = Image(Path(sys.argv[1]).resolve())
@@ -154,7 +154,7 @@ class Container:
         run("mount", "-t", "overlay", "-o", f"lowerdir={engine.image.root},upperdir={upper},workdir={work}", "-", root)
         run("mount", "--rbind", "/dev", root / "dev")
         for mount in [Mount(engine.hosts, "/etc/hosts", True), *self.spec.mounts]:
-            # /var/run is an absolute link, which would lead out of the container here.
+            # /var/run is an absolute symlink, which would resolve outside the container here.
             target = root / mount.target.removeprefix("/").replace("var/run/", "run/")
             assert target.resolve().is_relative_to(root), mount
             run("mount", "--mkdir", "--bind", "-o", "ro" if mount.is_read_only else "rw", mount.source, target)

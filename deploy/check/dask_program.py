@@ -21,21 +21,21 @@ import starling
 
 
 def find_credentials() -> list[str]:
-    """The lines of all small files and the variables that could hold a secret or a ticket here."""
-    found = list(os.environ.values())
+    """Collects the environment values and lines of small files that could contain a secret or a ticket."""
+    candidates = list(os.environ.values())
     for top in ("/etc/starling", "/run", "/tmp", "/var/lib/starling"):
         for folder, _, names in os.walk(top):
             for path in (Path(folder, name) for name in names):
                 if path.is_file() and os.access(path, os.R_OK) and path.stat().st_size < 10_000:
-                    found += path.read_text(errors="replace").splitlines()
-    return found
+                    candidates += path.read_text(errors="replace").splitlines()
+    return candidates
 
 
-def check_credentials(found: list[str], role: str) -> None:
+def check_credentials(candidates: list[str], role: str) -> None:
     secret_digest = Path(__file__).with_name("secret.sha256").read_text()
-    digests = {hashlib.sha256(text.encode()).hexdigest() for text in found}
+    digests = {hashlib.sha256(text.encode()).hexdigest() for text in candidates}
     assert secret_digest not in digests, f"a {role} can read the secret"
-    roles = {text.removeprefix("starling://").split(":")[0] for text in found if text.startswith("starling://")}
+    roles = {text.removeprefix("starling://").split(":")[0] for text in candidates if text.startswith("starling://")}
     assert roles == {role}, f"a {role} has tickets of the roles {roles}"
 
 
@@ -59,8 +59,8 @@ with Client() as client:
     check_credentials(find_credentials(), "client")
     by_worker = client.run(find_credentials)
     assert by_worker
-    for found in by_worker.values():
-        check_credentials(found, "worker")
+    for candidates in by_worker.values():
+        check_credentials(candidates, "worker")
     refusal = client.submit(try_to_issue_ticket).result()
     assert "needs the cluster's secret" in refusal, refusal
     print(host)

@@ -1,4 +1,4 @@
-"""A stand-in for the parts of Kubernetes that the manifests use: pods, their volumes, names and network policies.
+"""A mock of the Kubernetes features that the manifests use: pods, volumes, DNS names and network policies.
 
 All objects are in one namespace. Controllers do nothing by themselves: a check calls `Kubernetes.reconcile`.
 """
@@ -32,7 +32,7 @@ class Pod(NamedTuple):
 
 
 class MissingSecret(Exception):
-    """A pod cannot start yet."""
+    """A pod cannot start because a Secret that it references does not exist yet."""
 
 
 def matches(selector: Any, labels: Labels) -> bool:
@@ -75,23 +75,23 @@ class Kubernetes:
         return {key: base64.b64decode(value).decode() for key, value in self.objects["Secret", name]["data"].items()}
 
     def reconcile(self) -> list[str]:
-        """Starts the missing pods of StatefulSets in order, and one of each Deployment. Returns those that wait."""
-        waiting = []
-        for name, template in self._wanted_pods():
+        """Starts missing StatefulSet pods in order, and one pod per Deployment. Returns the pods that lack a Secret."""
+        pending = []
+        for name, template in self._desired_pods():
             if name not in self.pods:
                 try:
                     self._wait_for_readiness(self.start_pod(name, template), template["spec"]["containers"][0])
                 except MissingSecret:
-                    waiting.append(name)
-        return waiting
+                    pending.append(name)
+        return pending
 
-    def _wanted_pods(self) -> Iterator[tuple[str, Any]]:
+    def _desired_pods(self) -> Iterator[tuple[str, Any]]:
         for name, spec in self._specs("StatefulSet").items():
             yield from ((f"{name}-{index}", spec["template"]) for index in range(spec["replicas"]))
         yield from ((name, spec["template"]) for name, spec in self._specs("Deployment").items() if spec["replicas"])
 
     def _specs(self, kind: str) -> dict[str, Any]:
-        return {name: each["spec"] for (its_kind, name), each in self.objects.items() if its_kind == kind}
+        return {name: manifest["spec"] for (object_kind, name), manifest in self.objects.items() if object_kind == kind}
 
     def _wait_for_readiness(self, container: Container, spec: Any) -> None:
         if "readinessProbe" in spec:
@@ -128,7 +128,7 @@ class Kubernetes:
             )
             for each in spec["volumeMounts"]
         ]
-        environment = {each["name"]: self._value_of(each) for each in spec.get("env", [])}
+        environment = {each["name"]: self._env_value(each) for each in spec.get("env", [])}
         if pod.get("automountServiceAccountToken", True):
             mounts.append(Mount(self._api.account, "/var/run/secrets/kubernetes.io/serviceaccount", True))
             environment |= self._api.environment
@@ -148,7 +148,7 @@ class Kubernetes:
             if pod:
                 pod.container.remove()
 
-    def _value_of(self, variable: Any) -> str:
+    def _env_value(self, variable: Any) -> str:
         if "value" in variable:
             return str(variable["value"])
         reference = variable["valueFrom"]["secretKeyRef"]
@@ -189,8 +189,12 @@ class Kubernetes:
 
     def _firewall(self, pod: Pod) -> str:
         """The network policies of a pod as rules for nftables."""
-        policies = [each for each in self._specs("NetworkPolicy").values() if matches(each["podSelector"], pod.labels)]
-        admitted = [
+        policies = [
+            candidate
+            for candidate in self._specs("NetworkPolicy").values()
+            if matches(candidate["podSelector"], pod.labels)
+        ]
+        accept_rules = [
             f"ip saddr {other.container.address} tcp dport {port['port']} accept"
             for policy in policies
             for rule in policy["ingress"]
@@ -198,8 +202,8 @@ class Kubernetes:
             if any(is_peer(peer, other) for peer in rule["from"])
             for port in rule["ports"]
         ]
-        refusal = ["tcp flags & (syn | ack) == syn reject with tcp reset"] if policies else []
-        rules = "\n".join(["type filter hook input priority 0", "iif lo accept", *admitted, *refusal])
+        reject_rules = ["tcp flags & (syn | ack) == syn reject with tcp reset"] if policies else []
+        rules = "\n".join(["type filter hook input priority 0", "iif lo accept", *accept_rules, *reject_rules])
         return f"flush ruleset\ntable inet policies {{\nchain input {{\n{rules}\n}}\n}}\n"
 
     def run_with_kubectl(self, *command: str | Path) -> None:
@@ -246,20 +250,20 @@ class ApiHandler(http.server.BaseHTTPRequestHandler):
         assert self._resource() == ""
         pod = yaml.safe_load(self.rfile.read(int(self.headers["Content-Length"])))
         self.server.kubernetes.start_pod(pod["metadata"]["name"], pod)
-        self._answer(201)
+        self._respond(201)
 
     def do_DELETE(self) -> None:
         self.server.kubernetes.delete_pods(self._resource().removeprefix("/"))
-        self._answer(200)
+        self._respond(200)
 
     def _resource(self) -> str:
-        """The part of the path after that of the pods."""
+        """Returns the request path relative to the pods endpoint."""
         pods = f"/api/v1/namespaces/{NAMESPACE}/pods"
         assert self.headers["Authorization"] == f"Bearer {self.server.token}"
         assert self.path.startswith(pods)
         return self.path.removeprefix(pods)
 
-    def _answer(self, status: int) -> None:
+    def _respond(self, status: int) -> None:
         self.send_response_only(status)
         self.send_header("Content-Length", "0")
         self.end_headers()

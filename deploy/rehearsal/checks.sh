@@ -11,7 +11,7 @@ inventory() {
     {
         echo '[master]'
         for name in "${@:2}"; do
-            # A host that the rehearsal did not make has this machine's address, where no SSH server runs.
+            # A host that the rehearsal did not create gets this machine's address, where no SSH server runs.
             if [ "$name" = -- ]; then echo '[compute]'; else echo "$name ansible_host=${address[$name]:-10.12.0.1}"; fi
         done
         echo '[all:vars]'
@@ -62,14 +62,14 @@ removes() {
     done
 }
 
-# The processes of all services, and the programs that are installed.
+# Prints the pids of all services and the installed binaries, to detect changes.
 nodes() {
     for name in alpha beta gamma; do
         on "$name" sh -c 'systemctl show -P MainPID starling-scheduler starling-worker; ls -i /usr/lib/starling' 2>&1 || true
     done
 }
 
-# The host $1 must lead $2 workers.
+# The host $1 must be the leader, with $2 workers.
 leads() {
     local status
     status=$(on "$1" starling status)
@@ -83,7 +83,7 @@ ask() {
     on "$1" runuser -u student -- env HOME=/home/student starling sql "$2" --table posts=/srv/starling/posts.csv --output csv
 }
 
-# The scheduler's list must have a job of a connected client with a task that a worker has.
+# Succeeds if a connected client's job has a task assigned to a worker.
 runs_a_job() { on alpha starling jobs | grep -Eq 'client here( +[0-9]+){3} +[1-9]'; }
 
 # A user on the host $1 must get the expected answer about the posts.

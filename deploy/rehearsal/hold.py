@@ -6,7 +6,7 @@ from starling import Client
 
 values = [bytes([number]) * 100_000 for number in range(8)]
 with Client("10.12.0.10:8786") as client:
-    held = client.scatter(values)
+    futures = client.scatter(values)
     print("held", flush=True)
     sys.stdin.readline()
-    print("whole" if client.gather(held) == values else "changed", flush=True)
+    print("whole" if client.gather(futures) == values else "changed", flush=True)

@@ -1,4 +1,4 @@
-"""An extension of Griffe that adapts the package's docstrings to the API reference."""
+"""A Griffe extension that adapts the package's docstrings to the API reference."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROLE = re.compile(r":(?:attr|class|func|meth):`([\w.]+)`")
 
 
 class Docstrings(griffe.Extension):  # type: ignore[misc]
-    """Turns roles such as `:meth:` into links. One to something that the reference lacks fails the build."""
+    """Turns roles such as `:meth:` into links. A link to an undocumented name fails the build."""
 
     def on_function_instance(self, *, func: Any, **_: Any) -> None:
         """Shows an `assignable_property` as a property."""
@@ -24,22 +24,22 @@ class Docstrings(griffe.Extension):  # type: ignore[misc]
 
     def on_object(self, *, obj: Any, **_: Any) -> None:
         if obj.docstring is not None and not obj.is_module:
-            obj.docstring.value = ROLE.sub(functools.partial(link_from, obj), obj.docstring.value)
+            obj.docstring.value = ROLE.sub(functools.partial(resolve_role, obj), obj.docstring.value)
             for section in obj.docstring.parsed:
                 if section.kind is griffe.DocstringSectionKind.parameters:
-                    section.value = regroup(section.value)
+                    section.value = merge_parameters(section.value)
 
 
-def regroup(parameters: list[Any]) -> list[Any]:
-    """Joins those that share a description. Griffe would repeat it, each time with the first one's type and default."""
+def merge_parameters(parameters: list[Any]) -> list[Any]:
+    """Merges parameters that share a description. Griffe would repeat it, with the first one's type and default."""
     return [
         griffe.DocstringParameter(", ".join(parameter.name for parameter in group), description=description)
         for description, group in itertools.groupby(parameters, lambda parameter: parameter.description)
     ]
 
 
-def link_from(obj: Any, role: re.Match[str]) -> str:
-    """The name is a member of the object's own class, a public name, or else a member of `Client`."""
+def resolve_role(obj: Any, role: re.Match[str]) -> str:
+    """Resolves a role to a link. Looks in the object's own class, then the public names, then `Client`."""
     name, package = role[1].removeprefix("starling."), obj.package
     owner = obj if obj.is_class else obj.parent
     # In a class, `:func:` means the function even if a method has the same name.

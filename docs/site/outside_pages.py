@@ -1,4 +1,4 @@
-"""Hooks of MkDocs that add what lies outside `docs/`, so that the same Markdown serves the repository and the site."""
+"""MkDocs hooks that add pages from outside `docs/`, so that the same Markdown serves the repository and the site."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ SOURCES = {
     "ansible.md": ROOT / "deploy" / "ansible" / "README.md",
     "posts.ipynb": ROOT / "python" / "examples" / "posts.ipynb",
 }
-IN_SITE = {source: DOCS / name for name, source in SOURCES.items()}
+SITE_PATHS = {source: DOCS / name for name, source in SOURCES.items()}
 CODE_OR_LINK = re.compile(r"```.*?```|`[^`]*`|\[(?P<text>[^\[\]]*)\]\((?P<path>[\w./-]+)(?P<anchor>#[^)]*)?\)", re.S)
 
 logger = logging.getLogger("mkdocs.outside_pages")
 
 
 def on_files(files: Any, config: Any) -> None:
-    """Adds the outside pages, and a link to rustdoc's if `cargo doc` has built them."""
+    """Adds the outside pages, and a link to the Rust API docs if `cargo doc` has built them."""
     for name, source in SOURCES.items():
         files.append(File.generated(config, name, abs_src_path=str(source)))
     if (RUSTDOC / "starling").is_dir():
@@ -51,14 +51,16 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         target = (source.parent / link["path"]).resolve()
         if not target.exists():
             logger.warning("%s links to %s, which does not exist", source.relative_to(ROOT), link["path"])
-        target = IN_SITE.get(target, target)
+        target = SITE_PATHS.get(target, target)
         if not target.is_relative_to(DOCS):
             return f"{link['text']} (`{os.path.relpath(target, ROOT)}`)"
-        return f"[{link['text']}]({os.path.relpath(target, IN_SITE.get(source, source).parent)}{link['anchor'] or ''})"
+        return (
+            f"[{link['text']}]({os.path.relpath(target, SITE_PATHS.get(source, source).parent)}{link['anchor'] or ''})"
+        )
 
     return CODE_OR_LINK.sub(rewrite, markdown)
 
 
 def on_page_content(html: str, **_: Any) -> str:
-    """Drops the backslash that a bar needs in a table's code. GitHub does so, and Python-Markdown does not."""
+    """Unescapes pipes in table cells. GitHub does so in code spans, and Python-Markdown does not."""
     return re.sub(r"<td>.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)

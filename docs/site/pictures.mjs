@@ -1,4 +1,4 @@
-// Runs the Python examples of the two guides below, and photographs the dashboard wherever a picture follows an example.
+// Runs the Python examples of the two guides below, and takes a dashboard screenshot wherever a picture follows one.
 //
 // Usage: node docs/site/pictures.mjs [PAGE...]. It needs `npm ci` in dashboard/, `chromium`, and a `python` with Starling and Dask.
 

@@ -32,14 +32,16 @@ def main() -> None:
             print(*snapshot(workspace), sep="\n")
             return
         releases = {file.parent.name: file.read_text().splitlines() for file in HERE.glob("releases/*/rust-api.txt")}
-        found = [f"since {name}, {each}" for name, lines in releases.items() for each in breaks(lines, workspace)]
-        found += new_exhaustive_types([line for lines in releases.values() for line in lines], workspace)
+        problems = [
+            f"since {name}, {problem}" for name, lines in releases.items() for problem in breaks(lines, workspace)
+        ]
+        problems += new_exhaustive_types([line for lines in releases.values() for line in lines], workspace)
     except UnusableJsonError as error:
         sys.exit(f"error: {error}")
     if not releases:
         sys.exit("error: no release has a rust-api.txt")
-    if found:
-        sys.exit("\n".join([*found, f"error: {len(found)} changes of the Rust API may break programs"]))
+    if problems:
+        sys.exit("\n".join([*problems, f"error: {len(problems)} changes of the Rust API may break programs"]))
     print(f"the Rust API keeps all {sum(map(len, releases.values()))} lines of {', '.join(releases)}")
 
 
@@ -64,13 +66,15 @@ def breaks(released: list[str], workspace: Workspace) -> Iterator[str]:
         subject, _, text = line.partition(": ")
         head, arrow, traits = text.partition(" => ")
         for fact in (head + arrow + trait for trait in traits.split(" | ")):
-            if not any(implies(each, fact) for each in present[subject]):
-                similar = sorted(each for each in present[subject] if not arrow and " => " not in each)
-                yield f"{subject}\n    was: {fact}" + "".join(f"\n    now: {each}" for each in similar or ["gone"])
+            if not any(implies(candidate, fact) for candidate in present[subject]):
+                similar = sorted(candidate for candidate in present[subject] if not arrow and " => " not in candidate)
+                yield f"{subject}\n    was: {fact}" + "".join(
+                    f"\n    now: {candidate}" for candidate in similar or ["gone"]
+                )
 
 
 def new_exhaustive_types(released: list[str], workspace: Workspace) -> Iterator[str]:
-    """Describes each type that no release has, and that could never get another variant or field."""
+    """Reports each unreleased type that is exhaustive, and so could never gain a variant or field."""
     names = {line.partition(": ")[0] for line in released}
     api = Api(workspace)
     for item, paths in api.paths.items():
@@ -87,7 +91,7 @@ def implies(present: str, released: str) -> bool:
 
 
 class Api:
-    """All that a user of the workspace's main crate can reach.
+    """The items that a user of the workspace's main crate can reach.
 
     With `released_names`, the lines are meant for a comparison. Items then keep these names, hidden items are
     included, and so are weaker forms of a line, such as `fn` for a `const fn`.
@@ -218,7 +222,9 @@ class Api:
             return
         name = self.name_of(mentioned[0])
         members = self.visible(block.children(inner["items"]))
-        types = [f"{each.name} = {printer.type(each.inner['type'])}" for each in members if each.kind == "assoc_type"]
+        types = [
+            f"{member.name} = {printer.type(member.inner['type'])}" for member in members if member.kind == "assoc_type"
+        ]
         trait = printer.path(inner["trait"]) + enclose(" {", sorted(types), "}")
         yield f"{name}: impl{self.impl_header(block, name)} => {trait}"
 

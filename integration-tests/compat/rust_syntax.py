@@ -15,7 +15,7 @@ def enclose(opening: str, parts: Iterable[str], closing: str = "") -> str:
 
 
 class Printer:
-    """Prints pieces of one crate's JSON. `name_of` names the workspace's own types and traits."""
+    """Prints fragments of one crate's JSON. `name_of` names the workspace's own types and traits."""
 
     def __init__(self, crate: Crate, name_of: Callable[[Item], str]) -> None:
         self.crate, self.name_of = crate, name_of
@@ -109,24 +109,24 @@ class Printer:
                 case {"lifetime": {"outlives": lifetimes}}:
                     parameters.append(name)
                     bounds[name] = [{"outlives": each} for each in lifetimes]
-                case {"type": {"is_synthetic": False, "bounds": own, "default": default}}:
+                case {"type": {"is_synthetic": False, "bounds": param_bounds, "default": default}}:
                     parameters.append(f"{name} = {self.type(default)}" if default else name)
-                    bounds[name] = list(own)
+                    bounds[name] = list(param_bounds)
                 case {"const": {"type": inner, "default": default}}:
                     parameters.append(f"const {name}: {self.type(inner)}" + (f" = {default}" if default else ""))
         for predicate in generics["where_predicates"]:
             match predicate:
-                case {"bound_predicate": {"type": inner, "bounds": own}}:
-                    bounds.setdefault(self.type(inner), []).extend(own)
+                case {"bound_predicate": {"type": inner, "bounds": param_bounds}}:
+                    bounds.setdefault(self.type(inner), []).extend(param_bounds)
                 case {"lifetime_predicate": {"lifetime": name, "outlives": lifetimes}}:
                     bounds.setdefault(name, []).extend({"outlives": each} for each in lifetimes)
                 case _:
                     raise UnusableJsonError(f"this kind of predicate is not known: {predicate}")
-        clause = sorted(f"{name}: {self.bounds(own)}" for name, own in bounds.items() if own)
+        clause = sorted(f"{name}: {self.bounds(param_bounds)}" for name, param_bounds in bounds.items() if param_bounds)
         return enclose("<", parameters, ">"), enclose(" where ", clause)
 
     def declaration(self, item: Item) -> str:
-        """What an item is, without its name, fields and members."""
+        """The declaration of an item, without its name, fields and members."""
         inner = item.inner
         parameters, clause = self.generics(inner["generics"]) if "generics" in inner else ("", "")
         match item.kind:

@@ -49,7 +49,7 @@ class Item:
 
     def children(self, ids: list[int | None]) -> list["Item"]:
         """The items with these ids. Private fields of a tuple have no id."""
-        return [Item(self.crate, each) for each in ids if each is not None]
+        return [Item(self.crate, item_id) for item_id in ids if item_id is not None]
 
 
 class Crate:
@@ -86,7 +86,7 @@ class Crate:
                 raise UnusableJsonError(f"{source} has changed since {file} was written: run the doc tests again")
 
     def resolve(self, reference: int) -> Item | None:
-        """The definition behind an id, or `None` for that of a dependency. A plain type alias counts as its target."""
+        """The definition of an id, or `None` if it is in a dependency. A non-generic alias resolves to its target."""
         summary = self.paths.get(str(reference))
         if summary is None or summary["crate_id"] == 0:
             item = Item(self, reference) if str(reference) in self.index else None
@@ -107,8 +107,8 @@ class Crate:
                 yield item
             value = list(value.values())
         if isinstance(value, list):
-            for each in value:
-                yield from self.references(each)
+            for child in value:
+                yield from self.references(child)
 
 
 class Workspace:

@@ -44,13 +44,13 @@ class Sandbox:
         return copy
 
     def run(self, *command: str | Path) -> str:
-        """The output of a command that must succeed."""
-        ended = subprocess.run(
+        """Runs a command that must succeed, and returns its output."""
+        result = subprocess.run(
             command, env=self.environment, cwd=self.home, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
         )
         line = " ".join(map(str, command))
-        assert ended.returncode == 0, f"`{line}` exited with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
-        return ended.stdout
+        assert result.returncode == 0, f"`{line}` exited with {result.returncode}:\n{result.stdout}{result.stderr}"
+        return result.stdout
 
     def start(self, name: str, *command: str | Path) -> str:
         """Starts a node on a free port, and returns its address once it is ready."""

@@ -1,4 +1,4 @@
-"""Lists Python's names and parameters, the commands and options, and the dashboard's routes.
+"""Lists the public surface: Python names and parameters, CLI commands and options, and dashboard routes.
 
 `surface.py NODE` prints the `surface.txt` of a release. The package `starling` must be importable.
 """
@@ -37,7 +37,9 @@ def parameters_of(value: Any) -> list[inspect.Parameter]:
         parameters = inspect.signature(value).parameters.values()
     except (TypeError, ValueError):
         return []
-    return [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+    return [
+        parameter for parameter in parameters if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    ]
 
 
 def python_lines() -> Iterator[str]:
@@ -52,16 +54,16 @@ def python_lines() -> Iterator[str]:
                 yield f"python {name} has a default for {parameter.name}"
 
 
-def command_lines(node: Path, *words: str) -> Iterator[str]:
+def command_lines(node: Path, *subcommand: str) -> Iterator[str]:
     """Each line begins with `node`, whatever the program's name is."""
-    text = subprocess.run([node, *words, "--help"], stdout=subprocess.PIPE, text=True, check=True).stdout
-    command = " ".join(["node", *words])
+    text = subprocess.run([node, *subcommand, "--help"], stdout=subprocess.PIPE, text=True, check=True).stdout
+    command = " ".join(["node", *subcommand])
     yield command
     yield from (f"{command} {option}" for option in re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", text, re.M))
-    listed = re.search(r"^Commands:\n((?: .*\n)+)", text, re.M)
-    for name in re.findall(r"^  (\w[\w-]*)", listed[1] if listed else "", re.M):
+    commands_section = re.search(r"^Commands:\n((?: .*\n)+)", text, re.M)
+    for name in re.findall(r"^  (\w[\w-]*)", commands_section[1] if commands_section else "", re.M):
         if name != "help":
-            yield from command_lines(node, *words, name)
+            yield from command_lines(node, *subcommand, name)
 
 
 def route_lines() -> Iterator[str]:

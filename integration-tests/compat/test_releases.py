@@ -1,4 +1,4 @@
-"""The programs of each release run on this tree's build, and what a release stored opens whole."""
+"""Tests that each release's programs run on this tree's build, and that the data it stored is fully readable."""
 # mypy: allow-untyped-decorators
 
 import json

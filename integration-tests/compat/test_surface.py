@@ -1,4 +1,4 @@
-"""The public API of each release is still there: that of Python, the command line, the routes and Rust."""
+"""Tests that each release's public API still exists: Python, the command line, HTTP routes and Rust."""
 
 import re
 import subprocess
@@ -12,25 +12,25 @@ RELEASED = {line for file in RELEASES.glob("*/surface*.txt") for line in file.re
 
 def test_nothing_released_is_gone() -> None:
     assert {line.split()[0] for line in RELEASED} == {"node", "python", "route"}
-    gone = sorted(RELEASED - surface(NODE))
-    assert not gone, "\n".join(["no longer true:", *gone])
+    removed = sorted(RELEASED - surface(NODE))
+    assert not removed, "\n".join(["no longer true:", *removed])
 
 
 def test_no_released_function_has_a_new_required_parameter() -> None:
-    known = {line.partition(" as argument ")[0] for line in RELEASED}
+    released_lines = {line.partition(" as argument ")[0] for line in RELEASED}
     added = [
         f"{name}({parameter.name})"
         for name, parameters in python_parameters()
         for parameter in parameters
         if parameter.default is parameter.empty and parameter.name != "self"
-        if f"python {name}" in known and f"python {name} takes {parameter.name}" not in known
+        if f"python {name}" in released_lines and f"python {name} takes {parameter.name}" not in released_lines
     ]
     assert not added, f"these parameters need a default: {added}"
 
 
 def test_the_rust_api_keeps_each_released_line() -> None:
-    ended = subprocess.run([sys.executable, RELEASES.parent / "rust_api.py"], capture_output=True, text=True)
-    assert ended.returncode == 0, ended.stderr
+    result = subprocess.run([sys.executable, RELEASES.parent / "rust_api.py"], capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr
 
 
 def test_datafusion_keeps_its_major_version() -> None:

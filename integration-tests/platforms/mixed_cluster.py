@@ -1,4 +1,4 @@
-"""A job whose values go back and forth between x86-64 workers and the ARM program of the argument, under QEMU.
+"""Runs a job that moves values between x86-64 workers and an ARM worker under QEMU. The argument is the ARM binary.
 
 Only the node is emulated: its tasks run in this machine's Python.
 """
@@ -18,7 +18,7 @@ from starling import Client
 
 TIMEOUT = 120
 ROUTE = ("x86", "arm", "x86", "x86-portable", "arm", "x86-portable")
-"""The first worker shares memory with the ARM node. The portable one uses an encrypted connection, as from afar."""
+"""The first worker shares memory with the ARM node. The portable one uses an encrypted connection, as if remote."""
 
 
 def scramble(data: bytes) -> bytes:

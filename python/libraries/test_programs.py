@@ -1,4 +1,4 @@
-"""Runs each file of `programs/` by `python -m starling`. They are written for Dask."""
+"""Runs each Dask program in `programs/` unchanged under `python -m starling`."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ import pytest
 
 PROGRAMS = {path.stem: path for path in (Path(__file__).parent / "programs").glob("*.py") if path.stem != "samples"}
 QUICK = {"first_minutes", "fsspec_workers", "optuna_storage", "sklearn_joblib", "streamz_scatter", "xgboost_dask"}
-LISTEN_EVERYWHERE = {"lightgbm_dask", "xgboost_dask"}
+LISTEN_ON_ALL_INTERFACES = {"lightgbm_dask", "xgboost_dask"}
 WITHOUT_STAND_IN = {"slot_hides_distributed"}
 TIMEOUT_SECONDS = 600
 
 
 @pytest.mark.parametrize("name", sorted(PROGRAMS), ids=lambda name: name if name in QUICK else f"slow-{name}")
 def test_a_program_passes(name: str, tmp_path: Path) -> None:
-    if name in LISTEN_EVERYWHERE and "LOOPBACK_ONLY" not in os.environ:
+    if name in LISTEN_ON_ALL_INTERFACES and "LOOPBACK_ONLY" not in os.environ:
         pytest.skip("network-namespaces: it opens ports without a secret, and this user cannot make a namespace")
     command = [sys.executable, *([] if name in WITHOUT_STAND_IN else ["-m", "starling"]), PROGRAMS[name]]
     environment = {**os.environ, "HOME": str(tmp_path)}

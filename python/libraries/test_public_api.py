@@ -1,4 +1,4 @@
-"""The stand-in beside the real `distributed`: each public name is there, or is refused with advice."""
+"""Compares Starling's `distributed` shim with the real package: each public name exists, or is refused with advice."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from starling._distributed.names import NAMES
 from starling._distributed.refused import REFUSED, REFUSED_METHODS
 
 CLASSES = ["Client", "Event", "Future", "Lock", "MultiLock", "Queue", "Semaphore", "Variable", "as_completed"]
-PLUMBING = {"asynchronous", "bind_client", "condition", "executor", "loop", "register", "scheduler", "sync"}
+INTERNAL_MEMBERS = {"asynchronous", "bind_client", "condition", "executor", "loop", "register", "scheduler", "sync"}
 """Members by which the classes other than `Client` reach Dask's scheduler."""
 
 
-def public(kind: type) -> set[str]:
-    return {name for name in dir(kind) if not name.startswith("_")}
+def public_names(cls: type) -> set[str]:
+    return {name for name in dir(cls) if not name.startswith("_")}
 
 
 def test_each_name_is_there_or_refused() -> None:
@@ -28,14 +28,14 @@ def test_each_name_is_there_or_refused() -> None:
 
 def test_a_name_is_also_in_the_module_that_defines_it() -> None:
     members = [getattr(distributed, name) for name in distributed.__all__ if f"distributed.{name}" in NAMES]
-    homes = {f"{member.__module__}.{member.__name__}" for member in members if callable(member)}
-    assert {home for home in homes if home.startswith("distributed.")} - NAMES.keys() == set()
+    defining_paths = {f"{member.__module__}.{member.__name__}" for member in members if callable(member)}
+    assert {path for path in defining_paths if path.startswith("distributed.")} - NAMES.keys() == set()
 
 
 @pytest.mark.parametrize("name", CLASSES)
 def test_each_method_is_there_or_refused(name: str) -> None:
-    lacking = public(getattr(distributed, name)) - public(resolve(f"distributed.{name}"))
-    assert lacking - (REFUSED_METHODS.keys() if name == "Client" else PLUMBING) == set()
+    missing = public_names(getattr(distributed, name)) - public_names(resolve(f"distributed.{name}"))
+    assert missing - (REFUSED_METHODS.keys() if name == "Client" else INTERNAL_MEMBERS) == set()
 
 
 def unknown_parameters(theirs: Any, ours: Any) -> list[str]:
@@ -44,7 +44,9 @@ def unknown_parameters(theirs: Any, ours: Any) -> list[str]:
     accepted = inspect.signature(ours).parameters
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in accepted.values()):
         return []
-    optional = [it.name for it in inspect.signature(theirs).parameters.values() if it.default is not it.empty]
+    optional = [
+        param.name for param in inspect.signature(theirs).parameters.values() if param.default is not param.empty
+    ]
     return [f"{theirs.__qualname__}({name}=)" for name in optional if name not in accepted]
 
 
@@ -53,7 +55,7 @@ def test_each_optional_parameter_is_known() -> None:
     pairs = [(pkgutil.resolve_name(name.replace(".", ":")), resolve(name)) for name in names if name in NAMES]
     for name in CLASSES:
         theirs, ours = getattr(distributed, name), resolve(f"distributed.{name}")
-        pairs += [(getattr(theirs, method), getattr(ours, method, None)) for method in public(theirs)]
+        pairs += [(getattr(theirs, method), getattr(ours, method, None)) for method in public_names(theirs)]
     assert [parameter for pair in pairs for parameter in unknown_parameters(*pair)] == []
 
 

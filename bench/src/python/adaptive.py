@@ -52,10 +52,10 @@ def steady(client: Any, log: Path) -> list[Any]:
 
 def measure(system: Any, load: Any, log: Path) -> dict[str, Any]:
     samples: list[tuple[float, int]] = []
-    is_over = threading.Event()
+    stop_sampling = threading.Event()
 
     def sample() -> None:
-        while not is_over.wait(SAMPLE_SECONDS):
+        while not stop_sampling.wait(SAMPLE_SECONDS):
             samples.append((time.monotonic(), len(client.nthreads())))
 
     cluster = system.LocalCluster(n_workers=0, threads_per_worker=1, dashboard_address=None, silence_logs=50)
@@ -64,14 +64,14 @@ def measure(system: Any, load: Any, log: Path) -> dict[str, Any]:
         sampler, started = threading.Thread(target=sample, daemon=True), time.monotonic()
         sampler.start()
         results = client.gather(load(client, log))
-        ended = time.monotonic()
-        while samples[-1][1] and time.monotonic() < ended + DRAIN_SECONDS_MAX:
+        finished = time.monotonic()
+        while samples[-1][1] and time.monotonic() < finished + DRAIN_SECONDS_MAX:
             time.sleep(SAMPLE_SECONDS)
-        is_over.set()
+        stop_sampling.set()
         sampler.join()
     steps = [(end - begin, size, after - size) for (begin, size), (end, after) in itertools.pairwise(samples)]
     return {
-        "seconds": round(ended - started, 1),
+        "seconds": round(finished - started, 1),
         "worker_seconds": round(sum(seconds * size for seconds, size, _ in steps)),
         "workers_started": sum(max(change, 0) for _, _, change in steps),
         "reversals": len(list(itertools.groupby(change > 0 for _, _, change in steps if change))) - 1,
@@ -85,7 +85,7 @@ if __name__ == "__main__":
     parser.add_argument("system", choices=["starling", "dask"])
     name = parser.parse_args().system
     module = importlib.import_module("distributed" if name == "dask" else name)
-    for each in (bursty, steady):
+    for workload in (bursty, steady):
         with tempfile.TemporaryDirectory() as folder:
-            figures = measure(module, each, Path(folder, "runs"))
-        print(json.dumps({"bench": "adaptive", "case": each.__name__, "system": name, **figures}), flush=True)
+            metrics = measure(module, workload, Path(folder, "runs"))
+        print(json.dumps({"bench": "adaptive", "case": workload.__name__, "system": name, **metrics}), flush=True)

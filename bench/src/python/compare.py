@@ -1,7 +1,7 @@
 """Runs typical Dask workloads on several systems in turn, and compares their times and answers.
 
 Each result is a JSON line on standard output, and a readable line on standard error. The exit code is 1 if two
-answers differ, or if Starling gave none. PYTHONPATH and STARLING_PROGRAM choose the Starling that is measured.
+answers differ, or if Starling fails. PYTHONPATH and STARLING_PROGRAM select the Starling build to measure.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ PACKAGES = {
     "starling": "starling",
     "frisky": "frisky",
 }
-# A workload is repeated only if its runs then take no longer than this.
+# A workload is repeated only while its total run time stays within this budget.
 REPEAT_BUDGET_S = 10
-# A line has a note if other programs used more cores than this.
+# A result is flagged if other processes used more cores than this.
 BUSY_CORES = 0.25
 
 
@@ -56,7 +56,7 @@ def main() -> int:
         comparison = Comparison(group, options)
         for system in PACKAGES:
             if system in options.systems and (group.has_frames or system != "starling-off"):
-                comparison.take_turn(system)
+                comparison.run_system(system)
         results += comparison.results
     print(f"\n{format_goals(results)}", file=sys.stderr)
     return int(any(result.wrong or (result.system.startswith("starling") and not result.ok) for result in results))
@@ -73,7 +73,7 @@ class Comparison:
         self._references: dict[str, tuple[str, Any]] = {}
         self._session: Session | None = None
 
-    def take_turn(self, system: str) -> None:
+    def run_system(self, system: str) -> None:
         """Measures and prints all workloads. After one has failed, the next gets a new cluster."""
         try:
             for function in self._group.functions:
@@ -87,7 +87,7 @@ class Comparison:
     def _measure(self, system: str, function: str) -> Result:
         result = Result(self._group.name_case(function), system, self._options.size)
         usages: list[dict[str, float]] = []
-        while not usages or self._wants_another_run(result):
+        while not usages or self._should_repeat(result):
             try:
                 self._session = self._session or self._start_session(system)
                 seconds, usage, answer = self._session.run(function, self._options.timeout)
@@ -107,7 +107,7 @@ class Comparison:
             result.note += "; the machine was busy"
         return result
 
-    def _wants_another_run(self, result: Result) -> bool:
+    def _should_repeat(self, result: Result) -> bool:
         has_time = sum(result.seconds) + result.median <= REPEAT_BUDGET_S
         return result.ok and has_time and len(result.seconds) < self._options.runs
 
@@ -142,15 +142,15 @@ def read_results(path: Path) -> list[Result]:
 
 
 def select_groups(options: argparse.Namespace) -> Iterator[Group]:
-    def is_wanted(case: str) -> bool:
+    def is_selected(case: str) -> bool:
         return any(text in case for text in options.only) and not any(text in case for text in options.skip)
 
     for group in GROUPS:
-        wanted = tuple(function for function in group.functions if is_wanted(group.name_case(function)))
+        selected = tuple(function for function in group.functions if is_selected(group.name_case(function)))
         if options.fresh:
-            yield from (dataclasses.replace(group, functions=(function,)) for function in wanted)
-        elif wanted:
-            yield dataclasses.replace(group, functions=wanted)
+            yield from (dataclasses.replace(group, functions=(function,)) for function in selected)
+        elif selected:
+            yield dataclasses.replace(group, functions=selected)
 
 
 def split_commas(text: str) -> list[str]:

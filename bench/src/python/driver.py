@@ -32,7 +32,7 @@ def tasks(n: int) -> bool:
     return bool(client.submit(sum, parts, pure=False).result() == n * (n - 1) // 2)
 
 
-def trip(number: int) -> Any:
+def round_trip(number: int) -> Any:
     return client.submit(noop, number, pure=False).result()
 
 
@@ -40,36 +40,38 @@ def make_block(nbytes: int) -> np.ndarray:
     return np.ones(nbytes // 8)
 
 
-def take_block(block: np.ndarray) -> tuple[int, float]:
+def consume_block(block: np.ndarray) -> tuple[int, float]:
     return len(block), float(block[-1])
 
 
-def pass_block(n: int, maker: list[str] | None, taker: list[str] | None) -> tuple[bool, float]:
+def time_block_transfer(
+    n: int, producer_workers: list[str] | None, consumer_workers: list[str] | None
+) -> tuple[bool, float]:
     """A block that one task produces and another consumes. Only the consumer is timed."""
-    made = client.submit(make_block, n, pure=False, workers=maker)
-    made.exception()
+    block_future = client.submit(make_block, n, pure=False, workers=producer_workers)
+    block_future.exception()
     started = time.perf_counter()
-    taken = client.submit(take_block, made, pure=False, workers=taker).result()
-    return tuple(taken) == (n // 8, 1.0), time.perf_counter() - started
+    summary = client.submit(consume_block, block_future, pure=False, workers=consumer_workers).result()
+    return tuple(summary) == (n // 8, 1.0), time.perf_counter() - started
 
 
 def block(n: int) -> tuple[bool, float]:
-    return pass_block(n, None, None)
+    return time_block_transfer(n, None, None)
 
 
 def moved_block(n: int) -> tuple[bool, float]:
-    """As `block`, from one worker to another. With one worker it stays there."""
+    """Like `block`, but between two workers. With a single worker there is no transfer."""
     workers = sorted(client.scheduler_info()["workers"])
-    return pass_block(n, workers[:1], workers[-1:])
+    return time_block_transfer(n, workers[:1], workers[-1:])
 
 
 def start(_: int) -> tuple[bool, float]:
     """Starts a new cluster and computes one task. Shutdown is not timed."""
     started = time.perf_counter()
-    with type(client)(n_workers=1, threads_per_worker=1, set_as_default=False) as own:
-        right = own.submit(noop, 1).result() == 1
-        took = time.perf_counter() - started
-    return right, took
+    with type(client)(n_workers=1, threads_per_worker=1, set_as_default=False) as local_client:
+        is_correct = local_client.submit(noop, 1).result() == 1
+        elapsed = time.perf_counter() - started
+    return is_correct, elapsed
 
 
 def blocks(n: int) -> bool:
@@ -77,7 +79,7 @@ def blocks(n: int) -> bool:
     return float(da.ones(n, chunks=1).sum().compute()) == n
 
 
-def make_part(number: int, rows: int, keys: int) -> pd.DataFrame:
+def make_partition(number: int, rows: int, keys: int) -> pd.DataFrame:
     """One partition of a frame of `rows` rows. `x` is a permutation of `range(rows)`, spread over all partitions."""
     # A prime that does not divide the number of rows.
     x = np.arange(number * rows // PARTITIONS, (number + 1) * rows // PARTITIONS) * 1_000_003 % rows
@@ -87,7 +89,7 @@ def make_part(number: int, rows: int, keys: int) -> pd.DataFrame:
 def frame(rows: int, keys: int) -> dd.DataFrame:
     """A frame generated on the workers, so that the client sends no data."""
     meta = pd.DataFrame({"id": [0], "x": [0]}).iloc[:0]
-    return dd.from_map(make_part, range(PARTITIONS), rows=rows, keys=keys, meta=meta)
+    return dd.from_map(make_partition, range(PARTITIONS), rows=rows, keys=keys, meta=meta)
 
 
 def merge(rows: int) -> bool:
@@ -145,5 +147,5 @@ def timed(run: Callable[[int], bool | tuple[bool, float]]) -> protocol.Case:
 if __name__ == "__main__":
     graphs = (tasks, start, block, moved_block, blocks, merge, groupby, set_index, mean, rechunk)
     cases = {run.__name__: timed(run) for run in graphs}
-    cases["trip"] = lambda request: protocol.timed_trips(request, trip)
+    cases["trip"] = lambda request: protocol.timed_trips(request, round_trip)
     protocol.serve(cases, setup, lambda: client.close())

@@ -1,4 +1,4 @@
-"""What a newcomer tries first."""
+"""Smoke test of the calls that a new user tries first."""
 
 import collections
 
@@ -12,7 +12,7 @@ def main(client):
 
     future = client.submit(abs, -1)
     assert (future.result(), future.type) == (1, int)
-    assert all("<" in shown._repr_html_() for shown in (client, client.cluster, future))
+    assert all("<" in obj._repr_html_() for obj in (client, client.cluster, future))
     assert client.scheduler_info()["address"] == client.cluster.scheduler_address == client.scheduler.address
     assert len(client.cluster.workers) == 2
     assert distributed.__version__ == dask.__version__

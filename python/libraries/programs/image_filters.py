@@ -10,9 +10,9 @@ def main(client):
     from scipy import ndimage
 
     image = np.random.default_rng(0).random((64, 64))
-    smooth, want = ndfilters.gaussian_filter(da.from_array(image, chunks=32), 2), ndimage.gaussian_filter(image, 2)
-    np.testing.assert_allclose(smooth.compute(), want)
-    assert ndmeasure.label(smooth > 0.52)[1].compute() == ndimage.label(want > 0.52)[1]
+    smooth, expected = ndfilters.gaussian_filter(da.from_array(image, chunks=32), 2), ndimage.gaussian_filter(image, 2)
+    np.testing.assert_allclose(smooth.compute(), expected)
+    assert ndmeasure.label(smooth > 0.52)[1].compute() == ndimage.label(expected > 0.52)[1]
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""dask-jobqueue's SLURMCluster, with an sbatch and an scancel that start and end processes here."""
+"""dask-jobqueue's SLURMCluster, with mock sbatch and scancel commands that start and kill local processes."""
 
 import os
 import tempfile

@@ -1,4 +1,4 @@
-"""Modin's data frames with the engine Dask."""
+"""Modin's dataframes with the Dask engine."""
 
 import os
 import tempfile
@@ -11,16 +11,16 @@ def main(client):
     import modin.pandas as mpd
     import pandas as pd
 
-    want = pd.DataFrame({"group": [i % 7 for i in range(1000)], "value": range(1000)})
+    expected = pd.DataFrame({"group": [i % 7 for i in range(1000)], "value": range(1000)})
     with tempfile.NamedTemporaryFile(suffix=".csv") as file:
-        want.to_csv(file.name, index=False)
+        expected.to_csv(file.name, index=False)
         frame = mpd.read_csv(file.name)
         for query in (
-            lambda it: it.groupby("group").sum(),
-            lambda it: it.sort_values("value", ascending=False),
-            lambda it: it.merge(it.head(7), on="group"),
+            lambda df: df.groupby("group").sum(),
+            lambda df: df.sort_values("value", ascending=False),
+            lambda df: df.merge(df.head(7), on="group"),
         ):
-            pd.testing.assert_frame_equal(query(frame).modin.to_pandas(), query(want))
+            pd.testing.assert_frame_equal(query(frame).modin.to_pandas(), query(expected))
         assert any(client.has_what().values())
 
 

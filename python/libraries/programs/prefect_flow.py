@@ -1,4 +1,4 @@
-"""A flow of Prefect with DaskTaskRunner, and a server of its own."""
+"""A Prefect flow with DaskTaskRunner, against a temporary Prefect server."""
 
 import os
 import sys

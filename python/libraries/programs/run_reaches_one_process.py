@@ -1,4 +1,4 @@
-"""client.run is to set up a worker for all of its later tasks."""
+"""State that client.run sets on a worker is visible to all of its later tasks."""
 
 import os
 
@@ -9,7 +9,7 @@ def set_up():
     os.environ["ECO_TOKEN"] = "yes"
 
 
-def look(i):
+def read_token(i):
     import time
 
     time.sleep(0.3)
@@ -18,7 +18,7 @@ def look(i):
 
 def main(client):
     client.run(set_up)
-    seen = client.gather(client.map(look, range(20)))
+    seen = client.gather(client.map(read_token, range(20)))
     assert seen == ["yes"] * 20, f"{seen.count(None)} of 20 tasks miss what client.run has set"
 
 

@@ -1,4 +1,4 @@
-"""The data of several programs."""
+"""Sample data shared by several programs."""
 
 
 def classification():

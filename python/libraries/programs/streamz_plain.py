@@ -1,4 +1,4 @@
-"""streamz without Dask's streams, while a client merely exists."""
+"""A local streamz pipeline, which does not use Dask, works while a client is open."""
 
 from dask.distributed import Client
 

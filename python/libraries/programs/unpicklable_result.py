@@ -1,4 +1,4 @@
-"""A result that stays on its worker need not be picklable (LightGBM passes a socket so)."""
+"""A result that stays on its worker need not be picklable. LightGBM passes a socket this way."""
 
 from dask.distributed import Client
 

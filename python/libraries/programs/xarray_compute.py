@@ -14,29 +14,29 @@ def main(client):
     import xarray as xr
     from dask.distributed import wait
 
-    want = weather()
-    ds = want.chunk(time=45, x=8).persist()
+    expected = weather()
+    ds = expected.chunk(time=45, x=8).persist()
     wait(ds)
-    same = lambda lazy, eager: xr.testing.assert_allclose(lazy.compute(), eager)
-    same(xr.map_blocks(anomaly, ds.chunk(time=-1)), anomaly(want))
+    assert_close = lambda lazy, eager: xr.testing.assert_allclose(lazy.compute(), eager)
+    assert_close(xr.map_blocks(anomaly, ds.chunk(time=-1)), anomaly(expected))
     spread = lambda d: xr.apply_ufunc(
         np.ptp, d.t, input_core_dims=[["time"]], kwargs={"axis": -1}, dask="parallelized", output_dtypes=[float]
     )
-    same(spread(ds.chunk(time=-1)), spread(want))
-    same(ds.rolling(time=7, center=True).mean(), want.rolling(time=7, center=True).mean())
+    assert_close(spread(ds.chunk(time=-1)), spread(expected))
+    assert_close(ds.rolling(time=7, center=True).mean(), expected.rolling(time=7, center=True).mean())
     for method in ("map-reduce", "cohorts"):
-        same(
+        assert_close(
             flox.xarray.xarray_reduce(ds, ds.time.dt.month, func="mean", method=method),
-            want.groupby("time.month").mean(),
+            expected.groupby("time.month").mean(),
         )
-    same(
+    assert_close(
         ds.groupby("time.month") - ds.groupby("time.month").mean(),
-        want.groupby("time.month") - want.groupby("time.month").mean(),
+        expected.groupby("time.month") - expected.groupby("time.month").mean(),
     )
-    same(ds.resample(time="10D").max(), want.resample(time="10D").max())
-    same(ds.interp(x=[0.5, 9.25]), want.interp(x=[0.5, 9.25]))
-    same(ds.polyfit("time", 1), want.polyfit("time", 1))
-    xr.testing.assert_allclose(client.compute(ds.std("time")).result(), want.std("time"))
+    assert_close(ds.resample(time="10D").max(), expected.resample(time="10D").max())
+    assert_close(ds.interp(x=[0.5, 9.25]), expected.interp(x=[0.5, 9.25]))
+    assert_close(ds.polyfit("time", 1), expected.polyfit("time", 1))
+    xr.testing.assert_allclose(client.compute(ds.std("time")).result(), expected.std("time"))
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ def main(client):
     from xgboost.collective import Config
 
     _, y, X, dy = classification()
-    where = Config(tracker_host_ip="127.0.0.1")
+    tracker_config = Config(tracker_host_ip="127.0.0.1")
     matrix = dxgb.DaskDMatrix(client, X, dy)
     output = dxgb.train(
         client,
@@ -18,11 +18,11 @@ def main(client):
         num_boost_round=5,
         evals=[(matrix, "train")],
         verbose_eval=False,
-        coll_cfg=where,
+        coll_cfg=tracker_config,
     )
     assert ((dxgb.predict(client, output, X).compute() > 0.5) == y).mean() > 0.9
     assert ((dxgb.predict(client, output, matrix).compute() > 0.5) == y).mean() > 0.9
-    model = dxgb.DaskXGBClassifier(n_estimators=5, coll_cfg=where)
+    model = dxgb.DaskXGBClassifier(n_estimators=5, coll_cfg=tracker_config)
     model.client = client
     assert (model.fit(X, dy).predict(X).compute() == y).mean() > 0.9
 

@@ -1,4 +1,4 @@
-//! kameo, measured beside Starling's actors: two libp2p swarms over TCP, Noise and yamux, one message a request.
+//! The actor benchmark on kameo: two libp2p swarms over TCP, Noise and yamux, with one request per message.
 
 #[path = "../../actors.rs"]
 mod actors;
@@ -19,16 +19,16 @@ use tokio::task::JoinSet;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const NAME: &str = "counter";
-/// The number of tells that wait for their receipts at the same time. The library drops messages beyond 100.
+/// The maximum number of unacknowledged tells. kameo drops messages beyond 100.
 const IN_FLIGHT: u64 = 64;
 /// The capacity of the actor's mailbox, the same as in the measurement of Starling.
-const MAILBOX: usize = 4096;
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAILBOX_CAPACITY: usize = 4096;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const NOTE: &str = "a remote tell is one with a receipt, 64 at once";
 
 #[derive(Actor, RemoteActor, Default)]
 struct Counter {
-    told: u64,
+    count: u64,
     sum: u64,
 }
 
@@ -36,10 +36,10 @@ struct Counter {
 struct Ping([u8; 32], [u8; 32]);
 
 #[derive(Serialize, Deserialize)]
-struct Told([u8; 32], [u8; 32]);
+struct Increment([u8; 32], [u8; 32]);
 
 #[derive(Serialize, Deserialize)]
-struct HowMany;
+struct TakeTotals;
 
 #[remote_message]
 impl Message<Ping> for Counter {
@@ -51,26 +51,26 @@ impl Message<Ping> for Counter {
 }
 
 #[remote_message]
-impl Message<Told> for Counter {
+impl Message<Increment> for Counter {
     type Reply = ();
 
-    async fn handle(&mut self, Told(bytes, _): Told, _: &mut Context<Self, Self::Reply>) {
-        self.told += 1;
+    async fn handle(&mut self, Increment(bytes, _): Increment, _: &mut Context<Self, Self::Reply>) {
+        self.count += 1;
         self.sum += u64::from(bytes[0]);
     }
 }
 
 #[remote_message]
-impl Message<HowMany> for Counter {
+impl Message<TakeTotals> for Counter {
     type Reply = Result<Counted, String>;
 
-    async fn handle(&mut self, _: HowMany, _: &mut Context<Self, Self::Reply>) -> Self::Reply {
-        Ok((std::mem::take(&mut self.told), std::mem::take(&mut self.sum)))
+    async fn handle(&mut self, _: TakeTotals, _: &mut Context<Self, Self::Reply>) -> Self::Reply {
+        Ok((std::mem::take(&mut self.count), std::mem::take(&mut self.sum)))
     }
 }
 
-fn told(number: u64) -> Told {
-    Told([first_byte(number); 32], [7; 32])
+fn increment(number: u64) -> Increment {
+    Increment([first_byte(number); 32], [7; 32])
 }
 
 fn swarm() -> anyhow::Result<Swarm<remote::Behaviour>> {
@@ -84,36 +84,36 @@ fn swarm() -> anyhow::Result<Swarm<remote::Behaviour>> {
     Ok(swarm)
 }
 
-async fn host(say: fn(&str)) -> anyhow::Result<()> {
+async fn host(report_address: fn(&str)) -> anyhow::Result<()> {
     let mut swarm = swarm()?;
     swarm.listen_on("/ip4/127.0.0.1/tcp/0".parse()?)?;
-    let (listening, address) = tokio::sync::oneshot::channel();
-    let mut listening = Some(listening);
+    let (address_sender, address) = tokio::sync::oneshot::channel();
+    let mut address_sender = Some(address_sender);
     let peer = *swarm.local_peer_id();
-    let running = tokio::spawn(async move {
+    let swarm_task = tokio::spawn(async move {
         loop {
             if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await
-                && let Some(listening) = listening.take()
+                && let Some(address_sender) = address_sender.take()
             {
-                let _ = listening.send(address);
+                let _ = address_sender.send(address);
             }
         }
     });
     let address = address.await?;
-    let counter = Counter::spawn_with_mailbox(Counter::default(), mailbox::bounded(MAILBOX));
+    let counter = Counter::spawn_with_mailbox(Counter::default(), mailbox::bounded(MAILBOX_CAPACITY));
     counter.register(NAME).await?;
-    say(&format!("{address}/p2p/{peer}"));
-    running.await?
+    report_address(&format!("{address}/p2p/{peer}"));
+    swarm_task.await?
 }
 
-struct Link(RemoteActorRef<Counter>);
+struct RemoteCounter(RemoteActorRef<Counter>);
 
-impl Remote for Link {
-    async fn connect(address: &str) -> anyhow::Result<Link> {
+impl Remote for RemoteCounter {
+    async fn connect(address: &str) -> anyhow::Result<RemoteCounter> {
         let mut swarm = swarm()?;
         let address: Multiaddr = address.parse()?;
         let Some(Protocol::P2p(peer)) = address.iter().last() else { bail!("the host's address names no peer") };
-        // Without this address the registry does not ask the peer.
+        // Without this address the registry does not query the peer.
         swarm.add_peer_address(peer, address.clone());
         swarm.dial(address)?;
         tokio::spawn(async move {
@@ -121,12 +121,12 @@ impl Remote for Link {
                 swarm.select_next_some().await;
             }
         });
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             // An error may only mean that there is no connection yet.
             let found = RemoteActorRef::lookup(NAME).await;
             if let Ok(Some(counter)) = found {
-                return Ok(Link(counter));
+                return Ok(RemoteCounter(counter));
             }
             ensure!(Instant::now() < deadline, "the other node's actor did not appear: {:?}", found.err());
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -144,7 +144,7 @@ impl Remote for Link {
             let counter = self.0.clone();
             lanes.spawn(async move {
                 for number in (lane..tells).step_by(IN_FLIGHT as usize) {
-                    counter.tell(&told(number)).send_ack().await?;
+                    counter.tell(&increment(number)).send_ack().await?;
                 }
                 anyhow::Ok(())
             });
@@ -152,20 +152,20 @@ impl Remote for Link {
         while let Some(lane) = lanes.join_next().await {
             lane??;
         }
-        Ok(self.0.ask(&HowMany).send().await?)
+        Ok(self.0.ask(&TakeTotals).send().await?)
     }
 }
 
 async fn local(tells: u64) -> anyhow::Result<(Duration, Counted)> {
-    let counter = Counter::spawn_with_mailbox(Counter::default(), mailbox::bounded(MAILBOX));
+    let counter = Counter::spawn_with_mailbox(Counter::default(), mailbox::bounded(MAILBOX_CAPACITY));
     let started = Instant::now();
     for number in 0..tells {
-        counter.tell(told(number)).send().await?;
+        counter.tell(increment(number)).send().await?;
     }
-    let counted = counter.ask(HowMany).send().await.map_err(|error| anyhow!("{error}"))?;
+    let counted = counter.ask(TakeTotals).send().await.map_err(|error| anyhow!("{error}"))?;
     Ok((started.elapsed(), counted))
 }
 
 fn main() -> anyhow::Result<()> {
-    actors::main::<Link>(host, local, NOTE)
+    actors::main::<RemoteCounter>(host, local, NOTE)
 }

@@ -1,4 +1,4 @@
-//! ractor with ractor_cluster, measured beside Starling's actors: two nodes over a plain TCP connection.
+//! The actor benchmark on ractor and ractor_cluster: two nodes over an unencrypted TCP connection.
 
 #[path = "../../actors.rs"]
 mod actors;
@@ -18,10 +18,10 @@ use tokio::net::TcpListener;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const GROUP: &str = "counters";
-/// The number of messages that are told before other tasks may run. This library's mailboxes have no bound.
-const AT_ONCE: u64 = 256;
-const PATIENCE: Duration = Duration::from_secs(20);
-const PATIENCE_MS: u64 = 60_000;
+/// The number of messages sent before yielding to other tasks. ractor's mailboxes are unbounded.
+const YIELD_INTERVAL: u64 = 256;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT_MS: u64 = 60_000;
 const NOTE: &str = "not encrypted, mailboxes without bound";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -41,7 +41,7 @@ impl BytesConvertable for Block {
     }
 
     fn from_bytes(bytes: Vec<u8>) -> Block {
-        // A message of another size becomes a block of zeros, which the sum shows.
+        // A message of the wrong size becomes a block of zeros, which fails the check of the sum.
         Block(bytes.try_into().unwrap_or([0; 64]))
     }
 }
@@ -50,9 +50,9 @@ impl BytesConvertable for Block {
 enum Message {
     #[rpc]
     Ping(Block, RpcReplyPort<Block>),
-    Told(Block),
+    Increment(Block),
     #[rpc]
-    HowMany(RpcReplyPort<Vec<u64>>),
+    TakeTotals(RpcReplyPort<Vec<u64>>),
 }
 
 struct Counter;
@@ -70,15 +70,15 @@ impl Actor for Counter {
         &self,
         _: ActorRef<Message>,
         message: Message,
-        (told, sum): &mut Counted,
+        (count, sum): &mut Counted,
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Ping(block, reply) => reply.send(block)?,
-            Message::Told(Block(bytes)) => {
-                *told += 1;
+            Message::Increment(Block(bytes)) => {
+                *count += 1;
                 *sum += u64::from(bytes[0]);
             }
-            Message::HowMany(reply) => reply.send(vec![std::mem::take(told), std::mem::take(sum)])?,
+            Message::TakeTotals(reply) => reply.send(vec![std::mem::take(count), std::mem::take(sum)])?,
         }
         Ok(())
     }
@@ -90,13 +90,13 @@ async fn node(name: &str) -> anyhow::Result<ActorRef<NodeServerMessage>> {
     Ok(Actor::spawn(None, server, ()).await?.0)
 }
 
-async fn host(say: fn(&str)) -> anyhow::Result<()> {
+async fn host(report_address: fn(&str)) -> anyhow::Result<()> {
     let node = node("host").await?;
     let (counter, _) = Actor::spawn(None, Counter, ()).await?;
     pg::join(GROUP.into(), vec![counter.get_cell()]);
     // The node does not report the port on which it listens, so connections are accepted here and handed to it.
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    say(&listener.local_addr()?.to_string());
+    report_address(&listener.local_addr()?.to_string());
     loop {
         let (stream, peer_addr) = listener.accept().await?;
         stream.set_nodelay(true)?;
@@ -106,19 +106,19 @@ async fn host(say: fn(&str)) -> anyhow::Result<()> {
     }
 }
 
-struct Link {
+struct RemoteCounter {
     counter: ActorRef<Message>,
     _node: ActorRef<NodeServerMessage>,
 }
 
-impl Remote for Link {
-    async fn connect(address: &str) -> anyhow::Result<Link> {
+impl Remote for RemoteCounter {
+    async fn connect(address: &str) -> anyhow::Result<RemoteCounter> {
         let node = node("driver").await?;
         client_connect(&node, address).await?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             if let Some(counter) = pg::get_members(&GROUP.into()).into_iter().next() {
-                return Ok(Link { counter: counter.into(), _node: node });
+                return Ok(RemoteCounter { counter: counter.into(), _node: node });
             }
             anyhow::ensure!(Instant::now() < deadline, "the other node's actor did not appear");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -127,7 +127,7 @@ impl Remote for Link {
 
     async fn ask(&self, number: u64) -> anyhow::Result<bool> {
         let block = Block::new(number);
-        Ok(call_t!(self.counter, Message::Ping, PATIENCE_MS, block)? == block)
+        Ok(call_t!(self.counter, Message::Ping, CALL_TIMEOUT_MS, block)? == block)
     }
 
     async fn tell(&self, tells: u64) -> anyhow::Result<Counted> {
@@ -137,12 +137,12 @@ impl Remote for Link {
 
 async fn tell(counter: &ActorRef<Message>, tells: u64) -> anyhow::Result<Counted> {
     for number in 0..tells {
-        counter.cast(Message::Told(Block::new(number)))?;
-        if number % AT_ONCE == AT_ONCE - 1 {
+        counter.cast(Message::Increment(Block::new(number)))?;
+        if number % YIELD_INTERVAL == YIELD_INTERVAL - 1 {
             tokio::task::yield_now().await;
         }
     }
-    let counted = call_t!(counter, Message::HowMany, PATIENCE_MS)?;
+    let counted = call_t!(counter, Message::TakeTotals, CALL_TIMEOUT_MS)?;
     Ok((*counted.first().context("nothing was counted")?, *counted.get(1).context("no sum was counted")?))
 }
 
@@ -156,5 +156,5 @@ async fn local(tells: u64) -> anyhow::Result<(Duration, Counted)> {
 }
 
 fn main() -> anyhow::Result<()> {
-    actors::main::<Link>(host, local, NOTE)
+    actors::main::<RemoteCounter>(host, local, NOTE)
 }

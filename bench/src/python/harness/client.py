@@ -52,7 +52,7 @@ def main() -> None:
         try:
             serve(connection, cleanup)
         except Exception as error:
-            # A session sends nothing while it waits for a reply, so a readable connection is a closed one.
+            # The session sends nothing while it awaits a reply, so a readable connection means that it has closed.
             if not connection.poll():
                 connection.send(RunFailed(f"{type(error).__name__}: {error}"[:300]))
 
@@ -111,7 +111,7 @@ def import_everywhere(client: Any, setup: Setup) -> list[int]:
 
 def import_in_task(module: str, _distinct: int) -> int:
     import_workloads(module)
-    # The other tasks should go to other processes.
+    # Keep this process busy, so that the other tasks run in other processes.
     time.sleep(0.05)
     return os.getpid()
 

@@ -43,20 +43,22 @@ GOALS = (
 def format_goals(results: Iterable[Result]) -> str:
     """A Markdown table of the goals, then the other ratios. For repeated results the last one counts."""
     latest = {(result.case, result.system): result for result in results}
-    others = dict.fromkeys(system for _, system in latest if system != "starling")
+    other_systems = dict.fromkeys(system for _, system in latest if system != "starling")
     with_goal = {(goal.prefix, goal.other) for goal in GOALS}
-    further = [Goal(group.name, other) for group in GROUPS for other in others if (group.name, other) not in with_goal]
-    head = ["workloads", "ratio", "cases", "geometric mean", "lowest", "goal", "met"]
-    rows = [head, ["---"] * len(head), *(judge_goal(goal, latest) for goal in (*GOALS, *further))]
+    unbounded_goals = [
+        Goal(group.name, other) for group in GROUPS for other in other_systems if (group.name, other) not in with_goal
+    ]
+    header = ["workloads", "ratio", "cases", "geometric mean", "lowest", "goal", "met"]
+    rows = [header, ["---"] * len(header), *(judge_goal(goal, latest) for goal in (*GOALS, *unbounded_goals))]
     return "\n".join(f"| {' | '.join(row)} |" for row in rows if row)
 
 
 def judge_goal(goal: Goal, results: Mapping[tuple[str, str], Result]) -> list[str]:
-    """The cells of a row; none if there is neither a bound nor a ratio."""
+    """Returns the cells of a goal's table row, or an empty list if it has neither a bound nor a ratio."""
     cases = [case for case in CASES if case.startswith(goal.prefix)]
-    own = [results[case, "starling"] for case in cases if (case, "starling") in results]
+    starling_results = [results[case, "starling"] for case in cases if (case, "starling") in results]
     ratios = {}
-    for ours in own:
+    for ours in starling_results:
         theirs = results.get((ours.case, goal.other))
         if theirs and theirs.ok and ours.ok and theirs.size == ours.size:
             ratios[ours.case] = goal.read_figure(theirs) / goal.read_figure(ours)
@@ -72,7 +74,7 @@ def judge_goal(goal: Goal, results: Mapping[tuple[str, str], Result]) -> list[st
         verdict = "yes" if mean >= goal.mean_min and lowest >= goal.each_min else "no"
         if len(ratios) < len(cases):
             verdict += ", in the measured cases"
-    if failures := sum(not ours.ok for ours in own):
+    if failures := sum(not ours.ok for ours in starling_results):
         verdict = f"no: {failures} failed"
     ratio = f"{'peak memory' if goal.is_memory else 'time'}, {goal.other} / starling"
     count = f"{len(ratios)} of {len(cases)}"

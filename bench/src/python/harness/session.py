@@ -19,50 +19,50 @@ import psutil
 from .client import RunFailed, Setup
 from .usage import Meter, list_tree, read_shared_bytes, wait_until_idle
 
-# For the steps that are not measured: the start of a cluster, and reading an answer.
+# The timeout of untimed steps: cluster startup and fetching an answer.
 SETUP_TIMEOUT_S = 120
 CLOSE_TIMEOUT_S = 3
 SAMPLE_INTERVAL_S = 0.05
 
 
 class Session:
-    """Starts a cluster, with these further environment variables. After a `RunFailed` it can only be closed."""
+    """A client process and its cluster, with extra environment `variables`. After a `RunFailed`, only `close` works."""
 
     def __init__(self, setup: Setup, variables: Mapping[str, str]) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="starling-bench-", ignore_cleanup_errors=True)
         self._log = Path(self._folder.name, "log")
         self._foreign_shared_bytes = read_shared_bytes()
-        self._connection, theirs = Pipe()
-        with theirs, self._log.open("w") as log:
+        self._connection, child_connection = Pipe()
+        with child_connection, self._log.open("w") as log:
             self._process = psutil.Popen(
-                [sys.executable, "-c", "from harness.client import main; main()", str(theirs.fileno())],
+                [sys.executable, "-c", "from harness.client import main; main()", str(child_connection.fileno())],
                 env=make_environment(self._folder.name, variables),
                 cwd=self._folder.name,
-                pass_fds=[theirs.fileno()],
+                pass_fds=[child_connection.fileno()],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
             )
         # If the client dies, these are no longer its descendants.
-        self._started: list[psutil.Process] = []
+        self._cluster_processes: list[psutil.Process] = []
         try:
-            self._ask(setup, SETUP_TIMEOUT_S)
-            self._started = list_tree(self._process)
-            require_loopback(self._started)
+            self._request(setup, SETUP_TIMEOUT_S)
+            self._cluster_processes = list_tree(self._process)
+            require_loopback(self._cluster_processes)
         except BaseException:
             self.close()
             raise
 
     def run(self, function: str, timeout_s: float) -> tuple[float, dict[str, float], Any]:
-        """The seconds, the usage and the answer of one run of a workload."""
+        """Runs a workload once, and returns its seconds, resource usage and answer."""
         wait_until_idle(self._process)
         meter = Meter(self._process, self._foreign_shared_bytes)
-        seconds = self._ask(function, timeout_s, meter.sample)
+        seconds = self._request(function, timeout_s, meter.sample)
         usage = meter.stop()
-        return seconds, usage, self._ask(None, SETUP_TIMEOUT_S)
+        return seconds, usage, self._request(None, SETUP_TIMEOUT_S)
 
     def close(self) -> None:
-        processes = {*self._started, *list_tree(self._process)}
+        processes = {*self._cluster_processes, *list_tree(self._process)}
         self._connection.close()
         psutil.wait_procs([self._process], CLOSE_TIMEOUT_S)
         processes.update(list_tree(self._process))
@@ -72,7 +72,7 @@ class Session:
         psutil.wait_procs(processes, CLOSE_TIMEOUT_S)
         self._folder.cleanup()
 
-    def _ask(self, request: object, timeout_s: float, while_waiting: Callable[[], None] = lambda: None) -> Any:
+    def _request(self, request: object, timeout_s: float, while_waiting: Callable[[], None] = lambda: None) -> Any:
         deadline = time.monotonic() + timeout_s
         try:
             self._connection.send(request)
@@ -101,7 +101,7 @@ def make_environment(folder: str, variables: Mapping[str, str]) -> dict[str, str
 
 
 def require_loopback(processes: list[psutil.Process]) -> None:
-    """A peer's cluster has no secret, so it must not stay open to other machines."""
+    """Other systems' clusters are unauthenticated, so they must not be reachable from other machines."""
     for process in processes:
         with suppress(psutil.NoSuchProcess):
             for socket in process.net_connections("tcp"):

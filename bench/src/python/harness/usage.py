@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import psutil
 
-# Finding the processes costs more than a sample of their memory.
+# Listing the process tree costs more than sampling its memory.
 SAMPLES_PER_LISTING = 10
 
 
@@ -39,21 +39,21 @@ def read_counters(processes: list[psutil.Process]) -> dict[str, float]:
     for process in processes:
         with suppress(psutil.Error):
             times = process.cpu_times()
-            own = times.user + times.system
-            totals["cpu_s"] += own + times.children_user + times.children_system
+            process_cpu_s = times.user + times.system
+            totals["cpu_s"] += process_cpu_s + times.children_user + times.children_system
             totals["kernel_s"] += times.system + times.children_system
             totals["written_mb"] += process.io_counters().write_bytes / 1e6
             if process is processes[0]:
-                totals["client_s"] += own
+                totals["client_s"] += process_cpu_s
             elif process.exe() != processes[0].exe():
-                totals["nodes_s"] += own
+                totals["nodes_s"] += process_cpu_s
     machine = psutil.cpu_times()
     totals["others_s"] = machine.user + machine.nice + machine.system + machine.steal - totals["cpu_s"]
     return totals
 
 
 class Meter:
-    """Measures from its creation until :meth:`stop`. The peak of memory is the highest of the samples."""
+    """Measures resource usage from its creation until :meth:`stop`. Peak memory is the highest sample."""
 
     def __init__(self, root: psutil.Process, foreign_shared_bytes: int) -> None:
         self._root = root

@@ -50,10 +50,10 @@ def make_data(folder: Path, size: float) -> None:
     for name, write in writers.items():
         if not (folder / name).exists():
             with tempfile.TemporaryDirectory(dir=folder) as scratch:
-                draft = Path(scratch, name)
-                draft.mkdir()
-                write(draft)
-                draft.rename(folder / name)
+                staging = Path(scratch, name)
+                staging.mkdir()
+                write(staging)
+                staging.rename(folder / name)
 
 
 def write_table(table: str, scale_factor: float, target: Path) -> None:

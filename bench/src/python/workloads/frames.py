@@ -50,7 +50,7 @@ def count_partition(rows: pd.DataFrame) -> pd.DataFrame:
 
 
 def count_partitions(frame: dd.DataFrame) -> pd.Series:
-    """Hands every column to Python. The number of keys is right only if each key is in one partition."""
+    """Passes every column to a Python function. The key count is correct only if no key spans partitions."""
     meta = dict.fromkeys(["cells", "positive", "keys"], "int64")
     return frame.map_partitions(count_partition, meta=meta).compute().sum()
 
@@ -98,5 +98,5 @@ def shuffle(context: Context) -> pd.Series:
 def join(context: Context) -> pd.Series:
     """A join of two frames of 0.36 GB."""
     left, right = (generate_keyed(context.scale(20), seed) for seed in (4, 5))
-    # A join does not promise that equal keys end in one partition.
+    # A join does not guarantee that equal keys end up in one partition.
     return count_partitions(left.merge(right, on="key")).drop("keys")

@@ -27,12 +27,12 @@ def join_function(context: Context) -> pd.DataFrame:
 def persisted(context: Context) -> tuple[pd.Series, ...]:
     """Persists 6 million rows and runs three queries on them, as in a notebook. The last uses a Python function."""
     items = read_table(context, "lineitem")[["l_suppkey", "l_shipmode", "l_quantity", "l_extendedprice"]].persist()
-    questions = (
+    queries = (
         items.groupby("l_shipmode").l_quantity.mean(),
         items[items.l_quantity > 10].groupby("l_suppkey").l_extendedprice.sum(),
         items.assign(log=items.l_extendedprice.map_partitions(np.log)).groupby("l_quantity").log.mean(),
     )
-    return tuple(question.compute().sort_index() for question in questions)
+    return tuple(query.compute().sort_index() for query in queries)
 
 
 def simulate_payments(seed: int, rows: int, customers: int) -> pd.DataFrame:

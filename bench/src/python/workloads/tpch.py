@@ -170,12 +170,12 @@ def q10(read: Reader) -> dd.DataFrame:
     )
     returned["revenue"] = net_price(returned)
     details = ["c_acctbal", "n_name", "c_address", "c_phone", "c_comment"]
-    losses = returned.groupby(["c_custkey", "c_name", *details]).revenue.sum().reset_index()
-    return losses[["c_custkey", "c_name", "revenue", *details]].nlargest(20, "revenue")
+    lost_revenue = returned.groupby(["c_custkey", "c_name", *details]).revenue.sum().reset_index()
+    return lost_revenue[["c_custkey", "c_name", "revenue", *details]].nlargest(20, "revenue")
 
 
 def q11(read: Reader) -> dd.DataFrame:
-    """The threshold is that of scale factor 1 at every size."""
+    """Uses the threshold of scale factor 1 at every size."""
     stock = read("partsupp").merge(suppliers_in(read, "GERMANY"), left_on="ps_suppkey", right_on="s_suppkey")
     stock["value"] = stock.ps_supplycost * stock.ps_availqty
     parts = stock.groupby("ps_partkey")["value"].sum().reset_index()
@@ -241,8 +241,8 @@ def q17(read: Reader) -> Any:
     part = read("part")
     part = part[(part.p_brand == "Brand#23") & (part.p_container == "MED BOX")]
     items = read("lineitem").merge(part, left_on="l_partkey", right_on="p_partkey")
-    usual = items.groupby("p_partkey").l_quantity.mean().to_frame("avg_quantity").reset_index()
-    items = items.merge(usual, on="p_partkey")
+    averages = items.groupby("p_partkey").l_quantity.mean().to_frame("avg_quantity").reset_index()
+    items = items.merge(averages, on="p_partkey")
     return items[items.l_quantity < 0.2 * items.avg_quantity].l_extendedprice.sum() / 7
 
 
@@ -290,12 +290,12 @@ def q21(read: Reader) -> dd.DataFrame:
     orders, items = read("orders"), read("lineitem")
     items = items.merge(orders[orders.o_orderstatus == "F"], left_on="l_orderkey", right_on="o_orderkey")
     late = items[items.l_receiptdate > items.l_commitdate]
-    involved = items.groupby("l_orderkey").l_suppkey.nunique().to_frame("suppliers").reset_index()
-    to_blame = late.groupby("l_orderkey").l_suppkey.nunique().to_frame("late_suppliers").reset_index()
+    supplier_counts = items.groupby("l_orderkey").l_suppkey.nunique().to_frame("suppliers").reset_index()
+    late_counts = late.groupby("l_orderkey").l_suppkey.nunique().to_frame("late_suppliers").reset_index()
     waits = (
         late.merge(suppliers_in(read, "SAUDI ARABIA"), left_on="l_suppkey", right_on="s_suppkey")
-        .merge(involved[involved.suppliers > 1], on="l_orderkey")
-        .merge(to_blame[to_blame.late_suppliers == 1], on="l_orderkey")
+        .merge(supplier_counts[supplier_counts.suppliers > 1], on="l_orderkey")
+        .merge(late_counts[late_counts.late_suppliers == 1], on="l_orderkey")
     )
     counts = waits.groupby("s_name").size().to_frame("numwait").reset_index()
     return counts.sort_values(["numwait", "s_name"], ascending=[False, True]).head(100, compute=False)
