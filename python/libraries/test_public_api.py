@@ -11,7 +11,7 @@ import pytest
 
 from starling._distributed import resolve
 from starling._distributed.names import NAMES
-from starling._distributed.refused import REFUSED, REFUSED_METHODS
+from starling._distributed.refused import REFUSED, UNSUPPORTED_CLIENT_ATTRIBUTES
 
 CLASSES = ["Client", "Event", "Future", "Lock", "MultiLock", "Queue", "Semaphore", "Variable", "as_completed"]
 INTERNAL_MEMBERS = {"asynchronous", "bind_client", "condition", "executor", "loop", "register", "scheduler", "sync"}
@@ -35,7 +35,7 @@ def test_a_name_is_also_in_the_module_that_defines_it() -> None:
 @pytest.mark.parametrize("name", CLASSES)
 def test_each_method_is_there_or_refused(name: str) -> None:
     missing = public_names(getattr(distributed, name)) - public_names(resolve(f"distributed.{name}"))
-    assert missing - (REFUSED_METHODS.keys() if name == "Client" else INTERNAL_MEMBERS) == set()
+    assert missing - (UNSUPPORTED_CLIENT_ATTRIBUTES.keys() if name == "Client" else INTERNAL_MEMBERS) == set()
 
 
 def unknown_parameters(theirs: Any, ours: Any) -> list[str]:

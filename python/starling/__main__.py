@@ -65,8 +65,8 @@ def _run_as_main(source: str | bytes, path: str | None) -> None:
         exec(compile(source, path or "<string>", "exec", dont_inherit=True), vars(module))
     except Exception as error:
         # The traceback begins with the program's own first frame.
-        own = error.__traceback__ and error.__traceback__.tb_next
-        sys.excepthook(type(error), error.with_traceback(own), own)
+        user_traceback = error.__traceback__ and error.__traceback__.tb_next
+        sys.excepthook(type(error), error.with_traceback(user_traceback), user_traceback)
         sys.exit(1)
 
 

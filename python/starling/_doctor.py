@@ -33,7 +33,7 @@ def main() -> None:
 
 
 def print_json() -> None:
-    """For the program `starling`: the findings on the last line, since imports may print, too."""
+    """Prints the findings for `starling doctor`, as JSON on the last line, since imports may print too."""
     print("\n" + json.dumps([finding._asdict() for finding in examine()]))
 
 

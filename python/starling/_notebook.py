@@ -102,9 +102,9 @@ def performance_report(
     if storage_options or "://" in os.fspath(filename):
         raise ValueError("a report is written to a local file: give a path, and upload the file afterwards")
     session = (client or get_client())._session
-    token = session.ask("begin_report", path=os.path.abspath(filename))
+    token = session.rpc("begin_report", path=os.path.abspath(filename))
     try:
         yield
     finally:
         if not session.is_over:
-            session.ask("end_report", token=token)
+            session.rpc("end_report", token=token)

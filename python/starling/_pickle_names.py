@@ -1,8 +1,8 @@
-"""The module names that pickles use, which are part of the stored format and of the protocol.
+"""Stable module names for pickles, which are part of the stored format and of the protocol.
 
-A pickle names a function or class by its module. Clusters store pickles, and the client and the workers of a cluster
-may have different releases. So a module that has moved stays importable by its first name, and what is sent to other
-processes is still pickled by that name.
+A pickle refers to a function or class by its module. Clusters store pickles, and a client may run a different release
+than its workers. So a module that has moved stays importable under its old name, and objects that are sent to other
+processes are still pickled under that name.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import sys
 from typing import Final
 
 _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
-    "_asking": ("_core.questions", ()),
+    "_asking": ("_core.rpc", ()),
     "_async": ("asynchronous", ()),
     "_calls": ("_protocol.call_format", ("_input", "_input_list")),
     "_companion": ("_deploy.companion", ()),
@@ -72,7 +72,7 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_client.plain_results": ("_core.plain_results", ()),
     "_client.plugin_methods": ("_client.methods.plugins", ()),
     "_client.program": ("_deploy.program", ()),
-    "_client.questions": ("_core.questions", ()),
+    "_client.questions": ("_core.rpc", ()),
     "_client.scaler": ("_deploy.scaler", ()),
     "_client.session": ("_core.session", ()),
     "_client.shared_values": ("_shared_values", ("Replaced",)),
@@ -87,11 +87,12 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "client": ("client", ("_argument", "_take_handed", "_with_worker")),
     "query": ("query", ("Table",)),
 }
-"""For each name in pickles: the module that it means, and its members that are pickled by that name. No row may go."""
+"""Maps each old module name to the current module, and to the members pickled under the old name. Never remove a
+row."""
 
 
 def install() -> None:
-    """Makes the names importable. The package imports these modules anyway, so this costs no time."""
+    """Registers the old names in `sys.modules`. The package imports these modules anyway, so this is free."""
     for pickled_name, (name, members) in _MOVED.items():
         module = sys.modules[f"starling.{pickled_name}"] = importlib.import_module(f"starling.{name}")
         for member in members:

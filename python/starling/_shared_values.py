@@ -14,7 +14,7 @@ from typing import Any
 
 from starling import datasets, errors
 from starling._core.client_base import ClientBase
-from starling._core.session import Question, Session
+from starling._core.session import RpcRequest, Session
 
 
 class Replaced(errors.StarlingError):
@@ -29,7 +29,7 @@ def dump(value: object, session: Session) -> str:
         return text
     name = datasets.SHARE_PREFIX + uuid.uuid4().hex
     try:
-        _ask(session, "create", name=name, tasks=[task.number for task in tasks])
+        _rpc(session, "create", name=name, tasks=[task.number for task in tasks])
     except BaseException:
         unlink(name, session)
         raise
@@ -42,22 +42,22 @@ def load(text: str, client: ClientBase) -> Any:
     if has_futures(text):
         name, count, *words = words
         tasks = [session.new_task(name) for _ in range(int(count))]
-        if not _ask(session, "open", name=name, tasks=[task.number for task in tasks]):
+        if not _rpc(session, "open", name=name, tasks=[task.number for task in tasks]):
             raise Replaced("the futures of this value were released: share them again")
     return datasets.load_with_futures([base64.b64decode(word) for word in words], tasks, client)
 
 
 def unlink(text: str, session: Session) -> None:
-    """Tells the cluster that no queue or variable has this value any more."""
+    """Notifies the cluster that no queue or variable holds this value any more."""
     if has_futures(text):
-        _ask(session, "unlink", name=text.partition(" ")[0])
+        _rpc(session, "unlink", name=text.partition(" ")[0])
 
 
 def unlink_later(text: str, session: Session) -> None:
     """Like :func:`unlink`, without waiting."""
     if has_futures(text):
         with contextlib.suppress(errors.ClusterLost):
-            Question(session, "share", {"request": {"unlink": {"name": text.partition(" ")[0]}}}).ask()
+            RpcRequest(session, "share", {"request": {"unlink": {"name": text.partition(" ")[0]}}}).send()
 
 
 def has_futures(text: str) -> bool:
@@ -65,5 +65,5 @@ def has_futures(text: str) -> bool:
     return text.startswith(datasets.SHARE_PREFIX)
 
 
-def _ask(session: Session, request: str, **details: Any) -> Any:
-    return Question(session, "share", {"request": {request: details}}).answer(flags=None)
+def _rpc(session: Session, operation: str, **details: Any) -> Any:
+    return RpcRequest(session, "share", {"request": {operation: details}}).send_and_wait(flags=None)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from starling import errors
 from starling._core import open_clients, plain_results, task_context, thread_context
-from starling._core.callbacks import called_back
+from starling._core.callbacks import wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline
 from starling._core.session import PENDING, Task
@@ -63,7 +63,7 @@ _tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
 """The tasks of the actors that this process has submitted, by the actors' names."""
 _owners: weakref.WeakKeyDictionary[Task, _Ownership] = weakref.WeakKeyDictionary()
 _windows: weakref.WeakValueDictionary[str, threading.Semaphore] = weakref.WeakValueDictionary()
-_unanswered: dict[Task, Actor] = {}
+_outstanding_calls: dict[Task, Actor] = {}
 """The outstanding calls. Each keeps its actor alive."""
 hosted: dict[tuple[object, str], Any] = {}
 """The objects of the actors in this process, by :func:`hosted_key`."""
@@ -146,8 +146,8 @@ class Actor:
         except BaseException:
             self._window.release()
             raise
-        _unanswered[task] = self
-        task.when_done(lambda: _unanswered.pop(task)._window.release())
+        _outstanding_calls[task] = self
+        task.when_done(lambda: _outstanding_calls.pop(task)._window.release())
         return ActorFuture(task, self)
 
     def _note_incarnation(self, incarnation: str, address: str) -> None:
@@ -249,18 +249,18 @@ class ActorFuture(BaseActorFuture[_T]):
         return self._task.failure.exception() if self._task.failure else None
 
     def result(self, timeout: float | str | None = None) -> _T:
-        left = deadline(timeout)
-        limit = left()
+        time_left = deadline(timeout)
+        limit = time_left()
         with contextlib.suppress(TimeoutError):
             self._task.wait(_KEEPS_SLOT_SECONDS if limit is None else min(limit, _KEEPS_SLOT_SECONDS), flags=None)
-        self._task.wait(left(), wire.NOT_FOR_TASKS)
+        self._task.wait(time_left(), wire.NOT_FOR_TASKS)
         return self._load()
 
     def done(self) -> bool:
         return self._task.status != PENDING
 
     def __await__(self) -> Generator[Any, None, _T]:
-        yield from called_back(self._task.when_done).__await__()
+        yield from wait_for_callback(self._task.when_done).__await__()
         return self._load()
 
     def _confirm(self) -> None:

@@ -33,7 +33,7 @@ from starling._deploy import connecting
 from starling._deploy.companion import Companion
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
-from starling._distributed.refused import REFUSED_METHODS, no_attribute
+from starling._distributed.refused import UNSUPPORTED_CLIENT_ATTRIBUTES, no_attribute
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
 from starling.datasets import Datasets as Datasets
@@ -42,7 +42,7 @@ from starling.errors import VersionMismatch as VersionMismatch
 from starling.executor import ClientExecutor
 from starling.future import Future as Future
 from starling.future import futures_of as futures_of
-from starling.local_cluster import _WITHOUT_EFFECT
+from starling.local_cluster import _IGNORED_OPTIONS
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
 from starling.query import Files, Frame, Query, Table
@@ -124,7 +124,7 @@ class Client(
         if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
         options = connecting.cluster_options(options)
-        for_new_cluster = options.keys() - _WITHOUT_EFFECT - {"processes"}
+        for_new_cluster = options.keys() - _IGNORED_OPTIONS - {"processes"}
         if address is None and scheduler_file is None and not for_new_cluster:
             address = connecting.configured_address()
         if address is not None and scheduler_file is not None:
@@ -141,9 +141,9 @@ class Client(
         elif address is None and scheduler_file is None:
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
-        elif address is not None and not (secret_file or insecure) and (own := _client_of_task_at(address)):
+        elif address is not None and not (secret_file or insecure) and (task_client := _client_of_task_at(address)):
             # The task's client is already the default, and tasks seldom close their clients.
-            self._session, set_as_default = own._session, False
+            self._session, set_as_default = task_client._session, False
             self._key_scope = PrivateKeyScope(self._session)
         else:
             self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
@@ -157,7 +157,7 @@ class Client(
     @classmethod
     def _of_session(cls, session: Session) -> Client:
         """Creates the client shared by the tasks of a worker process."""
-        client = open_clients.of_slot = cls._without_subscriptions(session, None)
+        client = open_clients.slot_client = cls._without_subscriptions(session, None)
         stalls.watch_for_tasks(session)
         return client
 
@@ -348,7 +348,7 @@ class Client(
             self.close()
 
     def __getattr__(self, name: str) -> Any:
-        raise no_attribute("Client", name, REFUSED_METHODS)
+        raise no_attribute("Client", name, UNSUPPORTED_CLIENT_ATTRIBUTES)
 
     def __reduce__(self) -> Any:
         raise TypeError("a client cannot be sent to another process: call starling.get_client in the task")
@@ -368,7 +368,7 @@ class Client(
 
 
 open_clients.client_class = Client
-open_clients.listeners.append(dask_config.want)
+open_clients.listeners.append(dask_config.update_overrides)
 
 
 @functools.cache
@@ -383,7 +383,7 @@ def _client_of_task_at(address: str) -> Client | None:
     """Returns the running task's client, if its cluster has a node at this address."""
     if addresses.is_ticket(address) or task_context.is_forked or task_context.is_waiting_for_tasks():
         return None
-    client = open_clients.of_task()
+    client = open_clients.task_client()
     return client if client is not None and _is_at(client, address) else None
 
 

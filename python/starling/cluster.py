@@ -1,4 +1,7 @@
-"""The base class of cluster managers, with manual and adaptive scaling."""
+"""The base class of cluster managers, with manual and adaptive scaling.
+
+The scheduler, or the connection to it, lives in the companion: a `starling client` subprocess.
+"""
 
 from __future__ import annotations
 
@@ -116,7 +119,7 @@ class Cluster:
         arguments += ["--secret-file", os.fspath(secret_file)] if secret_file else []
         self._companion = self._start_companion(arguments, seconds(timeout))
         hosted = self._companion.hello["hosted"] or {}
-        self._join_address: str = join or self._companion.session.ask("scheduler")["address"].removeprefix("tcp://")
+        self._join_address: str = join or self._companion.session.rpc("scheduler")["address"].removeprefix("tcp://")
         self._secret_file: str = os.fspath(secret_file or hosted.get("secret_file") or "")
         threads = self._threads_per_worker
         self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
@@ -248,18 +251,18 @@ class Cluster:
         Exception
             The error that prevented a job from starting.
         """
-        question, left = stalls.workers_question(self._companion.session, n_workers, timeout), deadline(timeout)
+        request, time_left = stalls.workers_request(self._companion.session, n_workers, timeout), deadline(timeout)
         try:
-            question.ask()
-            while not question.arrived.wait(_POLL_SECONDS):
+            request.send()
+            while not request.arrived.wait(_POLL_SECONDS):
                 if (error := self._scaler.start_error) is not None:
                     raise error
-                if left() == 0:
+                if time_left() == 0:
                     raise TimeoutError(f"{len(self._joined())} of {n_workers} workers have joined after {timeout}")
         except BaseException:
-            question.withdraw()
+            request.cancel()
             raise
-        question.result()
+        request.result()
 
     # State.
 
@@ -313,12 +316,12 @@ class Cluster:
         logs = {"Scheduler": node_logs.of_scheduler(session)} if scheduler else {}
         if workers:
             logs |= node_logs.of_workers(session, None if workers is True else workers)
-        own = {"Cluster": "\n".join(self._scaler.warnings)} if cluster else {}
-        return own | {name: "\n".join(text for _, text in reversed(log)) for name, log in logs.items()}
+        cluster_log = {"Cluster": "\n".join(self._scaler.warnings)} if cluster else {}
+        return cluster_log | {name: "\n".join(text for _, text in reversed(log)) for name, log in logs.items()}
 
     def _joined(self) -> list[dict[str, Any]]:
         session = self._companion.session
-        return [] if session.is_over else list(session.ask("workers"))
+        return [] if session.is_over else list(session.rpc("workers"))
 
     @property
     def status(self) -> str:
@@ -444,20 +447,22 @@ class Adaptive:
         minimum_memory: str | int | None = None,
         maximum_memory: str | int | None = None,
     ) -> None:
-        least = max(cluster._to_job_counts(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0)
+        min_jobs = max(
+            cluster._to_job_counts(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0
+        )
         bounds = cluster._to_job_counts(_round_maximum, maximum, maximum_jobs, maximum_cores, maximum_memory)
-        most = min(bounds, default=max(least, cluster._default_maximum()))
-        cluster._check_capacity(least)
-        if least > most:
-            raise ValueError(f"the minimum needs {least} jobs and the maximum allows {most}: raise the maximum")
-        most = min(most, cluster._jobs_max)
+        max_jobs = min(bounds, default=max(min_jobs, cluster._default_maximum()))
+        cluster._check_capacity(min_jobs)
+        if min_jobs > max_jobs:
+            raise ValueError(f"the minimum needs {min_jobs} jobs and the maximum allows {max_jobs}: raise the maximum")
+        max_jobs = min(max_jobs, cluster._jobs_max)
         self.cluster = cluster
-        self.minimum = least * cluster._workers_per_job
-        self.maximum = math.inf if most == _UNBOUNDED else most * cluster._workers_per_job
+        self.minimum = min_jobs * cluster._workers_per_job
+        self.maximum = math.inf if max_jobs == _UNBOUNDED else max_jobs * cluster._workers_per_job
         self.interval = _setting("interval", interval, 1)
         self.wait_count = _setting("wait_count", wait_count, 3)
         self.target_duration = _setting("target_duration", target_duration, 5)
-        self._policy = Policy(least, most, self.interval, self.interval * self.wait_count, self.target_duration)
+        self._policy = Policy(min_jobs, max_jobs, self.interval, self.interval * self.wait_count, self.target_duration)
         cluster._scaler.set_policy(self._policy)
 
     def stop(self) -> None:

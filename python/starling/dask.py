@@ -1,7 +1,7 @@
-"""Dask's own collections on a cluster.
+"""Computes Dask collections on a cluster.
 
-Dask hands over an expression, which becomes a graph, and the keys that it wants. Each task of the graph becomes a task
-of the cluster, but for those that only name another one.
+Dask passes an expression, which is lowered to a task graph, and the keys to compute. The passes in `_graph` then submit
+that graph.
 """
 
 from __future__ import annotations
@@ -38,15 +38,17 @@ _TRAVERSED: Final = (list, set, tuple, dict, Iterator)
 
 
 def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: bool = True, **options: Any) -> Any:
-    """Computes the tasks `keys`, which may be in nested lists. Returns their results in the same form, or without
-    `sync` their futures.
+    """Computes `keys`, which may be in nested lists. Returns their results in the same structure, or futures if not
+    `sync`.
 
-    `optimize_graph` is accepted for Dask's sake, and has no effect.
+    `optimize_graph` is accepted for compatibility with Dask, and ignored.
     """
     if isinstance(dsk, native_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
     lowered = graphs.lower(dsk, keys)
-    futures = graphs.map_keys(lowered.keys, _submit_lowered(client, lowered, options, are_kept=not sync).__getitem__)
+    futures = graphs.map_keys(
+        lowered.keys, _submit_lowered(client, lowered, options, keeps_futures=not sync).__getitem__
+    )
     if not sync:
         return futures
     try:
@@ -61,30 +63,30 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 def compute(
     client: Client, collections: Any, optimize_graph: bool = True, traverse: bool = True, **options: Any
 ) -> Any:
-    """A future of the result of each collection, in the form in which these were given. With `traverse`, a list or dict
-    of collections counts as one. Other values stay."""
+    """Returns a future for each collection's result. With `traverse`, a nested list or dict of collections counts as
+    one collection. Other values are returned unchanged."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return compute(client, [collections], optimize_graph, traverse, **options)[0]
-    given = [delayed(each) if traverse and isinstance(each, _TRAVERSED) else each for each in collections]
-    with native_hooks.rewritten(client, given, options, is_persisted=False) as given:
-        for position, _, futures in _submit_together(client, given, optimize_graph, options, finalize=True):
-            (given[position],) = futures.values()
-    return given
+    values = [delayed(each) if traverse and isinstance(each, _TRAVERSED) else each for each in collections]
+    with native_hooks.rewritten(client, values, options, is_persisted=False) as values:
+        for position, _, futures in _submit_together(client, values, optimize_graph, options, finalize=True):
+            (values[position],) = futures.values()
+    return values
 
 
 def persist(client: Client, collections: Any, optimize_graph: bool = True, **options: Any) -> Any:
-    """Equal collections, whose parts are futures."""
+    """Returns equivalent collections whose partitions are futures."""
     if not isinstance(collections, (list, tuple, set, frozenset)):
         return persist(client, [collections], optimize_graph, **options)[0]
-    with native_hooks.rewritten(client, list(collections), options, is_persisted=True) as given:
-        for position, collection, futures in _submit_together(client, given, optimize_graph, options, finalize=False):
-            given[position] = _rebuild(collection, futures)
-    return given
+    with native_hooks.rewritten(client, list(collections), options, is_persisted=True) as values:
+        for position, collection, futures in _submit_together(client, values, optimize_graph, options, finalize=False):
+            values[position] = _rebuild(collection, futures)
+    return values
 
 
 def _rebuild(collection: Any, futures: dict[Any, Future]) -> Any:
-    """The collection of these futures. It takes their names if it can, so that a graph may also have the collection
-    that had its name before."""
+    """Rebuilds a collection from futures. It adopts their keys if it can, so that it can share a graph with an earlier
+    collection of the same name."""
     rebuild, state = collection.__dask_postpersist__()
     names = {_name_of(key): _name_of(future.key) for key, future in futures.items() if future.key != key}
     if names and graphs.accepts_rename(collection):
@@ -93,7 +95,7 @@ def _rebuild(collection: Any, futures: dict[Any, Future]) -> Any:
 
 
 def follow_futures(collection: Any) -> Any:
-    """A persisted collection under the names that its futures have now. Other values stay."""
+    """Renames a persisted collection to match the current keys of its futures. Other values are returned unchanged."""
     graph = collection.__dask_graph__() if is_dask_collection(collection) else {}
     if graph and all(isinstance(future, Future) for future in graph.values()):
         return _rebuild(collection, dict(graph))
@@ -101,23 +103,28 @@ def follow_futures(collection: Any) -> Any:
 
 
 def _submit_together(
-    client: Client, given: list[Any], optimize_graph: bool, options: Mapping[str, Any], finalize: bool
+    client: Client, values: list[Any], optimize_graph: bool, options: Mapping[str, Any], finalize: bool
 ) -> list[tuple[int, Any, dict[Any, Future]]]:
-    """Submits the collections among these values as one graph, so that their common tasks run once. Returns for each
-    its position, an equal collection, and the futures by their keys: of its result if `finalize`, else of its parts."""
-    positions = [position for position, value in enumerate(given) if is_dask_collection(value)]
-    lowered, collections = graphs.lower_collections([given[it] for it in positions], optimize_graph, finalize)
-    futures = _submit_lowered(client, lowered, options, are_kept=True)
+    """Submits the collections among `values` as one graph, so that shared tasks run once.
+
+    Returns `(position, equivalent collection, futures by key)` for each. The futures are for its final result if
+    `finalize`, and otherwise for its partitions.
+    """
+    positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
+    lowered, collections = graphs.lower_collections([values[it] for it in positions], optimize_graph, finalize)
+    futures = _submit_lowered(client, lowered, options, keeps_futures=True)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 
 
 def _submit_lowered(
-    client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], are_kept: bool
+    client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], keeps_futures: bool
 ) -> dict[Any, Future]:
-    # Once steps are fused, their keys no longer show that the program has named one of them.
-    is_named = not all(map(has_token, lowered.layer_names))
-    return _submit(client, lowered.graph, flatten([lowered.keys]), lowered.annotations, options, are_kept, is_named)
+    # After fusion, the keys no longer show whether the user named a layer.
+    has_named_layer = not all(map(has_token, lowered.layer_names))
+    return _submit(
+        client, lowered.graph, flatten([lowered.keys]), lowered.annotations, options, keeps_futures, has_named_layer
+    )
 
 
 def _submit(
@@ -126,13 +133,12 @@ def _submit(
     keys: Iterable[Any],
     annotations: Mapping[str, Any],
     options: Mapping[str, Any],
-    are_kept: bool,
-    is_named: bool,
+    keeps_futures: bool,
+    has_named_layer: bool,
 ) -> dict[Any, Future]:
-    """Submits what these keys need. Returns their futures. If they `are_kept`, later graphs may have them. If the graph
-    `is_named`, any of its keys may stand for other work at other times."""
+    """Submits the tasks needed for `keys`, and returns their futures. For the two flags, see :class:`TaskGraph`."""
     client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
-    tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, are_kept, is_named)
+    tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
     return submit_graph(tasks, Target(client, is_local=type(client.cluster) is LocalCluster), _RUNNERS)
 
 
@@ -142,7 +148,7 @@ def _run(node: Any, values: Mapping[Any, Any]) -> Any:
 
 
 def _split(node: Any, items: list[Item], values: Mapping[Any, Any]) -> call_format.Parts:
-    """Runs a task of which others take items."""
+    """Runs a task, and splits its result into the items that its dependents select."""
     result = node(values)
     indices = (item if isinstance(item, int) else tuple(slice(*axis) for axis in item) for item in items)
     return call_format.Parts([result[index] for index in indices])

@@ -69,24 +69,24 @@ class Datasets(MutableMapping[str, Any]):
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
             del self[name]
         tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *outputs]
-        self._session.ask("publish", name=name, tasks=[task.number for task in tasks])
+        self._session.rpc("publish", name=name, tasks=[task.number for task in tasks])
 
     def __getitem__(self, name: str) -> Any:
         tasks: list[Task] = []
         # The first response gives the number of outputs, each of which needs a task.
-        while (count := self._ask("data_set", name, tasks=[task.number for task in tasks])) != len(tasks):
+        while (count := self._rpc("data_set", name, tasks=[task.number for task in tasks])) != len(tasks):
             tasks = [self._session.new_task(f"dataset-{name}") for _ in range(count)]
         tasks[0].wait()
         return load_with_futures(tasks[0].fetch().pieces(self._session), tasks, self._client)
 
     def __delitem__(self, name: str) -> None:
-        self._ask("unpublish", name)
+        self._rpc("unpublish", name)
 
-    def _ask(self, question: str, name: str, **details: Any) -> Any:
-        answer = self._session.ask(question, name=name, **details) if isinstance(name, str) else None
-        if answer is None:
+    def _rpc(self, method: str, name: str, **details: Any) -> Any:
+        response = self._session.rpc(method, name=name, **details) if isinstance(name, str) else None
+        if response is None:
             raise KeyError(f"the data set {name!r} was not found: client.list_datasets() has the names")
-        return answer
+        return response
 
     def __contains__(self, name: object) -> bool:
         return name in self._names()
@@ -98,7 +98,7 @@ class Datasets(MutableMapping[str, Any]):
         return len(self._names())
 
     def _names(self) -> list[str]:
-        return [name for name in self._session.ask("data_sets") if not name.startswith(_RESERVED)]
+        return [name for name in self._session.rpc("data_sets") if not name.startswith(_RESERVED)]
 
 
 def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Buffer], list[Task]]:

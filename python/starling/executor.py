@@ -54,15 +54,15 @@ class ClientExecutor(concurrent.futures.Executor):
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
         future = self._client.submit(fn, *args, **{**self._options, **kwargs})
-        standard: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        self._pending.add(standard)
-        standard.add_done_callback(functools.partial(self._on_done, future))
-        future.add_done_callback(functools.partial(_copy_outcome, standard))
-        return standard
+        stdlib_future: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        self._pending.add(stdlib_future)
+        stdlib_future.add_done_callback(functools.partial(self._on_done, future))
+        future.add_done_callback(functools.partial(_copy_outcome, stdlib_future))
+        return stdlib_future
 
-    def _on_done(self, future: Future, standard: concurrent.futures.Future[Any]) -> None:
-        self._pending.discard(standard)
-        if standard.cancelled():
+    def _on_done(self, future: Future, stdlib_future: concurrent.futures.Future[Any]) -> None:
+        self._pending.discard(stdlib_future)
+        if stdlib_future.cancelled():
             self._client.cancel(future, asynchronous=False)
         future.release()
 
@@ -79,19 +79,19 @@ class ClientExecutor(concurrent.futures.Executor):
         self._is_shut_down = True
         pending = self._pending.copy()
         if cancel_futures or not wait:
-            for standard in pending:
-                standard.cancel()
+            for stdlib_future in pending:
+                stdlib_future.cancel()
         if wait:
             concurrent.futures.wait(pending)
 
 
-def _copy_outcome(standard: concurrent.futures.Future[Any], future: Future) -> None:
+def _copy_outcome(stdlib_future: concurrent.futures.Future[Any], future: Future) -> None:
     if future.cancelled():
-        standard.cancel()
-    if standard.set_running_or_notify_cancel():
+        stdlib_future.cancel()
+    if stdlib_future.set_running_or_notify_cancel():
         try:
             result = future._load()
         except BaseException as error:
-            standard.set_exception(error)
+            stdlib_future.set_exception(error)
         else:
-            standard.set_result(result)
+            stdlib_future.set_result(result)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from starling import errors
 from starling._core import event_loop, open_clients
-from starling._core.callbacks import call_when_done, called_back
+from starling._core.callbacks import call_when_done, wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
 from starling._core.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
@@ -24,6 +24,9 @@ from starling._protocol.pinned_results import UnpicklableResultError
 
 if TYPE_CHECKING:
     from starling.client import Client
+
+called_back = wait_for_callback
+"""The name under which earlier releases exported this function."""
 
 
 class Future:
@@ -130,39 +133,39 @@ class Future:
         """
         if self.client.asynchronous:
             return self._when_done_async(self._load, timeout)
-        left = deadline(timeout)
-        self._task.wait(left())
+        time_left = deadline(timeout)
+        self._task.wait(time_left())
         if self._task.failure is not None:
             # Raised here, since every helper call would add a frame to the traceback before the task's own.
             raise self._task.failure.exception()
-        return self._load(left())
+        return self._load(time_left())
 
     def _load(self, timeout: float | None = None) -> Any:
         """The result of a task that is done."""
         return self._task.fetch().load(self._task._session, timeout)
 
-    def _when_done(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
-        """Waits for the task, and returns `answer(remaining_timeout)`, or an awaitable of it for an asynchronous
+    def _when_done(self, get_value: Callable[[float | None], Any], timeout: float | str | None) -> Any:
+        """Waits for the task, and returns `get_value(remaining_timeout)`, or an awaitable of it for an asynchronous
         client."""
         if self.client.asynchronous:
-            return self._when_done_async(answer, timeout)
-        left = deadline(timeout)
-        self._task.wait(left())
-        return answer(left())
+            return self._when_done_async(get_value, timeout)
+        time_left = deadline(timeout)
+        self._task.wait(time_left())
+        return get_value(time_left())
 
-    async def _when_done_async(self, answer: Callable[[float | None], Any], timeout: float | str | None) -> Any:
+    async def _when_done_async(self, get_value: Callable[[float | None], Any], timeout: float | str | None) -> Any:
         import asyncio
 
-        left = deadline(timeout)
+        time_left = deadline(timeout)
         try:
-            await asyncio.wait_for(called_back(self._task.when_done), left())
+            await asyncio.wait_for(wait_for_callback(self._task.when_done), time_left())
         except asyncio.TimeoutError:
             raise TimeoutError(
                 f"{self.key} has not finished in time: it is still running, and can be awaited again"
             ) from None
         if self._task._value is not None or self._task.failure is not None:
-            return answer(left())
-        return await event_loop.in_thread(answer, left())
+            return get_value(time_left())
+        return await event_loop.in_thread(get_value, time_left())
 
     def exception(self, timeout: float | str | None = None) -> BaseException | None:
         """Waits for the task, and returns its exception, or `None` if it succeeded.
@@ -411,18 +414,18 @@ def wait(fs: Any, timeout: float | str | None = None, return_when: str = "ALL_CO
 
 def wait_for(futures: list[Future], timeout: float | str | None, count: int) -> None:
     """Blocks until `count` of the futures are done."""
-    left, ended = deadline(timeout), threading.Event()
-    _notify_when_done(futures, count, ended.set)
-    if futures and not futures[0]._task._session.wait_for(ended, left()):
+    time_left, done = deadline(timeout), threading.Event()
+    _notify_when_done(futures, count, done.set)
+    if futures and not futures[0]._task._session.wait_for(done, time_left()):
         raise _pending_error(futures, timeout)
 
 
 async def _wait_async(futures: list[Future], timeout: float | str | None, count: int) -> DoneAndNotDoneFutures:
     import asyncio
 
-    ended = called_back(functools.partial(_notify_when_done, futures, count))
+    done = wait_for_callback(functools.partial(_notify_when_done, futures, count))
     try:
-        await asyncio.wait_for(ended, seconds(timeout))
+        await asyncio.wait_for(done, seconds(timeout))
     except asyncio.TimeoutError:
         if sum(future.done() for future in futures) < count:
             raise _pending_error(futures, timeout) from None
@@ -513,7 +516,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         # Callbacks that wake the coroutines awaiting the next future.
         self._wakers: deque[Callable[[], None]] = deque()
         self._session: Session | None = None
-        self._left = deadline(timeout)
+        self._time_left = deadline(timeout)
         self._timeout = timeout
         self.with_results = with_results
         self.raise_errors = raise_errors
@@ -530,22 +533,22 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         if not isinstance(getattr(future, "_task", None), Task):
             raise TypeError(f"a {type(future).__qualname__} is not a future: give what client.submit returns")
         self._session = future._task._session
-        pending, ended, lock, wakers = self.futures, self.queue, self.lock, self._wakers
+        pending, completed, lock, wakers = self.futures, self.queue, self.lock, self._wakers
         # The caller may release its future meanwhile.
-        own = Future(future._task, future.client, future.key)
+        private_copy = Future(future._task, future.client, future.key)
 
         def on_done() -> None:
             with lock:
-                count = pending.pop(own, 0)
+                count = pending.pop(private_copy, 0)
                 if count > 1:
-                    pending[own] = count - 1
+                    pending[private_copy] = count - 1
                 if count > 0:
-                    ended.put(future)
+                    completed.put(future)
             _wake_all(wakers)
 
         with lock:
-            pending[own] += 1
-        own._task.when_done(on_done)
+            pending[private_copy] += 1
+        private_copy._task.when_done(on_done)
 
     def update(self, futures: Iterable[Future]) -> None:
         """Adds futures to wait for.
@@ -602,7 +605,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
             assert self._session is not None
             with self._session.waiting():
                 try:
-                    future = self.queue.get(timeout=self._left())
+                    future = self.queue.get(timeout=self._time_left())
                 except queue.Empty:
                     raise self._timeout_error() from None
         return future
@@ -663,7 +666,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
 
         while not self.is_empty() and not self.has_ready():
             try:
-                await asyncio.wait_for(called_back(self._wake_for_next), self._left())
+                await asyncio.wait_for(wait_for_callback(self._wake_for_next), self._time_left())
             except asyncio.TimeoutError:
                 raise self._timeout_error() from None
         if self.is_empty():

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 
 from starling import _os, errors
-from starling._deploy.companion import program
+from starling._deploy.companion import find_binary
 from starling._deploy.program import LOCAL_DIRECTORY
 from starling.cluster import parse_bytes
 
@@ -24,7 +24,7 @@ _REPEATABLE = ("--nthreads", "--memory-limit", "--death-timeout", "--scheduler-t
 def main(arguments: Sequence[str]) -> None:
     """Replaces this process with a node."""
     options, others = _parser().parse_known_args(arguments)
-    command = [program(), *_node_arguments(options), *others]
+    command = [find_binary(), *_node_arguments(options), *others]
     if options.local_directory:
         folder = os.path.abspath(os.path.expanduser(options.local_directory))
         os.makedirs(folder, exist_ok=True)

@@ -1,4 +1,4 @@
-"""A cluster on this machine."""
+"""`LocalCluster`: a cluster on this machine. Its nodes run in the companion, a `starling client` subprocess."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from starling._worker.threads import ThreadHost
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
 
-_WITHOUT_EFFECT: Final = {
+_IGNORED_OPTIONS: Final = {
     "dashboard",
     "dashboard_address",
     "death_timeout",
@@ -146,7 +146,7 @@ class LocalCluster(Cluster):
         self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
         environment = self._preload.environment()
         if self._program is not None:
-            environment |= self._program.environment() | dask_config.for_tasks()
+            environment |= self._program.environment() | dask_config.worker_environment()
         elif env:
             warnings.warn("env has no effect on tasks in threads: set os.environ, or leave out processes", stacklevel=2)
         if local_directory is not None:
@@ -181,9 +181,11 @@ class LocalCluster(Cluster):
     def _start_with_threads(self, arguments: list[str], timeout: float | None) -> Companion:
         self._threads = threads = ThreadHost(self._folder, self._preload)
         try:
-            with threads.companion_socket as its:
-                arguments += ["--threads-fd", str(its.fileno())]
-                self._companion = Companion(arguments, timeout, self._environment, descriptors=[its.fileno()])
+            with threads.companion_socket as companion_socket:
+                arguments += ["--threads-fd", str(companion_socket.fileno())]
+                self._companion = Companion(
+                    arguments, timeout, self._environment, descriptors=[companion_socket.fileno()]
+                )
         except BaseException:
             threads.close()
             raise
@@ -197,7 +199,7 @@ class LocalCluster(Cluster):
         return max(_os.cpu_count() // (self._threads_per_worker or 1), self._first_workers, 1)
 
     def _start_job(self, name: str) -> None:
-        self._companion.session.ask("start_worker", name=name)
+        self._companion.session.rpc("start_worker", name=name)
 
     def _stop_job(self, name: str) -> None:
         """Does nothing: a worker stops once it has retired, or with the companion."""
@@ -219,7 +221,7 @@ class LocalCluster(Cluster):
     def _import_script(self) -> None:
         """Makes the processes import the script now, since its top level may clear a directory that tasks will fill."""
         if (self._program is not None and self._program.script is not None) or self._preload.scripts:
-            self._companion.session.ask("start_processes")
+            self._companion.session.rpc("start_processes")
 
     @awaitable
     def close(self, timeout: float | None = None) -> None:
@@ -238,9 +240,9 @@ class LocalCluster(Cluster):
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def _check_options(others: dict[str, Any], of_scheduler: Iterable[str]) -> None:
+def _check_options(others: dict[str, Any], unknown_scheduler_options: Iterable[str]) -> None:
     given = {name for name, value in connecting.cluster_options(others).items() if value or name not in _ONLY_EMPTY}
-    if unknown := sorted({*(given - _WITHOUT_EFFECT), *of_scheduler}):
+    if unknown := sorted({*(given - _IGNORED_OPTIONS), *unknown_scheduler_options}):
         raise TypeError(
             f"a local cluster has no option {', '.join(unknown)}: help(LocalCluster) lists its options; start "
             "`starling` for a cluster with others"

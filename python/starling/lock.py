@@ -15,8 +15,8 @@ from starling._core import open_clients
 from starling._core.durations import seconds
 from starling._core.event_loop import in_thread
 from starling._core.lazy_exports import lazy_exports
-from starling._core.questions import ask, is_awaited
-from starling._core.session import Question
+from starling._core.rpc import ask, is_awaited
+from starling._core.session import RpcRequest
 from starling._protocol import wire
 
 if TYPE_CHECKING:
@@ -32,26 +32,26 @@ _PROCESS_SECONDS: Final = 5.0
 """The additional time for which it keeps its process to itself. It may hold a process-local lock that the next task
 would take after ours. Sharing the process is needed only if the holder waits for queued tasks."""
 
-_long_waits: set[Question] = set()
+_long_waits: set[RpcRequest] = set()
 """The lock requests of this process's tasks that have waited longer than that."""
 
 
-def _wait_for_lease(question: Question) -> Any:
+def _wait_for_lease(request: RpcRequest) -> Any:
     """Sends the request and waits. A blocked task yields in stages: first its slot, and then its process."""
-    session = question.ask()._session
+    session = request.send()._session
     stages = (None, _SLOT_SECONDS), (wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS, _PROCESS_SECONDS)
-    if _long_waits or not any(session.wait_for(question.arrived, seconds, flags) for flags, seconds in stages):
-        _long_waits.add(question)
+    if _long_waits or not any(session.wait_for(request.arrived, seconds, flags) for flags, seconds in stages):
+        _long_waits.add(request)
         try:
-            session.wait_for(question.arrived, None, wire.NOT_FOR_TASKS)
+            session.wait_for(request.arrived, None, wire.NOT_FOR_TASKS)
         finally:
-            _long_waits.discard(question)
-    return question.result()
+            _long_waits.discard(request)
+    return request.result()
 
 
-def _wait_in_slot(question: Question) -> Any:
+def _wait_in_slot(request: RpcRequest) -> Any:
     """Sends the request and waits, without yielding the task's slot."""
-    return question.answer(flags=None)
+    return request.send_and_wait(flags=None)
 
 
 class _Leased:
@@ -67,14 +67,14 @@ class _Leased:
         # The thread that has acquired it last.
         self._thread = 0
 
-    def _own_client(self) -> Client:
+    def _resolved_client(self) -> Client:
         self._client = self._client or open_clients.get()
         return self._client
 
     def _acquire(self, limit: float | None) -> bool:
-        client = self._own_client()
-        question = Question(client._session, "acquire", {"name": self.name, "wait": limit, "leases": self._leases})
-        return ask(client, question, self._record_lease, self._release_late_lease, self._wait)
+        client = self._resolved_client()
+        request = RpcRequest(client._session, "acquire", {"name": self.name, "wait": limit, "leases": self._leases})
+        return ask(client, request, self._record_lease, self._release_late_lease, self._wait)
 
     def _record_lease(self, token: int | None) -> bool:
         if token is not None:
@@ -85,25 +85,25 @@ class _Leased:
     def _release_late_lease(self, token: int) -> None:
         assert self._client is not None
         with contextlib.suppress(errors.ClusterLost):
-            Question(self._client._session, "release", {"name": self.name, "token": token}).ask()
+            RpcRequest(self._client._session, "release", {"name": self.name, "token": token}).send()
 
     def release(self) -> None:
         """Releases the lock, or one lease of the semaphore. Raises `RuntimeError` if this object holds none."""
         if not self._tokens or self._client is None:
             raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
-        question = Question(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
-        return ask(self._client, question, lambda _: None, wait=_wait_in_slot)
+        request = RpcRequest(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
+        return ask(self._client, request, lambda _: None, wait=_wait_in_slot)
 
     def get_value(self) -> int:
         """Returns the number of leases currently held across the cluster."""
-        client = self._own_client()
-        question = Question(client._session, "holders", {"name": self.name, "leases": self._leases})
-        return ask(client, question, int, wait=_wait_in_slot)
+        client = self._resolved_client()
+        request = RpcRequest(client._session, "holders", {"name": self.name, "leases": self._leases})
+        return ask(client, request, int, wait=_wait_in_slot)
 
     def close(self) -> Any:
         """Releases all leases held by this object. The cluster keeps no state for a lock or semaphore without
         holders."""
-        return in_thread(self._release_all) if is_awaited(self._own_client()) else self._release_all()
+        return in_thread(self._release_all) if is_awaited(self._resolved_client()) else self._release_all()
 
     def _release_all(self) -> None:
         while self._tokens:
@@ -118,13 +118,13 @@ class _Leased:
         return self
 
     def __enter__(self: _Self) -> _Self:
-        if is_awaited(self._own_client()):
+        if is_awaited(self._resolved_client()):
             raise TypeError(f"the client of the {type(self).__name__.lower()} is asynchronous: write `async with`")
         self.acquire()
         return self
 
     async def __aenter__(self: _Self) -> _Self:
-        if not is_awaited(self._own_client()):
+        if not is_awaited(self._resolved_client()):
             raise TypeError(f"the client of the {type(self).__name__.lower()} is not asynchronous: write `with`")
         await self.acquire()  # type: ignore[misc]
         return self
@@ -175,7 +175,7 @@ class Lock(_Leased):
         timeout
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
-        if self._tokens and self._thread == threading.get_ident() and not is_awaited(self._own_client()):
+        if self._tokens and self._thread == threading.get_ident() and not is_awaited(self._resolved_client()):
             raise RuntimeError(f"the lock {self.name} is held already: release it first")
         return self._acquire(seconds(timeout) if blocking else 0.0)
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from starling._core import open_clients
 from starling._core.durations import deadline
-from starling._core.questions import is_awaited
+from starling._core.rpc import is_awaited
 from starling.client import Client as Client
 from starling.client import get_client as get_client
 from starling.lock import Lock
@@ -69,13 +69,13 @@ class MultiLock:
         locks = [Lock(f"multi-lock/{name}", self.client) for name in names]
         return self._run(self._acquire, locks, num_locks or len(locks), deadline(timeout if blocking else 0))
 
-    async def _acquire(self, locks: list[Any], count: int, left: Callable[[], float | None]) -> bool:
+    async def _acquire(self, locks: list[Any], count: int, time_left: Callable[[], float | None]) -> bool:
         import asyncio
 
         # Locks are always acquired in sorted order, and a caller that needs only some never blocks on one.
-        wait = left if count == len(locks) else lambda: 0.0
+        wait = time_left if count == len(locks) else lambda: 0.0
         while not await _acquire_some(locks, count, wait):
-            if left() == 0:
+            if time_left() == 0:
                 return False
             await asyncio.sleep(random.SystemRandom().uniform(*_RETRY_SECONDS))
         self._held = locks

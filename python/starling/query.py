@@ -111,14 +111,14 @@ class Query:
         """
         import pyarrow
 
-        left = deadline(timeout)
+        time_left = deadline(timeout)
         while isinstance(rows := self._advance(is_wanted=True), Task):
-            if (table := receive_rows(rows, left())) is not None:
+            if (table := receive_rows(rows, time_left())) is not None:
                 return table
         for future in rows:
-            future._task.wait(left())
+            future._task.wait(time_left())
         fetches = [future._task.fetch() for future in rows]
-        return pyarrow.concat_tables(fetch.load(self._client._session, left()) for fetch in fetches)
+        return pyarrow.concat_tables(fetch.load(self._client._session, time_left()) for fetch in fetches)
 
     def to_dask(self, **options: Any) -> dask.dataframe.DataFrame:
         """Waits for the query, and returns the result as a Dask DataFrame.

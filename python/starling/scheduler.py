@@ -84,7 +84,7 @@ class Scheduler:
     def workers(self) -> dict[str, Any]:
         """The workers by their addresses, with the entries of :meth:`identity` as attributes."""
         workers = self.identity()["workers"]
-        return {address: types.SimpleNamespace(**{**its, "address": address}) for address, its in workers.items()}
+        return {address: types.SimpleNamespace(**{**info, "address": address}) for address, info in workers.items()}
 
     def log_event(self, topic: str | Collection[str], msg: Any) -> None:
         """Adds an event to a topic.
@@ -135,7 +135,7 @@ class Scheduler:
         """
         if name not in self.plugins and name not in self._registered:
             raise no_plugin(name)
-        self._store({its: pickled for its, pickled in self._registered.items() if its != name})
+        self._store({other_name: pickled for other_name, pickled in self._registered.items() if other_name != name})
         self.plugins.pop(name, None)
         self._update_observer()
 

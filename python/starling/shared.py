@@ -14,8 +14,8 @@ from starling._core import event_loop, open_clients
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
 from starling._core.lazy_exports import lazy_exports
-from starling._core.questions import ask, is_awaited
-from starling._core.session import Question
+from starling._core.rpc import ask, is_awaited
+from starling._core.session import RpcRequest
 
 if TYPE_CHECKING:
     from starling.client import Client as Client
@@ -44,33 +44,33 @@ class _Shared:
         self._client = self._client or open_clients.get()
         return self._client
 
-    def _ask(
+    def _rpc(
         self,
-        request: str,
-        then: Callable[[Any], _T],
-        on_late_answer: Callable[[Any], None] = lambda answer: None,
+        operation: str,
+        on_response: Callable[[Any], _T],
+        on_late_response: Callable[[Any], None] = lambda response: None,
         **details: Any,
     ) -> _T:
-        return ask(self._resolved_client(), self._question(request, **details), then, on_late_answer)
+        return ask(self._resolved_client(), self._make_request(operation, **details), on_response, on_late_response)
 
-    def _question(self, request: str, **details: Any) -> Question:
+    def _make_request(self, operation: str, **details: Any) -> RpcRequest:
         session = self._resolved_client()._session
-        return Question(session, "shared", {"request": {request: {"name": self.name, **details}}})
+        return RpcRequest(session, "shared", {"request": {operation: {"name": self.name, **details}}})
 
     def _store(
-        self, value: Any, make_question: Callable[[str], Question], then: Callable[[Any], None], may_wait: bool
+        self, value: Any, make_request: Callable[[str], RpcRequest], on_response: Callable[[Any], None], may_wait: bool
     ) -> None:
         """Sends a value. If the cluster rejects it, its futures are released."""
         client = self._resolved_client()
 
         def send() -> Any:
             text = _shared_values.dump(value, client._session)
-            question = make_question(text).if_refused(
+            request = make_request(text).if_refused(
                 lambda: _shared_values.unlink_later(text, client._session), len(text) > _TEXT_BYTES_MAX
             )
             # A cancelled write may still have taken effect.
-            question.runs_to_end = _shared_values.has_futures(text) and not may_wait
-            return ask(client, question, then)
+            request.runs_to_completion = _shared_values.has_futures(text) and not may_wait
+            return ask(client, request, on_response)
 
         async def send_when_awaited() -> None:
             await send()
@@ -94,17 +94,17 @@ def _milliseconds(timeout: float | str | None) -> int | None:
     return None if limit is None else max(0, round(limit * 1000))
 
 
-def _ignore_answer(answer: object) -> None:
+def _ignore_response(response: object) -> None:
     return None
 
 
-def _or_timeout(then: Callable[[Any], _T], timeout_message: str) -> Callable[[Any], _T]:
-    """Wraps `then`, so that an empty response raises `TimeoutError` with this message."""
+def _or_timeout(on_response: Callable[[Any], _T], timeout_message: str) -> Callable[[Any], _T]:
+    """Wraps `on_response`, so that an empty response raises `TimeoutError` with this message."""
 
-    def take(answer: Any) -> _T:
-        if answer is None:
+    def take(response: Any) -> _T:
+        if response is None:
             raise TimeoutError(timeout_message)
-        return then(answer)
+        return on_response(response)
 
     return take
 
@@ -132,11 +132,11 @@ class Event(_Shared):
 
     def set(self) -> None:
         """Sets the event, and wakes all waiters."""
-        return self._ask("set_event", _ignore_answer)
+        return self._rpc("set_event", _ignore_response)
 
     def clear(self) -> None:
         """Clears the event, so that it can be waited for again."""
-        return self._ask("clear_event", _ignore_answer)
+        return self._rpc("clear_event", _ignore_response)
 
     def is_set(self) -> bool:
         """True if the event is set."""
@@ -150,7 +150,7 @@ class Event(_Shared):
         timeout
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
-        return self._ask("await_event", bool, wait_ms=_milliseconds(timeout))
+        return self._rpc("await_event", bool, wait_ms=_milliseconds(timeout))
 
 
 class Variable(_Shared):
@@ -182,10 +182,10 @@ class Variable(_Shared):
         timeout
             Accepted for compatibility with Dask, and ignored.
         """
-        return self._store(value, self._replacement, _ignore_answer, may_wait=False)
+        return self._store(value, self._replacement, _ignore_response, may_wait=False)
 
-    def _replacement(self, text: str | None) -> Question:
-        return Question(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
+    def _replacement(self, text: str | None) -> RpcRequest:
+        return RpcRequest(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits until there is a value and returns it, or raises `TimeoutError`.
@@ -196,9 +196,9 @@ class Variable(_Shared):
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
 
-        def read(then: Callable[[str], Any]) -> Any:
+        def read(on_response: Callable[[str], Any]) -> Any:
             timeout_message = f"the variable {self.name} has had no value for {timeout} s"
-            return self._ask("get_variable", _or_timeout(then, timeout_message), wait_ms=_milliseconds(timeout))
+            return self._rpc("get_variable", _or_timeout(on_response, timeout_message), wait_ms=_milliseconds(timeout))
 
         def load(text: str) -> Any:
             try:
@@ -214,7 +214,7 @@ class Variable(_Shared):
 
     def delete(self) -> None:
         """Removes the value."""
-        return ask(self._resolved_client(), self._replacement(None), _ignore_answer)
+        return ask(self._resolved_client(), self._replacement(None), _ignore_response)
 
 
 class Queue(_Shared):
@@ -255,8 +255,8 @@ class Queue(_Shared):
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
         limits = {"maxsize": self.maxsize, "wait_ms": _milliseconds(timeout)}
-        check = _or_timeout(_ignore_answer, f"the queue {self.name} has been full for {timeout} s")
-        return self._store(value, lambda text: self._question("put", value=text, **limits), check, self.maxsize > 0)
+        check = _or_timeout(_ignore_response, f"the queue {self.name} has been full for {timeout} s")
+        return self._store(value, lambda text: self._make_request("put", value=text, **limits), check, self.maxsize > 0)
 
     def get(self, timeout: float | str | None = None, batch: bool | int = False) -> Any:
         """Waits for a value, and removes and returns it. Raises `TimeoutError` if none arrives in time.
@@ -279,14 +279,14 @@ class Queue(_Shared):
                 else self._resolved_client().sync(self._get_batch, batch, asynchronous=False)
             )
         load = _or_timeout(self._load, f"the queue {self.name} has been empty for {timeout} s")
-        return self._ask("get", load, self._requeue, wait_ms=_milliseconds(timeout))
+        return self._rpc("get", load, self._requeue, wait_ms=_milliseconds(timeout))
 
     async def _get_batch(self, size: bool | int) -> list[Any]:
         texts: list[str] = []
         count, wait_ms = (await cast(Any, self.qsize()), 0) if size is True else (size, None)
         try:
             while len(texts) < count and (
-                text := await self._ask("get", lambda it: it, self._requeue, wait_ms=wait_ms)
+                text := await self._rpc("get", lambda it: it, self._requeue, wait_ms=wait_ms)
             ):
                 texts.append(text)
         except BaseException:
@@ -317,11 +317,11 @@ class Queue(_Shared):
             _shared_values.unlink(text, self._resolved_client()._session)
 
     def _requeue(self, text: str) -> None:
-        self._question("put", value=text, maxsize=0, wait_ms=None).ask()
+        self._make_request("put", value=text, maxsize=0, wait_ms=None).send()
 
     def qsize(self) -> int:
         """The number of values in the queue."""
-        return self._ask("length", int)
+        return self._rpc("length", int)
 
     def close(self) -> None:
         """Accepted for compatibility with Dask, and ignored: a queue exists as long as it has values."""

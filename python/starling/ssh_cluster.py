@@ -122,13 +122,13 @@ class SSHCluster(Cluster):
         self._start_workers(timeout)
 
     def _start_workers(self, timeout: float | str | None) -> None:
-        left = deadline(timeout)
+        time_left = deadline(timeout)
         try:
             self.scale(jobs=self._jobs_max)
             while not self._has_all_workers():
                 if self._failure is not None:
                     raise RuntimeError(self._failure)
-                if left() == 0:
+                if time_left() == 0:
                     pending = [self._nodes.get(job.name, []) for job in self.workers.values() if not job.addresses]
                     details = [node.describe("has not joined") for nodes in pending for node in nodes]
                     raise TimeoutError("\n".join([f"not all workers have started after {timeout}", *details]))
@@ -172,7 +172,7 @@ class SSHCluster(Cluster):
         self._nodes[name] = neighbours[-count:]
 
     def _read_secret(self) -> str:
-        """The current secret. The companion replaces the file after a rotation."""
+        """Reads the current secret. The `starling client` subprocess replaces the file after a rotation."""
         return Path(self.secret_file).read_text().strip()
 
     def _stop_job(self, name: str) -> None:
@@ -225,8 +225,8 @@ def _external_addresses(node: RemoteNode) -> list[tuple[str, int]]:
 
 def _reachable_address(scheduler: RemoteNode) -> str:
     """The address by which this machine reaches the scheduler. Behind NAT, that is none of the scheduler's own."""
-    own = _external_addresses(scheduler)
-    candidates = [(scheduler.host.real_name(), own[0][1]), *own]
+    addresses = _external_addresses(scheduler)
+    candidates = [(scheduler.host.real_name(), addresses[0][1]), *addresses]
     for candidate in candidates:
         with contextlib.suppress(OSError), socket.create_connection(candidate, _CONNECT_SECONDS) as connection:
             return _address(connection.getpeername()[:2])

@@ -48,6 +48,7 @@ def find_program() -> str:
 
 @pytest.fixture(scope="session")
 def program() -> str:
+    """The path of the `starling` binary."""
     return find_program()
 
 
@@ -60,7 +61,7 @@ def client() -> Iterator[Client]:
 
 @pytest.fixture
 def sql(client: Client) -> Session:
-    """The client, for queries over one table."""
+    """A `sql_session.Session` on the module's client."""
     return Session(client)
 
 

@@ -15,7 +15,7 @@ import pytest
 from starling import Client
 
 # Known failures, grouped by reason. A test name that occurs in several modules is qualified by its module or package.
-KNOWN = {
+KNOWN_FAILURES = {
     "looks into the process of the tasks": (
         "test_bag_with_single_callable",
         "test_callable_obj",
@@ -120,8 +120,8 @@ KNOWN = {
         "test_temporary_directory",
     ),
 }
-# Dask strictly expects these to fail with the method `disk`, which runs as tasks here.
-PASSING_HERE = (
+# Strict xfails of Dask's `disk` shuffle. They pass here, since that method is replaced by `tasks`.
+XFAILS_THAT_PASS = (
     "test_groupby_reduction_split[disk-first-split_out]",
     "test_groupby_reduction_split[disk-last-split_out]",
 )
@@ -140,20 +140,20 @@ def _scheduler() -> Any:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "known_failure: is listed in KNOWN")
+    config.addinivalue_line("markers", "known_failure: is listed in KNOWN_FAILURES")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> None:
-    """Dask's tests announce their failure by calling the fixture `xfail`."""
-    if pyfuncitem.name in PASSING_HERE:
+    """Disables the `xfail` fixture, through which those tests declare their expected failure."""
+    if pyfuncitem.name in XFAILS_THAT_PASS:
         pyfuncitem.funcargs["xfail"] = lambda **_: None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Marks the known failures, and skips the tests that reach other hosts."""
-    reasons = {name: reason for reason, names in KNOWN.items() for name in names}
+    reasons = {name: reason for reason, names in KNOWN_FAILURES.items() for name in names}
     for item in items:
         if item.get_closest_marker("network"):
             item.add_marker(pytest.mark.skip(reason="reaches another host"))

@@ -64,7 +64,7 @@ QUICK = (
 )
 
 FRAMES = "dask.dataframe.dask_expr.tests"
-# The tests, and the least number of their computations that must use the engine.
+# The test modules, and the minimum number of their computations that must run on the engine.
 NATIVE = [f"{FRAMES}.test_{name}" for name in ("collection", "groupby", "merge", "reductions", "shuffle")], 500
 NATIVE_QUICK = [f"{FRAMES}.test_reductions", f"{FRAMES}.test_merge::test_merge"], 110
 
@@ -72,32 +72,32 @@ NATIVE_QUICK = [f"{FRAMES}.test_reductions", f"{FRAMES}.test_merge::test_merge"]
 def main() -> int:
     """Returns pytest's exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument("--quick", action="store_const", dest="tests", const=QUICK, default=SELECTION)
-    which.add_argument("--all", action="store_const", dest="tests", const=ALL)
-    which.add_argument("--client", type=Path, metavar="FOLDER")
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--quick", action="store_const", dest="tests", const=QUICK, default=SELECTION)
+    modes.add_argument("--all", action="store_const", dest="tests", const=ALL)
+    modes.add_argument("--client", type=Path, metavar="FOLDER")
     parser.add_argument("--native", action="store_true")
-    given, options = parser.parse_known_args()
-    if given.native:
-        given.tests, floor = NATIVE_QUICK if given.tests is QUICK else NATIVE
+    arguments, options = parser.parse_known_args()
+    if arguments.native:
+        arguments.tests, floor = NATIVE_QUICK if arguments.tests is QUICK else NATIVE
         options = ["-p", "native_plugin", f"--native-floor={floor}", *options]
     folder = Path(__file__).parent
     paths = [str(folder), str(folder.parent), os.environ.get("PYTHONPATH", "")]
-    if given.client is None:
-        chosen = ["-p", "dask_plugin", "--pyargs", *given.tests]
+    if arguments.client is None:
+        selection = ["-p", "dask_plugin", "--pyargs", *arguments.tests]
     else:
-        tests = given.client.resolve() / "distributed" / "tests"
+        tests = arguments.client.resolve() / "distributed" / "tests"
         if not tests.is_dir():
             parser.error(f"{tests} is missing: give a folder with the sources of `distributed`")
         # The tests belong to the package beside them. Its settings for pytest need further packages.
-        paths.insert(0, str(given.client.resolve()))
-        chosen = ["-p", "distributed_plugin", "--noconftest", "-c", os.devnull, "--rootdir", str(tests)]
-        chosen += ["-W", "ignore::pytest.PytestUnknownMarkWarning"]
-        chosen += [str(tests / f"{name}.py") for name in CLIENT]
+        paths.insert(0, str(arguments.client.resolve()))
+        selection = ["-p", "distributed_plugin", "--noconftest", "-c", os.devnull, "--rootdir", str(tests)]
+        selection += ["-W", "ignore::pytest.PytestUnknownMarkWarning"]
+        selection += [str(tests / f"{name}.py") for name in CLIENT]
     # Dask's tests are small, so more threads per array would only cause contention.
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
-    # Long tracebacks print arguments, and a test that is known to fail has an array whose memory it has closed.
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *chosen, *options]
+    # Long tracebacks print arguments, and one known failure has an array whose memory map is already closed.
+    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", *selection, *options]
     command += ["-p", "skips_plugin", "--skips-need=upstream-suite"]
     return subprocess.run(command, env=environment).returncode
 

@@ -19,7 +19,7 @@ from starling._distributed import NAMES, resolve
 _NAMES = {name.partition(".")[2]: resolve(name) for name in NAMES if name.rpartition(".")[0] == "distributed"}
 
 # Excluded tests, grouped by reason.
-LEFT_OUT = {
+EXCLUDED = {
     "the name of a data set is a string": (
         "test_publish::test_datasets_delitem",
         "test_publish::test_datasets_getitem",
@@ -69,7 +69,7 @@ LEFT_OUT = {
 
 @pytest.fixture
 def client() -> Iterator[Client]:
-    """A client of a new cluster with two workers, whose processes run."""
+    """A client of a new two-worker cluster, whose worker processes have started."""
     with Client(n_workers=2, threads_per_worker=1) as client:
         client.run(int)
         yield client
@@ -84,40 +84,40 @@ def c(client: Client) -> Client:
 def pytest_collectstart(collector: pytest.Collector) -> None:
     """Patches a test module before its fixtures are collected."""
     if isinstance(collector, pytest.Module):
-        _change(collector.obj)
+        _patch_module(collector.obj)
 
 
-def _is_theirs(value: object) -> bool:
+def _is_from_distributed(value: object) -> bool:
     return str(getattr(value, "__module__", "")).startswith("distributed")
 
 
-def _change(module: types.ModuleType) -> None:
+def _patch_module(module: types.ModuleType) -> None:
     names: dict[str, Any] = vars(module)
     for name in ("c", "client"):
         names.pop(name, None)
-    names.update({name: ours for name, ours in _NAMES.items() if _is_theirs(names.get(name))})
+    names.update({name: replacement for name, replacement in _NAMES.items() if _is_from_distributed(names.get(name))})
     if "time" in names and not isinstance(names["time"], types.ModuleType):
         names["time"] = time.time
     for name, value in names.items():
         is_helper = isinstance(value, types.FunctionType) and not name.startswith("test_")
-        if is_helper and (_is_theirs(value) or value.__module__ == module.__name__):
+        if is_helper and (_is_from_distributed(value) or value.__module__ == module.__name__):
             # Workers cannot import the module, so it is pickled by value.
             value.__module__ = "__main__"
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Deselects the tests that need more than a client, and those listed above."""
-    left_out = {name for names in LEFT_OUT.values() for name in names}
-    chosen = []
+    excluded = {name for names in EXCLUDED.values() for name in names}
+    selected = []
     for item in items:
         module, name = item.path.stem, getattr(item, "originalname", item.name)
-        given = set(getattr(item, "fixturenames", ())) - set(getattr(getattr(item, "callspec", None), "params", ()))
-        needs_a_client_only = given in ({"client"}, {"c", "client"})
-        if needs_a_client_only and f"{module}::{name}" not in left_out:
-            chosen.append(item)
+        fixtures = set(getattr(item, "fixturenames", ())) - set(getattr(getattr(item, "callspec", None), "params", ()))
+        needs_a_client_only = fixtures in ({"client"}, {"c", "client"})
+        if needs_a_client_only and f"{module}::{name}" not in excluded:
+            selected.append(item)
             parameters = getattr(getattr(item, "callspec", None), "params", {})
             parameters.update(
-                {name: _NAMES[name] for name in parameters.keys() & _NAMES if _is_theirs(parameters[name])}
+                {name: _NAMES[name] for name in parameters.keys() & _NAMES if _is_from_distributed(parameters[name])}
             )
-    config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
-    items[:] = chosen
+    config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+    items[:] = selected

@@ -17,72 +17,74 @@ class Difference(NamedTuple):
 
 
 def single_precision() -> Any:
-    """A context for programs that compute with `float32`."""
+    """A context manager that loosens the tolerance, for programs that compute with `float32`."""
     return mock.patch.dict(TOLERANCES, float64=TOLERANCES["float32"])
 
 
-def difference_in_any_order(found: Any, expected: Any) -> str | None:
-    """None if values, dtypes and names agree. The order of rows and unnamed labels do not count."""
+def difference_in_any_order(actual: Any, expected: Any) -> str | None:
+    """Describes the first difference in values, dtypes or names, ignoring row order and unnamed indexes. None if
+    equal."""
     if not isinstance(expected, CONTAINERS):
-        return difference_in_any_order(pd.Series([found]), pd.Series([expected]))
-    if type(found) is not type(expected):
-        return f"a {type(found).__name__} instead of a {type(expected).__name__}"
-    return _frame_difference(_sorted_rows(found), _sorted_rows(expected))
+        return difference_in_any_order(pd.Series([actual]), pd.Series([expected]))
+    if type(actual) is not type(expected):
+        return f"a {type(actual).__name__} instead of a {type(expected).__name__}"
+    return _frame_difference(_sorted_rows(actual), _sorted_rows(expected))
 
 
-def strict_difference(found: Any, expected: Any) -> Difference | None:
-    """None if values, dtypes, names, labels and order agree. A list holds partitions, and a dict named results."""
+def strict_difference(actual: Any, expected: Any) -> Difference | None:
+    """Describes the first difference in values, dtypes, names, labels or order. Lists hold partitions, and dicts named
+    results."""
     if isinstance(expected, dict):
-        if list(found) != list(expected):
-            return Difference("partitions", f"{list(found)} instead of {list(expected)}")
+        if list(actual) != list(expected):
+            return Difference("partitions", f"{list(actual)} instead of {list(expected)}")
         for name in expected:
-            if problem := strict_difference(found[name], expected[name]):
+            if problem := strict_difference(actual[name], expected[name]):
                 return Difference(problem.kind, f"{name}: {problem.details}")
         return None
     if isinstance(expected, list):
-        sizes, expected_sizes = list(map(len, found)), list(map(len, expected))
+        sizes, expected_sizes = list(map(len, actual)), list(map(len, expected))
         if sizes != expected_sizes:
             return Difference("partitions", f"{sizes} rows instead of {expected_sizes}")
-        return strict_difference(dict(enumerate(found)), dict(enumerate(expected)))
+        return strict_difference(dict(enumerate(actual)), dict(enumerate(expected)))
     if not isinstance(expected, CONTAINERS):
-        return strict_difference(pd.Series([found]), pd.Series([expected]))
-    if type(found) is not type(expected):
-        return Difference("dtypes", f"a {type(found).__name__} instead of a {type(expected).__name__}")
-    if _names(found) != _names(expected):
-        return Difference("names", f"{_names(found)} instead of {_names(expected)}")
-    return _row_difference(_as_frame(found), _as_frame(expected))
+        return strict_difference(pd.Series([actual]), pd.Series([expected]))
+    if type(actual) is not type(expected):
+        return Difference("dtypes", f"a {type(actual).__name__} instead of a {type(expected).__name__}")
+    if _names(actual) != _names(expected):
+        return Difference("names", f"{_names(actual)} instead of {_names(expected)}")
+    return _row_difference(_as_frame(actual), _as_frame(expected))
 
 
-def difference_from_pandas(found: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:
+def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:
     """Like `difference_in_any_order`, but allows for what Dask does not promise."""
-    if not has_column_order and expected.ndim == 2 and set(found) == set(expected):
-        expected = expected[list(found)]
+    if not has_column_order and expected.ndim == 2 and set(actual) == set(expected):
+        expected = expected[list(actual)]
     if TOLERANCES["float64"] == TOLERANCES["float32"]:
         # Dask's mean of `float32` is a double.
-        found, expected = _with_floats(found, "float32"), _with_floats(expected, "float32")
+        actual, expected = _with_floats(actual, "float32"), _with_floats(expected, "float32")
     if has_late_blanks:
         # Integers stay integers if a filter drops the rows with blanks before the engine looks at them.
-        found, expected = _with_floats(found, "int64"), _with_floats(expected, "int64")
-    return difference_in_any_order(found, expected)
+        actual, expected = _with_floats(actual, "int64"), _with_floats(expected, "int64")
+    return difference_in_any_order(actual, expected)
 
 
-def _row_difference(found: pd.DataFrame, expected: pd.DataFrame) -> Difference | None:
-    left, right = (it.reset_index(allow_duplicates=True) for it in (found, expected))
+def _row_difference(actual: pd.DataFrame, expected: pd.DataFrame) -> Difference | None:
+    left, right = (it.reset_index(allow_duplicates=True) for it in (actual, expected))
     if not (details := _frame_difference(left, right)):
         return None
     if len(left) != len(right):
         return Difference("rows", f"{len(left)} rows instead of {len(right)}")
     if list(left.dtypes) != list(right.dtypes):
         return Difference("dtypes", details)
-    if difference_in_any_order(found, expected):
+    if difference_in_any_order(actual, expected):
         return Difference("rows", details)
-    has_same_order = not _frame_difference(found.reset_index(drop=True), expected.reset_index(drop=True))
+    has_same_order = not _frame_difference(actual.reset_index(drop=True), expected.reset_index(drop=True))
     kind = "labels" if has_same_order and expected.index.names == [None] else "order"
     return Difference(kind, _first_unequal_row(left, right) or details)
 
 
-def _first_unequal_row(found: pd.DataFrame, expected: pd.DataFrame) -> str | None:
-    rows = [[str(row) for row in it.round(6).itertuples(index=False, name=None)] for it in (found, expected)]
+def _first_unequal_row(actual: pd.DataFrame, expected: pd.DataFrame) -> str | None:
+    rows = [[str(row) for row in it.round(6).itertuples(index=False, name=None)] for it in (actual, expected)]
     pairs = enumerate(zip(*rows, strict=True))
     return next((f"row {at} is {left} instead of {right}" for at, (left, right) in pairs if left != right), None)
 
@@ -115,9 +117,9 @@ def _as_frame(data: Any) -> pd.DataFrame:
 
 def _sorted_rows(data: Any) -> pd.DataFrame:
     frame = _as_frame(data)
-    is_accidental = list(frame.index.names) == [None] and frame.index.dtype.kind == "i"
-    frame = frame.reset_index(drop=is_accidental, allow_duplicates=True)
-    # Floats come last and are rounded, so that their last digits do not decide.
+    has_default_index = list(frame.index.names) == [None] and frame.index.dtype.kind == "i"
+    frame = frame.reset_index(drop=has_default_index, allow_duplicates=True)
+    # Floats are the least significant sort keys, and are rounded so that their last digits do not affect the order.
     columns = sorted((column for _, column in frame.items()), key=lambda column: str(column.dtype) not in TOLERANCES)
     keys = [_sort_key(column) for column in columns]
     return frame.iloc[np.lexsort(keys)].reset_index(drop=True) if keys else frame
@@ -137,10 +139,10 @@ def _with_floats(data: Any, dtype: str) -> Any:
     return frame.astype(dict.fromkeys(frame.select_dtypes(dtype), float))
 
 
-def misalignment(found: Any, expected: Any) -> str | None:
-    """Equal keys may still fail to find each other, if two indexes code a missing value differently."""
+def misalignment(actual: Any, expected: Any) -> str | None:
+    """Checks that two `MultiIndex`es align. Equal keys may not, if the indexes encode a missing value differently."""
     if not isinstance(getattr(expected, "index", None), pd.MultiIndex):
         return None
-    # pandas does not look the keys up if both have them in the same order.
-    aligned = pd.Series(1, found.index) + pd.Series(1, expected.index[::-1])
+    # Reverse one side, since pandas skips alignment for identically ordered keys.
+    aligned = pd.Series(1, actual.index) + pd.Series(1, expected.index[::-1])
     return f"{aligned.isna().sum()} groups do not align with those of pandas" if aligned.hasnans else None

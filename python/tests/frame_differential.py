@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import dask
 from dask.dataframe.dask_expr._shuffle import divisions_lru
 from frame_comparison import difference_from_pandas, misalignment, single_precision, strict_difference
-from frame_observations import STEPS, Context, Observation, Seen, choose_observations, compute
+from frame_observations import COMPUTING_LINES, Context, Observation, Observed, choose_observations, compute
 from frame_programs import PANDAS, Generator, Program, evaluate
 from frame_sources import Sources, make_layouts, make_sources
 
@@ -44,7 +44,7 @@ SMALL_SOURCES = [
 ]
 LARGE_SOURCES = [*["padded"] * 5, "padded_many"]
 OUTCOMES = ["WRONG", "Dask differs", "fell back", "native", "declined", "refused by Dask"]
-"""A program counts as the first of these that one of its observations has."""
+"""In order of precedence: a program's outcome is the first of these among its observations."""
 SEEDS_PER_DATA_SET = 100
 
 
@@ -65,14 +65,14 @@ class Trial:
         self.engine = {"scheduler": client, **MODES[mode]}
         self.tasks = {"scheduler": client if needs_client else "sync", **TASKS}
         self.values: list[Any] = []
-        """The collections of the lines so far."""
+        """The collection that each program line has produced so far."""
 
     def run(self, sources: Sources) -> Verdict:
-        frames, self.whole = sources
+        frames, self.pandas_frames = sources
         verdicts = []
         for line in self.program.lines:
-            if line in STEPS:
-                verdict, lazy = self.check(STEPS[line])
+            if line in COMPUTING_LINES:
+                verdict, lazy = self.check(COMPUTING_LINES[line])
                 verdicts.append(verdict)
             else:
                 lazy = self.build(line, frames)
@@ -86,15 +86,15 @@ class Trial:
         return min(verdicts, key=lambda verdict: OUTCOMES.index(verdict.outcome))
 
     def build(self, line: str, frames: dict[str, Any]) -> Any:
-        """None if Dask raises."""
+        """Evaluates a program line. None if Dask raises."""
         try:
             with dask.config.set(self.tasks):
                 return evaluate(line, self.values[-1] if self.values else None, frames)
         except Exception:
             return None
 
-    def observe(self, observation: Observation, lazy: Any, settings: dict[str, Any]) -> Seen | Exception:
-        # Neither executor may profit from the divisions that the other one has sampled.
+    def observe(self, observation: Observation, lazy: Any, settings: dict[str, Any]) -> Observed | Exception:
+        # Neither executor may reuse the divisions that the other has sampled.
         divisions_lru.clear()
         try:
             with dask.config.set(settings):
@@ -105,47 +105,47 @@ class Trial:
     def check(self, observation: Observation) -> tuple[Verdict, Any]:
         """Observes the latest line. Also returns the collection that was stored, if any."""
         before = outcomes.copy()
-        found = self.observe(observation, self.values[-1], self.engine)
+        actual = self.observe(observation, self.values[-1], self.engine)
         counted = outcomes - before
-        if isinstance(found, starling.NativeError) and not counted["failed"]:
+        if isinstance(actual, starling.NativeError) and not counted["failed"]:
             if counted["native"]:
-                # The engine took only some of the observation's computations.
-                found = self.observe(observation, self.values[-1], self.engine | MODES["on"])
-            elif observation not in STEPS.values():
+                # Only some of the observation's computations ran on the engine.
+                actual = self.observe(observation, self.values[-1], self.engine | MODES["on"])
+            elif observation not in COMPUTING_LINES.values():
                 return Verdict("declined"), None
         expected = self.observe(observation, self.values[-1], self.tasks)
-        verdict = self.judge(found, expected, counted)._replace(observation=observation.__name__)
-        return verdict, next((each.stored for each in (found, expected) if isinstance(each, Seen)), None)
+        verdict = self.judge(actual, expected, counted)._replace(observation=observation.__name__)
+        return verdict, next((each.stored for each in (actual, expected) if isinstance(each, Observed)), None)
 
-    def judge(self, found: Seen | Exception, expected: Seen | Exception, counted: Counter[str]) -> Verdict:
-        if isinstance(found, Exception):
+    def judge(self, actual: Observed | Exception, expected: Observed | Exception, counted: Counter[str]) -> Verdict:
+        if isinstance(actual, Exception):
             if isinstance(expected, Exception):
                 return Verdict("refused by Dask")
-            if not isinstance(found, starling.NativeError):
-                return Verdict("WRONG", "exception", repr(found))
-            return Verdict("fell back", details=str(found)) if counted["failed"] else Verdict("declined")
-        if counted["native"] and (problem := self.wrong_values(found)):
-            is_shared = isinstance(expected, Seen) and not strict_difference(found.shown, expected.shown)
+            if not isinstance(actual, starling.NativeError):
+                return Verdict("WRONG", "exception", repr(actual))
+            return Verdict("fell back", details=str(actual)) if counted["failed"] else Verdict("declined")
+        if counted["native"] and (problem := self.wrong_values(actual)):
+            is_shared = isinstance(expected, Observed) and not strict_difference(actual.comparable, expected.comparable)
             return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)
         if isinstance(expected, Exception):
             return Verdict("refused by Dask")
-        if difference := strict_difference(found.shown, expected.shown):
+        if difference := strict_difference(actual.comparable, expected.comparable):
             return Verdict("Dask differs", *difference) if self.dask_differs() else Verdict("WRONG", *difference)
         return Verdict("native" if counted["native"] else "fell back" if counted["failed"] else "declined")
 
-    def against_pandas(self, found: Any, line: int, expected: Any) -> str | None:
+    def against_pandas(self, actual: Any, line: int, expected: Any) -> str | None:
         program = self.program
         has_column_order = program.has_column_order or line < len(program.lines) - 1
         has_late_blanks = any("late" in each for each in program.lines)
-        return difference_from_pandas(found, expected, has_column_order, has_late_blanks)
+        return difference_from_pandas(actual, expected, has_column_order, has_late_blanks)
 
-    def wrong_values(self, found: Seen) -> str | None:
-        """If Python's tasks run a part, the values may be Dask's and not those of pandas."""
-        if found.whole is None or len(self.values) > len(self.program.expected):
+    def wrong_values(self, actual: Observed) -> str | None:
+        """Compares with pandas, but only for fully native plans: Python tasks may give Dask's values instead."""
+        if actual.full_result is None or len(self.values) > len(self.program.expected):
             return None
         line = len(self.values) - 1
         expected = self.program.expected[line]
-        problem = self.against_pandas(found.whole, line, expected) or misalignment(found.whole, expected)
+        problem = self.against_pandas(actual.full_result, line, expected) or misalignment(actual.full_result, expected)
         return problem if problem and self.is_wholly_native() else None
 
     def is_wholly_native(self) -> bool:
@@ -155,7 +155,8 @@ class Trial:
         return "engine:" in plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}
 
     def dask_differs(self) -> bool:
-        """True if only the engine has pandas' values: at the latest line that pandas can check, or in a later one."""
+        """True if the engine matches pandas and the tasks do not, at the last line that pandas can check or a later
+        one."""
         last = min(len(self.values), len(self.program.expected)) - 1
         return any(self.dask_differs_at(line, line == last) for line in range(last, len(self.values)))
 
@@ -166,25 +167,27 @@ class Trial:
         else:
             # The rows depend on Dask's partitions, so pandas continues from those of the tasks.
             before = self.observe(compute, self.values[line - 1], self.tasks)
-            if not isinstance(before, Seen):
+            if not isinstance(before, Observed):
                 return False
-            expected = evaluate(self.program.lines[line], before.whole, self.whole, PANDAS)
-        has_values = [not self.against_pandas(it.whole, line, expected) for it in seen if isinstance(it, Seen)]
+            expected = evaluate(self.program.lines[line], before.full_result, self.pandas_frames, PANDAS)
+        has_values = [
+            not self.against_pandas(it.full_result, line, expected) for it in seen if isinstance(it, Observed)
+        ]
         return has_values == [True, False]
 
 
 def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
     with dask.config.set({"scheduler": client, **TASKS}):
-        frames, whole = make_sources(folder, seed)
-        more_frames, more_whole = make_layouts(folder, seed)
+        frames, pandas_frames = make_sources(folder, seed)
+        more_frames, more_pandas_frames = make_layouts(folder, seed)
         # Dask's `meta` has integers for a column with nulls, and the engine refuses such partitions.
         frames["persisted"] = frames["files"].astype({"gap": float}).persist()
-        whole["persisted"] = whole["files"].astype({"gap": float})
-    return frames | more_frames, whole | more_whole
+        pandas_frames["persisted"] = pandas_frames["files"].astype({"gap": float})
+    return frames | more_frames, pandas_frames | more_pandas_frames
 
 
 def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources) -> list[str]:
-    """Prints the program if it is wrong or falls back. Returns what it counts as."""
+    """Runs one seed, and returns its outcome labels. Prints the program if it is wrong or falls back."""
     mode = random.Random(f"mode {seed}").choice(["require", "require", "on", "on", "default"])
     program = Generator(seed, sources[1], LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
     has_float32 = any(word in line for line in program.lines for word in ("half", "float32", "f4"))

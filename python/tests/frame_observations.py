@@ -23,73 +23,73 @@ class Context(NamedTuple):
     """Starts in the same state for both executors."""
 
 
-class Seen(NamedTuple):
-    shown: Any
-    """Must be the same for both executors."""
-    whole: Any = None
-    """The value of the whole collection, if this observation has it."""
+class Observed(NamedTuple):
+    comparable: Any
+    """The part that must be equal for both executors."""
+    full_result: Any = None
+    """The complete computed collection, if this observation has it."""
     stored: Any = None
     """A collection that reads what was persisted or written."""
 
 
-Observation = Callable[[Any, Context], Seen]
+Observation = Callable[[Any, Context], Observed]
 
 
-def compute(lazy: Any, context: Context) -> Seen:
+def compute(lazy: Any, context: Context) -> Observed:
     result = lazy.compute()
-    return Seen(result, result)
+    return Observed(result, result)
 
 
-def client_compute(lazy: Any, context: Context) -> Seen:
+def client_compute(lazy: Any, context: Context) -> Observed:
     result = context.client.compute(lazy).result()
-    return Seen(result, result)
+    return Observed(result, result)
 
 
-def persist(lazy: Any, context: Context) -> Seen:
+def persist(lazy: Any, context: Context) -> Observed:
     stored = lazy.persist()
     with dask.config.set({"starling.native": "off"}):
         if not lazy.ndim:
             return compute(stored, context)
         partitions = list(dask.compute(*stored.to_delayed(optimize_graph=False)))
-    shown = {"partitions": partitions, "divisions": pd.Series(stored.divisions, dtype=object)}
-    return Seen(shown, _concat(partitions), stored)
+    comparable = {"partitions": partitions, "divisions": pd.Series(stored.divisions, dtype=object)}
+    return Observed(comparable, _concat(partitions), stored)
 
 
-def to_parquet(lazy: Any, context: Context) -> Seen:
+def to_parquet(lazy: Any, context: Context) -> Observed:
     folder = Path(tempfile.mkdtemp(dir=context.folder))
     _as_frame(lazy).to_parquet(folder, write_index=context.rng.random() < 0.7)
     paths = sorted(folder.iterdir(), key=lambda path: (len(path.name), path.name))
     files = [pq.ParquetFile(path).read(use_threads=False).to_pandas(use_threads=False) for path in paths]
-    return Seen({"files": files, "names": pd.Series([path.name for path in paths])}, stored=dd.read_parquet(folder))
+    return Observed({"files": files, "names": pd.Series([path.name for path in paths])}, stored=dd.read_parquet(folder))
 
 
-def map_partitions(lazy: Any, context: Context) -> Seen:
+def map_partitions(lazy: Any, context: Context) -> Observed:
     def show(partition: Any, partition_info: Any = None) -> pd.DataFrame:
         number = partition_info["number"] if partition_info else -1
         return pd.DataFrame(partition).assign(partition=number, position=np.arange(len(partition)))
 
-    return Seen(lazy.map_partitions(show, meta=show(lazy._meta), enforce_metadata=False).compute())
+    return Observed(lazy.map_partitions(show, meta=show(lazy._meta), enforce_metadata=False).compute())
 
 
-def head(lazy: Any, context: Context) -> Seen:
-    return Seen(lazy.head(context.rng.choice([1, 3, 10]), npartitions=context.rng.choice([1, 1, -1])))
+def head(lazy: Any, context: Context) -> Observed:
+    return Observed(lazy.head(context.rng.choice([1, 3, 10]), npartitions=context.rng.choice([1, 1, -1])))
 
 
-def to_dask_array(lazy: Any, context: Context) -> Seen:
+def to_dask_array(lazy: Any, context: Context) -> Observed:
     array = _two_results(lazy, context.rng)[0].to_dask_array(lengths=True)
-    return Seen({"chunks": pd.Series(array.chunks[0]), "values": pd.Series(array.compute())})
+    return Observed({"chunks": pd.Series(array.chunks[0]), "values": pd.Series(array.compute())})
 
 
-def separate_results(lazy: Any, context: Context) -> Seen:
-    return Seen(dict(enumerate(each.compute() for each in _two_results(lazy, context.rng))))
+def separate_results(lazy: Any, context: Context) -> Observed:
+    return Observed(dict(enumerate(each.compute() for each in _two_results(lazy, context.rng))))
 
 
-def joint_results(lazy: Any, context: Context) -> Seen:
-    return Seen(dict(enumerate(dask.compute(*_two_results(lazy, context.rng)))))
+def joint_results(lazy: Any, context: Context) -> Observed:
+    return Observed(dict(enumerate(dask.compute(*_two_results(lazy, context.rng)))))
 
 
-def paired_by_position(lazy: Any, context: Context) -> Seen:
-    """One result is persisted, and then each of its partitions meets that of another result."""
+def paired_by_position(lazy: Any, context: Context) -> Observed:
+    """Persists one result, and then zips its partitions with those of another result."""
 
     def pair(*partitions: Any) -> pd.DataFrame:
         flat = [each.to_flat_index().map(str) if isinstance(each, pd.MultiIndex) else each for each in partitions]
@@ -97,7 +97,7 @@ def paired_by_position(lazy: Any, context: Context) -> Seen:
 
     first, second = _two_results(lazy, context.rng)
     options = {"meta": pair(first._meta, second._meta), "align_dataframes": False, "enforce_metadata": False}
-    return Seen(dd.map_partitions(pair, first.persist(), second, **options).compute())
+    return Observed(dd.map_partitions(pair, first.persist(), second, **options).compute())
 
 
 def _as_frame(lazy: Any) -> Any:
@@ -110,15 +110,18 @@ def _two_results(lazy: Any, rng: random.Random) -> list[Any]:
     return [columns[0], rng.choice([*columns[1:3], lazy.index])]
 
 
-OF_WHOLE: list[Observation] = [*[compute] * 4, *[persist] * 2, client_compute]
-OF_ROWS: list[Observation] = [
+FULL_RESULT_OBSERVATIONS: list[Observation] = [*[compute] * 4, *[persist] * 2, client_compute]
+ROW_OBSERVATIONS: list[Observation] = [
     *[to_parquet, map_partitions] * 2,
     *(head, to_dask_array, separate_results, joint_results, paired_by_position),
 ]
-STEPS: dict[str, Observation] = {"persist(f)": persist, "write_and_read(f)": to_parquet}
-"""The lines of a program that compute. It goes on with what they have stored."""
+COMPUTING_LINES: dict[str, Observation] = {"persist(f)": persist, "write_and_read(f)": to_parquet}
+"""The program lines that trigger a computation. The program continues from the data that they store."""
 
 
 def choose_observations(lazy: Any, rng: random.Random) -> list[Observation]:
-    """The first one can be checked against pandas."""
-    return [rng.choice(OF_WHOLE), *([rng.choice(OF_ROWS)] if lazy.ndim and rng.random() < 0.5 else [])]
+    """Picks random observations. The first yields the complete result, and so can be checked against pandas."""
+    return [
+        rng.choice(FULL_RESULT_OBSERVATIONS),
+        *([rng.choice(ROW_OBSERVATIONS)] if lazy.ndim and rng.random() < 0.5 else []),
+    ]

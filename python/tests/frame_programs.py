@@ -30,15 +30,15 @@ DASK = {
     "in_python": lambda data: data.map_partitions(lambda part: part, meta=data._meta),
     "repartition": lambda data, count: data.repartition(npartitions=count),
 }
-"""`persist` and `write_and_read` compute, so whoever runs the program provides them."""
+"""`persist` and `write_and_read` trigger computations, so the caller provides them."""
 UNORDERED = {"has_order": False}
-BY_LAYOUT = {"has_values": False}
+PARTITION_DEPENDENT = {"has_values": False}
 
 
 @dataclass
 class Program:
     lines: list[str]
-    """Each is an expression of `f`, the value of the line before."""
+    """Each is a Python expression in `f`, the value of the previous line."""
     model: object
     """pandas' result for the last line."""
     expected: list[object] = field(default_factory=list)
@@ -74,14 +74,14 @@ def has_two_encodings(column):
 
 
 class Generator:
-    """Tries each step on pandas, and drops those for which it raises."""
+    """Generates a random program. Each candidate step is tried on pandas, and dropped if it raises."""
 
-    def __init__(self, seed, whole, sources=None):
+    def __init__(self, seed, pandas_frames, sources=None):
         """A program starts with one of `sources`, and merges with any of them."""
-        self.rng, self.whole = random.Random(seed), whole
-        self.sources = sources or [*whole, *(name for name in ("files", "late") if name in whole)]
-        source = self.one(*self.sources)
-        self.program = Program([source], whole[source], [whole[source]])
+        self.rng, self.pandas_frames = random.Random(seed), pandas_frames
+        self.sources = sources or [*pandas_frames, *(name for name in ("files", "late") if name in pandas_frames)]
+        source = self.pick(*self.sources)
+        self.program = Program([source], pandas_frames[source], [pandas_frames[source]])
         self.shuffle_keys = []
 
     def generate(self):
@@ -89,12 +89,12 @@ class Generator:
             # Dask's tasks raise for most programs over this file, so its blanks are only compared with pandas.
             return self.apply([lambda: (self.missing_values(), {})])
         if self.chance(0.2):
-            # These are cheap, and nothing hides a fault in an expression.
+            # These programs are cheap, and no aggregation can mask a wrong expression.
             return self.apply([self.assign, self.assign, self.filter], attempts=3)
         steps = [self.assign, self.filter, self.merge, self.group] * 3 + [self.other, self.distinct, self.sort] * 2
         steps += [self.materialize] * 2 + [self.repartition, self.number_rows, self.use_index, self.concat]
         first = [self.narrow] if self.chance(0.8) else []
-        return self.apply([*first, *self.rng.choices(steps, k=self.one(1, 1, 2, 2, 3, 4)), self.finish], attempts=3)
+        return self.apply([*first, *self.rng.choices(steps, k=self.pick(1, 1, 2, 2, 3, 4)), self.finish], attempts=3)
 
     def apply(self, steps, attempts=1):
         for step in steps:
@@ -104,26 +104,26 @@ class Generator:
     def try_step(self, step):
         program = self.program
         try:
-            line, facts = step()
-            value = eval(line, {**SCOPE, **PANDAS, **self.whole, "f": program.model})
+            line, step_flags = step()
+            value = eval(line, {**SCOPE, **PANDAS, **self.pandas_frames, "f": program.model})
         except (TypeError, ValueError, IndexError, KeyError, AttributeError, OverflowError, NotImplementedError):
             return False
         if np.size(value) >= 8_000:
             return False
-        vars(program).update(lines=[*program.lines, line], model=value, **facts)
+        vars(program).update(lines=[*program.lines, line], model=value, **step_flags)
         if program.has_values:
             program.expected.append(value)
         return True
 
-    def one(self, *choices):
+    def pick(self, *choices):
         return self.rng.choice(choices)
 
     def chance(self, probability):
         return self.rng.random() < probability
 
     def options(self, **choices):
-        """Some of the keyword arguments, each with one of its values, as text with a leading comma."""
-        return "".join(f", {name}={self.one(*values)!r}" for name, values in choices.items() if self.chance(0.3))
+        """A random subset of the keyword arguments, each with a random value, as source text with a leading comma."""
+        return "".join(f", {name}={self.pick(*values)!r}" for name, values in choices.items() if self.chance(0.3))
 
     def dask_options(self, **choices):
         return f", **only_dask({chosen[2:]})" if (chosen := self.options(**choices)) else ""
@@ -132,27 +132,29 @@ class Generator:
         return self.dask_options(split_out=[1, 2, 3, 5, True], split_every=[2, 3])
 
     def if_ordered(self):
-        """The facts after a step that selects rows by their position."""
-        return {} if self.program.has_order else BY_LAYOUT
+        """The `Program` flags after a step that selects rows by position."""
+        return {} if self.program.has_order else PARTITION_DEPENDENT
 
-    def names(self, kind=None, most=1):
-        """Aggregates whose last digits may differ have a `~`, and are not used again."""
+    def names(self, kind=None, max_count=1):
+        """Random column names. Those with a `~` are float aggregates whose last digits may differ, and are not
+        reused."""
         dtypes = self.program.model.dtypes
         found = [name for name, dtype in dtypes.items() if kind in (None, family(dtype)) and "~" not in name]
-        return self.rng.sample(found, self.rng.randint(1, min(most, len(found))))
+        return self.rng.sample(found, self.rng.randint(1, min(max_count, len(found))))
 
-    def keys(self, most=1):
-        """Often those of the last shuffle, whose partitions Dask may reuse."""
+    def keys(self, max_count=1):
+        """Random key columns. Often those of the last shuffle, whose partitioning Dask may reuse."""
         model = self.program.model
         is_reused = self.shuffle_keys and set(self.shuffle_keys) <= set(model) and self.chance(0.4)
-        keys = self.shuffle_keys if is_reused else self.names(most=most)
+        keys = self.shuffle_keys if is_reused else self.names(max_count=max_count)
         if not self.program.has_values and any(has_two_encodings(model[key]) for key in keys):
             raise ValueError("Dask may be wrong, and pandas cannot tell")
         self.shuffle_keys = keys
         return keys
 
     def aggregates(self):
-        """Dask's variance loses digits for large numbers, which only pandas can show."""
+        """The usable aggregates. Dask's variance loses precision for large numbers, so it is used only if pandas can
+        check it."""
         return [it for it in AGGREGATES if self.program.has_values or it not in ("std", "var")]
 
     def shuffled(self, items):
@@ -166,30 +168,30 @@ class Generator:
         class Parts(dict):
             def __missing__(self, name):
                 if name in WORDS:
-                    return generator.one(*WORDS[name])
+                    return generator.pick(*WORDS[name])
                 return generator.expression(None if name == "any" else name, depth - 1)
 
-        return f"({self.one(*TEMPLATES[kind]).format_map(Parts())})"
+        return f"({self.pick(*TEMPLATES[kind]).format_map(Parts())})"
 
     def assign(self):
-        value = self.expression(self.one("number", "number", "boolean", "string"))
-        return f"f.assign(new{len(self.program.lines)}={self.one(*[value] * 12, '1', '0.5', repr('c'))})", {}
+        value = self.expression(self.pick("number", "number", "boolean", "string"))
+        return f"f.assign(new{len(self.program.lines)}={self.pick(*[value] * 12, '1', '0.5', repr('c'))})", {}
 
     def filter(self):
         return f"f[{self.expression('boolean')}]", {}
 
     def narrow(self):
         """Dask fuses Parquet files if it reads few of their columns."""
-        return f"f[{self.shuffled(list(dict.fromkeys(['n', 's', *self.names(most=6)])))}]", {}
+        return f"f[{self.shuffled(list(dict.fromkeys(['n', 's', *self.names(max_count=6)])))}]", {}
 
     def merge(self):
-        other, on = self.one(*self.sources, "f", "f", "file", "pair"), self.keys(self.one(1, 1, 2))
-        columns = list(self.program.model if other == "f" else self.whole[other])
+        other, on = self.pick(*self.sources, "f", "f", "file", "pair"), self.keys(self.pick(1, 1, 2))
+        columns = list(self.program.model if other == "f" else self.pandas_frames[other])
         more = self.rng.sample([name for name in columns if "~" not in name], 2)
-        rows = other + self.one("", f"[{other}.n > 2]") + str([self.shuffled(list(dict.fromkeys(on + more)))])
-        left = f"f[{self.shuffled(list(dict.fromkeys(on + self.names(most=5))))}]"
+        rows = other + self.pick("", f"[{other}.n > 2]") + str([self.shuffled(list(dict.fromkeys(on + more)))])
+        left = f"f[{self.shuffled(list(dict.fromkeys(on + self.names(max_count=5))))}]"
         options = self.dask_options(broadcast=[True, False, 0.9], npartitions=[1, 2, 3, 7])
-        keys = self.one(
+        keys = self.pick(
             *[f"on={on}"] * 2,
             f"left_on={on}, right_on={self.shuffled(on)}",
             f"left_on={on[0]!r}, right_on={more[0]!r}",
@@ -201,37 +203,37 @@ class Generator:
         return f"{left}.merge({rows}, {keys}, how={self.join_type()!r}{options})", UNORDERED
 
     def join_type(self):
-        return self.one("inner", "inner", "left", "left", "right", "outer")
+        return self.pick("inner", "inner", "left", "left", "right", "outer")
 
     def groups(self, keys=None):
         return f"f.groupby({keys or self.keys(3)}{self.options(dropna=[True, False, False], sort=[True, False])})"
 
     def groups_of_missing_keys(self):
-        with_missing = [name for name in self.names(most=9) if self.program.model[name].isna().any()]
-        keys = self.shuffled(list(dict.fromkeys([*with_missing[:1], *self.names(most=2)])))
+        with_missing = [name for name in self.names(max_count=9) if self.program.model[name].isna().any()]
+        keys = self.shuffled(list(dict.fromkeys([*with_missing[:1], *self.names(max_count=2)])))
         return f"f.groupby({keys}, dropna=False).size()" if self.program.has_values else "f"
 
     def selected_groups(self):
-        """The frame, the selection and the argument of `agg` each have the columns in an order of their own."""
+        """A groupby in which the frame, the selection and the `agg` argument each order the columns differently."""
         keys, aggregates = self.keys(3), self.aggregates()
         # Dask leaves a selected key out of some results.
         columns = [name for name in self.names("number", 3) if name not in keys] or ["absent"]
         functions = self.rng.sample(aggregates, 2)
-        by_column = {name: self.one(*aggregates) for name in self.shuffled(columns)}
+        by_column = {name: self.pick(*aggregates) for name in self.shuffled(columns)}
         lists = {name: self.rng.sample(aggregates, 2) for name in self.shuffled(columns)}
         splits = self.splits()
         calls = [f"agg({it!r}{splits})" for it in (by_column, lists, functions, functions[0])]
         calls.append(f"{calls[1]}[{columns[0]!r}]")
-        return f"{self.groups(keys)}[{columns}].{self.one(*calls, f'{functions[0]}({splits[2:]})')}"
+        return f"{self.groups(keys)}[{columns}].{self.pick(*calls, f'{functions[0]}({splits[2:]})')}"
 
     def by_column(self):
         columns = self.names("number", 3)
-        method, values = self.one(("fillna", [0, 1, 7]), ("round", [0, 1, 2]), ("astype", ["f8", "f4", "f8"]))
+        method, values = self.pick(("fillna", [0, 1, 7]), ("round", [0, 1, 2]), ("astype", ["f8", "f4", "f8"]))
         return f"f.{method}({dict(zip(columns, values, strict=False))})"
 
     def group(self):
         keys, spec = self.keys(3), {}
-        for function in self.rng.sample(self.aggregates(), self.one(1, 2, 3)):
+        for function in self.rng.sample(self.aggregates(), self.pick(1, 2, 3)):
             column = self.names(None if function in AGGREGATES[:4] else "number")[0]
             if function == "median" and column in keys:
                 raise ValueError("Dask has no median of a key")
@@ -249,19 +251,19 @@ class Generator:
         options = self.options(keep=["first", "last"], ignore_index=[True]) + splits
         # Which of the duplicates stays decides the label, and with a subset also the other columns.
         has_labels = self.program.model.index.names != [None]
-        return self.one(
+        return self.pick(
             (f"f[{keys}].drop_duplicates({options[2:]})", UNORDERED | (self.if_ordered() if has_labels else {})),
-            (f"f.drop_duplicates(subset={keys}{options})", UNORDERED | BY_LAYOUT),
+            (f"f.drop_duplicates(subset={keys}{options})", UNORDERED | PARTITION_DEPENDENT),
             (f"unique(f[{keys[0]!r}]{splits}).to_frame().reset_index(drop=True)", UNORDERED),
             (f"{self.value_counts()}.rename('share~').reset_index()", UNORDERED),
         )
 
     def sort(self):
-        by = self.names(most=2)
-        order = f"{by}, ascending={[self.one(True, False) for _ in by]}, na_position={self.one('first', 'last')!r}"
-        top = f"f.{self.one('nlargest', 'nsmallest')}({self.one(1, 5, 20)}, {self.names('number', 2)})"
+        by = self.names(max_count=2)
+        order = f"{by}, ascending={[self.pick(True, False) for _ in by]}, na_position={self.pick('first', 'last')!r}"
+        top = f"f.{self.pick('nlargest', 'nsmallest')}({self.pick(1, 5, 20)}, {self.names('number', 2)})"
         options = self.options(ignore_index=[True]) + self.dask_options(npartitions=[1, 2, 5])
-        return self.one(
+        return self.pick(
             *[(f"sort(f, {order}{options})", UNORDERED)] * 2,
             (f"head(sort(f, {order}), 7)", self.if_ordered()),
             (top, self.if_ordered()),
@@ -269,19 +271,19 @@ class Generator:
 
     def materialize(self):
         # Dask reads all files with the dtypes of the first one, and Parquet does not keep every dtype.
-        return self.one(("persist(f)", {}), ("write_and_read(f)", BY_LAYOUT))
+        return self.pick(("persist(f)", {}), ("write_and_read(f)", PARTITION_DEPENDENT))
 
     def repartition(self):
-        return f"repartition(f, {self.one(1, 1, 2, 3, 7, 20)})", {}
+        return f"repartition(f, {self.pick(1, 1, 2, 3, 7, 20)})", {}
 
     def number_rows(self):
         """The labels become ids, which start at 0 in each partition."""
-        ids = f"{self.one('f', 'f.reset_index(drop=True)')}.rename_axis('id').reset_index()"
-        return self.one(
+        ids = f"{self.pick('f', 'f.reset_index(drop=True)')}.rename_axis('id').reset_index()"
+        return self.pick(
             ("f.reset_index(drop=True)", {}),
-            ("f.reset_index()", BY_LAYOUT if self.program.model.index.names == [None] else {}),
-            (f"(lambda f: f[f.id % 3 != 1])({ids})", BY_LAYOUT),
-            (f"{ids}.merge(pair[['n', 'k']], left_on='id', right_on='n')", UNORDERED | BY_LAYOUT),
+            ("f.reset_index()", PARTITION_DEPENDENT if self.program.model.index.names == [None] else {}),
+            (f"(lambda f: f[f.id % 3 != 1])({ids})", PARTITION_DEPENDENT),
+            (f"{ids}.merge(pair[['n', 'k']], left_on='id', right_on='n')", UNORDERED | PARTITION_DEPENDENT),
         )
 
     def set_index(self):
@@ -292,52 +294,52 @@ class Generator:
         return f"f.set_index({key!r}{self.options(drop=[False])}{self.dask_options(npartitions=[1, 3])})"
 
     def use_index(self):
-        indexed, other = self.set_index(), self.one("files", "pair", "file")
+        indexed, other = self.set_index(), self.pick("files", "pair", "file")
         key, how = self.shuffle_keys[0], self.join_type()
-        right = self.one(f"{other}[[{key!r}, 'wide']].set_index({key!r})", f"{other}.groupby({key!r})[['wide']].max()")
+        right = self.pick(f"{other}[[{key!r}, 'wide']].set_index({key!r})", f"{other}.groupby({key!r})[['wide']].max()")
         on_indexes = f"left_index=True, right_index=True, how={how!r}"
-        return self.one(
+        return self.pick(
             (indexed, UNORDERED),
             (f"{indexed}.reset_index()", UNORDERED),
             (f"{indexed}.merge({right}, {on_indexes})", UNORDERED),
-            (f"f.merge(typed[['tiny']], {on_indexes})", UNORDERED | BY_LAYOUT),
+            (f"f.merge(typed[['tiny']], {on_indexes})", UNORDERED | PARTITION_DEPENDENT),
         )
 
     def concat(self):
-        columns = self.names(most=4)
-        other = self.one("f[f.n > 0]", "f", *self.sources)
-        return f"concat([f[{columns}], {other}[{columns}]]){self.one('', '.reset_index(drop=True)')}", {}
+        columns = self.names(max_count=4)
+        other = self.pick("f[f.n > 0]", "f", *self.sources)
+        return f"concat([f[{columns}], {other}[{columns}]]){self.pick('', '.reset_index(drop=True)')}", {}
 
     def other(self):
-        return self.one(
-            (f"f.dropna(subset={self.names(most=2)}, how={self.one('any', 'all')!r})", {}),
+        return self.pick(
+            (f"f.dropna(subset={self.names(max_count=2)}, how={self.pick('any', 'all')!r})", {}),
             ("in_python(f)", {}),
             (self.by_column(), {}),
             (f"f[{self.shuffled(list(self.program.model))}]", {}),
         )
 
     def missing_values(self):
-        column = max(self.names(most=4), key=lambda name: self.program.model[name].hasnans)
-        columns = self.shuffled(list(dict.fromkeys([column, *self.names(most=2)])))
-        return self.one(
-            f"f[{columns}].{self.one('count()', 'isna()', 'isna().sum()', 'dropna()', 'dropna().count()')}",
-            f"f[{column!r}].{self.one('count()', 'isna().sum()', 'notnull().sum()', 'nunique(dropna=False)')}",
+        column = max(self.names(max_count=4), key=lambda name: self.program.model[name].hasnans)
+        columns = self.shuffled(list(dict.fromkeys([column, *self.names(max_count=2)])))
+        return self.pick(
+            f"f[{columns}].{self.pick('count()', 'isna()', 'isna().sum()', 'dropna()', 'dropna().count()')}",
+            f"f[{column!r}].{self.pick('count()', 'isna().sum()', 'notnull().sum()', 'nunique(dropna=False)')}",
         )
 
     def finish(self):
         if self.chance(0.35):
             return "f", {}
-        column, aggregates = self.names(self.one("number", None))[0], self.aggregates()
-        reduction = self.one(*(it for it in aggregates if it not in ("size", "median")))
+        column, aggregates = self.names(self.pick("number", None))[0], self.aggregates()
+        reduction = self.pick(*(it for it in aggregates if it not in ("size", "median")))
         endings = [
-            lambda: f"f[{column!r}].{self.one(reduction, reduction, 'nunique')}()",
+            lambda: f"f[{column!r}].{self.pick(reduction, reduction, 'nunique')}()",
             lambda: f"f[{self.names('number', 3)}].{reduction}()",
-            *[lambda: f"{self.groups()}[{column!r}].{self.one(*aggregates, 'nunique')}({self.splits()[2:]})"] * 3,
+            *[lambda: f"{self.groups()}[{column!r}].{self.pick(*aggregates, 'nunique')}({self.splits()[2:]})"] * 3,
             self.groups_of_missing_keys,
             *[self.selected_groups] * 3,
             *[self.missing_values] * 2,
             *[self.value_counts] * 2,
             self.set_index,
         ]
-        ending = self.one(*endings)
+        ending = self.pick(*endings)
         return ending(), {"has_column_order": ending != self.selected_groups}

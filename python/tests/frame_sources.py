@@ -33,7 +33,7 @@ POOLS = {
     "day": pa.array([0, None, 19_000], pa.date32()),
 }
 LATE_FIELDS = ["NA", "null", "1.5", "1e2", " 3", "+4", "007", "inf", "True", "9" * 20, '"5"']
-"""For the last rows of CSV, which Dask does not sample."""
+"""Irregular values for the last rows of a CSV file, which Dask does not sample."""
 FILTERS = [("n", ">", -5), ("k", "in", [0, 1, -7]), ("s", "!=", "a"), ("x", "<=", 1.5), ("t", "!=", pd.Timestamp(0))]
 PADDING_BYTES = 9 * 2**20
 """More than the default of `starling.native-min-size`."""
@@ -42,7 +42,7 @@ Sources = tuple[dict[str, dd.DataFrame], dict[str, pd.DataFrame]]
 """Dask's frames by name, and the same frames in pandas."""
 
 
-def awkward_table(rng: random.Random, rows: int) -> pa.Table:
+def edge_case_table(rng: random.Random, rows: int) -> pa.Table:
     chosen = {name: pa.array(rng.choices(range(len(pool)), k=rows), pa.int64()) for name, pool in POOLS.items()}
     return pa.table({name: pool.take(chosen[name]) for name, pool in POOLS.items()})
 
@@ -53,10 +53,10 @@ def make_sources(folder: Path, seed: int) -> Sources:
         (folder / name).mkdir()
         for number, rows in enumerate(sizes, 8):
             options = {"row_group_size": 8, "write_statistics": name == "files" or seed % 4 != 3}
-            pq.write_table(awkward_table(rng, rows), folder / name / f"part.{number}.parquet", **options)
-    data = awkward_table(rng, 30).drop_columns("day").to_pandas()
+            pq.write_table(edge_case_table(rng, rows), folder / name / f"part.{number}.parquet", **options)
+    data = edge_case_table(rng, 30).drop_columns("day").to_pandas()
     data[["k", "n", "x", "gap", "s", 'S "1"', "t"]].to_csv(folder / "rows.csv", index=False)
-    write_late_oddities(data[["k", "n", "small", "wide", "y", "s"]], folder / "late.csv", rng)
+    write_csv_with_late_anomalies(data[["k", "n", "small", "wide", "y", "s"]], folder / "late.csv", rng)
     data = data.assign(gap=data.gap.astype("Int64"), maybe=data.gap.astype("Int64") > 0)
     data = data.assign(cat=pd.Categorical(data.s, ["b", "unused", "a", "ab"])).rename_axis("row")
     with dask.config.set(scheduler="sync"):
@@ -65,13 +65,13 @@ def make_sources(folder: Path, seed: int) -> Sources:
         frames["memory"].drop(columns="cat").to_parquet(folder / "hive", partition_on="k")
         frames["hive"] = dd.read_parquet(folder / "hive")
         frames["filtered"] = dd.read_parquet(folder / "files", filters=rng.sample(FILTERS, 2))
-        whole = {name: frame.compute() for name, frame in frames.items()}
+        pandas_frames = {name: frame.compute() for name, frame in frames.items()}
         # Dask's tasks may raise for this one.
         frames["late"] = dd.read_csv(folder / "late.csv")
-        return frames, whole | {"late": pd.read_csv(folder / "late.csv", dtype={"s": frames["late"].s.dtype})}
+        return frames, pandas_frames | {"late": pd.read_csv(folder / "late.csv", dtype={"s": frames["late"].s.dtype})}
 
 
-def write_late_oddities(data: pd.DataFrame, path: Path, rng: random.Random) -> None:
+def write_csv_with_late_anomalies(data: pd.DataFrame, path: Path, rng: random.Random) -> None:
     fields = data.astype(object)
     for name, field in zip(rng.sample(list(data), 4), ["", "", "", rng.choice(LATE_FIELDS)], strict=True):
         fields.loc[rng.randrange(20, len(data)), name] = field
@@ -88,7 +88,7 @@ def make_layouts(folder: Path, seed: int) -> Sources:
     for name, count in counts.items():
         sizes = [rng.randint(8, 16) if count <= 4 else rng.choice([0, 1, 3, 4, 5, 6]) for _ in range(count)]
         write_files(folder / name, rng, sizes, PADDING_BYTES if name.startswith("padded") else 0)
-    data = awkward_table(rng, 40).to_pandas()[["k", "n", "x", "gap", "s", "t", "tiny", "flag"]]
+    data = edge_case_table(rng, 40).to_pandas()[["k", "n", "x", "gap", "s", "t", "tiny", "flag"]]
     data[["k", "n", "x", "s", "flag"]].to_csv(folder / "blocks.csv", index=False)
     typed = data.assign(
         gap=data.gap.astype("Int64"),
@@ -109,7 +109,7 @@ def make_layouts(folder: Path, seed: int) -> Sources:
 def write_files(folder: Path, rng: random.Random, sizes: list[int], padding_bytes: int) -> None:
     folder.mkdir()
     for number, rows in enumerate(sizes):
-        table = awkward_table(rng, rows)
+        table = edge_case_table(rng, rows)
         if padding_bytes:
             padding = [rng.randbytes(padding_bytes // sum(sizes) // 2).hex() for _ in range(rows)]
             table = table.append_column("padding", pa.array(padding, pa.string()))

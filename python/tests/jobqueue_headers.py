@@ -19,7 +19,7 @@ COMMON: dict[str, list[Any]] = {
     "job_extra_directives": [["-x 1", '--comment="a b"']],
     "job_directives_skip": [["--mem", "-M"], ["-n", "select"]],
 }
-OWN: dict[str, dict[str, list[Any]]] = {
+SYSTEM_OPTIONS: dict[str, dict[str, list[Any]]] = {
     "SLURM": {"account": ["lab"], "job_cpu": [3], "job_mem": ["5G", 0]},
     "PBS": {"account": ["lab"], "resource_spec": ["nodes=1:ppn=4"]},
     "SGE": {"project": ["lab"], "resource_spec": ["m_mem_free=4G"]},
@@ -29,13 +29,15 @@ CASES = 500
 
 
 def main() -> None:
-    real, chance = importlib.import_module("dask_jobqueue"), random.Random(0)
-    for system, own in OWN.items():
+    real, rng = importlib.import_module("dask_jobqueue"), random.Random(0)
+    for system, system_options in SYSTEM_OPTIONS.items():
         cluster = getattr(batch, f"{system}Cluster")
         for _ in range(CASES):
-            options = {name: chance.choice(values) for name, values in (COMMON | own).items() if chance.random() < 0.5}
-            memory = f"{chance.choice([2, 7.5, 10, 24, 999, 1024])} {chance.choice(['MB', 'MiB', 'GB', 'GiB'])}"
-            options |= {"cores": chance.randint(1, 64), "memory": memory}
+            options = {
+                name: rng.choice(values) for name, values in (COMMON | system_options).items() if rng.random() < 0.5
+            }
+            memory = f"{rng.choice([2, 7.5, 10, 24, 999, 1024])} {rng.choice(['MB', 'MiB', 'GB', 'GiB'])}"
+            options |= {"cores": rng.randint(1, 64), "memory": memory}
             job = getattr(real, f"{system}Cluster").job_cls(name="job", **options)
             settings = cluster._settings_of(options)
             ours = JobScript(cluster._system, settings).header("job"), settings["processes"]

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client
 
@@ -36,15 +36,17 @@ class Nodes:
         until(lambda: listening.search(log.read_text()))
         self.address = listening.findall(log.read_text())[0]
 
-    def start_worker(self, name: str, *before: Path, options: Sequence[str] = ("--python", sys.executable)) -> None:
+    def start_worker(
+        self, name: str, *python_path: Path, options: Sequence[str] = ("--python", sys.executable)
+    ) -> None:
         """Starts a worker, with these directories prepended to its Python path."""
         role = ["--role", "worker", "--join", self.address, "--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1"]
-        self.start(name, [*role, *options], *before)
+        self.start(name, [*role, *options], *python_path)
 
-    def start(self, name: str, options: list[str], *before: Path, secret: Path | None = None) -> Path:
+    def start(self, name: str, options: list[str], *python_path: Path, secret: Path | None = None) -> Path:
         """Returns the node's log."""
         command = [self.program, "--name", name, "--secret-file", str(secret or self.secret), *options]
-        paths = os.pathsep.join(map(str, [*before, TESTS, TESTS.parent]))
+        paths = os.pathsep.join(map(str, [*python_path, TESTS, TESTS.parent]))
         environment = {**os.environ, "PYTHONPATH": paths, "HOME": str(self.folder), "TMPDIR": str(self.folder)}
         log = self.folder / f"{name}.log"
         with log.open("wb") as file:
@@ -58,10 +60,10 @@ class Nodes:
 
     def run(self, *command: str) -> str:
         """Runs a `starling` command against this cluster, and returns its output."""
-        joined = [self.program, *command, "--join", self.address, "--secret-file", str(self.secret)]
+        arguments = [self.program, *command, "--join", self.address, "--secret-file", str(self.secret)]
         environment = {**os.environ, "HOME": str(self.folder)}
-        ended = subprocess.run(joined, env=environment, capture_output=True, text=True, timeout=PATIENCE)
-        return ended.stdout + ended.stderr
+        completed = subprocess.run(arguments, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        return completed.stdout + completed.stderr
 
     def client(self) -> Client:
-        return Client(self.address, secret_file=str(self.secret), timeout=PATIENCE)
+        return Client(self.address, secret_file=str(self.secret), timeout=TIMEOUT_SECONDS)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, wait
 from starling.batch import SLURMCluster, _queue
@@ -60,7 +60,7 @@ def test_the_batch_script_shuts_its_nodes_down_in_order(ending: str, code: int) 
 
 def test_scaling_down_keeps_the_results() -> None:
     with slurm(cores=2, n_workers=4, log_directory="the logs", interface="lo") as cluster, Client(cluster) as client:
-        cluster.wait_for_workers(4, PATIENCE)
+        cluster.wait_for_workers(4, TIMEOUT_SECONDS)
         assert set(client.run(os.getenv, "SLURM_JOB_ID").values()) == set(cluster.job_ids.values()) == set(jobs())
         secret = Path(cluster._secret_file).read_text()
         assert secret not in run("scontrol", "write", "batch_script", jobs()[0], "-") + run("ps", "axeww")
@@ -70,7 +70,7 @@ def test_scaling_down_keeps_the_results() -> None:
         before = client.gather(futures)
         cluster.scale(jobs=1)
         until(lambda: len(jobs()) == 1)
-        assert client.submit(list, futures).result(PATIENCE) == before
+        assert client.submit(list, futures).result(TIMEOUT_SECONDS) == before
     assert len(os.listdir("the logs")) == 4
 
 
@@ -79,7 +79,7 @@ def test_an_adaptive_cluster_has_jobs_only_while_there_is_work() -> None:
         cluster.adapt(maximum_jobs=2, interval="200 ms")
         futures = client.map(time.sleep, [0.5] * 30, pure=False)
         until(lambda: len(jobs()) == 2)
-        wait(futures, timeout=PATIENCE)
+        wait(futures, timeout=TIMEOUT_SECONDS)
         del futures
         until(lambda: not jobs())
 
@@ -87,10 +87,10 @@ def test_an_adaptive_cluster_has_jobs_only_while_there_is_work() -> None:
 def test_results_survive_the_wall_time_of_the_only_job() -> None:
     with slurm(n_workers=1, walltime="00:01:00") as cluster, Client(cluster) as client:
         future = client.submit(os.getenv, "SLURM_JOB_ID")
-        first = future.result(PATIENCE)
+        first = future.result(TIMEOUT_SECONDS)
         until(lambda: first not in jobs())
         assert "TIMEOUT" not in run("scontrol", "show", "job", first)
-        assert client.submit(str, future).result(PATIENCE) == first
+        assert client.submit(str, future).result(TIMEOUT_SECONDS) == first
 
 
 def test_workers_leave_in_time_without_a_successor_and_after_a_slow_prologue() -> None:
@@ -104,23 +104,23 @@ def test_workers_leave_in_time_without_a_successor_and_after_a_slow_prologue() -
 
 def test_a_cancelled_job_hands_its_results_over_and_is_replaced() -> None:
     with slurm(n_workers=2) as cluster, Client(cluster) as client:
-        cluster.wait_for_workers(2, PATIENCE)
+        cluster.wait_for_workers(2, TIMEOUT_SECONDS)
         future = client.submit(os.getenv, "SLURM_JOB_ID")
         run("scancel", job := future.result())
         until(lambda: job not in jobs() and len(jobs()) == 2)
-        assert client.submit(str, future).result(PATIENCE) == job, log_of(job)
+        assert client.submit(str, future).result(TIMEOUT_SECONDS) == job, log_of(job)
 
 
 def test_a_job_that_fails_is_reported_and_replaced(monkeypatch: pytest.MonkeyPatch, caplog: Any) -> None:
     monkeypatch.setattr(_queue, "LIST_INTERVAL_SECONDS", 1)
     with slurm(n_workers=1, job_script_prologue=["mkdir first && exit 1"]) as cluster:
-        cluster.wait_for_workers(1, PATIENCE)
+        cluster.wait_for_workers(1, TIMEOUT_SECONDS)
     assert caplog.text.count("has ended before a worker joined") == 1
 
 
 def test_a_rejected_job_reports_the_slurm_error() -> None:
     with slurm(n_workers=1, queue="none") as cluster, pytest.raises(RuntimeError, match="invalid partition"):
-        cluster.wait_for_workers(1, PATIENCE)
+        cluster.wait_for_workers(1, TIMEOUT_SECONDS)
 
 
 def test_a_killed_program_leaves_no_running_or_pending_job() -> None:

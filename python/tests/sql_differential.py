@@ -44,7 +44,7 @@ class Outcome:
 
 
 def start_client(low_memory: bool) -> Client:
-    """A client of two workers of its own."""
+    """A client of a new two-worker cluster."""
     limit = LOW_MEMORY_LIMIT if low_memory else "auto"
     return Client(n_workers=2, threads_per_worker=1, memory_limit=limit, set_as_default=False)
 
@@ -91,7 +91,7 @@ def create_tables(
 
 
 def choose_settings(client: Client, rng: random.Random, low_memory: bool) -> None:
-    """Lets small tables take the paths of large ones: partitioned joins and many batches."""
+    """Makes small tables use the code paths of large ones: partitioned joins and many batches."""
     broadcast = rng.choice([0, 1_000_000])
     settings = {
         "optimizer.hash_join_single_partition_threshold": broadcast,
@@ -149,7 +149,7 @@ def compare_seed(client: Client, seed: int, queries: int, low_memory: bool) -> I
 
 
 def main() -> int:
-    """Prints each query without DuckDB's answer, and the counts. Returns 1 if there was a fault."""
+    """Prints each query whose result differs from DuckDB's, and the counts. Returns 1 on a mismatch or error."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--seeds", type=int, default=200)

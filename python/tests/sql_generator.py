@@ -60,7 +60,7 @@ def random_table(rng: random.Random, rows: int) -> pa.Table:
 
 
 def edge_table(rng: random.Random) -> pa.Table:
-    """The table `edges`. Half of its columns have no NULL, and say so."""
+    """The table `edges`. Half of its columns are declared non-nullable."""
     rows = 24
     table = pa.table({"id": pa.array(range(rows), pa.int64())})
     for name, (kind, values) in EDGES.items():
@@ -102,7 +102,9 @@ class QueryGenerator:
         alias = f"{self.pick('t', 'u')}{next(self.aliases)}"
         if depth <= 0 or self.rng.random() < 0.7:
             return f"{self.pick(*TABLES)} {alias}", alias
-        kinds = [self.filtered, self.first_rows] + ([] if self.is_large else [self.join, self.set_of_rows, self.pinned])
+        kinds = [self.filtered, self.first_rows] + (
+            [] if self.is_large else [self.join, self.set_of_rows, self.constant_rows]
+        )
         return f"({self.rng.choice(kinds)(depth - 1)}) {alias}", alias
 
     def operator(self) -> str:
@@ -195,8 +197,8 @@ class QueryGenerator:
         columns = ", ".join(f"{self.pick(t, u)}.{name}" for name in COLUMNS)
         return f"SELECT {columns} FROM {left} {self.join_kind()} {right} ON {on}{self.where(self.pick(t, u), depth)}"
 
-    def link(self, earlier: list[str], u: str) -> str:
-        """A condition between a table and those before it."""
+    def join_condition(self, earlier: list[str], u: str) -> str:
+        """A join condition between table `u` and the tables before it."""
         t, other = self.rng.sample(earlier, 2) if len(earlier) > 1 else earlier * 2
         left, right = f"{t}.{self.pick('k', 'n')}", f"{u}.{self.pick('k', 'n')}"
         return self.pick(
@@ -216,10 +218,10 @@ class QueryGenerator:
             source, u = self.source(0)
             grouped = f"(SELECT k, min(id) AS id, max(n) AS n, max(x) AS x, min(s) AS s FROM b GROUP BY k) {u}"
             source = self.pick(source, source, source, grouped)
-            on = " AND ".join(self.link(aliases, u) for _ in range(self.rng.choice([1, 1, 2])))
+            on = " AND ".join(self.join_condition(aliases, u) for _ in range(self.rng.choice([1, 1, 2])))
             kind = self.pick("JOIN", "JOIN", "CROSS JOIN", self.join_kind())
             joins += f" {kind} {source}" + f" ON {on}" * (kind != "CROSS JOIN")
-            terms += [self.link(aliases, u)] * (self.rng.random() < 0.3)
+            terms += [self.join_condition(aliases, u)] * (self.rng.random() < 0.3)
             aliases.append(u)
         terms += [self.condition(self.pick(*aliases), 0)] * (self.rng.random() < 0.2)
         rows = f"FROM {joins} WHERE {' AND '.join(terms or ['true'])}"
@@ -282,7 +284,7 @@ class QueryGenerator:
         return f"SELECT {t}.id, l.v FROM {source} {join.format(subquery)}"
 
     def repeated(self, depth: int) -> str:
-        """A common subexpression that fails for the rows which its guards keep from it."""
+        """A common subexpression that would fail on the rows that its `CASE` guards exclude."""
         source, t = self.source(depth - 1)
         term = self.pick(f"12 / {t}.n", f"{t}.id % {t}.n")
         uses = [
@@ -323,8 +325,10 @@ class QueryGenerator:
         return query
 
     def aggregate(self) -> str:
-        of_any = f"{self.pick('min', 'max', 'count')}({self.pick(*COLUMNS, 'x', 'id - k')})"
-        return self.pick(of_any, of_any, "count(*)", f"{self.pick('sum', 'avg')}({self.pick('k', 'n', 'x', 'k + 1')})")
+        any_type_call = f"{self.pick('min', 'max', 'count')}({self.pick(*COLUMNS, 'x', 'id - k')})"
+        return self.pick(
+            any_type_call, any_type_call, "count(*)", f"{self.pick('sum', 'avg')}({self.pick('k', 'n', 'x', 'k + 1')})"
+        )
 
     def grouped(self, depth: int) -> str:
         source, t = self.source(depth)
@@ -362,8 +366,8 @@ class QueryGenerator:
         calls = ", ".join(f"{self.window_call()} AS v{index}" for index in range(1 if source[0] == "(" else 2))
         return f"SELECT id, {calls} FROM {source}{self.where(t, depth - 1)}"
 
-    def pin(self, t: str) -> str:
-        """A condition after which a column has one value, or seems to."""
+    def constant_filter(self, t: str) -> str:
+        """A filter that makes a column constant, or appears to."""
         return self.pick(
             f"{t}.k = 1",
             f"{t}.n = {self.rng.randrange(3)}",
@@ -373,20 +377,20 @@ class QueryGenerator:
             f"{t}.x >= 2",
         )
 
-    def pinned(self, depth: int) -> str:
-        """Rows of which the optimizer knows a constant or an order."""
+    def constant_rows(self, depth: int) -> str:
+        """A subquery in which the optimizer can infer a constant column or a sort order."""
         source, t = self.source(depth - 1)
         return self.pick(
-            f"SELECT * FROM {source} WHERE {self.pin(t)}",
-            f"SELECT * FROM {source} WHERE {self.pin(t)}",
+            f"SELECT * FROM {source} WHERE {self.constant_filter(t)}",
+            f"SELECT * FROM {source} WHERE {self.constant_filter(t)}",
             f"SELECT id, k, 1 AS n, x, s FROM {source}",
             f"SELECT * FROM {source} ORDER BY {self.total_order()} LIMIT 20",
         )
 
-    def pinned_join(self, depth: int) -> str:
-        left, right = (self.pick(f"({self.pinned(depth)})", self.pick(*TABLES)) for _ in range(2))
+    def constant_join(self, depth: int) -> str:
+        left, right = (self.pick(f"({self.constant_rows(depth)})", self.pick(*TABLES)) for _ in range(2))
         on = self.pick(self.equality("l", "r"), "l.k = r.k", "l.id < r.n")
-        on += self.pick("", f" AND {self.pin(self.pick('l', 'r'))}")
+        on += self.pick("", f" AND {self.constant_filter(self.pick('l', 'r'))}")
         columns = ", ".join(f"{self.pick('l', 'r')}.{name}" for name in COLUMNS)
         return f"SELECT {columns} FROM {left} l {self.join_kind()} {right} r ON {on}"
 
@@ -397,29 +401,36 @@ class QueryGenerator:
         unique = f"(SELECT {self.pick('DISTINCT k FROM a', 'k FROM b GROUP BY k')}) g {self.join_kind()} {source}"
         groups = f"SELECT count(*) AS id, k, n, {totals} FROM {source}"
         return self.pick(
-            f"{groups} WHERE {self.pin(t)} GROUP BY {self.pick('ROLLUP', 'CUBE')} (k, n)",
+            f"{groups} WHERE {self.constant_filter(t)} GROUP BY {self.pick('ROLLUP', 'CUBE')} (k, n)",
             f"SELECT count(*) AS id, g.k, {t}.n, {totals} FROM {unique} ON g.k = {t}.k GROUP BY g.k, {t}.n",
         )
 
-    def running(self, _: int) -> str:
+    def running_aggregate(self, _: int) -> str:
         """Rows whose `n` is an aggregate over a frame."""
         frame = self.pick("UNBOUNDED PRECEDING", "2 PRECEDING", "BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING")
         call = self.pick("min(t.n)", "max(t.n)", "max(t.id)", "count(*)")
         window = f"{self.pick('', 'PARTITION BY t.k ')}ORDER BY {self.order('t.id')} ROWS {frame}"
         return f"SELECT id, k, {call} OVER ({window}) AS n, x, s FROM {self.pick(*TABLES)} t"
 
-    def misleading(self, depth: int) -> str:
+    def sort_trap(self, depth: int) -> str:
         """An item of FROM that tempts the optimizer to drop a sort or its keys."""
-        kinds = [self.pinned_join, self.pinned_join, self.pinned_join, self.pinned, self.regrouped, self.running]
+        kinds = [
+            self.constant_join,
+            self.constant_join,
+            self.constant_join,
+            self.constant_rows,
+            self.regrouped,
+            self.running_aggregate,
+        ]
         return f"({self.rng.choice(kinds)(depth - 1)}) m"
 
     def sorted_rows(self, depth: int) -> str:
         keys = self.rng.sample(COLUMNS, self.rng.choice([1, 2, 2, 5]))
-        rows = f"{self.pick('', '', '', 'DISTINCT ')}{', '.join(keys)} FROM {self.misleading(depth)}"
+        rows = f"{self.pick('', '', '', 'DISTINCT ')}{', '.join(keys)} FROM {self.sort_trap(depth)}"
         return f"SELECT {rows} ORDER BY {self.order(*keys)}{self.pick('', '', ' LIMIT 5')}"
 
     def ranked_rows(self, depth: int) -> str:
-        source, key = self.misleading(depth), self.pick(*COLUMNS)
+        source, key = self.sort_trap(depth), self.pick(*COLUMNS)
         return self.pick(
             f"SELECT id, {self.window_call()} AS v FROM {source}",
             f"SELECT id, count(*) OVER (ORDER BY {self.order(key)}) AS v FROM {source}",

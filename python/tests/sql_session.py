@@ -12,12 +12,12 @@ class Session:
         self.client = client
 
     def open(self, location):
-        """Makes the table as `--table` does."""
+        """Registers the table as `--table` does."""
         self.client.sql("SELECT 1", t=str(location)).to_arrow()
         return self
 
     def create(self, location, stored_as="PARQUET", columns="", rest=""):
-        """Makes the table by a statement."""
+        """Registers the table with `CREATE EXTERNAL TABLE`."""
         self.rows("DROP TABLE IF EXISTS t")
         self.rows(f"CREATE EXTERNAL TABLE t {columns} STORED AS {stored_as} LOCATION '{location}' {rest}")
         return self

@@ -13,24 +13,24 @@ from starling._protocol import wire
 from starling._protocol.wire import Frame
 
 
-def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, note: Callable[[bytes], None]) -> None:
-    """Calls `note` with the body of a `SUBMIT` for each call that the client sends from now on."""
+def on_submit(client: Client, monkeypatch: pytest.MonkeyPatch, callback: Callable[[bytes], None]) -> None:
+    """Calls `callback` with the body of a `SUBMIT` for each call that the client sends from now on."""
     connection = client._session._connection
     send = connection.send
 
-    def listen(data: bytes, descriptor: int = -1) -> None:
+    def intercept(data: bytes, descriptor: int = -1) -> None:
         for frame in wire._parse_frames(data, deque([descriptor]))[0]:
             if frame.kind == wire.SUBMIT:
-                note(frame.body)
+                callback(frame.body)
             elif frame.kind == wire.SUBMIT_ALL:
-                for single in one_by_one(frame):
-                    note(single.body)
+                for single in split_submit_all(frame):
+                    callback(single.body)
         send(data, descriptor)
 
-    monkeypatch.setattr(connection, "send", listen)
+    monkeypatch.setattr(connection, "send", intercept)
 
 
-def one_by_one(frame: Frame) -> list[Frame]:
+def split_submit_all(frame: Frame) -> list[Frame]:
     """A `SUBMIT` for each call of a `SUBMIT_ALL`."""
     options_bytes, count = struct.unpack_from("<II", frame.body)
     at = 8 + options_bytes + 8 * count

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 import starling
 from starling import Client, Future, get_worker
@@ -38,7 +38,7 @@ def test_a_task_that_kills_every_process_fails_after_the_allowed_failures(nodes:
     nodes.start_worker("first")
     (tries := tmp_path / "tries").mkdir()
     with nodes.client() as client, pytest.raises(starling.KilledWorker, match="crash_on_first_attempt"):
-        client.submit(crash_on_first_attempt, tries, 100).result(PATIENCE)
+        client.submit(crash_on_first_attempt, tries, 100).result(TIMEOUT_SECONDS)
     assert len(os.listdir(tries)) == 2
 
 
@@ -48,7 +48,7 @@ def test_the_client_sends_a_lost_value_again(nodes: Nodes) -> None:
         value = client.scatter(-7)
         nodes.kill("first")
         nodes.start_worker("second")
-        assert client.submit(abs, value).result(PATIENCE) == 7
+        assert client.submit(abs, value).result(TIMEOUT_SECONDS) == 7
 
 
 def test_a_value_that_the_client_cannot_keep_has_a_second_copy(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -56,21 +56,21 @@ def test_a_value_that_the_client_cannot_keep_has_a_second_copy(nodes: Nodes, mon
     nodes.start_worker("first")
     nodes.start_worker("second")
     with nodes.client() as client:
-        client.wait_for_workers(2, PATIENCE)
+        client.wait_for_workers(2, TIMEOUT_SECONDS)
         value = client.scatter(-7)
         until(lambda: len(holders(client, value)) == 2)
         nodes.kill("first")
-        assert client.submit(abs, value).result(PATIENCE) == 7
+        assert client.submit(abs, value).result(TIMEOUT_SECONDS) == 7
 
 
 def test_a_value_waits_for_a_scheduler(nodes: Nodes) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
-        client.wait_for_workers(1, PATIENCE)
+        client.wait_for_workers(1, TIMEOUT_SECONDS)
         nodes.kill("scheduler")
         length = client.submit(len, bytes(2 << 20))
         nodes.start_scheduler()
-        assert length.result(PATIENCE) == 2 << 20
+        assert length.result(TIMEOUT_SECONDS) == 2 << 20
 
 
 def test_a_dataset_survives_a_restart_of_all_nodes(nodes: Nodes) -> None:
@@ -82,7 +82,7 @@ def test_a_dataset_survives_a_restart_of_all_nodes(nodes: Nodes) -> None:
     nodes.start_scheduler()
     nodes.start_worker("second")
     with nodes.client() as client:
-        assert client.get_dataset("kept")["number"].result(PATIENCE) == 7
+        assert client.get_dataset("kept")["number"].result(TIMEOUT_SECONDS) == 7
 
 
 def test_a_worker_without_python_gets_no_tasks_and_is_reported(nodes: Nodes) -> None:

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 from dask.delayed import delayed
 from nodes import Nodes
-from waiting import PATIENCE, is_running, until
+from waiting import TIMEOUT_SECONDS, is_running, until
 
 from starling import Actor, ActorRestartedWarning, Client, KilledWorker, Variable, as_completed, get_client, get_worker
 
@@ -50,7 +50,7 @@ def counter(client: Client) -> Any:
 def test_calls_run_in_order_beyond_the_outstanding_call_limit(counter: Actor) -> None:
     first = counter.total + 1
     calls = [counter.add() for _ in range(5000)]
-    assert [call.result(PATIENCE) for call in calls] == list(range(first, first + 5000))
+    assert [call.result(TIMEOUT_SECONDS) for call in calls] == list(range(first, first + 5000))
 
 
 def test_methods_run_on_the_thread_of_the_constructor(counter: Actor) -> None:
@@ -77,15 +77,15 @@ def test_coroutines_overlap(counter: Actor) -> None:
     with pytest.raises(TimeoutError):
         waiting[0].result(0)
     counter.open()
-    assert [result for _, result in as_completed(waiting, with_results=True, timeout=PATIENCE)] == ["open"] * 3
+    assert [result for _, result in as_completed(waiting, with_results=True, timeout=TIMEOUT_SECONDS)] == ["open"] * 3
 
 
 def test_tasks_and_actors_use_each_other(client: Client, counter: Actor) -> None:
     first = counter.total + 1
     totals = client.gather(client.map(lambda it: it.add().result(), [counter] * 20, pure=False))
     assert sorted(totals) == list(range(first, first + 20))
-    assert counter.apply(lambda _, itself: itself.add(0).result(), counter).result(PATIENCE) == first + 19
-    assert counter.apply(lambda _: get_client().submit(abs, -3).result()).result(PATIENCE) == 3
+    assert counter.apply(lambda _, itself: itself.add(0).result(), counter).result(TIMEOUT_SECONDS) == first + 19
+    assert counter.apply(lambda _: get_client().submit(abs, -3).result()).result(TIMEOUT_SECONDS) == 3
     variable = Variable(client=client)
     variable.set(counter)
     assert client.submit(lambda: variable.get().total).result() == first + 19
@@ -110,7 +110,7 @@ def test_a_crash_fails_its_call_and_restarts_the_actor(client: Client) -> None:
     counter = future.result()
     counter.add()
     with pytest.raises(KilledWorker, match="perhaps after it had run"):
-        counter.apply(lambda _: os._exit(1)).result(PATIENCE)
+        counter.apply(lambda _: os._exit(1)).result(TIMEOUT_SECONDS)
     with pytest.warns(ActorRestartedWarning):
         assert counter.total == 7
     future.cancel()
@@ -129,7 +129,7 @@ def test_a_name_has_one_actor_and_is_free_after_a_failure(client: Client) -> Non
     client.stop_actor("hits")
     until(lambda: not is_running(process))
     with pytest.raises(KilledWorker, match="was stopped"):
-        counter.add().result(PATIENCE)
+        counter.add().result(TIMEOUT_SECONDS)
     with pytest.raises(KeyError, match="no actor"):
         client.get_actor("hits")
 
@@ -160,10 +160,10 @@ def test_a_named_actor_survives_its_client_the_scheduler_and_its_worker(nodes: N
         lock = client.submit(threading.Lock, workers="b", allow_other_workers=True)
         assert client.submit(lambda it: it.acquire(), lock).result()
         client.retire_workers(["b"])
-        nodes.processes["b"].wait(PATIENCE)
+        nodes.processes["b"].wait(TIMEOUT_SECONDS)
         with pytest.warns(ActorRestartedWarning):
-            assert counter.add(2).result(PATIENCE) == 7
-        assert not client.submit(lambda it: it.locked(), lock).result(PATIENCE)
+            assert counter.add(2).result(TIMEOUT_SECONDS) == 7
+        assert not client.submit(lambda it: it.locked(), lock).result(TIMEOUT_SECONDS)
         nodes.kill(counter.worker)
         until(lambda: len(client.nthreads()) == 1)
         with pytest.warns(ActorRestartedWarning):
@@ -184,4 +184,4 @@ def test_an_actor_that_dies_without_a_leader_gets_its_name_back(nodes: Nodes) ->
         until(lambda: "a Python actor has ended" in log.read_text())
         nodes.start_scheduler()
         with pytest.warns(ActorRestartedWarning):
-            assert [call.result(PATIENCE) for call in calls] == list(range(1, 11))
+            assert [call.result(TIMEOUT_SECONDS) for call in calls] == list(range(1, 11))

@@ -11,13 +11,13 @@ from urllib.parse import urlparse
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, get_client, get_worker, wait
 from starling._core import addresses as address_forms
 
 
-def own_address() -> str:
+def worker_address() -> str:
     return get_worker().address
 
 
@@ -34,36 +34,36 @@ def test_each_form_names_the_same_worker(client: Client) -> None:
     for address, worker in client.scheduler_info()["workers"].items():
         endpoint = urlparse(address).netloc
         for name in (address, endpoint, f"tcp://{endpoint}", worker["name"], worker["id"], worker["id"][:8]):
-            assert client.submit(own_address, workers=name, pure=False).result(PATIENCE) == address
-            assert client.run_once(own_address, workers=[name]) == {name: address}
+            assert client.submit(worker_address, workers=name, pure=False).result(TIMEOUT_SECONDS) == address
+            assert client.run_once(worker_address, workers=[name]) == {name: address}
             assert list(client.who_has(client.scatter(name, workers=name)).values()) == [(address,)]
             assert client.nthreads([name]) == {address: 1}
-    assert client.submit(own_address, workers="127.0.0.1").result(PATIENCE) in client.nthreads(["127.0.0.1"])
+    assert client.submit(worker_address, workers="127.0.0.1").result(TIMEOUT_SECONDS) in client.nthreads(["127.0.0.1"])
 
 
 def test_results_and_tasks_are_listed_by_address(client: Client) -> None:
     first, second = client.nthreads()
-    held, busy = client.submit(bytes, 50_000, workers=first), client.submit(time.sleep, 600, workers=second)
-    wait(held)
-    assert client.has_what() == {first: (held.key,), second: ()}
-    assert client.sync(client.scheduler.who_has, keys=[held.key, "other"]) == {held.key: [first], "other": []}
-    assert 50_000 < client.nbytes(summary=False)[held.key] == client.nbytes()["bytes"] < 51_000
+    finished, busy = client.submit(bytes, 50_000, workers=first), client.submit(time.sleep, 600, workers=second)
+    wait(finished)
+    assert client.has_what() == {first: (finished.key,), second: ()}
+    assert client.sync(client.scheduler.who_has, keys=[finished.key, "other"]) == {finished.key: [first], "other": []}
+    assert 50_000 < client.nbytes(summary=False)[finished.key] == client.nbytes()["bytes"] < 51_000
     until(lambda: client.processing() == {first: (), second: (busy.key,)})
     busy.cancel()
 
 
 def test_a_task_connects_by_address_without_the_secret(nodes: Nodes, tmp_path: Path) -> None:
     def nested(address: str) -> Any:
-        with Client(address, security=None) as own:
-            answer = own.submit(abs, -1).result()
-        return answer, own.status, get_client().status
+        with Client(address, security=None) as task_client:
+            result = task_client.submit(abs, -1).result()
+        return result, task_client.status, get_client().status
 
     nodes.start_worker("first")
     with nodes.client() as client:
         address = client.scheduler.address
         assert address == f"tcp://127.0.0.1:{nodes.address.rpartition('/')[2]}"
         for form in (address, address.replace("tcp://127.0.0.1", "localhost"), nodes.address):
-            assert client.submit(nested, form).result(PATIENCE) == (1, "closed", "running")
+            assert client.submit(nested, form).result(TIMEOUT_SECONDS) == (1, "closed", "running")
         client.write_scheduler_file(tmp_path / "written.json")
     with Client(scheduler_file=tmp_path / "written.json", secret_file=str(nodes.secret)) as client:
         (worker,) = client.nthreads()
@@ -76,10 +76,10 @@ def test_a_worker_without_a_port_uses_its_host_name(nodes: Nodes) -> None:
     options = ["--no-listen", "--threads", "3", "--resources", "gpu=2", "--python", sys.executable]
     nodes.start("hidden", ["--role", "worker", "--join", nodes.address, *options])
     with nodes.client() as client:
-        worker = client.submit(get_worker).result(PATIENCE)
+        worker = client.submit(get_worker).result(TIMEOUT_SECONDS)
         assert (worker.ip, urlparse(worker.address).port) == (socket.gethostname(), None)
         assert (worker.state.nthreads, worker.state.total_resources) == (3, {"gpu": 2})
-        assert client.run_once(own_address) == {worker.address: worker.address}
+        assert client.run_once(worker_address) == {worker.address: worker.address}
 
 
 def test_another_protocol_and_certificates_are_rejected() -> None:
@@ -92,10 +92,12 @@ def test_another_protocol_and_certificates_are_rejected() -> None:
 def test_the_clients_of_tasks_have_keys_of_their_own(client: Client) -> None:
     def nested(address: str) -> Any:
         one, other = Client(address), Client(address)
-        futures = [own.submit(abs, number, key="x") for number, own in enumerate([one, other, one, other])]
+        futures = [
+            task_client.submit(abs, number, key="x") for number, task_client in enumerate([one, other, one, other])
+        ]
         return one.gather(futures), futures[0].key
 
-    assert client.submit(nested, client.scheduler.address).result(PATIENCE) == ([0, 1, 0, 1], "x")
+    assert client.submit(nested, client.scheduler.address).result(TIMEOUT_SECONDS) == ([0, 1, 0, 1], "x")
 
 
 def test_a_name_takes_precedence_over_an_id_prefix() -> None:

@@ -9,65 +9,65 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, Lock, Queue, as_completed, wait
 
 
-def answer_of(ask: Callable[[Any], Awaitable[Any]]) -> Any:
+def run_with_client(scenario: Callable[[Any], Awaitable[Any]]) -> Any:
     async def run() -> Any:
         async with Client(n_workers=1, threads_per_worker=1, asynchronous=True) as client:
-            return await ask(client)
+            return await scenario(client)
 
     return asyncio.run(run())
 
 
 def test_results_are_awaited() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         return await client.gather([client.submit(abs, -1), client.submit(abs, -2)]), await client.submit(abs, -3)
 
-    assert answer_of(ask) == ([1, 2], 3)
+    assert run_with_client(scenario) == ([1, 2], 3)
 
 
 def test_exceptions_are_awaited() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         return await client.submit(divmod, 1, 0).exception()
 
-    assert isinstance(answer_of(ask), ZeroDivisionError)
+    assert isinstance(run_with_client(scenario), ZeroDivisionError)
 
 
 def test_future_completion_is_awaitable() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         futures = client.map(abs, [-1, -2, -3])
         await wait(futures)
         return sorted([result async for _, result in as_completed(futures, with_results=True)])
 
-    assert answer_of(ask) == [1, 2, 3]
+    assert run_with_client(scenario) == [1, 2, 3]
 
 
 def test_a_graph_is_awaited() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         return await client.get({"x": (abs, -4)}, "x")
 
-    assert answer_of(ask) == 4
+    assert run_with_client(scenario) == 4
 
 
 def test_dask_shuffles_by_tasks() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         return pytest.importorskip("dask.utils").get_default_shuffle_method()
 
-    assert answer_of(ask) == "tasks"
+    assert run_with_client(scenario) == "tasks"
 
 
 def test_result_times_out() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         future = client.submit(time.sleep, 600)
         try:
             return await future.result(timeout=0.01)
         except TimeoutError:
             return await future.cancel()
 
-    assert answer_of(ask) is None
+    assert run_with_client(scenario) is None
 
 
 def test_using_an_unawaited_client_raises() -> None:
@@ -81,59 +81,59 @@ def test_a_plain_with_is_rejected() -> None:
 
 
 def test_empty_inputs_are_awaitable() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         return await wait([])
 
-    assert answer_of(ask) == (set(), set())
+    assert run_with_client(scenario) == (set(), set())
 
 
 def test_a_future_is_still_yielded_after_a_cancelled_wait() -> None:
-    async def ask(client: Any) -> Any:
-        coming = as_completed([client.submit(time.sleep, 1)])
+    async def scenario(client: Any) -> Any:
+        completions = as_completed([client.submit(time.sleep, 1)])
         with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(anext(coming), 0.01)
-        return len([future async for future in coming])
+            await asyncio.wait_for(anext(completions), 0.01)
+        return len([future async for future in completions])
 
-    assert answer_of(ask) == 1
+    assert run_with_client(scenario) == 1
 
 
 def test_many_waits_do_not_block_other_requests() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         endless = client.submit(time.sleep, 600)
         waits = asyncio.gather(*(each([endless]) for each in [client.gather, wait] * 40), return_exceptions=True)
         await asyncio.sleep(0)
-        threads = await asyncio.wait_for(client.nthreads(), PATIENCE)
+        threads = await asyncio.wait_for(client.nthreads(), TIMEOUT_SECONDS)
         await endless.cancel()
         return len(threads), len(await waits)
 
-    assert answer_of(ask) == (1, 80)
+    assert run_with_client(scenario) == (1, 80)
 
 
 def test_locks_and_shared_values_are_awaited() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         lock: Any = await Lock("awaited")
         queue: Any = Queue("awaited")
         with contextlib.suppress(asyncio.TimeoutError):
             await asyncio.wait_for(queue.get(), 0.01)
         async with lock:
             await queue.put(7)
-            return await lock.acquire(timeout=0.01), await queue.get(PATIENCE)
+            return await lock.acquire(timeout=0.01), await queue.get(TIMEOUT_SECONDS)
 
-    assert answer_of(ask) == (False, 7)
+    assert run_with_client(scenario) == (False, 7)
 
 
 def test_another_thread_waits_for_a_lock_by_itself() -> None:
-    async def ask(client: Any) -> Any:
-        return [await asyncio.to_thread(Lock("threads").acquire, timeout=limit) for limit in (PATIENCE, 0.01)]
+    async def scenario(client: Any) -> Any:
+        return [await asyncio.to_thread(Lock("threads").acquire, timeout=limit) for limit in (TIMEOUT_SECONDS, 0.01)]
 
-    assert answer_of(ask) == [True, False]
+    assert run_with_client(scenario) == [True, False]
 
 
 def test_gather_reports_a_failure_while_other_tasks_run() -> None:
-    async def ask(client: Any) -> Any:
+    async def scenario(client: Any) -> Any:
         never = client.submit(abs, 1, resources={"missing": 1})
         with pytest.raises(ZeroDivisionError):
-            await asyncio.wait_for(client.gather([never, client.submit(divmod, 1, 0)]), PATIENCE)
+            await asyncio.wait_for(client.gather([never, client.submit(divmod, 1, 0)]), TIMEOUT_SECONDS)
         return never.status
 
-    assert answer_of(ask) == "pending"
+    assert run_with_client(scenario) == "pending"

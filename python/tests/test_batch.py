@@ -10,7 +10,7 @@ from typing import Any
 
 import dask
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, get_worker
 from starling.batch import JobQueueCluster, LSFCluster, PBSCluster, SGECluster, SLURMCluster, _queue
@@ -111,7 +111,7 @@ def test_a_missing_command_is_raised(tmp_path: Path) -> None:
     options = {"submit_command": str(tmp_path / "sbatch"), "shared_temp_directory": tmp_path}
     with SLURMCluster(1, **SIZE, scheduler_options=LOOPBACK, **options) as cluster:  # noqa: SIM117
         with pytest.raises(RuntimeError, match="sbatch cannot be run"):
-            cluster.wait_for_workers(1, PATIENCE)
+            cluster.wait_for_workers(1, TIMEOUT_SECONDS)
     assert os.listdir(tmp_path) == []
 
 
@@ -130,11 +130,11 @@ def test_a_script_runs_workers_that_end_without_their_scheduler(tmp_path: Path) 
         job = subprocess.Popen(["bash", "-c", cluster.job_script()], stderr=subprocess.PIPE, text=True)
         try:
             with Client(cluster, set_as_default=False) as client:
-                client.wait_for_workers(2, timeout=PATIENCE)
+                client.wait_for_workers(2, timeout=TIMEOUT_SECONDS)
                 assert list(client.nthreads().values()) == [3, 3]
                 folder = client.submit(lambda: get_worker().local_directory, resources={"disk": 2}).result()
                 assert Path(folder).is_relative_to(tmp_path / 'a "b" $(c)')
             cluster._companion._process.kill()
-            assert job.communicate(timeout=PATIENCE)[1].count("there was no scheduler") == 2
+            assert job.communicate(timeout=TIMEOUT_SECONDS)[1].count("there was no scheduler") == 2
         finally:
             job.kill()

@@ -27,14 +27,14 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def limited(folder: Path) -> Iterator[Client]:
+def limited_client(folder: Path) -> Iterator[Client]:
     with Client(
         n_workers=1, threads_per_worker=1, memory_limit="256MiB", local_directory=str(folder), set_as_default=False
     ) as client:
         yield client
 
 
-def figure(file: str, name: str) -> int:
+def read_memory_stat(file: str, name: str) -> int:
     return int(re.findall(rf"{name}:\s+(\d+) kB", Path(file).read_text())[0]) * 1024
 
 
@@ -45,7 +45,7 @@ def test_shared_memory_is_as_large_as_its_value_and_private(
 ) -> None:
     monkeypatch.setattr(memfd, "_to_skip", 0)
     if is_refused:
-        # Kernels before 6.1 know the right number as little as this one.
+        # An invalid advice number simulates kernels before 6.1, which reject `MADV_COLLAPSE`.
         monkeypatch.setattr(memfd, "_MADV_COLLAPSE", 9999)
     data = os.urandom(nbytes)
     body, descriptor = wire.encode([data])
@@ -57,12 +57,12 @@ def test_shared_memory_is_as_large_as_its_value_and_private(
 
 def test_huge_pages_are_mapped_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memfd, "_to_skip", 0)
-    before = figure("/proc/self/smaps_rollup", "ShmemPmdMapped")
+    before = read_memory_stat("/proc/self/smaps_rollup", "ShmemPmdMapped")
     pieces = [wire.Value(*wire.encode([bytes(4 * MIB)])).pieces()[0] for _ in range(4)]
     if memfd._to_skip or not memfd._has_huge_pages():
         pytest.skip("huge-pages: the system gives no huge pages")
     assert not any(piece[0] for piece in pieces)
-    assert figure("/proc/self/smaps_rollup", "ShmemPmdMapped") > before
+    assert read_memory_stat("/proc/self/smaps_rollup", "ShmemPmdMapped") > before
 
 
 @pytest.mark.parametrize("dtype", ["f8", "?", "M8[ns]", "m8[2s]"])
@@ -79,7 +79,7 @@ def test_arrays_inside_of_a_result_stay_out_of_its_pickle(view: Any, dtype: str)
 
 
 def use_temporaries(count: int) -> int:
-    """Returns the number of page faults for so many arrays of 1 MiB at a time."""
+    """Returns the page faults caused by allocating `count` arrays of 1 MiB."""
     before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
     _arrays = [np.ones(MIB, "u1") for _ in range(count)]
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before
@@ -90,24 +90,24 @@ def use_temporaries(count: int) -> int:
 def test_freed_memory_is_reused_and_released_when_idle() -> None:
     def work() -> tuple[int, int, int]:
         use_temporaries(12)
-        return use_temporaries(12), os.getpid(), figure("/proc/self/status", "RssAnon")
+        return use_temporaries(12), os.getpid(), read_memory_stat("/proc/self/status", "RssAnon")
 
     with Client(n_workers=1, threads_per_worker=1, memory_limit="1GiB", set_as_default=False) as client:
         faults, process, busy_bytes = client.submit(work).result()
         assert faults < 256
-        until(lambda: figure(f"/proc/{process}/status", "RssAnon") < busy_bytes - 8 * MIB)
+        until(lambda: read_memory_stat(f"/proc/{process}/status", "RssAnon") < busy_bytes - 8 * MIB)
 
 
-def test_spilled_results_come_back_unchanged(limited: Client, folder: Path) -> None:
+def test_spilled_results_come_back_unchanged(limited_client: Client, folder: Path) -> None:
     def overwrite(arrays: list[Any]) -> list[int]:
         sums = [int(array.sum()) for array in arrays]
         arrays[0][:] = -1
         return sums
 
     lengths = [MIB + 3, 0, 5, 0]
-    results = limited.map(lambda number: [np.full(length, number) for length in lengths], range(30))
+    results = limited_client.map(lambda number: [np.full(length, number) for length in lengths], range(30))
     wait(results)
     until(lambda: list(folder.glob("**/starling-spill-*/[0-9]*")))
     for _ in range(2):
-        sums = limited.gather(limited.map(overwrite, results, pure=False))
+        sums = limited_client.gather(limited_client.map(overwrite, results, pure=False))
         assert sums == [[number * length for length in lengths] for number in range(30)]

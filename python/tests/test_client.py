@@ -120,8 +120,8 @@ def test_a_module_that_workers_lack_is_named(client: Client, tmp_path: Path, mon
         client.submit(__import__("only_here").answer).result()
 
 
-def fork_and(leave: Any, *args: Any) -> int:
-    """The exit code of a child that leaves the task by this call."""
+def fork_and_exit(leave: Any, *args: Any) -> int:
+    """Forks a child that leaves the task through `leave(*args)`, and returns its exit code."""
     child = os.fork()
     if child == 0:
         return int(leave(*args))
@@ -130,7 +130,7 @@ def fork_and(leave: Any, *args: Any) -> int:
 
 @pytest.mark.parametrize(("call", "code"), [((sys.exit, 7), 7), ((abs, -9), 0), ((divide, 1, 0), 1)])
 def test_a_forked_child_does_not_report_the_tasks_result(client: Client, call: tuple[Any, ...], code: int) -> None:
-    assert client.submit(fork_and, *call).result(timeout=60) == code
+    assert client.submit(fork_and_exit, *call).result(timeout=60) == code
 
 
 def crash_with_a_live_child(path: Path) -> None:
@@ -220,7 +220,7 @@ def test_ctrl_c_interrupts_the_wait_but_not_the_task(client: Client) -> None:
         until(lambda: main in client._session._awaited)
         signal.pthread_kill(main, signal.SIGINT)
 
-    # A program in the background has no handler.
+    # A background process has no SIGINT handler.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     threading.Thread(target=interrupt).start()
     try:
@@ -300,10 +300,10 @@ def test_as_completed_gives_every_future_once(client: Client) -> None:
 
 def test_as_completed_keeps_its_tasks(client: Client) -> None:
     go = Event(client=client)
-    ended = as_completed([client.submit(go.wait)], timeout=60)
+    completions = as_completed([client.submit(go.wait)], timeout=60)
     gc.collect()
     go.set()
-    assert next(ended).result()
+    assert next(completions).result()
 
 
 def test_a_callback_keeps_its_task(client: Client) -> None:
@@ -320,15 +320,15 @@ def test_maps_with_the_same_key_prefix_have_separate_results(client: Client) -> 
 
 
 def test_as_completed_can_yield_exceptions(client: Client) -> None:
-    ended = as_completed([client.submit(divide, 1, 0)], with_results=True, raise_errors=False)
-    assert next(ended)[1][0] is ZeroDivisionError
+    completions = as_completed([client.submit(divide, 1, 0)], with_results=True, raise_errors=False)
+    assert next(completions)[1][0] is ZeroDivisionError
 
 
 def test_wait_separates_done_from_pending_futures(client: Client) -> None:
     quick, slow = client.submit(double, 1), client.submit(time.sleep, 602)
-    ended = wait([quick, slow], return_when="FIRST_COMPLETED")
+    outcome = wait([quick, slow], return_when="FIRST_COMPLETED")
     slow.cancel()
-    assert ended == ({quick}, {slow})
+    assert outcome == ({quick}, {slow})
 
 
 def test_callbacks_may_wait_for_others(client: Client) -> None:
@@ -352,8 +352,8 @@ def test_a_fork_has_a_helpful_error(client: Client) -> None:
             os.write(write, str(error).encode())
         os._exit(0)
     os.close(write)
-    with open(read) as told:
-        assert "create a new Client here" in told.read()
+    with open(read) as pipe:
+        assert "create a new Client here" in pipe.read()
 
 
 def test_an_executor_gives_results_and_exceptions(client: Client) -> None:
@@ -385,21 +385,21 @@ def test_the_newest_client_is_the_default() -> None:
         assert starling.default_client() is client
 
 
-def process_of(function: Any, *args: Any) -> tuple[int, Any]:
-    """The process of a task, and the outcome of another one that it waits for."""
+def pid_and_subtask_outcome(function: Any, *args: Any) -> tuple[int, Any]:
+    """Returns this task's process id, and the outcome of a subtask."""
     waited = get_client().submit(function, *args, pure=False)
     return os.getpid(), waited.exception() or waited.result()
 
 
 def test_the_process_of_a_waiting_task_runs_the_next() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        own, others = client.submit(process_of, os.getpid).result()
-    assert own == others
+        parent_pid, subtask_pid = client.submit(pid_and_subtask_outcome, os.getpid).result()
+    assert parent_pid == subtask_pid
 
 
 def test_a_crash_does_not_fail_a_blocked_task_in_the_same_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        _, outcome = client.submit(process_of, os._exit, 3).result()
+        _, outcome = client.submit(pid_and_subtask_outcome, os._exit, 3).result()
     assert isinstance(outcome, starling.ProcessEnded)
 
 
@@ -421,22 +421,22 @@ def test_a_cancellation_does_not_fail_another_task_in_the_same_process() -> None
         assert client.submit(cancel_another).result() == "went on"
 
 
-def crash_when_cancelled(begun: Path) -> None:
+def crash_when_cancelled(started_file: Path) -> None:
     try:
-        begun.write_text(str(os.getpid()))
+        started_file.write_text(str(os.getpid()))
         spin()
     finally:
         os._exit(3)
 
 
 def cancel_one_that_crashes(folder: Path) -> str:
-    begun = folder / str(os.getpid())
-    crashing = get_client().submit(crash_when_cancelled, begun, pure=False)
-    while not (begun.exists() and begun.read_text()):
+    started_file = folder / str(os.getpid())
+    crashing = get_client().submit(crash_when_cancelled, started_file, pure=False)
+    while not (started_file.exists() and started_file.read_text()):
         with contextlib.suppress(TimeoutError):
             crashing.result(timeout=0.5)
     crashing.cancel()
-    until(lambda: not is_running(int(begun.read_text())))
+    until(lambda: not is_running(int(started_file.read_text())))
     return "went on"
 
 

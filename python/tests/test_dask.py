@@ -41,8 +41,10 @@ def test_a_traceback_goes_from_the_program_to_its_task() -> None:
 
 
 def test_tasks_of_a_local_cluster_have_the_settings_of_the_program() -> None:
-    with dask.config.set({"array.chunk-size": "3 MiB", "own": object()}), Client(set_as_default=False) as own:
-        found = own.submit(lambda: [dask.config.get(name, None) for name in ("array.chunk-size", "own", "scheduler")])
+    with dask.config.set({"array.chunk-size": "3 MiB", "own": object()}), Client(set_as_default=False) as other_client:
+        found = other_client.submit(
+            lambda: [dask.config.get(name, None) for name in ("array.chunk-size", "own", "scheduler")]
+        )
         assert found.result() == ["3 MiB", None, None]
 
 
@@ -66,8 +68,8 @@ def test_a_computation_keeps_no_tasks(client: Client) -> None:
 
 
 def test_a_persisted_array_is_used_again() -> None:
-    kept = da.ones(10, chunks=5).persist()
-    assert (kept + 1).sum().compute() == 20
+    persisted = da.ones(10, chunks=5).persist()
+    assert (persisted + 1).sum().compute() == 20
 
 
 def test_persisting_twice_keeps_the_parts() -> None:
@@ -93,9 +95,9 @@ def test_persisted_collections_are_waited_for() -> None:
 
 
 def test_a_persisted_collection_is_cancelled(client: Client) -> None:
-    kept = dask.delayed(time.sleep)(600).persist()
-    client.cancel(kept)
-    assert [future.status for future in futures_of(kept)] == ["cancelled"]
+    persisted = dask.delayed(time.sleep)(600).persist()
+    client.cancel(persisted)
+    assert [future.status for future in futures_of(persisted)] == ["cancelled"]
 
 
 def test_a_cancelled_frame_is_persisted_anew(client: Client) -> None:
@@ -118,8 +120,8 @@ def test_an_array_is_rechunked() -> None:
 
 def test_a_data_set_of_xarray_is_persisted_and_computed() -> None:
     xarray = pytest.importorskip("xarray")
-    kept = xarray.Dataset({"a": ("x", np.arange(6.0))}).chunk(2).persist()
-    assert (len(futures_of(kept)), float(kept.a.mean())) == (3, 2.5)
+    persisted = xarray.Dataset({"a": ("x", np.arange(6.0))}).chunk(2).persist()
+    assert (len(futures_of(persisted)), float(persisted.a.mean())) == (3, 2.5)
 
 
 def test_an_annotation_chooses_the_worker(client: Client) -> None:
@@ -180,8 +182,8 @@ def shuffled() -> Any:
     return dd.from_pandas(pd.DataFrame({"a": range(60), "b": 1}), npartitions=8).shuffle("a")
 
 
-def submitted(client: Client, collection: Any, monkeypatch: pytest.MonkeyPatch) -> int:
-    """The number of tasks that computing this takes."""
+def count_submitted(client: Client, collection: Any, monkeypatch: pytest.MonkeyPatch) -> int:
+    """The number of tasks submitted to compute the collection."""
     calls: list[bytes] = []
     on_submit(client, monkeypatch, calls.append)
     collection.compute()
@@ -193,12 +195,12 @@ def test_shuffled_frames_have_all_rows() -> None:
 
 
 def test_a_shuffle_has_no_tasks_for_its_pieces(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert submitted(client, shuffled(), monkeypatch) < 8 * 8
+    assert count_submitted(client, shuffled(), monkeypatch) < 8 * 8
 
 
 def test_a_rechunk_has_one_step_and_no_tasks_for_its_pieces(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     columns = da.random.default_rng(1).random((20, 20), chunks=(20, 1))
-    assert submitted(client, columns.rechunk((1, 20)), monkeypatch) <= 2 * 20 + 2
+    assert count_submitted(client, columns.rechunk((1, 20)), monkeypatch) <= 2 * 20 + 2
 
 
 @pytest.mark.parametrize("chunks", [(7, 300), (170, 41), (300, 300)])
@@ -208,12 +210,12 @@ def test_large_blocks_are_cut_at_any_place(chunks: tuple[int, int]) -> None:
     assert (rechunked.compute() == -np.arange(600 * 600).reshape(600, 600)).all()
 
 
-def halves() -> Any:
+def delayed_pair() -> Any:
     return dask.delayed(divmod, pure=True)(17, 5)
 
 
 def test_different_parts_can_meet_in_a_task() -> None:
-    both = halves()
+    both = delayed_pair()
     assert dask.delayed(add)(both[0], both[1]).compute() == 5
 
 
@@ -224,39 +226,39 @@ def test_parts_can_be_taken_of_parts() -> None:
 
 
 def test_a_part_can_be_a_result() -> None:
-    both = halves()
+    both = delayed_pair()
     assert dask.compute(both[0], both[1]) == (3, 2)
 
 
 def test_a_task_that_is_a_result_has_no_parts() -> None:
-    both = halves()
+    both = delayed_pair()
     assert dask.compute(both, both[0], both[1]) == ((3, 2), 3, 2)
 
 
-def note(value: Any, runs: Path) -> Any:
+def record_run(value: Any, runs: Path) -> Any:
     with runs.open("a") as file:
         file.write("x")
     return value
 
 
-def noted_frame(runs: Path) -> Any:
+def recording_frame(runs: Path) -> Any:
     frame = dd.from_pandas(pd.DataFrame({"a": range(8)}), npartitions=4)
-    return frame.map_partitions(note, runs, meta=frame._meta)
+    return frame.map_partitions(record_run, runs, meta=frame._meta)
 
 
 def test_frames_that_are_computed_together_share_their_steps(tmp_path: Path) -> None:
-    frame = noted_frame(tmp_path / "runs")
+    frame = recording_frame(tmp_path / "runs")
     low, high, whole = dask.compute(frame[frame.a < 3], frame[frame.a >= 3], frame)
     assert (len(low), len(high), len(whole), (tmp_path / "runs").read_text()) == (3, 5, 8, "x" * 4)
 
 
 def test_the_steps_of_frames_are_fused(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     frame = dd.from_pandas(pd.DataFrame({"a": range(8)}), npartitions=4)
-    assert submitted(client, ((frame.a + 1) * 2 - 3).abs().sum(), monkeypatch) <= 2 * 4 + 2
+    assert count_submitted(client, ((frame.a + 1) * 2 - 3).abs().sum(), monkeypatch) <= 2 * 4 + 2
 
 
 def test_futures_that_are_computed_together_share_their_steps(client: Client, tmp_path: Path) -> None:
-    shared, frame = dask.delayed(note)(1, tmp_path / "calls"), noted_frame(tmp_path / "frames")
+    shared, frame = dask.delayed(record_run)(1, tmp_path / "calls"), recording_frame(tmp_path / "frames")
     results = client.compute([shared + 1, frame.a.sum(), shared + 2, frame.a.max()], sync=True)
     assert (results, [(tmp_path / name).read_text() for name in ("calls", "frames")]) == ([2, 28, 3, 7], ["x", "xxxx"])
 
@@ -272,7 +274,7 @@ def test_collections_of_several_kinds_keep_their_order(client: Client) -> None:
 
 
 def test_what_is_kept_is_not_computed_again(tmp_path: Path) -> None:
-    call = dask.delayed(note)(1, tmp_path / "runs")
+    call = dask.delayed(record_run)(1, tmp_path / "runs")
     _kept = call.persist()
     assert ((call + 1).compute(), (tmp_path / "runs").read_text()) == (2, "x")
 
@@ -306,8 +308,8 @@ def test_a_future_is_an_argument_of_each_block(client: Client) -> None:
 def test_what_needs_a_cancelled_task_is_computed_again(client: Client, tmp_path: Path) -> None:
     first = dask.delayed(until)((tmp_path / "go").exists)
     second = dask.delayed(str)(first)
-    kept, _doomed = first.persist(), client.compute(second)
-    client.cancel(kept)
+    persisted, _doomed = first.persist(), client.compute(second)
+    client.cancel(persisted)
     again = client.compute(second)
     (tmp_path / "go").touch()
     assert again.result() == "None"

@@ -21,7 +21,7 @@ import pandas as pd
 import pytest
 import xarray  # noqa: F401
 from nodes import Nodes
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 import starling
 from starling import Client
@@ -33,7 +33,7 @@ PACKAGE = Path(starling.__file__).parent
 OUTSIDE = [file for file in PACKAGE.rglob("*.py") if file.parent.name != "_dask_compat"]
 PRIVATE_NAME = re.compile(r"(^|\.)_(?!_)")
 DOCUMENTED_MEMBERS = {"_asdict", "_current_frames", "_exit", "_fields", "_getframe", "_make", "_replace"}
-"""Of the standard library."""
+"""Public members of the standard library that begin with an underscore."""
 
 
 def nodes_of(file: Path) -> Iterator[Any]:
@@ -49,7 +49,8 @@ def imports_in(nodes: Any) -> Iterator[str]:
 
 
 def private_imports(file: Path) -> list[str]:
-    """Also by a string, as in `sys.modules`. Dask counts all of `dask_expr` as private."""
+    """The private modules of other packages that a file imports or names in a string. All of `dask_expr` counts as
+    private."""
     texts = [node.value for node in nodes_of(file) if isinstance(node, ast.Constant) and isinstance(node.value, str)]
     named = [text for text in texts if re.fullmatch(r"(dask|joblib|numpy|pandas|pyarrow|xarray)(\.\w+)+", text)]
     foreign = (name for name in (*imports_in(nodes_of(file)), *named) if not re.match(r"starling\b", name))
@@ -169,10 +170,12 @@ warnings.showwarning = lambda text, kind, *_: kind is starling.VersionMismatchWa
 
 
 def run(script: str, folder: Path, *arguments: str, path: Path | None = None) -> list[str]:
-    """The lines that a program prints. Patches last for the life of a process."""
+    """Runs a script in a new process, since patches cannot be undone. Returns its output lines."""
     command = [sys.executable, "-c", PRELUDE + textwrap.dedent(script), *arguments]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, filter(None, (path, PACKAGE.parent))))}
-    return subprocess.check_output(command, cwd=folder, env=environment, text=True, timeout=5 * PATIENCE).splitlines()
+    return subprocess.check_output(
+        command, cwd=folder, env=environment, text=True, timeout=5 * TIMEOUT_SECONDS
+    ).splitlines()
 
 
 def outcomes(lines: list[str]) -> list[str]:
@@ -328,9 +331,9 @@ def test_a_dask_without_its_classes_of_tasks_computes_by_itself(tmp_path: Path) 
 def doctor(program: str, folder: Path, python: Path | str) -> dict[str, list[tuple[str, str]]]:
     """The verdicts and texts by their subjects."""
     environment = {**os.environ, "HOME": str(folder), "PYTHONPATH": str(PACKAGE.parent)}
-    ended = subprocess.run([program, "doctor", "--python", python], env=environment, capture_output=True, text=True)
+    completed = subprocess.run([program, "doctor", "--python", python], env=environment, capture_output=True, text=True)
     findings: dict[str, list[tuple[str, str]]] = {}
-    for verdict, subject, text in (re.split(r"\s{2,}", line, maxsplit=2) for line in ended.stdout.splitlines()):
+    for verdict, subject, text in (re.split(r"\s{2,}", line, maxsplit=2) for line in completed.stdout.splitlines()):
         findings.setdefault(subject, []).append((verdict, text))
     return findings
 
@@ -359,13 +362,13 @@ def test_doctor_finds_no_fault_without_dask(program: str, tmp_path: Path) -> Non
 def test_the_package_has_a_doctor_of_its_own() -> None:
     command = [sys.executable, "-m", "starling", "--doctor"]
     environment = {**os.environ, "DASK_STARLING__NATIVE": "sometimes"}
-    ended = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True)
-    assert (ended.returncode, ended.stdout.splitlines()[-1].split()[:2]) == (1, ["WRONG", "engine"])
+    completed = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True)
+    assert (completed.returncode, completed.stdout.splitlines()[-1].split()[:2]) == (1, ["WRONG", "engine"])
 
 
 def test_array_expressions_cause_no_warning() -> None:
     script = "import starling; starling.Client(n_workers=0); import dask.array; dask.array.ones(1).expr"
     environment = {**os.environ, "DASK_ARRAY__QUERY_PLANNING": "True"}
     command = [sys.executable, "-c", script]
-    ended = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True, check=True)
-    assert "VersionMismatchWarning" not in ended.stderr
+    completed = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True, check=True)
+    assert "VersionMismatchWarning" not in completed.stderr

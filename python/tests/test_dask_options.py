@@ -7,7 +7,7 @@ import warnings
 from typing import Any
 
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, WorkerPlugin, get_client, worker_client
 
@@ -64,4 +64,4 @@ def test_a_task_in_worker_client_may_poll(processes: bool) -> None:
         return int(future.result())
 
     with Client(processes=processes, threads_per_worker=1, dashboard_address=None) as client:
-        assert client.submit(poll).result(PATIENCE) == 1
+        assert client.submit(poll).result(TIMEOUT_SECONDS) == 1

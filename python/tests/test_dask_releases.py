@@ -21,7 +21,7 @@ import pytest
 import xarray as xr
 from dask import compute, persist
 from nodes import Nodes
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, futures_of, get_worker
 from starling._diagnostics import versions
@@ -67,9 +67,9 @@ WAYS: dict[str, Callable[[Client, Any], Any]] = {
 }
 
 
-def computed_from_futures(kept: Any) -> Any:
-    assert futures_of(kept)
-    return kept.compute()
+def computed_from_futures(persisted: Any) -> Any:
+    assert futures_of(persisted)
+    return persisted.compute()
 
 
 def assert_same(found: Any, expected: Any) -> None:
@@ -101,8 +101,8 @@ def test_collections_of_all_kinds_are_submitted_together(client: Client) -> None
 
 @pytest.mark.parametrize("scheduler", ["sync", "threads"])
 def test_another_scheduler_persists_in_this_process(scheduler: str) -> None:
-    (kept,) = persist(dask.delayed(os.getpid)(), scheduler=scheduler)
-    assert (futures_of(kept), kept.compute(scheduler="sync")) == ([], os.getpid())
+    (persisted,) = persist(dask.delayed(os.getpid)(), scheduler=scheduler)
+    assert (futures_of(persisted), persisted.compute(scheduler="sync")) == ([], os.getpid())
 
 
 def test_persist_traverses_containers_and_keeps_other_values() -> None:
@@ -164,11 +164,11 @@ def test_a_worker_with_another_dask_is_reported_before_the_error_of_its_task(
 ) -> None:
     (metadata := tmp_path / "packages" / "dask-1.0.dist-info").mkdir(parents=True)
     (metadata / "METADATA").write_text("Name: dask\nVersion: 1.0\n")
-    monkeypatch.setattr(versions, "_FIRST_COMPARISON_SECONDS", PATIENCE)
+    monkeypatch.setattr(versions, "_FIRST_COMPARISON_SECONDS", TIMEOUT_SECONDS)
     compare = versions.differences
     # The task fails first, as it does on a worker that has only just joined.
     has_failed, wait = threading.Event(), versions.wait_for_first_comparison
-    monkeypatch.setattr(versions, "differences", lambda *both: has_failed.wait(PATIENCE) and compare(*both))
+    monkeypatch.setattr(versions, "differences", lambda *both: has_failed.wait(TIMEOUT_SECONDS) and compare(*both))
     monkeypatch.setattr(versions, "wait_for_first_comparison", lambda session: (has_failed.set(), wait(session)))
     nodes.start_worker("other", metadata.parent)
     with nodes.client() as client, pytest.warns(VersionMismatchWarning, match="1.0 there"), pytest.raises(TypeError):

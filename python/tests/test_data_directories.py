@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, Event
 
@@ -26,7 +26,7 @@ def jobs(request: pytest.FixtureRequest, nodes: Nodes, monkeypatch: pytest.Monke
 
 
 class Jobs:
-    """Schedulers that run one after the other, with one home directory."""
+    """Runs schedulers one after the other, as successive batch jobs with one home directory would."""
 
     def __init__(self, nodes: Nodes, listen: str) -> None:
         self.nodes, self.listen = nodes, listen
@@ -44,8 +44,8 @@ class Jobs:
         for name in list(self.nodes.processes):
             self.nodes.kill(name)
 
-    def was_here(self, scheduler_file: str | None, *options: str) -> bool:
-        """Leaves a mark in the cluster's state, and returns whether there was one."""
+    def resumes_state(self, scheduler_file: str | None, *options: str) -> bool:
+        """Sets an event in the cluster, and returns whether it was already set, meaning that the state was resumed."""
         with self.run(scheduler_file, *options) as client:
             event = Event("mark", client=client)
             was_set = event.is_set()
@@ -61,24 +61,24 @@ def test_each_scheduler_file_has_a_cluster_that_survives_the_others(jobs: Jobs) 
     for folder in "ab":
         (jobs.nodes.folder / folder).mkdir()
     (jobs.nodes.folder / "link").symlink_to("a")
-    assert [jobs.was_here(file) for file in ("a/s.json", "b/s.json", None)] == [False] * 3
-    assert [jobs.was_here(file) for file in ("link/s.json", None, "a/../b/s.json")] == [True] * 3
+    assert [jobs.resumes_state(file) for file in ("a/s.json", "b/s.json", None)] == [False] * 3
+    assert [jobs.resumes_state(file) for file in ("link/s.json", None, "a/../b/s.json")] == [True] * 3
 
 
 def test_an_explicit_directory_always_resumes(jobs: Jobs) -> None:
-    assert not jobs.was_here("first.json")
+    assert not jobs.resumes_state("first.json")
     [directory] = jobs.directories()
-    assert jobs.was_here("second.json", "--data-dir", str(directory))
+    assert jobs.resumes_state("second.json", "--data-dir", str(directory))
 
 
 @pytest.mark.parametrize(("own", "other"), [("own.json", "other.json"), ("own.json", None), (None, "other.json")])
 def test_a_directory_of_an_earlier_release_is_resumed_by_the_next_cluster_alone(
     jobs: Jobs, own: str | None, other: str | None
 ) -> None:
-    jobs.was_here(None)
+    jobs.resumes_state(None)
     # Earlier releases did not write this file.
     (jobs.directories()[0] / "cluster").unlink()
-    assert [jobs.was_here(file) for file in (own, other, own)] == [True, False, True]
+    assert [jobs.resumes_state(file) for file in (own, other, own)] == [True, False, True]
 
 
 def test_the_next_job_runs_the_current_code_and_a_restart_says_what_it_restores(jobs: Jobs, tmp_path: Path) -> None:
@@ -97,9 +97,9 @@ def test_the_next_job_runs_the_current_code_and_a_restart_says_what_it_restores(
         assert (rate(client), list(client.list_datasets())) == (200, [])
     with jobs.run("first.json") as client:
         assert (rate(client), list(client.list_datasets())) == (1, ["prices"])
-    [said] = [line for line in jobs.log.read_text().splitlines() if line.startswith("resumed the cluster in ")]
-    assert "tariff.py" in said
-    assert 'data sets ("prices")' in said
+    [output] = [line for line in jobs.log.read_text().splitlines() if line.startswith("resumed the cluster in ")]
+    assert "tariff.py" in output
+    assert 'data sets ("prices")' in output
 
 
 @pytest.mark.parametrize("next_file", ["first.json", "second.json"])
@@ -116,15 +116,15 @@ def test_a_worker_that_outlives_its_scheduler_works_only_for_one_with_the_same_f
     role = ["--role", "worker", "--no-listen", "--python", sys.executable]
     log = nodes.start("worker", [*role, "--scheduler-file", str(tmp_path / "first.json")])
     until(lambda: " is ready" in log.read_text())
-    # Clusters are told apart by the second of their founding.
+    # Clusters are identified by their creation time, in seconds.
     time.sleep(1)
     restart_scheduler(next_file)
     with nodes.client() as client:
         future = client.submit(abs, -1)
         if next_file == "first.json":
-            assert future.result(timeout=PATIENCE) == 1
+            assert future.result(timeout=TIMEOUT_SECONDS) == 1
         else:
-            assert nodes.processes["worker"].wait(PATIENCE) == 1
+            assert nodes.processes["worker"].wait(TIMEOUT_SECONDS) == 1
             assert "belongs to another cluster" in log.read_text()
             assert not future.done()
 
@@ -139,10 +139,10 @@ def test_standbys_follow_the_cluster_that_they_join(
     listen = {"a": "/ip4/127.0.0.1/tcp/0", "b": "/ip4/127.0.0.1/tcp/0"}
 
     def has_three_voters() -> bool:
-        said = nodes.run("status", "--output", "json")
-        return said.startswith("{") and len(json.loads(said.splitlines()[0])["voters"]) == 3
+        output = nodes.run("status", "--output", "json")
+        return output.startswith("{") and len(json.loads(output.splitlines()[0])["voters"]) == 3
 
-    def was_here(file: str | None) -> bool:
+    def resumes_state(file: str | None) -> bool:
         """Runs two standbys, and with a file the first scheduler. Returns whether the cluster had left a mark."""
         role = ["--role", "scheduler", "--no-dashboard", "--listen"]
         logs = {}
@@ -150,7 +150,7 @@ def test_standbys_follow_the_cluster_that_they_join(
             logs["first"] = nodes.start("first", [*role, first, "--scheduler-file", str(nodes.folder / file)])
         for name, address in listen.items():
             options = [*role, address, "--join", first]
-            logs[name] = nodes.start(name, [*options, "--death-timeout", f"{PATIENCE}s"])
+            logs[name] = nodes.start(name, [*options, "--death-timeout", f"{TIMEOUT_SECONDS}s"])
         until(lambda: all(" is ready" in log.read_text() for log in logs.values()))
         addresses = {name: logs[name].read_text().split("listening on ")[1].split()[0] for name in listen}
         if has_fixed_ports:
@@ -168,14 +168,14 @@ def test_standbys_follow_the_cluster_that_they_join(
 
     if has_fixed_ports:
         # This run finds free ports.
-        was_here("ports.json")
-    assert [was_here(file) for file in ("1.json", "2.json", "1.json", "2.json")] == [False, False, True, True]
+        resumes_state("ports.json")
+    assert [resumes_state(file) for file in ("1.json", "2.json", "1.json", "2.json")] == [False, False, True, True]
     directories = set(nodes.folder.rglob("quorum"))
-    assert not was_here("3.json")
+    assert not resumes_state("3.json")
     assert directories < set(nodes.folder.rglob("quorum"))
     directories = set(nodes.folder.rglob("quorum"))
-    # Without ports of their own, they would not find each other.
+    # Without fixed ports, the standbys would not find each other.
     if has_fixed_ports:
-        assert was_here(None)
-    assert was_here("3.json")
+        assert resumes_state(None)
+    assert resumes_state("3.json")
     assert directories == set(nodes.folder.rglob("quorum"))

@@ -22,7 +22,7 @@ from starling import StarlingError
 pytestmark = pytest.mark.full_program
 
 
-def theirs(path):
+def read_with_deltalake(path):
     return pa.table(QueryBuilder().register("t", DeltaTable(path)).execute("SELECT * FROM t").read_all())
 
 
@@ -84,32 +84,34 @@ def test_deletion_vectors_hide_rows_from_every_kind_of_scan(sql, tmp_path):
         WriterProperties(max_row_group_size=1_000, data_page_row_count_limit=100, write_batch_size=100),
     )
     write_deltalake(tmp_path, pa.table({"id": range(count)}), writer_properties=groups)
-    gone = {0, count - 1, *range(1_000, 2_000), *random.Random(1).sample(range(count), 2_000)}
-    body = struct.pack("<I", 1681511377) + BitMap64(gone).serialize()
+    deleted = {0, count - 1, *range(1_000, 2_000), *random.Random(1).sample(range(count), 2_000)}
+    body = struct.pack("<I", 1681511377) + BitMap64(deleted).serialize()
     # Twenty zeros are the Z85 encoding of this UUID.
     file = tmp_path / "deletion_vector_00000000-0000-0000-0000-000000000000.bin"
     file.write_bytes(struct.pack(">BI", 1, len(body)) + body + struct.pack(">I", zlib.crc32(body)))
     vector = {"storageType": "u", "pathOrInlineDv": "0" * 20, "offset": 1}
-    vector |= {"sizeInBytes": len(body), "cardinality": len(gone)}
+    vector |= {"sizeInBytes": len(body), "cardinality": len(deleted)}
     [add] = actions(tmp_path, "add")
     remove = {"path": add["path"], "dataChange": True}
     commit(tmp_path, protocol("deletionVectors"), {"remove": remove}, {"add": {**add, "deletionVector": vector}})
-    left = sorted(set(range(count)) - gone)
-    assert sorted(theirs(tmp_path)["id"].to_pylist()) == left
+    remaining = sorted(set(range(count)) - deleted)
+    assert sorted(read_with_deltalake(tmp_path)["id"].to_pylist()) == remaining
 
     sql.open(tmp_path)
     for split_from in 1, 10 << 20:
         sql.rows(f"SET datafusion.optimizer.repartition_file_min_size = {split_from}")
-        assert sql.ids() == left
-        assert sql.ids("id BETWEEN 950 AND 3210") == [n for n in left if 950 <= n <= 3210]
-        assert sql.row("SELECT count(*) FROM t") == (len(left),)
-        assert sql.row("SELECT min(id), max(id) FROM t") == (left[0], left[-1])
-        assert [row["id"] for row in sql.rows("SELECT id FROM t ORDER BY id DESC LIMIT 900")] == left[:-901:-1]
-        assert len({row["id"] for row in sql.rows("SELECT id FROM t LIMIT 900")} - gone) == 900
-        assert sql.row("SELECT count(*) FROM t a JOIN t b USING (id) WHERE a.id < 99") == (sum(n < 99 for n in left),)
+        assert sql.ids() == remaining
+        assert sql.ids("id BETWEEN 950 AND 3210") == [n for n in remaining if 950 <= n <= 3210]
+        assert sql.row("SELECT count(*) FROM t") == (len(remaining),)
+        assert sql.row("SELECT min(id), max(id) FROM t") == (remaining[0], remaining[-1])
+        assert [row["id"] for row in sql.rows("SELECT id FROM t ORDER BY id DESC LIMIT 900")] == remaining[:-901:-1]
+        assert len({row["id"] for row in sql.rows("SELECT id FROM t LIMIT 900")} - deleted) == 900
+        assert sql.row("SELECT count(*) FROM t a JOIN t b USING (id) WHERE a.id < 99") == (
+            sum(n < 99 for n in remaining),
+        )
     assert sql.files_read() == 1
     in_client = "WITH RECURSIVE r AS (SELECT id FROM t UNION ALL SELECT id FROM r WHERE id < 0) SELECT sum(id) FROM r"
-    assert sql.row(in_client) == (sum(left),)
+    assert sql.row(in_client) == (sum(remaining),)
 
 
 @pytest.mark.parametrize("mode", ["name", "id"])
@@ -121,7 +123,7 @@ def test_renamed_columns_keep_their_values(sql, tmp_path, mode):
     for field in schema["fields"]:
         field["name"] = {"a": "b", "b": "a"}.get(field["name"], field["name"])
     commit(tmp_path, {"metaData": {**metadata, "schemaString": json.dumps(schema).replace('"old"', '"new"')}})
-    assert sql.open(tmp_path).rows() == by_id(theirs(tmp_path))
+    assert sql.open(tmp_path).rows() == by_id(read_with_deltalake(tmp_path))
     assert sql.ids("a = 30 AND s.new = 1 AND k = 'x'") == [1]
 
 

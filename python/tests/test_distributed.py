@@ -13,7 +13,7 @@ import pytest
 from starling import Client
 from starling._distributed import resolve
 from starling._distributed.names import NAMES
-from starling._distributed.refused import REFUSED, REFUSED_METHODS, REFUSED_OF_WORKER
+from starling._distributed.refused import REFUSED, UNSUPPORTED_CLIENT_ATTRIBUTES, UNSUPPORTED_WORKER_ATTRIBUTES
 
 
 def output_of(program: str, tmp_path: Path) -> str:
@@ -83,13 +83,17 @@ except ImportError as error: print(error)
 
 def test_each_name_is_found_and_none_is_also_refused() -> None:
     assert all(resolve(name) is not None for name in NAMES)
-    assert NAMES.keys() & REFUSED.keys() == REFUSED_METHODS.keys() & dir(Client) == set()
+    assert NAMES.keys() & REFUSED.keys() == UNSUPPORTED_CLIENT_ATTRIBUTES.keys() & dir(Client) == set()
 
 
 def test_the_manual_lists_what_is_rejected() -> None:
     page = (Path(__file__).parents[2] / "docs" / "dask-differences.md").read_text()
     names = [name.removeprefix("distributed.").removesuffix(".*") for name in REFUSED]
-    assert [name for name in (*names, *REFUSED_METHODS, *REFUSED_OF_WORKER) if f"{name}`" not in page] == []
+    assert [
+        name
+        for name in (*names, *UNSUPPORTED_CLIENT_ATTRIBUTES, *UNSUPPORTED_WORKER_ATTRIBUTES)
+        if f"{name}`" not in page
+    ] == []
 
 
 def test_a_missing_name_is_no_attribute_and_its_import_gives_advice(tmp_path: Path) -> None:
@@ -136,8 +140,8 @@ if __name__ == "__main__":
 def test_an_unmodified_script_runs(tmp_path: Path, start: list[str]) -> None:
     (tmp_path / "job.py").write_text(SCRIPT)
     (tmp_path / "distributed.py").write_text("raise RuntimeError('the real one was imported')")
-    ended = run_by_starling(tmp_path, *start, "--help")
-    assert (ended.returncode, ended.stdout) == (3, "1 --help\n"), ended.stderr
+    completed = run_by_starling(tmp_path, *start, "--help")
+    assert (completed.returncode, completed.stdout) == (3, "1 --help\n"), completed.stderr
 
 
 @pytest.mark.parametrize(
@@ -145,5 +149,5 @@ def test_an_unmodified_script_runs(tmp_path: Path, start: list[str]) -> None:
     [([], 2, "usage:"), (["status"], 2, "give a Python file"), (["-c", "1 / 0"], 1, 'last):\n  File "<string>"')],
 )
 def test_invalid_arguments_are_explained(tmp_path: Path, arguments: list[str], code: int, text: str) -> None:
-    ended = run_by_starling(tmp_path, *arguments)
-    assert (ended.returncode, text in ended.stderr) == (code, True)
+    completed = run_by_starling(tmp_path, *arguments)
+    assert (completed.returncode, text in completed.stderr) == (code, True)

@@ -43,7 +43,7 @@ def public_callables() -> Iterator[tuple[str, Any]]:
             yield name, value
         elif not issubclass(value, BaseException):
             yield name, value
-            yield from ((f"{name}.{its}", method) for its, method in methods_of(value))
+            yield from ((f"{name}.{method_name}", method) for method_name, method in methods_of(value))
 
 
 CALLABLES = dict(public_callables())

@@ -11,21 +11,23 @@ from typing import Any
 
 import pytest
 from nodes import TESTS, Nodes
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, TaskError
 
 THREADS = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
 
 
-def printed_by(script: str, folder: Path, *arguments: str) -> str:
+def run_script(script: str, folder: Path, *arguments: str) -> str:
     """Runs a script in a folder."""
     (folder / "script.py").write_text(textwrap.dedent(script))
     environment = {**os.environ, "PYTHONPATH": str(TESTS.parent)}
     command = [sys.executable, "script.py", *arguments]
-    ended = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=PATIENCE)
-    assert ended.returncode == 0, ended.stderr
-    return ended.stdout.strip()
+    completed = subprocess.run(
+        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+    )
+    assert completed.returncode == 0, completed.stderr
+    return completed.stdout.strip()
 
 
 def one_worker(**options: Any) -> Client:
@@ -38,7 +40,7 @@ def test_all_processes_have_the_same_hash_seed(nodes: Nodes, monkeypatch: pytest
     nodes.start_worker("second")
     with nodes.client() as client:
         first, second = (client.submit(hash, "a", workers=name, pure=False) for name in ("first", "second"))
-        assert first.result(PATIENCE) == second.result(PATIENCE)
+        assert first.result(TIMEOUT_SECONDS) == second.result(TIMEOUT_SECONDS)
 
 
 def test_libraries_get_one_thread_unless_the_user_has_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,7 +102,7 @@ def test_a_task_gets_the_real_distributed_unless_the_program_has_asked(tmp_path:
         with starling.Client(n_workers=1) as client:
             print(client.submit(lambda: hasattr(__import__("distributed"), "__starling__")).result())
     """
-    assert (printed_by(script, tmp_path), printed_by(script, tmp_path, "asks")) == ("False", "True")
+    assert (run_script(script, tmp_path), run_script(script, tmp_path, "asks")) == ("False", "True")
 
 
 def test_a_local_cluster_has_the_cores_that_the_program_may_use(tmp_path: Path) -> None:
@@ -110,7 +112,7 @@ def test_a_local_cluster_has_the_cores_that_the_program_may_use(tmp_path: Path) 
         with starling.Client() as client:
             print(*client.nthreads().values())
     """
-    assert printed_by(script, tmp_path) == "1"
+    assert run_script(script, tmp_path) == "1"
 
 
 def test_the_top_level_of_a_script_works_in_tasks(tmp_path: Path) -> None:
@@ -133,7 +135,7 @@ def test_the_top_level_of_a_script_works_in_tasks(tmp_path: Path) -> None:
             with starling.Client(n_workers=1) as client:
                 print(client.submit(work).result())
     """
-    assert printed_by(script, tmp_path) == "(9, [-1], 10)"
+    assert run_script(script, tmp_path) == "(9, [-1], 10)"
 
 
 def test_the_top_level_of_a_script_has_run_before_the_first_task_and_leaves_no_handlers(tmp_path: Path) -> None:
@@ -146,7 +148,7 @@ def test_the_top_level_of_a_script_has_run_before_the_first_task_and_leaves_no_h
             with starling.Client(n_workers=1, threads_per_worker=3):
                 print(len(list(pathlib.Path().glob("began-*"))))
     """
-    assert printed_by(script, tmp_path).split() == ["4", "ends"]
+    assert run_script(script, tmp_path).split() == ["4", "ends"]
 
 
 def test_a_script_without_a_guard_runs_once(tmp_path: Path) -> None:
@@ -156,7 +158,7 @@ def test_a_script_without_a_guard_runs_once(tmp_path: Path) -> None:
         with starling.Client(n_workers=1) as client:
             print(client.submit(abs, -1).result())
     """
-    assert printed_by(script, tmp_path).split() == ["begins", "1"]
+    assert run_script(script, tmp_path).split() == ["begins", "1"]
 
 
 def leave_open(folder: Path) -> None:
@@ -181,7 +183,7 @@ def test_a_task_takes_more_large_inputs_than_it_may_open_files(tmp_path: Path) -
             blocks = client.map(numpy.ones, [40_000] * 400, pure=False)
             print(client.submit(lambda blocks: sum(map(len, blocks)), blocks).result())
     """
-    assert printed_by(script, tmp_path) == "16000000"
+    assert run_script(script, tmp_path) == "16000000"
 
 
 def test_a_too_old_dask_warns_and_computes_locally(tmp_path: Path) -> None:
@@ -191,4 +193,4 @@ def test_a_too_old_dask_warns_and_computes_locally(tmp_path: Path) -> None:
         with warnings.catch_warnings(record=True) as caught, starling.Client(n_workers=1):
             print(dask.delayed(os.getpid)().compute() == os.getpid(), caught[0].message)
     """
-    assert printed_by(script, tmp_path).startswith("True Dask 2024.12.1 is too old")
+    assert run_script(script, tmp_path).startswith("True Dask 2024.12.1 is too old")

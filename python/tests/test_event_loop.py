@@ -10,7 +10,7 @@ from typing import Any
 
 import dask
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, FutureCancelledError, get_client, wait
 from starling._core import event_loop
@@ -39,17 +39,17 @@ def test_dask_persists_and_computes_on_the_loop(client: Client) -> None:
 
 
 def test_a_timeout_cancels_the_coroutine(client: Client) -> None:
-    ended = threading.Event()
+    cancelled = threading.Event()
 
     async def endless() -> None:
         try:
             await asyncio.Event().wait()
         finally:
-            ended.set()
+            cancelled.set()
 
     with pytest.raises(TimeoutError):
         client.sync(endless, callback_timeout="10 ms")
-    assert ended.wait(PATIENCE)
+    assert cancelled.wait(TIMEOUT_SECONDS)
 
 
 def test_the_loop_survives_an_exit_and_a_stop(client: Client) -> None:
@@ -79,7 +79,7 @@ def test_callbacks_run_with_and_without_tornado(client: Client) -> None:
 
     for loop in (client.loop, event_loop.PlainLoop(client.loop.asyncio_loop)):
         loop.add_callback(note, number=-1)
-        assert seen.get(timeout=PATIENCE) == 1
+        assert seen.get(timeout=TIMEOUT_SECONDS) == 1
 
 
 def test_a_task_yields_its_slot_while_its_coroutine_waits(client: Client) -> None:
@@ -95,7 +95,7 @@ def test_a_subclass_may_be_asynchronous(client: Client) -> None:
             return super().submit(int.__neg__, super().submit(*args))
 
     async def work() -> Any:
-        async with Negating(client.cluster, asynchronous=True) as own:
-            return await own.submit(abs, 5), own.loop.asyncio_loop is asyncio.get_running_loop()
+        async with Negating(client.cluster, asynchronous=True) as async_client:
+            return await async_client.submit(abs, 5), async_client.loop.asyncio_loop is asyncio.get_running_loop()
 
     assert asyncio.run(work()) == (-5, True)

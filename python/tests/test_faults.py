@@ -24,7 +24,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 import starling
 from starling import Client, Future
@@ -58,7 +58,7 @@ class Faults:
         for name in itertools.islice(self.names, WORKERS):
             nodes.start_worker(name)
 
-    def cause(self, count: int, has_failed: threading.Event) -> None:
+    def inject(self, count: int, has_failed: threading.Event) -> None:
         weights = {self.kill_process: 3, self.stop_process: 2, self.replace_worker: 2, self.stop_node: 2}
         weights[self.restart_scheduler] = 1
         for _ in range(count):
@@ -67,7 +67,7 @@ class Faults:
 
     def restart_scheduler(self) -> None:
         self.nodes.kill("scheduler")
-        # One task may meet many of these faults.
+        # One task may be hit by many of these faults.
         self.nodes.start_scheduler("--allowed-failures", str(FAULTS))
 
     def replace_worker(self) -> None:
@@ -82,7 +82,7 @@ class Faults:
         self.stop(self.processes(), 0.3)
 
     def stop_node(self) -> None:
-        # The others give up on a node in the longer time.
+        # The longest pause makes the other nodes declare this one dead.
         seconds = self.random.choice([0.3, 0.3, 0.3, 5])
         self.stop([self.nodes.processes[self.random.choice(list(self.nodes.processes))].pid], seconds)
 
@@ -101,54 +101,63 @@ class Faults:
 
 
 def programs(client: Client) -> dict[str, Callable[[int], Future]]:
-    """Programs whose answer is `TOTAL` and their argument. Some use what the cluster has held since this call."""
+    """Computations that each return `TOTAL` plus their argument. Some use data that the cluster has held since this
+    call."""
     frame = dd.from_pandas(pd.DataFrame({"key": NUMBERS % 7, "value": NUMBERS}), 4)
     persisted, scattered = client.persist(frame + 0), client.scatter(NUMBERS)
     client.publish_dataset(numbers=client.persist(da.arange(len(NUMBERS), chunks=20_000)))
     rows = da.from_array(NUMBERS.reshape(60, 1000), (20, 1000))
     return {
-        "array": lambda at: client.compute((rows + at).rechunk((60, 250)).sum() - at * (len(NUMBERS) - 1)),
-        "frame": lambda at: client.compute(frame.assign(at=at).shuffle("key").groupby("key").value.sum().sum() + at),
-        "persisted": lambda at: client.compute(persisted.value.sum() + at),
-        "scattered": lambda at: client.submit(np.sum, scattered, initial=at),
-        "scattered anew": lambda at: client.submit(np.sum, client.scatter(np.append(NUMBERS, at))),
-        "published": lambda at: client.compute(client.get_dataset("numbers").sum() + at),
+        "array": lambda attempt_offset: client.compute(
+            (rows + attempt_offset).rechunk((60, 250)).sum() - attempt_offset * (len(NUMBERS) - 1)
+        ),
+        "frame": lambda attempt_offset: client.compute(
+            frame.assign(at=attempt_offset).shuffle("key").groupby("key").value.sum().sum() + attempt_offset
+        ),
+        "persisted": lambda attempt_offset: client.compute(persisted.value.sum() + attempt_offset),
+        "scattered": lambda attempt_offset: client.submit(np.sum, scattered, initial=attempt_offset),
+        "scattered anew": lambda attempt_offset: client.submit(
+            np.sum, client.scatter(np.append(NUMBERS, attempt_offset))
+        ),
+        "published": lambda attempt_offset: client.compute(client.get_dataset("numbers").sum() + attempt_offset),
     }
 
 
-def answers(started: dict[str, Callable[[int], Future]], is_calm: Callable[[], bool]) -> Iterator[tuple[str, int]]:
-    """Keeps each program running, and gives the name and the error of each answer. All graphs are built on this thread,
-    since Dask's frames can deadlock on several."""
-    running = {start(0): (name, 0) for name, start in started.items()}
+def result_errors(
+    submitters: dict[str, Callable[[int], Future]], faults_are_over: Callable[[], bool]
+) -> Iterator[tuple[str, int]]:
+    """Resubmits each computation as it completes, and yields its name and its deviation from the expected result. All
+    graphs are built on this thread, since Dask DataFrames can deadlock on several."""
+    running = {start(0): (name, 0) for name, start in submitters.items()}
     while True:
-        was_calm = is_calm()
+        faults_were_over = faults_are_over()
         try:
-            done = starling.wait(list(running), PATIENCE, "FIRST_COMPLETED").done
+            done = starling.wait(list(running), TIMEOUT_SECONDS, "FIRST_COMPLETED").done
         except TimeoutError:
             # On a busy machine, the faults may end each process before it has imported its modules.
-            if was_calm:
+            if faults_were_over:
                 raise
             continue
         for future in done:
-            name, at = running.pop(future)
-            yield name, future.result(PATIENCE) - TOTAL - at
-            running[started[name](at + 1)] = (name, at + 1)
+            name, attempt_offset = running.pop(future)
+            yield name, future.result(TIMEOUT_SECONDS) - TOTAL - attempt_offset
+            running[submitters[name](attempt_offset + 1)] = (name, attempt_offset + 1)
 
 
 @pytest.mark.full_program
 def test_results_are_correct_after_a_hundred_faults(nodes: Nodes) -> None:
     faults = Faults(nodes, int(os.environ.get("STARLING_FAULT_SEED", "1")))
-    has_failed, later = threading.Event(), Counter[str]()
-    with nodes.client() as client, ThreadPoolExecutor(1) as beside:
-        started = programs(client)
-        causing = beside.submit(faults.cause, FAULTS, has_failed)
+    has_failed, results_after_faults = threading.Event(), Counter[str]()
+    with nodes.client() as client, ThreadPoolExecutor(1) as executor:
+        submitters = programs(client)
+        injection = executor.submit(faults.inject, FAULTS, has_failed)
         try:
-            for name, error in answers(started, causing.done):
+            for name, error in result_errors(submitters, injection.done):
                 assert error == 0, f"the program {name!r} is wrong"
-                # The second answer of a program was begun after the last fault.
-                later[name] += causing.done()
-                if all(later[name] >= 2 for name in started):
+                # The second result of a computation was submitted after the last fault.
+                results_after_faults[name] += injection.done()
+                if all(results_after_faults[name] >= 2 for name in submitters):
                     break
         finally:
             has_failed.set()
-        causing.result()
+        injection.result()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from nodes import TESTS, Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import fire_and_forget, get_client
 
@@ -19,14 +19,14 @@ LARGE_BYTES = 3_000_000
 
 
 def export(name: str, folder: Path, *values: bytes) -> None:
-    """Waits for the file `gate`, and adds a line to the file `ran`."""
+    """Waits for the file `gate`, and adds a line to the file `completed_runs`."""
     (folder / f"begun-{name}").touch()
     until((folder / "gate").exists)
     with (folder / "ran").open("a") as file:
         print(name, sum(map(len, values)), file=file)
 
 
-def ran(folder: Path) -> list[str]:
+def completed_runs(folder: Path) -> list[str]:
     return sorted((folder / "ran").read_text().splitlines()) if (folder / "ran").exists() else []
 
 
@@ -42,7 +42,7 @@ from starling import Client, fire_and_forget
 from test_fire_and_forget import export
 
 address, folder, ending = sys.argv[1], Path(sys.argv[2]), sys.argv[3]
-client = Client(address, secret_file=str(folder / "secret"), timeout={PATIENCE})
+client = Client(address, secret_file=str(folder / "secret"), timeout={TIMEOUT_SECONDS})
 large = os.urandom({LARGE_BYTES})
 fire_and_forget(client.submit(export, "scattered", folder, client.scatter(bytes(7))))
 fire_and_forget(client.submit(export, "computed", folder, client.submit(bytes, 5)))
@@ -60,16 +60,16 @@ elif ending == "kill":
 def test_tasks_run_with_their_inputs_after_the_program_has_ended(nodes: Nodes, ending: str) -> None:
     nodes.start_worker("a")
     with nodes.client() as client:
-        client.wait_for_workers(1, timeout=PATIENCE)
+        client.wait_for_workers(1, timeout=TIMEOUT_SECONDS)
         command = [sys.executable, "-c", PROGRAM, nodes.address, str(nodes.folder), ending]
         paths = os.pathsep.join(map(str, [TESTS, TESTS.parent]))
-        ended = subprocess.run(command, env={**os.environ, "PYTHONPATH": paths}, timeout=PATIENCE)
-        assert ended.returncode == (-signal.SIGKILL if ending == "kill" else 0)
+        completed = subprocess.run(command, env={**os.environ, "PYTHONPATH": paths}, timeout=TIMEOUT_SECONDS)
+        assert completed.returncode == (-signal.SIGKILL if ending == "kill" else 0)
         until(lambda: jobs_without_client(nodes))
         (nodes.folder / "gate").touch()
         until(lambda: not jobs_without_client(nodes))
         sizes = {"argument": LARGE_BYTES, "closure-1": LARGE_BYTES, "closure-2": LARGE_BYTES, "computed": 5}
-        assert ran(nodes.folder) == [f"{name} {size}" for name, size in {**sizes, "scattered": 7}.items()]
+        assert completed_runs(nodes.folder) == [f"{name} {size}" for name, size in {**sizes, "scattered": 7}.items()]
 
 
 def test_tasks_wait_for_the_first_worker_and_failures_are_logged(nodes: Nodes) -> None:
@@ -79,7 +79,7 @@ def test_tasks_wait_for_the_first_worker_and_failures_are_logged(nodes: Nodes) -
     until(lambda: jobs_without_client(nodes))
     nodes.start_worker("a")
     until(lambda: not jobs_without_client(nodes))
-    assert ran(nodes.folder) == ["late 0"]
+    assert completed_runs(nodes.folder) == ["late 0"]
     until(lambda: "ZeroDivisionError" in (nodes.folder / "scheduler.log").read_text())
 
 
@@ -89,8 +89,8 @@ def test_the_client_stays_until_a_worker_has_its_large_function(nodes: Nodes) ->
     with nodes.client() as client:
         fire_and_forget(client.submit(lambda: export("large", folder, large)))
         nodes.start_worker("a")
-    until(lambda: ran(folder))
-    assert ran(folder) == [f"large {LARGE_BYTES}"]
+    until(lambda: completed_runs(folder))
+    assert completed_runs(folder) == [f"large {LARGE_BYTES}"]
 
 
 def fire_and_exit(folder: Path) -> None:
@@ -104,9 +104,9 @@ def test_tasks_outlive_the_process_of_the_task_that_has_fired_them(nodes: Nodes)
     (nodes.folder / "gate").touch()
     nodes.start_worker("a")
     with nodes.client() as client:
-        client.submit(fire_and_exit, nodes.folder).result(PATIENCE)
-        until(lambda: ran(nodes.folder))
-    assert ran(nodes.folder) == ["nested 0"]
+        client.submit(fire_and_exit, nodes.folder).result(TIMEOUT_SECONDS)
+        until(lambda: completed_runs(nodes.folder))
+    assert completed_runs(nodes.folder) == ["nested 0"]
 
 
 def restart_scheduler(nodes: Nodes) -> None:
@@ -126,7 +126,7 @@ def test_a_restarted_scheduler_continues_the_tasks_without_their_client(nodes: N
     until(lambda: "worker joined" in (nodes.folder / "scheduler.log").read_text() and jobs_without_client(nodes))
     (nodes.folder / "gate").touch()
     until(lambda: not jobs_without_client(nodes))
-    assert ran(nodes.folder) == [f"task-{number} 7" for number in range(4)]
+    assert completed_runs(nodes.folder) == [f"task-{number} 7" for number in range(4)]
 
 
 def test_a_client_resends_the_tasks_to_a_restarted_scheduler(nodes: Nodes) -> None:
@@ -138,4 +138,4 @@ def test_a_client_resends_the_tasks_to_a_restarted_scheduler(nodes: Nodes) -> No
     (nodes.folder / "gate").touch()
     nodes.start_worker("a")
     until(lambda: not jobs_without_client(nodes))
-    assert ran(nodes.folder) == ["restored 0"]
+    assert completed_runs(nodes.folder) == ["restored 0"]

@@ -128,13 +128,13 @@ def mix(number: int, crash: Path | None, *blocks: Any) -> Any:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_graphs_survive_crashes_and_tasks_that_overwrite(client: Client, tmp_path: Path, seed: int) -> None:
-    draw, graph, expected = random.Random(seed), dict[Any, Any](), list[int]()
+    rng, graph, expected = random.Random(seed), dict[Any, Any](), list[int]()
     for at in range(40):
-        sources = [at - 1] if at and draw.random() < 0.6 else draw.sample(range(at), min(at, draw.randrange(4)))
-        taken = [TaskRef((draw.choice(["mix", "alias"]), source)) for source in sources]
-        graph["mix", at] = Task(("mix", at), mix, at, tmp_path / "crash" if at == 39 - seed % 4 else None, *taken)
+        sources = [at - 1] if at and rng.random() < 0.6 else rng.sample(range(at), min(at, rng.randrange(4)))
+        inputs = [TaskRef((rng.choice(["mix", "alias"]), source)) for source in sources]
+        graph["mix", at] = Task(("mix", at), mix, at, tmp_path / "crash" if at == 39 - seed % 4 else None, *inputs)
         graph["alias", at] = Alias(("alias", at), ("mix", at))
         expected.append((at + sum(expected[source] for source in sources)) % 1009)
-    wanted = [39, *draw.sample(range(39), 4)]
+    wanted = [39, *rng.sample(range(39), 4)]
     blocks = client.get(graph, [("alias", at) for at in wanted])
     assert [(block.min(), block.max()) for block in blocks] == [(expected[at],) * 2 for at in wanted]

@@ -1,4 +1,4 @@
-"""Each pass of the graph pipeline by itself. The session is real, but no cluster is at the other end of its socket."""
+"""Unit tests of each graph pass. The session is real, but no cluster is at the other end of its socket."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ BLOCKS = [(name, 0) for name in "abc"]
 
 
 class OfflineTarget(Target):
-    """Answers the two requests that need a cluster."""
+    """Stubs the two RPCs that need a cluster."""
 
     def __init__(self, session: Session) -> None:
         client = ClientBase()
@@ -58,9 +58,9 @@ class OfflineTarget(Target):
 
 @pytest.fixture
 def target() -> Iterator[OfflineTarget]:
-    own, other = socket.socketpair()
-    with own, other:
-        connection = Connection(own)
+    client_socket, other = socket.socketpair()
+    with client_socket, other:
+        connection = Connection(client_socket)
         session = Session(connection)
         yield OfflineTarget(session)
         session.lose("the test has ended")
@@ -84,7 +84,7 @@ def chain_of_blocks(**fields: Any) -> TaskGraph:
     return graph_of(task(a), task(b, a), task(c, b), wanted=[c], **{"order": BLOCKS, "outputs": {c}, **fields})
 
 
-def held(target: Target, key: Any) -> Any:
+def register_task(target: Target, key: Any) -> Any:
     """A pending task that later graphs can find."""
     pending = target.session.new_task(key)
     target.session.name(key, pending)
@@ -99,7 +99,7 @@ def steps_of(graph: TaskGraph, target: Target) -> list[Any]:
 
 def test_lookup_reuses_a_task_whose_key_has_a_token(target: Target) -> None:
     key = f"load-{TOKEN}"
-    pending, graph = held(target, key), graph_of(task(key), wanted=[key])
+    pending, graph = register_task(target, key), graph_of(task(key), wanted=[key])
     look_up_futures(graph, target)
     assert (graph.existing, graph.ambiguous) == ({key: pending}, set())
     pending.status, pending.failure = "error", Failure(RAISED, "it has failed")
@@ -109,7 +109,7 @@ def test_lookup_reuses_a_task_whose_key_has_a_token(target: Target) -> None:
 
 def test_lookup_reuses_nothing_that_depends_on_a_key_without_a_token(target: Target) -> None:
     derived, other = f"derived-{TOKEN}", f"other-{TOKEN}"
-    pending = {key: held(target, key) for key in ("x", derived, other)}
+    pending = {key: register_task(target, key) for key in ("x", derived, other)}
     graph = graph_of(task("x"), task(derived, "x"), task(other), wanted=[derived, other])
     look_up_futures(graph, target)
     assert (graph.existing, graph.ambiguous) == ({other: pending[other]}, {"x", derived})
@@ -122,17 +122,17 @@ def test_an_undefined_key_is_bound_to_its_future_or_refused(target: Target) -> N
     graph = graph_of(task("y", "x"), wanted=["y"], order=["x", "y"])
     with pytest.raises(KeyError, match="the graph has no task 'x'"):
         bind_inputs(graph, target)
-    pending = held(target, "x")
+    pending = register_task(target, "x")
     bind_inputs(graph, target)
     assert graph.existing == {"x": pending}
 
 
 def test_culling_drops_unneeded_and_existing_tasks_and_leaves_the_given_mapping(target: Target) -> None:
     nodes = task("a"), task("b", "a"), task("c", "b"), Alias("result", "c"), task("unneeded")
-    graph = graph_of(*nodes, wanted=["result"], existing={"b": held(target, "b")})
-    given = graph.nodes
+    graph = graph_of(*nodes, wanted=["result"], existing={"b": register_task(target, "b")})
+    original_nodes = graph.nodes
     cull_tasks(graph, target)
-    assert (set(graph.nodes), graph.outputs, len(given)) == ({"c", "result"}, {"c"}, 5)
+    assert (set(graph.nodes), graph.outputs, len(original_nodes)) == ({"c", "result"}, {"c"}, 5)
 
 
 @pytest.mark.parametrize(("actors", "expected"), [(None, set()), (False, set()), (True, {"b"}), (["name"], {"a"})])
@@ -282,7 +282,7 @@ def live_keys(session: Session) -> set[Any]:
 @pytest.mark.usefixtures("without_gc")
 def test_only_the_futures_hold_tasks(target: Target) -> None:
     nodes = DataNode("large", bytes(20_000)), task("a", "future", "large"), task("b", "a")
-    pending = held(target, "future")
+    pending = register_task(target, "future")
     futures = submit_graph(graph_of(*nodes, wanted=["b"]), target, _RUNNERS)
     del pending
     assert live_keys(target.session) == {"b", "data-large"}

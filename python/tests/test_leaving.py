@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, secede, wait, worker_client
 
@@ -35,7 +35,7 @@ def wait_in_program(folder: Path) -> int:
     return subprocess.run(["sh", "-c", script], cwd=folder, check=True).returncode
 
 
-def has_logged(nodes: Nodes, name: str, text: str, times: int = 1) -> None:
+def wait_for_log(nodes: Nodes, name: str, text: str, times: int = 1) -> None:
     until(lambda: (nodes.folder / f"{name}.log").read_text().count(text) >= times)
 
 
@@ -54,51 +54,51 @@ def signal_job(first: int, number: int) -> None:
 
 
 @pytest.fixture
-def joined(nodes: Nodes) -> Iterator[Client]:
+def node_client(nodes: Nodes) -> Iterator[Client]:
     with nodes.client() as client:
         yield client
 
 
 def test_the_only_worker_finishes_its_task_after_its_lifetime_and_begins_no_other(
-    nodes: Nodes, joined: Client, tmp_path: Path
+    nodes: Nodes, node_client: Client, tmp_path: Path
 ) -> None:
-    running = joined.submit(wait_at_gate, tmp_path, 5_000_000, priority=1)
-    queued = joined.map(lambda _: wait_at_gate(tmp_path), range(3))
+    running = node_client.submit(wait_at_gate, tmp_path, 5_000_000, priority=1)
+    queued = node_client.map(lambda _: wait_at_gate(tmp_path), range(3))
     # On a slow machine, the lifetime may be over before the task begins.
     for seconds in (2, 8, 32):
         nodes.start_worker("old", options=[*PYTHON, "--lifetime", f"{seconds}s"])
         until(lambda: (tmp_path / "runs").exists() or nodes.processes["old"].poll() is not None)
         if (tmp_path / "runs").exists():
             break
-    has_logged(nodes, "old", "the lifetime of this node is over")
+    wait_for_log(nodes, "old", "the lifetime of this node is over")
     with pytest.raises(subprocess.TimeoutExpired):
         nodes.processes["old"].wait(3)
     (tmp_path / "gate").touch()
-    assert len(running.result(timeout=PATIENCE)) == 5_000_000
-    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert len(running.result(timeout=TIMEOUT_SECONDS)) == 5_000_000
+    assert nodes.processes["old"].wait(TIMEOUT_SECONDS) == 0
     assert (tmp_path / "runs").read_text() == "x"
     nodes.start_worker("new")
-    assert joined.gather(queued) == [b"\0"] * 3
+    assert node_client.gather(queued) == [b"\0"] * 3
 
 
 @pytest.mark.parametrize("is_terminated", [False, True])
 def test_a_warned_worker_waits_for_its_task_until_sigterm(
-    nodes: Nodes, joined: Client, tmp_path: Path, is_terminated: bool
+    nodes: Nodes, node_client: Client, tmp_path: Path, is_terminated: bool
 ) -> None:
     nodes.start_worker("old")
-    running = joined.submit(wait_at_gate, tmp_path, 1_000_000)
+    running = node_client.submit(wait_at_gate, tmp_path, 1_000_000)
     until((tmp_path / "runs").exists)
     for name in ("scheduler", "old"):
         nodes.processes[name].send_signal(signal.SIGUSR2)
-    has_logged(nodes, "old", "leaving")
+    wait_for_log(nodes, "old", "leaving")
     if is_terminated:
         nodes.processes["old"].terminate()
-        nodes.processes["old"].wait(PATIENCE)
+        nodes.processes["old"].wait(TIMEOUT_SECONDS)
     nodes.start_worker("new")
-    has_logged(nodes, "new", "is ready")
+    wait_for_log(nodes, "new", "is ready")
     (tmp_path / "gate").touch()
-    assert nodes.processes["old"].wait(PATIENCE) == 0
-    assert joined.submit(len, running).result() == 1_000_000
+    assert nodes.processes["old"].wait(TIMEOUT_SECONDS) == 0
+    assert node_client.submit(len, running).result() == 1_000_000
     assert (tmp_path / "runs").read_text() == "x" * (1 + is_terminated)
 
 
@@ -106,68 +106,68 @@ def test_a_warned_worker_waits_for_its_task_until_sigterm(
     ("name", "workers"), [("INT", 1), ("INT", 2), ("HUP", 2), ("USR1", 2), ("USR2", 1), ("XCPU", 1)]
 )
 def test_a_signal_to_all_processes_of_a_job_loses_nothing(
-    nodes: Nodes, joined: Client, tmp_path: Path, name: str, workers: int
+    nodes: Nodes, node_client: Client, tmp_path: Path, name: str, workers: int
 ) -> None:
     # Under `nohup` the worker would inherit that SIGHUP is ignored.
     action = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     nodes.start_worker("old", options=[*PYTHON, *(["--nworkers", "2"] if workers == 2 else [])])
     signal.signal(signal.SIGHUP, action)
-    joined.wait_for_workers(workers)
+    node_client.wait_for_workers(workers)
     values = [os.urandom(300_000) for _ in range(4)]
-    scattered = joined.scatter(values)
+    scattered = node_client.scatter(values)
     running = [
-        joined.submit(wait_at_gate, tmp_path, workers=[worker], allow_other_workers=True, pure=False)
-        for worker in joined.nthreads()
+        node_client.submit(wait_at_gate, tmp_path, workers=[worker], allow_other_workers=True, pure=False)
+        for worker in node_client.nthreads()
     ]
     until(lambda: (tmp_path / "runs").exists() and len((tmp_path / "runs").read_text()) == workers)
     nodes.start_worker("new")
-    joined.wait_for_workers(workers + 1)
+    node_client.wait_for_workers(workers + 1)
     signal_job(nodes.processes["old"].pid, signal.Signals[f"SIG{name}"])
-    has_logged(nodes, "old", "leaving, once", workers)
+    wait_for_log(nodes, "old", "leaving, once", workers)
     (tmp_path / "gate").touch()
-    assert nodes.processes["old"].wait(PATIENCE) == 0
-    assert (joined.gather(running), joined.gather(scattered)) == ([b"\0"] * workers, values)
+    assert nodes.processes["old"].wait(TIMEOUT_SECONDS) == 0
+    assert (node_client.gather(running), node_client.gather(scattered)) == ([b"\0"] * workers, values)
     assert (tmp_path / "runs").read_text() == "x" * workers
 
 
 def test_a_task_whose_program_is_interrupted_with_the_job_runs_again(
-    nodes: Nodes, joined: Client, tmp_path: Path
+    nodes: Nodes, node_client: Client, tmp_path: Path
 ) -> None:
     nodes.start_worker("old")
-    running = joined.submit(wait_in_program, tmp_path)
+    running = node_client.submit(wait_in_program, tmp_path)
     until((tmp_path / "runs").exists)
     nodes.start_worker("new")
-    joined.wait_for_workers(2)
+    node_client.wait_for_workers(2)
     signal_job(nodes.processes["old"].pid, signal.SIGINT)
     until(lambda: running.done() or len((tmp_path / "runs").read_text()) == 2)
     (tmp_path / "gate").touch()
     assert running.result() == 0
 
 
-def test_a_second_ctrl_c_stops_several_workers_at_once(nodes: Nodes, joined: Client, tmp_path: Path) -> None:
+def test_a_second_ctrl_c_stops_several_workers_at_once(nodes: Nodes, node_client: Client, tmp_path: Path) -> None:
     nodes.start_worker("old", options=[*PYTHON, "--nworkers", "2"])
-    running = joined.submit(wait_at_gate, tmp_path)
+    running = node_client.submit(wait_at_gate, tmp_path)
     until((tmp_path / "runs").exists)
     nodes.start_worker("new")
-    joined.wait_for_workers(3)
+    node_client.wait_for_workers(3)
     nodes.processes["old"].send_signal(signal.SIGINT)
-    has_logged(nodes, "old", "press Ctrl-C again")
-    has_logged(nodes, "old", "leaving, once", 2)
+    wait_for_log(nodes, "old", "press Ctrl-C again")
+    wait_for_log(nodes, "old", "leaving, once", 2)
     nodes.processes["old"].send_signal(signal.SIGINT)
-    assert nodes.processes["old"].wait(PATIENCE) == 0
-    has_logged(nodes, "old", "stopping at once")
+    assert nodes.processes["old"].wait(TIMEOUT_SECONDS) == 0
+    wait_for_log(nodes, "old", "stopping at once")
     assert not running.done()
 
 
-def test_a_worker_under_nohup_stays(nodes: Nodes, joined: Client) -> None:
+def test_a_worker_under_nohup_stays(nodes: Nodes, node_client: Client) -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
         nodes.start_worker("kept")
     finally:
         signal.signal(signal.SIGHUP, before)
-    joined.wait_for_workers(1)
+    node_client.wait_for_workers(1)
     nodes.processes["kept"].send_signal(signal.SIGHUP)
-    assert joined.submit(abs, -1).result(timeout=PATIENCE) == 1
+    assert node_client.submit(abs, -1).result(timeout=TIMEOUT_SECONDS) == 1
     assert "leaving" not in (nodes.folder / "kept.log").read_text()
 
 
@@ -194,51 +194,53 @@ def wait_for_child(folder: Path, child_folder: Path, is_seceded: bool = False) -
 
 def warn(nodes: Nodes, name: str) -> None:
     nodes.processes[name].send_signal(signal.SIGUSR1)
-    has_logged(nodes, name, "leaving, once")
+    wait_for_log(nodes, name, "leaving, once")
 
 
 @pytest.mark.parametrize("seconds", [4, BEYOND_TIME_LIMIT])
-def test_the_only_worker_finishes_a_seceded_task(nodes: Nodes, joined: Client, tmp_path: Path, seconds: int) -> None:
+def test_the_only_worker_finishes_a_seceded_task(
+    nodes: Nodes, node_client: Client, tmp_path: Path, seconds: int
+) -> None:
     nodes.start_worker("old")
-    running = joined.submit(work_seceded, tmp_path)
+    running = node_client.submit(work_seceded, tmp_path)
     until((tmp_path / "runs").exists)
     warn(nodes, "old")
     with pytest.raises(subprocess.TimeoutExpired):
         nodes.processes["old"].wait(seconds)
     (tmp_path / "gate").touch()
-    assert running.result(timeout=PATIENCE) == 1
-    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert running.result(timeout=TIMEOUT_SECONDS) == 1
+    assert nodes.processes["old"].wait(TIMEOUT_SECONDS) == 0
 
 
 @pytest.mark.parametrize("is_seceded", [False, True])
 def test_the_only_worker_abandons_a_task_whose_subtask_cannot_run(
-    nodes: Nodes, joined: Client, tmp_path: Path, is_seceded: bool
+    nodes: Nodes, node_client: Client, tmp_path: Path, is_seceded: bool
 ) -> None:
     nodes.start_worker("old")
-    wait(kept := joined.submit(bytes, 500_000))
-    parent = joined.submit(wait_for_child, tmp_path, tmp_path, is_seceded)
+    wait(kept := node_client.submit(bytes, 500_000))
+    parent = node_client.submit(wait_for_child, tmp_path, tmp_path, is_seceded)
     until((tmp_path / "runs").exists)
     warn(nodes, "old")
     # The worker logs its line just before it stops beginning tasks.
     time.sleep(1)
     (tmp_path / "gate").touch()
-    assert nodes.processes["old"].wait(PATIENCE) == 0
+    assert nodes.processes["old"].wait(TIMEOUT_SECONDS) == 0
     assert not parent.done()
     nodes.start_worker("new")
-    assert (parent.result(timeout=PATIENCE), len(kept.result())) == (1, 500_000)
+    assert (parent.result(timeout=TIMEOUT_SECONDS), len(kept.result())) == (1, 500_000)
 
 
 @pytest.mark.parametrize("leaving", [["old"], ["old", "other"]], ids="+".join)
 def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_timeout(
-    nodes: Nodes, joined: Client, tmp_path: Path, leaving: list[str]
+    nodes: Nodes, node_client: Client, tmp_path: Path, leaving: list[str]
 ) -> None:
     (child := tmp_path / "child").mkdir()
     nodes.start_worker("old")
-    parent = joined.submit(wait_for_child, tmp_path, child)
+    parent = node_client.submit(wait_for_child, tmp_path, child)
     until((tmp_path / "runs").exists)
     warn(nodes, "old")
     nodes.start_worker("other")
-    has_logged(nodes, "other", "is ready")
+    wait_for_log(nodes, "other", "is ready")
     (tmp_path / "gate").touch()
     until((child / "runs").exists)
     for name in leaving[1:]:
@@ -246,8 +248,8 @@ def test_a_parent_waits_for_its_child_on_another_worker_beyond_the_timeout(
     with pytest.raises(subprocess.TimeoutExpired):
         nodes.processes["old"].wait(BEYOND_TIME_LIMIT)
     (child / "gate").touch()
-    assert parent.result(timeout=PATIENCE) == 1
-    assert [nodes.processes[name].wait(PATIENCE) for name in leaving] == [0] * len(leaving)
+    assert parent.result(timeout=TIMEOUT_SECONDS) == 1
+    assert [nodes.processes[name].wait(TIMEOUT_SECONDS) for name in leaving] == [0] * len(leaving)
     assert [(folder / "runs").read_text() for folder in (tmp_path, child)] == ["x", "x"]
 
 
@@ -267,13 +269,13 @@ def actions_in_child() -> str:
 
 def signal_new_child(number: int) -> int:
     if (pid := os.fork()) == 0:
-        time.sleep(PATIENCE)
+        time.sleep(TIMEOUT_SECONDS)
         os._exit(0)
     os.kill(pid, number)
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
-def test_a_forked_child_has_the_usual_signal_actions(nodes: Nodes, joined: Client) -> None:
+def test_a_forked_child_has_the_usual_signal_actions(nodes: Nodes, node_client: Client) -> None:
     nodes.start_worker("worker")
-    assert joined.submit(actions_in_child).result() == "[]"
-    assert joined.submit(signal_new_child, signal.SIGUSR1).result() == -signal.SIGUSR1
+    assert node_client.submit(actions_in_child).result() == "[]"
+    assert node_client.submit(signal_new_child, signal.SIGUSR1).result() == -signal.SIGUSR1

@@ -44,13 +44,13 @@ def test_a_future_has_attributes_a_type_and_a_key(client: Client) -> None:
 def test_as_completed_does_not_yield_removed_futures(client: Client) -> None:
     go = Event(client=client)
     dropped, twice = client.submit(go.wait), client.submit(go.wait, None)
-    coming = as_completed([dropped, twice, twice])
-    with coming.lock:
-        del coming.futures[dropped]
-    assert coming.count() == 2
+    completions = as_completed([dropped, twice, twice])
+    with completions.lock:
+        del completions.futures[dropped]
+    assert completions.count() == 2
     go.set()
     wait(dropped)
-    assert list(coming) == [twice, twice]
+    assert list(completions) == [twice, twice]
 
 
 def test_holders_are_counted_until_they_close(client: Client) -> None:

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from starling import Client, Lock
-from starling._core.session import Question
+from starling._core.session import RpcRequest
 
 
 @pytest.fixture
@@ -59,9 +59,9 @@ def test_an_interrupted_wait_does_not_take_the_lock(
 
 def test_a_lock_granted_too_late_is_released(client: Client, name: str) -> None:
     late = Lock(name, client)
-    question = Question(client._session, "acquire", {"name": name, "wait": 0.0})
-    question.answer()
-    question.withdraw(late._release_late_lease)
+    request = RpcRequest(client._session, "acquire", {"name": name, "wait": 0.0})
+    request.send_and_wait()
+    request.cancel(late._release_late_lease)
     assert late.acquire(timeout=10)
 
 

@@ -15,7 +15,7 @@ from unittest import mock
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 import starling
 from starling import Client, get_worker
@@ -37,7 +37,7 @@ def remote(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[N
 @pytest.fixture
 def client(remote: Nodes) -> Iterator[Client]:
     with remote.client() as client:
-        client.wait_for_workers(1, PATIENCE)
+        client.wait_for_workers(1, TIMEOUT_SECONDS)
         yield client
 
 
@@ -84,28 +84,28 @@ def test_the_last_event_of_a_process_that_crashes_arrives(client: Client) -> Non
 
 
 def test_a_subscriber_gets_more_than_a_topic_keeps(client: Client) -> None:
-    got: list[int] = []
+    received: list[int] = []
 
     async def handle(event: Any) -> None:
-        got.append(event[1])
+        received.append(event[1])
         assert event[1] != 5, "a handler goes on after an exception"
 
     client.log_event("many", "earlier")
     client.subscribe_topic("many", handle)
     client.submit(lambda: list(map(get_worker().log_event, ["many"] * 1200, range(1200)))).result()
-    until(lambda: len(got) == 1200)
+    until(lambda: len(received) == 1200)
     client.unsubscribe_topic("many")
     assert messages(client, "many") == list(range(200, 1200))
     client.log_event("many", "later")
     client.close()
-    assert got == list(range(1200))
+    assert received == list(range(1200))
 
 
 def test_a_slow_subscriber_is_warned_of_missed_events(client: Client, caplog: pytest.LogCaptureFixture) -> None:
-    goes_on = threading.Event()
-    client.subscribe_topic("flood", lambda _: goes_on.wait(PATIENCE))
+    resume = threading.Event()
+    client.subscribe_topic("flood", lambda _: resume.wait(TIMEOUT_SECONDS))
     client.submit(lambda: list(map(get_worker().log_event, ["flood"] * 30, [bytes(47_000)] * 30))).result()
-    goes_on.set()
+    resume.set()
     until(lambda: "'flood' are missing" in caplog.text)
 
 
@@ -128,7 +128,7 @@ def test_a_task_continues_while_the_cluster_accepts_no_events(client: Client, re
                 get_worker().log_event("stalled", number)
             os.kill(scheduler, signal.SIGCONT)
 
-    client.submit(flood, remote.processes["scheduler"].pid).result(PATIENCE)
+    client.submit(flood, remote.processes["scheduler"].pid).result(TIMEOUT_SECONDS)
     until(lambda: client.submit(int, pure=False).result() or "were dropped" in str(client.get_worker_logs()))
 
 
@@ -170,7 +170,7 @@ def test_the_task_stream_has_the_keys_of_released_tasks(client: Client) -> None:
     records = stream.data
     assert [(record["key"], record["status"]) for record in records] == [(("first", 0), "OK"), ("second", "error")]
     (times,) = records[0]["startstops"]
-    assert time.time() - PATIENCE < times["start"] <= times["stop"] - 0.009
+    assert time.time() - TIMEOUT_SECONDS < times["start"] <= times["stop"] - 0.009
     assert records[0]["worker"] in client.nthreads()
     assert [record["key"] for record in client.get_task_stream(count=1)] == ["second"]
     assert client.get_task_stream(stop="1h") == []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, wait
 
@@ -45,7 +45,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.fixture
-def small(tmp_path: Path) -> Iterator[Client]:
+def limited_client(tmp_path: Path) -> Iterator[Client]:
     options = {"memory_limit": "200MB", "local_directory": tmp_path / "scratch"}
     with Client(n_workers=2, threads_per_worker=1, set_as_default=False, **options) as client:
         yield client
@@ -56,20 +56,20 @@ def small(tmp_path: Path) -> Iterator[Client]:
     [*((damage, "task") for damage in DAMAGES), ("folder removed", "peer"), ("truncated", "client")],
 )
 def test_lost_results_are_recomputed_and_later_ones_spill(
-    small: Client, tmp_path: Path, damage: str, reader: str
+    limited_client: Client, tmp_path: Path, damage: str, reader: str
 ) -> None:
-    blocks = small.map(block, range(BLOCKS), workers=["worker-0"])
+    blocks = limited_client.map(block, range(BLOCKS), workers=["worker-0"])
     wait(blocks)
     until(lambda: len(spill_files(tmp_path / "scratch")) >= BLOCKS // 4)
     for file in (damaged := spill_files(tmp_path / "scratch")):
         DAMAGES[damage](file)
     if reader == "client":
-        found = [future.result(timeout=PATIENCE)[-1] for future in blocks]
+        found = [future.result(timeout=TIMEOUT_SECONDS)[-1] for future in blocks]
     else:
         worker = "worker-0" if reader == "task" else "worker-1"
-        pairs = small.map(lambda a, b: [a[-1], b[-1]], blocks[::2], blocks[1::2], workers=[worker])
-        found = [last for pair in small.gather(pairs) for last in pair]
+        pairs = limited_client.map(lambda a, b: [a[-1], b[-1]], blocks[::2], blocks[1::2], workers=[worker])
+        found = [last for pair in limited_client.gather(pairs) for last in pair]
     assert found == list(range(BLOCKS))
-    later = small.map(block, range(BLOCKS, 2 * BLOCKS), workers=["worker-0"])
-    assert small.gather(small.map(len, later, workers=["worker-0"])) == [BLOCK_BYTES] * BLOCKS
+    later = limited_client.map(block, range(BLOCKS, 2 * BLOCKS), workers=["worker-0"])
+    assert limited_client.gather(limited_client.map(len, later, workers=["worker-0"])) == [BLOCK_BYTES] * BLOCKS
     assert set(spill_files(tmp_path / "scratch")) - set(damaged)

@@ -32,16 +32,16 @@ def report_on(*arguments):
     return run_python(PACKAGE / "examples" / "posts_report.py", *arguments)
 
 
-def rows_of(ended):
-    assert ended.returncode == 0, ended.stderr
-    rows = (re.split(r" {2,}", line.strip()) for line in ended.stdout.splitlines() if line.startswith("  "))
+def rows_of(completed):
+    assert completed.returncode == 0, completed.stderr
+    rows = (re.split(r" {2,}", line.strip()) for line in completed.stdout.splitlines() if line.startswith("  "))
     return {label: [int(number.replace(",", "")) for number in numbers] for label, *numbers in rows}
 
 
 @pytest.mark.minimal_program
 def test_missing_features_of_the_build_are_reported_once():
-    ended = run_python("-c", "import starling\nfor _ in range(2): starling.Client(n_workers=2).close()")
-    assert (ended.returncode, ended.stderr.count(ADVICE)) == (0, 1), ended.stderr
+    completed = run_python("-c", "import starling\nfor _ in range(2): starling.Client(n_workers=2).close()")
+    assert (completed.returncode, completed.stderr.count(ADVICE)) == (0, 1), completed.stderr
 
 
 @pytest.mark.minimal_program
@@ -88,7 +88,7 @@ def test_the_report_reads_a_spreadsheets_file_and_prints_no_control_characters(t
 )
 def test_the_report_names_what_is_invalid_with_a_file(tmp_path, content, problem):
     (tmp_path / "posts.csv").write_text(content)
-    ended = report_on(tmp_path / "posts.csv")
-    assert ended.returncode == 1
-    assert problem in ended.stderr.splitlines()[-1]
-    assert "Traceback" not in ended.stderr
+    completed = report_on(tmp_path / "posts.csv")
+    assert completed.returncode == 1
+    assert problem in completed.stderr.splitlines()[-1]
+    assert "Traceback" not in completed.stderr

@@ -6,7 +6,7 @@ import itertools
 from pathlib import Path
 
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, MultiLock
 
@@ -29,7 +29,7 @@ def test_a_timed_out_acquire_holds_no_locks(client: Client) -> None:
         assert not both.acquire(timeout="50 ms")
         with pytest.raises(TimeoutError):
             client.sync(both.acquire, callback_timeout="50 ms")
-        assert first.acquire(timeout=PATIENCE)
+        assert first.acquire(timeout=TIMEOUT_SECONDS)
     with pytest.raises(ValueError, match="acquire them first"):
         both.release()
 

@@ -1,4 +1,4 @@
-"""dask.dataframe on the engine: the modes, the cuts, and the fallback."""
+"""dask.dataframe on the SQL engine: the modes, the split between engine and tasks, and the fallback."""
 
 import os
 
@@ -22,8 +22,8 @@ SEEDS = range(int(os.environ.get("STARLING_SEEDS", "40")))
 SALES = pd.DataFrame({"item": np.arange(200) * 7 % 23, "price": np.arange(200) / 4})
 ITEMS = pd.DataFrame({"item": range(20), "kind": np.arange(20) % 3, "stock": range(100, 120)})
 JOINED = SALES.merge(ITEMS)
-ROWS_OF_INNER_JOINS = "declined" if pandas_quirks.REORDERS_INNER_JOINS else "native"
-"""The outcome of a computation that shows their order."""
+INNER_JOIN_OUTCOME = "declined" if pandas_quirks.REORDERS_INNER_JOINS else "native"
+"""The expected outcome of a computation that exposes the row order of an inner join."""
 
 
 @pytest.fixture(autouse=True)
@@ -33,19 +33,19 @@ def _on_for_small_inputs(client):
         yield
 
 
-def written(data, folder, partitions):
+def write_and_read(data, folder, partitions):
     dd.from_pandas(data, partitions).to_parquet(folder, compute_kwargs={"scheduler": "sync"})
     return dd.read_parquet(folder)
 
 
 @pytest.fixture(scope="module")
 def sales(tmp_path_factory):
-    return written(SALES, tmp_path_factory.mktemp("sales") / "ü 100% 'x'", 12)
+    return write_and_read(SALES, tmp_path_factory.mktemp("sales") / "ü 100% 'x'", 12)
 
 
 @pytest.fixture(scope="module")
 def items(tmp_path_factory):
-    return written(ITEMS, tmp_path_factory.mktemp("items"), 2)
+    return write_and_read(ITEMS, tmp_path_factory.mktemp("items"), 2)
 
 
 def mode(name):
@@ -67,9 +67,9 @@ def test_every_way_to_compute_reaches_the_engine(client, sales, items):
     results = [lazy.compute(), *compute(lazy)]
     with mode("require"):
         results.append(client.compute(lazy).result())
-    kept = [lazy.persist(), client.persist(lazy), *dask.persist(lazy)]
+    persisted = [lazy.persist(), client.persist(lazy), *dask.persist(lazy)]
     assert outcomes == {"native": 6}
-    for result in [*results, *compute(*kept)]:
+    for result in [*results, *compute(*persisted)]:
         assert_series_equal(result, revenue(JOINED))
 
 
@@ -118,7 +118,7 @@ def test_a_function_between_two_fragments_sees_equal_keys_together(sales, items)
         return part.assign(price=part.price / part.groupby("item").price.transform("sum"))
 
     lazy = revenue(sales.merge(items).map_partitions(share))
-    assert starling.explain(lazy).count("engine:") == 1 + (ROWS_OF_INNER_JOINS == "native")
+    assert starling.explain(lazy).count("engine:") == 1 + (INNER_JOIN_OUTCOME == "native")
     assert_series_equal(lazy.compute(), revenue(share(JOINED)))
     assert outcomes == {"native": 1}
 
@@ -133,11 +133,11 @@ def test_a_column_from_python_meets_its_own_rows(sales, items):
 def test_a_join_is_persisted_and_written_in_as_many_partitions(sales, items, tmp_path):
     joined = sales.merge(items)
     with mode("require"):
-        kept = joined.persist()
+        persisted = joined.persist()
         joined.to_parquet(tmp_path)
-    assert outcomes == {ROWS_OF_INNER_JOINS: 2}
-    assert kept.npartitions == len(os.listdir(tmp_path)) == joined.npartitions
-    assert difference(kept.compute(), JOINED) is None
+    assert outcomes == {INNER_JOIN_OUTCOME: 2}
+    assert persisted.npartitions == len(os.listdir(tmp_path)) == joined.npartitions
+    assert difference(persisted.compute(), JOINED) is None
     assert difference(dd.read_parquet(tmp_path).compute(), JOINED) is None
 
 
@@ -146,7 +146,7 @@ def test_separate_results_of_a_join_have_the_same_order(sales, items):
     array = joined.price.to_dask_array(lengths=True)
     rows = {"item": joined.item.compute().values, "price": array[1:].compute()}
     assert set(zip(rows["item"][1:], rows["price"], strict=True)) < set(zip(JOINED.item, JOINED.price, strict=True))
-    assert set(outcomes) == {ROWS_OF_INNER_JOINS}
+    assert set(outcomes) == {INNER_JOIN_OUTCOME}
     assert outcomes["native"] in (0, 2)
 
 
@@ -190,9 +190,9 @@ def test_persist_does_not_wait_for_functions(client, sales):
         assert starling.Event("native").wait(60)
         return part
 
-    kept = client.persist(sales.partitions[0].map_partitions(waiting, meta=sales._meta).price.min())
+    persisted = client.persist(sales.partitions[0].map_partitions(waiting, meta=sales._meta).price.min())
     starling.Event("native", client).set()
-    assert kept.compute() == 0
+    assert persisted.compute() == 0
 
 
 def test_filters_and_partition_folders(tmp_path):
@@ -207,12 +207,12 @@ def test_lost_partitions_come_back_with_the_same_labels(nodes, sales, items):
     with nodes.client() as client:
         client.wait_for_workers(1)
         with mode("require"):
-            kept = client.persist(sales.merge(items))
-        assert outcomes == {ROWS_OF_INNER_JOINS: 1}
-        before = kept.compute(scheduler=client)
+            persisted = client.persist(sales.merge(items))
+        assert outcomes == {INNER_JOIN_OUTCOME: 1}
+        before = persisted.compute(scheduler=client)
         nodes.kill("first")
         nodes.start_worker("second")
-        assert_frame_equal(kept.compute(scheduler=client), before)
+        assert_frame_equal(persisted.compute(scheduler=client), before)
 
 
 def test_tasks_give_groups_in_the_order_of_the_engine(sales):
@@ -230,8 +230,8 @@ def test_separate_columns_of_a_sorted_join_of_csv_belong_together(tmp_path):
 
 
 def test_a_broadcast_join_keeps_its_partitions(sales, items):
-    kept = sales.merge(items, how="left", broadcast=True).persist()
-    assert list(kept.map_partitions(len).compute()) == list(sales.map_partitions(len).compute())
+    persisted = sales.merge(items, how="left", broadcast=True).persist()
+    assert list(persisted.map_partitions(len).compute()) == list(sales.map_partitions(len).compute())
 
 
 def test_divisions_stay_known(items):
@@ -244,11 +244,11 @@ def test_gaps_that_meta_does_not_announce_are_not_counted(sales):
 
 
 def test_a_persisted_frame_is_measured_inside_of_the_event_loop(client, sales):
-    kept = sales.persist()
-    starling.wait(kept)
+    persisted = sales.persist()
+    starling.wait(persisted)
 
     async def grouped():
-        return await client.compute(kept.groupby("item").agg({"price": "sum"}))
+        return await client.compute(persisted.groupby("item").agg({"price": "sum"}))
 
     with dask.config.set({"starling.native-min-size": 1}):
         assert_frame_equal(client.sync(grouped), SALES.groupby("item").agg({"price": "sum"}))

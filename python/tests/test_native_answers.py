@@ -28,14 +28,14 @@ def _on_for_small_inputs(client):
         yield
 
 
-def written(data, folder, partitions=3):
+def write_and_read(data, folder, partitions=3):
     dd.from_pandas(data, partitions).to_parquet(folder, compute_kwargs={"scheduler": "sync"})
     return dd.read_parquet(folder)
 
 
 @pytest.fixture(scope="module")
 def bills(tmp_path_factory):
-    return written(BILLS, tmp_path_factory.mktemp("bills"))
+    return write_and_read(BILLS, tmp_path_factory.mktemp("bills"))
 
 
 @pytest.mark.parametrize("columns", [["cost", "tip"], ["tip", "cost"]])
@@ -81,8 +81,8 @@ def test_groups_of_a_missing_key_align_with_those_of_pandas_and_of_tasks(keys):
     groups = dd.from_pandas(data, 3).groupby(["shop", "day"], dropna=False, observed=True).cost
     sums = groups.sum().compute()
     assert outcomes == {"native": 1}
-    of_pandas = data.groupby(["shop", "day"], dropna=False, observed=True).cost.sum()
-    for other in (of_pandas, groups.sum().compute(scheduler="sync")):
+    pandas_sums = data.groupby(["shop", "day"], dropna=False, observed=True).cost.sum()
+    for other in (pandas_sums, groups.sum().compute(scheduler="sync")):
         assert (sums / other.iloc[::-1]).tolist() == [1] * 6
 
 
@@ -111,7 +111,7 @@ def test_the_filters_of_read_parquet_take_nat_for_an_early_time(tmp_path):
 
 
 def test_the_filter_not_equal_keeps_nulls_as_in_dask(tmp_path):
-    written(pd.DataFrame({"word": ["a", None, "b", None], "n": [1, 2, 4, 8]}), tmp_path, 2)
+    write_and_read(pd.DataFrame({"word": ["a", None, "b", None], "n": [1, 2, 4, 8]}), tmp_path, 2)
     total = dd.read_parquet(tmp_path, filters=[("word", "!=", "a")]).n.sum()
     assert total.compute() == total.compute(scheduler="sync") == 14
     assert outcomes == {"native": 1}
@@ -124,9 +124,9 @@ def test_a_filter_with_nanoseconds_is_that_of_pyarrow(tmp_path):
     assert dd.read_parquet(tmp_path / "t.parquet", filters=filters).n.count().compute() == expected
 
 
-@pytest.mark.parametrize("settled_ns", [0, parquet._SETTLED_NS])
-def test_a_replaced_file_of_the_same_size_and_time_gets_a_new_footer(tmp_path, monkeypatch, settled_ns):
-    monkeypatch.setattr(parquet, "_SETTLED_NS", settled_ns)
+@pytest.mark.parametrize("cacheable_age_ns", [0, parquet._CACHEABLE_AGE_NS])
+def test_a_replaced_file_of_the_same_size_and_time_gets_a_new_footer(tmp_path, monkeypatch, cacheable_age_ns):
+    monkeypatch.setattr(parquet, "_CACHEABLE_AGE_NS", cacheable_age_ns)
     path, counts, sizes = tmp_path / "t.parquet", [], set()
     for first in (1, NAT):
         write_times(path, [first, 2, 3], compression="none")
@@ -157,13 +157,13 @@ def test_a_blank_late_in_a_column_of_integers_is_not_a_value(tmp_path, program):
 
 
 def test_missing_values_do_not_become_integers(tmp_path):
-    numbers = written(pd.DataFrame({"n": [1, None, 3]}, dtype="Int64"), tmp_path).n
+    numbers = write_and_read(pd.DataFrame({"n": [1, None, 3]}, dtype="Int64"), tmp_path).n
     with pytest.raises(ValueError, match="NA to integer"):
         numbers.astype("int64").isna().sum().compute()
 
 
 def test_integers_wrap_around_before_they_are_compared(tmp_path):
-    numbers = written(pd.DataFrame({"n": [256, 512, 3, 0]}), tmp_path).n
+    numbers = write_and_read(pd.DataFrame({"n": [256, 512, 3, 0]}), tmp_path).n
     assert (numbers.astype("int8") == 0).sum().compute() == 3
     assert (numbers.astype("int16") == 0).sum().compute() == 1
     assert outcomes == {"failed": 1, "native": 1}

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from frame_comparison import difference_in_any_order, strict_difference
-from frame_sources import awkward_table
+from frame_sources import edge_case_table
 from pandas.testing import assert_frame_equal
 
 import starling
@@ -22,7 +22,7 @@ SALES = pd.DataFrame(
     {"shop": RANDOM.integers(0, 30, 360), "day": RANDOM.integers(0, 4, 360), "cost": RANDOM.integers(0, 9, 360) / 2}
 ).assign(tip=1.0, note="")
 SHOPS = pd.DataFrame({"shop": RANDOM.integers(5, 40, 40), "area": np.arange(40) / 2})
-KEYS = awkward_table(random.Random(0), 80).to_pandas().drop(columns="day")
+KEYS = edge_case_table(random.Random(0), 80).to_pandas().drop(columns="day")
 KEYS = KEYS.assign(
     nullable=KEYS.gap.astype("Int64"),
     maybe=KEYS.gap.astype("Int64") > 0,

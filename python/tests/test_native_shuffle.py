@@ -6,7 +6,7 @@ import dask
 import dask.dataframe as dd
 import pandas as pd
 import pytest
-from frame_sources import awkward_table
+from frame_sources import edge_case_table
 from pandas.testing import assert_frame_equal
 
 from starling._frames import shuffle
@@ -33,15 +33,15 @@ def partitions_of(lazy, client, mode):
 def assert_as_by_dask(client, parts, **options):
     with dask.config.set({"dataframe.convert-string": False}):
         lazy = dd.from_map(lambda part: part, parts, enforce_metadata=False).shuffle("n", **options)
-    for own, of_dask in zip(partitions_of(lazy, client, "on"), partitions_of(lazy, client, "off"), strict=True):
-        assert_frame_equal(own, of_dask, check_exact=True)
+    for native, reference in zip(partitions_of(lazy, client, "on"), partitions_of(lazy, client, "off"), strict=True):
+        assert_frame_equal(native, reference, check_exact=True)
 
 
 @pytest.mark.parametrize("ignore_index", [False, True])
 @pytest.mark.parametrize("shape", SHAPES)
 def test_awkward_partitions(client, shape, ignore_index):
     rng = random.Random(shape)
-    parts = [SHAPES[shape](awkward_table(rng, rows).to_pandas(), at) for at, rows in enumerate([30, 3, 25, 0])]
+    parts = [SHAPES[shape](edge_case_table(rng, rows).to_pandas(), at) for at, rows in enumerate([30, 3, 25, 0])]
     assert_as_by_dask(client, parts, ignore_index=ignore_index, npartitions=rng.randint(4, 12))
 
 

@@ -47,17 +47,17 @@ def by_tasks(lazy, folder, **options):
 def assert_same_dataset(found, expected):
     assert len(os.listdir(found)) == len(os.listdir(expected))
     assert_frame_equal(pd.read_parquet(found), pd.read_parquet(expected), check_exact=True)
-    own, of_dask = (pq.ParquetFile(min(folder.iterdir())) for folder in (found, expected))
-    assert own.schema_arrow == of_dask.schema_arrow
-    assert own.schema_arrow.pandas_metadata == of_dask.schema_arrow.pandas_metadata
-    assert list(own.schema) == list(of_dask.schema)
+    native, reference = (pq.ParquetFile(min(folder.iterdir())) for folder in (found, expected))
+    assert native.schema_arrow == reference.schema_arrow
+    assert native.schema_arrow.pandas_metadata == reference.schema_arrow.pandas_metadata
+    assert list(native.schema) == list(reference.schema)
 
 
 @pytest.mark.filterwarnings("ignore")
 def test_random_programs(sources, tmp_path):
-    frames, whole = sources
+    frames, pandas_frames = sources
     for seed in SEEDS:
-        generator = Generator(seed, {name: whole[name] for name in ("files", "file", "csv")})
+        generator = Generator(seed, {name: pandas_frames[name] for name in ("files", "file", "csv")})
         program = generator.apply(generator.rng.choices([generator.assign, generator.filter], k=2))
         options = {"write_index": seed % 2 == 0, "compression": random.Random(seed).choice([None, "zstd", "gzip"])}
         found, expected, lazy = tmp_path / f"{seed} ü%20'", tmp_path / str(seed), None

@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 from xml.etree import ElementTree
 
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, LocalCluster, performance_report, progress
 
@@ -39,9 +39,11 @@ def test_the_dashboard_counts_earlier_tasks_once(client: Client) -> None:
     request = Request(urljoin(link, "api/v1/stream"), headers={"Authorization": f"Bearer {token}"})
     for total in (5, 10):
         client.gather(client.map(hex, range(5), pure=False))
-        with urlopen(request, timeout=PATIENCE) as stream:
+        with urlopen(request, timeout=TIMEOUT_SECONDS) as stream:
             messages = (json.loads(line[5:])["functions"] for line in stream if line.startswith(b"data:"))
-            functions = (one for message in islice(messages, PATIENCE) for one in message.get("set", message).values())
+            functions = (
+                one for message in islice(messages, TIMEOUT_SECONDS) for one in message.get("set", message).values()
+            )
             assert next(f["finished"] for f in functions if f["name"] == "hex" and f["finished"] >= total) == total
 
 

@@ -15,7 +15,7 @@ from unittest.mock import Mock
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, _os
 from starling._protocol import wire
@@ -42,7 +42,7 @@ def test_the_switch_decides_whether_node_and_task_use_memfd(client: Client) -> N
         return ["memfd:starling" in Path(f"/proc/{pid}/maps").read_text() for pid in (os.getpid(), os.getppid())]
 
     expected = os.environ.get("STARLING_PORTABLE") != "1"
-    assert client.submit(has_memfd, client.submit(bytes, 1 << 20)).result(PATIENCE) == [expected, expected]
+    assert client.submit(has_memfd, client.submit(bytes, 1 << 20)).result(TIMEOUT_SECONDS) == [expected, expected]
 
 
 def test_a_portable_cluster_uses_no_linux_only_api(tmp_path: Path) -> None:
@@ -57,8 +57,10 @@ with starling.Client(n_workers=2, threads_per_worker=1) as client:
     assert len(client.get_events("topic")) == 1
 """
     environment = {**os.environ, "STARLING_PORTABLE": "1", "PYTHONPATH": f"{tmp_path}{os.pathsep}{PACKAGE}"}
-    ended = subprocess.run([sys.executable, "-c", script], env=environment, stderr=subprocess.PIPE, timeout=PATIENCE)
-    assert (ended.returncode, b"Traceback" in ended.stderr) == (0, False), ended.stderr.decode()
+    completed = subprocess.run(
+        [sys.executable, "-c", script], env=environment, stderr=subprocess.PIPE, timeout=TIMEOUT_SECONDS
+    )
+    assert (completed.returncode, b"Traceback" in completed.stderr) == (0, False), completed.stderr.decode()
 
 
 def test_portable_and_linux_workers_exchange_large_values(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +71,7 @@ def test_portable_and_linux_workers_exchange_large_values(nodes: Nodes, monkeypa
         value = client.submit(bytes, 1 << 20, workers=["linux"])
         for name in ("portable", "linux"):
             value = client.submit(lambda data: data + b"x", value, workers=[name])
-        assert value.result(PATIENCE) == bytes(1 << 20) + b"xx"
+        assert value.result(TIMEOUT_SECONDS) == bytes(1 << 20) + b"xx"
 
 
 def test_a_node_closes_the_event_socket_of_a_killed_process(nodes: Nodes) -> None:
@@ -81,17 +83,17 @@ def test_a_node_closes_the_event_socket_of_a_killed_process(nodes: Nodes) -> Non
 
     nodes.start_worker("worker")
     with nodes.client() as client:
-        process = client.submit(os.getpid).result(PATIENCE)
+        process = client.submit(os.getpid).result(TIMEOUT_SECONDS)
         before = packet_sockets()
         os.kill(process, signal.SIGKILL)
-        client.submit(abs, -1).result(PATIENCE)
+        client.submit(abs, -1).result(TIMEOUT_SECONDS)
         until(lambda: before - packet_sockets())
 
 
 def test_a_stopped_process_ends_with_its_killed_node(nodes: Nodes) -> None:
     def ignore_hangups() -> int:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
-        return subprocess.Popen(["sleep", str(2 * PATIENCE)]).pid
+        return subprocess.Popen(["sleep", str(2 * TIMEOUT_SECONDS)]).pid
 
     def has_ended(process: int) -> bool:
         with contextlib.suppress(OSError):
@@ -100,7 +102,7 @@ def test_a_stopped_process_ends_with_its_killed_node(nodes: Nodes) -> None:
 
     nodes.start_worker("worker")
     with nodes.client() as client:
-        command = client.submit(ignore_hangups).result(PATIENCE)
+        command = client.submit(ignore_hangups).result(TIMEOUT_SECONDS)
         # As the memory guard does.
         os.killpg(os.getpgid(command), signal.SIGSTOP)
         until(lambda: ") T " in Path(f"/proc/{command}/stat").read_text())

@@ -101,7 +101,7 @@ def test_what_is_sent_has_the_names_that_earlier_releases_can_load() -> None:
 
 def test_functions_are_compressed_with_the_dictionary_of_the_first_release() -> None:
     # The stream names its dictionary by this checksum.
-    assert zlib.adler32(function_pickles._USUAL) == 0x57088A9A
+    assert zlib.adler32(function_pickles._ZLIB_DICTIONARY) == 0x57088A9A
 
 
 def test_the_names_in_pickles_of_fused_tasks_stay() -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, ProcessEnded, wait
 
@@ -58,14 +58,14 @@ def test_a_pinned_result_is_recomputed_after_its_process_dies(client: Client) ->
     resource = client.submit(Resource, pure=False)
     process, _ = client.submit(use, resource, pure=False).result()
     os.kill(process, signal.SIGKILL)
-    other, uses = client.submit(use, resource, pure=False).result(PATIENCE)
+    other, uses = client.submit(use, resource, pure=False).result(TIMEOUT_SECONDS)
     assert other != process
     assert uses == 1
 
 
 def test_a_dependent_that_always_crashes_fails(client: Client) -> None:
     with pytest.raises(ProcessEnded):
-        client.submit(lambda _: os._exit(1), client.submit(Resource, pure=False)).result(PATIENCE)
+        client.submit(lambda _: os._exit(1), client.submit(Resource, pure=False)).result(TIMEOUT_SECONDS)
 
 
 def test_a_pinned_result_cannot_be_used_in_another_process(client: Client) -> None:
@@ -74,7 +74,7 @@ def test_a_pinned_result_cannot_be_used_in_another_process(client: Client) -> No
     wait([here, there])
     for future in (here, client.submit(use, here, workers=[other]), client.submit(len, [here, there])):
         with pytest.raises(TypeError, match=r"the result of Resource.*lock.*its own process"):
-            future.result(PATIENCE)
+            future.result(TIMEOUT_SECONDS)
 
 
 def test_run_treats_an_unpicklable_result_as_an_error(client: Client) -> None:

@@ -19,31 +19,31 @@ from typing import Any
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 import starling
 from starling import Client, Environ, NannyPlugin, PipInstall, UploadDirectory, WorkerPlugin, get_worker
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Client]:
+def shared_client() -> Iterator[Client]:
     with Client(n_workers=1, threads_per_worker=2, set_as_default=False) as client:
         yield client
 
 
 @pytest.fixture
-def client(shared: Client) -> Iterator[Client]:
+def client(shared_client: Client) -> Iterator[Client]:
     """A client of one worker with two processes and no plugins."""
-    yield shared
-    for name in call(shared, plugin_names):
-        shared.unregister_worker_plugin(name)
+    yield shared_client
+    for name in call(shared_client, plugin_names):
+        shared_client.unregister_worker_plugin(name)
 
 
 def call(client: Client, function: Callable[..., Any], *args: Any, **options: Any) -> Any:
-    return client.submit(function, *args, pure=False, **options).result(PATIENCE)
+    return client.submit(function, *args, pure=False, **options).result(TIMEOUT_SECONDS)
 
 
-def in_both(client: Client, function: Callable[..., Any], *args: Any) -> list[Any]:
+def call_in_both_processes(client: Client, function: Callable[..., Any], *args: Any) -> list[Any]:
     """The results of a call in both processes."""
 
     def meet(token: str) -> Any:
@@ -75,7 +75,7 @@ def append(path: Path, word: str) -> None:
 
 
 class RecordingPlugin(WorkerPlugin):
-    """Notes its calls in a file for each process."""
+    """Records its calls in one file per process."""
 
     name = "noting"
 
@@ -106,10 +106,10 @@ def test_each_process_sets_up_and_tears_down(client: Client, tmp_path: Path) -> 
     assert list(client.register_plugin(RecordingPlugin(tmp_path, "a")).values()) == [{"status": "OK"}]
     client.register_plugin(RecordingPlugin(tmp_path, "b"))
     client.register_plugin(RecordingPlugin(tmp_path, "c"), idempotent=True)
-    assert in_both(client, lambda: get_worker().plugins["noting"].mark) == ["b", "b"]
+    assert call_in_both_processes(client, lambda: get_worker().plugins["noting"].mark) == ["b", "b"]
     client.restart()
     assert notes(tmp_path) == ["+a -a +b -b"] * 2
-    assert in_both(client, plugin_names) == [["noting"]] * 2
+    assert call_in_both_processes(client, plugin_names) == [["noting"]] * 2
     client.unregister_worker_plugin("noting")
     assert notes(tmp_path)[2:] == ["+b -b"] * 2
 
@@ -158,17 +158,17 @@ def test_a_nanny_plugin_runs_once_on_a_worker(client: Client, tmp_path: Path) ->
         def teardown(self, nanny: Any) -> None:
             append(tmp_path / "all.notes", "-")
 
-    before = set(in_both(client, os.getpid))
+    before = set(call_in_both_processes(client, os.getpid))
     client.register_plugin(Once(), "once")
-    assert before.isdisjoint(in_both(client, os.getpid))
-    assert (in_both(client, os.getenv, "FROM_NANNY"), notes(tmp_path)) == (["yes"] * 2, ["+"])
+    assert before.isdisjoint(call_in_both_processes(client, os.getpid))
+    assert (call_in_both_processes(client, os.getenv, "FROM_NANNY"), notes(tmp_path)) == (["yes"] * 2, ["+"])
     client.unregister_worker_plugin("once")
     assert notes(tmp_path) == ["+ -"]
 
 
 def test_processes_start_with_the_variables_of_environ(client: Client) -> None:
     client.register_plugin(Environ({"PYTHONFAULTHANDLER": 1}), "flags")
-    assert in_both(client, faulthandler.is_enabled) == [True, True]
+    assert call_in_both_processes(client, faulthandler.is_enabled) == [True, True]
     client.unregister_worker_plugin("flags")
     assert call(client, os.getenv, "PYTHONFAULTHANDLER") is None
 
@@ -178,7 +178,10 @@ def test_a_second_upload_of_a_module_replaces_the_first(client: Client, tmp_path
     client.upload_file(write(tmp_path / "user.py", "import rates"))
     for value in (1, 2):
         client.upload_file(write(tmp_path / "rates.py", f"VALUE = {value}"))
-        assert in_both(client, lambda: (value_of("rates"), sys.modules["user"].rates.VALUE)) == [(value, value)] * 2
+        assert (
+            call_in_both_processes(client, lambda: (value_of("rates"), sys.modules["user"].rates.VALUE))
+            == [(value, value)] * 2
+        )
 
 
 def test_a_broken_upload_raises_and_can_be_replaced(client: Client, tmp_path: Path) -> None:
@@ -187,7 +190,7 @@ def test_a_broken_upload_raises_and_can_be_replaced(client: Client, tmp_path: Pa
     with pytest.raises(SyntaxError):
         client.upload_file(write(tmp_path / "broken.py", "VALUE ="))
     call(client, lambda: starling.get_client().upload_file(write(tmp_path / "broken.py", "VALUE = 1")))
-    assert in_both(client, value_of, "broken") == [1, 1]
+    assert call_in_both_processes(client, value_of, "broken") == [1, 1]
 
 
 @pytest.mark.parametrize("form", ["zip", "folder", "project"])
@@ -204,8 +207,8 @@ def test_a_second_upload_of_a_package_replaces_the_first(client: Client, tmp_pat
             client.upload_file(
                 project / name if form == "folder" else shutil.make_archive(str(project), "zip", project)
             )
-        assert in_both(client, value_of, name) == [value] * 2
-        assert in_both(client, value_of, f"{name}.only_{value}") == [0, 0]
+        assert call_in_both_processes(client, value_of, name) == [value] * 2
+        assert call_in_both_processes(client, value_of, f"{name}.only_{value}") == [0, 0]
     with pytest.raises(ModuleNotFoundError):
         call(client, value_of, f"{name}.only_1")
 
@@ -239,7 +242,7 @@ def test_workers_that_join_later_get_all_uploads(nodes: Nodes, tmp_path: Path) -
 def test_a_partitioned_worker_catches_up(nodes: Nodes, tmp_path: Path) -> None:
     nodes.start_worker("away")
     with nodes.client() as client:
-        client.wait_for_workers(1, PATIENCE)
+        client.wait_for_workers(1, TIMEOUT_SECONDS)
         client.register_plugin(RecordingPlugin(tmp_path, "a"))
         process = call(client, os.getpid)
     nodes.processes["away"].send_signal(signal.SIGSTOP)
@@ -255,7 +258,7 @@ def test_a_partitioned_worker_catches_up(nodes: Nodes, tmp_path: Path) -> None:
 
 def test_an_installer_runs_once_on_a_worker(client: Client, tmp_path: Path) -> None:
     client.register_plugin(starling.InstallPlugin(lambda: append(tmp_path / "all.notes", "+")), "installer")
-    assert (in_both(client, plugin_names), notes(tmp_path)) == ([["installer"]] * 2, ["+"])
+    assert (call_in_both_processes(client, plugin_names), notes(tmp_path)) == ([["installer"]] * 2, ["+"])
 
 
 def test_a_plugin_may_have_several_installers(client: Client, tmp_path: Path) -> None:
@@ -288,7 +291,7 @@ def test_pip_installs_into_the_environment_of_the_worker(nodes: Nodes, tmp_path:
     nodes.start_worker("own", *map(Path, site.getsitepackages()), options=["--python", f"{tmp_path}/env/bin/python"])
     options = ["--no-index", "--no-deps", "--find-links", str(tmp_path)]
     with nodes.client() as client:
-        client.wait_for_workers(1, PATIENCE)
+        client.wait_for_workers(1, TIMEOUT_SECONDS)
         with pytest.raises(RuntimeError, match="No matching distribution"):
             client.register_plugin(PipInstall(["tiny==2"], options))
         client.register_plugin(PipInstall(["tiny"], options))

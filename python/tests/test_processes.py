@@ -10,29 +10,29 @@ import time
 from pathlib import Path
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 import starling
 from starling import Client, Lock, get_client
 
 
-def hold_the_gil(told: Path | None = None) -> None:
+def hold_the_gil(pid_file: Path | None = None) -> None:
     """Keeps the GIL for years."""
-    if told is not None:
-        told.write_text(str(os.getpid()))
+    if pid_file is not None:
+        pid_file.write_text(str(os.getpid()))
     re.fullmatch("(a+)+b", "a" * 80)
 
 
-def start_a_command(told: Path, crashes: bool) -> None:
-    told.write_text(str(subprocess.Popen(["sleep", "600"]).pid))
+def start_a_command(pid_file: Path, crashes: bool) -> None:
+    pid_file.write_text(str(subprocess.Popen(["sleep", "600"]).pid))
     if crashes:
         os._exit(3)
     time.sleep(600)
 
 
-def process_in(told: Path) -> int:
-    until(lambda: told.exists() and told.read_text())
-    return int(told.read_text())
+def read_pid(pid_file: Path) -> int:
+    until(lambda: pid_file.exists() and pid_file.read_text())
+    return int(pid_file.read_text())
 
 
 def has_exited(process: int) -> bool:
@@ -47,7 +47,7 @@ def test_a_task_that_holds_the_gil_dies_with_its_killed_node(tmp_path: Path) -> 
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         node = client.submit(os.getppid).result()
         _running = client.submit(hold_the_gil, tmp_path / "process")
-        process = process_in(tmp_path / "process")
+        process = read_pid(tmp_path / "process")
         os.kill(node, signal.SIGKILL)
         until(lambda: has_exited(process))
 
@@ -55,7 +55,7 @@ def test_a_task_that_holds_the_gil_dies_with_its_killed_node(tmp_path: Path) -> 
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_command_ends_with_the_process_of_its_task(client: Client, tmp_path: Path, crashes: bool) -> None:
     future = client.submit(start_a_command, tmp_path / "process", crashes)
-    command = process_in(tmp_path / "process")
+    command = read_pid(tmp_path / "process")
     future.cancel()
     until(lambda: has_exited(command))
 
@@ -66,7 +66,7 @@ def wait_for_a_gil_holder() -> str:
 
 def test_a_timeout_kills_a_task_that_blocks_another_in_its_process() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        assert client.submit(wait_for_a_gil_holder).result(PATIENCE) == starling.TaskTimeout.__name__
+        assert client.submit(wait_for_a_gil_holder).result(TIMEOUT_SECONDS) == starling.TaskTimeout.__name__
 
 
 def continue_after_cancellation(runs: Path) -> None:
@@ -79,7 +79,7 @@ def continue_after_cancellation(runs: Path) -> None:
 
 def test_a_process_that_acknowledges_a_cancellation_survives(tmp_path: Path) -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
-        client.submit(continue_after_cancellation, tmp_path / "runs").result(PATIENCE)
+        client.submit(continue_after_cancellation, tmp_path / "runs").result(TIMEOUT_SECONDS)
     assert (tmp_path / "runs").read_text() == "x"
 
 

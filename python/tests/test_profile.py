@@ -8,8 +8,8 @@ from collections.abc import Callable
 from starling._worker import profiler
 
 
-def sampled(function: Callable[[threading.Event], None]) -> profiler.Stacks:
-    """Samples a thread that runs the function, until there is something."""
+def profile_of(function: Callable[[threading.Event], None]) -> profiler.Stacks:
+    """Runs the function on a thread, and returns a short profile of it."""
     is_over = threading.Event()
     thread = threading.Thread(target=function, args=(is_over,))
     thread.start()
@@ -21,29 +21,29 @@ def sampled(function: Callable[[threading.Event], None]) -> profiler.Stacks:
         thread.join()
 
 
-def turn_the_crank(is_over: threading.Event) -> None:
+def busy_loop(is_over: threading.Event) -> None:
     while not is_over.is_set():
         pass
 
 
-def go_down(is_over: threading.Event, levels: int = 200) -> None:
+def recurse(is_over: threading.Event, levels: int = 200) -> None:
     if levels:
-        go_down(is_over, levels - 1)
+        recurse(is_over, levels - 1)
     else:
         is_over.wait()
 
 
 def test_samples_have_the_name_of_the_called_function() -> None:
-    assert {function for function, _ in sampled(turn_the_crank)} == {"turn_the_crank"}
+    assert {function for function, _ in profile_of(busy_loop)} == {"busy_loop"}
 
 
 def test_a_frame_has_the_function_file_and_line() -> None:
-    frames = {frame for _, names in sampled(turn_the_crank) for frame in names}
-    line = turn_the_crank.__code__.co_firstlineno + 1
-    assert f"turn_the_crank (test_profile.py:{line})" in frames
+    frames = {frame for _, names in profile_of(busy_loop) for frame in names}
+    line = busy_loop.__code__.co_firstlineno + 1
+    assert f"busy_loop (test_profile.py:{line})" in frames
 
 
 def test_a_deep_stack_keeps_its_innermost_frames() -> None:
-    # The first sample may come before the thread is down.
-    deepest = max((names for _, names in sampled(go_down)), key=len)
+    # The first sample may be taken before the recursion is complete.
+    deepest = max((names for _, names in profile_of(recurse)), key=len)
     assert len(deepest) == 64

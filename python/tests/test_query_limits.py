@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, StarlingError
 
@@ -26,8 +26,8 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
         yield client
 
 
-def answer(client: Client, query: str) -> Any:
-    return client.sql(query).to_arrow(PATIENCE)[0][0].as_py()
+def scalar_result(client: Client, query: str) -> Any:
+    return client.sql(query).to_arrow(TIMEOUT_SECONDS)[0][0].as_py()
 
 
 @pytest.mark.parametrize(
@@ -53,19 +53,19 @@ def answer(client: Client, query: str) -> Any:
 )
 def test_a_value_beyond_the_memory_of_a_worker_is_rejected(client: Client, value: str, subject: str) -> None:
     with pytest.raises(StarlingError, match=f"{subject} needs .* this worker allows 204"):
-        answer(client, f"SELECT {value} FROM t")
+        scalar_result(client, f"SELECT {value} FROM t")
 
 
 @pytest.mark.parametrize("value", ["repeat('ab', $1)", "lpad('', $1)", "array_repeat(1, $1)", "range($1)"])
 def test_a_constant_beyond_the_memory_of_the_client_is_rejected(client: Client, value: str) -> None:
     with pytest.raises(StarlingError, match="this client allows"):
-        client.sql(f"SELECT {value}", [10**13]).to_arrow(PATIENCE)
+        client.sql(f"SELECT {value}", [10**13]).to_arrow(TIMEOUT_SECONDS)
 
 
 def test_large_values_that_fit_are_computed(client: Client) -> None:
-    assert answer(client, "SELECT sum(octet_length(repeat(s, 10000))) FROM t") == 28_930_000
-    assert answer(client, "SELECT max(length(replace(lpad(s, 100), '1000', repeat('x', 3000)))) FROM t") == 3096
-    assert answer(client, "SELECT octet_length(repeat('x', 20000000))") == 20_000_000
+    assert scalar_result(client, "SELECT sum(octet_length(repeat(s, 10000))) FROM t") == 28_930_000
+    assert scalar_result(client, "SELECT max(length(replace(lpad(s, 100), '1000', repeat('x', 3000)))) FROM t") == 3096
+    assert scalar_result(client, "SELECT octet_length(repeat('x', 20000000))") == 20_000_000
 
 
 @pytest.mark.parametrize(
@@ -85,30 +85,33 @@ def test_large_values_that_fit_are_computed(client: Client) -> None:
 @pytest.mark.linux_only
 def test_a_process_survives_under_ulimit(program: str, query: str, expected: str) -> None:
     command = ["sh", "-c", 'ulimit -d 2097152 && exec "$@"', "sh", program, "sql", query]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
-    assert expected in ended.stdout + ended.stderr
+    completed = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    assert expected in completed.stdout + completed.stderr
 
 
 def test_a_huge_number_in_a_statement_allocates_nothing(client: Client) -> None:
-    assert answer(client, f"SELECT max(a) AS m, s FROM t GROUP BY s ORDER BY m DESC NULLS LAST LIMIT {10**13}") == 1000
-    assert answer(client, f"SELECT DISTINCT a FROM t ORDER BY a LIMIT {10**13}") == 1
+    assert (
+        scalar_result(client, f"SELECT max(a) AS m, s FROM t GROUP BY s ORDER BY m DESC NULLS LAST LIMIT {10**13}")
+        == 1000
+    )
+    assert scalar_result(client, f"SELECT DISTINCT a FROM t ORDER BY a LIMIT {10**13}") == 1
     with pytest.raises(StarlingError, match="use percentile_cont"):
-        answer(client, f"SELECT approx_percentile_cont(0.5, {10**13}) WITHIN GROUP (ORDER BY a) FROM t")
+        scalar_result(client, f"SELECT approx_percentile_cont(0.5, {10**13}) WITHIN GROUP (ORDER BY a) FROM t")
 
 
 def test_long_chains_are_answered(client: Client) -> None:
-    assert answer(client, f"SELECT {'+'.join(['a'] * 10_000)} FROM t WHERE a = 2") == 20_000
+    assert scalar_result(client, f"SELECT {'+'.join(['a'] * 10_000)} FROM t WHERE a = 2") == 20_000
     either = " OR ".join(f"(a = {n} AND s = '{n}')" for n in range(901, 2001))
-    assert answer(client, f"SELECT count(*) FROM t WHERE {either}") == 100
+    assert scalar_result(client, f"SELECT count(*) FROM t WHERE {either}") == 100
     neither = " AND ".join(f"a <> {n}" for n in range(901, 2001))
-    assert answer(client, f"SELECT count(*) FROM t WHERE {neither}") == 900
+    assert scalar_result(client, f"SELECT count(*) FROM t WHERE {neither}") == 900
 
 
 def test_a_wide_union_runs_in_groups(client: Client) -> None:
     union = " UNION ALL ".join(f"SELECT value AS a, {n or 'NULL'} AS n FROM range({n}, {n + 1})" for n in range(131))
-    rows = client.sql(f"{union} ORDER BY a").to_arrow(PATIENCE)
+    rows = client.sql(f"{union} ORDER BY a").to_arrow(TIMEOUT_SECONDS)
     assert rows["n"].to_pylist() == [None, *range(1, 131)]
-    assert client.sql(f"EXPLAIN {union}").to_arrow(PATIENCE)["plan"][-1].as_py().count("StageExec") > 10
+    assert client.sql(f"EXPLAIN {union}").to_arrow(TIMEOUT_SECONDS)["plan"][-1].as_py().count("StageExec") > 10
 
 
 def with_ctes(count: int, body: str) -> str:
@@ -131,5 +134,5 @@ REFUSED = {
 def test_a_long_statement_that_cannot_run_is_an_error(client: Client, name: str) -> None:
     query, message = REFUSED[name]
     with pytest.raises(StarlingError, match=message):
-        answer(client, query)
-    assert answer(client, "SELECT count(*) FROM t") == 1000
+        scalar_result(client, query)
+    assert scalar_result(client, "SELECT count(*) FROM t") == 1000

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, get_worker, wait
 
@@ -20,7 +20,7 @@ def cluster(nodes: Nodes) -> Iterator[Client]:
     for name in ("good", "broken"):
         nodes.start_worker(name)
     with nodes.client() as client:
-        client.wait_for_workers(2, timeout=PATIENCE)
+        client.wait_for_workers(2, timeout=TIMEOUT_SECONDS)
         yield client
 
 
@@ -51,15 +51,15 @@ def test_one_retry_is_enough_and_the_worker_is_reported(cluster: Client, nodes: 
 @pytest.mark.filterwarnings("ignore:worker broken")
 def test_every_kind_of_retry_avoids_the_broken_worker(cluster: Client) -> None:
     preferred = {"workers": "broken", "allow_other_workers": True}
-    assert cluster.submit(load, 1, retries=1, **preferred).result(PATIENCE) == 1
-    assert cluster.submit(load, 2, "exit", **preferred).result(PATIENCE) == 2
+    assert cluster.submit(load, 1, retries=1, **preferred).result(TIMEOUT_SECONDS) == 1
+    assert cluster.submit(load, 2, "exit", **preferred).result(TIMEOUT_SECONDS) == 2
     failed = cluster.submit(load, 3, **preferred)
-    wait(failed, PATIENCE)
+    wait(failed, TIMEOUT_SECONDS)
     assert failed.status == "error"
     failed.retry()
-    assert failed.result(PATIENCE) == 3
+    assert failed.result(TIMEOUT_SECONDS) == 3
 
 
 def test_a_task_that_only_the_broken_worker_may_run_fails(cluster: Client) -> None:
     with pytest.raises(FileNotFoundError):
-        cluster.submit(load, 1, retries=5, workers="broken").result(PATIENCE)
+        cluster.submit(load, 1, retries=5, workers="broken").result(TIMEOUT_SECONDS)

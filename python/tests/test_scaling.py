@@ -19,7 +19,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import dask
 import pytest
 from nodes import TESTS, Nodes
-from waiting import PATIENCE, is_running, until
+from waiting import TIMEOUT_SECONDS, is_running, until
 
 from starling import Client, Cluster, ClusterLost, Environ, LocalCluster, wait
 
@@ -32,14 +32,14 @@ def cluster() -> Iterator[LocalCluster]:
         yield cluster
 
 
-def once(number: int, folder: Path) -> bytes:
+def run_once(number: int, folder: Path) -> bytes:
     """Waits for the file `go`. A second run fails."""
     (folder / f"began-{number}").touch(exist_ok=False)
     until((folder / "go").exists)
     return bytes([number]) * 100_000
 
 
-def begun(folder: Path) -> int:
+def count_started(folder: Path) -> int:
     return len(list(folder.glob("began-*")))
 
 
@@ -47,15 +47,17 @@ def get(link: str | None, path: str, **headers: str) -> str:
     """Reads a route with the token of the link, if it has one."""
     link, _, token = str(link).partition("#token=")
     headers |= {"Authorization": f"Bearer {token}"} if token else {}
-    with build_opener(ProxyHandler({})).open(Request(urljoin(link, path), headers=headers), timeout=PATIENCE) as answer:
-        return str(answer.read().decode())
+    with build_opener(ProxyHandler({})).open(
+        Request(urljoin(link, path), headers=headers), timeout=TIMEOUT_SECONDS
+    ) as response:
+        return str(response.read().decode())
 
 
 def test_scaling_down_keeps_running_tasks_and_results(cluster: LocalCluster, tmp_path: Path) -> None:
     with Client(cluster) as client:
         cluster.scale(memory="2.5 GB")
-        futures = client.map(once, range(6), folder=tmp_path)
-        until(lambda: begun(tmp_path) == 3)
+        futures = client.map(run_once, range(6), folder=tmp_path)
+        until(lambda: count_started(tmp_path) == 3)
         assert sorted(cluster.workers) == [0, 1, 2]
         processes = client.run_once(os.getpid).values()
         cluster.scale(0)
@@ -69,15 +71,15 @@ def test_scaling_down_keeps_running_tasks_and_results(cluster: LocalCluster, tmp
 def test_an_adaptive_cluster_follows_the_load(cluster: LocalCluster, tmp_path: Path) -> None:
     with Client(cluster) as client:
         cluster.adapt(maximum=2, **QUICK)
-        futures = client.map(once, range(6), folder=tmp_path)
-        until(lambda: begun(tmp_path) == 2)
+        futures = client.map(run_once, range(6), folder=tmp_path)
+        until(lambda: count_started(tmp_path) == 2)
         (tmp_path / "go").touch()
         wait(futures)
         until(lambda: len(cluster.workers) == 1)
         assert len(client.gather(futures)) == 6
         del futures
         until(lambda: not cluster.workers)
-        assert client.scatter(7, timeout=PATIENCE).result() == 7
+        assert client.scatter(7, timeout=TIMEOUT_SECONDS).result() == 7
 
 
 def test_workers_with_state_stay(cluster: LocalCluster) -> None:
@@ -166,7 +168,7 @@ def test_jobs_are_retried_and_cancelled(caplog: pytest.LogCaptureFixture) -> Non
 
 
 def test_stopping_adapt_does_not_replace_retiring_jobs(nodes: Nodes, tmp_path: Path) -> None:
-    class OfNodes(Cluster):
+    class NodeCluster(Cluster):
         def _start_job(self, name: str) -> None:
             nodes.start_worker(name)
 
@@ -175,18 +177,18 @@ def test_stopping_adapt_does_not_replace_retiring_jobs(nodes: Nodes, tmp_path: P
 
     # Its threads are enough for the load.
     nodes.start("other", ["--role=worker", "--join", nodes.address, "--listen=127.0.0.1:0", "--threads=4"])
-    with OfNodes(name="job", join=nodes.address, secret_file=nodes.secret) as cluster, Client(cluster) as client:
+    with NodeCluster(name="job", join=nodes.address, secret_file=nodes.secret) as cluster, Client(cluster) as client:
         cluster.scale(1)
-        cluster.wait_for_workers(2, PATIENCE)
-        future = client.submit(once, 0, tmp_path)
-        until(lambda: begun(tmp_path))
+        cluster.wait_for_workers(2, TIMEOUT_SECONDS)
+        future = client.submit(run_once, 0, tmp_path)
+        until(lambda: count_started(tmp_path))
         adaptive = cluster.adapt(**QUICK)
         nodes.processes["job-0"].terminate()
         until(lambda: cluster._scaler.size == 0)
         adaptive.stop()
         (tmp_path / "go").touch()
         until(lambda: not cluster.workers)
-        assert future.result(PATIENCE)[0] == 0
+        assert future.result(TIMEOUT_SECONDS)[0] == 0
 
 
 def test_a_cluster_closes_after_the_programs_exit_handlers() -> None:
@@ -259,8 +261,8 @@ def test_commands_scale_a_cluster_across_a_new_scheduler(nodes: Nodes, tmp_path:
     autoscaler = nodes.processes["autoscaler"] = subprocess.Popen(command, cwd=tmp_path, env=environment)
     try:
         with nodes.client() as client:
-            futures = client.map(once, range(4), folder=tmp_path)
-            until(lambda: begun(tmp_path) == 2)
+            futures = client.map(run_once, range(4), folder=tmp_path)
+            until(lambda: count_started(tmp_path) == 2)
             nodes.kill("scheduler")
             nodes.start_scheduler()
             (tmp_path / "go").touch()
@@ -268,7 +270,7 @@ def test_commands_scale_a_cluster_across_a_new_scheduler(nodes: Nodes, tmp_path:
             assert [result[0] for result in client.gather(futures)] == [0, 1, 2, 3]
         until(lambda: not list(tmp_path.glob("*.pid")))
         autoscaler.terminate()
-        assert autoscaler.wait(PATIENCE) == 0
+        assert autoscaler.wait(TIMEOUT_SECONDS) == 0
     finally:
         for process in filter(is_running, (int(file.read_text()) for file in tmp_path.glob("*.pid"))):
             os.kill(process, 9)

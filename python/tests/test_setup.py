@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, is_running, until
+from waiting import TIMEOUT_SECONDS, is_running, until
 
 from starling import Client
 
@@ -27,7 +27,7 @@ def note(text: str) -> None:
 
 
 def meet(folder: Path) -> str | None:
-    """Returns the notes of its process once a second process has come."""
+    """Waits until a second process has arrived, and returns this process's `NOTES`."""
     (folder / str(os.getpid())).touch()
     until(lambda: len(os.listdir(folder)) >= 2)
     return os.environ.get("NOTES")
@@ -67,7 +67,7 @@ def test_run_needs_no_free_slot(client: Client, tmp_path: Path) -> None:
 def test_a_later_worker_gets_the_callbacks_and_not_the_runs(nodes: Nodes) -> None:
     nodes.start_worker("first")
     with nodes.client() as client:
-        client.wait_for_workers(1, PATIENCE)
+        client.wait_for_workers(1, TIMEOUT_SECONDS)
         client.register_worker_callbacks(lambda: note("a"))
         client.run(note, "b")
     nodes.start_worker("second")
@@ -97,7 +97,7 @@ def test_a_restart_reimports_modules(tmp_path: Path, monkeypatch: pytest.MonkeyP
 def test_a_restart_ends_calls_that_still_run(client: Client, tmp_path: Path) -> None:
     def stay() -> None:
         (tmp_path / str(os.getpid())).touch()
-        time.sleep(10 * PATIENCE)
+        time.sleep(10 * TIMEOUT_SECONDS)
 
     client.run(stay, wait=False)
     until(lambda: os.listdir(tmp_path))

@@ -47,7 +47,7 @@ def test_put_on_a_full_queue_times_out(client: Client, name: str) -> None:
 def test_a_value_received_too_late_is_requeued(client: Client, name: str) -> None:
     queue = Queue(name, client)
     queue.put("late")
-    queue._requeue(queue._ask("get", str, wait_ms=None))
+    queue._requeue(queue._rpc("get", str, wait_ms=None))
     assert queue.get(timeout=60) == "late"
 
 

@@ -36,13 +36,13 @@ def make(number: int) -> Any:
     return np.full(LENGTH, number)
 
 
-def kept() -> list[Any]:
+def process_global_list() -> list[Any]:
     """A list that outlives a task."""
     return vars(sys).setdefault("kept_arrays", [])
 
 
 def churn(client: Client) -> None:
-    """Has spare segments overwritten."""
+    """Runs tasks that overwrite the free segments."""
     for _ in range(2):
         wait(client.map(make, [-1] * 4, pure=False))
 
@@ -54,45 +54,47 @@ def cluster() -> Iterator[Client]:
 
 
 @pytest.fixture
-def single(cluster: Client) -> Client:
-    """A cluster whose only process expects the arrays of `make`."""
+def warm_client(cluster: Client) -> Client:
+    """A client whose only worker process already allocates arrays of `LENGTH` in segments."""
     churn(cluster)
     return cluster
 
 
-def test_a_result_is_read_where_it_was_computed_and_its_memory_is_reused(single: Client) -> None:
+def test_a_result_is_read_where_it_was_computed_and_its_memory_is_reused(warm_client: Client) -> None:
     def step(before: tuple[Any, list[int]]) -> tuple[Any, list[int]]:
         array, segments = before
         assert not segments or segments[-1] == segment_of(array) != 0
         after = array + 1
         return after, [*segments, segment_of(after)]
 
-    future = single.submit(lambda: (make(0), []))
+    future = warm_client.submit(lambda: (make(0), []))
     for _ in range(40):
-        wait(future := single.submit(step, future))
+        wait(future := warm_client.submit(step, future))
     array, segments = future.result()
     assert (array == 40).all()
     assert len(set(segments)) < 20
 
 
-def test_no_task_sees_what_another_has_changed(single: Client) -> None:
+def test_no_task_sees_what_another_has_changed(warm_client: Client) -> None:
     def make_and_keep() -> Any:
-        kept().append(make(2))
-        return kept()[-1]
+        process_global_list().append(make(2))
+        return process_global_list()[-1]
 
-    results = [single.submit(make, 1), single.submit(make_and_keep)]
-    single.submit(lambda arrays: [array.fill(9) for array in (*arrays, kept().pop())], results).result()
-    assert single.gather(single.map(np.max, results)) == [1, 2]
-
-
-def test_arrays_outlive_their_futures_in_tasks_and_in_the_client(single: Client) -> None:
-    single.submit(lambda array: kept().append(array), single.submit(make, 3)).result()
-    fetched = single.submit(make, 4).result()
-    churn(single)
-    assert (single.submit(lambda: kept().pop().min()).result(), fetched.min()) == (3, 4)
+    results = [warm_client.submit(make, 1), warm_client.submit(make_and_keep)]
+    warm_client.submit(
+        lambda arrays: [array.fill(9) for array in (*arrays, process_global_list().pop())], results
+    ).result()
+    assert warm_client.gather(warm_client.map(np.max, results)) == [1, 2]
 
 
-def test_a_forked_child_has_arrays_of_its_own(single: Client) -> None:
+def test_arrays_outlive_their_futures_in_tasks_and_in_the_client(warm_client: Client) -> None:
+    warm_client.submit(lambda array: process_global_list().append(array), warm_client.submit(make, 3)).result()
+    fetched = warm_client.submit(make, 4).result()
+    churn(warm_client)
+    assert (warm_client.submit(lambda: process_global_list().pop().min()).result(), fetched.min()) == (3, 4)
+
+
+def test_a_forked_child_has_arrays_of_its_own(warm_client: Client) -> None:
     def fork() -> tuple[Any, int]:
         array, (reader, writer) = make(1), os.pipe()
         assert segment_of(array)
@@ -104,11 +106,11 @@ def test_a_forked_child_has_arrays_of_its_own(single: Client) -> None:
         os.write(writer, b"!")
         return array, os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
-    array, of_child = single.submit(fork).result()
-    assert (array.min(), array.max(), of_child) == (2, 2, 5)
+    array, child_exit_code = warm_client.submit(fork).result()
+    assert (array.min(), array.max(), child_exit_code) == (2, 2, 5)
 
 
-def test_arrays_in_segments_are_zeroed_and_resized_and_may_be_many(single: Client) -> None:
+def test_arrays_in_segments_are_zeroed_and_resized_and_may_be_many(warm_client: Client) -> None:
     def work() -> None:
         make(7)
         zeros, grown = np.zeros(LENGTH), make(1)
@@ -117,22 +119,22 @@ def test_arrays_in_segments_are_zeroed_and_resized_and_may_be_many(single: Clien
         assert (zeros.any(), grown.sum()) == (False, LENGTH)
         assert [array.mean() for array in list(map(make, range(40)))] == list(range(40))
 
-    single.submit(work).result()
+    warm_client.submit(work).result()
 
 
-def test_a_result_needs_neither_the_gil_nor_the_life_of_its_process(single: Client, tmp_path: Path) -> None:
+def test_a_result_needs_neither_the_gil_nor_the_life_of_its_process(warm_client: Client, tmp_path: Path) -> None:
     def hold_gil() -> None:
         (tmp_path / str(os.getpid())).touch()
         ctypes.PyDLL(None).pause()
 
-    first, second = single.map(lambda _: make(os.getpid()), range(2))
+    first, second = warm_client.map(lambda _: make(os.getpid()), range(2))
     wait([first, second])
-    holding = single.submit(hold_gil)
+    holding = warm_client.submit(hold_gil)
     until(lambda: list(tmp_path.iterdir()))
     process = int(first.result()[0])
     os.kill(process, signal.SIGKILL)
     holding.cancel()
-    assert single.submit(np.min, second).result() == process
+    assert warm_client.submit(np.min, second).result() == process
 
 
 def test_borrowed_segments_count_toward_the_limit() -> None:
@@ -141,7 +143,7 @@ def test_borrowed_segments_count_toward_the_limit() -> None:
         time.sleep(30)
 
     with Client(n_workers=1, threads_per_worker=1, memory_limit="256MiB", set_as_default=False) as client:
-        # Every process makes this call first, also those of further tries.
+        # Every process replays this call first, including those started for retries.
         client.run(np.ones, 1 << 21)
         with pytest.raises(ProcessEnded, match="memory limit"):
             client.submit(hoard).result()
@@ -159,8 +161,8 @@ def combine(left: Any, right: Any, length: int, accident: str, marker: Path) -> 
     if accident == "mutate":
         left[::500] = -1
     elif accident == "keep":
-        assert all((array == number).all() for array, number in kept())
-        kept()[:] = [(left, left[0]), (result, result[0])]
+        assert all((array == number).all() for array, number in process_global_list())
+        process_global_list()[:] = [(left, left[0]), (result, result[0])]
     elif accident == "die" and not marker.exists():
         marker.touch()
         os.kill(os.getpid(), signal.SIGKILL)
@@ -168,14 +170,14 @@ def combine(left: Any, right: Any, length: int, accident: str, marker: Path) -> 
 
 
 def run_random_program(client: Client, seed: int, steps: int, folder: Path) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     live = [(client.submit(make, number), number) for number in range(40)]
     for step in range(steps):
-        (left, a), (right, b) = chance.sample(live, 2)
-        length = chance.choice([LENGTH, LENGTH, 3 * LENGTH, chance.randrange(1, 4 * LENGTH)])
-        (accident,) = chance.choices(["none", "mutate", "keep", "die"], [50, 30, 18, 2])
+        (left, a), (right, b) = rng.sample(live, 2)
+        length = rng.choice([LENGTH, LENGTH, 3 * LENGTH, rng.randrange(1, 4 * LENGTH)])
+        (accident,) = rng.choices(["none", "mutate", "keep", "die"], [50, 30, 18, 2])
         future = client.submit(combine, left, right, length, accident, folder / f"{seed}-{step}")
-        live[chance.randrange(len(live))] = future, (3 * a + b + 1) % 1009
+        live[rng.randrange(len(live))] = future, (3 * a + b + 1) % 1009
     assert all((future.result() == number).all() for future, number in live)
 
 

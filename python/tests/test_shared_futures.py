@@ -6,23 +6,23 @@ import asyncio
 from typing import Any
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, Event, Queue, StarlingError, Variable, get_client, wait
 
 
 def shares(client: Client) -> int:
-    return len(client._session.ask("data_sets"))
+    return len(client._session.rpc("data_sets"))
 
 
 def test_a_pending_future_goes_through_a_task_and_back(client: Client) -> None:
     there, back, event = Queue(client=client), Queue(client=client), Event(client=client)
     there.put({"future": client.submit(lambda: event.wait() and 7)})
-    client.submit(lambda: back.put(there.get()["future"])).result(PATIENCE)
+    client.submit(lambda: back.put(there.get()["future"])).result(TIMEOUT_SECONDS)
     future = back.get()
     assert not future.done()
     event.set()
-    assert client.submit(lambda it: it + 1, future).result(PATIENCE) == 8
+    assert client.submit(lambda it: it + 1, future).result(TIMEOUT_SECONDS) == 8
     del future
     until(lambda: shares(client) == 0)
 
@@ -35,7 +35,7 @@ def test_a_reader_keeps_the_future_of_a_variable_that_is_replaced(client: Client
     assert variable.get().result() == 2
     variable.set("plain")
     until(lambda: shares(client) == 1)
-    assert client.submit(len, future).result(PATIENCE) == 100_000
+    assert client.submit(len, future).result(TIMEOUT_SECONDS) == 100_000
     assert client.list_datasets() == ()
     del future
     until(lambda: shares(client) == 0)
@@ -51,7 +51,7 @@ def test_a_failed_future_brings_its_error_and_a_full_queue_keeps_nothing(client:
     def error_of_next() -> Any:
         return type(queue.get().exception())
 
-    assert client.submit(error_of_next).result(PATIENCE) is ZeroDivisionError
+    assert client.submit(error_of_next).result(TIMEOUT_SECONDS) is ZeroDivisionError
     until(lambda: shares(client) == 0)
 
 

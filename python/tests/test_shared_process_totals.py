@@ -10,7 +10,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, wait
 
@@ -22,8 +22,12 @@ def per_worker(client: Client, family: str) -> dict[str, float]:
     token = re.findall(r"token=([\w-]+)", link.geturl())
     headers = {"Authorization": f"Bearer {token[0]}"} if token else {}
     request = urllib.request.Request(f"http://{link.netloc}/metrics", headers=headers)
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=PATIENCE) as answer:
-        found = re.findall(rf'^starling_worker_{family}{{.*name="(.*)"}} (\S+)$', answer.read().decode(), re.MULTILINE)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+        request, timeout=TIMEOUT_SECONDS
+    ) as response:
+        found = re.findall(
+            rf'^starling_worker_{family}{{.*name="(.*)"}} (\S+)$', response.read().decode(), re.MULTILINE
+        )
     return {name: float(value) for name, value in found}
 
 

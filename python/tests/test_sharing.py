@@ -6,7 +6,7 @@ from concurrent.futures import CancelledError
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client
 
@@ -16,15 +16,15 @@ def test_a_backlog_blocks_no_other_client_and_any_client_can_cancel_it(nodes: No
     with nodes.client() as busy, nodes.client() as other:
         busy.set_weight(10)
         backlog = busy.map(time.sleep, [0.2] * 3000, pure=False)
-        backlog[0].result(PATIENCE)
-        assert other.submit(abs, -1).result(PATIENCE) == 1
+        backlog[0].result(TIMEOUT_SECONDS)
+        assert other.submit(abs, -1).result(TIMEOUT_SECONDS) == 1
 
         jobs = map(json.loads, nodes.run("jobs", "--output", "json").splitlines())
         [job] = [job["job"] for job in jobs if job["queued"]]
         assert nodes.run("cancel", str(job)).startswith("cancelled ")
         with pytest.raises(CancelledError):
-            backlog[-1].result(PATIENCE)
-        assert busy.submit(abs, -2).result(PATIENCE) == 2
+            backlog[-1].result(TIMEOUT_SECONDS)
+        assert busy.submit(abs, -2).result(TIMEOUT_SECONDS) == 2
 
 
 def test_a_weight_is_a_small_positive_integer(client: Client) -> None:

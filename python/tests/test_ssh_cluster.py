@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, SSHCluster
 
@@ -78,9 +78,9 @@ def test_a_cluster_computes_shrinks_and_grows(options: Options) -> None:
         before = client.gather(futures)
         cluster.scale(1)
         until(lambda: len(cluster.workers) == 1)
-        assert client.submit(list, futures).result(PATIENCE) == before
+        assert client.submit(list, futures).result(TIMEOUT_SECONDS) == before
         cluster.scale(2)
-        cluster.wait_for_workers(2, PATIENCE)
+        cluster.wait_for_workers(2, TIMEOUT_SECONDS)
         with pytest.raises(ValueError, match="room for 2"):
             cluster.scale(3)
     until(lambda: not remote_commands(options))

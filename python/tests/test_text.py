@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 from starling import Client, StarlingError
 
@@ -21,8 +21,10 @@ SELECT_RAW = f"""SELECT '{RAW}' AS "{RAW}" """
 
 def run_sql(program: str, *arguments: str, stdout: int = subprocess.PIPE) -> str:
     command = [program, "sql", "--workers", "1", *arguments]
-    ended = subprocess.run(command, stdout=stdout, stderr=subprocess.PIPE, encoding="utf-8", timeout=PATIENCE)
-    return (ended.stdout or "") + ended.stderr
+    completed = subprocess.run(
+        command, stdout=stdout, stderr=subprocess.PIPE, encoding="utf-8", timeout=TIMEOUT_SECONDS
+    )
+    return (completed.stdout or "") + completed.stderr
 
 
 @pytest.mark.full_program

@@ -18,7 +18,7 @@ from typing import Any
 import dask
 import dask.array as da
 import pytest
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 import starling
 from starling import Client, LocalCluster, WorkerPlugin, get_client, get_worker, worker_client
@@ -52,7 +52,7 @@ def note(value: Any) -> int:
 
 def hold() -> None:
     note("begun")
-    gate.wait(PATIENCE)
+    gate.wait(TIMEOUT_SECONDS)
     note("ended")
 
 
@@ -118,7 +118,7 @@ def test_tasks_have_the_client_of_the_program_and_cannot_close_it(client: Client
 def test_nested_tasks_need_no_further_slot() -> None:
     with one_thread() as client:
         # It has more tasks that wait than a node allows at a time.
-        assert client.submit(fibonacci, 13).result(PATIENCE) == 233
+        assert client.submit(fibonacci, 13).result(TIMEOUT_SECONDS) == 233
 
 
 def compute_in_own_pool(number: int) -> int:
@@ -136,14 +136,18 @@ def compute_in_shared_pool(number: int) -> int:
 
 def test_a_thread_of_a_task_frees_its_slot() -> None:
     with Client(processes=False, threads_per_worker=2, dashboard_address=None) as client:
-        assert [future.result(PATIENCE) for future in client.map(compute_in_own_pool, range(6))] == list(range(6))
+        assert [future.result(TIMEOUT_SECONDS) for future in client.map(compute_in_own_pool, range(6))] == list(
+            range(6)
+        )
 
 
 def test_a_pool_that_outlives_its_task_frees_the_slots_of_later_ones() -> None:
     with ThreadPoolExecutor(1) as pool, Client(processes=False, threads_per_worker=2, dashboard_address=None) as client:
         seen.append(pool)
-        assert client.submit(compute_in_shared_pool, 9).result(PATIENCE) == 9
-        assert [future.result(PATIENCE) for future in client.map(compute_in_shared_pool, range(6))] == list(range(6))
+        assert client.submit(compute_in_shared_pool, 9).result(TIMEOUT_SECONDS) == 9
+        assert [future.result(TIMEOUT_SECONDS) for future in client.map(compute_in_shared_pool, range(6))] == list(
+            range(6)
+        )
 
 
 def test_a_thread_of_the_program_frees_no_slot() -> None:
@@ -163,13 +167,13 @@ def test_worker_client_frees_the_slot_of_its_own_task(processes: bool) -> None:
         with worker_client() as client:
             # This is the newest task of the process when the block frees its slot.
             client.submit(time.sleep, 2).result()
-            polled, deadline = client.submit(abs, -1), time.monotonic() + PATIENCE / 2
+            polled, deadline = client.submit(abs, -1), time.monotonic() + TIMEOUT_SECONDS / 2
             while not polled.done() and time.monotonic() < deadline:
                 time.sleep(0.05)
             return polled.done()
 
     with Client(processes=processes, threads_per_worker=1, dashboard_address=None, set_as_default=False) as client:
-        assert client.submit(parent).result(PATIENCE)
+        assert client.submit(parent).result(TIMEOUT_SECONDS)
 
 
 def test_run_calls_once_on_each_worker(client: Client) -> None:
@@ -243,7 +247,7 @@ def test_a_cancelled_task_keeps_its_thread() -> None:
         with pytest.raises(TimeoutError):
             second.result(1)
         gate.set()
-        second.result(PATIENCE)
+        second.result(TIMEOUT_SECONDS)
     assert seen == ["begun", "ended", "second"]
 
 
@@ -265,7 +269,7 @@ def test_a_restart_frees_the_slot_of_a_running_task() -> None:
         until(lambda: seen)
         with pytest.warns(UserWarning, match="modules keep their state"):
             client.restart()
-        assert (running.status, client.submit(note, "after").result(PATIENCE)) == ("cancelled", 2)
+        assert (running.status, client.submit(note, "after").result(TIMEOUT_SECONDS)) == ("cancelled", 2)
         gate.set()
         until(lambda: "ended" in seen)
 
@@ -311,7 +315,7 @@ def test_a_forked_child_ends_with_its_function(client: Client) -> None:
     def fork() -> int:
         return 0 if (child := os.fork()) == 0 else os.waitpid(child, 0)[1]
 
-    assert client.submit(fork).result(PATIENCE) == 0
+    assert client.submit(fork).result(TIMEOUT_SECONDS) == 0
 
 
 PROGRAM = """
@@ -356,8 +360,12 @@ if __name__ == "__main__":
 def test_the_process_of_the_program_stays_as_it_is(tmp_path: Path) -> None:
     (script := tmp_path / "program.py").write_text(PROGRAM)
     environment = {**os.environ, "PYTHONPATH": str(Path(starling.__file__).parent.parent)}
-    ended = subprocess.run([sys.executable, script], env=environment, capture_output=True, text=True, timeout=PATIENCE)
-    assert (ended.returncode, ended.stdout.splitlines()) == (0, ["imported", "ended", "exit handler"]), ended.stderr
+    completed = subprocess.run(
+        [sys.executable, script], env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+    )
+    assert (completed.returncode, completed.stdout.splitlines()) == (0, ["imported", "ended", "exit handler"]), (
+        completed.stderr
+    )
 
 
 UNFINISHED = """
@@ -389,5 +397,5 @@ if sys.argv[1] == "closed":
 def test_the_program_ends_cleanly_while_compiled_code_runs(state: str) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(starling.__file__).parent.parent)}
     command = [sys.executable, "-c", UNFINISHED, state]
-    ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE)
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "stopped stopped ", "")
+    completed = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    assert (completed.returncode, completed.stdout, completed.stderr) == (0, "stopped stopped ", "")

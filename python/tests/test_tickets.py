@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from nodes import Nodes
-from waiting import PATIENCE, until
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, LocalCluster
 from starling._dask_hooks import dask_config
@@ -41,7 +41,7 @@ def hold(value: int, folder: Path) -> int:
 def test_a_job_survives_a_rotation_and_ends_with_its_ticket(nodes: Nodes, tmp_path: Path) -> None:
     start_worker(nodes)
     ticket = issue(nodes, "client")
-    with Client(ticket, timeout=PATIENCE) as client:
+    with Client(ticket, timeout=TIMEOUT_SECONDS) as client:
         assert isinstance(client._owned, Companion)
         for part in ("cmdline", "environ"):
             assert b"starling://" not in Path(f"/proc/{client._owned._process.pid}/{part}").read_bytes()
@@ -49,26 +49,26 @@ def test_a_job_survives_a_rotation_and_ends_with_its_ticket(nodes: Nodes, tmp_pa
         until((tmp_path / "runs").exists)
         assert "rotated on 2 of 2 nodes" in nodes.run("secret", "rotate")
         (tmp_path / "go").touch()
-        assert total.result(PATIENCE) == 45
+        assert total.result(TIMEOUT_SECONDS) == 45
         with pytest.raises(ClusterLost, match="secret was rotated"):
-            Client(ticket, timeout=PATIENCE)
+            Client(ticket, timeout=TIMEOUT_SECONDS)
 
         pending = client.submit(abs, 1, resources={"absent": 1})
         nodes.run("ticket", "revoke", ticket)
         with pytest.raises(ClusterLost, match="the ticket was revoked"):
-            pending.result(PATIENCE)
+            pending.result(TIMEOUT_SECONDS)
 
 
 def test_a_viewer_ticket_is_read_only(nodes: Nodes) -> None:
     start_worker(nodes)
     ticket = issue(nodes, "viewer")
-    with Client(ticket, timeout=PATIENCE) as viewer:
-        viewer.wait_for_workers(1, PATIENCE)
+    with Client(ticket, timeout=TIMEOUT_SECONDS) as viewer:
+        viewer.wait_for_workers(1, TIMEOUT_SECONDS)
         assert [worker["name"] for worker in viewer.scheduler_info()["workers"].values()] == ["guest"]
         assert re.search("#token=[0-9a-f]{88}$", viewer.dashboard_link)
         for call in (
-            lambda: viewer.submit(abs, 1).result(PATIENCE),
-            lambda: viewer.scatter(1).result(PATIENCE),
+            lambda: viewer.submit(abs, 1).result(TIMEOUT_SECONDS),
+            lambda: viewer.scatter(1).result(TIMEOUT_SECONDS),
             lambda: viewer.run(os.getpid),
             lambda: viewer.set_metadata("key", 1),
         ):
@@ -90,14 +90,14 @@ def test_a_ticket_reaches_neither_errors_nor_tasks() -> None:
             Client(ticket, **options)
         assert "confidential" not in str(error.value)
     with dask.config.set({"scheduler-address": ticket}):
-        inherited = dask.config.deserialize(dask_config.for_tasks()["DASK_INTERNAL_INHERIT_CONFIG"])
+        inherited = dask.config.deserialize(dask_config.worker_environment()["DASK_INTERNAL_INHERIT_CONFIG"])
     assert "confidential" not in str(inherited)
 
 
 def test_a_local_cluster_survives_a_secret_rotation(program: str, tmp_path: Path) -> None:
     with LocalCluster(n_workers=1, dashboard_address=None) as cluster:
         command = [program, "secret", "rotate", "--join", cluster.scheduler_address.removeprefix("tcp://")]
-        subprocess.run(command, env={"HOME": str(tmp_path)}, check=True, capture_output=True, timeout=PATIENCE)
+        subprocess.run(command, env={"HOME": str(tmp_path)}, check=True, capture_output=True, timeout=TIMEOUT_SECONDS)
         cluster.scale(2)
         with Client(cluster.scheduler_address) as client:
-            client.wait_for_workers(2, PATIENCE)
+            client.wait_for_workers(2, TIMEOUT_SECONDS)

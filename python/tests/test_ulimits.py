@@ -9,7 +9,7 @@ import textwrap
 from pathlib import Path
 
 import pytest
-from waiting import PATIENCE
+from waiting import TIMEOUT_SECONDS
 
 pytestmark = pytest.mark.full_program
 
@@ -29,8 +29,8 @@ def run(folder: Path, name: str, limit: int, code: str, log: Path | None = None)
             [sys.executable, "-c", program],
             {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
         )
-        ended = subprocess.run(command, cwd=folder, env=environment, stderr=file, timeout=4 * PATIENCE)
-    assert ended.returncode == 0, (log or folder / "log").read_text()[-3000:]
+        completed = subprocess.run(command, cwd=folder, env=environment, stderr=file, timeout=4 * TIMEOUT_SECONDS)
+    assert completed.returncode == 0, (log or folder / "log").read_text()[-3000:]
 
 
 def test_values_larger_than_the_file_size_limit_go_everywhere(tmp_path: Path) -> None:

@@ -6,14 +6,14 @@ import os
 import time
 from collections.abc import Callable
 
-PATIENCE = 120
+TIMEOUT_SECONDS = 120
 
 
-def until(holds: Callable[[], object]) -> None:
+def until(condition: Callable[[], object]) -> None:
     """Waits for a condition, and fails the test on timeout."""
-    deadline = time.monotonic() + PATIENCE
-    while not holds():
-        assert time.monotonic() < deadline, f"the condition does not hold after {PATIENCE} s"
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not condition():
+        assert time.monotonic() < deadline, f"the condition does not hold after {TIMEOUT_SECONDS} s"
         time.sleep(0.01)
 
 

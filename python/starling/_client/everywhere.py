@@ -40,15 +40,15 @@ def _with_worker(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> 
 def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **options: Any) -> dict[str, Task]:
     """Starts a call on the given workers (names, hosts or addresses), or on all with a compatible Python. Returns the
     tasks keyed by the given names, or else by address."""
-    all_workers = session.ask("workers")
-    compatible = [worker["address"] for worker in all_workers if versions.runs_here(worker)]
+    all_workers = session.rpc("workers")
+    compatible = [worker["address"] for worker in all_workers if versions.has_same_python(worker)]
     tasks: dict[str, Task] = {}
     for name in compatible if workers is None else [workers] if isinstance(workers, str) else workers:
         named = addresses.select(all_workers, [name])
-        if address := next((it["address"] for it in named if versions.runs_here(it)), None):
+        if address := next((it["address"] for it in named if versions.has_same_python(it)), None):
             tasks[name] = session.run_on("run", call, {"workers": [address], **options})
         elif named:
-            tasks[name] = session.failed("run", Failure(errors.OTHER, versions.other_python(named[0])))
+            tasks[name] = session.failed("run", Failure(errors.OTHER, versions.python_mismatch_message(named[0])))
         else:
             text = f"there is no worker {name!r}, or it has left: scheduler_info() lists them"
             tasks[name] = session.failed("run", Failure(errors.WORKERS_LOST, text))

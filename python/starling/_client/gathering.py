@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from starling._core.callbacks import called_back
+from starling._core.callbacks import wait_for_callback
 from starling._core.event_loop import in_thread
 from starling._core.session import PENDING, Failure, Fetch, Task
 from starling._protocol.pinned_results import UnpicklableResultError
@@ -86,7 +86,7 @@ async def _wait_until_done(futures: Any, skip_errors: bool) -> None:
 
     try:
         if tasks:
-            await called_back(register)
+            await wait_for_callback(register)
     finally:
         # Callbacks stay registered on pending tasks, and must not keep all the other tasks alive.
         tasks.clear()

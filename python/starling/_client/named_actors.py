@@ -26,7 +26,7 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
         return None
     task = submit_actor(client, make, args, kwargs, options, name=name, kept_as=_dataset_name(name))._task
     try:
-        client._session.ask("publish", name=_dataset_name(name), tasks=[task.number])
+        client._session.rpc("publish", name=_dataset_name(name), tasks=[task.number])
     except errors.StarlingError:
         if task.failure is not None:
             raise _exception(name, task.failure) from None
@@ -49,7 +49,7 @@ def find(client: Client, name: str) -> Actor | None:
 
 def stop(client: Client, name: str) -> bool:
     """Stops the actor. Returns false if it does not exist."""
-    return bool(client._session.ask("unpublish", name=_dataset_name(name)))
+    return bool(client._session.rpc("unpublish", name=_dataset_name(name)))
 
 
 def _dataset_name(name: str) -> str:
@@ -60,7 +60,7 @@ def _dataset_name(name: str) -> str:
 
 def _task_of(client: Client, name: str) -> Task | None:
     data_set, task = _dataset_name(name), client._session.new_task(name)
-    return task if client._session.ask("data_set", name=data_set, tasks=[task.number]) == 1 else None
+    return task if client._session.rpc("data_set", name=data_set, tasks=[task.number]) == 1 else None
 
 
 def _exception(name: str, failure: Failure) -> BaseException:

@@ -42,8 +42,8 @@ class SchedulerProxy:
         """Maps the keys of this client's futures to the addresses of the workers that hold their results."""
         client, wanted = self._client, list(self._client.futures if keys is None else keys)
         futures = [Future(task, client, key) for key, task in client._session.find_all(wanted).items()]
-        held = await in_thread(client.who_has, futures)
-        return {key: list(held.get(key, ())) for key in wanted}
+        holders = await in_thread(client.who_has, futures)
+        return {key: list(holders.get(key, ())) for key in wanted}
 
     async def set_metadata(self, keys: list[str], value: Any) -> None:
         """See :meth:`Client.set_metadata`."""

@@ -11,7 +11,7 @@ from typing import Any
 from starling._core.session import Task
 
 
-async def called_back(register: Callable[[Callable[[], None]], object]) -> None:
+async def wait_for_callback(register: Callable[[Callable[[], None]], object]) -> None:
     """Passes a callback to `register`, and waits until some thread calls it. Waiting does not occupy a thread."""
     import asyncio
 
@@ -61,9 +61,9 @@ def _callbacks() -> queue.SimpleQueue[_Callback]:
         return _callback_queue
 
 
-def _run_callbacks(called: queue.SimpleQueue[_Callback]) -> None:
+def _run_callbacks(callbacks: queue.SimpleQueue[_Callback]) -> None:
     while True:
-        function = called.get()
+        function = callbacks.get()
         try:
             function()
         except Exception:

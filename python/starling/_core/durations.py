@@ -25,9 +25,9 @@ def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
         raise TypeError(f"the timeout is {timeout!r}: give a number of seconds, and several futures in a list")
     if not isinstance(timeout, str):
         return timeout
-    written = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
-    if written and written[2] in _UNITS:
-        return float(written[1]) * _UNITS[written[2]]
+    match = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
+    if match and match[2] in _UNITS:
+        return float(match[1]) * _UNITS[match[2]]
     raise ValueError(f"{timeout!r} is not a duration: use seconds, or a string like '100 ms'")
 
 

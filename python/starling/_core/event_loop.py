@@ -42,11 +42,11 @@ this_thread: Final = _ThisThread()
 @contextlib.contextmanager
 def blocking() -> Iterator[None]:
     """Makes the methods of all clients and futures block on this thread, instead of returning awaitables."""
-    before, this_thread.is_blocking = this_thread.is_blocking, True
+    previous, this_thread.is_blocking = this_thread.is_blocking, True
     try:
         yield
     finally:
-        this_thread.is_blocking = before
+        this_thread.is_blocking = previous
 
 
 def awaitable(method: _Method) -> _Method:
@@ -144,10 +144,10 @@ def run_on(
             # The last two would stop the loop.
             return None, error
 
-    outcome, ended = asyncio.run_coroutine_threadsafe(run(), loop.asyncio_loop), threading.Event()
-    outcome.add_done_callback(lambda _: ended.set())
+    outcome, done = asyncio.run_coroutine_threadsafe(run(), loop.asyncio_loop), threading.Event()
+    outcome.add_done_callback(lambda _: done.set())
     try:
-        wait(ended)
+        wait(done)
         return _unpack(*outcome.result())
     finally:
         outcome.cancel()

@@ -31,7 +31,7 @@ _current_blocks = 0
 """The number of active :func:`as_current` blocks across all threads."""
 _fallback: _Scheduler | None = None
 """Dask's scheduler while there is no default client."""
-of_slot: Client | None = None
+slot_client: Client | None = None
 """The client shared by this process's tasks, created on first use. It is never closed."""
 
 
@@ -46,7 +46,7 @@ def add(client: Client, is_default: bool) -> None:
 
 def remove(client: Client) -> None:
     """Forgets a client that is closed."""
-    if client is of_slot:
+    if client is slot_client:
         return
     with _lock:
         _clients.discard(client)
@@ -63,10 +63,10 @@ def is_open(client: Client) -> bool:
 def default() -> Client | None:
     """The newest open default client, or else the tasks' client."""
     with _lock:
-        return next(filter(is_open, reversed(_defaults)), of_slot)
+        return next(filter(is_open, reversed(_defaults)), slot_client)
 
 
-def of_task() -> Client | None:
+def task_client() -> Client | None:
     """The client of the task, actor or plugin that runs here, if there is one."""
     if (slot := task_context.current_slot()) is not None:
         return slot.client()
@@ -75,7 +75,7 @@ def of_task() -> Client | None:
 
 def find() -> Client | None:
     """The current client, or else the running task's client, or else the default client."""
-    return current.get() or of_task() or default()
+    return current.get() or task_client() or default()
 
 
 def get() -> Client:
@@ -116,7 +116,8 @@ def _count_blocks(count: int) -> None:
 
 
 def serve_tasks(has_distributed: bool) -> None:
-    """In a slot: makes Dask compute on the cluster. Without the real `distributed`, Dask finds the shim by itself."""
+    """In a worker process: makes Dask compute on the cluster. Without the real `distributed`, Dask finds the shim by
+    itself."""
     global _fallback
     _fallback = TASKS_SCHEDULER if has_distributed else None
     for listener in listeners:

@@ -155,7 +155,7 @@ class Task:
         session = self._session
         session._by_number.pop(self.number, None)
         session._collected_keys.append(self.key)
-        if not session._is_forked and session._over is None:
+        if not session._is_forked and session._close_reason is None:
             session._connection.release(self.number)
 
     def when_done(self, callback: Callable[[], None]) -> None:
@@ -172,9 +172,9 @@ class Task:
         """Waits until the task is done. For `flags`, see :meth:`Session.wait_for`."""
         if self.status != PENDING:
             return
-        ended = _Latch()
-        self.when_done(ended.set)
-        if not self._session.wait_for(ended, timeout, flags):
+        done = _Latch()
+        self.when_done(done.set)
+        if not self._session.wait_for(done, timeout, flags):
             raise TimeoutError(f"{self.key} has not finished in time: it is still running, and you can wait again")
 
     def wait_or_fail(self, failures: int) -> None:
@@ -270,7 +270,7 @@ class Fetch:
         return wire.pieces_of(self.value)
 
 
-class Question:
+class RpcRequest:
     """An RPC to the cluster. Request and response are JSON."""
 
     __slots__ = (
@@ -280,12 +280,12 @@ class Question:
         "_is_too_large",
         "_name",
         "_number",
-        "_on_late_answer",
+        "_on_late_response",
         "_session",
         "_undo",
         "arrived",
         "on_arrival",
-        "runs_to_end",
+        "runs_to_completion",
     )
 
     def __init__(self, session: Session, name: str, details: dict[str, Any]) -> None:
@@ -294,30 +294,30 @@ class Question:
         self.arrived = threading.Event()
         self._body: bytes | None = None
         self._failure: Failure | None = None
-        self._on_late_answer: Callable[[Any], None] | None = None
+        self._on_late_response: Callable[[Any], None] | None = None
         self._undo: Callable[[], None] | None = None
         self._is_too_large = False
-        self.runs_to_end = False
-        """True if :meth:`withdraw` must not cancel the request on the cluster."""
+        self.runs_to_completion = False
+        """True if :meth:`cancel` must let the request run to completion on the cluster."""
         self.on_arrival: Callable[[], None] | None = None
-        """Called with the session's lock held when the response arrives. Must be set before :meth:`ask`."""
+        """Called with the session's lock held when the response arrives. Must be set before :meth:`send`."""
 
-    def ask(self) -> Question:
+    def send(self) -> RpcRequest:
         """Sends the request without waiting."""
         session = self._session
         session.check()
         with session._lock:
-            if session._over is not None:
-                raise session._over.exception()
-            session._asked[self._number] = self
+            if session._close_reason is not None:
+                raise session._close_reason.exception()
+            session._pending_requests[self._number] = self
             body = json.dumps({"ask": self._name, **self._details}).encode()
             session._connection.put(wire.ASK, self._number, body)
         session._connection.wake()
         return self
 
-    def answer(self, timeout: float | None = None, flags: int | None = wire.NOT_FOR_TASKS) -> Any:
+    def send_and_wait(self, timeout: float | None = None, flags: int | None = wire.NOT_FOR_TASKS) -> Any:
         """Sends the request, and waits for the response. For `flags`, see :meth:`Session.wait_for`."""
-        self.ask()
+        self.send()
         if not self._session.wait_for(self.arrived, timeout, flags):
             raise TimeoutError(f"the cluster has not answered {self._name!r} after {timeout} s")
         return self.result()
@@ -331,21 +331,21 @@ class Question:
             raise errors.StarlingError(result["error"])
         return result.get("ok")
 
-    def withdraw(self, on_late_answer: Callable[[Any], None] = lambda answer: None) -> None:
+    def cancel(self, on_late_response: Callable[[Any], None] = lambda response: None) -> None:
         """Cancels the request after the caller was interrupted. A response that arrived, or still arrives, is passed to
-        `on_late_answer`, which may run on the reader thread and must not block."""
+        `on_late_response`, which may run on the reader thread and must not block."""
         with self._session._lock:
-            self._on_late_answer = on_late_answer
-            is_open = self._number in self._session._asked
+            self._on_late_response = on_late_response
+            is_open = self._number in self._session._pending_requests
         if not is_open:
             self._settle_abandoned()
-        elif not self.runs_to_end:
+        elif not self.runs_to_completion:
             # The response will be empty, even if the request took effect.
             self._undo = None
             self._session._connection.put(wire.CANCEL, self._number)
             self._session._connection.wake()
 
-    def if_refused(self, undo: Callable[[], None], is_too_large: bool) -> Question:
+    def if_refused(self, undo: Callable[[], None], is_too_large: bool) -> RpcRequest:
         """Registers `undo`, which runs if the request definitely had no effect, even if nobody is waiting any more. It
         must not block. An error response proves that only for an oversized request."""
         self._undo, self._is_too_large = undo, is_too_large
@@ -359,13 +359,13 @@ class Question:
             self.on_arrival()
 
     def _settle_abandoned(self) -> None:
-        """Hands over a response that arrived after :meth:`withdraw`, and rolls back a refused request."""
+        """Hands over a response that arrived after :meth:`cancel`, and rolls back a refused request."""
         if self._undo is not None and (self._is_too_large or json.loads(self._body or b"{}") == {"ok": None}):
             self._undo()
-        if self._on_late_answer is not None and self._body is not None:
-            answer = json.loads(self._body).get("ok")
-            if answer is not None:
-                self._on_late_answer(answer)
+        if self._on_late_response is not None and self._body is not None:
+            response = json.loads(self._body).get("ok")
+            if response is not None:
+                self._on_late_response(response)
 
 
 class Session:
@@ -379,7 +379,7 @@ class Session:
         # Modified only under the lock. Finalizers cannot take it, so they queue keys for removal in `_collected_keys`.
         self._by_key: dict[Any, weakref.ref[Task]] = {}
         self._collected_keys: deque[Any] = deque()
-        self._asked: dict[int, Question] = {}
+        self._pending_requests: dict[int, RpcRequest] = {}
         # The event that each blocked thread is waiting for, by thread id.
         self._awaited: dict[int, threading.Event | _Latch] = {}
         # Tasks with a lower number were created before the last cancellation.
@@ -387,11 +387,11 @@ class Session:
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
         self._failure_waiters: set[threading.Event] = set()
-        self._over: Failure | None = None
+        self._close_reason: Failure | None = None
         self._is_forked = False
         self.before_waiting: Callable[[int], Callable[[], None] | None] | None = None
-        """In a slot: sends a WAITS with these flags to report that a task is blocked. Returns a callback that reports
-        that it has resumed."""
+        """In a worker process: reports to the node that a task is blocked, in a `wire.WAITS` frame with these flags.
+        Returns a callback that reports that it has resumed."""
         self.has_submitted = False
         """True once the client has submitted a call."""
         # Unfinished fire-and-forget tasks, kept alive so that they can be found by key.
@@ -412,12 +412,12 @@ class Session:
         """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key."""
         pieces, inputs = self.prepare_call(key, call)
         self.has_submitted = True
-        before = _SUBMIT.pack(len(options), len(inputs)) + options
+        prefix = _SUBMIT.pack(len(options), len(inputs)) + options
         if inputs:
-            before += self._numbers_of(inputs)
+            prefix += self._numbers_of(inputs)
         task = self.new_task(key)
         self.keys.recent.append((task.number, key))
-        self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, pieces, is_silent * wire.SILENT, before))
+        self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, pieces, is_silent * wire.SILENT, prefix))
         # Register the key last, or Ctrl-C could leave behind a task that was never sent.
         if is_listed:
             self.name(key, task)
@@ -440,20 +440,20 @@ class Session:
         if not keys:
             return []
         self.has_submitted = True
-        before = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
+        prefix = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
         numbers = list(itertools.islice(self._numbers, len(keys)))
         tasks = [Task(self, number, key) for number, key in zip(numbers, keys, strict=True)]
         references = list(map(weakref.ref, tasks))
         with self._lock:
             self._by_number.update(zip(numbers, references, strict=True))
-            if self._over is not None:
+            if self._close_reason is not None:
                 for task in tasks:
-                    task._set_done(self._over.status, None, self._over)
+                    task._set_done(self._close_reason.status, None, self._close_reason)
         self.keys.recent.extend(zip(numbers, keys, strict=True))
         if self.keys.are_sent:
             tails = list(map(with_key, tails, keys))
         pieces = [wire.pack_numbers(numbers), head, *tails]
-        self._connection.send(*wire.value_frame(wire.SUBMIT_ALL, 0, pieces, 0, before))
+        self._connection.send(*wire.value_frame(wire.SUBMIT_ALL, 0, pieces, 0, prefix))
         with self._lock:
             self._prune_keys()
             self._by_key.update(zip(keys, references, strict=True))
@@ -474,8 +474,8 @@ class Session:
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a value on workers without waiting."""
         task = self.new_task(key)
-        before = _SUBMIT.pack(len(options), 0) + options
-        self._connection.send(*wire.value_frame(wire.SCATTER, task.number, pieces, 0, before))
+        prefix = _SUBMIT.pack(len(options), 0) + options
+        self._connection.send(*wire.value_frame(wire.SCATTER, task.number, pieces, 0, prefix))
         if is_listed:
             self.name(key, task)
         return task
@@ -484,17 +484,17 @@ class Session:
         """Scatters an unlisted value as an input of tasks that are about to be submitted."""
         return self.scatter(key, pieces, is_listed=False)
 
-    def request(self, kind: int, key: Any, pieces: Sequence[Buffer], before: bytes = b"") -> Task:
+    def request(self, kind: int, key: Any, pieces: Sequence[Buffer], prefix: bytes = b"") -> Task:
         """Sends a request whose response is a value that is not stored on any worker."""
         task = self.new_task(key)
-        self._connection.send(*wire.value_frame(kind, task.number, pieces, 0, before))
+        self._connection.send(*wire.value_frame(kind, task.number, pieces, 0, prefix))
         return task
 
     def run_on(self, key: Any, call: PickledCall, options: Mapping[str, Any]) -> Task:
         """Sends a call straight to the worker that the options name, without waiting."""
         (pieces, inputs), encoded = call, json.dumps(options).encode()
-        before = _SUBMIT.pack(len(encoded), len(inputs)) + encoded + self._numbers_of(inputs)
-        return self.request(wire.RUN_ON, key, pieces, before)
+        prefix = _SUBMIT.pack(len(encoded), len(inputs)) + encoded + self._numbers_of(inputs)
+        return self.request(wire.RUN_ON, key, pieces, prefix)
 
     def invoke(self, actor: str, kept_as: str | None, pieces: Sequence[Buffer]) -> Task:
         """Sends a method call to an actor, without waiting. `kept_as` is the dataset of a named actor."""
@@ -514,8 +514,8 @@ class Session:
         task = Task(self, next(self._numbers), key)
         with self._lock:
             self._by_number[task.number] = weakref.ref(task)
-            if self._over is not None:
-                task._set_done(self._over.status, None, self._over)
+            if self._close_reason is not None:
+                task._set_done(self._close_reason.status, None, self._close_reason)
             if self._collected_keys:
                 self._prune_keys()
         return task
@@ -530,8 +530,8 @@ class Session:
     def name(self, key: Any, task: Task) -> None:
         """Registers the task under this key for :meth:`find`."""
         with self._lock:
-            if key in self._by_key and (before := self.find(key)) and before.number < task.number:
-                before._successor = task
+            if key in self._by_key and (previous := self.find(key)) and previous.number < task.number:
+                previous._successor = task
             self._by_key[key] = weakref.ref(task)
 
     def is_taken(self, key: Any, task: Task | None = None) -> bool:
@@ -565,8 +565,8 @@ class Session:
         finished = [task.number for task in tasks.values() if task.status == FINISHED]
         lost = set(finished)
         if finished:
-            held = Question(self, "who_has", {"tasks": finished}).answer(flags=None)
-            lost -= {number for number, holders in held if holders}
+            locations = RpcRequest(self, "who_has", {"tasks": finished}).send_and_wait(flags=None)
+            lost -= {number for number, holders in locations if holders}
         return {key: task for key, task in tasks.items() if task.number not in lost and not self.may_fail(task)}
 
     def listed(self) -> dict[Any, Task]:
@@ -595,7 +595,7 @@ class Session:
         with self._lock:
             for task in tasks:
                 task.status, task._value, task.failure = PENDING, None, None
-        self.ask("retry", tasks=[task.number for task in tasks])
+        self.rpc("retry", tasks=[task.number for task in tasks])
 
     def fire_and_forget(self, tasks: Sequence[Task]) -> None:
         """Makes the cluster run tasks to completion. Returns once that no longer depends on this process."""
@@ -606,7 +606,7 @@ class Session:
         numbers = [task.number for task in tasks]
         for start in range(0, len(numbers), _FIRE_AND_FORGET_BATCH_MAX):
             self.has_fired = True
-            Question(self, "fire_and_forget", {"tasks": numbers[start : start + _FIRE_AND_FORGET_BATCH_MAX]}).ask()
+            RpcRequest(self, "fire_and_forget", {"tasks": numbers[start : start + _FIRE_AND_FORGET_BATCH_MAX]}).send()
         if numbers:
             self._connection.wait_until_written()
 
@@ -614,7 +614,7 @@ class Session:
         """Cancels all tasks, and makes the cluster restart its Python processes."""
         with self._lock:
             tasks = self._tasks()
-        self.ask("restart", timeout)
+        self.rpc("restart", timeout)
         failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
         with self._lock:
             callbacks = [callback for task in tasks for callback in task._set_done(CANCELLED, None, failure)]
@@ -627,9 +627,9 @@ class Session:
 
     # RPCs and waiting.
 
-    def ask(self, question: str, timeout: float | None = None, /, **details: Any) -> Any:
+    def rpc(self, method: str, timeout: float | None = None, /, **details: Any) -> Any:
         """Sends an RPC to the cluster, and waits for the response."""
-        return Question(self, question, details).answer(timeout)
+        return RpcRequest(self, method, details).send_and_wait(timeout)
 
     def wait_for(self, event: threading.Event | _Latch, timeout: float | None = None, flags: int | None = 0) -> bool:
         """Waits for an event set by the reader thread. A calling task yields its slot meanwhile, subject to the WAITS
@@ -689,9 +689,9 @@ class Session:
                 elif task is not None and kind in _COMPLETION_KINDS:
                     value = Value(body, descriptor) if kind == wire.VALUE else None
                     callbacks += task._handle_completion(value, Failure.of(body) if kind == wire.FAILED else None)
-                elif kind == wire.ANSWER and (question := self._asked.pop(number, None)):
-                    question._arrive(body)
-                    callbacks.append(question._settle_abandoned)
+                elif kind == wire.ANSWER and (request := self._pending_requests.pop(number, None)):
+                    request._arrive(body)
+                    callbacks.append(request._settle_abandoned)
                 elif kind == wire.WARNING:
                     callbacks.append(functools.partial(_show_warning, body.decode(errors="replace")))
                 elif descriptor >= 0:
@@ -711,11 +711,11 @@ class Session:
         failure = Failure(errors.CLUSTER_LOST, text)
         callbacks: list[Callable[[], None]] = []
         with self._lock:
-            if self._over is not None:
+            if self._close_reason is not None:
                 return
-            self._over = failure
-            while self._asked:
-                self._asked.popitem()[1]._arrive(None, failure)
+            self._close_reason = failure
+            while self._pending_requests:
+                self._pending_requests.popitem()[1]._arrive(None, failure)
             fetches: list[Fetch] = []
             for task in self._tasks():
                 fetches += task._fetches or ()
@@ -737,7 +737,7 @@ class Session:
 
     @property
     def is_over(self) -> bool:
-        return self._over is not None
+        return self._close_reason is not None
 
     def _forked(self) -> None:
         """In a forked child: closes this copy of the socket, which belongs to the parent."""

@@ -1,4 +1,7 @@
-"""The slot, worker and running tasks of this process. Worker code registers them here for client code to read."""
+"""The slot, worker and running tasks of this process. Worker code registers them here for client code to read.
+
+A slot is a process or thread that runs one task at a time for a worker.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +39,8 @@ def get_worker() -> Worker:
     >>> client.submit(lambda: get_worker().name).result()
     'worker-...'
     """
-    if (of_thread := thread_context.worker.get()) is not None:
-        return of_thread.info
+    if (thread_worker := thread_context.worker.get()) is not None:
+        return thread_worker.info
     if process_slot is None:
         raise ValueError("no task runs here: call get_worker in a task")
     return process_slot.worker

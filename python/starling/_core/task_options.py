@@ -40,23 +40,23 @@ def _options(
         priority = max(min((priority or 0) + base, _PRIORITY_MAX), -_PRIORITY_MAX)
     if workers is None and not (resources or retries or priority or allow_other_workers or any(others.values())):
         return _label_only(label) if label else b""
-    named = [workers] if isinstance(workers, str) else list(workers or ())
-    if named and not all(isinstance(worker, str) for worker in named):
+    worker_names = [workers] if isinstance(workers, str) else list(workers or ())
+    if worker_names and not all(isinstance(worker, str) for worker in worker_names):
         raise TypeError(f"workers is {workers!r}: give names or addresses, which scheduler_info() lists")
     if priority and priority != int(priority):
         raise ValueError(f"priority is {priority!r}: give an integer")
     options = {
-        "workers": named,
+        "workers": worker_names,
         "resources": dict(resources or {}),
         "retries": retries and int(retries),
         "priority": priority and int(priority),
         "allow_other_workers": allow_other_workers,
         **others,
     }
-    given = {name: value for name, value in options.items() if value}
-    if not given:
+    non_defaults = {name: value for name, value in options.items() if value}
+    if not non_defaults:
         return _label_only(label) if label else b""
-    return json.dumps({**given, "label": label}).encode()
+    return json.dumps({**non_defaults, "label": label}).encode()
 
 
 @functools.lru_cache

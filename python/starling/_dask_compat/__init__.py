@@ -1,4 +1,4 @@
-"""Everything that depends on the internals of Dask, xarray, pandas and other packages.
+"""The compatibility layer: everything that depends on the internals of Dask, xarray, pandas and other packages.
 
 `patches` lists what Starling changes in other packages, and `patching` applies it. `graphs` turns collections into
 tasks with every supported Dask.

@@ -137,21 +137,21 @@ SIGNATURES: Final = {
 def installed_class(operation: str) -> Any:
     """None if the class has been removed, renamed or moved, also if its old name remains as an alias."""
     module, name, _, _ = SIGNATURES[operation]
-    found = import_private(module, name)
-    is_same = isinstance(found, type) and (found.__module__, found.__name__) == (module, name)
-    return found if is_same and not is_missing(found) else None
+    installed = import_private(module, name)
+    is_same = isinstance(installed, type) and (installed.__module__, installed.__name__) == (module, name)
+    return installed if is_same and not is_missing(installed) else None
 
 
 def signature_change(operation: str) -> str | None:
     """How the installed class differs from the known one, or None."""
-    known, found = SIGNATURES[operation], installed_class(operation)
-    if found is None:
+    known, installed = SIGNATURES[operation], installed_class(operation)
+    if installed is None:
         return f"{known.module} no longer defines {known.name}"
-    parameters = [name for name in getattr(found, "_parameters", ()) if name not in _CACHE_PARAMETERS]
+    parameters = [name for name in getattr(installed, "_parameters", ()) if name not in _CACHE_PARAMETERS]
     if added := [name for name in parameters if name not in known.parameters]:
         return f"{operation} has the new parameter {', '.join(added)}"
-    if lost := [name for name in known.parameters if name not in parameters]:
-        return f"{operation} no longer has the parameter {', '.join(lost)}"
+    if removed := [name for name in known.parameters if name not in parameters]:
+        return f"{operation} no longer has the parameter {', '.join(removed)}"
     if parameters != known.parameters:
         return f"{operation} has its parameters in another order"
-    return next((f"{operation} no longer has {name}" for name in known.members if not hasattr(found, name)), None)
+    return next((f"{operation} no longer has {name}" for name in known.members if not hasattr(installed, name)), None)

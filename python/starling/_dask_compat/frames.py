@@ -83,12 +83,14 @@ def csv_read(from_map: Any) -> CsvRead | None:
     if getattr(from_map.func, "func", None) is not _read_csv:
         return None
     with _reading("the expression of read_csv"):
-        given = from_map.func.keywords
+        keywords = from_map.func.keywords
         blocks = [
             CsvBlock(task.args[0], task.args[1], task.args[2], is_first, is_last)
             for task, (_, is_first, is_last) in zip(*from_map.iterables, strict=True)
         ]
-        return CsvRead(blocks, given["reader"], given["kwargs"], given["header"], given["head"], given["colname"])
+        return CsvRead(
+            blocks, keywords["reader"], keywords["kwargs"], keywords["header"], keywords["head"], keywords["colname"]
+        )
 
 
 def csv_na_strings() -> list[str]:

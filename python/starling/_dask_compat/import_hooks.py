@@ -1,4 +1,4 @@
-"""Code that runs once the program has imported a module, which it may never do."""
+"""Post-import hooks: callbacks that run if and when a module is imported."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def after_import(name: str, hook: Hook) -> None:
 
 
 class _Finder:
-    """Finds these modules where the other finders do, and gives them a :class:`_Loader`."""
+    """A meta path finder that delegates to the other finders, and wraps the loaders of modules that have hooks."""
 
     def find_spec(
         self, name: str, path: Sequence[str] | None, target: types.ModuleType | None = None
@@ -44,20 +44,20 @@ class _Finder:
 
 
 class _Loader:
-    """Loads a module by its own loader, and then calls its hooks."""
+    """Delegates to a module's original loader, and then calls the module's hooks."""
 
-    def __init__(self, own: Any, name: str) -> None:
-        self._own, self._name = own, name
+    def __init__(self, original: Any, name: str) -> None:
+        self._original, self._name = original, name
 
     def exec_module(self, module: types.ModuleType) -> None:
         assert module.__spec__ is not None
-        module.__loader__ = module.__spec__.loader = self._own
-        self._own.exec_module(module)
+        module.__loader__ = module.__spec__.loader = self._original
+        self._original.exec_module(module)
         for hook in list(_hooks[self._name]):
             hook(module)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._own, name)
+        return getattr(self._original, name)
 
 
 _finder: Final = _Finder()

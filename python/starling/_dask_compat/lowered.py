@@ -1,4 +1,4 @@
-"""A graph in the one form that the client submits, whichever release of Dask has made it."""
+"""The lowered task graph that the client submits, in a form that is independent of the Dask release."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Lowered(NamedTuple):
     annotations: Mapping[str, Mapping[Any, Any]]
     """The values by the annotation's name and the task's key."""
     layer_names: list[Any]
-    """The names of the steps before fusion, as far as they are known."""
+    """The names of the layers before fusion, where known."""
 
 
 def lower_graph(dsk: Mapping[Any, Any], keys: Any) -> Lowered:

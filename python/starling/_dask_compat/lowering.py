@@ -25,16 +25,16 @@ def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bo
     """One graph for all collections, with a flat list of keys for each: the key of its result if `finalize`, and
     otherwise those of its partitions. Also returns the collections that can be rebuilt from these partitions."""
     # Dask sorts the collections of an expression by their optimizers, and does not restore their order.
-    kinds: dict[Any, dict[int, Any]] = {}
+    by_optimizer: dict[Any, dict[int, Any]] = {}
     for position, collection in enumerate(collections):
         (expression,) = collections_to_expr([collection], optimize_graph).operands
         optimizer = expression.low_level_optimizer if isinstance(expression, HLGExpr) else None
-        kinds.setdefault((isinstance(expression, HLGExpr), optimizer), {})[position] = expression
+        by_optimizer.setdefault((isinstance(expression, HLGExpr), optimizer), {})[position] = expression
     graph: dict[Any, GraphNode] = {}
     keys: list[Any] = [None] * len(collections)
     annotations: dict[str, dict[Any, Any]] = {}
     layer_names: list[Any] = []
-    for expressions in kinds.values():
+    for expressions in by_optimizer.values():
         roots = list(expressions.values())
         if finalize:
             lowered = lower_expression(*optimize_results(roots))
@@ -42,8 +42,8 @@ def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bo
             optimized = _ExprSequence(*roots).optimize()
             lowered = _materialize(optimized, optimized.__dask_keys__())
         graph.update(lowered.graph)
-        for position, own_keys in zip(expressions, lowered.keys, strict=True):
-            keys[position] = list(flatten([own_keys]))
+        for position, collection_keys in zip(expressions, lowered.keys, strict=True):
+            keys[position] = list(flatten([collection_keys]))
         for name, by_key in lowered.annotations.items():
             annotations.setdefault(name, {}).update(by_key)
         layer_names += (name for root in roots for name in _layer_names(root))
@@ -68,12 +68,13 @@ def _materialize(expression: Any, keys: Any) -> Lowered:
 
 
 def _fuse(expression: Any, keys: Any) -> tuple[Any, Any]:
-    """Joins chains of steps into single tasks, which Dask itself does only for single data frames. The keys change."""
+    """Applies blockwise fusion to a sequence of expressions, which Dask does only for a single frame. The keys
+    change."""
     frames = sys.modules.get("dask.dataframe.dask_expr._expr")
     if frames is None or type(expression) is not _ExprSequence:
         return expression, keys
     try:
-        # All at once, or each result would get copies of the steps that it shares with others.
+        # Fuse all at once, or shared operations would be duplicated for each result.
         fused = frames.optimize_blockwise_fusion(expression)
         before, after = (list(flatten(each.__dask_keys__())) for each in (expression, fused))
     except Exception:

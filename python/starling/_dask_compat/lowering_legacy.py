@@ -26,7 +26,7 @@ def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bo
     graphs = [each.__dask_graph__() for each in collections if not isinstance(each, frame)]
     layer_names = [name for graph in graphs for name in getattr(graph, "layers", ())]
     if optimize_graph:
-        # Each frame is optimized by itself. Fusion would give each a copy of the steps that they share.
+        # Each frame is optimized separately, so fusing several would duplicate their shared operations.
         fuse = len(collections) - len(graphs) == 1
         collections = [each.optimize(fuse=fuse) if isinstance(each, frame) else each for each in collections]
     lowered = lower_graph(collections_to_dsk(collections, optimize_graph), None)

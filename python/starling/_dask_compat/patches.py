@@ -1,4 +1,4 @@
-"""The table of everything that Starling changes in other packages and in the interpreter."""
+"""The registry of all monkey patches that Starling applies to other packages and to the interpreter."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from starling._dask_compat.releases import Version
 
 class Patch(NamedTuple):
     target: str
-    """The module and, after a colon, the member."""
+    """The patched object, as `module:member`."""
     reason: str
     if_missing: str = ""
     """What a user loses with a release that lacks the target."""
     parameters: str | None = None
-    """The first parameters of a function. After `...` follow those that it may have in any position."""
+    """The expected leading parameters of the target. Those after `...` may be in any position."""
     since: Version = ()
     """The first release of the target's package that needs the patch."""
     before: Version | None = None
@@ -24,11 +24,11 @@ class Patch(NamedTuple):
     is_essential: bool = False
     """True if results would be wrong without the patch. `if_missing` then names the operations that are refused."""
     guards: tuple[str, ...] = ()
-    """For a patch that refuses an operation: it is needed only if the target of one of these is missing."""
+    """For a guard, which rejects an unsafe operation: it is applied only if one of these patches cannot be."""
     in_place: bool = False
     """True for a public function, which programs may have imported by name. Its code is replaced."""
     applied_by: str | None = None
-    """The part of Starling that makes the change by itself, without `patching.attach`."""
+    """The Starling component that applies this patch itself, without `patching.attach`."""
 
     @property
     def name(self) -> str:
@@ -77,7 +77,7 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "delayed_futures": Patch(
         "dask.delayed:unpack_collections",
-        "has a delayed call keep the futures among its arguments",
+        "makes a delayed call keep the futures among its arguments",
         "a delayed call fails unless the program keeps the futures among its arguments",
         "expr",
         since=(2025, 4),
@@ -219,7 +219,7 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "xarray_scheduler": Patch(
         "xarray.backends.locks:get_dask_scheduler",
-        "has xarray write netCDF files as on a cluster",
+        "makes xarray write netCDF files as on a cluster",
         _NO_NETCDF,
         "",
         since=(2025, 9),
@@ -228,7 +228,7 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "xarray_scheduler_private": Patch(
         "xarray.backends.locks:_get_scheduler",
-        "has xarray write netCDF files as on a cluster",
+        "makes xarray write netCDF files as on a cluster",
         _NO_NETCDF,
         "",
         before=(2025, 9),
@@ -256,14 +256,14 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "scipy_variable": Patch(
         "xarray.backends.scipy_:ScipyDataStore.prepare_variable",
-        "has the client write the files of the engine `scipy`",
+        "makes the client write the files of the engine `scipy`",
         _NO_SCIPY,
         "self, ...",
         since=(2025, 9, 1),
     ),
     "scipy_to_netcdf": Patch(
         "xarray.backends.api:to_netcdf",
-        "has the client write the files of the engine `scipy`",
+        "makes the client write the files of the engine `scipy`",
         _NO_SCIPY,
         "dataset, ..., compute",
         before=(2025, 9, 1),

@@ -1,4 +1,4 @@
-"""Applies the patches of the table, and reports those whose target a release lacks.
+"""Applies the monkey patches listed in `patches`, and warns if the installed release lacks a target.
 
 A patch is applied once the program has imported the public package of its target, so that a private module that has
 been renamed is noticed, too. Patches are never undone: wrappers change nothing while no client is open.
@@ -20,7 +20,7 @@ from starling._dask_compat.patches import PATCHES, Patch
 from starling.errors import VersionMismatch, VersionMismatchWarning
 
 Wrapper = Callable[..., Any]
-"""Is called in place of a function, with that function as its first argument."""
+"""Called instead of the patched function, with the original as its first argument."""
 
 _PUBLIC_PACKAGES: Final = ("dask.array", "dask.bag", "dask.dataframe", "dask", "xarray")
 
@@ -50,7 +50,7 @@ def is_needed(key: str) -> bool:
 
 @functools.cache
 def find_problem(key: str) -> str | None:
-    """Why a patch that is needed cannot be applied. Imports its target."""
+    """Why a needed patch cannot be applied, or None. Imports its target."""
     patch = PATCHES[key]
     if not is_needed(key):
         return None
@@ -69,7 +69,7 @@ def find_problem(key: str) -> str | None:
 
 
 def describe_problem(key: str) -> str:
-    """For a patch with a problem: that problem, its consequence, and the remedy."""
+    """The message for a patch that cannot be applied: the cause, the consequence, and what to do."""
     patch = PATCHES[key]
     return f"{find_problem(key)}, which Starling patches, so {patch.if_missing}: {_advise_release(patch)}"
 
@@ -154,8 +154,8 @@ def _refers_to(caller: str, name: str) -> bool:
 def _wrap(owner: Any, name: str, wrapper: Wrapper, in_place: bool) -> None:
     function = getattr(owner, name)
     if isinstance(owner, type):
-        own = function if name in vars(owner) else _inherited(owner, name)
-        setattr(owner, name, _bind(wrapper, own, function))
+        original = function if name in vars(owner) else _inherited(owner, name)
+        setattr(owner, name, _bind(wrapper, original, function))
     elif in_place and isinstance(function, types.FunctionType) and function.__closure__ is None:
         _replace_code(function, wrapper)
     else:
@@ -166,10 +166,10 @@ def _wrap(owner: Any, name: str, wrapper: Wrapper, in_place: bool) -> None:
                 setattr(module, name, wrapped)
 
 
-def _bind(wrapper: Wrapper, own: Callable[..., Any], original: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(original)
+def _bind(wrapper: Wrapper, original: Callable[..., Any], metadata_source: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(metadata_source)
     def wrapped(*args: Any, **kwargs: Any) -> Any:
-        return wrapper(own, *args, **kwargs)
+        return wrapper(original, *args, **kwargs)
 
     return wrapped
 
@@ -181,13 +181,16 @@ def _inherited(owner: Any, name: str) -> Callable[..., Any]:
 
 def _replace_code(function: types.FunctionType, wrapper: Wrapper) -> None:
     """Changes the function object itself, so that every reference to it leads to the wrapper."""
-    own = types.FunctionType(function.__code__, function.__globals__, function.__name__, function.__defaults__)
-    own.__kwdefaults__ = function.__kwdefaults__
-    vars(own).update(vars(function))
-    function.__kwdefaults__ = {**(own.__kwdefaults__ or {}), "_starling_wrapper": functools.partial(wrapper, own)}
+    original = types.FunctionType(function.__code__, function.__globals__, function.__name__, function.__defaults__)
+    original.__kwdefaults__ = function.__kwdefaults__
+    vars(original).update(vars(function))
+    function.__kwdefaults__ = {
+        **(original.__kwdefaults__ or {}),
+        "_starling_wrapper": functools.partial(wrapper, original),
+    }
     function.__code__ = _call_wrapper.__code__
     # `inspect.signature` follows this.
-    vars(function)["__wrapped__"] = own
+    vars(function)["__wrapped__"] = original
 
 
 def _call_wrapper(*args: Any, _starling_wrapper: Callable[..., Any], **kwargs: Any) -> Any:

@@ -1,4 +1,5 @@
-"""Dask's settings while there are clients. They are made once the program has imported Dask, which is slow."""
+"""Overrides Dask's configuration while clients are open. This is deferred until the user imports Dask, which is
+slow."""
 
 from __future__ import annotations
 
@@ -20,62 +21,64 @@ from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 if TYPE_CHECKING:
     from starling.client import Client
 
-_BY_TASKS: Final = {p2p.SHUFFLE_METHOD: "tasks", p2p.RECHUNK_METHOD: "tasks"}
-"""Without these, Dask shuffles through files of one machine, or with a plugin of its own scheduler. It chooses before
-it hands a graph to a client, so they hold for all clients."""
+_TASK_METHODS: Final = {p2p.SHUFFLE_METHOD: "tasks", p2p.RECHUNK_METHOD: "tasks"}
+"""Dask's default methods need a shared local disk or Dask's own scheduler. The method is chosen before a client sees
+the graph, so these overrides apply to all clients."""
 _THRESHOLD: Final = "array.rechunk.threshold"
-_THRESHOLD_OF_DASK: Final = 4
-_THRESHOLD_WANTED: Final = 16
-"""Dask rechunks in several steps if one would cut more pieces than this for each block. Here the pieces are not tasks,
-while each step copies the whole array. A program's own threshold stays."""
-_HIDDEN: Final = "admin.traceback.shorten"
-_OWN_FRAMES: Final = (
+_DEFAULT_THRESHOLD: Final = 4
+_CLUSTER_THRESHOLD: Final = 16
+"""Dask rechunks in several stages if one would create more pieces per block than this. In Starling pieces are cheap,
+since they are not tasks, while each stage copies the whole array. A threshold set by the user is kept."""
+_HIDDEN_FRAMES_SETTING: Final = "admin.traceback.shorten"
+_STARLING_FRAMES: Final = (
     r"starling[\\/](client|dask|_client[\\/]methods[\\/](collections|results)|_core[\\/](event_loop|open_clients)"
     r"|_dask_\w+[\\/]\w+|_frames[\\/]compute)\.py"
 )
-"""Dask leaves the frames of these files out of the tracebacks of tasks, as it does with its own."""
+"""Starling's files, whose frames Dask should omit from task tracebacks."""
 _PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
 _ENVIRON: Final = "distributed.nanny.environ"
 """Dask's settings with environment variables for workers."""
 _VARIABLE_BYTES_MAX: Final = 120 * 1024
-"""Linux starts no program with a variable that is much longer."""
+"""Linux limits an environment variable to slightly more than this."""
 
 _lock = threading.Lock()
-_wanted: dict[str, Any] = {}
-_made: dict[str, tuple[Any, Any]] = {}
-"""The settings that were made, each with the value that it had before."""
+_overrides: dict[str, Any] = {}
+_applied: dict[str, tuple[Any, Any]] = {}
+"""The overrides in effect, each as `(value, previous value)`."""
 
 
-def want(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
-    """Has Dask compute with this client, if there is one, and shuffle as clusters need it. Settings that are not wanted
-    any more get their earlier values."""
+def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -> None:
+    """Sets Dask's scheduler and shuffle methods for the open clients. Overrides that no longer apply are reverted."""
     with _lock:
-        _wanted.clear()
-        _wanted.update({**_BY_TASKS, _THRESHOLD: _THRESHOLD_WANTED} if has_clients else {})
-        _wanted.update({} if scheduler is None else {"scheduler": scheduler})
-    import_hooks.after_import("dask", _make)
-    p2p.replace(has_clients)
+        _overrides.clear()
+        _overrides.update({**_TASK_METHODS, _THRESHOLD: _CLUSTER_THRESHOLD} if has_clients else {})
+        _overrides.update({} if scheduler is None else {"scheduler": scheduler})
+    import_hooks.after_import("dask", _apply_overrides)
+    p2p.set_enabled(has_clients)
     native_hooks.enable(has_clients)
     if has_clients:
         entry_points.install()
         file_locks.install()
 
 
-def for_tasks() -> dict[str, str]:
-    """The environment variables that give other processes the program's settings of Dask, if it has imported that."""
+def worker_environment() -> dict[str, str]:
+    """The environment variables that pass this process's Dask configuration to workers. Empty if Dask is not
+    imported."""
     config = sys.modules.get("dask.config")
     if config is None:
         return {}
-    # A task that computes a collection does so by itself, and objects such as clients cannot be sent.
+    # Tasks choose their own scheduler, and objects such as clients cannot be serialized.
     settings = {name: value for name, value in config.config.items() if name != "scheduler" and _is_json(value)}
     settings = {name: value for name, value in settings.items() if not addresses.is_ticket(value)}
     text = config.serialize(settings)
     inherited = {INHERITED_CONFIG_VARIABLE: text} if len(text) <= _VARIABLE_BYTES_MAX else {}
-    chosen = {**(config.get(_PRE_SPAWN_ENVIRON, None) or {}), **(config.get(_ENVIRON, None) or {})}
+    configured = {**(config.get(_PRE_SPAWN_ENVIRON, None) or {}), **(config.get(_ENVIRON, None) or {})}
     # Dask's default for this one makes every large array a new mapping, which is slow.
-    unwanted = ("MALLOC_TRIM_THRESHOLD_", "65536")
-    given = [(name, str(value)) for name, value in chosen.items() if value is not None and name not in os.environ]
-    return inherited | dict(variable for variable in given if variable != unwanted)
+    slow_default = ("MALLOC_TRIM_THRESHOLD_", "65536")
+    variables = [
+        (name, str(value)) for name, value in configured.items() if value is not None and name not in os.environ
+    ]
+    return inherited | dict(variable for variable in variables if variable != slow_default)
 
 
 def _is_json(value: Any) -> bool:
@@ -86,27 +89,27 @@ def _is_json(value: Any) -> bool:
     return True
 
 
-def _make(_: types.ModuleType) -> None:
+def _apply_overrides(_: types.ModuleType) -> None:
     import dask.config
 
     if problem := releases.why_unsupported():
-        if "scheduler" in _wanted:
+        if "scheduler" in _overrides:
             warnings.warn(problem, errors.VersionMismatchWarning, stacklevel=1)
         return
     with _lock:
-        if (hidden := dask.config.get(_HIDDEN, None)) and _OWN_FRAMES not in hidden:
-            dask.config.set({_HIDDEN: [*hidden, _OWN_FRAMES]})
-        for name in _made.keys() - _wanted.keys():
-            made, before = _made.pop(name)
-            if dask.config.get(name, None) == made:
-                dask.config.set({name: before})
-        for name, value in _wanted.items():
-            made, before = _made.get(name) or (None, dask.config.get(name, None))
-            # What the program has set since then stays.
-            if made != value and (name != _THRESHOLD or before == _THRESHOLD_OF_DASK):
+        if (hidden := dask.config.get(_HIDDEN_FRAMES_SETTING, None)) and _STARLING_FRAMES not in hidden:
+            dask.config.set({_HIDDEN_FRAMES_SETTING: [*hidden, _STARLING_FRAMES]})
+        for name in _applied.keys() - _overrides.keys():
+            applied, previous = _applied.pop(name)
+            if dask.config.get(name, None) == applied:
+                dask.config.set({name: previous})
+        for name, value in _overrides.items():
+            applied, previous = _applied.get(name) or (None, dask.config.get(name, None))
+            # Keep any value that the user has set since.
+            if applied != value and (name != _THRESHOLD or previous == _DEFAULT_THRESHOLD):
                 dask.config.set({name: value})
-                _made[name] = value, before
+                _applied[name] = value, previous
 
 
 TASKS_SCHEDULER: Final = _Scheduler()
-"""The scheduler inside of `as_current`, and of tasks for which Dask would look into the real `distributed`."""
+"""The scheduler inside `as_current`, and in tasks where Dask would otherwise consult the real `distributed`."""

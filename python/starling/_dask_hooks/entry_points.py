@@ -1,4 +1,5 @@
-"""Has `dask.compute`, `dask.persist` and `dask.delayed` treat a client and its futures as those of `distributed`."""
+"""Patches `dask.compute`, `dask.persist` and `dask.delayed` to treat Starling's clients and futures like
+`distributed`'s."""
 
 from __future__ import annotations
 
@@ -24,14 +25,14 @@ def install() -> None:
     patching.attach("persist", _persist_on_cluster)
 
 
-def _allow_on_loop(own: Callable[..., Any], client: Any, *args: Any, **kwargs: Any) -> Any:
-    """Dask refuses to compute inside of `client.sync`, where its own client would deadlock. dask-ml's searches do so
-    all the same, and this client does not need its loop."""
-    return _Scheduler(client) if _is_on_loop(client) else own(client, *args, **kwargs)
+def _allow_on_loop(original: Callable[..., Any], client: Any, *args: Any, **kwargs: Any) -> Any:
+    """Allows `compute` inside `client.sync`, which dask-ml's searches rely on. Dask forbids it because its own client
+    would deadlock, but Starling's does not need the event loop."""
+    return _Scheduler(client) if _is_on_loop(client) else original(client, *args, **kwargs)
 
 
 def _choose_on_loop(get_scheduler: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """The same before Dask 2025.3, which would call a method that returns a coroutine there."""
+    """Like :func:`_allow_on_loop`, for Dask before 2025.3, which would call a method that returns a coroutine."""
     schedule = get_scheduler(*args, **kwargs)
     return _Scheduler(schedule.__self__) if _is_on_loop(getattr(schedule, "__self__", None)) else schedule
 
@@ -41,11 +42,12 @@ def _is_on_loop(client: Any) -> bool:
 
 
 def _keep_future(unpack: Callable[..., Any], expr: Any, *args: Any, **kwargs: Any) -> Any:
-    """Dask 2025.4 keeps only the key of a future, so the cluster would forget its result."""
+    """Keeps a future argument of a delayed call alive. Dask 2025.4 keeps only its key, so its result would be
+    released."""
     from dask.delayed import Delayed
 
     if isinstance(expr, Future):
-        # Dask does not look into a function.
+        # Hide the future in a callable, which Dask does not traverse.
         key = f"future-{uuid.uuid4().hex}"
         expr = Delayed(key, {key: (functools.partial(operator.getitem, [expr], 0),)})
     return unpack(expr, *args, **kwargs)
@@ -54,7 +56,8 @@ def _keep_future(unpack: Callable[..., Any], expr: Any, *args: Any, **kwargs: An
 def _persist_on_cluster(
     persist: Callable[..., Any], /, *args: Any, traverse: bool = True, scheduler: Any = None, **options: Any
 ) -> Any:
-    """Before 2026.1, Dask lets only a client of `distributed` persist, and fetches the results from any other."""
+    """Keeps persisted data on the cluster. Before 2026.1, Dask does so only for `distributed`, and otherwise gathers
+    it."""
     from dask.base import get_scheduler, unpack_collections
 
     if (client := client_of(get_scheduler(scheduler=scheduler))) is None:

@@ -1,8 +1,8 @@
-"""Has Dask and xarray take cluster-wide locks when they write files.
+"""Patches Dask and xarray to use distributed locks when they write files.
 
-Both do so only for a client of `distributed`, and otherwise take locks of one process. They have no setting for that,
-so their functions that choose are wrapped. If a release lacks one of these, its public functions refuse to write. The
-wrappers change nothing while another scheduler computes.
+Both use a distributed lock only with a `distributed` client, and otherwise a process-local lock. This is not
+configurable, so the functions that choose the lock are wrapped. If a release lacks one of them, its public write
+functions raise an error. The wrappers have no effect with other schedulers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from starling._dask_hooks.scheduler import computes_on_cluster
 from starling.lock import _FileLock
 
 _NETCDF_GUARDS: Final = ("dataset_guard", "data_array_guard", "data_tree_guard", "mfdataset_guard")
-_GIVE_A_LOCK: Final = "pass lock=starling.Lock(), or lock=False if concurrent writes are safe"
+_LOCK_ADVICE: Final = "pass lock=starling.Lock(), or lock=False if concurrent writes are safe"
 
 
 @functools.cache
@@ -50,9 +50,9 @@ def _bind(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
 
 
 def _choose_dask_lock(
-    own: Callable[..., Any], collection: Any = None, scheduler: Any = None, *args: Any, **kwargs: Any
+    original: Callable[..., Any], collection: Any = None, scheduler: Any = None, *args: Any, **kwargs: Any
 ) -> Any:
-    return _lock() if computes_on_cluster(scheduler, collection) else own(collection, scheduler, *args, **kwargs)
+    return _lock() if computes_on_cluster(scheduler, collection) else original(collection, scheduler, *args, **kwargs)
 
 
 def _store_with_lock(store: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -64,25 +64,25 @@ def _store_with_lock(store: Callable[..., Any], /, *args: Any, **kwargs: Any) ->
 
 def _guard_store(store: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     if _bind(store, args, kwargs).arguments["lock"] is True and computes_on_cluster(kwargs.get("scheduler")):
-        patching.refuse_without(PATCHES["store_guard"].guards, "`store` cannot lock its target", _GIVE_A_LOCK)
+        patching.refuse_without(PATCHES["store_guard"].guards, "`store` cannot lock its target", _LOCK_ADVICE)
     return store(*args, **kwargs)
 
 
 def _guard_hdf(to_hdf: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    given = _bind(to_hdf, args, kwargs).arguments
-    if given["lock"] in (None, True) and computes_on_cluster(given["scheduler"]):
-        patching.refuse_without(PATCHES["hdf_guard"].guards, "`to_hdf` cannot lock its file", _GIVE_A_LOCK)
+    arguments = _bind(to_hdf, args, kwargs).arguments
+    if arguments["lock"] in (None, True) and computes_on_cluster(arguments["scheduler"]):
+        patching.refuse_without(PATCHES["hdf_guard"].guards, "`to_hdf` cannot lock its file", _LOCK_ADVICE)
     return to_hdf(*args, **kwargs)
 
 
-def _name_scheduler(own: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    # With xarray's own maker of locks, this name would have even a write from memory import `distributed`.
+def _name_scheduler(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    # Unless xarray's lock factory is patched too, returning "distributed" would make every write import that package.
     is_ours = not args and not kwargs and computes_on_cluster() and not patching.find_problem("xarray_lock_maker")
-    return "distributed" if is_ours else own(*args, **kwargs)
+    return "distributed" if is_ours else original(*args, **kwargs)
 
 
-def _choose_lock_maker(own: Callable[..., Any], scheduler: str | None = None, *args: Any, **kwargs: Any) -> Any:
-    return _lock if scheduler == "distributed" and computes_on_cluster() else own(scheduler, *args, **kwargs)
+def _choose_lock_maker(original: Callable[..., Any], scheduler: str | None = None, *args: Any, **kwargs: Any) -> Any:
+    return _lock if scheduler == "distributed" and computes_on_cluster() else original(scheduler, *args, **kwargs)
 
 
 def _guard_netcdf(write: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -103,21 +103,23 @@ def _has_chunks(data: Any) -> bool:
     return any(map(is_dask_collection, data or ()))
 
 
-def _keep_scipy_file_open(own: Callable[..., Any], dataset: Any, engine: str, *args: Any, **kwargs: Any) -> Any:
-    """Without the patch of the variables, xarray's own function refuses this engine."""
+def _keep_scipy_file_open(original: Callable[..., Any], dataset: Any, engine: str, *args: Any, **kwargs: Any) -> Any:
+    """Disables autoclose for the `scipy` engine, which xarray rejects on a cluster. Requires the `scipy_variable`
+    patch."""
     if engine == "scipy" and computes_on_cluster() and not patching.find_problem("scipy_variable"):
         return False
-    return own(dataset, engine, *args, **kwargs)
+    return original(dataset, engine, *args, **kwargs)
 
 
-def _compute_scipy_variable(own: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """SciPy keeps a whole file in the memory of one process. So the cluster computes, and the client writes."""
-    target, values = own(*args, **kwargs)
+def _compute_scipy_variable(original: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Computes a variable on the cluster, for the client to write: SciPy holds the whole file in one process's
+    memory."""
+    target, values = original(*args, **kwargs)
     return target, values.compute() if hasattr(values, "__dask_graph__") and computes_on_cluster() else values
 
 
 def _compute_scipy_dataset(to_netcdf: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """The same for releases that choose and refuse the engine inside of `to_netcdf`, before they open the file."""
+    """Like :func:`_compute_scipy_variable`, for xarray releases that reject the engine in `to_netcdf` itself."""
     try:
         return to_netcdf(*args, **kwargs)
     except NotImplementedError as error:

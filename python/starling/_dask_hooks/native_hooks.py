@@ -1,6 +1,6 @@
-"""Catches dask.dataframe's expressions before Dask optimizes them, so that `_frames` can translate them.
+"""Intercepts dask.dataframe expressions before Dask optimizes them, so that `_frames` can translate them to SQL.
 
-A scheduler gets them too late: they are lowered by then, and lowering a sort already runs tasks.
+A scheduler receives them too late: they are already lowered, and lowering a sort runs tasks.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from starling._dask_hooks.scheduler import client_of, is_starling
 if TYPE_CHECKING:
     from starling.client import Client
 
-_is_decided: Final = ContextVar("is_decided", default=False)
-"""True inside of a computation whose pieces are chosen. Dask's optimizer starts others, to sample for a sort."""
+_is_planned: Final = ContextVar("is_planned", default=False)
+"""True inside a computation that is already planned, so that nested ones, such as a sort's sampling, are not
+intercepted."""
 _TASK_HOOKS: Final = (
     ("lower_reduction", "task_order.lower_reduction"),
     ("lower_sort", "task_order.lower_sort"),
@@ -36,8 +37,8 @@ _TASK_HOOKS: Final = (
 """Patches of Dask's expressions, each with the wrapper in `_frames` that makes tasks agree with the engine."""
 
 
-class _Choice(NamedTuple):
-    """A scheduler of Starling that Dask has chosen for data frames. It keeps no data on the cluster."""
+class _SchedulerChoice(NamedTuple):
+    """Records that Dask chose a Starling scheduler for these frames. Weak references avoid keeping their data alive."""
 
     schedule: Any
     frames: list[weakref.ref[Any]]
@@ -46,9 +47,9 @@ class _Choice(NamedTuple):
         return [id(getattr(frame(), "expr", None)) for frame in self.frames] == list(map(id, roots))
 
 
-_last_choice: Final[ContextVar[_Choice | None]] = ContextVar("last_choice", default=None)
-"""`dask.compute` chooses its scheduler and then optimizes, but does not tell the second step the result of the first.
-Programs may have imported it by name, so these steps are wrapped instead."""
+_last_choice: Final[ContextVar[_SchedulerChoice | None]] = ContextVar("last_choice", default=None)
+"""Passes the scheduler from `get_scheduler` to `optimize`, the two steps of `dask.compute`. They are patched instead of
+`compute` itself, which users may have imported by name."""
 
 _has_clients = False
 
@@ -73,13 +74,14 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("optimize", _optimize_later)
     patching.attach("frame_persist", _persist)
     for key, wrapper in _TASK_HOOKS:
-        patching.attach(key, functools.partial(_as_the_engine, wrapper))
+        patching.attach(key, functools.partial(_call_task_hook, wrapper))
     patching.attach("shuffle_layer", _shuffle_layer)
     patching.modify("quantile_seed", _fix_seed)
 
 
 def _fix_seed(defaults: dict[str, Any]) -> None:
-    """Dask seeds the sample for a sort by the name of its input, which changes if the engine computes that."""
+    """Fixes the seed of a sort's sample. Dask derives it from the input's name, which changes if the engine computes
+    the input."""
     from starling._frames.settings import tasks_are_adjusted
 
     if tasks_are_adjusted():
@@ -89,15 +91,16 @@ def _fix_seed(defaults: dict[str, Any]) -> None:
 def _shuffle_layer(layer: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:
     from starling._frames.settings import tasks_are_adjusted
 
-    if args or kwargs or not (_has_clients and tasks_are_adjusted() and _is_on()):
+    if args or kwargs or not (_has_clients and tasks_are_adjusted() and _is_engine_enabled()):
         return layer(expression, *args, **kwargs)
     from starling._frames.shuffle import shuffle_tasks
 
     return shuffle_tasks(expression) or layer(expression)
 
 
-def _as_the_engine(wrapper: str, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Also while the engine is off, so that this setting changes no result."""
+def _call_task_hook(wrapper: str, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Calls a wrapper from `_TASK_HOOKS`. It also applies with the engine off, so that the setting never changes
+    results."""
     from starling._frames.settings import tasks_are_adjusted
 
     if kwargs or not (_has_clients and tasks_are_adjusted()):
@@ -116,16 +119,16 @@ def _record_choice(
 ) -> Any:
     schedule = get_scheduler(get, scheduler, collections, *args, **kwargs)
     _last_choice.set(None)
-    if is_starling(schedule) and isinstance(collections, list) and _is_wanted(collections):
+    if is_starling(schedule) and isinstance(collections, list) and _should_intercept(collections):
         if releases.schedules_expressions():
-            _last_choice.set(_Choice(schedule, list(map(weakref.ref, collections))))
+            _last_choice.set(_SchedulerChoice(schedule, list(map(weakref.ref, collections))))
         else:
             _report_old_dask(collections)
     return schedule
 
 
 def _report_old_dask(frames: list[Any]) -> None:
-    """This Dask has no step at which the engine could take over, and report that it is off."""
+    """Reports that the engine is unavailable, for Dask releases that have no `optimize` step to intercept."""
     from starling._frames import compute
     from starling._frames.settings import engine_status
 
@@ -144,7 +147,7 @@ def _optimize_later(optimize: Callable[..., Any], finalize: Any, /, *args: Any, 
 
 
 class Unoptimized:
-    """What `dask.compute` hands to a client in place of the optimized expressions."""
+    """The unoptimized expressions, which the patched `dask.compute` passes to the client in place of a graph."""
 
     def __init__(self, roots: list[Any]) -> None:
         self.roots = roots
@@ -156,25 +159,29 @@ class Unoptimized:
         from starling._dask_compat.lowering import optimize_results
         from starling._frames import compute
 
-        def by_tasks(roots: list[Any]) -> Any:
+        def compute_with_tasks(roots: list[Any]) -> Any:
             return client.get(*optimize_results(roots), sync=sync, **options)
 
-        with _deciding():
-            return compute.compute(client, self.roots, options, by_tasks) if sync else by_tasks(self.roots)
+        with _mark_planned():
+            return (
+                compute.compute(client, self.roots, options, compute_with_tasks)
+                if sync
+                else compute_with_tasks(self.roots)
+            )
 
 
 @contextlib.contextmanager
 def rewritten(
     client: Client | None, collections: list[Any], options: Mapping[str, Any], is_persisted: bool
 ) -> Iterator[list[Any]]:
-    """Equal collections whose native pieces have run. They are to be submitted inside of the block."""
+    """Runs the SQL fragments, and yields equivalent collections, which must be submitted inside the `with` block."""
     _last_choice.set(None)
-    if client is None or not (_can_wait(client) and _is_wanted(collections)):
+    if client is None or not (_can_wait(client) and _should_intercept(collections)):
         yield collections
         return
     from starling._frames import compute
 
-    with _deciding():
+    with _mark_planned():
         yield compute.rewrite(client, collections, options, is_persisted)
 
 
@@ -182,32 +189,32 @@ def _persist(persist: Callable[..., Any], frame: Any, /, *args: Any, **options: 
     from dask.base import get_scheduler
 
     client = client_of(get_scheduler(scheduler=options.get("scheduler")))
-    with rewritten(client, [frame], options, is_persisted=True) as (rest,):
-        return persist(rest, *args, **options)
+    with rewritten(client, [frame], options, is_persisted=True) as (remainder,):
+        return persist(remainder, *args, **options)
 
 
 def _can_wait(client: Client | None) -> bool:
     return client is not None and not client.asynchronous
 
 
-def _is_wanted(collections: list[Any]) -> bool:
+def _should_intercept(collections: list[Any]) -> bool:
     frame = frame_class()
-    if _is_decided.get() or not collections or not all(isinstance(each, frame) for each in collections):
+    if _is_planned.get() or not collections or not all(isinstance(each, frame) for each in collections):
         return False
-    # The samples by which Dask finds divisions describe its own partitions.
-    return not any(type(each.expr).__name__ == "RepartitionQuantiles" for each in collections) and _is_on()
+    # The samples from which Dask chooses divisions must come from its own partitions.
+    return not any(type(each.expr).__name__ == "RepartitionQuantiles" for each in collections) and _is_engine_enabled()
 
 
-def _is_on() -> bool:
+def _is_engine_enabled() -> bool:
     from starling._frames.settings import Mode, read_settings
 
     return read_settings().mode is not Mode.OFF
 
 
 @contextlib.contextmanager
-def _deciding() -> Iterator[None]:
-    token = _is_decided.set(True)
+def _mark_planned() -> Iterator[None]:
+    token = _is_planned.set(True)
     try:
         yield
     finally:
-        _is_decided.reset(token)
+        _is_planned.reset(token)

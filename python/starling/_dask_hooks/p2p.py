@@ -1,8 +1,8 @@
-"""Runs Dask's shuffles, joins and rechunks by tasks where a program asks for the method `p2p` or `disk`.
+"""Replaces the `p2p` and `disk` methods of Dask's shuffles, joins and rechunks with the `tasks` method.
 
-`p2p` is a plugin of Dask's own scheduler, and `disk` loses the rows that other machines have written. Here the tasks of
-a shuffle exchange their parts directly. Dask chooses before a client sees the graph, so the functions that choose are
-wrapped.
+`p2p` is a plugin of Dask's own scheduler, and `disk` loses the rows that other machines have written. In Starling,
+shuffle tasks exchange their data directly. Dask picks the method before a client sees the graph, so the functions that
+pick it are patched.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ _DISK_SHUFFLES: Final = {
     "partd": ("bag_groupby", "this bag was grouped", "shuffle='tasks'"),
     "zpartd": ("lower_shuffle", "this frame was optimized", "shuffle_method='tasks'"),
 }
-"""By the prefix of the key of a shuffle's files: the patch that replaces it, and the words for messages."""
+"""By the key prefix of a disk shuffle: the patch that replaces it, and the subject and advice for the warning."""
 
-_is_replaced = False
+_is_enabled = False
 
 
-def replace(is_wanted: bool) -> None:
-    """Begins or ends the replacement."""
-    global _is_replaced
-    _is_replaced = is_wanted
-    if is_wanted:
+def set_enabled(enabled: bool) -> None:
+    """Turns the replacement on or off."""
+    global _is_enabled
+    _is_enabled = enabled
+    if enabled:
         _install()
 
 
-def warn_of_files(keys: Iterable[Any]) -> None:
-    """Checks a graph for workers that may have different disks. A shuffle by `disk` in it is refused if Starling cannot
-    replace that method. Otherwise it was made before any client, and gets a warning."""
+def check_disk_shuffles(keys: Iterable[Any]) -> None:
+    """Checks for a `disk` shuffle, which is unsafe if workers have different disks. Raises an error if the patch that
+    replaces it cannot be applied. Otherwise the graph was built before any client existed, and this warns."""
     if "partd" not in sys.modules:
         return
     singles = (key[0] for key in keys if type(key) is tuple and len(key) == 1 and type(key[0]) is str)
@@ -65,12 +65,12 @@ def _install() -> None:
 def _is_chosen(name: str, method: object, setting: str) -> bool:
     import dask.config
 
-    return _is_replaced and bool((method or dask.config.get(setting, None)) == name)
+    return _is_enabled and bool((method or dask.config.get(setting, None)) == name)
 
 
 def _lower_shuffle(lower: Callable[..., Any], shuffle: Any, *args: Any, **kwargs: Any) -> Any:
     if _is_chosen("disk", shuffle.method, SHUFFLE_METHOD):
-        # That method keeps the index even if it is asked not to, and Dask's `meta` says so.
+        # The `disk` method ignores `ignore_index`, and Dask's `meta` reflects that.
         shuffle = shuffle.substitute_parameters({"method": "tasks", "ignore_index": False})
     return _lower_by_tasks("method", lower, shuffle, *args, **kwargs)
 
@@ -91,10 +91,10 @@ def _call_with_tasks(parameter: str, setting: str, function: Callable[..., Any],
 def _group_bag_by_tasks(
     by_disk: Callable[..., Any], bag: Any, grouper: Any, npartitions: int | None = None, **options: Any
 ) -> Any:
-    """Only the method `disk` takes the number of partitions, and an index in place of a function."""
+    """Emulates the `disk` method, which unlike `tasks` accepts `npartitions`, and an index as the grouper."""
     from toolz.itertoolz import getter  # type: ignore[import-untyped]
 
-    if not _is_replaced:
+    if not _is_enabled:
         return by_disk(bag, grouper, npartitions, **options)
     key_of = grouper if callable(grouper) else getter(grouper)
     return bag.groupby(key_of, shuffle="tasks").repartition(npartitions or bag.npartitions)

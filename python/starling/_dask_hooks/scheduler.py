@@ -1,4 +1,4 @@
-"""Starling as one of Dask's schedulers."""
+"""Detects whether the scheduler that Dask has selected is a Starling cluster."""
 
 from __future__ import annotations
 

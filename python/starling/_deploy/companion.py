@@ -40,15 +40,15 @@ def _install_directories() -> list[str]:
     return [prefix_bin, os.path.join(packages, "bin"), sysconfig.get_path("scripts")]
 
 
-def program() -> str:
+def find_binary() -> str:
     """The path of the `starling` binary: `STARLING_PROGRAM` if set, or else the one installed with this package."""
-    if given := os.environ.get("STARLING_PROGRAM"):
-        return given
-    folders = _install_directories()
-    found = shutil.which("starling", path=os.pathsep.join(folders)) or shutil.which("starling")
+    if configured := os.environ.get("STARLING_PROGRAM"):
+        return configured
+    directories = _install_directories()
+    found = shutil.which("starling", path=os.pathsep.join(directories)) or shutil.which("starling")
     if found is None:
         raise errors.StarlingError(
-            f"the program 'starling' is neither in {', '.join(folders)} nor in PATH: install the package with pip, "
+            f"the program 'starling' is neither in {', '.join(directories)} nor in PATH: install the package with pip, "
             "or name the program in STARLING_PROGRAM"
         )
     return found
@@ -72,7 +72,7 @@ class Companion:
     ) -> None:
         global _has_started
         parent_socket, child_socket = _os.stream_pair()
-        command = [program(), "client", "--fd", str(child_socket.fileno()), *arguments]
+        command = [find_binary(), "client", "--fd", str(child_socket.fileno()), *arguments]
         # Other users can read the arguments, and the tasks of a local cluster inherit the environment.
         command += ["--join-from-stdin"] if ticket else []
         inherited = {name: value for name, value in os.environ.items() if not _is_stray_ticket(name, value)}
@@ -123,16 +123,16 @@ class Companion:
         parent_socket.settimeout(None)
         if not frames:
             code = self._process.wait(_EXIT_SECONDS)
-            raise errors.ClusterLost(f"{program()} has ended with exit code {code}")
-        answer: dict[str, Any] = json.loads(frames[0].body)
-        if "error" in answer:
-            raise errors.ClusterLost(answer["error"])
-        if answer.get("protocol") != wire.PROTOCOL:
+            raise errors.ClusterLost(f"{find_binary()} has ended with exit code {code}")
+        response: dict[str, Any] = json.loads(frames[0].body)
+        if "error" in response:
+            raise errors.ClusterLost(response["error"])
+        if response.get("protocol") != wire.PROTOCOL:
             raise errors.VersionMismatch(
-                f"{program()} speaks version {answer.get('protocol')} of the protocol and this package version "
+                f"{find_binary()} speaks version {response.get('protocol')} of the protocol and this package version "
                 f"{wire.PROTOCOL}: install both from the same build"
             )
-        return answer
+        return response
 
     def close(self) -> None:
         """Disconnects, and shuts down the cluster if the companion started it."""

@@ -49,7 +49,8 @@ def join(
     insecure: bool,
     timeout: float | None,
 ) -> Companion:
-    """Starts a companion that joins a cluster by address, ticket or scheduler file."""
+    """Starts a companion (the `starling client` subprocess) that joins a cluster by address, ticket or scheduler
+    file."""
     ticket = address if addresses.is_ticket(address) else None
     if ticket and (secret_file or insecure):
         raise ValueError("a ticket replaces the secret: leave out secret_file and insecure")

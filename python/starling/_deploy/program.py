@@ -31,7 +31,7 @@ is_importing_script = False
 
 
 class Program(NamedTuple):
-    """The program that has started a local cluster."""
+    """The user's Python program that started a local cluster."""
 
     path: list[str]
     argv: list[str]
@@ -45,8 +45,8 @@ class Program(NamedTuple):
     @classmethod
     def of_this_process(cls, python_path: str = "") -> Program:
         """Describes this program, with the entries of `python_path` prepended to its `sys.path`."""
-        own = [entry for entry in sys.path if isinstance(entry, (str, os.PathLike))]
-        path = [os.path.abspath(entry) for entry in (*filter(None, python_path.split(os.pathsep)), *own)]
+        entries = [entry for entry in sys.path if isinstance(entry, (str, os.PathLike))]
+        path = [os.path.abspath(entry) for entry in (*filter(None, python_path.split(os.pathsep)), *entries)]
         main = sys.modules.get("__main__")
         script, module = getattr(main, "__file__", None), getattr(getattr(main, "__spec__", None), "name", None)
         # The `__main__.py` of a package is a command, and not a library for tasks.

@@ -1,5 +1,7 @@
-"""The scaling loop: polls the companion's autoscaler, which makes all decisions, and starts and stops the cluster's
-jobs accordingly."""
+"""The scaling loop: polls the autoscaler, and starts and stops the cluster's jobs as it decides.
+
+The autoscaler runs in the companion, the `starling client` subprocess.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +90,7 @@ class Scaler:
             "cooldown_ms": round(policy.cooldown * 1000),
             "ended": self._take_ended(),
         }
-        plan = self._cluster._companion.session.ask("scale", request=request)
+        plan = self._cluster._companion.session.rpc("scale", request=request)
         self.size = plan["size"]
         with self._jobs_lock:
             self._stop(plan["stop"])

@@ -12,7 +12,7 @@ _TEMPLATE: Final = "{scheme}://{host}:{port}/status"
 
 def link(session: Session) -> str | None:
     """The link, formatted by Dask's `distributed.dashboard.link` setting; `None` without a dashboard."""
-    found = None if session.is_over else session.ask("dashboard")
+    found = None if session.is_over else session.rpc("dashboard")
     if found is None:
         return None
     host, _, port = found["addr"].rpartition(":")

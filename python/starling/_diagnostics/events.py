@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from starling import errors
-from starling._core.session import Question, Session
+from starling._core.session import RpcRequest, Session
 from starling._protocol import event_format
 
 Event: TypeAlias = tuple[float, Any]
@@ -32,14 +32,14 @@ _logger: Final = logging.getLogger("starling.client")
 
 def topics(session: Session) -> list[str]:
     """The names of the users' topics."""
-    return [name for name in session.ask("topic", request="names") if name != _KEYS_TOPIC]
+    return [name for name in session.rpc("topic", request="names") if name != _KEYS_TOPIC]
 
 
 def read(session: Session, topic: str) -> tuple[Event, ...]:
     """The last events of a topic, oldest first."""
     events: list[Event] = []
     after, last = 0, _last_event_number(session, topic)
-    while after < last and (page := _page_request(session, topic, after, waits=False).answer()):
+    while after < last and (page := _page_request(session, topic, after, waits=False).send_and_wait()):
         events += _events_in(page)
         after = page[-1][0]
     return tuple(events[-_EVENTS_MAX:])
@@ -59,7 +59,7 @@ class EventReader:
             after, last = self._after.get(topic, 0), _last_event_number(session, topic)
             # A new scheduler restarts its count.
             after = after if after <= last else 0
-            while after < last and (page := _page_request(session, topic, after, waits=False).answer()):
+            while after < last and (page := _page_request(session, topic, after, waits=False).send_and_wait()):
                 found += [(topic, message) for _, message in _events_in(page)]
                 after = page[-1][0]
             self._after[topic] = after
@@ -67,11 +67,11 @@ class EventReader:
 
 
 def _last_event_number(session: Session, topic: str) -> int:
-    return int(session.ask("topic", request={"last": {"topic": topic}}))
+    return int(session.rpc("topic", request={"last": {"topic": topic}}))
 
 
-def _page_request(session: Session, topic: str, after: int, waits: bool) -> Question:
-    return Question(session, "topic", {"request": {"read": {"topic": topic, "after": after, "waits": waits}}})
+def _page_request(session: Session, topic: str, after: int, waits: bool) -> RpcRequest:
+    return RpcRequest(session, "topic", {"request": {"read": {"topic": topic, "after": after, "waits": waits}}})
 
 
 def _events_in(page: list[Any]) -> list[Event]:
@@ -84,7 +84,7 @@ class _Subscription:
     handler: Handler
     after: int
     """The number of the last event that was handled."""
-    question: Question = dataclasses.field(init=False)
+    request: RpcRequest = dataclasses.field(init=False)
 
 
 class Subscriptions:
@@ -94,7 +94,7 @@ class Subscriptions:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._by_topic: dict[str, _Subscription] = {}
-        self._answered: queue.SimpleQueue[_Subscription | None] = queue.SimpleQueue()
+        self._responses: queue.SimpleQueue[_Subscription | None] = queue.SimpleQueue()
         self._lock = threading.Lock()
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._serve, name="starling-events", daemon=True)
@@ -121,7 +121,7 @@ class Subscriptions:
             if topic in self._by_topic:
                 self._by_topic[topic].handler = handler
                 return
-            self._ask(new)
+            self._start_long_poll(new)
             self._by_topic[topic] = new
             if self._thread.ident is None:
                 self._thread.start()
@@ -130,25 +130,25 @@ class Subscriptions:
         """Ends a subscription. False if there is none."""
         with self._lock:
             if subscription := self._by_topic.pop(topic, None):
-                subscription.question.withdraw()
+                subscription.request.cancel()
         return subscription is not None
 
     def close(self) -> None:
         """Handles the events that were logged before now, and ends all subscriptions."""
         self._closed.set()
-        self._answered.put(None)
+        self._responses.put(None)
         if self._thread.is_alive() and self._thread is not threading.current_thread():
             self._thread.join(_CLOSE_SECONDS)
 
-    def _ask(self, subscription: _Subscription) -> None:
-        subscription.question = _page_request(self._session, subscription.topic, subscription.after, waits=True)
-        subscription.question.on_arrival = functools.partial(self._answered.put, subscription)
-        subscription.question.ask()
+    def _start_long_poll(self, subscription: _Subscription) -> None:
+        subscription.request = _page_request(self._session, subscription.topic, subscription.after, waits=True)
+        subscription.request.on_arrival = functools.partial(self._responses.put, subscription)
+        subscription.request.send()
 
     def _serve(self) -> None:
         # A lost cluster is reported by the program's own calls.
         with contextlib.suppress(errors.StarlingError):
-            while subscription := self._answered.get():
+            while subscription := self._responses.get():
                 self._handle_response(subscription)
             for subscription in list(self._by_topic.values()):
                 self._drain(subscription)
@@ -156,20 +156,20 @@ class Subscriptions:
     def _handle_response(self, subscription: _Subscription) -> None:
         try:
             if self._by_topic.get(subscription.topic) is subscription:
-                _handle(subscription, subscription.question.result() or [])
+                _handle(subscription, subscription.request.result() or [])
         except errors.StarlingError:
             if not self._session.is_over:
                 self._closed.wait(_RETRY_SECONDS)
         with self._lock:
             if self._by_topic.get(subscription.topic) is subscription:
-                self._ask(subscription)
+                self._start_long_poll(subscription)
 
     def _drain(self, subscription: _Subscription) -> None:
         session, topic = self._session, subscription.topic
         self.remove(topic)
         last = _last_event_number(session, topic)
         while subscription.after < last and (
-            page := _page_request(session, topic, subscription.after, waits=False).answer()
+            page := _page_request(session, topic, subscription.after, waits=False).send_and_wait()
         ):
             _handle(subscription, page)
 

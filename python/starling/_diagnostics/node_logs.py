@@ -16,14 +16,16 @@ Log: TypeAlias = tuple[tuple[str, str], ...]
 def of_workers(session: Session, workers: Iterable[str] | None, count: int | None = None) -> dict[str, Log]:
     """The last lines of these workers, or of all, by their addresses."""
     names = [workers] if isinstance(workers, str) else None if workers is None else list(workers)
-    asked = [] if names == [] else addresses.select(session.ask("workers"), names)
-    logs = session.ask("worker_logs", workers=[worker["id"] for worker in asked])
-    return {worker["address"]: _newest(log, count) for worker, log in zip(asked, logs, strict=True) if log is not None}
+    selected = [] if names == [] else addresses.select(session.rpc("workers"), names)
+    logs = session.rpc("worker_logs", workers=[worker["id"] for worker in selected])
+    return {
+        worker["address"]: _newest(log, count) for worker, log in zip(selected, logs, strict=True) if log is not None
+    }
 
 
 def of_scheduler(session: Session, count: int | None = None) -> Log:
     """The last lines of the scheduler's node."""
-    return _newest(session.ask("scheduler_log") or [], count)
+    return _newest(session.rpc("scheduler_log") or [], count)
 
 
 def _newest(lines: list[dict[str, Any]], count: int | None) -> Log:

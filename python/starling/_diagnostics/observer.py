@@ -52,4 +52,4 @@ class Observer:
             return Changes(sorted(self._workers - before), sorted(before - self._workers), tasks, events)
 
     def _addresses(self) -> set[str]:
-        return {worker["address"] for worker in self._session.ask("workers")}
+        return {worker["address"] for worker in self._session.rpc("workers")}

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling import errors
-from starling._core.session import PENDING, Question, Session
+from starling._core.session import PENDING, RpcRequest, Session
 from starling._core.task_context import functions_by_thread
 from starling._protocol import error_format, event_format, task_keys
 
@@ -44,15 +44,15 @@ _SHARED_WAITS: Final = {
 }
 
 
-class WorkersWait(Question):
+class WorkersWait(RpcRequest):
     """A user's wait for workers that has no timeout."""
 
     __slots__ = ()
 
 
-def workers_question(session: Session, count: int, timeout: object) -> Question:
+def workers_request(session: Session, count: int, timeout: object) -> RpcRequest:
     """The request that completes once `count` workers have joined."""
-    return (WorkersWait if timeout is None else Question)(session, "wait_for_workers", {"count": count})
+    return (WorkersWait if timeout is None else RpcRequest)(session, "wait_for_workers", {"count": count})
 
 
 def watch(session: Session, cluster: Cluster | None = None) -> None:
@@ -68,7 +68,7 @@ def watch_for_tasks(session: Session) -> None:
         event = event_format.encode(
             {"message": f"in a task: {event_format.shorten(message)}", "categories": categories}
         )
-        _ask(session, "topic", request={"log": {"topic": "warn", "message": event}})
+        _rpc(session, "topic", request={"log": {"topic": "warn", "message": event}})
 
     _Watcher(session, None, send).start()
 
@@ -81,9 +81,9 @@ def _warn(message: str) -> None:
         print(f"StallWarning: {message}", file=sys.stderr)
 
 
-def _ask(session: Session, question: str, **details: Any) -> Any:
+def _rpc(session: Session, method: str, **details: Any) -> Any:
     # `flags=None`, because no task is blocked on this request.
-    return Question(session, question, details).answer(flags=None)
+    return RpcRequest(session, method, details).send_and_wait(flags=None)
 
 
 class _Stall(NamedTuple):
@@ -116,7 +116,7 @@ class _Watcher:
             cpu_start = time.thread_time()
             # A leader election may be in progress. If the cluster is lost, the waits fail by themselves.
             with contextlib.suppress(errors.StarlingError):
-                self._report([*self._stalled_tasks(), *self._stalled_questions()])
+                self._report([*self._stalled_tasks(), *self._stalled_requests()])
             pause = max(_POLL_SECONDS, _IDLE_FACTOR * (time.thread_time() - cpu_start))
 
     def _report(self, stalls: list[_Stall]) -> None:
@@ -130,23 +130,23 @@ class _Watcher:
     def _stalled_tasks(self) -> Iterator[_Stall]:
         if not (keys := self._sample_pending()):
             return
-        if not _ask(self._session, "workers"):
+        if not _rpc(self._session, "workers"):
             if self._cluster is None or self._cluster._scaler.policy.maximum == 0:
                 reason = f"the cluster has no worker: {self._advice()}"
                 yield _Stall(reason, f"{next(iter(keys.values()))} waits, since {reason}", self._workers_delay())
             return
-        stalls = _ask(self._session, "stalls", tasks=list(keys))
+        stalls = _rpc(self._session, "stalls", tasks=list(keys))
         self._suspects = list({stall["reason"]: stall["number"] for stall in stalls}.values())[:_SAMPLE_SIZE]
         for stall in stalls:
             subject = f"the task {stall['name']}" if stall["name"] else "a task"
             key, reason = keys[stall["number"]], stall["reason"]
             if stall["suspended"]:
-                others, delay = self._describe_suspended(stall["suspended"])
-                message = f"{key} may be in a deadlock, since {others}, and {subject} cannot start: {reason}"
+                task_states, delay = self._describe_suspended(stall["suspended"])
+                message = f"{key} may be in a deadlock, since {task_states}, and {subject} cannot start: {reason}"
             else:
-                others, delay = "", _CERTAIN_SECONDS
+                task_states, delay = "", _CERTAIN_SECONDS
                 message = f"{key} cannot finish, since {subject} cannot start: {reason}"
-            yield _Stall(others + reason, message.translate(error_format.CONTROL_ESCAPES), delay)
+            yield _Stall(task_states + reason, message.translate(error_format.CONTROL_ESCAPES), delay)
 
     def _describe_suspended(self, count: int) -> tuple[str, float]:
         """Describes the tasks that have yielded their slots, and returns the delay before that merits a warning.
@@ -168,20 +168,22 @@ class _Watcher:
         chosen = [*self._suspects, *old[:1], *old[-1:], *self._random.sample(old, min(len(old), _SAMPLE_SIZE))]
         return {number: pending[number] for number in chosen if number in pending}
 
-    def _stalled_questions(self) -> Iterator[_Stall]:
-        questions = list(self._session._asked.values())
-        for count in {question._details["count"] for question in questions if isinstance(question, WorkersWait)}:
+    def _stalled_requests(self) -> Iterator[_Stall]:
+        requests = list(self._session._pending_requests.values())
+        for count in {request._details["count"] for request in requests if isinstance(request, WorkersWait)}:
             if self._cluster is None or self._cluster._planned_workers() < count:
-                message = f"wait_for_workers({count}) has only {len(_ask(self._session, 'workers'))}: {self._advice()}"
+                message = f"wait_for_workers({count}) has only {len(_rpc(self._session, 'workers'))}: {self._advice()}"
                 yield _Stall(message, message, self._workers_delay())
-        states = set(filter(None, map(_awaited_state, questions)))
-        if states and (idle := _ask(self._session, "is_idle")):
-            others, delay = "no task is running", _LIKELY_SECONDS
+        states = set(filter(None, map(_awaited_state, requests)))
+        if states and (idle := _rpc(self._session, "is_idle")):
+            task_states, delay = "no task is running", _LIKELY_SECONDS
             outlook = "only another client, thread or actor can end this wait"
             if idle["suspended"]:
-                (others, delay), outlook = self._describe_suspended(idle["suspended"]), "this may be a deadlock"
+                (task_states, delay), outlook = self._describe_suspended(idle["suspended"]), "this may be a deadlock"
             for state in states:
-                yield _Stall(others + state, f"{state}, and {others}: {outlook}; give a timeout to limit it", delay)
+                yield _Stall(
+                    task_states + state, f"{state}, and {task_states}: {outlook}; give a timeout to limit it", delay
+                )
 
     def _advice(self) -> str:
         if self._cluster is None:
@@ -192,13 +194,13 @@ class _Watcher:
         return _LIKELY_SECONDS if self._cluster is None else _CERTAIN_SECONDS
 
 
-def _awaited_state(question: Question) -> str | None:
+def _awaited_state(request: RpcRequest) -> str | None:
     """Describes what blocks a request that waits for other clients or tasks without a timeout."""
-    details = question._details
-    if question._name == "acquire" and details["wait"] is None:
+    details = request._details
+    if request._name == "acquire" and details["wait"] is None:
         return f"the {'lock' if details['leases'] is None else 'semaphore'} {details['name']!r} is taken"
-    if question._name == "shared":
-        ((kind, request),) = details["request"].items()
-        if kind in _SHARED_WAITS and request["wait_ms"] is None:
-            return _SHARED_WAITS[kind].format(request["name"])
+    if request._name == "shared":
+        ((kind, arguments),) = details["request"].items()
+        if kind in _SHARED_WAITS and arguments["wait_ms"] is None:
+            return _SHARED_WAITS[kind].format(arguments["name"])
     return None

@@ -23,7 +23,7 @@ class TaskStreamReader:
         self._session = session
         if session.keys.recent.maxlen != _RECORDS_MAX:
             session.keys.recent = deque(session.keys.recent, _RECORDS_MAX)
-        page = session.ask("task_stream", since=None)
+        page = session.rpc("task_stream", since=None)
         self._term, self._next = page["term"], 0 if with_history else page["end"]
 
     def read(self) -> list[dict[str, Any]]:
@@ -31,7 +31,7 @@ class TaskStreamReader:
         records: list[dict[str, Any]] = []
         end = None
         while end is None or self._next < end:
-            page = self._session.ask("task_stream", since=self._next)
+            page = self._session.rpc("task_stream", since=self._next)
             if page["term"] != self._term:
                 # Another scheduler has taken over, and restarts its count.
                 self._term, self._next, end = page["term"], 0, None
@@ -42,7 +42,7 @@ class TaskStreamReader:
         if not records:
             return []
         keys = dict(self._session.keys.recent.copy())
-        addresses = {worker["id"]: worker["address"] for worker in self._session.ask("workers")}
+        addresses = {worker["id"]: worker["address"] for worker in self._session.rpc("workers")}
         return [
             {
                 "key": keys.get(record["number"], f"{record['label']}-{record['task']}"),

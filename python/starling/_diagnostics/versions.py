@@ -15,7 +15,7 @@ from typing import Any, Final
 from starling import errors
 from starling._core import plain_results
 from starling._core.callbacks import call_when_done
-from starling._core.session import PENDING, Question, Session, Task
+from starling._core.session import PENDING, RpcRequest, Session, Task
 from starling._core.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format, task_keys
 
@@ -24,7 +24,7 @@ _PYTHON: Final = ".".join(platform.python_version_tuple()[:2])
 _PAUSE_SECONDS: Final = 1.0
 """The shortest time between two polls of the workers, of which many may join at once."""
 _POLL_INTERVAL_SECONDS: Final = 60.0
-"""The time after which a worker is noticed that has taken the place of another."""
+"""The polling interval, which catches a worker that replaced another without changing the count."""
 _FIRST_COMPARISON_SECONDS: Final = 3.0
 """The longest time for which an error is delayed, so that a warning can explain it."""
 
@@ -54,28 +54,28 @@ def of_worker(task: Task) -> Versions:
     return versions
 
 
-def differences(own: Versions, its: Versions) -> str:
-    """The client's packages that a worker lacks or has in another version, in words; empty if there are none. Python
-    itself decides which workers get tasks."""
+def differences(client_versions: Versions, worker_versions: Versions) -> str:
+    """Describes the client's packages that a worker lacks or has in another version. Empty if there are none. The
+    Python version is ignored, since it determines which workers get tasks at all."""
     return ", ".join(
-        f"{name} is {version} here and {its.get(name) or 'missing'} there"
-        for name, version in own.items()
-        if name != "python" and version is not None and its.get(name) != version
+        f"{name} is {version} here and {worker_versions.get(name) or 'missing'} there"
+        for name, version in client_versions.items()
+        if name != "python" and version is not None and worker_versions.get(name) != version
     )
 
 
-def told(worker: str, difference: str) -> str:
+def mismatch_message(worker: str, difference: str) -> str:
     """The message about a worker's :func:`differences`."""
     return f"the worker {worker} has other packages than this client ({difference}): install the same versions for both"
 
 
-def runs_here(worker: Mapping[str, Any]) -> bool:
-    """True if a worker of `scheduler_info` can run this process's tasks."""
+def has_same_python(worker: Mapping[str, Any]) -> bool:
+    """True if a worker of `scheduler_info` has this process's Python version, and so can run its tasks."""
     return bool(worker["python"] == _PYTHON)
 
 
-def other_python(worker: Mapping[str, Any]) -> str:
-    """The message about a worker that cannot."""
+def python_mismatch_message(worker: Mapping[str, Any]) -> str:
+    """The message for a worker with a different Python version, or none."""
     if worker["python"] is None:
         return f"the worker {worker['name']} runs no Python: start it with `--python PATH`, and check its log"
     return (
@@ -85,10 +85,10 @@ def other_python(worker: Mapping[str, Any]) -> str:
 
 
 def watch(session: Session) -> None:
-    """Compares each worker with this process, also those that join later, until the session ends. Warns once of each
-    difference."""
-    # A task is dropped once it has ended: its result would keep the cluster from scaling down to no worker.
-    asked: dict[str, Task | None] = {}
+    """Compares the packages of all current and future workers with this process's, until the session closes. Warns once
+    per difference."""
+    # Completed tasks are dropped, since their results would keep the cluster from scaling down to zero.
+    version_tasks: dict[str, Task | None] = {}
     warned: set[str] = set()
     has_compared = _first_comparisons[session] = threading.Event()
 
@@ -104,29 +104,33 @@ def watch(session: Session) -> None:
             # The worker may have left. If it is faulty, the user's own tasks will show that.
             pass
         else:
-            warn(difference, told(worker, difference))
+            warn(difference, mismatch_message(worker, difference))
         finally:
             has_compared.set()
 
     while not session.is_over:
         with contextlib.suppress(errors.StarlingError):
-            workers = session.ask("workers")
-            names = {worker["address"]: worker["name"] for worker in workers if runs_here(worker)}
+            workers = session.rpc("workers")
+            names = {worker["address"]: worker["name"] for worker in workers if has_same_python(worker)}
             for worker in workers:
-                if worker["python"] is not None and not runs_here(worker):
-                    warn(worker["python"], other_python(worker))
-            session.cancel([task for address, task in asked.items() if task and address not in names])
-            asked = {at: task if task and task.status == PENDING else None for at, task in asked.items() if at in names}
-            for address in names.keys() - asked.keys():
+                if worker["python"] is not None and not has_same_python(worker):
+                    warn(worker["python"], python_mismatch_message(worker))
+            session.cancel([task for address, task in version_tasks.items() if task and address not in names])
+            version_tasks = {
+                known_address: task if task and task.status == PENDING else None
+                for known_address, task in version_tasks.items()
+                if known_address in names
+            }
+            for address in names.keys() - version_tasks.keys():
                 call = call_format.pickle_call(call_format.pickle_function(here), (), {})
                 options = _options([address], None, None, _PRIORITY_MAX, False, task_keys.HIDDEN)
-                task = asked[address] = session.submit(task_keys.HIDDEN, call, options, is_listed=False)
+                task = version_tasks[address] = session.submit(task_keys.HIDDEN, call, options, is_listed=False)
                 call_when_done(task, functools.partial(compare, names[address], task))
                 del task
-            if (not workers or names) and not any(asked.values()):
+            if (not workers or names) and not any(version_tasks.values()):
                 _wait_for_more(session, len(workers))
             elif not names and session.has_submitted:
-                warn("none", f"tasks wait, since no worker can run them: {other_python(workers[0])}")
+                warn("none", f"tasks wait, since no worker can run them: {python_mismatch_message(workers[0])}")
         time.sleep(_PAUSE_SECONDS)
 
 
@@ -138,8 +142,8 @@ def wait_for_first_comparison(session: Session) -> None:
 
 
 def _wait_for_more(session: Session, count: int) -> None:
-    another = Question(session, "wait_for_workers", {"count": count + 1})
+    request = RpcRequest(session, "wait_for_workers", {"count": count + 1})
     try:
-        another.answer(_POLL_INTERVAL_SECONDS)
+        request.send_and_wait(_POLL_INTERVAL_SECONDS)
     except TimeoutError:
-        another.withdraw()
+        request.cancel()

@@ -39,7 +39,7 @@ REFUSED: Final = {
 }
 """By dotted name. A `*` stands for all names of a module that `names.py` does not have."""
 
-REFUSED_METHODS: Final = {
+UNSUPPORTED_CLIENT_ATTRIBUTES: Final = {
     "amm": "use `replicate` and `rebalance`",
     "benchmark_hardware": "use `starling doctor` to check a cluster",
     "call_stack": _PROFILE,
@@ -52,13 +52,13 @@ REFUSED_METHODS: Final = {
     "start": "a client connects when it is made or awaited",
     "story": _RECORD,
 }
-"""Attributes of Dask's client."""
+"""Unsupported attributes of Dask's `Client`, with advice."""
 
-REFUSED_OF_WORKER: Final = {
+UNSUPPORTED_WORKER_ATTRIBUTES: Final = {
     "data": "the node holds the results: pass futures as arguments, or keep state in an actor",
     "get_current_task": "pass the key as an argument",
 }
-"""Attributes of Dask's worker."""
+"""Unsupported attributes of Dask's `Worker`, with advice."""
 
 
 def no_attribute(owner: str, name: str, refused: Mapping[str, str]) -> AttributeError:

@@ -1,4 +1,4 @@
-"""Runs parts of dask.dataframe's expressions on the SQL engine. `docs/internals/native-frames.md` has the design.
+"""Translates dask.dataframe expressions to SQL, and runs them on the SQL engine. See `docs/internals/native-frames.md`.
 
-Workers import `convert` alone, so this file imports nothing.
+Workers import only `convert`, so this file imports nothing.
 """

@@ -12,7 +12,7 @@ import pandas as pd
 from starling._frames import sql
 from starling._frames.column import Column, cast_to, dtype_in_pandas
 from starling._frames.decline import Decline, require
-from starling._frames.dtypes import Kind, holds_missing, is_numpy
+from starling._frames.dtypes import Kind, can_hold_missing, is_numpy
 from starling._frames.operators import boolean
 
 _SPACES: Final = "".join(filter(str.isspace, map(chr, range(0x3001))))
@@ -30,7 +30,7 @@ _DATE_PARTS: Final = {
 def date_part(name: str, column: Column) -> Column:
     is_naive = column.kind is Kind.DATE or (column.kind is Kind.TIMESTAMP and is_numpy(column.dtype))
     require(name in _DATE_PARTS and is_naive, f"dt.{name} of {column.dtype}")
-    # With NaT the parts are floats, so their dtype depends on the rows.
+    # With NaT the result is float, so its dtype would depend on the data.
     require(not column.may_be_null, f"dt.{name} of times that may be missing")
     dtype = dtype_in_pandas(lambda series: getattr(series.dt, name), column)
     part = f"date_part('{_DATE_PARTS[name]}', {column.sql})"
@@ -42,21 +42,23 @@ def string_method(name: str, args: Sequence[Any], kwargs: Mapping[str, Any], col
     require(column.kind is Kind.STRING, f"str.{name} of {column.dtype}")
     require(name in (*_TRIMS, *_SEARCHES, "match", "len", "slice", "__getitem__"), f"str.{name}")
     dtype = dtype_in_pandas(lambda series: getattr(series.str, name)(*args, **kwargs), column)
-    given = inspect.signature(getattr(pd.Series.str, name)).bind(None, *args, **kwargs).arguments
+    arguments = inspect.signature(getattr(pd.Series.str, name)).bind(None, *args, **kwargs).arguments
     if name in _TRIMS:
-        characters = given.get("to_strip")
+        characters = arguments.get("to_strip")
         text = f"{_TRIMS[name]}({column.sql}, {sql.string(_SPACES if characters is None else characters)})"
     elif name == "len":
-        require(holds_missing(dtype) or not column.may_be_null, "str.len of strings that may be missing")
+        require(can_hold_missing(dtype) or not column.may_be_null, "str.len of strings that may be missing")
         text = cast_to(f"character_length({column.sql})", dtype)
     elif name in ("slice", "__getitem__"):
-        text = _slice(column, given.get("key", slice(given.get("start"), given.get("stop"), given.get("step"))))
+        text = _slice(
+            column, arguments.get("key", slice(arguments.get("start"), arguments.get("stop"), arguments.get("step")))
+        )
     else:
-        condition = _search(name, column, given)
-        if "na" not in given:
+        condition = _search(name, column, arguments)
+        if "na" not in arguments:
             return boolean(condition, column.may_be_null, dtype)
-        require(type(given["na"]) is bool, f"str.{name} with this na")
-        return Column(f"({condition} IS {'NOT FALSE' if given['na'] else 'TRUE'})", dtype, may_be_null=False)
+        require(type(arguments["na"]) is bool, f"str.{name} with this na")
+        return Column(f"({condition} IS {'NOT FALSE' if arguments['na'] else 'TRUE'})", dtype, may_be_null=False)
     return Column(text, dtype, column.may_be_null)
 
 
@@ -69,12 +71,12 @@ def _slice(column: Column, key: Any) -> str:
     return f"substr({column.sql}, {start + 1}{length})"
 
 
-def _search(name: str, column: Column, given: Mapping[str, Any]) -> str:
-    pattern = given["pat"]
-    is_supported = type(pattern) is str and given.get("case", True) is True and not given.get("flags")
+def _search(name: str, column: Column, arguments: Mapping[str, Any]) -> str:
+    pattern = arguments["pat"]
+    is_supported = type(pattern) is str and arguments.get("case", True) is True and not arguments.get("flags")
     require(is_supported, f"str.{name} with these arguments")
-    if name != "match" and (name != "contains" or not given.get("regex", True) or pattern.isalnum()):
-        # The engine makes `starts_with` a LIKE, for which a backslash is special.
+    if name != "match" and (name != "contains" or not arguments.get("regex", True) or pattern.isalnum()):
+        # The engine rewrites `starts_with` to LIKE, where a backslash is an escape.
         require("\\" not in pattern, f"str.{name} with a backslash")
         return f"{_SEARCHES[name]}({column.sql}, {sql.string(pattern)})"
     choices = pattern.split("|") if name == "contains" else [pattern]

@@ -13,11 +13,11 @@ import numpy as np
 import pandas as pd
 
 from starling._frames import sql
-from starling._frames.decline import Decline, Hole, require
-from starling._frames.dtypes import BOOL, FLOAT64, INT64, Dtype, Kind, arrow_type, holds_missing, kind_of, same_dtype
+from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.dtypes import BOOL, FLOAT64, INT64, Dtype, Kind, arrow_type, can_hold_missing, kind_of, same_dtype
 
 _SQL_LENGTH_MAX: Final = 200_000
-"""An expression repeats those that it uses, so a loop such as `x = x * x` doubles the text each time."""
+"""Subexpressions are inlined, so a loop such as `x = x * x` doubles the SQL text in each iteration."""
 _UNITS: Final = {"s": "Second", "ms": "Millisecond", "us": "Microsecond", "ns": "Nanosecond"}
 _SQL_TYPES: Final = {
     "bool": "BOOLEAN",
@@ -32,7 +32,7 @@ _SQL_TYPES: Final = {
 
 @dataclass(frozen=True, eq=False)
 class Column:
-    """A missing value is NULL, or in floats also NaN."""
+    """An SQL expression and its pandas dtype. A missing value is NULL, or for floats also NaN."""
 
     sql: str
     dtype: Dtype
@@ -40,7 +40,7 @@ class Column:
     may_be_nan: bool = False
     predicate: str | None = None
     """A simpler form of a boolean for `WHERE`, where NULL counts as false."""
-    null_marker: str | None = None
+    null_indicator: str | None = None
     """A cheaper expression that is NULL exactly where this one is missing."""
     is_scalar: bool = False
     constant: Any = None
@@ -60,7 +60,7 @@ class Column:
     @property
     def has_fixed_dtype(self) -> bool:
         """False if the dtype depends on the data: the minimum of integers is a float if there are no rows."""
-        return not self.may_be_null or holds_missing(self.dtype)
+        return not self.may_be_null or can_hold_missing(self.dtype)
 
     @property
     def without_nan(self) -> str:
@@ -68,37 +68,37 @@ class Column:
         return f"nan_to_null({self.sql})" if self.may_be_nan else self.sql
 
     @property
-    def marker(self) -> str:
-        return self.null_marker or self.without_nan
+    def null_test_sql(self) -> str:
+        return self.null_indicator or self.without_nan
 
     @property
     def condition(self) -> str:
         return self.predicate or self.sql
 
 
-Value: TypeAlias = "Column | Hole"
+Value: TypeAlias = "Column | UnsupportedColumn"
 
 
 def require_column(value: Value) -> Column:
-    """Raises `Decline` for a hole."""
-    if isinstance(value, Hole):
+    """Returns the column, or raises `Decline` if it is unsupported."""
+    if isinstance(value, UnsupportedColumn):
         raise Decline(value)
     return value
 
 
-def column_or_hole(function: Callable[..., Value], *values: Value) -> Value:
-    """The function's result, or a hole if it declines or an operand is a hole."""
+def try_translate(function: Callable[..., Value], *values: Value) -> Value:
+    """Applies a translation function. Returns an `UnsupportedColumn` if it declines, or an operand is unsupported."""
     try:
         return function(*map(require_column, values))
     except Decline as decline:
-        return decline.hole
+        return decline.unsupported
 
 
 def table_column(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
-    """A column of a table."""
+    """A reference to a table's column, which is unsupported if the engine cannot hold its dtype."""
     if kind_of(dtype) is None:
-        return Hole(f"the dtype {dtype}", is_final=True)
-    return Column(name, dtype, may_be_null and holds_missing(dtype), kind_of(dtype) is Kind.FLOAT)
+        return UnsupportedColumn(f"the dtype {dtype}", has_no_fallback=True)
+    return Column(name, dtype, may_be_null and can_hold_missing(dtype), kind_of(dtype) is Kind.FLOAT)
 
 
 def cast(column: Column, dtype: Dtype) -> Column:

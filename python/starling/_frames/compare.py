@@ -1,4 +1,4 @@
-"""Compares a result of the engine with that of Python's tasks, for the setting `compare`."""
+"""Compares the SQL engine's result with the result of Python tasks, for `starling.native: compare`."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def tolerance_for(roots: list[Expr]) -> float:
     """Dask's mean of `float32` is a double, but no more precise than its input."""
     metas = (expr._meta for expr in walk(roots) if ndim_of(expr) and hasattr(expr._meta, "index"))
     return _TOLERANCES[
-        "float32" if any(str(it) == "float32" for meta in metas for it in dtypes_of(meta)) else "float64"
+        "float32" if any(str(item) == "float32" for meta in metas for item in dtypes_of(meta)) else "float64"
     ]
 
 
 def difference(native: Any, expected: Any, tolerance: float) -> str | None:
-    """None if values, dtypes, names, labels and order agree."""
+    """Describes the first difference in values, dtypes, names, labels or order. None if there is none."""
     if not isinstance(expected, (pd.DataFrame, pd.Series, pd.Index)):
         return difference(pd.Series([native]), pd.Series([expected]), tolerance)
     if type(native) is not type(expected):
@@ -32,7 +32,7 @@ def difference(native: Any, expected: Any, tolerance: float) -> str | None:
     left, right = _with_labels(native), _with_labels(expected)
     try:
         pd.testing.assert_frame_equal(left, right, check_exact=False, rtol=tolerance, atol=tolerance)
-        exact = [at for at, dtype in enumerate(right.dtypes) if str(dtype) not in _TOLERANCES]
+        exact = [i for i, dtype in enumerate(right.dtypes) if str(dtype) not in _TOLERANCES]
         pd.testing.assert_frame_equal(left.iloc[:, exact], right.iloc[:, exact], check_exact=True)
     except AssertionError as error:
         return str(error)
@@ -40,10 +40,10 @@ def difference(native: Any, expected: Any, tolerance: float) -> str | None:
 
 
 def difference_of_partitions(native: Sequence[Any], expected: Sequence[Any], tolerance: float) -> str | None:
-    """None if the partitions have the same sizes, and together the same rows."""
+    """Like :func:`difference` for the concatenated partitions, whose sizes must also match."""
     if not isinstance(expected[0], (pd.DataFrame, pd.Series)):
         return next(filter(None, map(partial(difference, tolerance=tolerance), native, expected)), None)
-    sizes = [list(map(len, each)) for each in (native, expected)]
+    sizes = [list(map(len, item)) for item in (native, expected)]
     if sizes[0] != sizes[1]:
         return f"partitions of {sizes[0]} rows instead of {sizes[1]}"
     return difference(pd.concat(native), pd.concat(expected), tolerance)

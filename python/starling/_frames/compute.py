@@ -37,44 +37,44 @@ if TYPE_CHECKING:
 
 logger: Final = logging.getLogger("starling.native")
 outcomes: Final[Counter[str]] = Counter()
-"""The numbers of computations that were `native` at least in part, were `declined`, or `failed` and fell back."""
+"""Counts computations by outcome: `native` (at least in part), `declined`, or `failed` (and fell back to tasks)."""
 
 _NEUTRAL_OPTIONS: Final = {"sync", "asynchronous", "optimize_graph", "traverse", "scheduler", "fuse"}
 
 
 def compute(
-    client: Client, roots: list[Expr], options: Mapping[str, Any], by_tasks: Callable[[list[Expr]], list[Any]]
+    client: Client, roots: list[Expr], options: Mapping[str, Any], compute_with_tasks: Callable[[list[Expr]], list[Any]]
 ) -> list[Any]:
-    """The values of the roots. `by_tasks` computes expressions as Dask does."""
+    """Computes the root expressions. `compute_with_tasks` is the fallback, which runs them as ordinary Dask tasks."""
     settings = read_settings()
-    written = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
-    if settings.mode is Mode.COMPARE and written:
-        rewrite(client, list(map(new_collection, written)), options, is_persisted=True)
-    rest = _run(client, _for_result(roots, settings), settings, options)
-    if rest is None:
-        return by_tasks(roots)
-    missing = list(filter(is_expr, rest))
-    computed = iter(by_tasks(missing) if missing else ())
-    results = [next(computed) if is_expr(each) else each for each in rest]
-    if settings.mode is Mode.COMPARE and not written:
-        _compare(difference, results, by_tasks(roots), roots)
+    written_frames = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
+    if settings.mode is Mode.COMPARE and written_frames:
+        rewrite(client, list(map(new_collection, written_frames)), options, is_persisted=True)
+    remainder = _run(client, _result_request(roots, settings), settings, options)
+    if remainder is None:
+        return compute_with_tasks(roots)
+    pending = list(filter(is_expr, remainder))
+    computed = iter(compute_with_tasks(pending) if pending else ())
+    results = [next(computed) if is_expr(item) else item for item in remainder]
+    if settings.mode is Mode.COMPARE and not written_frames:
+        _compare(difference, results, compute_with_tasks(roots), roots)
     return results
 
 
 def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], is_persisted: bool) -> list[Any]:
     """Runs the native fragments, and returns equivalent collections for a caller that submits them as futures."""
     settings = read_settings()
-    is_default, roots = settings.mode is Mode.ON, [each.expr for each in collections]
+    is_default, roots = settings.mode is Mode.ON, [item.expr for item in collections]
     if is_default and not is_persisted:
         # `Client.compute` must not block, and running the fragments would.
         return collections
     if not is_persisted:
         roots = [Repartition(root, 1) if ndim_of(root) else root for root in roots]
     request = PlanRequest(roots, CostModel(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
-    rest = _run(client, request, settings, options)
-    if rest is not None and settings.mode is Mode.COMPARE:
-        _compare_partitions(client, rest, roots)
-    return collections if rest is None else list(map(new_collection, rest))
+    remainder = _run(client, request, settings, options)
+    if remainder is not None and settings.mode is Mode.COMPARE:
+        _compare_partitions(client, remainder, roots)
+    return collections if remainder is None else list(map(new_collection, remainder))
 
 
 def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -> None:
@@ -91,17 +91,17 @@ def _compare(check: Callable[..., str | None], native: list[Any], expected: list
 
 
 def explain(collections: list[Any], has_client: bool) -> str:
-    if not collections or not all(isinstance(each, FrameBase) for each in collections):
+    if not collections or not all(isinstance(item, FrameBase) for item in collections):
         raise TypeError("explain takes frames, series and scalars of dask.dataframe")
     try:
         with contextlib.nullcontext() if has_client else self_checks.assuming_wrappers():
-            return describe(make_plan(_for_result([each.expr for each in collections], read_settings())))
+            return describe(make_plan(_result_request([item.expr for item in collections], read_settings())))
     except InternalsChanged as change:
         return f"Python: everything\n  reason: {change}"
 
 
 def report_unavailable(roots: list[Expr], reason: str) -> None:
-    """For a computation that cannot reach the engine. Warns if it is one that the engine is meant for.
+    """Reports that the engine is unavailable, with a warning if the computation would have benefited from it.
 
     Raises `NativeError` if the engine is required. This works with every supported release of Dask.
     """
@@ -111,11 +111,11 @@ def report_unavailable(roots: list[Expr], reason: str) -> None:
     outcomes["declined"] += 1
     if settings.mode is Mode.REQUIRE:
         raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{reason}")
-    if not fallback.has_warned(reason) and _is_meant_for_engine(roots, settings):
+    if not fallback.has_warned(reason) and _would_benefit_from_engine(roots, settings):
         fallback.warn_unavailable(reason)
 
 
-def _is_meant_for_engine(roots: list[Expr], settings: Settings) -> bool:
+def _would_benefit_from_engine(roots: list[Expr], settings: Settings) -> bool:
     try:
         CostModel(settings.nbytes_min).check_inputs(roots)
     except Decline:
@@ -126,7 +126,7 @@ def _is_meant_for_engine(roots: list[Expr], settings: Settings) -> bool:
     return True
 
 
-def _for_result(roots: list[Expr], settings: Settings) -> PlanRequest:
+def _result_request(roots: list[Expr], settings: Settings) -> PlanRequest:
     return PlanRequest(roots, CostModel(settings.nbytes_min), is_result=True)
 
 
@@ -139,7 +139,7 @@ def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapp
         plan = make_plan(request)
         uses_engine = bool(plan.fragments or plan.write)
         obstacle = _find_obstacle(client, request, options) if uses_engine else describe(plan)
-        rest = None if obstacle else _execute(client, plan)
+        remainder = None if obstacle else _execute(client, plan)
     except (ClusterLost, FutureCancelledError, PartlyWritten):
         raise
     except Exception as error:
@@ -159,27 +159,27 @@ def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapp
         # Released programs rely on `require` accepting these computations.
         message = f"starling.native is require, but only Python's tasks give this order:\n{obstacle}"
         warnings.warn(message, NativeWarning, stacklevel=1)
-    fallback.warn_changed(request.changes)
-    return rest
+    fallback.warn_changed(request.upstream_changes)
+    return remainder
 
 
 def _execute(client: Client, plan: Plan) -> list[Expr]:
-    rest = [local_result(root) if plan.request.is_result else root for root in run_plan(client, plan)]
-    _check_rest(list(filter(is_expr, rest)), plan.request)
-    return rest
+    remainder = [local_result(root) if plan.request.is_result else root for root in run_plan(client, plan)]
+    _check_remainder(list(filter(is_expr, remainder)), plan.request)
+    return remainder
 
 
-def _check_rest(rest: list[Expr], request: PlanRequest) -> None:
+def _check_remainder(remainder: list[Expr], request: PlanRequest) -> None:
     """Raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
-    if rest:
-        together = ExprSequence(*rest)
-        (together if request.is_persisted else FinalizeCompute(together)).optimize().__dask_keys__()
+    if remainder:
+        sequence = ExprSequence(*remainder)
+        (sequence if request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
 
 
 def _find_obstacle(client: Client, request: PlanRequest, options: Mapping[str, Any]) -> str | None:
-    given = {name for name, value in options.items() if value} - _NEUTRAL_OPTIONS
-    if given := given | set(dask.get_annotations()):
-        return f"queries have no {', '.join(sorted(given))}"
+    unsupported_options = {name for name, value in options.items() if value} - _NEUTRAL_OPTIONS
+    if unsupported_options := unsupported_options | set(dask.get_annotations()):
+        return f"queries have no {', '.join(sorted(unsupported_options))}"
     if not request.may_wait and not client.nthreads():
         return "the call would wait for workers"
     return None

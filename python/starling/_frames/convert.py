@@ -11,11 +11,11 @@ import pandas as pd
 import pyarrow as pa
 
 from starling._frames.by_value import pickled_by_value
-from starling._frames.dtypes import INT64, Dtype, arrow_type, holds_missing, is_numpy, same_dtype
+from starling._frames.dtypes import INT64, Dtype, arrow_type, can_hold_missing, is_numpy, same_dtype
 from starling._sql.arrow_exchange import as_partition
 
 ROW_BITS: Final = 36
-"""A row's position is the number of its partition, followed by this many bits for its row number."""
+"""A row's position is an integer: its partition number in the high bits, and its row number in this many low bits."""
 
 
 class MetaMismatch(Exception):
@@ -23,12 +23,12 @@ class MetaMismatch(Exception):
 
 
 class Field(NamedTuple):
-    """A column that Python hands to the engine."""
+    """A column of a pandas partition that is passed to the engine."""
 
     name: str
     source: Literal["column", "index", "position"]
     key: Any
-    """The label of the column, or the number of the level with the names of all."""
+    """The column's label, or for an index level `(level number, all level names)`."""
     dtype: Dtype
 
 
@@ -45,7 +45,8 @@ def frame_to_arrow(partition: Any, number: int, fields: Sequence[Field], columns
 
 
 def to_arrow(partition: Any, number: int, fields: Sequence[Field], ndim: int) -> object:
-    """The output of a task that queries can read. Clients and stored tasks of protocol 10 rely on these parameters."""
+    """Converts a partition to a task output that queries can read. Protocol 10 clients and stored tasks rely on this
+    signature."""
     if type(partition) is not (pd.DataFrame if ndim == 2 else pd.Series):
         raise MetaMismatch(f"partition {number} is a {type(partition).__name__}, which contradicts its meta")
     return as_partition(pa.table([_array(partition, number, field) for field in fields], schema=schema_of(fields)))
@@ -61,17 +62,20 @@ def _array(partition: Any, number: int, field: Field) -> Any:
         values = partition.index.get_level_values(level)
     else:
         values = partition.get(field.key) if partition.ndim == 2 else partition
-    found = getattr(values, "dtype", "missing")
-    if not same_dtype(found, field.dtype):
-        raise MetaMismatch(f"{field.source} {field.key!r} is {found} in partition {number}, but {field.dtype} in meta")
+    actual_dtype = getattr(values, "dtype", "missing")
+    if not same_dtype(actual_dtype, field.dtype):
+        raise MetaMismatch(
+            f"{field.source} {field.key!r} is {actual_dtype} in partition {number}, but {field.dtype} in meta"
+        )
     if isinstance(field.dtype, pd.CategoricalDtype):
         return pa.array(values.array.codes, pa.int64(), mask=values.array.codes < 0)
-    return pa.array(values.to_numpy() if is_numpy(found) else values.array).cast(arrow_type(field.dtype))
+    return pa.array(values.to_numpy() if is_numpy(actual_dtype) else values.array).cast(arrow_type(field.dtype))
 
 
 @dataclass(frozen=True)
 class Shape:
-    """How the columns of a query make a result: first the values, then the levels of the index, then hidden ones."""
+    """Describes how to convert a query's result to pandas. Its columns are the values, the index levels, and hidden
+    columns."""
 
     meta: Any
     """Dask's `meta` of the result, which provides the names."""
@@ -80,7 +84,7 @@ class Shape:
     row_labels: pd.Index | None = None
     """For the reduction of a frame, whose only row becomes a series."""
     sort_by: Sequence[tuple[str, str]] = ()
-    """For rows that the query has not sorted."""
+    """The sort to apply during conversion, if the query did not sort the rows."""
     has_group_keys: bool = False
     """True if the index may come from a grouping."""
 
@@ -89,7 +93,7 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     meta, count = shape.meta, len(shape.dtypes)
     if shape.sort_by:
         table = _sort(table, shape.sort_by)
-    arrays = [_values(table.column(at), dtype) for at, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]
+    arrays = [_values(table.column(i), dtype) for i, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]
     if shape.row_labels is not None:
         return pd.Series(np.concatenate(arrays), shape.row_labels, name=meta.name)
     if not isinstance(meta, (pd.DataFrame, pd.Series)):
@@ -115,12 +119,13 @@ def _is_range(labels: Any, meta: Any) -> bool:
 
 
 def _group_index(keys: Sequence[Any], names: Sequence[Any]) -> pd.MultiIndex:
-    """A grouping makes a missing key a value of its level. That does not align with the code -1 of other indexes."""
+    """Builds a `MultiIndex` as `groupby` does: a missing key is a value of its level, and not the code -1, so the two
+    do not align."""
     index = pd.MultiIndex.from_arrays(keys, names=names)
     levels, codes = list(index.levels), list(index.codes)
-    for at, values in enumerate(keys):
-        if (codes[at] < 0).any():
-            codes[at], levels[at] = pd.factorize(pd.Index(values), sort=True, use_na_sentinel=False)
+    for i, values in enumerate(keys):
+        if (codes[i] < 0).any():
+            codes[i], levels[i] = pd.factorize(pd.Index(values), sort=True, use_na_sentinel=False)
     return pd.MultiIndex(levels, codes, names=names, verify_integrity=False)
 
 
@@ -136,7 +141,7 @@ def _values(column: pa.ChunkedArray, dtype: Dtype) -> Any:
         return pd.Categorical.from_codes(column.fill_null(-1).to_numpy(), dtype=dtype)
     if not is_numpy(dtype):
         return dtype.__from_arrow__(column).copy()
-    if column.null_count and not holds_missing(dtype):
+    if column.null_count and not can_hold_missing(dtype):
         column = column.cast(pa.float64())
     # Arrow's memory is read-only, and programs write to their results.
     return np.require(column.to_numpy(), requirements="W")

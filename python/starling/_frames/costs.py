@@ -24,26 +24,26 @@ from starling.future import Future
 
 _GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
 _REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "TopK", "Head"}
-HEAVY: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
+HEAVY_OPERATIONS: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
 """The operations that make the engine worth using."""
 _LOWERED_HEAVY: Final = {"TreeReduce", "BlockwiseMerge", "BroadcastJoin", "TaskShuffle", "DiskShuffle"}
-"""What those become. Before Dask 2025.4, a scheduler sees only lowered and fused expressions."""
+"""The lowered forms of `HEAVY_OPERATIONS`. Before Dask 2025.4, a scheduler sees only lowered and fused expressions."""
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
 _SCANS_MAX: Final = 8
 
 
 class CostModel:
-    """With a minimum size of 0, everything is worth running on the engine."""
+    """Raises `Decline` for plans that are not worth running on the engine. A minimum size of 0 accepts all of them."""
 
     def __init__(self, nbytes_min: int) -> None:
         self._nbytes_min = nbytes_min
         self._sizes: dict[str, int] = {}
 
     def check_inputs(self, roots: list[Expr]) -> None:
-        """Declines before anything is translated."""
+        """A quick check before translation: requires a heavy operation, and large enough inputs."""
         if self._nbytes_min:
-            operations = {operation_of(each) for expr in walk(roots) for each in fused_members(expr)}
-            require(operations & (HEAVY | _LOWERED_HEAVY), "no join, grouping, reduction or sort")
+            operations = {operation_of(item) for expr in walk(roots) for item in fused_members(expr)}
+            require(operations & (HEAVY_OPERATIONS | _LOWERED_HEAVY), "no join, grouping, reduction or sort")
         self.check_size(roots)
 
     def check_size(self, roots: list[Expr]) -> None:
@@ -54,14 +54,14 @@ class CostModel:
         sources = {table.expr._name: table.expr for table in fragment.python_tables.values()}
         native = [expr for expr in walk([fragment.expr], sources) if expr._name not in sources]
         operations = set(map(operation_of, native))
-        require(operations & HEAVY or (not self._nbytes_min and fragment.goes_to_client), "only a scan")
+        require(operations & HEAVY_OPERATIONS or (not self._nbytes_min and fragment.goes_to_client), "only a scan")
         if not self._nbytes_min:
             return
         self.check_inputs([fragment.expr])
         # Storing, numbering and sorting all rows of a join takes longer than pandas' merge, and more memory.
-        hands_rows_over = fragment.partition_column and fragment.frame.shuffle is not Shuffle.GROUPS
+        exports_rows = fragment.partition_column and fragment.frame.shuffle is not Shuffle.GROUPS
         require(
-            not hands_rows_over and fragment.frame.shuffle is not Shuffle.JOIN,
+            not exports_rows and fragment.frame.shuffle is not Shuffle.JOIN,
             "all rows of a join are faster in Python",
         )
         shuffles = any(_shuffles(expr, translate) for expr in native)
@@ -71,15 +71,16 @@ class CostModel:
             require(shuffles and reduces, "too little work for handing the partitions over")
 
     def check_scans(self, fragments: Iterable[Fragment], translate: Translator) -> None:
-        """Each query reads its tables itself, while Dask's tasks share one read."""
-        shared, wanted = translate.steps.statements([fragment.select for fragment in fragments])
+        """Declines plans that scan one table many times: each query scans it again, while Dask's tasks share one
+        read."""
+        shared, queries = translate.ctes.statements([fragment.select for fragment in fragments])
         scans = Counter(
-            name for statement in (*shared, *wanted) for name in statement.names if name in translate.tables
+            name for statement in (*shared, *queries) for name in statement.names if name in translate.tables
         )
         require(not self._nbytes_min or max(scans.values(), default=0) <= _SCANS_MAX, "many results of one table")
 
     def _input_bytes(self, roots: Iterable[Expr]) -> int:
-        leaves = [each for expr in walk(roots) for each in fused_members(expr) if not each.dependencies()]
+        leaves = [item for expr in walk(roots) for item in fused_members(expr) if not item.dependencies()]
         leaves = [leaf.operand("_expr") if operation_of(leaf).startswith("Fused") else leaf for leaf in leaves]
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
@@ -103,12 +104,12 @@ def _estimate_bytes(leaf: Expr) -> int:
         if operation in ("FromPandas", "FromPandasDivisions"):
             return int(np.sum(from_pandas_data(leaf).memory_usage()))
     if (futures := persisted_futures(leaf)) and all(future.done() for future in futures):
-        sizes = futures[0]._task._session.ask("nbytes", tasks=[future._task.number for future in futures])
+        sizes = futures[0]._task._session.rpc("nbytes", tasks=[future._task.number for future in futures])
         return int(sum(size for _, size in sizes))
     return 0 if operation == "_DelayedExpr" else int(getattr(leaf, "npartitions", 1)) * _UNKNOWN_PARTITION_BYTES
 
 
 def persisted_futures(expr: Expr) -> list[Future]:
-    """Empty unless the expression is a persisted frame."""
+    """The futures of a persisted frame. Empty for any other expression."""
     values = list(expr.operand("layer").values()) if operation_of(expr) == "FromGraph" else []
     return values if all(isinstance(value, Future) for value in values) else []

@@ -1,4 +1,4 @@
-"""Unsupported translations: `Decline` rejects an expression, and a `Hole` marks one untranslated column."""
+"""How translation to SQL fails: `Decline` rejects a whole expression, and `UnsupportedColumn` marks a single column."""
 
 from __future__ import annotations
 
@@ -6,32 +6,35 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Hole:
-    """A column without a translation. It declines a query only if the result needs it."""
+class UnsupportedColumn:
+    """A placeholder for a column that has no SQL translation. The query is declined only if its result needs the
+    column."""
 
     reason: str
-    remedy: str | None = None
-    """The name of an expression: if Python computes that one, the engine gets the column."""
-    is_final: bool = False
-    """True if the engine cannot take the column from Python either."""
+    fallback_input: str | None = None
+    """The name of an input expression that Python tasks can compute instead, to supply this column to the engine."""
+    has_no_fallback: bool = False
+    """True if Python tasks cannot supply the column either."""
     is_layout: bool = False
-    """True if it stands for the order or the partitions that Python's tasks would give the rows."""
+    """True if the column is the row order or partition number that Python tasks would produce."""
 
 
-def layout_hole(reason: str) -> Hole:
-    """Labels, order or partitions that the engine cannot reproduce, whichever executor computes its input."""
-    return Hole(reason, is_final=True, is_layout=True)
+def unsupported_layout(reason: str) -> UnsupportedColumn:
+    """A placeholder for an index, row order or partitioning that the engine cannot reproduce, whoever computes its
+    input."""
+    return UnsupportedColumn(reason, has_no_fallback=True, is_layout=True)
 
 
 class Decline(Exception):
-    """The engine's semantics differ from pandas', or are unknown."""
+    """Raised when an expression cannot run on the engine, because the SQL semantics differ from pandas' or are
+    unknown."""
 
-    def __init__(self, cause: str | Hole) -> None:
-        self.hole = Hole(cause) if isinstance(cause, str) else cause
-        super().__init__(self.hole.reason)
+    def __init__(self, cause: str | UnsupportedColumn) -> None:
+        self.unsupported = UnsupportedColumn(cause) if isinstance(cause, str) else cause
+        super().__init__(self.unsupported.reason)
 
 
 def require(condition: object, reason: str) -> None:
-    """Declines unless the condition holds. The reason names what has no translation."""
+    """Raises `Decline` unless the condition holds. `reason` names the unsupported feature."""
     if not condition:
         raise Decline(reason)

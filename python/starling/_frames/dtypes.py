@@ -21,7 +21,7 @@ _MASKED: Final = (pd.arrays.IntegerArray, pd.arrays.BooleanArray)
 
 
 class Kind(enum.Enum):
-    """Dtypes that have the same operations."""
+    """A family of dtypes that support the same operations."""
 
     BOOLEAN = enum.auto()
     INTEGER = enum.auto()
@@ -42,7 +42,8 @@ _UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
 
 
 def kind_of(dtype: Dtype) -> Kind | None:
-    """None for a dtype that stays in Python. Nullable floats do, since they can hold both NaN and NA."""
+    """The dtype's family, or None if the engine does not support it. Nullable floats are unsupported: they have both
+    NaN and NA."""
     if isinstance(dtype, np.dtype):
         return Kind.FLOAT if dtype.name in ("float32", "float64") else _KINDS.get(dtype.kind)
     if type(dtype) is pd.StringDtype:
@@ -87,13 +88,13 @@ def is_narrow_integer(dtype: Dtype) -> bool:
     return is_numpy(dtype) and dtype.kind == "i" and dtype.itemsize < 8
 
 
-def holds_missing(dtype: Dtype) -> bool:
-    """False for NumPy's integers and booleans, which pandas gives another dtype once a value is missing."""
+def can_hold_missing(dtype: Dtype) -> bool:
+    """False for NumPy integers and booleans, which pandas upcasts when a value is missing."""
     return not (is_numpy(dtype) and dtype.kind in "iub")
 
 
 def same_dtype(left: Dtype, right: Dtype) -> bool:
-    """Stricter than pandas for categoricals, whose codes must mean the same."""
+    """Dtype equality. Unlike in pandas, categoricals must also have their categories in the same order."""
     if not pd.api.types.is_dtype_equal(left, right):
         return False
     return not isinstance(left, pd.CategoricalDtype) or bool(left.categories.equals(right.categories))

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 
 class FromEngine(BlockwiseIO):  # type: ignore[misc]
-    """The result of a fragment: Arrow tables, or futures of them. Their conversion is fused with the next step."""
+    """A fragment's result as a Dask expression: Arrow tables, or their futures. The conversion to pandas fuses with its
+    consumer."""
 
     _parameters: ClassVar = ["tables", "result_shape", "example", "bounds"]
     _funcname = "from_engine"
@@ -38,7 +39,7 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
 
     @property
     def unique_partition_mapping_columns_from_shuffle(self) -> Any:
-        """Dask uses this to decide whether later steps shuffle again."""
+        """Dask uses this to decide whether later operations must shuffle again."""
         return self.tables.replaced.unique_partition_mapping_columns_from_shuffle
 
     def __dask_tokenize__(self) -> str:
@@ -49,7 +50,8 @@ class FromEngine(BlockwiseIO):  # type: ignore[misc]
 
 
 class _Tables:
-    """Hides a fragment and its result from Dask, which would search and hash them at each step of its optimizer."""
+    """An opaque wrapper for a fragment's result. Dask's optimizer would otherwise traverse and hash it in every
+    pass."""
 
     def __init__(self, items: list[Any], replaced: Expr) -> None:
         self.items, self.replaced, self.token = items, replaced, uuid.uuid4().hex
@@ -88,42 +90,49 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
     while plan.fragments:
         outcome = _PlanRun(client, plan).run()
         if not isinstance(outcome, set):
-            return plan.rest(outcome)
+            return plan.remainder(outcome)
         fully_matched |= outcome
         plan = make_plan(plan.request, fully_matched)
     return plan.roots
 
 
 def local_result(expr: Expr) -> Any:
-    """The value of a root if the client has it already, or else the root."""
-    is_here = isinstance(expr, FromEngine) and hasattr(expr.tables.items[0], "schema")
-    return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_here else expr
+    """Converts a result that is already in the client to pandas. Any other expression is returned unchanged."""
+    is_local = isinstance(expr, FromEngine) and hasattr(expr.tables.items[0], "schema")
+    return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_local else expr
 
 
 class _PlanRun:
     def __init__(self, client: Client, plan: Plan) -> None:
         self._client, self._plan = client, plan
-        files = {name: it.source for name, it in plan.translator.tables.items() if isinstance(it, FileTable)}
+        files = {name: item.source for name, item in plan.translator.tables.items() if isinstance(item, FileTable)}
         self._tables: dict[str, Any] = files
         self._readers_left: Counter[str] = Counter()
 
     def run(self) -> dict[str, Expr] | set[str]:
-        """The results by the names of the fragments, or the sides of outer joins that have no unmatched rows."""
+        """Returns the results by fragment name. If some outer join sides have no unmatched rows, returns their ids
+        instead, and the caller must plan again."""
         translator, fragments = self._plan.translator, list(self._plan.fragments.values())
         checks = dict(
-            check for name, check in translator.unmatched_checks.items() if any(name in it.names for it in fragments)
+            check
+            for name, check in translator.unmatched_checks.items()
+            if any(name in item.names for item in fragments)
         )
-        shared, wanted = translator.steps.statements([*checks.values(), *(fragment.select for fragment in fragments)])
-        if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *wanted)):
+        shared, queries = translator.ctes.statements([*checks.values(), *(fragment.select for fragment in fragments)])
+        if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *queries)):
             check_hash(self._client)
-        self._readers_left.update(name for statement in (*shared, *wanted) for name in statement.names)
-        self._submit_sources(names_in(itertools.chain(shared, wanted)))
+        self._readers_left.update(name for statement in (*shared, *queries) for name in statement.names)
+        self._submit_sources(names_in(itertools.chain(shared, queries)))
         for statement in shared:
             rows = store_rows(*self._arguments(statement))
             self._tables[statement.stored_as or ""] = Partitions(rows, rows.schema)
-        complete = {side for side, it in zip(checks, wanted, strict=False) if not len(fetch_rows(*self._arguments(it)))}
-        pairs = zip(fragments, wanted[len(checks) :], strict=True)
-        return complete or {fragment.expr._name: self._deliver(fragment, statement) for fragment, statement in pairs}
+        fully_matched = {
+            side for side, item in zip(checks, queries, strict=False) if not len(fetch_rows(*self._arguments(item)))
+        }
+        pairs = zip(fragments, queries[len(checks) :], strict=True)
+        return fully_matched or {
+            fragment.expr._name: self._deliver(fragment, statement) for fragment, statement in pairs
+        }
 
     def _submit_sources(self, names: set[str]) -> None:
         """Submits the Python tables as one graph, so that shared tasks run once."""
@@ -131,13 +140,14 @@ class _PlanRun:
         if not fields:
             return
         roots, token = run_plan(self._client, make_plan(request)), uuid.uuid4().hex
-        graph = ExprSequence(*(ToEngine(*each, token) for each in zip(roots, fields.values(), strict=True))).optimize()
+        graph = ExprSequence(*(ToEngine(*item, token) for item in zip(roots, fields.values(), strict=True))).optimize()
         futures = self._client.get(graph, graph.__dask_keys__(), sync=False)
         for name, partitions in zip(fields, futures, strict=True):
             self._tables[name] = Partitions(partitions, convert.schema_of(fields[name]))
 
     def _arguments(self, statement: Statement) -> tuple[Client, str, dict[str, Any]]:
-        """The last reader of partitions lets the workers free each one when it is read."""
+        """The arguments for running a statement. A table's last reader lets the workers free each partition once it is
+        read."""
         tables = {name: table for name, table in self._tables.items() if name in statement.names}
         self._readers_left.subtract(tables.keys())
         for name, table in tables.items():

@@ -11,7 +11,7 @@ from starling._frames.translator import FileTable
 
 
 def describe(plan: Plan) -> str:
-    """Lists the steps from the result down to the sources."""
+    """Lists the operations from the result down to the sources, with where each runs."""
     by_reason: dict[str, list[Expr]] = {}
     for expr in walk(plan.roots, plan.fragments):
         if expr._name in plan.reasons:
@@ -22,18 +22,20 @@ def describe(plan: Plan) -> str:
         lines.append(textwrap.indent(f"{write.statement.sql};", "    "))
     for fragment in plan.fragments.values():
         sources = {table.expr._name for table in fragment.python_tables.values()}
-        lines.append(f"engine: {_operations(it for it in walk([fragment.expr], sources) if it._name not in sources)}")
+        lines.append(
+            f"engine: {_operations(item for item in walk([fragment.expr], sources) if item._name not in sources)}"
+        )
         for name, table in plan.translator.tables.items():
             if name in fragment.names and isinstance(table, FileTable):
                 lines.append(f"  {name}: {_files(table)}")
         lines += [f"  {name}: from Python, for {table.reason}" for name, table in fragment.python_tables.items()]
-        shared, (last,) = plan.translator.steps.statements([fragment.select])
-        lines += [textwrap.indent(f"CREATE TABLE {it.stored_as} AS {it.sql};", "    ") for it in shared]
+        shared, (last,) = plan.translator.ctes.statements([fragment.select])
+        lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
     fields, request = plan.python_sources({name for fragment in plan.fragments.values() for name in fragment.names})
     text = "\n".join([*lines, describe(make_plan(request))] if fields else lines)
     # Names and strings come from users' files, and this goes to a terminal.
-    return "".join(it if it.isprintable() or it == "\n" else repr(it)[1:-1] for it in text)
+    return "".join(item if item.isprintable() or item == "\n" else repr(item)[1:-1] for item in text)
 
 
 def _files(table: FileTable) -> str:

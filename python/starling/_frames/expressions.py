@@ -20,7 +20,7 @@ from starling._frames.self_checks import operation_of_class
 Expr: TypeAlias = Any
 
 _SAMPLING: Final = {"SortValues", "SetIndex", "SetPartition", "RepartitionSize"}
-"""These compute their input to find their divisions."""
+"""Operations that must compute their input to find their divisions."""
 _UNBOUNDED: Final = 2**31
 
 
@@ -51,7 +51,7 @@ def as_list(value: Any) -> list[Any]:
 
 
 def walk(roots: Iterable[Expr], stop_at: Collection[str] = ()) -> Iterator[Expr]:
-    """Each expression once, after its inputs. The inputs of those named in `stop_at` are left out."""
+    """Yields each expression once, in post-order. Does not descend into the expressions named in `stop_at`."""
     seen: set[str] = set()
     stack = [(root, False) for root in roots]
     while stack:
@@ -61,23 +61,26 @@ def walk(roots: Iterable[Expr], stop_at: Collection[str] = ()) -> Iterator[Expr]
         elif expr._name not in seen:
             seen.add(expr._name)
             stack.append((expr, True))
-            stack += [] if expr._name in stop_at else [(each, False) for each in expr.dependencies()]
+            stack += [] if expr._name in stop_at else [(item, False) for item in expr.dependencies()]
 
 
 def substitute(roots: list[Expr], replacements: Mapping[str, Expr]) -> list[Expr]:
-    """The roots, with other expressions in place of those of these names."""
-    new = dict(replacements)
+    """Rewrites the roots, replacing subexpressions by name."""
+    rewritten = dict(replacements)
     for expr in walk(roots, replacements):
-        if expr._name not in new and any(each._name in new for each in expr.dependencies()):
-            new[expr._name] = type(expr)(*(new.get(it._name, it) if is_expr(it) else it for it in expr.operands))
-    return [new.get(root._name, root) for root in roots]
+        if expr._name not in rewritten and any(item._name in rewritten for item in expr.dependencies()):
+            rewritten[expr._name] = type(expr)(
+                *(rewritten.get(it._name, it) if is_expr(it) else it for it in expr.operands)
+            )
+    return [rewritten.get(root._name, root) for root in roots]
 
 
-def tune(roots: list[Expr], is_result: bool) -> list[Expr]:
-    """Runs Dask's logical optimizer on all roots. It fuses files, chooses `split_out`, and moves filters."""
-    together = ExprSequence(*roots)
-    tuned = optimize_until(FinalizeCompute(together) if is_result else together, "tuned-logical").operands
-    return [root.frame if is_result and _is_repartition_to_one(root) else root for root in tuned]
+def optimize_logical(roots: list[Expr], is_result: bool) -> list[Expr]:
+    """Runs Dask's optimizer up to its `tuned-logical` stage, which fuses file reads, chooses `split_out`, and pushes
+    down filters."""
+    sequence = ExprSequence(*roots)
+    optimized = optimize_until(FinalizeCompute(sequence) if is_result else sequence, "tuned-logical").operands
+    return [root.frame if is_result and _is_repartition_to_one(root) else root for root in optimized]
 
 
 def _is_repartition_to_one(expr: Expr) -> bool:
@@ -85,21 +88,22 @@ def _is_repartition_to_one(expr: Expr) -> bool:
 
 
 def pin_reads(exprs: Iterable[Expr]) -> dict[str, Expr]:
-    """Replacements for the Parquet reads among these. Dask would fuse their files once a part needs fewer columns."""
+    """Replacements that freeze the partitioning of Parquet reads. Otherwise Dask would fuse files if a subplan reads
+    fewer columns."""
     reads = (expr for expr in exprs if operation_of(expr).startswith("ReadParquet"))
     return {read._name: FusedIO(read) for read in reads if read.npartitions > 1 and not would_fuse(read)}
 
 
 def is_sampled(expr: Expr) -> bool:
-    """True for a sort whose partitions Dask chooses by a sample."""
+    """True for a sort whose divisions Dask chooses by sampling."""
     return operation_of(expr) in ("SortValues", "SetIndex") and partition_bound(expr) > 1
 
 
 def divisions_of(expr: Expr) -> tuple[Any, ...] | None:
     """The divisions, or None if finding them requires a computation."""
-    for each in walk([expr]):
-        operation = operation_of(each)
-        if operation in _SAMPLING or (operation == "Repartition" and each.operand("partition_size") is not None):
+    for item in walk([expr]):
+        operation = operation_of(item)
+        if operation in _SAMPLING or (operation == "Repartition" and item.operand("partition_size") is not None):
             return None
     return tuple(expr.divisions)
 
@@ -109,16 +113,16 @@ def partition_bound(expr: Expr) -> int:
     if divisions_of(expr) is not None:
         return int(expr.npartitions)
     bounds: dict[str, int] = {}
-    for each in walk([expr]):
-        inputs, options = [bounds[it._name] for it in each.dependencies()], options_of(each)
+    for item in walk([expr]):
+        inputs, options = [bounds[it._name] for it in item.dependencies()], options_of(item)
         if not inputs:
-            bounds[each._name] = getattr(each, "npartitions", 1)
-        elif _is_repartition_to_one(each):
-            bounds[each._name] = 1
-        elif isinstance(each, Blockwise):
-            bounds[each._name] = max(inputs)
-        elif operation_of(each) in ("SortValues", "SetIndex") and options.get("user_divisions") is None:
-            bounds[each._name] = options["npartitions"] or max(inputs)
+            bounds[item._name] = getattr(item, "npartitions", 1)
+        elif _is_repartition_to_one(item):
+            bounds[item._name] = 1
+        elif isinstance(item, Blockwise):
+            bounds[item._name] = max(inputs)
+        elif operation_of(item) in ("SortValues", "SetIndex") and options.get("user_divisions") is None:
+            bounds[item._name] = options["npartitions"] or max(inputs)
         else:
-            bounds[each._name] = _UNBOUNDED
+            bounds[item._name] = _UNBOUNDED
     return bounds[expr._name]

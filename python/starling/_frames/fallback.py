@@ -16,7 +16,7 @@ from starling.errors import NativeWarning
 
 _SILENCE: Final = "To silence this warning, filter starling.NativeWarning, or set Dask's starling.native to off."
 _warned: Final[set[str]] = set()
-"""The causes that this process has reported. They are named by the code, and not by data, so there are few."""
+"""The causes already reported by this process. They do not depend on data, so the set stays small."""
 _lock: Final = threading.Lock()
 
 
@@ -25,12 +25,12 @@ def has_warned(cause: str) -> bool:
 
 
 def warn_unavailable(reason: str) -> None:
-    if _first_reports([reason]):
+    if _mark_reported([reason]):
         _warn(f"Data frames run as Python tasks, which is often slower than the SQL engine, because {reason}.")
 
 
-def warn_changed(changes: Iterable[str]) -> None:
-    if new := _first_reports(sorted(changes)):
+def warn_changed(upstream_changes: Iterable[str]) -> None:
+    if new := _mark_reported(sorted(upstream_changes)):
         _warn(
             f"Some data frame steps run as Python tasks and not on the SQL engine, because Starling does not know them "
             f"as they are in dask {dask.__version__} with pandas {pd.__version__}: {'; '.join(new)}. "
@@ -39,8 +39,8 @@ def warn_changed(changes: Iterable[str]) -> None:
 
 
 def warn_failed(error: Exception) -> None:
-    """Once for each type of error."""
-    if _first_reports([type(error).__name__]):
+    """Warns once per exception type."""
+    if _mark_reported([type(error).__name__]):
         _warn(
             f"The SQL engine failed, so Python tasks run the whole computation instead: {type(error).__name__}: {error}"
             "\nCommon causes are a meta that differs from the partitions, irregular CSV, and integer overflow. "
@@ -48,7 +48,7 @@ def warn_failed(error: Exception) -> None:
         )
 
 
-def _first_reports(causes: list[str]) -> list[str]:
+def _mark_reported(causes: list[str]) -> list[str]:
     with _lock:
         new = [cause for cause in causes if cause not in _warned]
         _warned.update(new)

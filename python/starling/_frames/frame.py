@@ -1,4 +1,4 @@
-"""A translated frame, series or scalar: a set of rows, and expressions over it."""
+"""The SQL translation of a DataFrame, Series or scalar: a relation, with filters and column expressions over it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class SortKey(NamedTuple):
 
 
 class Shuffle(enum.Enum):
-    """The step for which Python's tasks would have exchanged rows between all partitions."""
+    """The kind of operation for which Python tasks would have shuffled the rows."""
 
     GROUPS = enum.auto()
     JOIN = enum.auto()
@@ -34,36 +34,37 @@ class Shuffle(enum.Enum):
 
 @dataclass(frozen=True, eq=False)
 class Frame:
-    """Labels, order and partitions are hidden columns, which cost nothing unless the result needs them.
+    """A translated collection. Its index, row order and partition number are hidden columns, pruned unless the result
+    needs them.
 
-    Each is either exactly what Python tasks would produce, or a hole.
+    Each is either exactly what Python tasks would produce, or an `UnsupportedColumn`.
     """
 
-    step: str | None
-    """None for a scalar."""
+    relation: str | None
+    """The name of the table or CTE to select from. None for a scalar."""
     columns: tuple[Value, ...]
     filters: tuple[str, ...] = ()
     index: tuple[Value, ...] = ()
     order: tuple[SortKey, ...] = ()
-    """The order of the concatenated partitions. No two rows are equal in all of these keys."""
+    """A total order of the rows across all partitions."""
     partition: Value | None = None
     """The number of each row's partition. None if there is only one."""
     npartitions: int = 1
-    """Only an upper bound if `partition` is a hole."""
+    """Only an upper bound if `partition` is unsupported."""
     shuffle: Shuffle | None = None
     origin: str = ""
-    """The name of the expression that made these rows."""
+    """The name of the expression that produced this set of rows."""
 
     def from_clause(self, more_filters: Iterable[str] = ()) -> str:
         conditions = " AND ".join((*self.filters, *more_filters))
-        return "" if self.step is None else f"FROM {self.step}" + (f" WHERE {conditions}" if conditions else "")
+        return "" if self.relation is None else f"FROM {self.relation}" + (f" WHERE {conditions}" if conditions else "")
 
     def order_clause(self) -> str:
         keys = ", ".join(dict.fromkeys(key.sql for key in self.order))
         return f"ORDER BY {keys}" if keys else ""
 
     def partitioned(self, partition: Value | None, npartitions: int, shuffle: Shuffle | None = None) -> Frame:
-        """The same rows in other partitions."""
+        """Returns a copy with a different partitioning."""
         if npartitions == 1:
             return replace(self, partition=None, npartitions=1, shuffle=None)
         return replace(self, partition=partition, npartitions=npartitions, shuffle=shuffle)
@@ -74,7 +75,7 @@ class Frame:
         return [*self.columns, *self.index, *(key.value for key in self.order), *partition]
 
     def map_values(self, function: Callable[[Value], Value]) -> Frame:
-        """Calls the function in the order of :meth:`values`."""
+        """Applies the function to all columns, in the order of :meth:`values`."""
         return replace(
             self,
             columns=tuple(map(function, self.columns)),
@@ -85,7 +86,7 @@ class Frame:
 
     def includes(self, other: Frame) -> bool:
         """True if the other frame's rows are a subset of this frame's, with the same labels and order."""
-        is_compatible = (self.step, self.origin, self.index) == (other.step, other.origin, other.index)
+        is_compatible = (self.relation, self.origin, self.index) == (other.relation, other.origin, other.index)
         return is_compatible and other.filters[: len(self.filters)] == self.filters
 
     def is_aligned_with(self, other: Frame) -> bool:

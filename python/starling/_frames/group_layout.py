@@ -5,19 +5,21 @@ from __future__ import annotations
 from dataclasses import replace
 
 from starling._dask_compat.expressions import default_split_out, is_decomposable
-from starling._frames.column import Column, Value, column_or_hole
-from starling._frames.decline import layout_hole, require
+from starling._frames.column import Column, Value, try_translate
+from starling._frames.decline import require, unsupported_layout
 from starling._frames.dtypes import INT64
 from starling._frames.expressions import Expr, is_expr, operation_of, options_of
 from starling._frames.frame import Frame, Shuffle, SortKey
 from starling._frames.partitioning import FIRST_PARTITION, hash_partition, merge_partitions
-from starling._frames.translator import SAMPLED, Translator
+from starling._frames.translator import DEPENDS_ON_SAMPLE, Translator
 
 
 def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
-    """A frame without columns, whose values are aggregates over the rows. The index of `rows` holds the keys.
+    """Returns the order and partitioning of the groups, as a frame without columns. The index of `rows` holds the group
+    keys.
 
-    Its order is the part that one call of pandas aggregates, if there are several. A partition may have several parts.
+    Dask shuffles groups into buckets, aggregates each bucket with one pandas call, and concatenates buckets into
+    partitions. If there are several buckets, the returned frame is ordered by bucket number.
     """
     options, groups = options_of(expr), Frame(None, ())
     if operation_of(expr) == "groupby.Median":
@@ -31,17 +33,17 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
     count = _split_out(translate, expr, rows.npartitions)
     if options.get("sort"):
         # Dask computes a median by sorting the rows.
-        return groups if is_decomposable(expr) else groups.partitioned(SAMPLED, count)
+        return groups if is_decomposable(expr) else groups.partitioned(DEPENDS_ON_SAMPLE, count)
     if count == 1 and (options["split_out"] is not True or rows.npartitions == 1):
         return groups
-    part, parts = (
-        (hole, count)
-        if (hole := translate.unknown_layout(expr, "shuffled groups"))
-        else _shuffle_parts(expr, rows, count)
+    bucket, bucket_count = (
+        (unsupported, count)
+        if (unsupported := translate.unknown_layout(expr, "shuffled groups"))
+        else _shuffle_buckets(expr, rows, count)
     )
-    count = min(count, parts)
-    return replace(groups, order=(SortKey(part),)).partitioned(
-        merge_partitions(part, parts, count), count, Shuffle.GROUPS
+    count = min(count, bucket_count)
+    return replace(groups, order=(SortKey(bucket),)).partitioned(
+        merge_partitions(bucket, bucket_count, count), count, Shuffle.GROUPS
     )
 
 
@@ -49,7 +51,7 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
     """The number of output partitions. It is an upper bound if `inputs` is an upper bound."""
     split_out = expr.operand("split_out")
     if split_out is None:
-        return 1 if translate.is_tuned else int(default_split_out(inputs, expr.by))
+        return 1 if translate.is_optimized else int(default_split_out(inputs, expr.by))
     if callable(split_out):
         require(getattr(split_out, "func", None) is default_split_out, "a function as split_out")
         return int(split_out(inputs))
@@ -57,20 +59,20 @@ def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:
     return inputs if split_out is True else split_out
 
 
-def _shuffle_parts(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
-    """The part of each group, and the number of parts."""
+def _shuffle_buckets(expr: Expr, rows: Frame, count: int) -> tuple[Value, int]:
+    """The bucket number of each group, and the number of buckets."""
     if not (expr._lower() if operation_of(expr) == "groupby.GroupbyAggregation" else expr).need_to_shuffle:
         return _input_partition(rows), rows.npartitions
-    parts = max(rows.npartitions // (expr.operand("split_every") or rows.npartitions), count)
-    return hash_partition(rows.index, parts), parts
+    bucket_count = max(rows.npartitions // (expr.operand("split_every") or rows.npartitions), count)
+    return hash_partition(rows.index, bucket_count), bucket_count
 
 
 def _median_partition(expr: Expr, rows: Frame, count: int) -> Value:
     if any(map(is_expr, expr.by)) or count != rows.npartitions:
-        return layout_hole("the partitions of this median")
+        return unsupported_layout("the partitions of this median")
     return hash_partition(rows.index[:1], count) if expr.need_to_shuffle else _input_partition(rows)
 
 
 def _input_partition(rows: Frame) -> Value:
     """The partition of a group whose rows an earlier shuffle has already co-located."""
-    return column_or_hole(lambda it: Column(f"min({it.sql})", INT64, False), rows.partition or FIRST_PARTITION)
+    return try_translate(lambda item: Column(f"min({item.sql})", INT64, False), rows.partition or FIRST_PARTITION)

@@ -1,4 +1,4 @@
-"""Checks that the engine partitions as the installed Dask and pandas do, which promise no particular hash."""
+"""Checks that the engine's hash partitioning matches the installed Dask and pandas, whose hash function may change."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _checked: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
 def check_hash(client: Client) -> None:
-    """Raises `NativeError` if they differ. It costs one query for each client."""
+    """Raises `NativeError` on a mismatch. Runs one query per client."""
     if client in _checked:
         return
     columns = list(map(literal, _KEYS + _FLOAT_KEYS))
@@ -37,7 +37,7 @@ def check_hash(client: Client) -> None:
         Column("CAST(NULL AS DATE)", columns[2].dtype),
         Column("CAST(NULL AS BIGINT)", pd.Int64Dtype()),
     ]
-    row = pd.DataFrame({f"key{at}": pd.Series([it.constant], dtype=it.dtype) for at, it in enumerate(columns)})
+    row = pd.DataFrame({f"key{i}": pd.Series([item.constant], dtype=item.dtype) for i, item in enumerate(columns)})
     expected = AssignPartitioningIndex.operation(row, list(row), "partition", _COUNT, row, False)["partition"].item()
     found = fetch_rows(client, Statement(f"SELECT {require_column(hash_partition(columns, _COUNT)).sql} AS it").sql, {})
     if found[0][0].as_py() != expected:

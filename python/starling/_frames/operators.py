@@ -47,7 +47,8 @@ def binary(name: str, left: Column, right: Column) -> Column:
 
 
 def boolean(condition: str, may_be_null: bool, dtype: Dtype = BOOL) -> Column:
-    """NumPy's booleans are false for a missing operand. Nullable ones are missing then, as in SQL."""
+    """A boolean column. With a missing operand, the result is false for NumPy's `bool`, and NULL for nullable
+    dtypes."""
     if may_be_null and is_numpy(dtype):
         return Column(f"({condition} IS TRUE)", dtype, may_be_null=False, predicate=condition)
     return Column(condition, dtype, may_be_null)
@@ -67,8 +68,8 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
     kinds = {left.kind, right.kind}
     if kinds <= NUMBERS and Kind.FLOAT in kinds:
         require(is_numpy(left.dtype) and is_numpy(right.dtype), "a comparison of nullable integers with floats")
-        # A NumPy scalar is weak for pandas' arithmetic, but not for its comparisons.
-        is_weak = not any(it.is_scalar and type(it.constant) not in (int, float) for it in (left, right))
+        # pandas treats a NumPy scalar as weakly typed in arithmetic, but not in comparisons.
+        is_weak = not any(item.is_scalar and type(item.constant) not in (int, float) for item in (left, right))
         common = dtype_in_pandas(operator.add, left, right)
         require(is_weak or common == FLOAT64, "a comparison of float32 with a NumPy scalar")
         return cast(left, common), cast(right, common)
@@ -80,52 +81,54 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
 
 
 def literal_like(column: Column, value: Any) -> Column:
-    """A value as the column would hold it. Declines if it cannot do so exactly."""
+    """Converts a value to a literal of the column's type. Declines if that is lossy."""
     if column.kind is Kind.CATEGORY:
         return literal(_code_of(value, column.dtype.categories))
-    found = literal(value)
-    if column.kind is Kind.TIMESTAMP and found.kind in (Kind.TIMESTAMP, Kind.STRING):
+    constant = literal(value)
+    if column.kind is Kind.TIMESTAMP and constant.kind in (Kind.TIMESTAMP, Kind.STRING):
         zone = getattr(column.dtype, "tz", None)
         try:
-            time = pd.Timestamp(str(value), tz=zone) if found.kind is Kind.STRING else pd.Timestamp(value)
+            time = pd.Timestamp(str(value), tz=zone) if constant.kind is Kind.STRING else pd.Timestamp(value)
             require((time.tz is None) == (zone is None), "timestamps with and without a time zone")
             return literal(time.as_unit(arrow_type(column.dtype).unit, round_ok=False))
         except ValueError:
             raise Decline(f"a value that {column.dtype} cannot hold") from None
-    if column.kind is Kind.FLOAT and found.kind in NUMBERS:
-        is_exact = found.may_be_null or (abs(value) < 2**53 and float(column.dtype.type(value)) == value)
+    if column.kind is Kind.FLOAT and constant.kind in NUMBERS:
+        is_exact = constant.may_be_null or (abs(value) < 2**53 and float(column.dtype.type(value)) == value)
         require(is_exact, f"a value that {column.dtype} cannot hold")
     else:
-        require(found.kind is column.kind, f"a {type(value).__name__} beside {column.dtype}")
-    return cast(found, column.dtype) if column.kind in NUMBERS else found
+        require(constant.kind is column.kind, f"a {type(value).__name__} beside {column.dtype}")
+    return cast(constant, column.dtype) if column.kind in NUMBERS else constant
 
 
 def _code_of(value: Any, categories: pd.Index) -> int:
     """pandas distinguishes booleans from the numbers 0 and 1 here, although Python does not."""
-    listed = list(categories)
+    choices = list(categories)
     is_supported = not isinstance(value, (bool, np.bool_)) and not any(
-        isinstance(it, (bool, np.bool_)) for it in listed
+        isinstance(item, (bool, np.bool_)) for item in choices
     )
-    require(is_supported and value in listed, "a value that is not a category")
-    return listed.index(value)
+    require(is_supported and value in choices, "a value that is not a category")
+    return choices.index(value)
 
 
 def _compare(name: str, left: Column, right: Column, dtype: Dtype) -> Column:
     may_be_missing = left.may_be_missing or right.may_be_missing
     # A missing scalar is NaN, and not NA.
-    has_missing_scalar = any(it.is_scalar and it.may_be_missing for it in (left, right))
+    has_missing_scalar = any(item.is_scalar and item.may_be_missing for item in (left, right))
     require(is_numpy(dtype) or not has_missing_scalar, "a comparison of a nullable dtype with a reduction")
     if name == "ne" and is_numpy(dtype) and may_be_missing:
         return invert(_compare("eq", left, right, dtype))
     # A bare column lets a scan use statistics and dictionaries.
-    a, b = (it.sql if it.sql.isidentifier() else it.without_nan for it in (left, right))
-    guards = "".join(f" AND NOT isnan({it.sql})" for it in (left, right) if it.may_be_nan and it.sql.isidentifier())
+    a, b = (item.sql if item.sql.isidentifier() else item.without_nan for item in (left, right))
+    guards = "".join(
+        f" AND NOT isnan({item.sql})" for item in (left, right) if item.may_be_nan and item.sql.isidentifier()
+    )
     return boolean(f"({a} {COMPARISONS[name]} {b}{guards})", may_be_missing, dtype)
 
 
 def between(inclusive: str, column: Column, low: Column, high: Column) -> Column:
-    above = binary("ge" if inclusive in ("both", "left") else "gt", column, low)
-    return binary("and_", above, binary("le" if inclusive in ("both", "right") else "lt", column, high))
+    meets_lower_bound = binary("ge" if inclusive in ("both", "left") else "gt", column, low)
+    return binary("and_", meets_lower_bound, binary("le" if inclusive in ("both", "right") else "lt", column, high))
 
 
 def invert(column: Column) -> Column:
@@ -144,15 +147,15 @@ def absolute(column: Column) -> Column:
 
 
 def is_missing(column: Column) -> Column:
-    return boolean(f"({column.marker} IS NULL)", may_be_null=False)
+    return boolean(f"({column.null_test_sql} IS NULL)", may_be_null=False)
 
 
 def is_present(column: Column) -> Column:
-    return boolean(f"({column.marker} IS NOT NULL)", may_be_null=False)
+    return boolean(f"({column.null_test_sql} IS NOT NULL)", may_be_null=False)
 
 
 def where(column: Column, keep: Column, other: Column) -> Column:
-    """Only for replacements that keep the dtype. With others, the dtype depends on whether a row is replaced."""
+    """`Series.where`, for replacements that preserve the dtype. With others, the dtype would depend on the data."""
     require(keep.kind is Kind.BOOLEAN, "a condition that is not boolean")
     other = _replacement(column, other)
     text = f"(CASE WHEN {keep.condition} THEN {column.sql} ELSE {other.sql} END)"
@@ -186,8 +189,8 @@ def clip(low: Any, high: Any, column: Column) -> Column:
     return column
 
 
-def as_type(wanted: Any, column: Column) -> Column:
-    dtype = pd.api.types.pandas_dtype(wanted)
+def as_type(target_dtype: Any, column: Column) -> Column:
+    dtype = pd.api.types.pandas_dtype(target_dtype)
     if same_dtype(column.dtype, dtype):
         return column
     kind, reason = kind_of(dtype), f"astype from {column.dtype} to {dtype}"
@@ -217,15 +220,15 @@ def round_half_even(decimals: Any, column: Column) -> Column:
     require(same_dtype(column.dtype, FLOAT64), f"round of {column.dtype}")
     factor, half, two = (literal(number).sql for number in (10.0**decimals, 0.5, 2.0))
     x = f"({column.sql} * {factor})"
-    whole = f"CASE WHEN abs({x} - trunc({x})) = {half} THEN {two} * round({x} / {two}) ELSE round({x}) END"
-    return Column(f"(({whole}) / {factor})", FLOAT64, column.may_be_null, column.may_be_nan)
+    rounded = f"CASE WHEN abs({x} - trunc({x})) = {half} THEN {two} * round({x} / {two}) ELSE round({x}) END"
+    return Column(f"(({rounded}) / {factor})", FLOAT64, column.may_be_null, column.may_be_nan)
 
 
 def is_in(values: Collection[Any], column: Column) -> Column:
     require(0 < len(values) <= _ISIN_VALUES_MAX, f"isin with no values, or more than {_ISIN_VALUES_MAX}")
     require(column.kind not in (Kind.FLOAT, Kind.TIMESTAMP), f"isin on {column.dtype}")
-    listed = ", ".join(literal_like(column, value).sql for value in values)
-    return _membership(column, f"({column.sql} IN ({listed}))")
+    choices = ", ".join(literal_like(column, value).sql for value in values)
+    return _membership(column, f"({column.sql} IN ({choices}))")
 
 
 def is_in_query(other: Column, from_clause: str, column: Column) -> Column:

@@ -1,6 +1,6 @@
 """Behaviours of older pandas that the rules imitate or decline. These are known limits, so they cause no warning.
 
-From the release that has removed a quirk, the self-checks verify that it stays away.
+For releases that have fixed a quirk, the self-checks verify that it has not returned.
 """
 
 from __future__ import annotations
@@ -12,12 +12,13 @@ from starling._dask_compat.releases import version_of
 _RELEASE: Final = version_of("pandas")
 
 REORDERS_INNER_JOINS: Final = _RELEASE < (3, 1)
-"""An inner join that happens to have as many rows as its left side is taken for one with one match for each row."""
+"""If an inner join happens to have as many rows as its left side, pandas assumes one match per row, and reorders
+them."""
 HASHES_BITS_OF_FLOATS: Final = _RELEASE < (3, 1)
 """-0.0 and 0.0 have different hashes, and so have NaNs of different signs."""
 HASHES_DATES_AS_DAYS: Final = _RELEASE < (3, 1)
-"""And not as strings."""
+"""Dates are hashed as day numbers. Later releases hash them as strings."""
 RANKS_BY_QUICKSORT: Final = _RELEASE < (3, 0)
 """`value_counts` reorders ties, and so do `nlargest` and `nsmallest` of a partition with few rows."""
 PARSED_TIME_DTYPE: Final = "datetime64[ns]" if _RELEASE < (3, 0) else "datetime64[us]"
-"""What `read_csv` makes of times without nanoseconds."""
+"""The dtype that `read_csv` gives to timestamps without nanoseconds."""

@@ -10,8 +10,8 @@ import pandas as pd
 
 from starling._dask_compat.expressions import partition_boundaries
 from starling._frames import pandas_quirks
-from starling._frames.column import Column, Value, cast, column_or_hole, require_column
-from starling._frames.decline import Decline, layout_hole
+from starling._frames.column import Column, Value, cast, require_column, try_translate
+from starling._frames.decline import Decline, unsupported_layout
 from starling._frames.dtypes import FLOAT64, INT64, Kind
 from starling._frames.frame import Frame
 
@@ -24,10 +24,10 @@ def hash_partition(keys: Sequence[Value], count: int) -> Value:
 
     def partition(*columns: Column) -> Column:
         if pandas_quirks.HASHES_BITS_OF_FLOATS and any(column.kind is Kind.FLOAT for column in columns):
-            raise Decline(layout_hole("the partitions of float keys before pandas 3.1"))
+            raise Decline(unsupported_layout("the partitions of float keys before pandas 3.1"))
         return _integer(f"{HASH_FUNCTION}({count}, {', '.join(map(_hash_argument, columns))})")
 
-    return column_or_hole(partition, *keys)
+    return try_translate(partition, *keys)
 
 
 def _hash_argument(key: Column) -> str:
@@ -41,10 +41,9 @@ def _hash_argument(key: Column) -> str:
         return f"arrow_cast({key.sql}, 'Int64')"
     if key.kind is not Kind.CATEGORY:
         return cast(key, FLOAT64).sql
-    *present, missing = (f"CAST({it} AS BIGINT UNSIGNED)" for it in _category_hashes(key.dtype))
-    return (
-        f"(CASE {key.sql} {' '.join(f'WHEN {code} THEN {it}' for code, it in enumerate(present))} ELSE {missing} END)"
-    )
+    *present, missing = (f"CAST({item} AS BIGINT UNSIGNED)" for item in _category_hashes(key.dtype))
+    cases = " ".join(f"WHEN {code} THEN {item}" for code, item in enumerate(present))
+    return f"(CASE {key.sql} {cases} ELSE {missing} END)"
 
 
 def _category_hashes(dtype: pd.CategoricalDtype) -> Any:
@@ -55,25 +54,26 @@ def _category_hashes(dtype: pd.CategoricalDtype) -> Any:
     return pd.util.hash_pandas_object(values, index=False)
 
 
-def merge_partitions(partition: Value, count: int, fewer: int) -> Value:
-    """The new partition of each row after Dask has concatenated neighbours."""
+def merge_partitions(partition: Value, count: int, new_count: int) -> Value:
+    """Each row's new partition number after Dask has concatenated adjacent partitions."""
 
     def merged(column: Column) -> Column:
-        ends = partition_boundaries(fewer, count)[1:-1]
+        ends = partition_boundaries(new_count, count)[1:-1]
         cases = " ".join(f"WHEN {column.sql} < {end} THEN {number}" for number, end in enumerate(ends))
         return _integer(f"(CASE {cases} ELSE {len(ends)} END)") if ends else FIRST_PARTITION
 
-    return partition if fewer == count else column_or_hole(merged, partition)
+    return partition if new_count == count else try_translate(merged, partition)
 
 
 def row_number(frame: Frame, within: Sequence[Value | None]) -> Value:
-    """Counts from 0 for each value of `within`. It must become the column of a step before a further filter."""
+    """A zero-based `row_number()`, partitioned by `within`. It must be materialized in a CTE before another filter is
+    applied."""
 
     def number(*groups: Column) -> Column:
-        window = f"PARTITION BY {', '.join(it.sql for it in groups)} " if groups else ""
+        window = f"PARTITION BY {', '.join(item.sql for item in groups)} " if groups else ""
         return _integer(f"(CAST(row_number() OVER ({window}{frame.order_clause()}) AS BIGINT) - 1)")
 
-    return column_or_hole(number, *filter(None, within))
+    return try_translate(number, *filter(None, within))
 
 
 def position(frame: Frame) -> Value:

@@ -1,7 +1,8 @@
-"""Tiny dask.dataframe programs, each with the result that the engine's rules assume. `self_checks` runs them as tasks.
+"""Probes: tiny dask.dataframe computations, each with the result that the SQL translation assumes. `self_checks` runs
+them.
 
-The expected results are literals, and not pandas' results, so that a change in pandas shows too. A probe of a class
-uses few other classes, so that one change fails few probes.
+The expected results are literals, so that a change in pandas is detected too. Each probe uses few expression classes
+besides the one under test, so that one upstream change fails few probes.
 """
 
 from __future__ import annotations
@@ -26,22 +27,22 @@ _TASKS: Final = {"shuffle_method": "tasks"}
 
 
 class Probe(NamedTuple):
-    program: Callable[[Any], Any]
-    """Makes a collection or an expression from the value of `source`."""
+    make_collection: Callable[[Any], Any]
+    """Builds a collection or an expression from the value of `source`."""
     expected: str
     """As :func:`render` writes it."""
     wrappers: Sequence[str] = ()
-    """The names in `WRAPPER_PROBES` without which tasks would not agree with the rule."""
+    """The `WRAPPER_PROBES` that must also pass, because tasks match the translation only with those patches."""
     classes: Sequence[str] = ()
     """Other classes that must have their known signatures."""
     source: Callable[[], contextlib.AbstractContextManager[Any]] | None = None
-    """Provides the program's argument, by default a frame of four rows."""
+    """Provides the argument of `make_collection`, by default a frame of four rows."""
 
     @contextlib.contextmanager
     def build(self) -> Iterator[Any]:
-        """The expression, which can be computed inside of the block."""
+        """Yields the probe's expression, which can be computed inside the `with` block."""
         with self.source() if self.source else contextlib.nullcontext(_table()) as source:
-            built = self.program(source)
+            built = self.make_collection(source)
             yield built.expr if isinstance(built, FrameBase) else built
 
 
@@ -53,7 +54,9 @@ def render(partitions: Sequence[Any]) -> str:
     if not isinstance(first, (pd.DataFrame, pd.Series)):
         return f"{_render_dtype(np.asarray(first).dtype)} {_render_value(first)}"
     frames = list(map(pd.DataFrame, partitions))
-    rows = (" ".join(f"{_render_value(row[0])}:{_render_value(row[1:])}" for row in it.itertuples()) for it in frames)
+    rows = (
+        " ".join(f"{_render_value(row[0])}:{_render_value(row[1:])}" for row in item.itertuples()) for item in frames
+    )
     return " | ".join([",".join(map(_render_dtype, frames[0].dtypes)), *rows])
 
 
@@ -101,11 +104,11 @@ def _join_sides(partitions: int) -> list[Any]:
 
 
 def _join(how: str, partitions: int = 1, **options: Any) -> Callable[[Any], Any]:
-    def program(_: Any) -> Any:
+    def make_collection(_: Any) -> Any:
         left, right = _join_sides(partitions)
         return left.merge(right, how=how, on="g", **_TASKS, **options)
 
-    return program
+    return make_collection
 
 
 @contextlib.contextmanager
@@ -356,4 +359,4 @@ WRAPPER_PROBES: Final = {
 """These pass only if Dask's methods are wrapped by `task_order` and `task_faults`, and the wrappers still work."""
 
 PROBES: Final = _ROW_PROBES | _AGGREGATE_PROBES | _ORDER_PROBES | _FILE_PROBES | WRAPPER_PROBES
-"""By the name of a class, or in lower case by a behaviour that only some uses of a rule depend on."""
+"""Keyed by expression class, or by a lower-case name for a behaviour that only some uses of a rule depend on."""

@@ -1,7 +1,7 @@
-"""Decides whether an expression of the installed Dask and pandas is the one that the engine's rules know.
+"""Compatibility checks: verifies that the installed Dask and pandas behave as the SQL translation rules assume.
 
-A check compares the signature of a class with the known one, and runs its probe from `probes`. It runs at most once in
-a process, when its result is first needed. It uses neither the cluster nor Dask's scheduler setting.
+A check compares an expression class's signature with the known one, and runs its probe from `probes`. Each runs lazily,
+at most once per process, and uses neither the cluster nor Dask's scheduler setting.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from starling._frames.probes import PROBES, WRAPPER_PROBES, Probe, render
 
 _results: Final[dict[str, str | None]] = {}
 _running: Final = ContextVar[frozenset[str]]("running_probes", default=frozenset())
-"""The probes in progress. Each goes through the wrappers of Dask's methods, which ask for its result."""
+"""The probes in progress. This prevents recursion: a probe runs patched Dask methods, which consult the same probe."""
 _assumes_wrappers: Final = ContextVar("assumes_wrappers", default=False)
 
 
 def find_change(name: str) -> str | None:
-    """What differs from the engine's assumptions about a class of expressions, or about the subject of a probe."""
+    """Describes how an expression class or probed behaviour differs from the engine's assumptions. None if it does
+    not."""
     probe = PROBES.get(name)
     if name in SIGNATURES and (change := find_signature_change(name)):
         return change
@@ -43,7 +44,7 @@ def find_change(name: str) -> str | None:
 
 @functools.cache
 def find_signature_change(operation: str) -> str | None:
-    """None also for a class that the engine does not know."""
+    """Describes how the class's signature has changed. None if it has not, or the class is unknown."""
     return signature_change(operation) if operation in SIGNATURES else None
 
 
@@ -53,7 +54,8 @@ def is_probing() -> bool:
 
 @contextlib.contextmanager
 def assuming_wrappers() -> Iterator[None]:
-    """For plans without a client. Dask's methods are wrapped only while there is one, so their probes would fail."""
+    """Skips the probes of patched methods, for planning without a client. The patches are active only while one is
+    open."""
     token = _assumes_wrappers.set(True)
     try:
         yield
@@ -93,35 +95,36 @@ def _run_probe(name: str, probe: Probe) -> str | None:
             if name in SIGNATURES and installed_class(name) not in map(type, expr.walk()):
                 return f"Dask no longer uses {name} for the same operation"
             lowered = expr.lower_completely()
-            found = render(dask.core.get(lowered.__dask_graph__(), lowered.__dask_keys__()))
+            actual = render(dask.core.get(lowered.__dask_graph__(), lowered.__dask_keys__()))
     except (MemoryError, RecursionError):
         # These say nothing about Dask, so the result must not be cached.
         raise
     except Exception as error:
         return f"the self-check of {name} raises {type(error).__name__}: {_first_line(error)}"
-    return None if found == probe.expected else f"the self-check of {name} gives {found!r} and not {probe.expected!r}"
+    return None if actual == probe.expected else f"the self-check of {name} gives {actual!r} and not {probe.expected!r}"
 
 
 def _first_line(error: Exception) -> str:
     return str(error).partition("\n")[0]
 
 
-def operation_of_class(kind: type) -> str:
-    """A class that has replaced a known one gets the known name, so that the planner still treats a sort as a sort."""
-    name, is_new = _declared_operation(kind)
+def operation_of_class(cls: type) -> str:
+    """The operation name of a class. A replacement of a known class gets the old name, so that a sort is still seen as
+    a sort."""
+    name, is_new = _declared_operation(cls)
     if is_new and _missing_operations() and "successors" not in _running.get():
-        return _successors().get(kind, name)
+        return _successors().get(cls, name)
     return name
 
 
 @functools.lru_cache(maxsize=1024)
-def _declared_operation(kind: type) -> tuple[str, bool]:
+def _declared_operation(cls: type) -> tuple[str, bool]:
     """The name, and whether this is a class of Dask that the engine does not know."""
-    module, name = kind.__module__, operation_name(kind.__module__, kind.__name__)
-    if module.startswith("starling._frames.") or (name in SIGNATURES and installed_class(name) is kind):
+    module, name = cls.__module__, operation_name(cls.__module__, cls.__name__)
+    if module.startswith("starling._frames.") or (name in SIGNATURES and installed_class(name) is cls):
         return name, False
     is_of_dask = module.startswith(f"{PACKAGE}.")
-    return (name if is_of_dask and name not in SIGNATURES else f"{module}.{kind.__name__}"), is_of_dask
+    return (name if is_of_dask and name not in SIGNATURES else f"{module}.{cls.__name__}"), is_of_dask
 
 
 @functools.cache
@@ -131,10 +134,10 @@ def _missing_operations() -> list[str]:
 
 @functools.cache
 def _successors() -> dict[Any, str]:
-    """The class that Dask now builds for the probe of each missing one."""
+    """Maps the classes that Dask now builds for the probes of removed classes to the removed names."""
     successors = {}
     for name in _missing_operations():
         with contextlib.suppress(Exception), probing("successors"), PROBES[name].build() as expr:
-            new = (kind for kind in map(type, expr.walk()) if _declared_operation(kind)[1])
-            successors[next(kind for kind in new if kind.__name__ != "FromPandas")] = name
+            new = (cls for cls in map(type, expr.walk()) if _declared_operation(cls)[1])
+            successors[next(cls for cls in new if cls.__name__ != "FromPandas")] = name
     return successors

@@ -12,7 +12,7 @@ from dask.utils import parse_bytes
 from starling._dask_compat.releases import format_version, name_release, version_of
 
 OLDEST_VERSIONS: Final = {"dask": (2025, 4), "pandas": (2, 2)}
-"""There is no upper bound: `self_checks` decides for each expression whether it is the one that the rules know."""
+"""There is no upper bound: `self_checks` verifies each expression class against the installed release."""
 _SIZE_MIN_DEFAULT: Final = "8 MiB"
 
 
@@ -42,7 +42,7 @@ def engine_status() -> str | None:
 
 
 def tasks_are_adjusted() -> bool:
-    """True if the wrappers of Dask's expressions and the fixed seed apply, whatever `starling.native` is.
+    """True if the patches that make tasks agree with the engine apply, regardless of `starling.native`.
 
     Each wrapper also checks its own target, and calls the original method if that has changed.
     """
@@ -50,14 +50,14 @@ def tasks_are_adjusted() -> bool:
 
 
 def read_settings() -> Settings:
-    """What the user has asked for, regardless of :func:`engine_status`. Raises `ValueError` for a wrong value."""
-    given = dask.config.get("starling.native", None)
-    given = True if given is None else given
+    """Reads the settings, regardless of :func:`engine_status`. Raises `ValueError` for an invalid value."""
+    setting = dask.config.get("starling.native", None)
+    setting = True if setting is None else setting
     try:
         # YAML reads a bare `on` or `off` as a boolean.
-        mode = Mode(("on" if given else "off") if isinstance(given, bool) else given)
+        mode = Mode(("on" if setting else "off") if isinstance(setting, bool) else setting)
     except ValueError:
-        raise ValueError(f"the setting starling.native is {given!r}: use off, on, require or compare") from None
+        raise ValueError(f"the setting starling.native is {setting!r}: use off, on, require or compare") from None
     size = dask.config.get("starling.native-min-size", _SIZE_MIN_DEFAULT if mode is Mode.ON else 0)
     try:
         return Settings(mode, parse_bytes(size))

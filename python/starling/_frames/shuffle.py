@@ -1,7 +1,8 @@
 """A faster task-based shuffle of pandas partitions. It gives the same rows as Dask's, in the same order.
 
-Each partition is cut into a part for every other one. Making, pickling and joining a small `DataFrame` takes longer
-than copying its rows, so the parts are bare arrays. That also makes one stage affordable where Dask takes two.
+Each input partition is split into one shard (`_Part`) per output partition. Creating, pickling and concatenating small
+DataFrames costs more than copying their rows, so shards are bare arrays. That also makes a single stage affordable
+where Dask uses two.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ logger: Final = logging.getLogger("starling.native")
 _TARGETS: Final = "_partitions"
 """Dask's column with the new partition of each row."""
 _PARTS_MAX: Final = 64 * 64
-"""With more parts than this, Dask's second stage costs less."""
+"""Above this number of shards, Dask's two-stage shuffle is cheaper."""
 _DASK_MAX_BRANCH: Final = 32
 
 
@@ -49,7 +50,7 @@ class _Part(NamedTuple):
 
 
 def shuffle_tasks(expr: Expr) -> dict[Any, Task] | None:
-    """The tasks of a `TaskShuffle`, or None if Dask's own are to run."""
+    """The tasks for a `TaskShuffle`, or None to fall back to Dask's implementation."""
     if self_checks.is_probing() or not _agrees_with_dask():
         return None
     return _build_tasks(expr)
@@ -57,7 +58,7 @@ def shuffle_tasks(expr: Expr) -> dict[Any, Task] | None:
 
 @functools.cache
 def _agrees_with_dask() -> bool:
-    """Shuffles a few rows by Dask's tasks and by these."""
+    """A self-check: shuffles a few rows with both implementations, and compares the results."""
     try:
         if change := self_checks.find_signature_change("TaskShuffle"):
             raise InternalsChanged(change)
@@ -67,8 +68,8 @@ def _agrees_with_dask() -> bool:
             tasks = _build_tasks(expr)
             if tasks is None or concat_partitions([pd.Series([1]), pd.Series([2])], True).tolist() != [1, 2]:
                 raise InternalsChanged("Dask lowers or concatenates a shuffle differently")
-            for own, expected in zip(dask.core.get(graph | tasks, keys), dask.core.get(graph, keys), strict=True):
-                if not (own.equals(expected) and own.columns.identical(expected.columns)):
+            for actual, expected in zip(dask.core.get(graph | tasks, keys), dask.core.get(graph, keys), strict=True):
+                if not (actual.equals(expected) and actual.columns.identical(expected.columns)):
                     raise InternalsChanged("Dask's shuffle gives other partitions")
     except Exception as error:
         logger.info("shuffles use Dask's own tasks: %s", error)
@@ -79,20 +80,20 @@ def _agrees_with_dask() -> bool:
 def _build_tasks(expr: Expr) -> dict[Any, Task] | None:
     sources, count = range(expr.frame.npartitions), expr.npartitions_out
     is_supported = not expr._filtered and not expr.options and expr.partitioning_index in (_TARGETS, [_TARGETS])
-    # New labels count from 0 in each part, and so depend on the stages.
+    # With `ignore_index`, labels restart at 0 in each shard, and so depend on the number of stages.
     has_same_labels = not expr.ignore_index or min(len(sources), count) <= _DASK_MAX_BRANCH
     if not (is_supported and has_same_labels) or len(sources) * count > _PARTS_MAX:
         return None
-    cut, taken = f"group-{expr._name}", f"split-{expr._name}"
-    tasks = [Task((cut, at), split, TaskRef((expr.frame._name, at)), count, expr.ignore_index) for at in sources]
+    split_name, shard_name = f"group-{expr._name}", f"split-{expr._name}"
+    tasks = [Task((split_name, i), split, TaskRef((expr.frame._name, i)), count, expr.ignore_index) for i in sources]
     for target in range(count):
-        parts = [Task((taken, target, at), operator.getitem, TaskRef((cut, at)), target) for at in sources]
-        tasks += [*parts, Task((expr._name, target), join, expr.ignore_index, *(TaskRef(it.key) for it in parts))]
+        parts = [Task((shard_name, target, i), operator.getitem, TaskRef((split_name, i)), target) for i in sources]
+        tasks += [*parts, Task((expr._name, target), join, expr.ignore_index, *(TaskRef(item.key) for item in parts))]
     return {task.key: task for task in tasks}
 
 
 def split(frame: Any, count: int, ignore_index: bool) -> Any:
-    """The part for each new partition."""
+    """Splits a partition into one shard per output partition."""
     if not _has_plain_blocks(frame):
         return shuffle_group(frame, _TARGETS, 0, count, count, ignore_index, count)
     targets = (frame[_TARGETS].to_numpy().astype(np.intp) % count).astype(np.uint16)
@@ -116,21 +117,23 @@ def _has_plain_blocks(frame: Any) -> bool:
         return False
     dtypes = (frame.index.dtype, *(block.dtype for block, _ in blocks_of(frame)))
     is_flat = frame.index.nlevels == frame.columns.nlevels == 1
-    return is_flat and all(is_numpy(it) or kind_of(it) not in (None, Kind.CATEGORY) for it in dtypes)
+    return is_flat and all(is_numpy(item) or kind_of(item) not in (None, Kind.CATEGORY) for item in dtypes)
 
 
 def join(ignore_index: bool, *parts: Any) -> Any:
-    filled = [it for it in parts if len(it.labels if isinstance(it, _Part) else it)] or parts[:1]
-    if all(isinstance(it, _Part) and it.layout == filled[0].layout for it in filled):
-        return _frame_of(filled)
-    return concat_partitions([_frame_of([it]) if isinstance(it, _Part) else it for it in filled], ignore_index)
+    non_empty = [item for item in parts if len(item.labels if isinstance(item, _Part) else item)] or parts[:1]
+    if all(isinstance(item, _Part) and item.layout == non_empty[0].layout for item in non_empty):
+        return _frame_of(non_empty)
+    return concat_partitions(
+        [_frame_of([item]) if isinstance(item, _Part) else item for item in non_empty], ignore_index
+    )
 
 
 def _frame_of(parts: Sequence[_Part]) -> pd.DataFrame:
     columns, placements = pickle.loads(parts[0].layout)
     blocks = [
-        (concat_block_arrays([it.blocks[at] for it in parts]), positions)
-        for at, (positions, _) in enumerate(placements)
+        (concat_block_arrays([item.blocks[i] for item in parts]), positions)
+        for i, (positions, _) in enumerate(placements)
     ]
-    first, *others = (it.labels for it in parts)
+    first, *others = (item.labels for item in parts)
     return frame_from_blocks(blocks, first.append(others) if others else first, columns)

@@ -1,4 +1,4 @@
-"""Builds SQL from steps (CTEs), and prunes the steps and columns that a result does not need.
+"""Builds SQL statements from common table expressions (CTEs), and prunes unused CTEs and columns.
 
 SQL snippets are strings. Users' identifiers and string literals stay hex-encoded until the final text is built, so a
 search for a generated name never matches user input.
@@ -36,86 +36,86 @@ def _quote(text: str, mark: str) -> str:
 
 
 @dataclass
-class SqlStep:
+class Cte:
     """A CTE: a `SELECT`, or the union of several."""
 
     name: str
     columns: list[str]
     selects: list[tuple[list[str], str]]
-    """The expression of each column, and all that follows the list of columns."""
+    """For each `SELECT`: its column expressions, and the remaining text from `FROM` on."""
     is_costly: bool = False
-    """True if several queries should share one run."""
-    is_unstable: bool = False
-    """True if two runs may differ, as sums of floats do. All its readers must share one."""
+    """True if it is expensive enough to materialize when several queries read it."""
+    is_nondeterministic: bool = False
+    """True if two evaluations may differ, as float sums do. It is materialized if it is read more than once."""
 
     def text(self, used: set[str]) -> str:
-        kept = [at for at, name in enumerate(self.columns) if name in used]
+        used_positions = [i for i, name in enumerate(self.columns) if name in used]
         return " UNION ALL ".join(
-            f"SELECT {', '.join(f'{values[at]} AS {self.columns[at]}' for at in kept) or '1 AS one'} {tail}"
+            f"SELECT {', '.join(f'{values[i]} AS {self.columns[i]}' for i in used_positions) or '1 AS one'} {tail}"
             for values, tail in self.selects
         )
 
 
 @dataclass
 class Statement:
-    """A query with the steps that it needs."""
+    """A query with the CTEs that it needs."""
 
     select: str
     stored_as: str | None = None
-    """The name by which later statements read the rows."""
-    steps: list[str] = field(default_factory=list)
+    """For a materialized CTE: the table name under which later statements read it."""
+    ctes: list[str] = field(default_factory=list)
     names: Counter[str] = field(default_factory=Counter)
     """The generated names in it, each with the number of times that the engine would evaluate it."""
 
     def __post_init__(self) -> None:
         self.names.update(_NAME.findall(self.select))
 
-    def prepend(self, step: SqlStep) -> None:
-        text, copies = step.text(set(self.names)), self.names[step.name]
-        self.steps.append(f"{step.name} AS ({text})")
+    def prepend(self, cte: Cte) -> None:
+        text, copies = cte.text(set(self.names)), self.names[cte.name]
+        self.ctes.append(f"{cte.name} AS ({text})")
         for name in _NAME.findall(text):
             self.names[name] += copies
 
     def with_suffix(self, suffix: str) -> Statement:
-        """A copy with other generated names, so that one query can have both."""
-        select, *steps = (_NAME.sub(rf"\g<0>{suffix}", text) for text in (self.select, *self.steps))
-        return Statement(select, steps=steps)
+        """A copy with a suffix on all generated names, so that several copies can be combined in one query."""
+        select, *ctes = (_NAME.sub(rf"\g<0>{suffix}", text) for text in (self.select, *self.ctes))
+        return Statement(select, ctes=ctes)
 
     @property
     def sql(self) -> str:
-        steps = ",\n".join(reversed(self.steps))
-        text = f"WITH {steps}\n{self.select}" if steps else self.select
-        return _ENCODED.sub(lambda found: bytes.fromhex(found[1]).decode(), text)
+        ctes = ",\n".join(reversed(self.ctes))
+        text = f"WITH {ctes}\n{self.select}" if ctes else self.select
+        return _ENCODED.sub(lambda match: bytes.fromhex(match[1]).decode(), text)
 
 
-class SqlSteps:
-    """All steps of a translation. Each reads only earlier ones."""
+class CteBuilder:
+    """All CTEs of a translation, in dependency order."""
 
     def __init__(self) -> None:
-        self._steps: list[SqlStep] = []
+        self._ctes: list[Cte] = []
         self._numbers = itertools.count()
 
     def new_name(self, kind: str) -> str:
         return f"{kind}{next(self._numbers)}"
 
-    def add(self, selects: list[tuple[list[str], str]], is_costly: bool, is_unstable: bool) -> SqlStep:
+    def add(self, selects: list[tuple[list[str], str]], is_costly: bool, is_nondeterministic: bool) -> Cte:
         columns = [self.new_name("col") for _ in selects[0][0]]
-        self._steps.append(SqlStep(self.new_name("step"), columns, selects, is_costly, is_unstable))
-        return self._steps[-1]
+        self._ctes.append(Cte(self.new_name("step"), columns, selects, is_costly, is_nondeterministic))
+        return self._ctes[-1]
 
     def statements(self, selects: Sequence[str]) -> tuple[list[Statement], list[Statement]]:
-        """The statements of shared steps in the order in which they must run, and one for each `SELECT`."""
+        """Returns the statements that materialize shared CTEs, in execution order, and one statement per `SELECT`."""
         shared: list[Statement] = []
-        wanted = [Statement(select) for select in selects]
-        for step in reversed(self._steps):
-            readers = [each for each in (*wanted, *shared) if step.name in each.names]
-            copies = sum(each.names[step.name] for each in readers)
-            if (step.is_costly and len(readers) > 1) or (step.is_unstable and copies > 1):
-                shared.append(Statement(step.text(names_in(readers)), step.name))
+        queries = [Statement(select) for select in selects]
+        for cte in reversed(self._ctes):
+            readers = [item for item in (*queries, *shared) if cte.name in item.names]
+            copies = sum(item.names[cte.name] for item in readers)
+            if (cte.is_costly and len(readers) > 1) or (cte.is_nondeterministic and copies > 1):
+                shared.append(Statement(cte.text(names_in(readers)), cte.name))
             else:
                 for reader in readers:
-                    reader.prepend(step)
-        return shared[::-1], wanted
+                    reader.prepend(cte)
+        return shared[::-1], queries
 
     def required_names(self, select: str) -> set[str]:
         """The generated names that this `SELECT` needs, directly or not."""

@@ -27,7 +27,7 @@ class NUniqueWithMissingKeys(NUnique):  # type: ignore[misc]
         pairs = (rows if rows.ndim == 1 else rows[name]).to_frame(name).set_index(keys)
         return pairs[~pairs.reset_index(allow_duplicates=True).duplicated().to_numpy()]
 
-    # Dask takes a function with the name `combine` for a bound method.
+    # A function defined here under the name `combine` would be mistaken by Dask for a bound method.
     combine = staticmethod(_distinct_pairs)
 
     @staticmethod

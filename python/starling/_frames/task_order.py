@@ -76,7 +76,8 @@ def _sort_groups(groups: Any, dtypes: list[Dtype]) -> Any:
 
 @pickled_by_value
 def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
-    """After a shuffle, pandas makes a range of `int64` of narrower keys if these happen to be evenly spaced."""
+    """Restores the dtype of narrow integer keys, which pandas turns into an `int64` RangeIndex if they are evenly
+    spaced."""
     if keys.dtype != INT64 or not is_narrow_integer(dtype):
         return keys
     # Dask's `meta`, which gives the dtype, may be wrong.
@@ -85,7 +86,7 @@ def _restore_width(keys: pd.Index, dtype: Dtype) -> pd.Index:
 
 
 class TopK(NFirst):  # type: ignore[misc]
-    """The `head` or `tail` of a sort. Dask's own forgets `na_position`."""
+    """The `head` or `tail` of a sort. Unlike Dask's `NFirst` and `NLast`, it respects `na_position`."""
 
     _parameters: ClassVar = [*SIGNATURES["NFirst"].parameters, "na_position", "end"]
 
@@ -139,7 +140,7 @@ def lower_set_index(lower: Any, expr: Expr) -> Expr:
 
 
 def may_adjust(expr: Expr, probe: str) -> bool:
-    """False if the expression's class has changed, or the wrapper no longer has the effect that its probe expects."""
+    """True if a patch is safe to apply: the expression's class is unchanged, and the patch's probe passes."""
     return not (find_signature_change(operation_of(expr)) or find_change(probe))
 
 

@@ -1,4 +1,4 @@
-"""Translates Dask's expressions by the rules in `rules/`, and collects the resulting SQL steps and tables."""
+"""Translates Dask expressions with the rules in `rules/`, and collects the resulting CTEs and tables."""
 
 from __future__ import annotations
 
@@ -11,21 +11,23 @@ import pandas as pd
 from starling._dask_compat.expressions import InternalsChanged
 from starling._frames.column import Column, Value, literal, table_column
 from starling._frames.convert import ROW_BITS, Field
-from starling._frames.decline import Decline, Hole, layout_hole, require
+from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
 from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
 from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, operation_of, partition_bound, walk
 from starling._frames.frame import Frame, SortKey
 from starling._frames.partitioning import row_number
 from starling._frames.self_checks import find_change
-from starling._frames.sql import SqlSteps
+from starling._frames.sql import CteBuilder
 
 Rule: TypeAlias = Callable[["Translator", Expr], Frame]
 
 RULES: Final[dict[str, Rule]] = {}
 
-UNTUNED: Final = Hole("labels, order or partitions that Dask's optimizer chooses", is_final=True)
-"""If a result needs this hole, the planner translates the optimized expression."""
-SAMPLED: Final = layout_hole("labels, order or partitions that depend on the sample of a sort")
+NEEDS_OPTIMIZER: Final = UnsupportedColumn(
+    "labels, order or partitions that Dask's optimizer chooses", has_no_fallback=True
+)
+"""If a result needs this placeholder, the planner runs Dask's optimizer and translates again."""
+DEPENDS_ON_SAMPLE: Final = unsupported_layout("labels, order or partitions that depend on the sample of a sort")
 
 
 def rule(*operations: str) -> Callable[[Rule], Rule]:
@@ -43,7 +45,7 @@ class FileTable:
     """Files that the engine reads itself."""
 
     source: Any
-    """As `arrow_exchange` takes it."""
+    """The table in the form that `arrow_exchange` accepts."""
     paths: list[str]
     is_file_by_file: bool
     """True if each file is one of Dask's partitions."""
@@ -62,35 +64,35 @@ class Translator:
     """Call it with an expression or a literal to get its :class:`Frame`."""
 
     def __init__(
-        self, roots: list[Expr], is_tuned: bool, changes: set[str], fully_matched: Collection[str] = ()
+        self, roots: list[Expr], is_optimized: bool, upstream_changes: set[str], fully_matched: Collection[str] = ()
     ) -> None:
-        self._changes = changes
-        """Collects the changes in Dask or pandas that have kept a step off the engine."""
-        self.is_tuned = is_tuned
+        self._upstream_changes = upstream_changes
+        """Collects the changes in Dask or pandas that forced an operation to fall back to Python tasks."""
+        self.is_optimized = is_optimized
         """True if the roots have been through Dask's logical optimizer."""
-        self.steps = SqlSteps()
+        self.ctes = CteBuilder()
         self.tables: dict[str, FileTable | PythonTable] = {}
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
         """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one."""
         self.fully_matched = fully_matched
         """The ids of the join sides that turned out to have no unmatched rows."""
-        filters = () if is_tuned else (expr for expr in walk(roots) if operation_of(expr) == "Filter")
+        filters = () if is_optimized else (expr for expr in walk(roots) if operation_of(expr) == "Filter")
         self._filtered = {expr._name for expr in walk(filters)}
-        self._left_to_python: dict[str, str] = {}
-        self._done: dict[str, Frame | Hole] = {}
+        self._python_inputs: dict[str, str] = {}
+        self._translations: dict[str, Frame | UnsupportedColumn] = {}
         self._python_frames: dict[str, Frame] = {}
 
     def __call__(self, expr: Any) -> Frame:
         if not is_expr(expr):
             return Frame(None, (literal(expr),))
-        if expr._name not in self._done:
+        if expr._name not in self._translations:
             try:
-                self._done[expr._name] = self._apply_rule(expr)
+                self._translations[expr._name] = self._apply_rule(expr)
             except Decline as decline:
-                self._done[expr._name] = decline.hole
+                self._translations[expr._name] = decline.unsupported
             except InternalsChanged as change:
-                self._done[expr._name] = Hole(self._record_change(str(change)))
-        if isinstance(done := self._done[expr._name], Hole):
+                self._translations[expr._name] = UnsupportedColumn(self._record_change(str(change)))
+        if isinstance(done := self._translations[expr._name], UnsupportedColumn):
             raise Decline(done)
         return done
 
@@ -106,7 +108,7 @@ class Translator:
         return frame
 
     def find_change(self, *checks: str) -> str | None:
-        """The reason for declining if one of these self-checks fails."""
+        """Runs these self-checks. Returns the reason for declining if one fails, and otherwise None."""
         change = next(filter(None, map(find_change, checks)), None)
         return change and self._record_change(change)
 
@@ -115,43 +117,53 @@ class Translator:
             raise Decline(reason)
 
     def _record_change(self, change: str) -> str:
-        self._changes.add(change)
+        self._upstream_changes.add(change)
         return f"a change in Dask or pandas: {change}"
 
     def input(self, expr: Expr) -> Frame:
-        """The input of a join, grouping, reduction or sort. Python computes it if the engine cannot."""
-        if expr._name in self._left_to_python:
-            return self._from_python(expr, self._left_to_python[expr._name])
+        """Translates the input of a join, grouping, reduction or sort. If that is declined, Python tasks compute the
+        input."""
+        if expr._name in self._python_inputs:
+            return self._from_python(expr, self._python_inputs[expr._name])
         try:
             frame = self(expr)
         except Decline as decline:
-            if self._is_new_remedy(decline.hole):
+            if self._has_untried_fallback(decline.unsupported):
                 raise
-            return self._from_python(expr, decline.hole.reason)
+            return self._from_python(expr, decline.unsupported.reason)
 
-        def with_remedy(value: Value) -> Value:
-            lacks_one = isinstance(value, Hole) and not value.is_final and not self._is_new_remedy(value)
-            return replace(value, remedy=expr._name) if lacks_one and isinstance(value, Hole) else value
+        def with_fallback(value: Value) -> Value:
+            needs_fallback = (
+                isinstance(value, UnsupportedColumn)
+                and not value.has_no_fallback
+                and not self._has_untried_fallback(value)
+            )
+            return (
+                replace(value, fallback_input=expr._name)
+                if needs_fallback and isinstance(value, UnsupportedColumn)
+                else value
+            )
 
-        return frame.map_values(with_remedy)
+        return frame.map_values(with_fallback)
 
-    def try_remedy(self, hole: Hole) -> bool:
-        """Has Python compute the input that causes a hole. False if translating again would not help."""
-        if hole.remedy is None or not self._is_new_remedy(hole):
+    def try_python_fallback(self, unsupported: UnsupportedColumn) -> bool:
+        """Assigns the input behind an unsupported column to Python tasks. Returns false if translating again would not
+        help."""
+        if unsupported.fallback_input is None or not self._has_untried_fallback(unsupported):
             return False
-        self._left_to_python[hole.remedy] = hole.reason
-        self._done.clear()
+        self._python_inputs[unsupported.fallback_input] = unsupported.reason
+        self._translations.clear()
         return True
 
-    def _is_new_remedy(self, hole: Hole) -> bool:
-        return hole.remedy is not None and hole.remedy not in self._left_to_python
+    def _has_untried_fallback(self, unsupported: UnsupportedColumn) -> bool:
+        return unsupported.fallback_input is not None and unsupported.fallback_input not in self._python_inputs
 
     def _from_python(self, expr: Expr, reason: str) -> Frame:
         if expr._name in self._python_frames:
             return self._python_frames[expr._name]
-        meta, name = expr._meta, self.steps.new_name
+        meta, name = expr._meta, self.ctes.new_name
         _require_supported_meta(meta)
-        columns = [Field(name("col"), "column", *each) for each in zip(labels_of(meta), dtypes_of(meta), strict=True)]
+        columns = [Field(name("col"), "column", *item) for item in zip(labels_of(meta), dtypes_of(meta), strict=True)]
         levels = [
             Field(name("col"), "index", (level, list(meta.index.names)), dtype)
             for level, dtype in enumerate(index_dtypes(meta.index))
@@ -179,49 +191,53 @@ class Translator:
         filters: tuple[str, ...] = (),
         is_costly: bool = False,
     ) -> Frame:
-        """The rows of a new table."""
-        name = self.steps.new_name("table")
+        """Registers a table, and returns a frame that scans it."""
+        name = self.ctes.new_name("table")
         self.tables[name] = table
         frame = Frame(name, tuple(columns), filters, tuple(index), (SortKey(position),), origin=expr._name)
         frame = frame.partitioned(self.unknown_layout(expr) or partition, partition_bound(expr))
         return self.select(frame, is_costly=is_costly)
 
-    def unknown_layout(self, expr: Expr, *checks: str) -> Hole | None:
-        """None if the expression's partitions are final, and Dask can be asked about them without a computation.
+    def unknown_layout(self, expr: Expr, *checks: str) -> UnsupportedColumn | None:
+        """A placeholder if the expression's partitioning may still change or requires a computation, and otherwise
+        None.
 
-        `checks` name the self-checks of what the caller assumes about these partitions.
+        `checks` names the self-checks for the caller's assumptions about that partitioning.
         """
-        if not self.is_tuned:
-            return UNTUNED
+        if not self.is_optimized:
+            return NEEDS_OPTIMIZER
         if divisions_of(expr) is None:
-            return SAMPLED
-        return layout_hole(reason) if (reason := self.find_change(*checks)) else None
+            return DEPENDS_ON_SAMPLE
+        return unsupported_layout(reason) if (reason := self.find_change(*checks)) else None
 
     def may_move_filter_before(self, expr: Expr) -> bool:
         """True if Dask's optimizer has yet to run, and could push a later filter below this expression."""
         return expr._name in self._filtered
 
     def number_rows(self, expr: Expr, frame: Frame, within: Sequence[Value | None]) -> Frame:
-        """Gives the rows the labels 0, 1, 2 and so on, restarting for each value of `within`."""
-        labels = UNTUNED if self.may_move_filter_before(expr) else row_number(frame, within)
+        """Resets the index to 0, 1, 2 and so on, restarting for each value of `within`."""
+        labels = NEEDS_OPTIMIZER if self.may_move_filter_before(expr) else row_number(frame, within)
         return self.select(replace(frame, index=(labels,)))
 
     def select(
-        self, frame: Frame, tail: str | None = None, *, is_costly: bool = False, is_unstable: bool = False
+        self, frame: Frame, tail: str | None = None, *, is_costly: bool = False, is_nondeterministic: bool = False
     ) -> Frame:
-        """Makes the frame's values the columns of a new step. `tail` is the rest of the `SELECT`, from `FROM` on."""
+        """Wraps the frame in a new CTE, and returns a frame that selects from it. `tail` overrides the text from `FROM`
+        on."""
         columns = [value for value in frame.values() if isinstance(value, Column)]
-        texts = list(dict.fromkeys(text for it in columns for text in (it.sql, it.null_marker) if text))
-        step = self.steps.add([(texts, tail or frame.from_clause())], is_costly, is_unstable)
-        names = dict(zip(texts, step.columns, strict=True))
+        texts = list(dict.fromkeys(text for item in columns for text in (item.sql, item.null_indicator) if text))
+        cte = self.ctes.add([(texts, tail or frame.from_clause())], is_costly, is_nondeterministic)
+        names = dict(zip(texts, cte.columns, strict=True))
 
         def rename(value: Value) -> Value:
-            if isinstance(value, Hole):
+            if isinstance(value, UnsupportedColumn):
                 return value
-            marker = value.null_marker and names[value.null_marker]
-            return Column(names[value.sql], value.dtype, value.may_be_null, value.may_be_nan, null_marker=marker)
+            null_test_sql = value.null_indicator and names[value.null_indicator]
+            return Column(
+                names[value.sql], value.dtype, value.may_be_null, value.may_be_nan, null_indicator=null_test_sql
+            )
 
-        return replace(frame.map_values(rename), step=step.name, filters=())
+        return replace(frame.map_values(rename), relation=cte.name, filters=())
 
 
 def _require_supported_meta(meta: Any) -> None:

@@ -1,4 +1,4 @@
-"""Runs `to_parquet` on the engine for row-wise steps over files, with one query for each output file."""
+"""Runs `to_parquet` on the engine for row-wise operations over files, with one query per output file."""
 
 from __future__ import annotations
 
@@ -31,25 +31,25 @@ _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zst
 """With pyarrow's default compression levels."""
 _OPTIONS: Final = {"compression", "custom_metadata", "schema", "index_cols"}
 _QUERIES_PER_THREAD: Final = 2
-"""The rows of a file wait in memory between their query and their writer."""
+"""Limits concurrency, since each file's rows are buffered in memory until they are written."""
 
 
 class PartlyWritten(OSError):
-    """Python's tasks must not take over, since the new files may have replaced their inputs."""
+    """A write failed halfway. Falling back to Python tasks is unsafe, since new files may have replaced the inputs."""
 
 
 @dataclass(frozen=True)
 class WritePlan:
     expr: Expr
     statement: Statement
-    """For one file of the table."""
+    """The query for a single input file."""
     table_name: str
     table: FileTable
     schema: pa.Schema
     compression: str
     folder: str
     files: dict[str, list[str]]
-    """The name of each new file, with the files of the table that it is made of."""
+    """Maps each output file name to its input files."""
 
 
 def plan_write(translate: Translator, expr: Expr) -> WritePlan:
@@ -60,23 +60,23 @@ def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     require(type(options["fs"]) is LocalFileSystem, "to_parquet into an object store")
     compression = _COMPRESSIONS.get(str(extras["compression"]).lower(), "")
     is_supported = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
-    has_more = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]
-    require(is_supported and not has_more, "to_parquet with these options")
+    has_extra_options = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]
+    require(is_supported and not has_extra_options, "to_parquet with these options")
 
     frame, schema = translate(expr.frame), _file_schema(meta, extras["schema"], extras["index_cols"])
-    origin = next(each for each in walk([expr]) if each._name == frame.origin)
+    origin = next(item for item in walk([expr]) if item._name == frame.origin)
     require(not origin.dependencies(), "to_parquet of rows from several files")
     columns = dict(zip(labels_of(meta), frame.columns, strict=True))
     outputs = [_output(require_column(columns[field.name]), meta.dtypes[field.name], field.type) for field in schema]
-    select = f"SELECT {', '.join(f'{it} AS out{at}' for at, it in enumerate(outputs))} {frame.from_clause()}"
-    shared, (statement,) = translate.steps.statements([select])
+    select = f"SELECT {', '.join(f'{it} AS out{i}' for i, it in enumerate(outputs))} {frame.from_clause()}"
+    shared, (statement,) = translate.ctes.statements([select])
     scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
     require(len(scans) == 1 and not shared, "to_parquet of rows from several files")
     table = translate.tables[scans[0]]
     if not (isinstance(table, FileTable) and table.is_file_by_file):
         raise Decline("to_parquet of partitions that are not whole files")
     name_of = options["name_function"] or "part.{}.parquet".format
-    files = {name_of(at): paths for at, paths in enumerate(_fuse_as_dask(expr, table.paths), options["offset"])}
+    files = {name_of(i): paths for i, paths in enumerate(_fuse_as_dask(expr, table.paths), options["offset"])}
     require(all(type(name) is str and os.sep not in name for name in files), "to_parquet with these names")
     return WritePlan(expr, statement, scans[0], table, schema, compression, options["path"], files)
 
@@ -84,29 +84,29 @@ def plan_write(translate: Translator, expr: Expr) -> WritePlan:
 def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[str]]:
     """Groups files as Dask's IO fusion does, so that a later write by tasks replaces exactly the same files."""
     lowered = expr.optimize(fuse=False)
-    fused = (fusion_buckets(each) for each in walk([lowered]) if operation_of(each).startswith("Fused"))
-    buckets = next(fused, [[at] for at in range(len(paths))])
+    fused = (fusion_buckets(item) for item in walk([lowered]) if operation_of(item).startswith("Fused"))
+    buckets = next(fused, [[i] for i in range(len(paths))])
     is_same = len(buckets) == lowered.frame.npartitions and sum(map(len, buckets)) == len(paths)
     require(is_same, "to_parquet of partitions that are not whole files")
-    return [[paths[at] for at in bucket] for bucket in buckets]
+    return [[paths[i] for i in bucket] for bucket in buckets]
 
 
 def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
     """With the metadata by which pandas restores dtypes and index."""
-    has_all = isinstance(schema, pa.Schema) and len(schema) and sorted(schema.names) == sorted(labels_of(meta))
-    require(has_all and all(field.nullable for field in schema), "to_parquet with this schema")
+    has_all_columns = isinstance(schema, pa.Schema) and len(schema) and sorted(schema.names) == sorted(labels_of(meta))
+    require(has_all_columns and all(field.nullable for field in schema), "to_parquet with this schema")
     try:
         return pa.Table.from_pandas(meta.set_index(index) if index else meta, schema, bool(index)).schema
     except (pa.ArrowException, KeyError, ValueError):
         raise Decline("to_parquet with this schema") from None
 
 
-def _output(column: Column, dtype: Dtype, wanted: pa.DataType) -> str:
-    is_supported = column.kind is not Kind.CATEGORY and normalize_type(wanted) == arrow_type(
+def _output(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
+    is_supported = column.kind is not Kind.CATEGORY and normalize_type(file_type) == arrow_type(
         column.dtype
     ) != pa.timestamp("s")
-    require(is_supported and same_dtype(column.dtype, dtype), f"writing {column.dtype} as {wanted}")
-    # A cast would take times without a zone for local ones.
+    require(is_supported and same_dtype(column.dtype, dtype), f"writing {column.dtype} as {file_type}")
+    # A cast would interpret naive timestamps as local time.
     return f"arrow_cast({column.sql}, 'Int64')" if column.kind is Kind.TIMESTAMP else column.without_nan
 
 
@@ -120,8 +120,8 @@ def run_write(client: Client, write: WritePlan) -> None:
         for paths, temp_path in zip(write.files.values(), temp_paths, strict=True):
             while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
                 receive_rows(running.popleft())
-            tables = {f"{write.table_name}_{at}": _one_file(write.table.source, path) for at, path in enumerate(paths)}
-            sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{at}').sql})" for at in range(len(paths)))
+            tables = {f"{write.table_name}_{i}": _one_file(write.table.source, path) for i, path in enumerate(paths)}
+            sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{i}').sql})" for i in range(len(paths)))
             running.append(start_write(client, sql, tables, temp_path, write.schema, write.compression))
         while running:
             receive_rows(running.popleft())

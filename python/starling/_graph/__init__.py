@@ -1,1 +1,1 @@
-"""Submits Dask's graphs. `pipeline.py` lists the passes, which work on the `TaskGraph` of `graph.py`."""
+"""Optimizes and submits Dask task graphs. `pipeline.py` lists the passes, which work on `graph.TaskGraph`."""

@@ -13,7 +13,7 @@ from starling._graph.target import Target
 
 
 def cull_tasks(graph: TaskGraph, target: Target) -> None:
-    """Keeps only what the wanted keys need and the cluster lacks, and finds the outputs and the actors."""
+    """Removes the tasks that are unneeded or already on the cluster, and sets `graph.outputs` and `graph.actors`."""
     actors = graph.options.get("actors")
     # The option may name tasks that are culled.
     graph.actors = set() if actors is None or isinstance(actors, bool) else _named_actors(graph, actors)
@@ -28,8 +28,8 @@ def cull_tasks(graph: TaskGraph, target: Target) -> None:
 
 def _named_actors(graph: TaskGraph, actors: object) -> set[Key]:
     """The tasks of the keys and collections in the option `actors`."""
-    given: Any = actors if isinstance(actors, (list, tuple, set)) else [actors]
-    keys = set(flatten([each.__dask_keys__() if is_dask_collection(each) else each for each in given]))
+    items: Any = actors if isinstance(actors, (list, tuple, set)) else [actors]
+    keys = set(flatten([each.__dask_keys__() if is_dask_collection(each) else each for each in items]))
     if missing := keys - graph.nodes.keys():
         raise KeyError(f"the graph has no task {missing.pop()!r} for an actor: give optimize_graph=False")
     return set(map(graph.resolve, keys))

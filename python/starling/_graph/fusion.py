@@ -1,7 +1,7 @@
-"""Chooses the tasks of a graph that run as the steps of one task, so that their outputs never leave the process.
+"""Task fusion: groups tasks to run as the steps of a single task, so that intermediate results stay in the process.
 
-The sizes of outputs are not known. So no group has inputs other than those of its first step: it runs where and when
-that step would, and moves no further data.
+Output sizes are unknown, so only a group's first step may have external inputs. The group then runs where and when that
+step would, and transfers no additional data.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from starling._graph.graph import TASK_OPTIONS, TaskGraph
 from starling._graph.target import Target
 
 _STEPS_MAX: Final = 16
-"""The largest number of steps, all of which a lost process has to repeat."""
+"""The maximum number of steps per group. If its process dies, all of them are recomputed."""
 _BRANCHES_MAX: Final = 4
-"""The largest number of outputs that wait for a step. They cannot be spilled."""
+"""The maximum fan-in of a step. Its inputs are held in memory, and cannot be spilled."""
 _TASKS_PER_THREAD_MIN: Final = 8
-"""The number of tasks of a layer that each thread must still get if their inputs no longer run in parallel."""
+"""Fusing branches serializes them, so it requires that the layer still has this many tasks per thread."""
 
 
 def fuse_tasks(graph: TaskGraph, target: Target) -> None:
-    """Groups blocks of arrays and partitions of frames or bags. Delayed calls, whose keys are strings, stay tasks."""
+    """Fuses the tasks of arrays, frames and bags. Delayed calls, whose keys are strings, are never fused."""
     # These options apply to each task by itself, and plugins observe each key.
     if graph.options.get("retries") or graph.options.get("task_timeout") or target.session.keys.are_sent:
         return
@@ -53,12 +53,12 @@ def find_groups(
     `inputs` has the distinct inputs of every task, in an order in which the tasks can run. The `fusible` keys are
     tuples that begin with the name of their layer.
     """
-    users = Counter(source for sources in inputs.values() for source in sources)
+    dependent_counts = Counter(source for sources in inputs.values() for source in sources)
     widths = Counter(key[0] for key in fusible)
     groups: dict[Any, list[Any]] = {}
 
     def is_private(key: Any) -> bool:
-        return key in fusible and users[key] == 1 and key not in wanted
+        return key in fusible and dependent_counts[key] == 1 and key not in wanted
 
     def is_chain_from_root(steps: list[Any]) -> bool:
         return not inputs[steps[0]] and all(len(inputs[step]) == 1 for step in steps[1:])

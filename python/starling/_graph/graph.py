@@ -24,28 +24,28 @@ class TaskGraph:
     nodes: Mapping[Key, GraphNode]
     """Passes replace this mapping, and never change it: it may be the caller's."""
     wanted: Collection[Key]
-    """The distinct keys whose futures the caller gets."""
+    """The distinct keys for which the caller gets futures."""
     annotations: Mapping[str, Mapping[Key, Any]] = dataclasses.field(default_factory=dict)
     """The values of each annotation, by key."""
     options: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The keyword arguments of the call."""
     keeps_futures: bool = False
-    """True if the program gets the futures, so that later graphs may refer to them."""
+    """True if the futures are returned to the user, so that later graphs may refer to them."""
     has_named_layer: bool = False
-    """True if the program has chosen the name of a layer. Then all keys count as `ambiguous`."""
+    """True if the user chose the name of a layer. Then all keys count as `ambiguous`."""
 
     existing: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The keys that stand for tasks on the cluster. Set by `look_up_futures`, and extended by `bind_inputs`."""
     ambiguous: set[Key] = dataclasses.field(default_factory=set)
     """The keys that may stand for different work in different graphs. Set by `look_up_futures`."""
     outputs: set[Key] = dataclasses.field(default_factory=set)
-    """The wanted keys with aliases resolved. The cluster reports the end of only these. Set by `cull_tasks`."""
+    """The requested keys with aliases resolved. The cluster reports completion only for these. Set by `cull_tasks`."""
     actors: set[Key] = dataclasses.field(default_factory=set)
     """The tasks that construct actors. Set by `cull_tasks`."""
     splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
     order: list[Key] = dataclasses.field(default_factory=list)
-    """All keys that the wanted ones need, each after its dependencies. Set by `order_tasks`."""
+    """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)
     """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
 

@@ -1,4 +1,4 @@
-"""Finds the keys of a graph that the cluster has tasks for already."""
+"""Matches the keys of a graph to tasks that already exist on the cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from starling._graph.target import Target
 
 
 def look_up_futures(graph: TaskGraph, target: Target) -> None:
-    """Reuses the tasks that the program holds futures of, unless their keys are ambiguous or their results are lost."""
+    """Reuses the tasks of live futures, unless their keys are ambiguous or their results are lost."""
     session = target.session
     found = session.find_all(graph.nodes)
     if found or graph.keeps_futures:

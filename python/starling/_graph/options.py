@@ -12,7 +12,7 @@ from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
 
 
 class OptionEncoder:
-    """Encodes the options of a graph's tasks. Those that most tasks have are encoded once for each label."""
+    """Encodes the options of a graph's tasks. The encoding for tasks without annotations is cached by label."""
 
     def __init__(self, graph: TaskGraph) -> None:
         self._common = {name: graph.options[name] for name in TASK_OPTIONS if graph.options.get(name) is not None}
@@ -23,8 +23,8 @@ class OptionEncoder:
         self._by_label: dict[str, bytes] = {}
 
     def encode(self, key: Key, part: list[int] | None = None) -> bytes:
-        """`part` has the number of the part that the task reads, the number of parts, and that of split inputs."""
-        # Dask's own dashboard groups tasks in the same way. The function has a cache, which layers hit.
+        """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`."""
+        # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
         label = key_split(layer_of(key))
         if part is not None or key in self._by_key:
             return _encode({**self._common, **self._by_key.get(key, {})}, label, part)
@@ -33,14 +33,14 @@ class OptionEncoder:
         return self._by_label[label]
 
 
-def _encode(given: Mapping[str, Any], label: str, part: list[int] | None) -> bytes:
+def _encode(options: Mapping[str, Any], label: str, part: list[int] | None) -> bytes:
     return _options(
-        given.get("workers"),
-        given.get("resources"),
-        given.get("retries"),
-        given.get("priority") or 0,
-        given.get("allow_other_workers") or False,
+        options.get("workers"),
+        options.get("resources"),
+        options.get("retries"),
+        options.get("priority") or 0,
+        options.get("allow_other_workers") or False,
         label,
-        timeout_ms=_timeout_ms(given.get("task_timeout")),
+        timeout_ms=_timeout_ms(options.get("task_timeout")),
         part=part,
     )

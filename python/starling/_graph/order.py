@@ -1,4 +1,4 @@
-"""The order in which a graph's tasks are submitted, which is the one in which they run. The core chooses it."""
+"""Task ordering, like `dask.order`. Tasks run in the order of submission, which the Rust core computes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
 
 _ORDERED_MIN: Final = 8
-"""The number of tasks from which their order is worth a question."""
+"""The graph size from which ordering is worth an RPC."""
 
 
 def order_tasks(graph: TaskGraph, target: Target) -> None:
@@ -18,7 +18,7 @@ def order_tasks(graph: TaskGraph, target: Target) -> None:
     numbers: dict[Any, int] = {}
     ends, inputs = array.array("I"), array.array("I")
     seen: set[Any] = set()
-    # A key comes off the stack twice: to push its dependencies, and with these, to get its number.
+    # An iterative depth-first search. Each key is popped twice: to push its dependencies, and then to be numbered.
     stack: list[tuple[Key, Collection[Key] | None]] = [(key, None) for key in reversed(list(graph.wanted))]
     while stack:
         key, dependencies = stack.pop()
@@ -38,6 +38,6 @@ def order_tasks(graph: TaskGraph, target: Target) -> None:
         ends.append(len(inputs))
         numbers[key] = len(numbers)
     keys = list(numbers)
-    is_worth_asking = len(keys) >= _ORDERED_MIN and inputs
-    best = target.best_order(ends.tobytes(), inputs.tobytes()) if is_worth_asking else ()
+    is_worth_ordering = len(keys) >= _ORDERED_MIN and inputs
+    best = target.best_order(ends.tobytes(), inputs.tobytes()) if is_worth_ordering else ()
     graph.order = [keys[number] for number in best] or keys

@@ -15,7 +15,7 @@ from starling._protocol.call_format import PickledFunction
 from starling._protocol.fused_steps import FusedSteps
 
 _INLINE_BYTES_MAX: Final = 16 * 1024
-"""A value of a graph with at most this size is pickled into the calls that take it."""
+"""Literal values up to this size are inlined into the calls that use them."""
 
 
 class Runners(NamedTuple):
@@ -52,7 +52,7 @@ class _Pickler:
     def __init__(self, graph: TaskGraph, runners: Runners) -> None:
         self._graph, self._options = graph, OptionEncoder(graph)
         self._run, self._split, self._take = (PickledFunction("dask", pickled, True) for pickled in runners)
-        # A `Source`, `_Part` or `_Inline` for each key that has had its turn.
+        # A `Source`, `_Part` or `_Inline` for each key processed so far.
         self._values: dict[Key, Any] = dict(graph.existing)
 
     def steps(self) -> Iterator[Step]:

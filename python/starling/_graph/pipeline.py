@@ -1,4 +1,4 @@
-"""The passes that a graph goes through, in their order."""
+"""The pipeline of passes that a graph goes through before it is submitted."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from starling._graph.target import Target
 from starling.future import Future
 
 Pass: TypeAlias = Callable[[TaskGraph, Target], None]
-"""Updates the graph in place. It may ask the cluster, but submits no task."""
+"""Updates the graph in place. It may query the cluster, but submits no task."""
 
 
 def warn_of_disk_shuffles(graph: TaskGraph, target: Target) -> None:
     """A shuffle through local files loses data if the workers are on several machines."""
     if not target.is_local:
-        p2p.warn_of_files(graph.nodes)
+        p2p.check_disk_shuffles(graph.nodes)
 
 
 PASSES: Final[tuple[Pass, ...]] = (

@@ -1,4 +1,4 @@
-"""Splits the outputs from which other tasks take only items, as in shuffles and rechunks.
+"""Splits task outputs whose dependents each select only an item or slice, as in shuffles and rechunks.
 
 A dependent then fetches only its own part, and the tasks that select the items never run.
 """

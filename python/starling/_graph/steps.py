@@ -1,4 +1,4 @@
-"""What pickling makes of a graph, and submitting sends to the cluster."""
+"""The submission commands for a graph. `pickling` produces them, and `submitting` executes them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from starling._protocol.wire import Buffer
 
 
 class Output:
-    """Stands for the task of an earlier step, which may not have been submitted yet."""
+    """A placeholder for the task of an earlier command, which may not have been submitted yet."""
 
     __slots__ = ()
 
@@ -45,7 +45,7 @@ class SubmitCall:
     inputs: list[Source]
     options: bytes
     is_silent: bool
-    """True if the cluster need not report the end of the task."""
+    """True if the cluster need not report the task's completion."""
 
 
 @dataclasses.dataclass(slots=True)
@@ -70,7 +70,7 @@ class StartActor:
 
 @dataclasses.dataclass(slots=True)
 class ReturnResults:
-    """The last step."""
+    """The final command, which names the tasks whose futures are returned."""
 
     sources: Mapping[Key, Source]
     """The task of each wanted key."""

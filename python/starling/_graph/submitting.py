@@ -1,4 +1,4 @@
-"""Sends the steps of a graph to the cluster, and makes the futures."""
+"""Executes a graph's submission commands, and creates its futures."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ def _send_steps(graph: TaskGraph, target: Target, steps: Iterable[Step], submitt
         else:
             tasks = {key: submitted.get(source, source) for key, source in step.sources.items()}
     if scattered:
-        # They stay until the end, since outputs may be lost, and the client may not be able to send them again.
+        # Keep scattered data until the tasks complete: recomputing a lost output needs it, and the client may be unable
+        # to resend it.
         keep = functools.partial(_keep_alive, [submitted[output] for output in scattered])
         for key in tasks.keys() - graph.existing.keys():
             tasks[key].when_done(keep)
@@ -60,7 +61,8 @@ def _keep_alive(tasks: list[Task]) -> None:
 
 
 def _register_keys(session: Session, tasks: Mapping[Key, Task], ambiguous: set[Key]) -> dict[Key, Key]:
-    """Lets later graphs find the tasks. Returns new keys for the layers whose names belong to earlier futures."""
+    """Registers the keys, so that later graphs can find the tasks. Returns new keys for layers that collide with live
+    futures."""
     taken = {layer_of(key) for key, task in tasks.items() if key in ambiguous and session.is_taken(key, task)}
     suffix = uuid.uuid4().hex if taken else ""
     renamed = {key: with_suffix(key, suffix) for key in tasks if layer_of(key) in taken}

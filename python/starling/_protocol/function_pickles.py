@@ -26,7 +26,7 @@ _MODULE_GLOBALS: Final = ("__name__", "__package__", "__path__", "__file__")
 """The globals that cloudpickle includes with every function."""
 _IMPORTED: Final = (type, types.FunctionType, types.BuiltinFunctionType)
 _MISSING: Final = object()
-_USUAL: Final = b"\x94\x8c".join(
+_ZLIB_DICTIONARY: Final = b"\x94\x8c".join(
     bytes([len(name)]) + name
     for name in b"""cloudpickle.cloudpickle _make_function starling._pickles _code _builtin_type CodeType <dynamic-code>
     __package__ __name__ __main__ __file__ _function_setstate __qualname__ __annotations__ __kwdefaults__ __defaults__
@@ -79,13 +79,13 @@ def _dumps(function: Callable[..., Any]) -> bytes:
 
 def compress(pickled: bytes) -> bytes:
     """Compresses a function's pickle."""
-    compressor = zlib.compressobj(zdict=_USUAL)
+    compressor = zlib.compressobj(zdict=_ZLIB_DICTIONARY)
     return compressor.compress(pickled) + compressor.flush()
 
 
 def decompress(compressed: memoryview) -> bytes:
     """The inverse of :func:`compress`."""
-    return zlib.decompressobj(zdict=_USUAL).decompress(compressed)
+    return zlib.decompressobj(zdict=_ZLIB_DICTIONARY).decompress(compressed)
 
 
 class _Components:

@@ -47,7 +47,7 @@ def unpin(ids: bytes) -> None:
 
 def unpin_all(node: str) -> None:
     """Drops the results of a node that has stopped."""
-    unpin(b"".join(id for id, (its, _) in list(_results.items()) if its == node))
+    unpin(b"".join(id for id, (owner, _) in list(_results.items()) if owner == node))
 
 
 def unpin_reference(piece: Buffer) -> None:

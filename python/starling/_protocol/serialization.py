@@ -43,8 +43,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """A cloudpickle pickler that preserves the file names of functions, for tracebacks, and supports open files."""
 
     def __init__(self, file: io.BytesIO, **options: Any) -> None:
-        own = {types.CodeType: _reduce_code, **open_files.reducers()}
-        self.dispatch_table = ChainMap(own, *cloudpickle.Pickler.dispatch_table.maps)
+        reducers = {types.CodeType: _reduce_code, **open_files.reducers()}
+        self.dispatch_table = ChainMap(reducers, *cloudpickle.Pickler.dispatch_table.maps)
         super().__init__(file, **options)
 
 

@@ -1,4 +1,5 @@
-"""The framing protocol on the Unix socket between a Python process and its node or companion.
+"""The framing protocol on the Unix socket between a Python process and its host: a worker's node, or a client's
+`starling client` subprocess.
 
 `docs/internals/python.md` describes the protocol. The Rust side is `crates/pyhost/src/frame.rs`.
 """
@@ -135,8 +136,8 @@ class ProtocolError(Exception):
 class Connection:
     """One end of a socket. Frames are queued by any thread, and written by one thread at a time."""
 
-    def __init__(self, own: socket.socket) -> None:
-        self._socket = own
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
         self._chunk = memoryview(bytearray(_READ_BYTES))
         self._received = bytearray()
         self._descriptors: deque[int] = deque()

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from starling._core.client_base import ClientBase
-from starling._core.session import FINISHED, Question, Session, Task
+from starling._core.session import FINISHED, RpcRequest, Session, Task
 from starling._protocol.partitions import as_partition, load_table
 from starling._sql.file_tables import Table, locations_of
 from starling.future import Future
@@ -181,7 +181,7 @@ def has_stored_rows(query: Task) -> bool:
 
 
 def request_rows(query: Task) -> Task:
-    """Asks for the rows that a query has left on the workers, without waiting."""
+    """Requests the rows that a query has left on the workers, without waiting."""
     return query._session.query(json.dumps({"rows_of": query.number}).encode())
 
 
@@ -189,17 +189,17 @@ def take_partitions(client: ClientBase, query: Task, by: Sequence[str] = (), cou
     """Makes partitions of the rows that a query has left on the workers."""
     session, name = client._session, f"query-{uuid.uuid4().hex}"
 
-    def ask(tasks: list[Task]) -> Any:
+    def request_partitions(tasks: list[Task]) -> Any:
         details = {"query": query.number, "layout": {"by": list(by), "count": count}}
-        question = Question(session, "query_partitions", {**details, "tasks": [task.number for task in tasks]})
+        request = RpcRequest(session, "query_partitions", {**details, "tasks": [task.number for task in tasks]})
         try:
-            return question.answer(flags=0)
+            return request.send_and_wait(flags=0)
         except BaseException:
-            question.withdraw()
+            request.cancel()
             raise
 
-    tasks = [session.new_task((name, index)) for index in range(count or ask([])["count"])]
-    schema = load_table(bytes(ask(tasks)["schema"])).schema
+    tasks = [session.new_task((name, index)) for index in range(count or request_partitions([])["count"])]
+    schema = load_table(bytes(request_partitions(tasks)["schema"])).schema
     for task in tasks:
         session.name(task.key, task)
     return StoredRows((Future(task, client) for task in tasks), schema)
@@ -229,7 +229,7 @@ def _is_number(text: str) -> bool:
 
 
 def _absolute(paths: Iterable[str]) -> list[str]:
-    """Makes paths absolute, since the companion does not follow this process's working directory."""
+    """Makes paths absolute, since the `starling client` subprocess does not follow this process's working directory."""
     given = map(os.fspath, paths)
     return [path if "://" in path or os.path.isabs(path) else os.path.join(os.getcwd(), path) for path in given]
 

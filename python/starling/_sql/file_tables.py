@@ -72,7 +72,8 @@ def locations_of(name: str, table: object) -> list[str]:
 
 
 def _from_working_directory(location: str) -> str:
-    """Makes a location absolute, since the companion does not follow this process's working directory."""
+    """Makes a location absolute, since the `starling client` subprocess does not follow this process's working
+    directory."""
     if not location or "://" in location or location.startswith("file:") or os.path.isabs(location):
         return location
     is_glob = glob.escape(location) != location and not os.path.exists(location)

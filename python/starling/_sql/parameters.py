@@ -1,4 +1,4 @@
-"""Encodes SQL query parameters as JSON for the companion."""
+"""Encodes SQL query parameters as JSON."""
 
 from __future__ import annotations
 

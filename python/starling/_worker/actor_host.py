@@ -28,12 +28,12 @@ from starling._worker.failures import raised_frame
 class ActorHost:
     """An actor instance, and the dispatch of its calls."""
 
-    def __init__(self, name: str, make: Callable[[], Any], connection: Connection) -> None:
+    def __init__(self, name: str, constructor: Callable[[], Any], connection: Connection) -> None:
         self._connection = connection
         # Each caller limits its outstanding calls, which bounds this queue.
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         constructed: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        arguments = (self._serve, [make], constructed)
+        arguments = (self._serve, [constructor], constructed)
         threading.Thread(
             target=contextvars.copy_context().run, args=arguments, name="starling-actor", daemon=True
         ).start()
@@ -77,17 +77,17 @@ class ActorHost:
 
     def _run(self, number: int, name: str, arguments: list[Buffer]) -> None:
         with self._reporting_errors(number):
-            self._answer(number, self._call(name, arguments))
+            self._send_result(number, self._call(name, arguments))
 
     async def _run_on_loop(self, number: int, name: str, arguments: list[Buffer]) -> None:
         with self._reporting_errors(number):
-            self._answer(number, await self._call(name, arguments) if arguments else getattr(self._object, name))
+            self._send_result(number, await self._call(name, arguments) if arguments else getattr(self._object, name))
 
     def _call(self, name: str, arguments: list[Buffer]) -> Any:
         args, kwargs = serialization.loads(arguments)
         return getattr(self._object, name)(*args, **kwargs)
 
-    def _answer(self, number: int, result: Any) -> None:
+    def _send_result(self, number: int, result: Any) -> None:
         pieces = serialization.dumps((self.info.incarnation, self.info.address, result))
         self._connection.write(*wire.value_frame(wire.RETURN, number, pieces))
 

@@ -41,9 +41,9 @@ def finish() -> None:
     """Cleans up on the main thread after the last task. Interpreter finalization then closes whatever is still open."""
     _cleaning.acquire()
     _clean_up()
-    last = threading.Timer(_FINALIZE_SECONDS, os._exit, (0,))
-    last.daemon = True
-    last.start()
+    exit_timer = threading.Timer(_FINALIZE_SECONDS, os._exit, (0,))
+    exit_timer.daemon = True
+    exit_timer.start()
 
 
 def _clean_up() -> None:

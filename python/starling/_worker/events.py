@@ -48,7 +48,7 @@ class EventSocket:
     def open(self, descriptor: int) -> None:
         """Like :meth:`attach`, and also captures the worker loggers. For worker processes."""
         self.attach(descriptor)
-        keep_worker_logs(True)
+        capture_worker_logs(True)
         logging.getLogger("distributed.worker").setLevel(logging.INFO)
 
     def attach(self, descriptor: int) -> None:
@@ -61,9 +61,9 @@ class EventSocket:
         """Delivers what was sent. Later messages are dropped."""
         if self.needs_flush:
             self.flush()
-        own, self._socket = self._socket, None
-        if own is not None:
-            own.close()
+        node_socket, self._socket = self._socket, None
+        if node_socket is not None:
+            node_socket.close()
 
     def log_event(self, topic: str | Iterable[str], message: Any) -> None:
         """Logs a message under one topic or several."""
@@ -84,9 +84,9 @@ class EventSocket:
                 self.log_line("WARNING", f"{dropped} events were dropped while the cluster accepted none")
             self.needs_flush, number = False, next(self._flush_numbers)
             self._write({"flush": number})
-            while (own := self._socket) is not None and self._wait(own, select.POLLIN):
-                answer, self._is_stalled = own.recv(8), False
-                if not answer or int.from_bytes(answer, "little") == number:
+            while (node_socket := self._socket) is not None and self._wait(node_socket, select.POLLIN):
+                response, self._is_stalled = node_socket.recv(8), False
+                if not response or int.from_bytes(response, "little") == number:
                     break
             self.needs_flush |= self._dropped > 0
 
@@ -98,12 +98,12 @@ class EventSocket:
     def _write(self, message: dict[str, Any]) -> bool:
         packet = json.dumps(message).encode()
         waited_ms = 0
-        while (own := self._socket) is not None:
+        while (node_socket := self._socket) is not None:
             try:
-                own.send(packet, _os.SEND_FLAGS)
+                node_socket.send(packet, _os.SEND_FLAGS)
                 return True
             except BlockingIOError:
-                if not self._wait(own, select.POLLOUT):
+                if not self._wait(node_socket, select.POLLOUT):
                     break
             except OSError as error:
                 # With any other error, the node has exited.
@@ -145,10 +145,10 @@ def current(worker_id: str | None = None) -> EventSocket:
     return to_node if worker is None else worker.events
 
 
-def keep_worker_logs(are_kept: bool) -> None:
+def capture_worker_logs(enabled: bool) -> None:
     """Starts or stops copying the records of the worker loggers to the worker's log."""
     for logger in map(logging.getLogger, _LOGGERS):
-        if are_kept or to_node.is_open:
+        if enabled or to_node.is_open:
             logger.addHandler(_log_handler)
         else:
             logger.removeHandler(_log_handler)

@@ -15,7 +15,7 @@ from starling._os import IS_PORTABLE, libc
 
 IDLE_SECONDS: Final = 0.25
 """The idle time after which freed memory is returned to the OS."""
-_KEPT_BYTES: Final = 64 * 1024 * 1024
+_RETAINED_BYTES: Final = 64 * 1024 * 1024
 """The most that glibc would keep by itself, once it has seen large allocations."""
 _LIMIT_PER_PROCESS_MIN: Final = 10**9
 """Below this limit, glibc's dynamic thresholds are kept. They cause fewer page faults than small fixed ones."""
@@ -32,8 +32,8 @@ def keep_freed_memory(memory_limit: int | None, processes: int) -> None:
     )
     has_enough_memory = memory_limit is None or memory_limit >= processes * _LIMIT_PER_PROCESS_MIN
     if _IS_GLIBC and has_enough_memory and not is_tuned:
-        libc.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
-        libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES // 2)
+        libc.mallopt(_M_TRIM_THRESHOLD, _RETAINED_BYTES)
+        libc.mallopt(_M_MMAP_THRESHOLD, _RETAINED_BYTES // 2)
 
 
 def release_freed_memory() -> None:

@@ -19,20 +19,20 @@ def main() -> None:
     modes = parser.add_mutually_exclusive_group(required=True)
     modes.add_argument("--fd", type=int, help="the file descriptor of the socket to the node")
     modes.add_argument("--describe", action="store_true", help="print the versions of Python and of the protocol")
-    given = parser.parse_args().fd
-    if given is None:
+    descriptor = parser.parse_args().fd
+    if descriptor is None:
         sys.stdout.write(f"\n{slot.hello()}\n")
         return
-    # Tasks may read standard input, and start processes that must not have the socket.
-    own = socket.socket(fileno=os.dup(given))
-    if given == 0:
-        nothing = os.open(os.devnull, os.O_RDONLY)
-        os.dup2(nothing, 0)
-        os.close(nothing)
+    # Move the socket to a non-inheritable descriptor, since tasks may read standard input or start subprocesses.
+    node_socket = socket.socket(fileno=os.dup(descriptor))
+    if descriptor == 0:
+        devnull = os.open(os.devnull, os.O_RDONLY)
+        os.dup2(devnull, 0)
+        os.close(devnull)
     else:
-        os.close(given)
-    ending.watch(own, task_context.is_waiting_for_tasks)
+        os.close(descriptor)
+    ending.watch(node_socket, task_context.is_waiting_for_tasks)
     _os.raise_oom_score()
     environment.prepare()
-    slot.serve(Connection(own))
+    slot.serve(Connection(node_socket))
     ending.finish()

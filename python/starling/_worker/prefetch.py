@@ -19,7 +19,7 @@ _TICKET: Final = struct.Struct("<II")
 _TICKET_BYTES: Final = _TICKET.size
 _FIRST_FRAME: Final = wire.ONE_PIECE_FRAME
 _CALL_AT: Final = _FIRST_FRAME.size
-_ANSWER: Final = struct.Struct("<iI")
+_OUTPUT_HEADER: Final = struct.Struct("<iI")
 """The header of an output written back to the shared memory: its length, bitwise inverted, and its CRC-32."""
 _BODY_AT: Final = wire.HEADER.size
 _PLAIN_RETURN: Final = wire.HEADER.pack(0, wire.RETURN, 0, 0, 0)[4:8]
@@ -32,8 +32,8 @@ Run: TypeAlias = Callable[[int, Received, list[Received]], tuple[bytes, int]]
 
 
 class PrefetchBuffer:
-    """Shared memory that holds tasks, and a pipe with one ticket per task. The node revokes a task by reading its
-    ticket."""
+    """Shared memory that holds queued tasks, and a pipe with one ticket (an offset range) per task. Whoever reads a
+    ticket owns the task, which lets the node revoke it."""
 
     def __init__(self, memory: int, tickets: int) -> None:
         self._memory = mmap.mmap(memory, 0)
@@ -59,8 +59,8 @@ class PrefetchBuffer:
             # call.
             if ticket and flags == wire.QUIET and len(frame) <= end - start and frame[4:8] == _PLAIN_RETURN:
                 body = frame[_BODY_AT:]
-                answer = _ANSWER.pack(~len(body), zlib.crc32(body)) + body
-                memory[start : start + len(answer)] = answer
+                record = _OUTPUT_HEADER.pack(~len(body), zlib.crc32(body)) + body
+                memory[start : start + len(record)] = record
             else:
                 send(frame, descriptor)
 

@@ -1,4 +1,4 @@
-"""Zero-copy results: places large arrays in segments, which are shared memory that the node lends out and reuses.
+"""Zero-copy results: allocates large arrays in shared memory segments, which come from a pool in the node.
 
 Once a task has returned an array, NumPy allocates arrays of that size in segments, and a result among them leaves the
 process without a copy. The allocator is `crates/pyhost/allocator/`, which the node sends as a shared library.
@@ -115,19 +115,19 @@ class _Handler:
     """The allocator, wrapped as a NumPy memory handler."""
 
     def __init__(self, library: Any, numpy_api: object) -> None:
-        pointer, name, held = ctypes.c_void_p, ctypes.c_char_p, ctypes.py_object
-        unwrap = ctypes.PYFUNCTYPE(pointer, held, name)(("PyCapsule_GetPointer", ctypes.pythonapi))
-        wrap = ctypes.PYFUNCTYPE(held, pointer, name, pointer)(("PyCapsule_New", ctypes.pythonapi))
+        pointer, name, py_object = ctypes.c_void_p, ctypes.c_char_p, ctypes.py_object
+        unwrap = ctypes.PYFUNCTYPE(pointer, py_object, name)(("PyCapsule_GetPointer", ctypes.pythonapi))
+        wrap = ctypes.PYFUNCTYPE(py_object, pointer, name, pointer)(("PyCapsule_New", ctypes.pythonapi))
         table = ctypes.cast(unwrap(numpy_api, None), ctypes.POINTER(pointer))
-        self._set = ctypes.PYFUNCTYPE(held, held)(table[_SET_HANDLER])
-        self._get = ctypes.PYFUNCTYPE(held)(table[_GET_HANDLER])
-        self._default: object = held.from_address(table[_DEFAULT_HANDLER]).value
+        self._set = ctypes.PYFUNCTYPE(py_object, py_object)(table[_SET_HANDLER])
+        self._get = ctypes.PYFUNCTYPE(py_object)(table[_GET_HANDLER])
+        self._default: object = py_object.from_address(table[_DEFAULT_HANDLER]).value
         context = unwrap(self._default, _CAPSULE_NAME) + _HandlerStruct.allocator.offset
         functions = library.starling_malloc, library.starling_calloc, library.starling_realloc, library.starling_free
         handler = _HandlerStruct(b"starling", 1, (context, *(ctypes.cast(it, pointer) for it in functions)))
         self._capsule = wrap(ctypes.addressof(handler), _CAPSULE_NAME, None)
         # The capsule points to both, and arrays may outlive this module.
-        ctypes.pythonapi.Py_IncRef(held((handler, _CAPSULE_NAME)))
+        ctypes.pythonapi.Py_IncRef(py_object((handler, _CAPSULE_NAME)))
 
     def install(self) -> None:
         """Activates the handler on this thread, unless a task has installed its own."""

@@ -47,7 +47,7 @@ _OPEN_INPUTS_MAX: Final = 32
 """The number of a task's inputs that may keep a descriptor open until they are loaded."""
 
 
-acts_for: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("acts_for")
+on_behalf_of: Final[contextvars.ContextVar[int]] = contextvars.ContextVar("on_behalf_of")
 """In a thread that waits on behalf of a task: the thread of that task."""
 
 
@@ -253,7 +253,7 @@ class Slot:
         resumption."""
         running = dict(self._running)
         # Any other thread is attributed to the most recent task.
-        task = running.get(acts_for.get(threading.get_ident())) or max(running.values(), default=None)
+        task = running.get(on_behalf_of.get(threading.get_ident())) or max(running.values(), default=None)
         if task is None:
             return None
         if not self._idle_threads and not flags & wire.KEEPS_PROCESS:

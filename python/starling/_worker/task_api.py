@@ -94,20 +94,20 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     if before_waiting is None or not separate_thread:
         yield client
         return
-    has_ended, own_thread = threading.Event(), threading.get_ident()
+    block_exited, task_thread = threading.Event(), threading.get_ident()
 
     def free_slot() -> None:
-        slot.acts_for.set(own_thread)
-        if not has_ended.wait(_SECEDE_AFTER_SECONDS):
+        slot.on_behalf_of.set(task_thread)
+        if not block_exited.wait(_SECEDE_AFTER_SECONDS):
             with client._session.waiting(wire.NOT_FOR_TASKS | wire.KEEPS_PROCESS | wire.SECEDES):
-                has_ended.wait()
+                block_exited.wait()
 
     helper = threading.Thread(target=contextvars.copy_context().run, args=(free_slot,), daemon=True)
     helper.start()
     try:
         yield client
     finally:
-        has_ended.set()
+        block_exited.set()
         helper.join()
 
 

@@ -39,18 +39,19 @@ _POOL_POLL_SECONDS: Final = 0.25
 
 
 class ThreadHost:
-    """The threads and workers of one cluster. The companion requests threads over `companion_socket`."""
+    """The threads and workers of one cluster. The companion (the `starling client` subprocess, which hosts the
+    cluster's nodes) requests threads over `companion_socket`."""
 
     def __init__(self, folder: str, preload: Preload) -> None:
         self.folder, self.preload = folder, preload
-        own, self.companion_socket = _os.stream_pair()
-        self._connection = Connection(own)
+        node_socket, self.companion_socket = _os.stream_pair()
+        self._connection = Connection(node_socket)
         self._lock = threading.Lock()
         self._workers: dict[str, ThreadWorker] = {}
         self.slots: set[ThreadSlot] = set()
         self._is_closed = False
         self.cluster: Cluster | None = None
-        self._own_client: Client | None = None
+        self._task_client: Client | None = None
 
     def start(self, cluster: Cluster) -> None:
         """Begins to serve a cluster whose companion is running."""
@@ -67,15 +68,15 @@ class ThreadHost:
 
     def _handle_frame(self, frame: Frame) -> None:
         if frame.kind == wire.HELLO:
-            own = socket.socket(fileno=frame.descriptor)
+            node_socket = socket.socket(fileno=frame.descriptor)
             # The program may have set a default timeout for sockets.
-            own.setblocking(True)
+            node_socket.setblocking(True)
             try:
                 threading.Thread(
-                    target=ThreadSlot(Connection(own), self).serve, name="starling-task", daemon=True
+                    target=ThreadSlot(Connection(node_socket), self).serve, name="starling-task", daemon=True
                 ).start()
             except RuntimeError as error:
-                own.close()
+                node_socket.close()
                 _logger.error("no thread can be started for a task: %s", error)
         elif frame.kind == wire.UNPIN:
             pinned_results.unpin(frame.body)
@@ -89,24 +90,26 @@ class ThreadHost:
         if (origin := task_threads.origin.get()) is None:
             return None
         resume = origin.slot._report_blocked(flags) if origin.slot.task == origin.task else None
-        has_ended = threading.Event()
-        threading.Thread(target=self._free_blocked, args=(flags, has_ended), name="starling-pool", daemon=True).start()
+        wait_finished = threading.Event()
+        threading.Thread(
+            target=self._free_blocked, args=(flags, wait_finished), name="starling-pool", daemon=True
+        ).start()
 
         def end() -> None:
-            has_ended.set()
+            wait_finished.set()
             if resume is not None:
                 resume()
 
         return end
 
-    def _free_blocked(self, flags: int, has_ended: threading.Event) -> None:
-        """Frees the slots of tasks that are blocked in `threading`, until `has_ended` is set.
+    def _free_blocked(self, flags: int, wait_finished: threading.Event) -> None:
+        """Frees the slots of tasks that are blocked in `threading`, until `wait_finished` is set.
 
         The waiting thread may belong to a pool that also serves tasks other than the one that started it.
         """
         freed: set[tuple[ThreadSlot, int | None]] = set()
         with contextlib.ExitStack() as resumptions:
-            while not has_ended.wait(_POOL_POLL_SECONDS):
+            while not wait_finished.wait(_POOL_POLL_SECONDS):
                 blocked = _blocked_threads()
                 for other in list(self.slots):
                     is_new = other.thread in blocked and (other, other.task) not in freed
@@ -134,9 +137,9 @@ class ThreadHost:
         with self._lock:
             if session.is_over:
                 raise errors.ClusterLost("the cluster of this task is closed")
-            if self._own_client is None:
-                self._own_client = open_clients.client_class._without_subscriptions(session, self.cluster)
-            return self._own_client
+            if self._task_client is None:
+                self._task_client = open_clients.client_class._without_subscriptions(session, self.cluster)
+            return self._task_client
 
     def close_workers(self) -> None:
         """Tears down the plugins, which may still use the cluster."""
@@ -150,7 +153,7 @@ class ThreadHost:
         self.close_workers()
         task_threads.untrack(self)
         with self._lock:
-            client, self._own_client = self._own_client, None
+            client, self._task_client = self._task_client, None
         if client is not None:
             open_clients.remove(client)
         self._connection.close()
@@ -174,7 +177,7 @@ class ThreadWorker:
         self._starting, self._closing = threading.Lock(), threading.RLock()
         self._is_started = False
         thread_context.workers[self.info.id] = self
-        events.keep_worker_logs(True)
+        events.capture_worker_logs(True)
 
     def start(self, events_descriptor: int) -> None:
         """Accepts a new thread's event socket. The first thread runs the preload scripts, while the others wait."""
@@ -200,7 +203,7 @@ class ThreadWorker:
             _logger.exception("the teardown of %s has failed", self.info.name)
         finally:
             thread_context.workers.pop(self.info.id, None)
-            events.keep_worker_logs(bool(thread_context.workers))
+            events.capture_worker_logs(bool(thread_context.workers))
             Worker._instances.discard(self.info)
             pinned_results.unpin_all(self.info.id)
             self.events.close()
@@ -240,13 +243,13 @@ class ThreadSlot(slot.Slot):
 
     def _handle_frame(self, frame: Frame) -> Call | None:
         if frame.kind == wire.HELLO:
-            self._shared = self._host.worker(json.loads(frame.body))
-            self.worker = self._shared.info
-            thread_context.worker.set(self._shared)
+            self._thread_worker = self._host.worker(json.loads(frame.body))
+            self.worker = self._thread_worker.info
+            thread_context.worker.set(self._thread_worker)
         elif frame.kind == wire.PROFILE:
             profiler.start(socket.socket(fileno=frame.descriptor), functions_by_thread, threading.get_ident())
         elif frame.kind == wire.EVENTS:
-            self._shared.start(frame.descriptor)
+            self._thread_worker.start(frame.descriptor)
             self._connection.put(wire.HELLO, 0, slot.hello().encode())
             self._connection.flush()
         elif frame.kind == wire.PRIORITY:
@@ -256,10 +259,10 @@ class ThreadSlot(slot.Slot):
         return None
 
     def _run(self, number: int, call: Received, inputs: list[Received]) -> tuple[bytes, int]:
-        ended = super()._run(number, call, inputs)
-        if self._shared.events.needs_flush:
-            self._shared.events.flush()
-        return ended
+        completion = super()._run(number, call, inputs)
+        if self._thread_worker.events.needs_flush:
+            self._thread_worker.events.flush()
+        return completion
 
     def client(self) -> Client:
         """The client for tasks."""

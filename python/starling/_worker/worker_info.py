@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._core import addresses, event_loop, open_clients, thread_context
 from starling._deploy.program import LOCAL_DIRECTORY
-from starling._distributed.refused import REFUSED_OF_WORKER, no_attribute
+from starling._distributed.refused import UNSUPPORTED_WORKER_ATTRIBUTES, no_attribute
 from starling._worker import events
 from starling.plugins import _host as plugin_host
 
@@ -84,13 +84,17 @@ class Worker:
     @property
     def local_directory(self) -> str:
         """A directory private to this worker's tasks, created on first access."""
-        of_threads = thread_context.workers.get(self.id)
-        above = of_threads.host.folder if of_threads else os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
-        folder = os.path.join(above, f"starling-worker-{self.id}")
-        os.makedirs(folder, mode=0o700, exist_ok=True)
-        if os.lstat(folder).st_uid != os.getuid():
-            raise PermissionError(f"{folder} belongs to another user: name a folder of your own in {LOCAL_DIRECTORY}")
-        return folder
+        thread_worker = thread_context.workers.get(self.id)
+        parent = (
+            thread_worker.host.folder if thread_worker else os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
+        )
+        directory = os.path.join(parent, f"starling-worker-{self.id}")
+        os.makedirs(directory, mode=0o700, exist_ok=True)
+        if os.lstat(directory).st_uid != os.getuid():
+            raise PermissionError(
+                f"{directory} belongs to another user: name a folder of your own in {LOCAL_DIRECTORY}"
+            )
+        return directory
 
     @property
     def plugins(self) -> dict[str, Any]:
@@ -108,7 +112,7 @@ class Worker:
         events.current(self.id).log_event(topic, {**msg, "worker": self.address} if isinstance(msg, dict) else msg)
 
     def __getattr__(self, name: str) -> Any:
-        raise no_attribute("Worker", name, REFUSED_OF_WORKER)
+        raise no_attribute("Worker", name, UNSUPPORTED_WORKER_ATTRIBUTES)
 
     def __repr__(self) -> str:
         return f"<Worker {self.name!r}>"

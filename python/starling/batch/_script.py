@@ -34,7 +34,7 @@ class JobScript:
         walltime = self._walltime()
         self._lifetime = walltime - min(_RETIREMENT_SECONDS, walltime / 4) if walltime else None
         """The seconds from the start of a job until its workers retire. `None` without a wall time."""
-        lifetime = min(self._lifetime or math.inf, self._lifetime_of_user())
+        lifetime = min(self._lifetime or math.inf, self._user_lifetime())
         self.renewal_age = lifetime - min(_RENEWAL_SECONDS, lifetime / 3)
         """The seconds after which a job needs a successor; infinite if it never does."""
 
@@ -42,8 +42,8 @@ class JobScript:
         """The directives for the batch system."""
         prefix, skipped = self._system.prefix, self._settings["job_directives_skip"]
         directives = self._system.directives(self._settings, name)
-        own = [f"{prefix} {template.format(value)}" for template, value in directives if value is not None]
-        lines = [line for line in own if not any(part in line for part in skipped)]
+        generated = [f"{prefix} {template.format(value)}" for template, value in directives if value is not None]
+        lines = [line for line in generated if not any(part in line for part in skipped)]
         lines += [f"{prefix} {directive}" for directive in self._settings["job_extra_directives"]]
         for line in lines:
             if "\n" in line or "\r" in line:
@@ -81,14 +81,14 @@ class JobScript:
             words.append(f'--local-directory "{escaped}"')
         return " ".join(map(str, [*words, *settings["worker_extra_args"]]))
 
-    def _lifetime_of_user(self) -> float:
+    def _user_lifetime(self) -> float:
         """The shortest lifetime that `worker_extra_args` specify; infinite if there is none, or the shell computes
         it."""
         text = " ".join(map(str, self._settings["worker_extra_args"]))
-        given = dict(re.findall(r"""--(lifetime|lifetime-stagger)[= ]+["']?([\d.]+ ?[a-z]*)""", text))
-        if "lifetime" not in given or "--lifetime-restart" in text:
+        options = dict(re.findall(r"""--(lifetime|lifetime-stagger)[= ]+["']?([\d.]+ ?[a-z]*)""", text))
+        if "lifetime" not in options or "--lifetime-restart" in text:
             return math.inf
-        lifetime, stagger = (seconds(given.get(name)) or 0 for name in ("lifetime", "lifetime-stagger"))
+        lifetime, stagger = (seconds(options.get(name)) or 0 for name in ("lifetime", "lifetime-stagger"))
         return max(lifetime - stagger, lifetime / 2)
 
     def _walltime(self) -> float:

@@ -43,13 +43,13 @@ _FORMER_NAMES: Final = {
 }
 """Names that dask-jobqueue has deprecated, and that the configurations of many sites still have."""
 
-_WITHOUT_EFFECT: Final = {"loop", "nanny", "protocol", "silence_logs"}
+_IGNORED_OPTIONS: Final = {"loop", "nanny", "protocol", "silence_logs"}
 
 
 def resolve(arguments: Mapping[str, Any], defaults: Settings, config_name: str) -> Settings:
     """A value for each key of `defaults`. An argument that is `None` counts as not given."""
     former = {old: new for old, new in _FORMER_NAMES.items() if new in defaults}
-    for name in sorted(arguments.keys() - defaults.keys() - former.keys() - _WITHOUT_EFFECT):
+    for name in sorted(arguments.keys() - defaults.keys() - former.keys() - _IGNORED_OPTIONS):
         raise TypeError(f"this cluster has no option {name}: {_advice(name, defaults)}")
     settings = dict(defaults)
     for source in (_configured(config_name), arguments):

@@ -156,13 +156,13 @@ class Lsf(BatchSystem):
         cpus = settings["ncpus"] or settings["cores"]
         yield "-n {}", cpus
         yield '-R "{}"', "span[hosts=1]" if cpus > 1 else None
-        unit = settings["lsf_units"] or self._unit_of_site()
+        unit = settings["lsf_units"] or self._site_memory_unit()
         if (power := "kmgtpez".find(unit[0].lower()) + 1) == 0:
             raise ValueError(f"lsf_units is {unit!r}: give a unit such as 'kb', 'mb' or 'gb'")
         yield "-M {}", math.ceil((settings["mem"] or settings["memory"]) / 1000**power)
         yield "-W {}", settings["walltime"]
 
-    def _unit_of_site(self) -> str:
+    def _site_memory_unit(self) -> str:
         folder = os.environ.get("LSF_ENVDIR") or os.environ.get("LSF_CONFDIR") or "/etc"
         try:
             text = Path(folder, "lsf.conf").read_text(errors="replace")

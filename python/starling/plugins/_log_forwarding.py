@@ -41,8 +41,8 @@ class _EventHandler(logging.Handler):
         super().__init__(level)
         self._worker, self._topic = worker, topic
         # A threaded worker shares its loggers with the main program, and with other workers.
-        own = thread_context.worker.get()
-        self.addFilter(lambda _: thread_context.worker.get() is own)
+        owner = thread_context.worker.get()
+        self.addFilter(lambda _: thread_context.worker.get() is owner)
 
     def emit(self, record: logging.LogRecord) -> None:
         try:

@@ -83,6 +83,6 @@ def _pip_install(packages: list[str], options: list[str]) -> None:
     with tempfile.NamedTemporaryFile("w", suffix=".txt") as requirements:
         print(*packages, sep="\n", file=requirements, flush=True)
         command = [sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--no-input", *options]
-        ended = subprocess.run([*command, "-r", requirements.name], capture_output=True, text=True, errors="replace")
-    if ended.returncode:
-        raise RuntimeError(f"pip install has failed: {ended.stderr.strip()[-_OUTPUT_CHARACTERS_MAX:]}")
+        process = subprocess.run([*command, "-r", requirements.name], capture_output=True, text=True, errors="replace")
+    if process.returncode:
+        raise RuntimeError(f"pip install has failed: {process.stderr.strip()[-_OUTPUT_CHARACTERS_MAX:]}")

@@ -14,7 +14,7 @@ from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline
 from starling._core.event_loop import awaitable
-from starling._core.session import FINISHED, PENDING, Question, Task
+from starling._core.session import FINISHED, PENDING, RpcRequest, Task
 from starling._diagnostics import dashboard, stalls, versions
 from starling.errors import VersionMismatch
 from starling.future import futures_of, wait
@@ -63,10 +63,10 @@ class ClusterMethods(ClientBase):
 
     def _describe_scheduler(self) -> Any:
         # A calling task keeps its slot, since its own node answers.
-        return Question(self._session, "scheduler", {}).answer(flags=None)
+        return RpcRequest(self._session, "scheduler", {}).send_and_wait(flags=None)
 
     def _select_workers(self, names: str | Iterable[str] | None) -> list[dict[str, Any]]:
-        return addresses.select(self._session.ask("workers"), names)
+        return addresses.select(self._session.rpc("workers"), names)
 
     def write_scheduler_file(self, scheduler_file: str | os.PathLike[str]) -> None:
         """Writes the scheduler's address for `Client(scheduler_file=)` and `starling --scheduler-file`.
@@ -121,11 +121,11 @@ class ClusterMethods(ClientBase):
         """
         if n_workers < 1:
             raise ValueError(f"n_workers is {n_workers}: give at least 1")
-        question = stalls.workers_question(self._session, n_workers, timeout)
+        request = stalls.workers_request(self._session, n_workers, timeout)
         try:
-            question.answer(deadline(timeout)())
+            request.send_and_wait(deadline(timeout)())
         except BaseException:
-            question.withdraw()
+            request.cancel()
             raise
 
     @awaitable
@@ -156,11 +156,11 @@ class ClusterMethods(ClientBase):
         workers = {address: versions.of_worker(task) for address, task in tasks.items()}
         for address, reported in workers.items() if check else ():
             if difference := versions.differences(local, reported):
-                raise VersionMismatch(versions.told(address, difference))
+                raise VersionMismatch(versions.mismatch_message(address, difference))
         for address, reported in self.scheduler_info()["workers"].items():
-            if reported["python"] is not None and not versions.runs_here(reported):
+            if reported["python"] is not None and not versions.has_same_python(reported):
                 if check:
-                    raise VersionMismatch(versions.other_python(reported))
+                    raise VersionMismatch(versions.python_mismatch_message(reported))
                 workers[address] = {"python": reported["python"]}
         by_address = {address: {"packages": reported} for address, reported in workers.items()}
         return {
@@ -196,7 +196,7 @@ class ClusterMethods(ClientBase):
         named = [worker["address"] for worker in all_workers] if named is None else list(named)
         if not named:
             return {}
-        self._session.ask("retire_workers", workers=named)
+        self._session.rpc("retire_workers", workers=named)
         return {worker.pop("address"): worker for worker in addresses.select(all_workers, named)}
 
     @awaitable
@@ -215,8 +215,8 @@ class ClusterMethods(ClientBase):
         {'weights': ('tcp://...',)}
         """
         tasks = self._session.listed() if futures is None else {each.key: each._task for each in futures_of(futures)}
-        held = dict(self._session.ask("who_has", tasks=list(_keys_by_number(tasks, FINISHED))))
-        return {key: tuple(held.get(task.number, ())) for key, task in tasks.items()}
+        holders = dict(self._session.rpc("who_has", tasks=list(_keys_by_number(tasks, FINISHED))))
+        return {key: tuple(holders.get(task.number, ())) for key, task in tasks.items()}
 
     @awaitable
     def has_what(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
@@ -238,7 +238,7 @@ class ClusterMethods(ClientBase):
         for key, holders in self.who_has().items():
             for address in keys.keys() & holders:
                 keys[address].append(key)
-        return {address: tuple(held) for address, held in keys.items()}
+        return {address: tuple(worker_keys) for address, worker_keys in keys.items()}
 
     @awaitable
     def processing(self, workers: Collection[str] | None = None) -> dict[str, tuple[Any, ...]]:
@@ -258,8 +258,11 @@ class ClusterMethods(ClientBase):
         """
         tasks = self._session.listed()
         keys = _keys_by_number(tasks, PENDING)
-        assigned = self._session.ask("processing", tasks=list(keys))
-        return {at: tuple(keys.get(task, task) for task in assigned.get(at, ())) for at in self.nthreads(workers)}
+        assigned = self._session.rpc("processing", tasks=list(keys))
+        return {
+            address: tuple(keys.get(task, task) for task in assigned.get(address, ()))
+            for address in self.nthreads(workers)
+        }
 
     @awaitable
     def nbytes(self, keys: Iterable[Any] | None = None, summary: bool = True) -> dict[Any, int]:
@@ -280,7 +283,7 @@ class ClusterMethods(ClientBase):
         """
         tasks = self._session.listed() if keys is None else self._session.find_all(keys)
         by_number = _keys_by_number(tasks, FINISHED)
-        sizes = {by_number[number]: size for number, size in self._session.ask("nbytes", tasks=list(by_number))}
+        sizes = {by_number[number]: size for number, size in self._session.rpc("nbytes", tasks=list(by_number))}
         if not summary:
             return sizes
         from dask.utils import key_split
@@ -315,7 +318,7 @@ class ClusterMethods(ClientBase):
         _refuse_workers(workers)
         if n is not None and n < 1:
             raise ValueError(f"n is {n}: give at least 1")
-        self._session.ask("replicate", tasks=[future._task.number for future in futures_of(futures)], copies=n)
+        self._session.rpc("replicate", tasks=[future._task.number for future in futures_of(futures)], copies=n)
 
     @awaitable
     def rebalance(self, futures: Any = None, workers: None = None) -> None:
@@ -334,7 +337,7 @@ class ClusterMethods(ClientBase):
         """
         _refuse_workers(workers)
         wait(futures)
-        self._session.ask("rebalance")
+        self._session.rpc("rebalance")
 
     @awaitable
     def set_weight(self, weight: int) -> None:
@@ -359,7 +362,7 @@ class ClusterMethods(ClientBase):
         """
         if weight not in range(1, 1001):
             raise ValueError(f"{weight!r} is not a weight: use an integer from 1 to 1000")
-        self._session.ask("set_weight", weight=int(weight))
+        self._session.rpc("set_weight", weight=int(weight))
 
     @awaitable
     def set_metadata(self, key: str | Iterable[str], value: Any) -> None:
@@ -378,7 +381,7 @@ class ClusterMethods(ClientBase):
         >>> client.get_metadata("run")
         {'best': 0.9}
         """
-        self._session.ask("set_metadata", path=_path(key), value=value)
+        self._session.rpc("set_metadata", path=_path(key), value=value)
 
     @awaitable
     def get_metadata(self, keys: str | Iterable[str], default: Any = _NO_DEFAULT) -> Any:
@@ -396,7 +399,7 @@ class ClusterMethods(ClientBase):
         >>> client.get_metadata(["training", "epoch"], default=0)
         0
         """
-        found = self._session.ask("get_metadata", path=_path(keys))
+        found = self._session.rpc("get_metadata", path=_path(keys))
         if not found and default is _NO_DEFAULT:
             raise KeyError(keys)
         return found[0] if found else default

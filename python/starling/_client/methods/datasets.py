@@ -51,8 +51,8 @@ class DatasetMethods(ClientBase):
             raise ValueError("a data set needs a value and a name: write publish_dataset(value, name='posts')")
         if name is not None:
             named[name] = args[0] if len(args) == 1 else args
-        for own, value in named.items():
-            self.datasets.publish(own, value, override)
+        for dataset_name, value in named.items():
+            self.datasets.publish(dataset_name, value, override)
 
     @awaitable
     def get_dataset(self, name: str, default: Any = _NO_DEFAULT) -> Any:

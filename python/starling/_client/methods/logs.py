@@ -42,7 +42,7 @@ class LogMethods(PluginMethods):
         """
         message = event_format.encode(msg)
         for name in event_format.topics_of(topic):
-            self._session.ask("topic", request={"log": {"topic": name, "message": message}})
+            self._session.rpc("topic", request={"log": {"topic": name, "message": message}})
 
     @awaitable
     def get_events(self, topic: str | None = None) -> Any:

@@ -88,18 +88,18 @@ class PluginMethods(ClientBase):
             has_plugin = self._check_plugin(id) if stored["id"] == id and stored["workers"] else {}
             lacking = [address for address, has in has_plugin.items() if not has]
             # If it is not registered any more, another client has replaced or removed it.
-            if lacking and self._session.ask("unregister_plugin", name=id):
+            if lacking and self._session.rpc("unregister_plugin", name=id):
                 raise errors.StarlingError(
                     f"the worker {lacking[0]} cannot fetch the plugin {name!r}: register it again"
                 )
         except BaseException:
             with contextlib.suppress(errors.StarlingError, TimeoutError):
-                self._session.ask("unregister_plugin", _UNREGISTER_TIMEOUT_SECONDS, name=id)
+                self._session.rpc("unregister_plugin", _UNREGISTER_TIMEOUT_SECONDS, name=id)
             raise
         if has_plugin and _needs_restart(plugin):
-            self._session.ask("retire_processes")
+            self._session.rpc("retire_processes")
         if has_plugin:
-            self._session.ask("start_processes")
+            self._session.rpc("start_processes")
         self._subscriptions.refresh_keys()
         return _statuses(has_plugin)
 
@@ -148,10 +148,10 @@ class PluginMethods(ClientBase):
         >>> client.unregister_worker_plugin("empty")
         {'tcp://...': {'status': 'OK'}, ...}
         """
-        id = self._session.ask("unregister_plugin", name=name)
+        id = self._session.rpc("unregister_plugin", name=name)
         if id is None:
             raise ValueError(f"the worker plugin {name!r} does not exist: `get_worker().plugins` has the names")
-        self._session.ask("start_processes")
+        self._session.rpc("start_processes")
         return _statuses(self._check_plugin(id))
 
     @awaitable

@@ -101,7 +101,12 @@ class SubmitMethods(ClientBase):
             key = function.key(*arguments) if pure else function.new_keys(1)[0]
         task = session.find(key)
         # A resubmitted input keeps its key, but the existing task may still fail with the old input.
-        if task and not is_named and session.may_fail(task) and any(its.number > task.number for its in arguments[1]):
+        if (
+            task
+            and not is_named
+            and session.may_fail(task)
+            and any(dependency.number > task.number for dependency in arguments[1])
+        ):
             task = None
         if task is None:
             task = session.submit(key, function.call(arguments), options)
@@ -163,7 +168,10 @@ class SubmitMethods(ClientBase):
             if len(keys) != len(calls):
                 raise ValueError(f"there are {len(keys)} keys for {len(calls)} calls: give one key for each call")
         if actor or actors:
-            return [submit_actor(self, func, args, kwargs, options, its) for args, its in zip(calls, keys, strict=True)]
+            return [
+                submit_actor(self, func, args, kwargs, options, actor_key)
+                for args, actor_key in zip(calls, keys, strict=True)
+            ]
         if len(function.head) >= _SHARED_FUNCTION_BYTES_MIN and len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
             self._share_function(function, options_of("function"))
         elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:

@@ -1,4 +1,5 @@
-"""`read_csv` of local files, with the types that Dask has inferred. The engine detects and repairs nothing."""
+"""Translates `read_csv` of local files. The engine uses the types that Dask inferred, without inference or error
+recovery."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from pandas.api.types import infer_dtype, is_object_dtype
 from starling._dask_compat.frames import CsvBlock, CsvRead, csv_na_strings, csv_read
 from starling._frames import operators, pandas_quirks
 from starling._frames.column import Value, require_column, table_column
-from starling._frames.decline import Decline, Hole, require
+from starling._frames.decline import Decline, UnsupportedColumn, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, dtypes_of, kind_of, labels_of
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
@@ -26,8 +27,9 @@ _PARSED: Final = ("int64", "Int64", "float64", pandas_quirks.PARSED_TIME_DTYPE)
 
 
 @dataclass(frozen=True, kw_only=True)
-class ObjectStrings(Hole):
-    """A column of strings that pandas 2 reads as objects. It becomes usable when Dask converts it."""
+class ObjectStrings(UnsupportedColumn):
+    """A string column that pandas 2 reads as `object`. It is unsupported until Dask's `ArrowStringConversion` is
+    applied."""
 
     converted: Value
 
@@ -48,7 +50,7 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     require(len(names) > 1 and set(labels_of(expr._meta)) <= set(names), "CSV with this header")
     dtypes = dict(zip(labels_of(expr._meta), dtypes_of(expr._meta), strict=True))
     types = [arrow_type(dtypes[name]) if str(dtypes.get(name)) in _PARSED else pa.string() for name in names]
-    schema = pa.schema([(f"field{at}", each) for at, each in enumerate(types)])
+    schema = pa.schema([(f"field{i}", item) for i, item in enumerate(types)])
     # Booleans with blanks and very large integers are objects too.
     objects = [
         name for name, dtype in dtypes.items() if is_object_dtype(dtype) and infer_dtype(read.sample[name]) == "string"
@@ -58,13 +60,13 @@ def _read(translate: Translator, expr: Expr) -> Frame:
         expr,
         FileTable(CsvFiles(paths, schema, delimiter, csv_na_strings()), paths, len(paths) == expr.npartitions),
         [_column(f"field{names.index(name)}", dtype) for name, dtype in dtypes.items()],
-        [Hole("the row numbers of CSV")],
-        Hole("the order of CSV", is_layout=True),
-        Hole("the blocks of CSV", is_layout=True),
+        [UnsupportedColumn("the row numbers of CSV")],
+        UnsupportedColumn("the order of CSV", is_layout=True),
+        UnsupportedColumn("the blocks of CSV", is_layout=True),
         is_costly=True,
     )
     columns = (
-        ObjectStrings("the dtype object", is_final=True, converted=value) if name in objects else value
+        ObjectStrings("the dtype object", has_no_fallback=True, converted=value) if name in objects else value
         for name, value in zip(dtypes, frame.columns, strict=True)
     )
     return replace(frame, columns=tuple(columns))
@@ -78,16 +80,19 @@ def _require_csv(expr: Expr) -> CsvRead:
 
 
 def csv_files(expr: Expr) -> list[str]:
-    """Declines unless this `from_map` reads local CSV files."""
+    """The paths that a `from_map` reads. Declines unless they are local CSV files."""
     files = [block.file for block in _require_csv(expr).blocks if block.is_first]
-    require(all(type(it.fs) is LocalFileSystem and not it.compression for it in files), "compressed or remote CSV")
+    require(
+        all(type(item.fs) is LocalFileSystem and not item.compression for item in files), "compressed or remote CSV"
+    )
     paths = [file.path for file in files]
     require(len(set(paths)) == len(paths), "a file that is listed twice")
     return paths
 
 
 def _require_same_sizes(blocks: list[CsvBlock]) -> None:
-    """Dask's tasks read the bytes that a file had at the call of `read_csv`, and the engine those that it has now."""
+    """Declines if a file's size changed after `read_csv`: Dask's tasks would read the old byte ranges, and the engine
+    the whole file."""
     for file, offset, length, _, is_last in blocks:
         if is_last and length is not None:
             try:
@@ -97,7 +102,7 @@ def _require_same_sizes(blocks: list[CsvBlock]) -> None:
 
 
 def _require_header(paths: list[str], header: bytes) -> None:
-    """pandas finds the columns of each file by name, and the engine by position."""
+    """Declines unless all files have this header: pandas matches columns by name, and the engine by position."""
     for path in paths:
         try:
             with open(path, "rb") as file:
@@ -108,8 +113,8 @@ def _require_header(paths: list[str], header: bytes) -> None:
 
 def _column(name: str, dtype: Dtype) -> Value:
     column = table_column(name, dtype)
-    if isinstance(column, Hole) or kind_of(dtype) is Kind.STRING:
+    if isinstance(column, UnsupportedColumn) or kind_of(dtype) is Kind.STRING:
         return column
     if str(dtype) not in _PARSED:
-        return Hole(f"{dtype} in CSV")
+        return UnsupportedColumn(f"{dtype} in CSV")
     return operators.never_null(require_column(column)) if str(dtype) == "int64" else column

@@ -8,9 +8,9 @@ from dataclasses import replace
 from typing import Any, Final
 
 from starling._frames import pandas_quirks
-from starling._frames.column import Column, Value, cast, cast_to, column_or_hole, require_column
-from starling._frames.decline import Hole, layout_hole, require
-from starling._frames.dtypes import FLOAT64, INT64, Kind, holds_missing, labels_of, same_dtype
+from starling._frames.column import Column, Value, cast, cast_to, require_column, try_translate
+from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
+from starling._frames.dtypes import FLOAT64, INT64, Kind, can_hold_missing, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, divisions_of, operation_of
 from starling._frames.frame import Frame, Shuffle, SortKey
 from starling._frames.partitioning import FIRST_PARTITION, hash_partition, position
@@ -20,14 +20,14 @@ _JOINS: Final = {"inner": "INNER", "left": "LEFT", "right": "RIGHT", "outer": "F
 
 
 class _JoinSide:
-    """An input of a join, as a step of its own, so that a frame can be joined with itself."""
+    """One input of a join, wrapped in its own CTE so that self-joins work."""
 
     def __init__(self, translate: Translator, expr: Expr, on: Any, on_index: bool) -> None:
         require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, "a merge of a series, or with levels of columns")
         frame = translate.input(expr)
         frame = translate.select(replace(frame, columns=(*frame.columns, Column("1", INT64, False))))
         self.matched = require_column(frame.columns[-1])
-        """NULL in the rows of an outer join for which this side has none."""
+        """A constant column that is NULL in the rows of an outer join where this side has no match."""
         self.frame = replace(frame, columns=frame.columns[:-1])
         self.labels = labels_of(expr._meta)
         self.on = [] if on_index else as_list(on)
@@ -37,21 +37,22 @@ class _JoinSide:
         self.keys = [require_column(key) for key in keys]
 
     def allow_unmatched(self, translate: Translator, side_id: str, join: str) -> None:
-        """pandas makes integers floats if a row has no match. That is assumed here, and checked if it matters."""
+        """Makes this side's columns nullable. pandas upcasts integers to float if any row is unmatched. This assumes
+        that one is, and registers a query that checks the assumption."""
         if side_id in translate.fully_matched:
             return
-        check = translate.steps.new_name("gaps")
+        check = translate.ctes.new_name("gaps")
         translate.unmatched_checks[check] = side_id, f"SELECT 1 AS one {join} WHERE {self.matched.sql} IS NULL LIMIT 1"
 
         def make_nullable(column: Column) -> Value:
-            if holds_missing(column.dtype):
+            if can_hold_missing(column.dtype):
                 return replace(column, may_be_null=True)
             if column.kind is Kind.BOOLEAN:
-                return Hole("booleans with missing values, which become objects", is_final=True)
-            return Column(cast_to(f"{column.sql} /* {check} */", FLOAT64), FLOAT64, null_marker=column.sql)
+                return UnsupportedColumn("booleans with missing values, which become objects", has_no_fallback=True)
+            return Column(cast_to(f"{column.sql} /* {check} */", FLOAT64), FLOAT64, null_indicator=column.sql)
 
         self.frame = replace(
-            self.frame, columns=tuple(column_or_hole(make_nullable, value) for value in self.frame.columns)
+            self.frame, columns=tuple(try_translate(make_nullable, value) for value in self.frame.columns)
         )
 
 
@@ -66,8 +67,8 @@ def _merge(translate: Translator, expr: Expr) -> Frame:
     require(len(left.keys) == len(right.keys), "a merge on different numbers of keys")
     if expr.left_index or expr.right_index:
         _require_supported_index_join(expr, left, right)
-    tests = " AND ".join(map(_keys_match, left.keys, right.keys))
-    join = f"FROM {left.frame.step} {_JOINS[expr.how]} JOIN {right.frame.step} ON {tests}"
+    conditions = " AND ".join(map(_keys_match, left.keys, right.keys))
+    join = f"FROM {left.frame.relation} {_JOINS[expr.how]} JOIN {right.frame.relation} ON {conditions}"
     if expr.how in ("right", "outer"):
         left.allow_unmatched(translate, f"left of {expr._name}", join)
     if expr.how in ("left", "outer"):
@@ -80,12 +81,12 @@ def _merge(translate: Translator, expr: Expr) -> Frame:
     frame = _join_layout(translate, expr, left, right)
     frame = replace(frame, columns=(*columns, *frame.columns), index=left.frame.index, origin=expr._name)
     frame = translate.select(frame, join, is_costly=True)
-    frame, calls = replace(frame, columns=frame.columns[: len(columns)]), frame.columns[len(columns) :]
-    return frame if expr.right_index else translate.number_rows(expr, frame, calls)
+    frame, merge_call_ids = replace(frame, columns=frame.columns[: len(columns)]), frame.columns[len(columns) :]
+    return frame if expr.right_index else translate.number_rows(expr, frame, merge_call_ids)
 
 
 def _require_supported_index_join(expr: Expr, left: _JoinSide, right: _JoinSide) -> None:
-    """In these cases the rows keep the labels and keys of the left side."""
+    """Declines all index joins except those whose rows keep the index and keys of the left side."""
     require(expr.right_index and expr.how in ("inner", "left"), "this merge on an index")
     require(all(same_dtype(a.dtype, b.dtype) for a, b in zip(left.keys, right.keys, strict=True)), "keys of two dtypes")
     require(not (set(left.on) & set(right.labels)), "a merge on an index with the key in both frames")
@@ -108,7 +109,7 @@ def _keys_match(left: Column, right: Column) -> str:
 
 def _merged_key(how: str, left: Column, right: Column) -> Value:
     if not same_dtype(left.dtype, right.dtype):
-        return Hole(f"the common key of {left.dtype} and {right.dtype}", is_final=True)
+        return UnsupportedColumn(f"the common key of {left.dtype} and {right.dtype}", has_no_fallback=True)
     if how != "outer":
         return right if how == "right" else left
     text = f"coalesce({left.without_nan}, {right.without_nan})"
@@ -116,7 +117,8 @@ def _merged_key(how: str, left: Column, right: Column) -> Value:
 
 
 def _join_layout(translate: Translator, expr: Expr, left: _JoinSide, right: _JoinSide) -> Frame:
-    """The order and partitions of a join. Its columns identify the call of pandas' `merge` for each row."""
+    """The row order and partitioning of a join. The frame's columns identify which pandas `merge` call would produce
+    each row."""
     order = _order_of_merge(expr.how, left, right)
     major, minor = (right.frame, left.frame) if expr.how == "right" else (left.frame, right.frame)
     if minor.npartitions == 1 and (major.npartitions == 1 or expr.how != "outer"):
@@ -129,86 +131,98 @@ def _join_layout(translate: Translator, expr: Expr, left: _JoinSide, right: _Joi
 
 
 def _order_of_merge(how: str, left: _JoinSide, right: _JoinSide) -> tuple[SortKey, ...]:
-    """The order of one call of pandas' `merge`."""
+    """The row order within one pandas `merge` call."""
     if how in ("leftsemi", "right"):
         return left.frame.order if how == "leftsemi" else (*right.frame.order, *left.frame.order)
     if how == "inner" and pandas_quirks.REORDERS_INNER_JOINS:
-        return (SortKey(layout_hole("the order of an inner join before pandas 3.1")),)
+        return (SortKey(unsupported_layout("the order of an inner join before pandas 3.1")),)
     keys = zip(left.keys, right.keys, strict=True) if how == "outer" else ()
-    # pandas sorts times and categories as integers, of which the missing ones are the least.
+    # pandas sorts timestamps and categories as integers, where missing values are the smallest.
     by_keys = [SortKey(_merged_key(how, a, b), nulls_first=a.kind in (Kind.TIMESTAMP, Kind.CATEGORY)) for a, b in keys]
     return (*by_keys, *left.frame.order, *right.frame.order)
 
 
 def _distributed_layout(translate: Translator, expr: Expr, left: _JoinSide, right: _JoinSide) -> Frame:
     """As :func:`_join_layout`, for a broadcast or a shuffle. It has no order yet."""
-    fewer, more = sorted((left.frame.npartitions, right.frame.npartitions))
-    count, shuffle = expr.operand("_npartitions") or more, None if _is_broadcast(expr, fewer, more) else Shuffle.JOIN
-    if hole := translate.unknown_layout(expr):
-        return Frame(None, (hole,)).partitioned(hole, count, shuffle)
+    min_partitions, max_partitions = sorted((left.frame.npartitions, right.frame.npartitions))
+    count, shuffle = (
+        expr.operand("_npartitions") or max_partitions,
+        None if _is_broadcast(expr, min_partitions, max_partitions) else Shuffle.JOIN,
+    )
+    if unsupported := translate.unknown_layout(expr):
+        return Frame(None, (unsupported,)).partitioned(unsupported, count, shuffle)
     lowered = expr._lower()
     is_supported = not expr.operand("_npartitions") and (expr.how, expr.broadcast_side) != ("leftsemi", "left")
     if change := translate.find_change(
         "broadcast join" if operation_of(lowered) == "BroadcastJoin" else "shuffled join"
     ):
-        hole = layout_hole(change)
-        return Frame(None, (hole,)).partitioned(hole, expr.npartitions)
+        unsupported = unsupported_layout(change)
+        return Frame(None, (unsupported,)).partitioned(unsupported, expr.npartitions)
     if operation_of(lowered) == "BroadcastJoin" and is_supported:
         small, large = (left, right) if expr.broadcast_side == "left" else (right, left)
         partition = large.frame.partition or FIRST_PARTITION
-        part = (small.frame.partition or FIRST_PARTITION) if expr.how == "inner" else hash_partition(large.keys, fewer)
-        return Frame(None, (partition, part)).partitioned(partition, count)
+        bucket = (
+            (small.frame.partition or FIRST_PARTITION)
+            if expr.how == "inner"
+            else hash_partition(large.keys, min_partitions)
+        )
+        return Frame(None, (partition, bucket)).partitioned(partition, count)
     if operation_of(lowered) != "BlockwiseMerge" or (expr.merge_indexed_left and expr.merge_indexed_right):
-        hole = layout_hole("the partitions of this merge")
-        return Frame(None, (hole,)).partitioned(hole, expr.npartitions)
+        unsupported = unsupported_layout("the partitions of this merge")
+        return Frame(None, (unsupported,)).partitioned(unsupported, expr.npartitions)
 
-    def of_either(of_left: Column, of_right: Column) -> Column:
+    def matched_partition(left_partition: Column, right_partition: Column) -> Column:
         return replace(
-            of_left, sql=f"(CASE WHEN {left.matched.sql} IS NULL THEN {of_right.sql} ELSE {of_left.sql} END)"
+            left_partition,
+            sql=f"(CASE WHEN {left.matched.sql} IS NULL THEN {right_partition.sql} ELSE {left_partition.sql} END)",
         )
 
     hashes = [hash_partition(side.keys, count) for side in (left, right)]
-    partition = column_or_hole(of_either, *hashes) if expr.how == "outer" else hashes[expr.how == "right"]
+    partition = try_translate(matched_partition, *hashes) if expr.how == "outer" else hashes[expr.how == "right"]
     return Frame(None, (partition,)).partitioned(partition, count, Shuffle.JOIN)
 
 
-def _is_broadcast(expr: Expr, fewer: int, more: int) -> bool:
-    """An estimate for the costs. Asking Dask could start a computation."""
+def _is_broadcast(expr: Expr, min_partitions: int, max_partitions: int) -> bool:
+    """Predicts a broadcast join, for the cost model. Querying Dask could start a computation."""
     if expr.how == "outer" or isinstance(expr.broadcast, bool):
         return expr.how != "outer" and bool(expr.broadcast)
-    return fewer < math.log2(more) * float(expr.broadcast or 0.5)
+    return min_partitions < math.log2(max_partitions) * float(expr.broadcast or 0.5)
 
 
 @rule("Concat")
 def _concat(translate: Translator, expr: Expr) -> Frame:
-    parts = expr.dependencies()
+    inputs = expr.dependencies()
     require(expr.axis == 0 and not expr.interleave_partitions and not expr._kwargs, "concat with these arguments")
-    has_same_columns = all(it.ndim == expr.ndim and labels_of(it._meta) == labels_of(expr._meta) for it in parts)
+    has_same_columns = all(item.ndim == expr.ndim and labels_of(item._meta) == labels_of(expr._meta) for item in inputs)
     require(has_same_columns, "concat of different columns")
-    frames = list(map(translate, parts))
+    frames = list(map(translate, inputs))
     *starts, count = itertools.accumulate((frame.npartitions for frame in frames), initial=0)
-    frames = list(map(_as_part, frames, starts))
+    frames = list(map(_as_concat_input, frames, starts))
     require(len({len(frame.index) for frame in frames}) == 1, "concat of different indexes")
     rows = list(zip(*(frame.values() for frame in frames), strict=True))
-    united = [column_or_hole(_union_column, *row) for row in rows]
-    kept = [row for row, value in zip(rows, united, strict=True) if isinstance(value, Column)]
-    selects = [([require_column(row[at]).sql for row in kept], frame.from_clause()) for at, frame in enumerate(frames)]
-    step = translate.steps.add(selects, is_costly=False, is_unstable=False)
-    names = iter(step.columns)
-    values = (replace(value, sql=next(names)) if isinstance(value, Column) else value for value in united)
-    frame = replace(frames[0].map_values(lambda _: next(values)), step=step.name, filters=(), origin=expr._name)
+    union_columns = [try_translate(_union_column, *row) for row in rows]
+    supported_rows = [row for row, value in zip(rows, union_columns, strict=True) if isinstance(value, Column)]
+    selects = [
+        ([require_column(row[i]).sql for row in supported_rows], frame.from_clause()) for i, frame in enumerate(frames)
+    ]
+    cte = translate.ctes.add(selects, is_costly=False, is_nondeterministic=False)
+    names = iter(cte.columns)
+    values = (replace(value, sql=next(names)) if isinstance(value, Column) else value for value in union_columns)
+    frame = replace(frames[0].map_values(lambda _: next(values)), relation=cte.name, filters=(), origin=expr._name)
     return frame.partitioned(frame.partition, count)
 
 
-def _as_part(frame: Frame, start: int) -> Frame:
-    """The order and partitions of a frame within a concatenation, in which its first partition is `start`."""
+def _as_concat_input(frame: Frame, start: int) -> Frame:
+    """Gives a `concat` input its order and partition numbers in the result, where its first partition is `start`."""
     order = (SortKey(Column(f"({start})", INT64, False)), SortKey(position(frame)))
-    partition = column_or_hole(
-        lambda it: Column(f"({it.sql} + {start})", INT64, False), frame.partition or FIRST_PARTITION
+    partition = try_translate(
+        lambda item: Column(f"({item.sql} + {start})", INT64, False), frame.partition or FIRST_PARTITION
     )
     return replace(frame, order=order, partition=partition)
 
 
 def _union_column(*columns: Column) -> Column:
     require(all(same_dtype(column.dtype, columns[0].dtype) for column in columns), "concat of different dtypes")
-    return Column("", columns[0].dtype, any(it.may_be_null for it in columns), any(it.may_be_nan for it in columns))
+    return Column(
+        "", columns[0].dtype, any(item.may_be_null for item in columns), any(item.may_be_nan for item in columns)
+    )

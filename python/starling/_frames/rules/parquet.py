@@ -17,17 +17,17 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, parquet_part_paths
 from starling._frames import operators, sql
-from starling._frames.column import Column, Value, cast_to, column_or_hole, literal, require_column, table_column
+from starling._frames.column import Column, Value, cast_to, literal, require_column, table_column, try_translate
 from starling._frames.convert import ROW_BITS
-from starling._frames.decline import Decline, Hole, require
+from starling._frames.decline import Decline, UnsupportedColumn, require
 from starling._frames.dtypes import (
     FLOAT64,
     INT64,
     Dtype,
     Kind,
     arrow_type,
+    can_hold_missing,
     dtypes_of,
-    holds_missing,
     index_dtypes,
     is_numpy,
     labels_of,
@@ -39,9 +39,10 @@ from starling._frames.translator import FileTable, Translator, rule
 from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 
 _FILES_MAX: Final = 2_000
-"""The client reads the footer of each file. Python's tasks read more files than this."""
-_SETTLED_NS: Final = 3 * 10**9
-"""File systems round times by up to 2 s, so a more recent file may change without a new timestamp."""
+"""The client reads every file's footer, so larger datasets fall back to Python tasks."""
+_CACHEABLE_AGE_NS: Final = 3 * 10**9
+"""The age from which a footer is cached. File systems round times by up to 2 s, so a newer file may change
+unnoticed."""
 _NAT: Final = -(2**63)
 _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
 
@@ -49,7 +50,7 @@ _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">"
 class _Footer(NamedTuple):
     types: dict[str, pa.DataType]
     has_nulls: dict[str, bool | None]
-    """None without statistics."""
+    """By column. None if the file has no statistics."""
     may_have_nat: set[str]
     """The timestamps that may have the minimum int64, which is NaT for pandas."""
     counts_from_zero: bool
@@ -59,7 +60,7 @@ class _Footer(NamedTuple):
 def _footer(path: str) -> _Footer:
     try:
         status = os.stat(path)
-        if time.time_ns() - status.st_ctime_ns < _SETTLED_NS:
+        if time.time_ns() - status.st_ctime_ns < _CACHEABLE_AGE_NS:
             return _read_footer(path)
         # Programs can set mtime, but not ctime.
         return _cached_footer(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
@@ -78,17 +79,21 @@ def _read_footer(path: str) -> _Footer:
     types, has_nulls, may_have_nat = dict(zip(schema.names, schema.types, strict=True)), {}, set()
     # fastparquet leaves NaT out of its statistics.
     has_true_minimum = not (metadata.created_by or "").startswith("fastparquet")
-    groups = [group for at in range(metadata.num_row_groups) if (group := metadata.row_group(at)).num_rows]
-    for at, column in enumerate(metadata.schema):
+    groups = [group for i in range(metadata.num_row_groups) if (group := metadata.row_group(i)).num_rows]
+    for i, column in enumerate(metadata.schema):
         if column.physical_type == "INT96":
             types.pop(column.path, None)
-        counts = [getattr(it.column(at).statistics, "null_count", None) for it in groups if column.max_definition_level]
+        counts = [
+            getattr(item.column(i).statistics, "null_count", None) for item in groups if column.max_definition_level
+        ]
         has_nulls[column.path] = True if any(counts) else None if None in counts else False
         is_timestamp = isinstance(types.get(column.path), pa.TimestampType)
-        if is_timestamp and not (has_true_minimum and all(_excludes_nat(it.column(at).statistics) for it in groups)):
+        if is_timestamp and not (has_true_minimum and all(_excludes_nat(item.column(i).statistics) for item in groups)):
             may_have_nat.add(column.path)
     levels = (schema.pandas_metadata or {}).get("index_columns", [])
-    from_zero = all(isinstance(it, dict) and (it["start"], it["step"], it["name"]) == (0, 1, None) for it in levels)
+    from_zero = all(
+        isinstance(item, dict) and (item["start"], item["step"], item["name"]) == (0, 1, None) for item in levels
+    )
     return _Footer(types, has_nulls, may_have_nat, from_zero)
 
 
@@ -107,7 +112,9 @@ class _Dataset:
         require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
         require(len(set(self.info.dataset.files)) == len(self.info.dataset.files), "a file that is listed twice")
         self.footers = [_footer(path) for path in self.paths]
-        require(all(FILE_NUMBER_COLUMN not in it.types for it in self.footers), f"a column named {FILE_NUMBER_COLUMN}")
+        require(
+            all(FILE_NUMBER_COLUMN not in item.types for item in self.footers), f"a column named {FILE_NUMBER_COLUMN}"
+        )
         self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
 
     def column(self, name: Any, dtype: Dtype) -> Value:
@@ -125,12 +132,12 @@ class _Dataset:
             return Column(cast_to(f"nullif(arrow_cast({column.sql}, 'Int64'), {_NAT + 1} - 1)", dtype), dtype)
         if column.kind is Kind.TIMESTAMP and not (is_numpy(dtype) and arrow_type(dtype).unit != "s"):
             return replace(column, sql=cast_to(column.sql, dtype))
-        if holds_missing(dtype) or has_nulls == {False}:
+        if can_hold_missing(dtype) or has_nulls == {False}:
             return column
         # pandas reads integers with nulls as floats, whatever Dask's meta says.
         is_float = True in has_nulls and column.kind is Kind.INTEGER and not self._is_filtered
         if not is_float:
-            return Hole(f"{dtype} that may have nulls", is_final=True)
+            return UnsupportedColumn(f"{dtype} that may have nulls", has_no_fallback=True)
         return Column(cast_to(column.sql, FLOAT64), FLOAT64)
 
     def _may_have_nat(self, name: str) -> bool:
@@ -144,34 +151,34 @@ class _Dataset:
         return replace(self._by_file(codes), dtype=column.dtype)
 
     def _by_file(self, numbers: Sequence[int]) -> Column:
-        """A number for each file."""
+        """A column that maps each row's file to its entry in `numbers`."""
         cases = " ".join(f"WHEN {file} THEN {number}" for file, number in enumerate(numbers))
         return Column(f"(CASE {FILE_NUMBER_COLUMN} {cases} END)", INT64, may_be_null=False)
 
     def index(self, meta: Any) -> list[Value]:
         if names := self.info.index_names:
             levels = zip(names, index_dtypes(meta.index), strict=True)
-            return [column_or_hole(functools.partial(self.column, *level)) for level in levels]
+            return [try_translate(functools.partial(self.column, *level)) for level in levels]
         is_supported = (
-            self.is_file_by_file and not self._is_filtered and all(it.counts_from_zero for it in self.footers)
+            self.is_file_by_file and not self._is_filtered and all(item.counts_from_zero for item in self.footers)
         )
-        return [_ROW if is_supported else Hole("the labels of these files")]
+        return [_ROW if is_supported else UnsupportedColumn("the labels of these files")]
 
     def position(self) -> Value:
         return replace(_ROW, sql=f"({FILE_NUMBER_COLUMN} * {2**ROW_BITS} + {_ROW.sql})") if self.paths[1:] else _ROW
 
     def partition(self, buckets: Sequence[Sequence[int]]) -> Value:
-        """Each bucket has the numbers of the files of one partition."""
+        """Each row's partition number. `buckets` lists the file numbers of each partition."""
         if not self.is_file_by_file:
-            return Hole("partitions that are not whole files", is_layout=True)
+            return UnsupportedColumn("partitions that are not whole files", is_layout=True)
         numbers = [number for number, files in enumerate(buckets) for _ in files]
         return self._by_file(numbers)
 
     def condition(self, filters: Any) -> str:
-        """pyarrow's filters: conjunctions, of which a row must meet one."""
+        """Translates pyarrow's `filters`, which are in disjunctive normal form, to SQL."""
         require(isinstance(filters, list), "these filters")
         choices = [filters] if isinstance(filters[0][0], str) else filters
-        return "(" + " OR ".join(" AND ".join(self._test(*each) for each in tests) for tests in choices) + ")"
+        return "(" + " OR ".join(" AND ".join(self._test(*item) for item in tests) for tests in choices) + ")"
 
     def _test(self, name: str, comparison: str, value: Any) -> str:
         meta = self.info.meta
@@ -217,7 +224,7 @@ def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Seq
     return translate.scan(
         origin,
         FileTable(NumberedFiles(dataset.paths), dataset.paths, dataset.is_file_by_file),
-        [column_or_hole(functools.partial(dataset.column, *each)) for each in named],
+        [try_translate(functools.partial(dataset.column, *item)) for item in named],
         dataset.index(meta),
         dataset.position(),
         dataset.partition(buckets),

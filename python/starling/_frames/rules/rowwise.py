@@ -10,13 +10,13 @@ from typing import Any, Final
 import numpy as np
 
 from starling._frames import accessors, operators
-from starling._frames.column import Column, Value, cast, column_or_hole, dtype_in_pandas, literal, require_column
+from starling._frames.column import Column, Value, cast, dtype_in_pandas, literal, require_column, try_translate
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, is_expr, ndim_of, operation_of, options_of
 from starling._frames.frame import Frame
 from starling._frames.rules.csv import ObjectStrings
-from starling._frames.translator import UNTUNED, Translator, lookup, rule
+from starling._frames.translator import NEEDS_OPTIMIZER, Translator, lookup, rule
 
 _BINARY: Final = {
     **{name.upper() + suffix: name for name in operators.COMPARISONS for suffix in ("", "Series")},
@@ -40,18 +40,20 @@ _ALIGNMENT: Final = "alignment by the index"
 def _elementwise(translate: Translator, expr: Expr, function: Callable[..., Column], *operands: Any) -> Frame:
     """Applies the function to each column of aligned operands, and to scalars."""
     frames = [translate(operand) for operand in operands]
-    shaped = [(frame, operand) for frame, operand in zip(frames, operands, strict=True) if frame.step is not None]
-    if not shaped:
+    non_scalars = [
+        (frame, operand) for frame, operand in zip(frames, operands, strict=True) if frame.relation is not None
+    ]
+    if not non_scalars:
         return Frame(
             None, (replace(function(*(require_column(frame.columns[0]) for frame in frames)), is_scalar=True),)
         )
-    first = shaped[0][0]
-    for frame, operand in shaped:
+    first = non_scalars[0][0]
+    for frame, operand in non_scalars:
         require(frame.is_aligned_with(first) and operand.ndim == expr.ndim, _ALIGNMENT)
         require(expr.ndim == 1 or labels_of(operand._meta) == labels_of(expr._meta), "alignment by column names")
     columns = (
-        column_or_hole(function, *(frame.columns[at if frame.step else 0] for frame in frames))
-        for at in range(len(first.columns))
+        try_translate(function, *(frame.columns[i if frame.relation else 0] for frame in frames))
+        for i in range(len(first.columns))
     )
     return replace(first, columns=tuple(columns))
 
@@ -63,7 +65,7 @@ def _by_column(translate: Translator, expr: Expr, function: Callable[[Any, Colum
     require(expr.ndim == 2 and expr._meta.columns.nlevels == 1, f"{operation_of(expr)} with this dict")
     frame = translate(expr.frame)
     columns = (
-        column_or_hole(partial(function, argument[label]), value) if label in argument else value
+        try_translate(partial(function, argument[label]), value) if label in argument else value
         for label, value in zip(labels_of(expr._meta), frame.columns, strict=True)
     )
     return replace(frame, columns=tuple(columns))
@@ -93,8 +95,8 @@ def _clip(translate: Translator, expr: Expr) -> Frame:
 
 @rule("AsType")
 def _as_type(translate: Translator, expr: Expr) -> Frame:
-    wanted = expr.operand("dtypes")
-    return _by_column(translate, expr, operators.as_type, dict(wanted) if hasattr(wanted, "keys") else wanted)
+    dtypes = expr.operand("dtypes")
+    return _by_column(translate, expr, operators.as_type, dict(dtypes) if hasattr(dtypes, "keys") else dtypes)
 
 
 @rule("Round")
@@ -106,19 +108,19 @@ def _round(translate: Translator, expr: Expr) -> Frame:
 def _fill_missing(translate: Translator, expr: Expr) -> Frame:
     if is_expr(expr.value):
         return _elementwise(translate, expr, operators.fill_missing, expr.frame, expr.value)
-    return _by_column(translate, expr, lambda value, it: operators.fill_missing(it, literal(value)), expr.value)
+    return _by_column(translate, expr, lambda value, item: operators.fill_missing(item, literal(value)), expr.value)
 
 
 @rule("Isin")
 def _is_in(translate: Translator, expr: Expr) -> Frame:
-    given = expr.operand("values")
-    if operation_of(given) == "_DelayedExpr":
-        nodes = list(given.obj.dask.values())
+    operand = expr.operand("values")
+    if operation_of(operand) == "_DelayedExpr":
+        nodes = list(operand.obj.dask.values())
         values = getattr(nodes[0], "value", None) if len(nodes) == 1 else None
         if not isinstance(values, (list, tuple, set, np.ndarray)):
             raise Decline("isin with these values")
         return _elementwise(translate, expr, partial(operators.is_in, values), expr.frame)
-    other = translate.select(translate.input(given))
+    other = translate.select(translate.input(operand))
     is_in_other = partial(operators.is_in_query, require_column(other.columns[0]), other.from_clause())
     return _elementwise(translate, expr, is_in_other, expr.frame)
 
@@ -158,7 +160,7 @@ def _convert_strings(translate: Translator, expr: Expr) -> Frame:
     def convert(value: Value, dtype: Dtype) -> Value:
         if isinstance(value, ObjectStrings) and operation_of(source) == "FromMapProjectable":
             # A filter that Dask's optimizer moves before the conversion treats missing values differently.
-            value = UNTUNED if translate.may_move_filter_before(expr) else value.converted
+            value = NEEDS_OPTIMIZER if translate.may_move_filter_before(expr) else value.converted
         return replace(value, dtype=dtype) if isinstance(value, Column) and value.kind is Kind.STRING else value
 
     return replace(frame, columns=tuple(map(convert, frame.columns, dtypes_of(expr._meta))))
@@ -181,21 +183,21 @@ def _assign(translate: Translator, expr: Expr) -> Frame:
     require(frame.columns, "assigning to a frame without columns")
     columns = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
     for label, value in zip(expr.keys, expr.vals, strict=True):
-        columns[label] = column_or_hole(partial(_assigned_column, translate, frame, value))
+        columns[label] = try_translate(partial(_assigned_column, translate, frame, value))
     require(list(columns) == labels_of(expr._meta), "assigning to a level of the columns")
     return replace(frame, columns=tuple(columns.values()))
 
 
 def _assigned_column(translate: Translator, frame: Frame, value: Any) -> Value:
-    given = translate(value)
-    if given.step is not None:
-        require(given.is_aligned_with(frame) and len(given.columns) == 1, _ALIGNMENT)
-        return given.columns[0]
-    scalar = require_column(given.columns[0])
+    operand = translate(value)
+    if operand.relation is not None:
+        require(operand.is_aligned_with(frame) and len(operand.columns) == 1, _ALIGNMENT)
+        return operand.columns[0]
+    scalar = require_column(operand.columns[0])
     require(scalar.has_fixed_dtype, "a column of a reduction that may be missing")
     require(scalar.constant is not None or scalar.kind in NUMBERS, f"a column of a reduction of {scalar.dtype}")
     row = Column("", np.dtype(int))
-    dtype = dtype_in_pandas(lambda series, it: series.to_frame().assign(new=it).new, row, scalar)
+    dtype = dtype_in_pandas(lambda series, item: series.to_frame().assign(new=item).new, row, scalar)
     scalar = cast(scalar, dtype) if scalar.kind in NUMBERS else scalar
     require(scalar.kind is Kind.STRING or same_dtype(scalar.dtype, dtype), f"a constant column of {dtype}")
     return Column(scalar.sql, dtype, scalar.may_be_null, scalar.may_be_nan)
@@ -215,7 +217,7 @@ def _drop_missing(translate: Translator, expr: Expr) -> Frame:
     frame, options = translate(expr.frame), options_of(expr)
     require(not isinstance(options.get("thresh"), (int, float, np.number)), "dropna with thresh")
     subset = options.get("subset")
-    columns = frame.columns if subset is None else [lookup(frame, expr.frame._meta, it) for it in as_list(subset)]
+    columns = frame.columns if subset is None else [lookup(frame, expr.frame._meta, item) for item in as_list(subset)]
     require(columns, "dropna without columns")
     tests = (operators.is_present(require_column(column)).sql for column in columns)
     condition = (" OR " if options.get("how") == "all" else " AND ").join(tests)
