@@ -29,7 +29,7 @@ pub use starling_client::{
     Spawning, TaskRecording, TaskStream, WeakCluster, blocking, coordination,
 };
 #[doc(hidden)]
-pub use starling_client::{EndListener, TaskEnd};
+pub use starling_client::{CompletionListener, TaskCompletion};
 pub use starling_core::directory::{ActorState, ActorStatus, Placement, Restart};
 #[doc(hidden)]
 pub use starling_link::ServedDashboard;

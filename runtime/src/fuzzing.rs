@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip};
+use starling_testing::fuzzing::{decoder, encode, generate_encoded, round_trip};
 
 use crate::mesh::parse_addr;
 use crate::parts::{Parts, encode_part};
 use crate::profile::{Profile, ProfileTable};
 use crate::secret::{ClusterSecret, SecretSource, Ticket, TicketId, TicketRole};
-use crate::task::items::{Bucket, Buckets, Cell, Content, ItemBlock, Record, RecordPlace};
+use crate::task::items::{Bucket, Buckets, Cell, Content, ItemBlock, Record, RecordPosition};
 use crate::task::{Arg, TaskArgs};
 use crate::value::{Buffer, Encoded, Value};
 
@@ -84,7 +84,7 @@ fn encoded_values(bytes: &[u8]) {
     }
 }
 
-decoder!(arguments, "values", invent_encoded::<Vec<Arg>>());
+decoder!(arguments, "values", generate_encoded::<Vec<Arg>>());
 
 fn arguments(bytes: &[u8]) {
     let Ok(mut args) = TaskArgs::new(bytes, vec![Value::Encoded(Encoded::default())]) else {
@@ -101,13 +101,13 @@ fn record_fields(bytes: &[u8]) {
     for (content, is_kept) in
         [(Content::Json(bytes), false), (Content::Json(bytes), true), (Content::Cell(&cell), false)]
     {
-        let record = Record { content, is_kept, path: "file", place: RecordPlace::Byte(0) };
+        let record = Record { content, is_kept, path: "file", place: RecordPosition::Byte(0) };
         drop((record.take::<serde_json::Value>(), record.take::<Result<BTreeMap<String, Vec<f32>>, String>>()));
         drop((record.take::<Option<i8>>(), record.take::<u64>(), record.take::<f64>(), record.take::<bool>()));
     }
 }
 
-decoder!(profiles, "values", invent_encoded::<ProfileTable>());
+decoder!(profiles, "values", generate_encoded::<ProfileTable>());
 
 fn profiles(bytes: &[u8]) {
     drop(round_trip::<ProfileTable>(bytes).map(|table| Profile::of(table.into_stacks())));

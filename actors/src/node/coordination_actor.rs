@@ -181,7 +181,7 @@ impl NodeActor for CoordinationActor {
     }
 
     fn tick(&mut self) {
-        if self.still_leads() {
+        if self.has_leader_lease() {
             self.event(Event::Tick);
         }
     }
@@ -245,7 +245,7 @@ impl NodeActor for CoordinationActor {
 
     fn perform(&mut self) {
         while !self.effects.to_sessions.is_empty() || !self.effects.close.is_empty() {
-            if !self.still_leads() {
+            if !self.has_leader_lease() {
                 // If this node remains the leader, the sessions reconnect.
                 return self.disconnect_sessions();
             }
@@ -256,8 +256,8 @@ impl NodeActor for CoordinationActor {
 
 impl CoordinationActor {
     /// True if this node's leader lease is still valid.
-    fn still_leads(&self) -> bool {
-        self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term.still_leads())
+    fn has_leader_lease(&self) -> bool {
+        self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term.has_leader_lease())
     }
 
     /// Sends the state machine's messages, and then closes the links that it asked to close.

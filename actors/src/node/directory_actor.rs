@@ -127,9 +127,9 @@ impl DirectoryActor {
 
     /// True if this node's leader lease is still valid. If not, closes all links, so that the nodes rediscover the
     /// leader, which may be this node again.
-    fn still_leads(&mut self) -> bool {
+    fn has_leader_lease(&mut self) -> bool {
         let Some(leader_state) = &self.leader_state else { return false };
-        if leader_state.term.still_leads() {
+        if leader_state.term.has_leader_lease() {
             return true;
         }
         for entry in std::mem::take(&mut self.effects).to_log {
@@ -154,7 +154,7 @@ impl NodeActor for DirectoryActor {
     }
 
     fn tick(&mut self) {
-        if self.leader_state.is_some() && self.still_leads() {
+        if self.leader_state.is_some() && self.has_leader_lease() {
             self.event(Event::Tick);
         }
     }
@@ -194,7 +194,7 @@ impl NodeActor for DirectoryActor {
     fn perform(&mut self) {
         while !self.effects.to_nodes.is_empty() || !self.effects.to_log.is_empty() || !self.effects.to_close.is_empty()
         {
-            if !self.still_leads() {
+            if !self.has_leader_lease() {
                 return;
             }
             let Effects { to_nodes, to_log, to_close } = std::mem::take(&mut self.effects);

@@ -41,7 +41,7 @@ impl LeaderTerm {
     }
 
     /// True if this node's leader lease is still valid.
-    pub(crate) fn still_leads(&self) -> bool {
-        self.quorum.still_leads() == Some(self.raft_term)
+    pub(crate) fn has_leader_lease(&self) -> bool {
+        self.quorum.has_leader_lease() == Some(self.raft_term)
     }
 }

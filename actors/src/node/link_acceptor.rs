@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_client::{NodeClient, PythonAnswerer};
+use starling_client::{NodeClient, PythonHandler};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, Role};
 use starling_runtime::task::Tasks;
@@ -97,8 +97,9 @@ impl LinkAcceptor {
     async fn accept(self, link: Link, hello: Bytes) {
         // A leader notices the loss of its quorum with a delay, during which its actors would accept links and then
         // drop them.
-        let still_leads = self.quorum_member.as_ref().is_some_and(|member| member.quorum.still_leads().is_some());
-        let leader_inboxes = self.inboxes.filter(|inboxes| still_leads && inboxes.term.borrow().is_some());
+        let has_leader_lease =
+            self.quorum_member.as_ref().is_some_and(|member| member.quorum.has_leader_lease().is_some());
+        let leader_inboxes = self.inboxes.filter(|inboxes| has_leader_lease && inboxes.term.borrow().is_some());
         let hello = decode_hello(hello);
         let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leader_inboxes) {
             (Ok(Hello::Registry), _) => return registry_actor::serve(link, self.registry.inbox).await,
@@ -124,7 +125,7 @@ impl LinkAcceptor {
             }
             (Ok(Hello::Access), _) => return question::answer(link, async { self.mesh.access_report() }).await,
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,
-            (Ok(Hello::Python), _) => return PythonAnswerer::serve(link, &self.node_client).await,
+            (Ok(Hello::Python), _) => return PythonHandler::serve(link, &self.node_client).await,
             (Ok(Hello::Log { lines_max }), _) => {
                 return question::answer(link, async { NodeLog::last_lines(lines_max) }).await;
             }

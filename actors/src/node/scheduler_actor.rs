@@ -309,9 +309,9 @@ impl SchedulerActor {
     }
 
     /// True if this node's leader lease is still valid.
-    fn still_leads(&mut self) -> bool {
+    fn has_leader_lease(&mut self) -> bool {
         let Some(leader_state) = &self.leader_state else { return false };
-        if leader_state.term.still_leads() {
+        if leader_state.term.has_leader_lease() {
             return true;
         }
         self.close_links();
@@ -364,7 +364,7 @@ impl NodeActor for SchedulerActor {
     fn tick(&mut self) {
         let now = Instant::now();
         self.bursts.tick(now);
-        if self.leader_state.is_none() || !self.still_leads() {
+        if self.leader_state.is_none() || !self.has_leader_lease() {
             return;
         }
         let gone: Vec<ClientId> = self
@@ -475,7 +475,7 @@ impl NodeActor for SchedulerActor {
     fn perform(&mut self) {
         self.end_recovery_if_complete();
         while !self.effects.to_workers.is_empty() || !self.effects.to_clients.is_empty() {
-            if !self.still_leads() {
+            if !self.has_leader_lease() {
                 return;
             }
             let lost_workers = send_grouped(&mut self.effects.to_workers, &mut self.workers);
@@ -546,7 +546,7 @@ pub(crate) async fn serve_worker(link: Link, mut info: WorkerInfo, mesh: &Mesh, 
     inbox.extend_when_free([SchedulerInput::WorkerLink { info, protocol, outbox: outbox.clone(), welcome }]).await;
     let Ok((worker, term)) = worker.await else { return };
     let input = |messages| Some(SchedulerInput::FromWorker { worker, messages });
-    let codec = (Encoding::of_protocol(protocol), Decoding::of_protocol(protocol));
+    let codec = (Encoding::for_protocol(protocol), Decoding::for_protocol(protocol));
     serving::serve_while_allowed(
         link,
         codec,
@@ -580,7 +580,7 @@ pub(crate) async fn serve_client(link: Link, mut name: String, inbox: Inbox<Sche
         }
         Some(SchedulerInput::FromClient { client, messages })
     };
-    let codec = (Encoding::of_protocol(link.protocol()), Decoding::of_protocol(link.protocol()));
+    let codec = (Encoding::for_protocol(link.protocol()), Decoding::for_protocol(link.protocol()));
     serving::serve_while_allowed(
         link,
         codec,

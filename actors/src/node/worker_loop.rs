@@ -197,10 +197,10 @@ impl WorkerLoop {
         use worker_actor::WorkerInput;
         let outbox = Outbox::new();
         let protocol = link.protocol();
-        outbox.start_in(Encoding::of_protocol(protocol), link.tx, term);
+        outbox.start_in(Encoding::for_protocol(protocol), link.tx, term);
         self.inbox.extend_when_free([WorkerInput::Registered { outbox: outbox.clone() }]).await;
         self.registered.send_replace(true);
-        let mut messages = MessageReceiver::new_in(Decoding::of_protocol(protocol), link.rx, term);
+        let mut messages = MessageReceiver::new_in(Decoding::for_protocol(protocol), link.rx, term);
         let reading = async {
             while let Some(messages) = next_messages(&mut messages, link.peer).await {
                 self.inbox.extend_when_free([WorkerInput::FromScheduler(messages)]).await;

@@ -139,14 +139,14 @@ use starling_client::{Cluster, Retries};
 use starling_core::failure::FailureCause;
 use starling_runtime::task::Future;
 use starling_runtime::task::items::{
-    BlockBuilder, Buckets, FnRef, Param, Ref, StoredRecord, TaskClosure, TaskFn, decode, misfit, row_fields,
+    BlockBuilder, Buckets, FnRef, Param, Ref, StoredRecord, TaskClosure, TaskFn, decode, format_csv_error, row_fields,
 };
 use starling_runtime::value::{CodecError, Data};
 
 use crate::csv_files::{ColumnProjection, CsvError, CsvFiles};
 use plan::{BagPlan, BagSource, BagStep, Grouping, StageEnd};
 use run::{BagRun, PartitionSelection, ProgressHook};
-use source::{SourceFiles, Unfit};
+use source::{BadRecordPolicy, SourceFiles};
 use starling_files::csv_parse::NOT_UTF8;
 
 /// A lazy, partitioned collection of items of type `T`. Cloning is cheap. Each clone recomputes the items, unless
@@ -482,8 +482,9 @@ impl<T: Data> Bag<T> {
         while next_partition < partitions && collected.len() < count {
             // Bad records are skipped only when the client decodes them, so a limit on the workers could return
             // too few items.
-            let can_limit = self.untyped_file_source().is_none_or(|files| files.reading.unfit != Unfit::Skip)
-                && self.untyped_csv_source().is_none_or(|(files, _)| !files.skips_bad_rows());
+            let can_limit =
+                self.untyped_file_source().is_none_or(|files| files.reading.on_bad_record != BadRecordPolicy::Skip)
+                    && self.untyped_csv_source().is_none_or(|(files, _)| !files.skips_bad_rows());
             let limit = if can_limit { (count - collected.len()) as u64 } else { u64::MAX };
             let end = StageEnd::Collect { limit };
             let outputs =
@@ -565,7 +566,7 @@ impl<T: Data> Bag<T> {
                         Ok(row) => rows.push(row),
                         Err(error) => {
                             let is_text = row.iter().all(|field| std::str::from_utf8(field).is_ok());
-                            let message = if is_text { misfit(&header, &error) } else { NOT_UTF8.to_owned() };
+                            let message = if is_text { format_csv_error(&header, &error) } else { NOT_UTF8.to_owned() };
                             if !files.skips_bad_rows() {
                                 return Err(CsvError::Record { path: path.to_owned(), offset, message }.into());
                             }
@@ -583,13 +584,13 @@ impl<T: Data> Bag<T> {
     async fn records(&self, files: &SourceFiles, partition: usize, output: &Buckets) -> Result<Vec<T>, BagError> {
         let ranges = files.ranges(&self.cluster).await?;
         let path = ranges.get(partition).map_or("", |range| range.file.path());
-        let unfit = files.reading.unfit;
+        let on_bad_record = files.reading.on_bad_record;
         let mut records = Vec::new();
         for stored in items::<StoredRecord>(output).map_err(BagError::Items)? {
-            let record = stored.record(path, unfit == Unfit::Keep);
+            let record = stored.record(path, on_bad_record == BadRecordPolicy::Keep);
             match record.take() {
                 Ok(record) => records.push(record),
-                Err(message) if unfit == Unfit::Skip => {
+                Err(message) if on_bad_record == BadRecordPolicy::Skip => {
                     tracing::warn!(path, place = %record.place, message, "a bad record was skipped");
                 }
                 Err(message) => {

@@ -16,7 +16,7 @@ use super::render::Rendering;
 use super::source::{FileRange, SourceFiles};
 use super::statistics::Statistic;
 use crate::csv_files::{ColumnProjection, CsvFiles, FileStamp, Range};
-use starling_files::csv_parse::{CsvLayout, Given};
+use starling_files::csv_parse::{CsvLayout, DialectOptions};
 
 /// The source and steps of a bag, without the type of its items.
 #[derive(Clone)]
@@ -212,7 +212,7 @@ pub(crate) enum StageSource {
     /// A range of numbers.
     Numbers(ops::Range<u64>),
     /// An exact range of a CSV file in any other dialect, with the user's options.
-    CsvAs(CsvRange, Arc<Given>),
+    CsvAs(CsvRange, Arc<DialectOptions>),
 }
 
 /// A record-aligned range of a CSV file, with its column projection.

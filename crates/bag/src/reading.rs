@@ -7,11 +7,11 @@ use starling_runtime::value::Data;
 use super::Bag;
 use super::plan::BagSource;
 pub use super::source::TextErrors;
-use super::source::{Reading, SourceFiles, SourceFormat, Unfit};
+use super::source::{BadRecordPolicy, Reading, SourceFiles, SourceFormat};
 use crate::csv_files::{ColumnProjection, CsvFileOptions, CsvFiles, CsvOptions, OnBadRow};
 use crate::stackexchange::Post;
 pub use starling_files::Paths;
-use starling_files::csv_parse::Given;
+use starling_files::csv_parse::DialectOptions;
 use starling_files::input::Compression;
 use starling_files::paths::is_url;
 
@@ -52,7 +52,7 @@ impl TextOptions {
             block_bytes: self.block_bytes,
             compression: self.compression,
             line_bytes_max: self.line_bytes_max,
-            unfit: Unfit::Fail,
+            on_bad_record: BadRecordPolicy::Fail,
             wanted: None,
         }
     }
@@ -75,10 +75,10 @@ pub enum JsonErrors {
 }
 
 impl JsonErrors {
-    fn unfit(self) -> Unfit {
+    fn on_bad_record(self) -> BadRecordPolicy {
         match self {
-            JsonErrors::Fail => Unfit::Fail,
-            JsonErrors::Skip => Unfit::Skip,
+            JsonErrors::Fail => BadRecordPolicy::Fail,
+            JsonErrors::Skip => BadRecordPolicy::Skip,
         }
     }
 }
@@ -107,10 +107,10 @@ impl Default for JsonOptions {
 }
 
 impl JsonOptions {
-    fn reading(self, unfit: Unfit) -> Reading {
+    fn reading(self, on_bad_record: BadRecordPolicy) -> Reading {
         let JsonOptions { block_bytes, compression, line_bytes_max, .. } = self;
         let text = TextOptions { block_bytes, compression, line_bytes_max, ..TextOptions::default() };
-        Reading { unfit, ..text.reading(SourceFormat::JsonLines) }
+        Reading { on_bad_record, ..text.reading(SourceFormat::JsonLines) }
     }
 }
 
@@ -223,13 +223,14 @@ impl<T: Data> Bag<T> {
             return CsvFiles::with_options(cluster, pattern, options).records();
         }
         let (missing_columns, dialect_options) = (options.missing_columns, options.dialect_options());
-        let format = match dialect_options == Given::default() {
+        let format = match dialect_options == DialectOptions::default() {
             true => SourceFormat::Csv { missing_columns },
             false => SourceFormat::CsvAs { missing_columns, given: dialect_options },
         };
-        let unfit = if options.on_bad_row == OnBadRow::Skip { Unfit::Skip } else { Unfit::Fail };
+        let on_bad_record =
+            if options.on_bad_row == OnBadRow::Skip { BadRecordPolicy::Skip } else { BadRecordPolicy::Fail };
         let text = TextOptions { compression: options.compression, ..TextOptions::default() };
-        let reading = Reading { wanted: wanted::<T>(), unfit, ..text.reading(format) };
+        let reading = Reading { wanted: wanted::<T>(), on_bad_record, ..text.reading(format) };
         Bag::from_files(cluster, pattern.into(), reading)
     }
 
@@ -251,8 +252,8 @@ impl<T: Data> Bag<T> {
     /// # }
     /// ```
     pub fn read_json_lines(cluster: &Cluster, paths: impl Into<Paths>, options: JsonOptions) -> Bag<T> {
-        let unfit = options.errors.unfit();
-        Bag::from_files(cluster, paths.into(), options.reading(unfit))
+        let on_bad_record = options.errors.on_bad_record();
+        Bag::from_files(cluster, paths.into(), options.reading(on_bad_record))
     }
 
     /// The items of files that are one JSON array each. A file is one partition, and is streamed.
@@ -273,8 +274,8 @@ impl<T: Data> Bag<T> {
     /// # }
     /// ```
     pub fn read_json_array(cluster: &Cluster, paths: impl Into<Paths>, options: JsonOptions) -> Bag<T> {
-        let unfit = options.errors.unfit();
-        let reading = Reading { format: SourceFormat::JsonArray, ..options.reading(unfit) };
+        let on_bad_record = options.errors.on_bad_record();
+        let reading = Reading { format: SourceFormat::JsonArray, ..options.reading(on_bad_record) };
         Bag::from_files(cluster, paths.into(), reading)
     }
 
@@ -315,7 +316,7 @@ impl<T: Data> Bag<Result<T, String>> {
         paths: impl Into<Paths>,
         options: JsonOptions,
     ) -> Bag<Result<T, String>> {
-        Bag::from_files(cluster, paths.into(), options.reading(Unfit::Keep))
+        Bag::from_files(cluster, paths.into(), options.reading(BadRecordPolicy::Keep))
     }
 }
 

@@ -149,8 +149,8 @@ impl RawSink for RenderSink {
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
         match (&mut self.content, record.content) {
             // The record's type is not known, but it is JSON already.
-            (FileContent::Json(_), Content::Json(_)) if !record.is_kept => {
-                let value: serde_json::Value = record.take().map_err(|message| Stop::Unfit(message.into()))?;
+            (FileContent::Json(_), Content::Json(_)) if !record.errors_as_items => {
+                let value: serde_json::Value = record.take().map_err(|message| Stop::BadRecord(message.into()))?;
                 self.value(&value)
             }
             _ => Err(untyped_error()),

@@ -27,7 +27,7 @@ impl SelectByIndex {
             push(&mut self.items)?;
         }
         self.next_index += 1;
-        if self.remaining.is_empty() { Err(Stop::Enough) } else { Ok(()) }
+        if self.remaining.is_empty() { Err(Stop::LimitReached) } else { Ok(()) }
     }
 }
 

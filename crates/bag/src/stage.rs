@@ -22,7 +22,7 @@ use super::source::SkippedRecords;
 use super::statistics::statistic_sink;
 use crate::combine::tasks::first_per_key;
 use crate::csv_files::{CsvError, fault};
-use starling_files::csv_parse::{CsvLayout, Given, RowReader};
+use starling_files::csv_parse::{CsvLayout, DialectOptions, RowReader};
 
 /// Runs a program over one partition. `inputs` hold its items for [`StageSource::Inputs`]. If the program splits items
 /// by key, the output is `Parts` of `Buckets`, so that other tasks can take one part each.
@@ -124,7 +124,7 @@ fn output(
 fn feed(sink: &mut dyn RawSink, source: &StageSource, inputs: &[Arc<Buckets>]) -> Result<(), FailureCause> {
     match source {
         StageSource::Inputs => stop_to_result(feed_inputs(sink, inputs)),
-        StageSource::Csv(range) => feed_csv(sink, range, &Given::default()),
+        StageSource::Csv(range) => feed_csv(sink, range, &DialectOptions::default()),
         StageSource::CsvAs(range, given) => feed_csv(sink, range, given),
         StageSource::Files(range) => range.feed(sink),
         StageSource::Numbers(range) => stop_to_result(feed_numbers(sink, range.clone())),
@@ -272,8 +272,8 @@ pub(super) fn invalid_plan(what: &str) -> FailureCause {
 /// Turns a sink's stop into the task's result. A sink that has enough items is not a failure.
 pub(super) fn stop_to_result(outcome: Result<(), Stop>) -> Result<(), FailureCause> {
     match outcome {
-        Ok(()) | Err(Stop::Enough) => Ok(()),
-        Err(Stop::Unfit(message)) => Err(FailureCause::Codec { message: message.into() }),
+        Ok(()) | Err(Stop::LimitReached) => Ok(()),
+        Err(Stop::BadRecord(message)) => Err(FailureCause::Codec { message: message.into() }),
         Err(Stop::Failed(cause)) => Err(*cause),
     }
 }
@@ -307,7 +307,7 @@ fn feed_numbers(sink: &mut dyn RawSink, numbers: Range<u64>) -> Result<(), Stop>
     Ok(())
 }
 
-fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, options: &Given) -> Result<(), FailureCause> {
+fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, options: &DialectOptions) -> Result<(), FailureCause> {
     let CsvRange { file, layout, range, total, numbers, names } = source;
     let layout = layout.clone().unwrap_or_else(|| Arc::new(CsvLayout::plain(*total)));
     let header = ByteRecord::from(names.as_slice());
@@ -322,7 +322,7 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, options: &Given) -> Resul
         match records.advance() {
             Ok(true) => {}
             Ok(false) => break,
-            Err(malformed) if options.skips_bad_rows && malformed.is_misfit() => {
+            Err(malformed) if options.skips_bad_rows && malformed.is_field_count_mismatch() => {
                 skipped.add(|| format!("byte {}: it has the wrong number of fields", malformed.offset));
                 continue;
             }
@@ -334,10 +334,10 @@ fn feed_csv(sink: &mut dyn RawSink, source: &CsvRange, options: &Given) -> Resul
         let record = if numbers.is_empty() { &empty_record } else { records.fields() };
         match sink.push_row(&Row { header: &header, record, offset }) {
             Ok(()) => {}
-            Err(Stop::Unfit(message)) if options.skips_bad_rows => {
+            Err(Stop::BadRecord(message)) if options.skips_bad_rows => {
                 skipped.add(|| format!("byte {offset}: {message}"));
             }
-            Err(Stop::Unfit(message)) => {
+            Err(Stop::BadRecord(message)) => {
                 let (path, line) = (file.path.clone(), file.line_at(offset));
                 let is_text = record.iter().all(|field| std::str::from_utf8(field).is_ok());
                 return Err(csv_cause(if is_text {

@@ -163,7 +163,7 @@ impl Sink<bool> for ShortCircuitSink {
             return Ok(());
         }
         self.outcome = self.decisive;
-        Err(Stop::Enough)
+        Err(Stop::LimitReached)
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -184,7 +184,7 @@ mod tests {
         let (sink, item_type) = statistic_sink(statistic).unwrap();
         let mut sink: Box<dyn RawSink> = item_type.decode(sink).unwrap();
         for item in ItemBlock::of(items).unwrap().items().unwrap() {
-            if let Err(Stop::Enough) = sink.push_encoded(item) {
+            if let Err(Stop::LimitReached) = sink.push_encoded(item) {
                 break;
             }
         }

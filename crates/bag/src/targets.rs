@@ -2,7 +2,7 @@
 //!
 //! Readers read every file that a path matches, so after a run only that run's files may match. Stale files that it
 //! would not overwrite fail the run. On local disks the files are renamed into place once all are complete (see
-//! [`starling_files::drafts`]). In object stores each object is visible as soon as it is complete.
+//! [`starling_files::output_commit`]). In object stores each object is visible as soon as it is complete.
 
 use std::collections::HashSet;
 use std::io;
@@ -17,12 +17,13 @@ use starling_runtime::task::{ClientError, Future};
 
 use super::render::decode_rendered;
 use super::{Bag, BagError};
-use starling_files::drafts::{
-    ByNode, Draft, RunningWrite, WriteCleanup, WriteError, Writes, draft_name, on, publish_all, random, remove_all,
-};
 #[cfg(feature = "object-store")]
 use starling_files::input::remote;
 use starling_files::input::{Compression, ReadError, write_new};
+use starling_files::output_commit::{
+    ByNode, RunningWrite, TempFile, WriteCleanup, WriteError, WriteRegistry, on, publish_all, random, remove_all,
+    temp_file_name,
+};
 use starling_files::paths::{absolute, is_url, shown_url};
 
 /// A file that a bag was written to.
@@ -202,9 +203,9 @@ impl Targets {
             let written = written.into_iter().collect::<Result<Vec<Written>, ClientError>>()?;
             previous.remove(cluster, &written).await?;
             let mut renames: ByNode<(String, String)> = ByNode::new();
-            for Written { file, node, draft } in &written {
-                if let Some(draft) = draft {
-                    renames.entry(node.clone()).or_default().push((draft.clone(), file.path.clone()));
+            for Written { file, node, temp_file } in &written {
+                if let Some(temp_file) = temp_file {
+                    renames.entry(node.clone()).or_default().push((temp_file.clone(), file.path.clone()));
                 }
             }
             let lost = publish_all(cluster, renames, false).await?;
@@ -291,7 +292,7 @@ struct Written {
     /// The id of the node.
     node: String,
     /// The file's temporary path until the commit. Objects in stores have none.
-    draft: Option<String>,
+    temp_file: Option<String>,
 }
 
 /// Writes the rendered content of a partition.
@@ -306,23 +307,23 @@ fn write_one(output: &Buckets, path: String, write: u64) -> Result<Written, Read
     if is_url(&path) {
         #[cfg(feature = "object-store")]
         remote::put(&path, bytes)?;
-        return Ok(Written { file, node, draft: None });
+        return Ok(Written { file, node, temp_file: None });
     }
     let to_error = |source| ReadError::Write { path: path.clone(), source };
-    let running = current_node.map(|node| Writes::of(&node).begin(write)).transpose();
+    let running = current_node.map(|node| WriteRegistry::of(&node).begin(write)).transpose();
     let running = running.map_err(|error| to_error(io::Error::other(error)))?;
     if Path::new(&path).is_dir() {
         return Err(to_error(io::ErrorKind::IsADirectory.into()));
     }
-    let temporary_path = Path::new(&path).with_file_name(draft_name(write));
-    let draft = Draft::new(temporary_path.display().to_string());
+    let temporary_path = Path::new(&path).with_file_name(temp_file_name(write));
+    let temp_file = TempFile::new(temporary_path.display().to_string());
     write_new(&temporary_path, &bytes)?;
     if running.as_ref().is_some_and(RunningWrite::is_over) {
         return Err(to_error(io::Error::other(WriteError::Over)));
     }
-    let draft = Some(draft.keep());
+    let temp_file = Some(temp_file.keep());
     drop(running);
-    Ok(Written { file, node, draft })
+    Ok(Written { file, node, temp_file })
 }
 
 #[cfg(test)]

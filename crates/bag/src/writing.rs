@@ -9,8 +9,8 @@ use super::plan::StageEnd;
 use super::render::{EncodedItem, OutputFormat, Rendering};
 use super::targets::{Targets, WrittenFile};
 use super::{Bag, BagError, Json};
-use starling_files::drafts::WriteError;
 use starling_files::input::{Compression, ReadError};
+use starling_files::output_commit::WriteError;
 
 /// The maximum number of attempts at a write whose files are lost with their nodes before the commit.
 const WRITE_ATTEMPTS_MAX: usize = 3;

@@ -25,7 +25,7 @@ pub(super) fn message(directory: &Path, ledger: &LedgerState) -> String {
     });
     let python_actors = internal.iter().filter_map(|name| name.strip_prefix("starling.actor/")).map(str::to_owned);
     let fire_and_forget = ledger.restored().into_iter().filter_map(|input| match input {
-        Input::RestoredFired(fire_and_forget) => Some(fire_and_forget.job.0.to_string()),
+        Input::RestoredFireAndForget(fire_and_forget) => Some(fire_and_forget.job.0.to_string()),
         _ => None,
     });
     let kinds = [

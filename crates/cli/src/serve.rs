@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use starling_actors::{DataDir, MeshOptions, NodeConfig, NodeRole, RecordConfig};
 use starling_core::spec::Resources;
-use starling_pyhost::{Hosting, Interpreter};
+use starling_pyhost::{Interpreter, PythonPoolGuard};
 use starling_runtime::memory::SystemLimits;
 use starling_runtime::mesh::{Multiaddr, Protocol};
 
@@ -158,7 +158,7 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
 }
 
 /// Lets the node run Python tasks, if this interpreter can. Otherwise it runs only other tasks.
-fn host_python(python: PathBuf, preload: &[String], config: &mut NodeConfig) -> Option<Hosting> {
+fn host_python(python: PathBuf, preload: &[String], config: &mut NodeConfig) -> Option<PythonPoolGuard> {
     let warn = |error: &_| eprint_line(format_args!("warning: this node runs no Python tasks: {error}"));
     let interpreter = Interpreter::probe(python).inspect_err(warn).ok()?.with_preload(preload.to_vec());
     interpreter.add_to(&mut config.resources);

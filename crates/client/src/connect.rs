@@ -24,7 +24,7 @@ use super::job::{Connection, EmbeddedNodes, JobClient, NO_JOB};
 use starling_link::background::spawn;
 use starling_link::{
     Decoding, DirectoryLink, Encoding, Hello, LeaderRoute, Leaders, LinkRefusal, MessageReceiver, Welcome, frame_in,
-    remote_actors, why_nobody_leads,
+    no_leader_reason, remote_actors,
 };
 
 /// The timeout for the scheduler to open a job.
@@ -138,7 +138,7 @@ async fn fail_on_invalid_ticket(client: Weak<JobClient>, mesh: Mesh) {
 
 /// The error of a client that has found no scheduler. `error` is the error of its search, if there was one.
 async fn no_scheduler_error(mesh: &Mesh, joined_addrs: &str, error: Option<MeshError>) -> ClusterError {
-    let reason = match (why_nobody_leads(mesh).await, error) {
+    let reason = match (no_leader_reason(mesh).await, error) {
         (Some(reason), _) => reason,
         (None, Some(error)) => return error.into(),
         (None, None) => format!("its mesh has no scheduler: start one with `{} --role scheduler`", command_name()),
@@ -162,13 +162,13 @@ struct SchedulerLink {
 impl SchedulerLink {
     fn new(link: Link, term: Term) -> SchedulerLink {
         let protocol = link.protocol();
-        let messages = MessageReceiver::new_in(Decoding::of_protocol(protocol), link.rx, term);
+        let messages = MessageReceiver::new_in(Decoding::for_protocol(protocol), link.rx, term);
         SchedulerLink { peer: link.peer, term, protocol, tx: link.tx, messages }
     }
 
     /// Sends a message, unless the scheduler's protocol lacks it.
     async fn send(&self, message: impl Into<ClientMessage>) -> Result<(), String> {
-        let frame = frame_in(&Encoding::of_protocol(self.protocol), self.term, message.into());
+        let frame = frame_in(&Encoding::for_protocol(self.protocol), self.term, message.into());
         let Some(frame) = frame.map_err(|error| error.to_string())? else { return Ok(()) };
         self.tx.send(frame).await.map_err(|error| error.to_string())
     }

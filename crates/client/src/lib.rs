@@ -22,8 +22,8 @@ mod locked;
 mod node_client;
 mod node_error;
 mod pinning;
-mod python_answerer;
-mod query_answerer;
+mod python_handler;
+mod query_handler;
 mod registration_listener;
 mod report;
 mod retries;
@@ -38,7 +38,7 @@ pub use cluster::{
 pub use cluster_error::ClusterError;
 pub use embed::{LocalOptions, ProcessesError};
 #[doc(hidden)]
-pub use job::{EndListener, JobClient, ResendableValue, TaskEnd};
+pub use job::{CompletionListener, JobClient, ResendableValue, TaskCompletion};
 pub use node_client::CurrentNode;
 #[doc(hidden)]
 pub use node_client::NodeClient;
@@ -46,9 +46,9 @@ pub use node_error::{DataError, NodeError};
 #[doc(hidden)]
 pub use pinning::OutputPin;
 #[doc(hidden)]
-pub use python_answerer::PythonAnswerer;
+pub use python_handler::PythonHandler;
 #[doc(hidden)]
-pub use query_answerer::{PartitionLayout, QueryAnswerer, QueryRows, StoredRows};
+pub use query_handler::{PartitionLayout, QueryHandler, QueryRows, StoredRows};
 #[doc(hidden)]
 pub use registration_listener::RegistrationListener;
 pub use report::ReportError;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use starling_testing::fuzzing::{decoder, encode, invent, round_trip, sequence, sessions};
+use starling_testing::fuzzing::{decoder, encode, generate_values, round_trip, sequence, sessions};
 
 use crate::coordination::{Coordinator, FromSession, SessionId};
 use crate::directory::{ActorSpec, Directory, FromNode, NodeInfo, Placement, Restart};
@@ -116,8 +116,8 @@ fn scheduler_sessions() -> Vec<Vec<u8>> {
         [FromClient::OpenJob { name: name.clone(), token }, FromClient::Submit { job, token, kinds: vec![], tasks }],
         [FromClient::Resume { token, job, name }, restore],
     ];
-    let client_steps = invent().into_iter().map(|message| Client(0, message));
-    let worker_steps = invent().into_iter().map(|message| SchedulerStep::Worker(1, message));
+    let client_steps = generate_values().into_iter().map(|message| Client(0, message));
+    let worker_steps = generate_values().into_iter().map(|message| SchedulerStep::Worker(1, message));
     let arbitrary_steps: Vec<_> = client_steps.chain(worker_steps).collect();
     let mut samples = Vec::new();
     for (first, [open, submit]) in (0..).zip(openings) {
@@ -254,7 +254,7 @@ fn worker_sessions() -> Vec<Vec<u8>> {
     let done = || End(Some(10));
     let valid =
         [peer, compute(0, &[]), compute(1, &[2, 3]), compute(4, &[1]), done(), done(), Wait(1), Reconnect, done()];
-    sessions(&valid, &invent().into_iter().map(Scheduler).collect::<Vec<_>>())
+    sessions(&valid, &generate_values().into_iter().map(Scheduler).collect::<Vec<_>>())
 }
 
 /// A step of a machine whose peers have links. Each peer has the number of its node.
@@ -274,7 +274,7 @@ fn link_sessions<M: Serialize + for<'de> Deserialize<'de>>(first: impl IntoItera
     let first = first.into_iter().flat_map(|message| [Sends(0, message), Logged]);
     let last = [Wait(30), Logged, Closes(0), Wait(200), NodeDown(0), Logged];
     let valid: Vec<_> = [Opens(0), Opens(1)].into_iter().chain(first).chain(last).collect();
-    let arbitrary_steps = (0..2).cycle().zip(invent()).map(|(peer, message)| Sends(peer, message));
+    let arbitrary_steps = (0..2).cycle().zip(generate_values()).map(|(peer, message)| Sends(peer, message));
     sessions(&valid, &arbitrary_steps.collect::<Vec<_>>())
 }
 
@@ -283,8 +283,9 @@ decoder!(
     "machines",
     link_sessions::<FromSession>([]).into_iter().chain({
         let request = |(number, ask)| FromSession::Request { number, seen: 0, wait_ms: Some(1_000), ask };
-        let changes = invent().into_iter().map(coordination::Ask::Change);
-        let all_requests = changes.chain(invent().into_iter().map(coordination::Ask::Read)).chain(invent());
+        let changes = generate_values().into_iter().map(coordination::Ask::Change);
+        let all_requests =
+            changes.chain(generate_values().into_iter().map(coordination::Ask::Read)).chain(generate_values());
         let requests: Vec<_> = (1..).zip(all_requests).map(|ask| LinkStep::Sends(0, request(ask))).collect();
         sessions(&[LinkStep::Opens(0), LinkStep::Logged, LinkStep::Wait(20), LinkStep::Logged], &requests)
     })
@@ -383,7 +384,8 @@ decoder!(registry_messages, "machines", {
         );
     }
     valid.push(RegistryStep::Digest([(node(1), 2)].into()));
-    let arbitrary_steps = invent().into_iter().map(|delta| RegistryStep::Delta(Delta { origin: node(1), ..delta }));
+    let arbitrary_steps =
+        generate_values().into_iter().map(|delta| RegistryStep::Delta(Delta { origin: node(1), ..delta }));
     sessions(&valid, &arbitrary_steps.collect::<Vec<_>>())
 });
 
@@ -403,9 +405,12 @@ fn registry_messages(bytes: &[u8]) {
 }
 
 decoder!(ledger_entries, "machines", {
-    let steps = invent().into_iter().map(|step| Entry::Coordinate(Arc::new(vec![step])));
+    let steps = generate_values().into_iter().map(|step| Entry::Coordinate(Arc::new(vec![step])));
     let open = Entry::Coordinate(Arc::new(vec![coordination::Step::Open(SessionId(0))]));
-    sessions(&[Entry::Founded(Term(1)), open, Entry::JobsBelow(JobId(1))], &steps.chain(invent()).collect::<Vec<_>>())
+    sessions(
+        &[Entry::Founded(Term(1)), open, Entry::JobsBelow(JobId(1))],
+        &steps.chain(generate_values()).collect::<Vec<_>>(),
+    )
 });
 
 fn ledger_entries(bytes: &[u8]) {

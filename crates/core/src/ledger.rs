@@ -40,7 +40,7 @@ pub enum Entry {
     Actor(Arc<ActorSpec>),
     /// The spawned actor of this name is removed.
     ForgetActor(String),
-    /// Kept tasks have these labels. Without effect if their job is not kept under the name any more.
+    /// Persisted tasks have these labels. Without effect if their job is not kept under the name any more.
     Label(Arc<KeptLabels>),
 }
 
@@ -116,9 +116,9 @@ impl Ledger {
                 Arc::make_mut(&mut self.coordination).number_from(term.0);
             }
             Entry::JobsBelow(job) => self.jobs_below = job,
-            Entry::Keep(kept_entry) => {
-                self.labels.remove(&kept_entry.name);
-                self.kept.insert(kept_entry.name.clone(), kept_entry);
+            Entry::Keep(persisted_entry) => {
+                self.labels.remove(&persisted_entry.name);
+                self.kept.insert(persisted_entry.name.clone(), persisted_entry);
             }
             Entry::Forget(name) => {
                 self.labels.remove(&name);

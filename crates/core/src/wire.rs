@@ -226,7 +226,7 @@ pub enum FromClient {
         /// The name that the outputs are kept under.
         name: KeptName,
     },
-    /// Asks for the outcome of kept tasks, as if this client had submitted them.
+    /// Asks for the outcome of persisted tasks, as if this client had submitted them.
     Watch {
         /// The tasks.
         tasks: Vec<TaskId>,
@@ -559,7 +559,7 @@ pub enum ToWorker {
 pub struct ListedOutput {
     /// The task whose output it is.
     pub task: TaskId,
-    /// The output's partitions in kept sets: index in the message's `sets`, and partition within that set.
+    /// The output's partitions in persisted sets: index in the message's `sets`, and partition within that set.
     pub places: SmallVec<[(u32, u32); 1]>,
 }
 

@@ -4,7 +4,7 @@ use std::io::{Cursor, Read, Write};
 
 use starling_testing::fuzzing::decoder;
 
-use crate::csv_parse::{Beginning, CsvLayout, Dialect, Given, RowReader};
+use crate::csv_parse::{CsvLayout, Dialect, DialectOptions, RowReader, SniffedColumns};
 use crate::input::{Compression, LineRead, LineReader};
 
 starling_testing::watch_allocations!();
@@ -21,10 +21,13 @@ decoder!(
 );
 
 fn csv_file(bytes: &[u8]) {
-    let lenient = Given { comment: Some(b'#'), has_header: false, truncated_rows: true, ..Given::default() };
-    for options in [Given::default(), Given { decimal: Some(b','), thousands: Some(b'.'), ..lenient }] {
-        drop(Dialect::look("file", bytes, false, &options));
-        let Ok((dialect, Beginning { names, unnamed, commas, .. })) = Dialect::look("file", bytes, true, &options)
+    let lenient =
+        DialectOptions { comment: Some(b'#'), has_header: false, truncated_rows: true, ..DialectOptions::default() };
+    for options in [DialectOptions::default(), DialectOptions { decimal: Some(b','), thousands: Some(b'.'), ..lenient }]
+    {
+        drop(Dialect::sniff("file", bytes, false, &options));
+        let Ok((dialect, SniffedColumns { names, unnamed, commas, .. })) =
+            Dialect::sniff("file", bytes, true, &options)
         else {
             continue;
         };
@@ -35,7 +38,7 @@ fn csv_file(bytes: &[u8]) {
             assert!(count <= bytes.len(), "each row takes a byte");
             match rows.advance() {
                 Ok(true) => assert_eq!(rows.fields().len(), names.len()),
-                Err(malformed) if malformed.is_misfit() => {}
+                Err(malformed) if malformed.is_field_count_mismatch() => {}
                 Ok(false) | Err(_) => break,
             }
         }

@@ -22,14 +22,14 @@
 pub mod blobs;
 #[doc(hidden)]
 pub mod csv_parse;
-#[doc(hidden)]
-pub mod drafts;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 pub mod input;
 mod listing;
 mod mesh;
+#[doc(hidden)]
+pub mod output_commit;
 #[doc(hidden)]
 pub mod paths;
 #[doc(hidden)]

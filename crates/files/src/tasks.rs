@@ -9,7 +9,9 @@ use starling_runtime::value::Buffer;
 use super::error::FilesError;
 use super::listing::{FileEntry, Found};
 use super::read;
-use super::write::{self, Begun};
+use super::write;
+// A task id depends on how its signature is spelled.
+use super::write::DestinationState as Begun;
 
 /// The id of the node that runs this, and its files under `path`.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::tasks")]

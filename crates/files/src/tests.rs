@@ -8,7 +8,7 @@ use starling_core::ids::NodeId;
 use super::error::FilesError;
 use super::listing::{FileEntry, Found, Listing};
 use super::read::{self, open_if_unchanged};
-use super::write::{self, Begun, temporary_path};
+use super::write::{self, DestinationState, temporary_path};
 
 fn node(number: u8) -> NodeId {
     NodeId([number; 32])
@@ -146,7 +146,7 @@ fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     let target = directory.path().join("x");
     let path = target.to_str().unwrap();
     let digest: [u8; 32] = sha2::Sha256::digest(b"hello world").into();
-    assert_eq!(write::begin(path, 7, 11, false, false).unwrap(), Begun::Ready);
+    assert_eq!(write::begin(path, 7, 11, false, false).unwrap(), DestinationState::Ready);
     write::write_chunk(path, 7, 6, b"world").unwrap();
     assert!(!target.exists());
     write::write_chunk(path, 7, 0, b"hello ").unwrap();
@@ -159,9 +159,9 @@ fn out_of_order_chunks_are_verified_and_keep_the_mtime() {
     // An attempt whose result was lost is repeated.
     assert!(write::end(path, 7, digest, time).unwrap());
 
-    assert_eq!(write::begin(path, 8, 11, false, false).unwrap(), Begun::SameSize(digest));
-    assert_eq!(write::begin(path, 8, 12, false, false).unwrap(), Begun::Another);
-    assert_eq!(write::begin(path, 8, 12, true, false).unwrap(), Begun::Ready);
+    assert_eq!(write::begin(path, 8, 11, false, false).unwrap(), DestinationState::SameSize(digest));
+    assert_eq!(write::begin(path, 8, 12, false, false).unwrap(), DestinationState::DifferentSize);
+    assert_eq!(write::begin(path, 8, 12, true, false).unwrap(), DestinationState::Ready);
     write::write_chunk(path, 8, 0, b"hello worse!").unwrap();
     assert!(!write::end(path, 8, digest, time).unwrap());
     assert_eq!(fs::read(&target).unwrap(), b"hello world");
@@ -174,11 +174,11 @@ fn directories_are_created_only_on_request() {
     let inner = directory.path().join("d/e");
     let path = inner.join("x");
     let path = path.to_str().unwrap();
-    let absent = Begun::NoDirectory(inner.display().to_string());
+    let absent = DestinationState::NoDirectory(inner.display().to_string());
     assert_eq!(write::begin(path, 1, 0, false, false).unwrap(), absent);
     assert!(!inner.exists());
-    assert_eq!(write::begin(path, 1, 0, false, true).unwrap(), Begun::Ready);
+    assert_eq!(write::begin(path, 1, 0, false, true).unwrap(), DestinationState::Ready);
     write::abort(path, 1);
     assert_eq!(fs::read_dir(&inner).unwrap().count(), 0);
-    assert_eq!(write::begin(inner.to_str().unwrap(), 1, 0, true, true).unwrap(), Begun::IsDirectory);
+    assert_eq!(write::begin(inner.to_str().unwrap(), 1, 0, true, true).unwrap(), DestinationState::IsDirectory);
 }

@@ -22,7 +22,7 @@ use super::progress::CopyProgress;
 use super::read;
 use super::stamp::modified;
 use super::tasks;
-use super::write::{self, Begun};
+use super::write::{self, DestinationState};
 
 /// The chunk size in bytes.
 const CHUNK_BYTES: u64 = 4 << 20;
@@ -180,24 +180,26 @@ impl PutTransfer<'_> {
         let (mut missing_on, mut up_to_date, mut conflicting, mut digest) = (Vec::new(), Vec::new(), Vec::new(), None);
         for (node, destination) in self.prepare(nodes, options, false).await? {
             match destination {
-                Begun::Ready => missing_on.push(node),
-                Begun::Another => conflicting.push(node),
-                Begun::SameSize(remote_digest) => {
+                DestinationState::Ready => missing_on.push(node),
+                DestinationState::DifferentSize => conflicting.push(node),
+                DestinationState::SameSize(remote_digest) => {
                     let local_digest = match digest {
                         Some(local_digest) => local_digest,
                         None => *digest.insert(read::digest(self.file).map_err(FilesError::io(self.path))?),
                     };
                     if local_digest == remote_digest { up_to_date.push(node) } else { conflicting.push(node) }
                 }
-                Begun::NoDirectory(_) | Begun::IsDirectory => return Err(self.rejection_error(node, destination)),
+                DestinationState::NoDirectory(_) | DestinationState::IsDirectory => {
+                    return Err(self.rejection_error(node, destination));
+                }
             }
         }
         if let Some(&node) = conflicting.first().filter(|_| !options.force) {
-            return Err(self.rejection_error(node, Begun::Another));
+            return Err(self.rejection_error(node, DestinationState::DifferentSize));
         }
         for (node, destination) in self.prepare(&conflicting, options, true).await? {
             match destination {
-                Begun::Ready => missing_on.push(node),
+                DestinationState::Ready => missing_on.push(node),
                 destination => return Err(self.rejection_error(node, destination)),
             }
         }
@@ -210,7 +212,7 @@ impl PutTransfer<'_> {
         nodes: &[NodeId],
         options: &PutOptions,
         overwrite: bool,
-    ) -> Result<Vec<(NodeId, Begun)>, FilesError> {
+    ) -> Result<Vec<(NodeId, DestinationState)>, FilesError> {
         let begin = |&node: &NodeId| {
             let call = tasks::put_begin::task(
                 node,
@@ -231,12 +233,14 @@ impl PutTransfer<'_> {
     }
 
     /// The error for a node that cannot accept the file.
-    fn rejection_error(&self, node: NodeId, destination: Begun) -> FilesError {
+    fn rejection_error(&self, node: NodeId, destination: DestinationState) -> FilesError {
         let (path, on) = (self.path.to_owned(), self.name(node));
         match destination {
-            Begun::NoDirectory(path) => FilesError::NoDirectory { path, on },
-            Begun::IsDirectory => FilesError::IsDirectory { path },
-            Begun::Ready | Begun::Another | Begun::SameSize(_) => FilesError::Exists { path, on },
+            DestinationState::NoDirectory(path) => FilesError::NoDirectory { path, on },
+            DestinationState::IsDirectory => FilesError::IsDirectory { path },
+            DestinationState::Ready | DestinationState::DifferentSize | DestinationState::SameSize(_) => {
+                FilesError::Exists { path, on }
+            }
         }
     }
 
@@ -437,11 +441,13 @@ async fn fetch(
     let source_digest = source_digest.ok_or_else(changed)?;
     let transfer = write::new_transfer_id();
     match write::begin(&local, transfer, copy.size, force, false)? {
-        Begun::Ready => {}
-        Begun::SameSize(digest) if digest == source_digest => return Ok(()),
-        Begun::SameSize(_) | Begun::Another => return Err(FilesError::Exists { path: local, on: local_node_name() }),
-        Begun::NoDirectory(path) => return Err(FilesError::NoDirectory { path, on: local_node_name() }),
-        Begun::IsDirectory => return Err(FilesError::IsDirectory { path: local }),
+        DestinationState::Ready => {}
+        DestinationState::SameSize(digest) if digest == source_digest => return Ok(()),
+        DestinationState::SameSize(_) | DestinationState::DifferentSize => {
+            return Err(FilesError::Exists { path: local, on: local_node_name() });
+        }
+        DestinationState::NoDirectory(path) => return Err(FilesError::NoDirectory { path, on: local_node_name() }),
+        DestinationState::IsDirectory => return Err(FilesError::IsDirectory { path: local }),
     }
     progress.begin(copy.size);
     let chunks = (0..copy.size).step_by(CHUNK_BYTES as usize).map(|offset| async move {

@@ -18,11 +18,11 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// The state of a transfer's destination.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) enum Begun {
+pub(super) enum DestinationState {
     /// The destination is free or may be overwritten, and is ready for chunks.
     Ready,
     /// There is a file of another size.
-    Another,
+    DifferentSize,
     /// There is a file of the same size, with this SHA-256.
     SameSize([u8; 32]),
     /// This directory does not exist.
@@ -49,21 +49,21 @@ pub(super) fn begin(
     size: u64,
     overwrite: bool,
     make_directories: bool,
-) -> Result<Begun, FilesError> {
+) -> Result<DestinationState, FilesError> {
     let directory = Path::new(path).parent().unwrap_or(Path::new("/"));
     if make_directories {
         fs::create_dir_all(directory).map_err(FilesError::io(directory.display().to_string()))?;
     }
     if !directory.is_dir() {
-        return Ok(Begun::NoDirectory(directory.display().to_string()));
+        return Ok(DestinationState::NoDirectory(directory.display().to_string()));
     }
     match fs::metadata(path) {
-        Ok(metadata) if metadata.is_dir() => return Ok(Begun::IsDirectory),
+        Ok(metadata) if metadata.is_dir() => return Ok(DestinationState::IsDirectory),
         Ok(_) if overwrite => {}
-        Ok(metadata) if metadata.len() != size => return Ok(Begun::Another),
+        Ok(metadata) if metadata.len() != size => return Ok(DestinationState::DifferentSize),
         Ok(_) => {
             let file = File::open(path).map_err(FilesError::io(path))?;
-            return digest(&file).map(Begun::SameSize).map_err(FilesError::io(path));
+            return digest(&file).map(DestinationState::SameSize).map_err(FilesError::io(path));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(FilesError::Io { path: path.to_owned(), source }),
@@ -73,7 +73,7 @@ pub(super) fn begin(
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary);
     // This reserves the space, so that a full disk is noticed before anything is sent.
     file.and_then(|file| file.set_len(size)).map_err(FilesError::io(temporary.display().to_string()))?;
-    Ok(Begun::Ready)
+    Ok(DestinationState::Ready)
 }
 
 fn remove_abandoned(directory: &Path, path: &str) {

@@ -22,7 +22,7 @@ impl<M: Serialize> Encoding<M> {
 
 impl<M: Envelope<V10: Serialize> + Serialize> Encoding<M> {
     /// The encoding of an envelope on a link of this protocol.
-    pub fn of_protocol(protocol: u32) -> Encoding<M> {
+    pub fn for_protocol(protocol: u32) -> Encoding<M> {
         if protocol >= V11 {
             return Encoding::plain();
         }
@@ -39,7 +39,7 @@ impl<M: DeserializeOwned> Decoding<M> {
 
 impl<M: Envelope<V10: DeserializeOwned> + DeserializeOwned> Decoding<M> {
     /// The decoding of an envelope on a link of this protocol.
-    pub fn of_protocol(protocol: u32) -> Decoding<M> {
+    pub fn for_protocol(protocol: u32) -> Decoding<M> {
         if protocol >= V11 {
             return Decoding::plain();
         }
@@ -62,7 +62,7 @@ mod tests {
 
     fn encoded(message: ClientMessage, protocol: u32) -> Vec<u8> {
         let mut frame = Vec::new();
-        (Encoding::of_protocol(protocol).0)(message, &mut frame).unwrap();
+        (Encoding::for_protocol(protocol).0)(message, &mut frame).unwrap();
         frame
     }
 
@@ -71,7 +71,7 @@ mod tests {
         let cancel = ClientMessage::CancelAnyJob { token: 1, job: JobId(2) };
         assert_eq!(encoded(cancel.clone(), 10), postcard::to_stdvec(&FromClient::cancel_any_job(1, JobId(2))).unwrap());
         for protocol in [10, V11] {
-            assert_eq!(Decoding::of_protocol(protocol).first(&encoded(cancel.clone(), protocol)), Ok(cancel.clone()));
+            assert_eq!(Decoding::for_protocol(protocol).first(&encoded(cancel.clone(), protocol)), Ok(cancel.clone()));
         }
         let fire_and_forget = ClientMessage::FireAndForget { tasks: Vec::new() };
         assert!(encoded(fire_and_forget.clone(), 10).is_empty() && !encoded(fire_and_forget, V11).is_empty());

@@ -6,14 +6,14 @@ use starling_core::protocol::{ClientReply, V11};
 use starling_core::wire::ToClient;
 use starling_core::{coordination, directory};
 use starling_runtime::mesh::AccessReport;
-use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip};
+use starling_testing::fuzzing::{decoder, encode, generate_encoded, round_trip};
 
 use crate::message_receiver::{strip_term, take_messages};
 use crate::{DashboardAddress, DataReport, Decoding, Hello, LogLine, NodeStatus, Welcome, WorkerVitals};
 
 starling_testing::watch_allocations!();
 
-decoder!(greetings, "nodes", [invent_encoded::<Hello>(), invent_encoded::<Welcome>()].concat());
+decoder!(greetings, "nodes", [generate_encoded::<Hello>(), generate_encoded::<Welcome>()].concat());
 
 fn greetings(bytes: &[u8]) {
     round_trip::<Hello>(bytes).map(|hello| hello.terms());
@@ -26,12 +26,12 @@ decoder!(
     answers_of_nodes,
     "nodes",
     [
-        invent_encoded::<NodeStatus>(),
-        invent_encoded::<DataReport>(),
-        invent_encoded::<WorkerVitals>(),
-        invent_encoded::<Vec<LogLine>>(),
-        invent_encoded::<DashboardAddress>(),
-        invent_encoded::<AccessReport>(),
+        generate_encoded::<NodeStatus>(),
+        generate_encoded::<DataReport>(),
+        generate_encoded::<WorkerVitals>(),
+        generate_encoded::<Vec<LogLine>>(),
+        generate_encoded::<DashboardAddress>(),
+        generate_encoded::<AccessReport>(),
     ]
     .concat()
 );
@@ -48,8 +48,12 @@ fn answers_of_nodes(bytes: &[u8]) {
 decoder!(
     answers_of_leaders,
     "nodes",
-    [invent_encoded::<ToClient>(), invent_encoded::<coordination::ToSession>(), invent_encoded::<directory::ToNode>(),]
-        .concat()
+    [
+        generate_encoded::<ToClient>(),
+        generate_encoded::<coordination::ToSession>(),
+        generate_encoded::<directory::ToNode>(),
+    ]
+    .concat()
 );
 
 fn answers_of_leaders(bytes: &[u8]) {
@@ -63,13 +67,13 @@ fn answers_of_leaders(bytes: &[u8]) {
 }
 
 decoder!(frames, "nodes", {
-    let messages = [invent_encoded::<ToClient>(), invent_encoded::<ClientReply>()].concat();
+    let messages = [generate_encoded::<ToClient>(), generate_encoded::<ClientReply>()].concat();
     messages.chunks(3).map(|it| [encode(&Term(1)), it.concat()].concat()).collect::<Vec<_>>()
 });
 
 fn frames(bytes: &[u8]) {
     let peer = NodeId::default();
-    for decoding in [10, V11].map(Decoding::<ClientReply>::of_protocol) {
+    for decoding in [10, V11].map(Decoding::<ClientReply>::for_protocol) {
         let Ok(mut rest) = strip_term(&Bytes::copy_from_slice(bytes), Term(1), peer) else { return };
         while !rest.is_empty() {
             let before = rest.len();

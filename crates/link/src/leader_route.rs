@@ -11,7 +11,7 @@ use starling_runtime::mesh::{Link, Mesh, MeshError, Multiaddr};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
-use crate::{Hello, Leaders, Welcome, encode_one, why_nobody_leads};
+use crate::{Hello, Leaders, Welcome, encode_one, no_leader_reason};
 
 /// The timeout of one attempt to find the leader.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -95,7 +95,7 @@ impl LeaderSearch<'_> {
             return Err(self.last_error.clone());
         }
         if Instant::now() >= self.deadline {
-            return Err(why_nobody_leads(mesh).await.unwrap_or_else(|| self.last_error.clone()));
+            return Err(no_leader_reason(mesh).await.unwrap_or_else(|| self.last_error.clone()));
         }
         sleep(RETRY_INTERVAL).await;
         Ok(())

@@ -31,7 +31,7 @@ pub use self::leader_route::{LeaderRoute, join_any, remote_actors};
 pub use self::leaders::{Leaders, member_may_lead};
 pub use self::locating::{ask_holders, find};
 pub use self::message_receiver::{MessageReceiver, next_messages};
-pub use self::no_leader::why_nobody_leads;
+pub use self::no_leader::no_leader_reason;
 pub use self::no_outputs::NoOutputs;
 pub use self::node_log::{LogLine, NodeLog};
 pub use self::node_status::{MemberStatus, NodeStatus, QuorumStatus};

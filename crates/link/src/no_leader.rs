@@ -16,7 +16,7 @@ const CONTACTED_NODES_MAX: usize = 8;
 
 /// Asks the nodes that can lead why there is no leader. `None` if none reports a reason, as in a cluster without
 /// voters.
-pub async fn why_nobody_leads(mesh: &Mesh) -> Option<String> {
+pub async fn no_leader_reason(mesh: &Mesh) -> Option<String> {
     let hello = Hello::Status;
     let members = mesh.members().into_iter();
     let candidates = members.filter(|member| matches!(member.info.role, Role::Scheduler | Role::Auto));

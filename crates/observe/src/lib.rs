@@ -35,6 +35,6 @@ mod tests;
 
 pub use access::Token;
 pub use server::{Dashboard, DashboardConfig, DashboardError, PORT_DEFAULT};
-pub use source::Losses;
+pub use source::FaultToleranceFn;
 pub use starling_page::api;
 pub use viewer::Viewer;

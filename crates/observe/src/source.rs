@@ -82,7 +82,7 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
 pub(crate) type HasWhat = BTreeMap<NodeId, Vec<(TaskId, u64)>>;
 
 /// A function that describes the failures that a cluster with a given status would not survive.
-pub type Losses = Box<dyn Fn(&NodeStatus) -> Vec<String> + Send + Sync>;
+pub type FaultToleranceFn = Box<dyn Fn(&NodeStatus) -> Vec<String> + Send + Sync>;
 
 /// The handle through which the cluster is queried.
 pub(crate) enum ClusterHandle {
@@ -95,7 +95,7 @@ pub(crate) enum ClusterHandle {
 /// The data source backed by a real cluster.
 pub(crate) struct ClusterSource {
     pub(crate) handle: ClusterHandle,
-    pub(crate) losses: Losses,
+    pub(crate) losses: FaultToleranceFn,
 }
 
 impl ClusterSource {

@@ -10,7 +10,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 
 use crate::api::Overview;
-use crate::source::{ClusterHandle, ClusterSource, DashboardSource, Losses};
+use crate::source::{ClusterHandle, ClusterSource, DashboardSource, FaultToleranceFn};
 use crate::watcher::{Message, Watcher};
 
 /// The timeout for the scheduler.
@@ -29,7 +29,7 @@ pub struct Viewer {
 impl Viewer {
     /// Starts polling a client's cluster on the current tokio runtime. `status` comes from one of its nodes, and
     /// `losses` describes the failures that a cluster with a given status would not survive.
-    pub async fn start(cluster: Cluster, status: NodeStatus, losses: Losses) -> Viewer {
+    pub async fn start(cluster: Cluster, status: NodeStatus, losses: FaultToleranceFn) -> Viewer {
         Viewer::start_with(status, |status| {
             Box::new(ClusterSource { handle: ClusterHandle::Client(cluster, status), losses })
         })

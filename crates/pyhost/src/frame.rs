@@ -73,7 +73,7 @@ pub(crate) enum Kind {
     /// Several inputs.
     Inputs = 25,
     /// Passes a process the pipe whose closing kills it and its subprocesses.
-    Lifeline = 26,
+    KeepAlivePipe = 26,
     /// Requests the execution order of a graph.
     Order = 27,
     /// Passes a process the shared library with the NumPy allocator.
@@ -119,7 +119,7 @@ impl Kind {
         Kind::Profile,
         Kind::Prefetch,
         Kind::Inputs,
-        Kind::Lifeline,
+        Kind::KeepAlivePipe,
         Kind::Order,
         Kind::Allocator,
         Kind::Loans,

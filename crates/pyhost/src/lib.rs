@@ -43,5 +43,5 @@ use starling_actors as _;
 pub use error::HostError;
 pub use interpreter::{Interpreter, beside_program, python_of};
 pub use plugins::registry::stored_plugin_names;
-pub use pool::{AddedSlots, Hosting, host};
+pub use pool::{AddedSlots, PythonPoolGuard, host};
 pub use seceded::has_seceded_work;

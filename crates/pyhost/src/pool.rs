@@ -28,26 +28,26 @@ static HOST: OnceLock<PythonHost> = OnceLock::new();
 
 /// Enables Python tasks on the nodes of this process, until the returned guard is dropped. `slots` is the number of
 /// tasks that they run concurrently. Later calls have no effect.
-pub fn host(interpreter: Interpreter, slots: usize) -> Hosting {
+pub fn host(interpreter: Interpreter, slots: usize) -> PythonPoolGuard {
     let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
     if HOST.set(PythonHost { interpreter, slots: slots.into(), processes, is_closed }).is_err() {
         tracing::warn!("Python is already set up in this process; keeping the first interpreter");
-    } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(guard_memory) {
+    } else if let Err(error) = std::thread::Builder::new().name("python-memory".to_owned()).spawn(monitor_memory) {
         tracing::warn!(%error, "Python processes do not count toward the memory limit");
     }
-    Hosting(())
+    PythonPoolGuard(())
 }
 
-fn guard_memory() {
+fn monitor_memory() {
     HOST.get().into_iter().for_each(memory::guard);
 }
 
 /// Dropping this shuts down all Python processes gracefully, and waits for them to exit.
 #[must_use = "dropping it ends the Python processes"]
 #[derive(Debug)]
-pub struct Hosting(());
+pub struct PythonPoolGuard(());
 
-impl Drop for Hosting {
+impl Drop for PythonPoolGuard {
     fn drop(&mut self) {
         HOST.get().into_iter().for_each(PythonHost::close);
     }

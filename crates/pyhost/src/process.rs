@@ -49,7 +49,7 @@ pub(crate) struct Process {
     /// The unpicklable results, which are lost when this process exits.
     pub(crate) results: Arc<PinnedResults>,
     profiles: Option<Mutex<ProfileSocket>>,
-    lifeline: Mutex<Option<Lifeline>>,
+    lifeline: Mutex<Option<KeepAlivePipe>>,
 }
 
 /// The state of a slot's current task.
@@ -65,18 +65,18 @@ pub(crate) enum TaskState {
 
 /// A pipe that is never written. Python arranges for the kernel to kill its process group when the write end closes.
 /// That needs no Python thread, and also works if the node is killed.
-pub(crate) struct Lifeline {
+pub(crate) struct KeepAlivePipe {
     // Fields are dropped in this order. Holding the read end keeps the signal armed after Python has crashed.
     _writer: PipeWriter,
     _reader: PipeReader,
 }
 
-impl Lifeline {
+impl KeepAlivePipe {
     /// Creates a lifeline, and the descriptor to send to the process.
-    pub(crate) fn pair() -> io::Result<(Lifeline, OwnedFd)> {
+    pub(crate) fn pair() -> io::Result<(KeepAlivePipe, OwnedFd)> {
         let (reader, writer) = io::pipe()?;
         let child_end = reader.try_clone()?.into();
-        Ok((Lifeline { _writer: writer, _reader: reader }, child_end))
+        Ok((KeepAlivePipe { _writer: writer, _reader: reader }, child_end))
     }
 }
 
@@ -130,7 +130,7 @@ impl Process {
     }
 
     /// Sets the lifeline that kills the process group.
-    pub(crate) fn with_lifeline(mut self, lifeline: Lifeline) -> Process {
+    pub(crate) fn with_lifeline(mut self, lifeline: KeepAlivePipe) -> Process {
         self.lifeline = Mutex::new(Some(lifeline));
         self
     }

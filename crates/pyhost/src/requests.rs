@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
-use starling_client::{CurrentNode, PythonAnswerer};
+use starling_client::{CurrentNode, PythonHandler};
 use starling_core::failure::FailureCause;
 use starling_runtime::task::inventory;
 
@@ -23,7 +23,7 @@ use crate::worker::PythonWorker;
 /// The longest time that a client waits for the processes of a worker to be prepared.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 
-inventory::submit! { PythonAnswerer(answer) }
+inventory::submit! { PythonHandler(answer) }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {

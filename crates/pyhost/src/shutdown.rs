@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::process::Lifeline;
+use crate::process::KeepAlivePipe;
 
 /// The grace period after which an exiting process is killed.
 pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -19,11 +19,11 @@ static HAS_EXITED: Condvar = Condvar::new();
 /// A process that was asked to exit. Dropping this kills it and its process group.
 struct ExitingProcess {
     child: Child,
-    lifeline: Option<Lifeline>,
+    lifeline: Option<KeepAlivePipe>,
 }
 
 /// Waits on a background thread for an exiting process, and kills it after the grace period.
-pub(crate) fn reap(child: Child, lifeline: Option<Lifeline>) {
+pub(crate) fn reap(child: Child, lifeline: Option<KeepAlivePipe>) {
     *EXITING.lock() += 1;
     let mut exiting = ExitingProcess { child, lifeline };
     let wait = move || {

@@ -33,7 +33,7 @@ use crate::outcome::Outcome;
 use crate::pool::PythonHost;
 use crate::prefetch::PrefetchFiles;
 use crate::prefetch_queue::PrefetchQueue;
-use crate::process::{Lifeline, Process, TaskState};
+use crate::process::{KeepAlivePipe, Process, TaskState};
 use crate::profile::ProfileSocket;
 use crate::router::Router;
 use crate::seceded::OpenWaits;
@@ -110,7 +110,7 @@ impl Slot {
             slot.files_in_flight.extend(os::is_portable().then_some((Kind::Hello, child_end)));
             return Ok(slot);
         }
-        let (lifeline, child_lifeline) = Lifeline::pair()?;
+        let (lifeline, child_lifeline) = KeepAlivePipe::pair()?;
         let child = interpreter
             .command()
             .args(["--fd", "0"])
@@ -126,7 +126,7 @@ impl Slot {
         );
         let (queue, PrefetchFiles { memory, tickets }) = PrefetchQueue::new(&process)?;
         let files = vec![
-            (Kind::Lifeline, child_lifeline),
+            (Kind::KeepAlivePipe, child_lifeline),
             (Kind::Profile, child_profiles),
             (Kind::Prefetch, memory),
             (Kind::Ahead, tickets),

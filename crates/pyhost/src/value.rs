@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_runtime::value::Buffer;
-use starling_runtime::value::shared::{self, SharedPlace, SharedWriter};
+use starling_runtime::value::shared::{self, SharedLocation, SharedWriter};
 
 use crate::error::HostError;
 use crate::frame::{take, take_u32, take_u64};
@@ -104,13 +104,13 @@ impl PyValue {
 
     /// As [`PyValue::write`], for a task of this worker. The shared memory can be reused afterwards.
     pub(crate) fn write_input(&self, body: &mut Vec<u8>) -> io::Result<Option<OwnedFd>> {
-        self.write_with(body, SharedPlace::file_for_task)
+        self.write_with(body, SharedLocation::file_for_task)
     }
 
     fn write_with(
         &self,
         body: &mut Vec<u8>,
-        file_of: fn(&SharedPlace) -> io::Result<File>,
+        file_of: fn(&SharedLocation) -> io::Result<File>,
     ) -> io::Result<Option<OwnedFd>> {
         if self.nbytes() < SHARED_BYTES_MIN {
             write_pieces(&self.pieces, body);
@@ -136,11 +136,11 @@ impl PyValue {
 
     /// Zero-copy: the shared memory of the largest buffer, and each buffer's offset. `None` if too much lies outside
     /// it.
-    fn locate_in_shared(&self) -> Option<(SharedPlace, Vec<u64>)> {
+    fn locate_in_shared(&self) -> Option<(SharedLocation, Vec<u64>)> {
         let largest = self.pieces.iter().max_by_key(|piece| piece.len())?;
-        let memory = shared::place_of(&largest.0)?;
+        let memory = shared::shared_location(&largest.0)?;
         let mut inline_bytes = 0;
-        let offset = |piece: &Buffer| match shared::place_of(&piece.0) {
+        let offset = |piece: &Buffer| match shared::shared_location(&piece.0) {
             Some(location) if Arc::ptr_eq(&location.file, &memory.file) => location.offset,
             _ => {
                 inline_bytes += piece.len();
@@ -219,7 +219,7 @@ mod tests {
         let inode = |file: &File| file.metadata().unwrap().ino();
         let sent = File::from(value.write(&mut Vec::new()).unwrap().unwrap());
         assert_eq!(round_trip(value), *value);
-        inode(&sent) == inode(&shared::place_of(&value.pieces[1].0).unwrap().file)
+        inode(&sent) == inode(&shared::shared_location(&value.pieces[1].0).unwrap().file)
     }
 
     #[test]

@@ -156,6 +156,6 @@ impl QuorumShared {
     /// its own log is not more up to date.
     fn grants_pre_vote(&self, last: Option<LogId>, now: Instant) -> bool {
         let metrics = self.metrics();
-        !self.follows(&metrics, now) && self.still_leads(now).is_none() && last >= self.store.last()
+        !self.follows(&metrics, now) && self.has_leader_lease(now).is_none() && last >= self.store.last()
     }
 }

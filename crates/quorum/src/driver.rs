@@ -186,7 +186,7 @@ impl QuorumDriver {
             }
         }
         self.wake_by(self.heartbeat_at);
-        if self.shared.still_leads(now).is_some() {
+        if self.shared.has_leader_lease(now).is_some() {
             self.maintain_members(metrics, now);
             self.transfer_to_pinned_voter(metrics, now);
         }

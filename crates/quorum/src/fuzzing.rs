@@ -3,7 +3,7 @@
 use openraft::{CommittedLeaderId, EntryPayload};
 use starling_core::ids::NodeId;
 use starling_core::protocol::{LedgerEntry, LedgerState};
-use starling_testing::fuzzing::{decoder, encode, invent, invent_encoded, sequence};
+use starling_testing::fuzzing::{decoder, encode, generate_encoded, generate_values, sequence};
 
 use crate::disk::{Disk, MemoryDisk};
 use crate::raft::{AppendRequest, LogId, RaftEntry, SnapshotMeta, Vote};
@@ -21,16 +21,16 @@ fn log_id(index: u64) -> LogId {
 
 /// A log entry with each kind of content, from index 1 on.
 fn entries() -> Vec<RaftEntry> {
-    let payloads = invent::<LedgerEntry>().into_iter().step_by(8).map(EntryPayload::Normal);
+    let payloads = generate_values::<LedgerEntry>().into_iter().step_by(8).map(EntryPayload::Normal);
     (1..).zip(payloads).map(|(index, payload)| RaftEntry { log_id: log_id(index), payload }).collect()
 }
 
 decoder!(messages, "nodes", {
     let (vote, before) = (Vote::new_committed(1, NODE), Some(log_id(0)));
     let append = AppendRequest { vote, prev_log_id: before, entries: entries(), leader_commit: before };
-    let requests = invent().into_iter().chain([QuorumRequest::Append(append)]);
+    let requests = generate_values().into_iter().chain([QuorumRequest::Append(append)]);
     let requests = requests.filter_map(|request| encode_request(ClusterId([0; 16]), None, request)).map(Vec::from);
-    requests.chain(invent_encoded::<QuorumAnswer>())
+    requests.chain(generate_encoded::<QuorumAnswer>())
 });
 
 fn messages(bytes: &[u8]) {
@@ -42,7 +42,7 @@ fn messages(bytes: &[u8]) {
 
 decoder!(files, "nodes", {
     let mut ledger = LedgerState::default();
-    invent().into_iter().step_by(8).for_each(|entry| ledger.apply(entry));
+    generate_values().into_iter().step_by(8).for_each(|entry| ledger.apply(entry));
     let meta = SnapshotMeta { last_log_id: Some(log_id(0)), ..SnapshotMeta::default() };
     let vote = encode(&(FORMAT, NODE, Some([0_u8; 16]), Some(Vote::new(1, NODE)), Some(1_u64)));
     let first = [vote, encode(&(FORMAT, meta, encode(&ledger))), encode(&(FORMAT, Some(log_id(0))))];

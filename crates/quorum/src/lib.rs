@@ -8,8 +8,8 @@
 //!
 //! - **One leader per term.** A term never has two leaders. A restarted node does not resume leading in its old term.
 //! - **One leader at a time.** A leader holds a lease that a quorum renews. Followers neither vote nor campaign for 10%
-//!   longer than the lease. [`Quorum::still_leads`] reads the monotonic clock, which keeps running while a process is
-//!   paused. The clock may stop while a machine is suspended; then only the terms fence off a stale leader.
+//!   longer than the lease. [`Quorum::has_leader_lease`] reads the monotonic clock, which keeps running while a process
+//!   is paused. The clock may stop while a machine is suspended; then only the terms fence off a stale leader.
 //! - **Committed entries are durable.** [`Quorum::propose`] returns once a quorum has the entry on disk. A node with
 //!   corrupt files does not start.
 //! - **Pre-vote.** A node campaigns only if it can win, so it does not depose a healthy leader.

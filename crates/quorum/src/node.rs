@@ -211,15 +211,15 @@ impl Quorum {
 
     /// The state of the quorum as this node sees it, and its changes. The fields about leadership may be out of date by
     /// a quarter of a lease, or by the time for which this process was stopped: see
-    /// [`still_leads`](Quorum::still_leads).
+    /// [`has_leader_lease`](Quorum::has_leader_lease).
     pub fn view(&self) -> watch::Receiver<View> {
         self.shared.view.subscribe()
     }
 
     /// The term in which this node currently holds the leader lease. No other node leads meanwhile, in any term. `None`
     /// if this node is not the leader, or its lease has expired.
-    pub fn still_leads(&self) -> Option<Term> {
-        self.shared.still_leads(Instant::now())
+    pub fn has_leader_lease(&self) -> Option<Term> {
+        self.shared.has_leader_lease(Instant::now())
     }
 
     /// The ledger with all entries that this node has applied. Only on the leader is it sure to have all committed
@@ -250,7 +250,7 @@ impl Quorum {
         if bytes > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes });
         }
-        if self.still_leads().is_none() {
+        if self.has_leader_lease().is_none() {
             return Err(shared.not_leader_error());
         }
         let time_limit = shared.config.timeouts.lease * 4 + Duration::from_secs(bytes as u64 / (1024 * 1024));

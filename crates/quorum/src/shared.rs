@@ -107,7 +107,7 @@ impl QuorumShared {
         self.store.disk_full().is_some() && !self.is_only_voter(metrics)
     }
 
-    pub(crate) fn still_leads(&self, now: Instant) -> Option<Term> {
+    pub(crate) fn has_leader_lease(&self, now: Instant) -> Option<Term> {
         let metrics = self.metrics();
         let term = metrics.current_term;
         let leads = self.is_elected(&metrics)
@@ -175,7 +175,7 @@ impl QuorumShared {
             (membership.voter_ids().collect(), membership.learner_ids().collect());
         let local_problem = self.problem();
         let is_elected = self.is_elected(&metrics);
-        let leads = self.still_leads(now);
+        let leads = self.has_leader_lease(now);
         let is_following = local_problem.is_none() && self.follows(&metrics, now);
         let follows = is_following && self.rpc.lease.leader_had_quorum(now, self.config.timeouts.follower_lease());
         let has_quorum = local_problem.is_none() && if is_elected { self.has_lease(&metrics, now) } else { follows };

@@ -13,9 +13,9 @@ use tokio::time::{Instant, advance, sleep};
 async fn a_single_node_restarts_with_its_ledger_in_a_later_term() {
     let (net, disk) = (Net::default(), MemoryDisk::new());
     let node = net.start(1, Box::new(disk.clone())).await.unwrap();
-    assert!(node.is_new() && node.still_leads().is_none());
+    assert!(node.is_new() && node.has_leader_lease().is_none());
     node.bootstrap().await.unwrap();
-    assert_eq!((node.still_leads(), node.is_new()), (Some(Term(1)), false));
+    assert_eq!((node.has_leader_lease(), node.is_new()), (Some(Term(1)), false));
     node.propose(jobs_entry(40)).await.unwrap();
     assert_eq!(node.ledger().jobs_below, JobId(40));
     assert!(matches!(node.bootstrap().await, Err(QuorumError::NotNew)));
@@ -95,10 +95,10 @@ async fn a_leader_without_a_quorum_stops_leading_before_another_leads_and_says_s
     net.isolate(1);
     let cut = Instant::now();
     let check_single_leader = async {
-        while net.node(2).still_leads().is_none() && net.node(3).still_leads().is_none() {
+        while net.node(2).has_leader_lease().is_none() && net.node(3).has_leader_lease().is_none() {
             sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(old.still_leads(), None, "two nodes lead at once");
+        assert_eq!(old.has_leader_lease(), None, "two nodes lead at once");
     };
     check_single_leader.await;
     assert!(cut.elapsed() < RaftTimeouts::default().lease * 2);
@@ -140,7 +140,7 @@ async fn a_partitioned_follower_does_not_depose_the_leader_when_it_rejoins() {
     let view = net.wait_for_view(3, |view| view.leader.is_some()).await;
     assert_eq!((view.leader, view.term, view.problem), (Some(id(1)), Term(1), None));
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(net.node(1).still_leads(), Some(Term(1)));
+    assert_eq!(net.node(1).has_leader_lease(), Some(Term(1)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -209,7 +209,7 @@ async fn a_pinned_voter_gets_the_lead_and_keeps_it() {
     let pinned = Rank { pinned: true, ..Rank::default() };
     net.announce_ranks(vec![(id(1), rank(1)), (id(2), pinned), (id(3), rank(3))]);
     let lost = async {
-        while net.node(1).still_leads().is_some() {
+        while net.node(1).has_leader_lease().is_some() {
             sleep(Duration::from_millis(10)).await;
         }
         Instant::now()
@@ -218,7 +218,7 @@ async fn a_pinned_voter_gets_the_lead_and_keeps_it() {
     let view = net.wait_for_view(2, |view| view.is_leader).await;
     assert!(lost.elapsed() < RaftTimeouts::default().lease * 2, "it took {:?}", lost.elapsed());
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(net.node(2).still_leads(), Some(view.term));
+    assert_eq!(net.node(2).has_leader_lease(), Some(view.term));
 }
 
 #[tokio::test(start_paused = true)]
@@ -226,10 +226,10 @@ async fn a_leader_that_was_paused_loses_its_lease() {
     let net = Net::default();
     net.cluster(3).await;
     let leader = net.node(1);
-    assert!(leader.still_leads().is_some());
+    assert!(leader.has_leader_lease().is_some());
     advance(RaftTimeouts::default().lease).await;
     // The view has had no time to change.
-    assert_eq!(leader.still_leads(), None);
+    assert_eq!(leader.has_leader_lease(), None);
     assert_eq!(leader.propose(jobs_entry(1)).await, Err(ProposeError::NoQuorum));
     // All nodes were paused, so none was elected in the meantime, and the old leader continues.
     wait_for_view(&leader, |view| !view.is_leader).await;

@@ -62,7 +62,7 @@ async fn a_crashed_node_starts_again_with_all_it_has_acknowledged() {
     write_and_crash(temp_dir.path()).await;
     for term in 2..5 {
         let node = restart(temp_dir.path()).await.unwrap();
-        assert_eq!((node.ledger().jobs_below, node.still_leads()), (JobId(30), Some(Term(term))));
+        assert_eq!((node.ledger().jobs_below, node.has_leader_lease()), (JobId(30), Some(Term(term))));
     }
 }
 
@@ -265,7 +265,7 @@ async fn a_leader_with_a_full_disk_steps_down_and_rejoins_as_a_follower() {
         problem.contains("/full") && problem.contains("neither votes nor leads until there is disk space"),
         "{problem}"
     );
-    assert_eq!((view.is_leader, view.has_quorum, full.still_leads()), (false, false, None));
+    assert_eq!((view.is_leader, view.has_quorum, full.has_leader_lease()), (false, false, None));
 
     let next = net.wait_for_leader(&[2, 3]).await;
     assert!(net.node(next).ledger().jobs_below >= JobId(50));
@@ -369,7 +369,7 @@ async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
         assert!(why.contains("/full"), "{why}");
         let view = wait_for_view(&node, |view| view.problem.is_some()).await;
         assert!(view.problem.as_ref().unwrap().contains("nothing new is stored until there is disk space"), "{view:?}");
-        assert!(view.is_leader && !view.has_quorum && node.still_leads().is_some());
+        assert!(view.is_leader && !view.has_quorum && node.has_leader_lease().is_some());
         assert_eq!(node.voting(&BTreeSet::from([id(1)])).await.unwrap(), BTreeSet::new());
         // After hours on a full disk the node still answers.
         sleep(Duration::from_secs(10_000)).await;
@@ -377,7 +377,7 @@ async fn a_single_voter_stays_leader_on_a_full_disk_and_recovers() {
 
         writes_left.store(usize::MAX, Ordering::SeqCst);
         wait_for_view(&node, |view| view.problem.is_none() && view.has_quorum).await;
-        assert_eq!(node.still_leads(), Some(Term(1)), "in the same term");
+        assert_eq!(node.has_leader_lease(), Some(Term(1)), "in the same term");
         node.propose(jobs_entry(20 + round as u32)).await.unwrap();
         assert_eq!(node.ledger().jobs_below, JobId(20 + round as u32));
     }

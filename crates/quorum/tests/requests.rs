@@ -52,7 +52,7 @@ async fn record_requests(net: &Net) -> Vec<(NodeId, Bytes)> {
 
 async fn assert_healthy(net: &Net, term: Term) {
     let leader = net.wait_for_leader(&[1, 2, 3]).await;
-    assert_eq!(net.node(leader).still_leads(), Some(term), "nobody was deposed");
+    assert_eq!(net.node(leader).has_leader_lease(), Some(term), "nobody was deposed");
     net.node(leader).propose(jobs_entry(9)).await.unwrap();
     for number in 1..=3 {
         let view = net.wait_for_view(number, |view| view.leader == Some(id(leader))).await;
@@ -68,7 +68,7 @@ async fn assert_healthy(net: &Net, term: Term) {
 async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing() {
     let net = Net::default();
     let recorded = record_requests(&net).await;
-    let term = net.leaders()[0].still_leads().unwrap();
+    let term = net.leaders()[0].has_leader_lease().unwrap();
     let mut random = 7u64;
     let mut next = || {
         random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -98,7 +98,7 @@ async fn damaged_shortened_and_random_requests_are_answered_and_change_nothing()
 async fn replayed_requests_change_nothing() {
     let net = Net::default();
     let recorded = record_requests(&net).await;
-    let term = net.leaders()[0].still_leads().unwrap();
+    let term = net.leaders()[0].has_leader_lease().unwrap();
     for (from, request) in recorded.iter().rev().chain(&recorded) {
         for number in (1..=3).filter(|number| id(*number) != *from) {
             net.node(number).answer(*from, request.clone()).await;
@@ -115,7 +115,7 @@ async fn nodes_of_protocol_10_vote_until_the_ledger_needs_a_later_one() {
     net.node(1).propose(jobs_entry(7)).await.unwrap();
     assert_eq!(net.node(1).view().borrow().problem, None);
 
-    net.node(1).propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
+    net.node(1).propose(LedgerEntry::FireAndForgetFinished(JobId(1), vec![0])).await.unwrap();
     let problem = net.wait_for_view(1, |view| view.problem.is_some()).await.problem.unwrap();
     assert!(
         problem.starts_with(&format!("node {} cannot read the ledger, which needs protocol 11", id(3))),
@@ -133,7 +133,7 @@ async fn nodes_of_protocol_10_get_no_snapshot_that_they_would_read_in_part() {
     let compacting = || QuorumConfig { log_bytes_max: 1, ..config(1) };
     let first = net.start_with(compacting(), Box::new(disk.clone())).await.unwrap();
     first.bootstrap().await.unwrap();
-    first.propose(LedgerEntry::FiredEnded(JobId(1), vec![0])).await.unwrap();
+    first.propose(LedgerEntry::FireAndForgetFinished(JobId(1), vec![0])).await.unwrap();
     // The entry leaves the log, and the leader is restarted.
     for below in 0..100 {
         first.propose(jobs_entry(below)).await.unwrap();

@@ -43,7 +43,7 @@ enum SubmissionShape {
 
 /// A request to persist ("keep") results, so that they outlive the client.
 #[derive(Clone, Debug)]
-pub(crate) struct KeepRequest {
+pub(crate) struct PersistRequest {
     pub(crate) name: KeptName,
     pub(crate) wanted: Vec<u32>,
     /// True once the scheduler has confirmed the request.
@@ -73,7 +73,7 @@ pub struct SimClient {
     pending_submissions: BTreeMap<u64, bool>,
     token: u64,
     /// The requests to keep results that the scheduler has not refused, by token.
-    pub(crate) keep_requests: BTreeMap<u64, KeepRequest>,
+    pub(crate) persist_requests: BTreeMap<u64, PersistRequest>,
     /// The number of remaining random actions.
     pub actions_left: u64,
 }
@@ -95,7 +95,7 @@ impl SimClient {
             workers_seen: BTreeSet::new(),
             pending_submissions: BTreeMap::new(),
             token: 0,
-            keep_requests: BTreeMap::new(),
+            persist_requests: BTreeMap::new(),
             actions_left: plan.actions,
         }
     }
@@ -417,7 +417,7 @@ impl SimClient {
     /// Sends a random administrative request: keep, replicate, rebalance or retire.
     fn random_admin_request(&mut self, job: JobId, rng: &mut Rng) -> FromClient {
         let token = self.next_token();
-        if rng.chance(self.plan.keep_request_percent) {
+        if rng.chance(self.plan.persist_request_percent) {
             return self.keep(job, token, rng);
         }
         match rng.below(if self.plan.leaves > 0 { 3 } else { 2 }) {
@@ -449,17 +449,17 @@ impl SimClient {
         let name = if rng.chance(50) { KeptName::Job(job) } else { KeptName::DataSet(format!("{}-{token}", job.0)) };
         self.oracle.may_rerun_failed = true;
         self.requests.insert(token, ClientRequest::Keep);
-        self.keep_requests
-            .insert(token, KeepRequest { name: name.clone(), wanted: wanted.clone(), is_confirmed: false });
+        self.persist_requests
+            .insert(token, PersistRequest { name: name.clone(), wanted: wanted.clone(), is_confirmed: false });
         FromClient::Keep { token, name, job, wanted }
     }
 
     /// Handles the answer to a request.
     fn on_done(&mut self, token: u64, problem: &str) -> Result<(), String> {
-        if let Some(keep) = self.keep_requests.get_mut(&token) {
+        if let Some(keep) = self.persist_requests.get_mut(&token) {
             keep.is_confirmed = problem.is_empty();
             if !keep.is_confirmed {
-                self.keep_requests.remove(&token);
+                self.persist_requests.remove(&token);
             }
         }
         let is_request = |request: &ClientRequest| {

@@ -88,12 +88,12 @@ impl SimCluster {
         self.depose(previous);
         self.term += 1;
         self.is_recovering = true;
-        let kept_results: Vec<_> = self.quorum.ledger.kept.values().cloned().collect();
+        let persisted_results: Vec<_> = self.quorum.ledger.kept.values().cloned().collect();
         self.quorum.ledger.apply(Entry::JobsBelow(Scheduler::jobs_below(first_job_id)));
         self.orphans.clear();
         self.durability.on_scheduler_lost();
         self.read_consistency.begin_term();
-        for result in kept_results {
+        for result in persisted_results {
             self.step_scheduler(Event::Restored(result))?;
         }
         let recovery_max_us = *self.rng.pick(&[5, 30, 100]).unwrap_or(&30) * self.plan.delay_max_us;

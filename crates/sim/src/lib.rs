@@ -12,8 +12,8 @@
 //!
 //! - [`plan`]: the parameters derived from a seed; [`work`]: the values that tasks compute.
 //! - [`cluster`]: the simulated cluster with its messages, time, stores and threads. `faults` injects faults,
-//!   `failover` replaces the scheduler, `deposed` runs the stale leader, `clock` injects clock jumps, and `keep` checks
-//!   results that outlive their client.
+//!   `failover` replaces the scheduler, `deposed` runs the stale leader, `clock` injects clock jumps, and `persisted`
+//!   checks results that outlive their client.
 //! - [`client`]: the workload generator; `node`: a store and threads around the worker state machine.
 //! - `check`: the checked properties, one per module; `report`: coverage counters.
 //! - [`elastic`]: a separate simulation of autoscaling under bursty and steady load.
@@ -34,9 +34,9 @@ pub mod election;
 mod failover;
 mod faults;
 mod final_phase;
-mod keep;
 pub mod mesh;
 mod node;
+mod persisted;
 pub mod plan;
 mod report;
 pub mod rng;

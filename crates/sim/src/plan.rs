@@ -82,7 +82,7 @@ pub struct SimPlan {
     /// The number of fail-overs of the scheduler.
     pub failovers: u64,
     /// The fraction of administrative requests that persist results.
-    pub keep_request_percent: u64,
+    pub persist_request_percent: u64,
     /// The number of times that a clock jumps ahead by minutes.
     pub clock_jumps: u64,
     /// The share of clock readings that are minutes too early.
@@ -136,7 +136,7 @@ impl SimPlan {
             client_crashes: faults(rng, 1),
             client_disconnects: if rng.chance(50) { 0 } else { faults(rng, 3) },
             failovers: if rng.chance(50) { 0 } else { faults(rng, 4) },
-            keep_request_percent: if rng.chance(60) { 0 } else { 60 },
+            persist_request_percent: if rng.chance(60) { 0 } else { 60 },
             clock_jumps: if rng.chance(70) { 0 } else { faults(rng, 4) },
             clock_regression_percent: if rng.chance(70) { 0 } else { faults(rng, 20) },
             bogus_messages: if rng.chance(60) { 0 } else { faults(rng, 20) },

@@ -31,8 +31,8 @@ const SHOWN_CHARS: usize = 300;
 /// The number of workers in the local cluster that reads files fetched from a remote cluster.
 const WORKERS: usize = 2;
 
-const REMEDY: &str = "give Posts.xml of a site's dump, or the CSV that the Data Explorer makes of SELECT * FROM Posts, \
-                      either as it is or packed with gzip (.gz)";
+const ERROR_HINT: &str = "give Posts.xml of a site's dump, or the CSV that the Data Explorer makes of \
+                          SELECT * FROM Posts, either as it is or packed with gzip (.gz)";
 
 /// The fields of a record by their names.
 type Fields = BTreeMap<String, String>;
@@ -69,7 +69,7 @@ async fn report_on_other_format(
     let input = options.input.as_str();
     let first = match first_line(cluster, input).await {
         Ok(Some(first)) => first,
-        Ok(None) => return Err(csv_error.unwrap_or_else(|| anyhow!("{input} is empty: {REMEDY}"))),
+        Ok(None) => return Err(csv_error.unwrap_or_else(|| anyhow!("{input} is empty: {ERROR_HINT}"))),
         Err(error) => return Err(csv_error.unwrap_or_else(|| root_cause(&error))),
     };
     let is_xml = first.starts_with('<');
@@ -105,7 +105,7 @@ fn header(line: &str) -> Vec<String> {
 /// The names of the first row's attributes.
 async fn attributes(cluster: &Cluster, input: &str) -> Result<Vec<String>> {
     let rows: Bag<Fields> = Bag::read_xml_rows(cluster, input, TextOptions::default());
-    let first = rows.take(1).await.map_err(|error| anyhow!("{}; {REMEDY}", error.reason()))?;
+    let first = rows.take(1).await.map_err(|error| anyhow!("{}; {ERROR_HINT}", error.reason()))?;
     Ok(first.into_iter().flat_map(BTreeMap::into_keys).collect())
 }
 
@@ -118,7 +118,7 @@ fn check_columns(input: &str, required: &[&str], present: &[String]) -> Result<(
     }
     let present: String = present.join(", ").escape_debug().take(SHOWN_CHARS).collect();
     let present = if present.is_empty() { "none" } else { present.as_str() };
-    bail!("{input} lacks columns of posts: {}; it has {present}; {REMEDY}", missing.join(", "))
+    bail!("{input} lacks columns of posts: {}; it has {present}; {ERROR_HINT}", missing.join(", "))
 }
 
 /// Returns whether the first posts of a CSV file have dates or numbers in a format that the report cannot read.

@@ -1,6 +1,6 @@
 """Kills a worker process when its node dies, even if a task never releases the GIL.
 
-The node's side is `Lifeline` in `crates/pyhost/src/process.rs`.
+The node's side is `KeepAlivePipe` in `crates/pyhost/src/process.rs`.
 """
 
 from __future__ import annotations

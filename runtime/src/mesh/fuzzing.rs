@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures::{AsyncRead, AsyncWrite};
 use starling_core::ids::{NodeId, TaskId};
 use starling_membership::{Departure, Disconnect, Effect, Ident, Membership, Message, Report, State};
-use starling_testing::fuzzing::{decoder, encode_all, invent, round_trip, sequence, sessions};
+use starling_testing::fuzzing::{decoder, encode_all, generate_values, round_trip, sequence, sessions};
 use tokio_util::compat::TokioAsyncReadCompatExt;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -139,7 +139,7 @@ fn peer_messages(bytes: &[u8]) {
         membership.take_effects();
         assert!(membership.member(node(0)).is_some(), "a node stays its own member");
     }
-    membership.farewell();
+    membership.goodbye_message();
 }
 
 fn peer_sessions() -> Vec<Vec<u8>> {
@@ -156,7 +156,8 @@ fn peer_sessions() -> Vec<Vec<u8>> {
         Message::News(members.iter().map(|ident| Report { ident: ident.clone(), version: 0, state }).collect())
     });
     let valid: Vec<_> = sent.chain(updates).map(|message| (0_u8, 5_u8, PeerMsg::Gossip(message))).collect();
-    let arbitrary = invent().into_iter().map(PeerMsg::Gossip).chain(invent()).map(|message| (1, 20, message));
+    let arbitrary =
+        generate_values().into_iter().map(PeerMsg::Gossip).chain(generate_values()).map(|message| (1, 20, message));
     let mut samples = sessions(&valid, &arbitrary.collect::<Vec<_>>());
     // A rotation has its replaced authorities, and the variant with a new secret.
     let rotation = (vec![secret().authority()], 0_u8, "x".repeat(64));
@@ -169,7 +170,7 @@ fn peer_sessions() -> Vec<Vec<u8>> {
 decoder!(
     relay_headers,
     "mesh",
-    invent::<RelayHeader>().iter().map(|header| {
+    generate_values::<RelayHeader>().iter().map(|header| {
         let mut bytes = Vec::new();
         drop(futures::executor::block_on(relay::write_header(&mut bytes, header)));
         bytes
@@ -218,7 +219,7 @@ async fn block_samples() -> io::Result<Vec<Vec<u8>>> {
     let task = TaskId::new(starling_core::ids::JobId(1), 2);
     let mut samples = Vec::new();
     for (request, value) in
-        invent::<BlockRequest>().iter().zip(values().iter().flat_map(|value| value.encode()).cycle())
+        generate_values::<BlockRequest>().iter().zip(values().iter().flat_map(|value| value.encode()).cycle())
     {
         let (mut request_bytes, mut response_bytes) = (Vec::new(), Vec::new());
         let mut requests = BlockStream::new(stream(&[], &mut request_bytes), STALL);

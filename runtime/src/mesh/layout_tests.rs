@@ -16,7 +16,7 @@ fn messages_keep_their_layouts() {
         layout_of::<bulk::BlockRequest>(),
         layout_of::<block::BlockHeader>(),
         layout_of::<same_host::Invitation>(),
-        layout_of::<same_host::blocks::BufferPlace>(),
+        layout_of::<same_host::blocks::BufferLocation>(),
         layout_of::<crate::value::Encoded>(),
         layout_of::<crate::task::Arg>(),
     ];

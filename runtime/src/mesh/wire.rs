@@ -42,12 +42,14 @@ pub(crate) enum PeerMsg {
     /// The secret was replaced.
     Rotated(Rotation),
     /// The receiver's ticket is no longer valid, and the sender is closing the connection.
-    Dismissed(Dismissal),
+    #[serde(rename = "Dismissed")]
+    TicketInvalid(TicketInvalidation),
 }
 
 /// Why a ticket is no longer valid.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Dismissal {
+#[serde(rename = "Dismissal")]
+pub(crate) enum TicketInvalidation {
     Expired,
     Revoked,
 }

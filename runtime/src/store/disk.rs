@@ -394,7 +394,7 @@ impl SpillWriter {
         };
         let mut sections: Vec<BlockSection> = vec![(self.nbytes() - start, self.take_checksum())];
         for buffer in &buffers {
-            self.target.was_shared |= shared::place_of(buffer).is_some();
+            self.target.was_shared |= shared::shared_location(buffer).is_some();
             self.add(buffer)?;
             sections.push((buffer.len() as u64, self.take_checksum()));
         }

@@ -331,7 +331,7 @@ fn a_shared_buffer_returns_to_shared_memory_and_is_checked() {
     store.insert(task(0), Value::live(buffers.clone())).unwrap();
     let read = store.get(task(0)).unwrap().unwrap().get::<Vec<Buffer>>().unwrap();
     assert_eq!(*read, buffers);
-    assert!(crate::value::shared::place_of(&read[1].0).is_some());
+    assert!(crate::value::shared::shared_location(&read[1].0).is_some());
 
     let file = fs::OpenOptions::new().write(true).open(store.path_of(0)).unwrap();
     file.write_all_at(&[9], 1 << 20).unwrap();

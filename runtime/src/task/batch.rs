@@ -93,7 +93,7 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
             .and_then(|mut args| (task.entries.call)(&mut args))
             .map_err(|cause| add_call_context(cause, task.def.name, position, calls.len()))?;
         match output {
-            Value::Live(live) => live.encode_behind(&mut head, &mut buffers),
+            Value::Live(live) => live.append_encoded(&mut head, &mut buffers),
             Value::Encoded(encoded) if encoded.buffers.is_empty() => {
                 head.extend_from_slice(&encoded.head);
                 Ok(())

@@ -139,7 +139,7 @@ pub enum JsonCallError {
 pub enum ArrayProblem {
     /// The text begins with something else.
     #[error("it does not begin with [")]
-    NoBeginning,
+    NoOpeningBracket,
     /// An element is not JSON.
     #[error("element {position}: {source}")]
     Element {
@@ -322,7 +322,7 @@ fn truncate_argument(text: &str) -> String {
 /// Splits a JSON array into the source text of its elements. Each is parsed later with its own type, since a generic
 /// JSON value cannot hold every number.
 fn split_array(text: &str) -> Result<Vec<&str>, ArrayProblem> {
-    let mut rest = text.trim_ascii().strip_prefix('[').ok_or(ArrayProblem::NoBeginning)?.trim_ascii_start();
+    let mut rest = text.trim_ascii().strip_prefix('[').ok_or(ArrayProblem::NoOpeningBracket)?.trim_ascii_start();
     let mut elements = Vec::new();
     if let Some(after) = rest.strip_prefix(']') {
         return if after.is_empty() { Ok(elements) } else { Err(ArrayProblem::Trailing) };

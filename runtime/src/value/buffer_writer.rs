@@ -112,7 +112,7 @@ mod tests {
     fn only_a_large_buffer_lies_in_shared_memory() {
         let is_shared = |nbytes| {
             let buffer = Buffer::written(|out| out.write_all(&numbers(nbytes))).unwrap();
-            crate::value::shared::place_of(&buffer.0).is_some()
+            crate::value::shared::shared_location(&buffer.0).is_some()
         };
         assert_eq!((is_shared(BUFFERED_BYTES_MAX), is_shared(BUFFERED_BYTES_MAX + 1)), (false, true));
     }

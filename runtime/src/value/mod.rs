@@ -288,7 +288,7 @@ pub trait LiveValue: Send + Sync + 'static {
     /// The approximate size in bytes: that of the encoding, estimated from a sample for long sequences.
     fn nbytes(&self) -> Result<u64, CodecError>;
     /// Appends the encoding as the next element of a list whose earlier elements are in `head` and `buffers`.
-    fn encode_behind(&self, head: &mut Vec<u8>, buffers: &mut Vec<Bytes>) -> Result<(), CodecError>;
+    fn append_encoded(&self, head: &mut Vec<u8>, buffers: &mut Vec<Bytes>) -> Result<(), CodecError>;
     /// The name of the Rust type.
     fn type_name(&self) -> &'static str;
     /// Turns the value into an [`Any`], for downcasting.
@@ -304,7 +304,7 @@ impl<T: Data> LiveValue for T {
         Encoded::write(self, out)
     }
 
-    fn encode_behind(&self, head: &mut Vec<u8>, buffers: &mut Vec<Bytes>) -> Result<(), CodecError> {
+    fn append_encoded(&self, head: &mut Vec<u8>, buffers: &mut Vec<Bytes>) -> Result<(), CodecError> {
         let scope = BufferModeGuard::enter(BufferMode::OutOfBand(std::mem::take(buffers)));
         let encoded = deep::append(self, head);
         *buffers = scope.leave();

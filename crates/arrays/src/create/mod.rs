@@ -2,7 +2,7 @@
 //! use no memory until they are computed.
 
 mod defaults;
-mod given;
+mod from_data;
 mod matrices;
 #[cfg(test)]
 mod tests;
@@ -11,7 +11,7 @@ use starling_client::Cluster;
 use starling_kernels::{DType, Element, KernelError, Kind, Scalar};
 
 pub use self::defaults::NewArrays;
-pub(crate) use self::given::held as held_block;
+pub(crate) use self::from_data::held as held_block;
 pub use self::matrices::{Indexing, meshgrid};
 
 use crate::handle::{AnyArray, Array};

@@ -3,8 +3,8 @@
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Kind, Op, Reduction, Scalar};
 
+use super::batched::{MatrixOp, is_large, map_matrices, not_a_matrix_error};
 use super::blocks::machine_epsilon;
-use super::each::{MatrixOp, is_large, map_matrices, not_a_matrix_error};
 use super::tall::{TsqrOp, tsqr};
 use crate::error::BuildError;
 use crate::handle::{AnyArray, Array};

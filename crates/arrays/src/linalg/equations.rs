@@ -5,7 +5,7 @@ use std::sync::Arc;
 use starling_kernels::reduce::Fold;
 use starling_kernels::{Dims, Op, Reduction};
 
-use super::each::{MatrixOp, is_large, map_matrices, not_a_matrix_error};
+use super::batched::{MatrixOp, is_large, map_matrices, not_a_matrix_error};
 use super::panels::{PanelOp, panel_node, panel_width};
 use super::tall::{TsqrOp, tsqr};
 use crate::error::BuildError;

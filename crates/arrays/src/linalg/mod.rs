@@ -13,11 +13,11 @@
 //! Convert integers with [`astype`](crate::Array::astype) first.
 
 #[cfg(feature = "linalg")]
+mod batched;
+#[cfg(feature = "linalg")]
 mod blocks;
 #[cfg(feature = "linalg")]
 mod decompositions;
-#[cfg(feature = "linalg")]
-mod each;
 #[cfg(feature = "linalg")]
 mod equations;
 #[cfg(feature = "linalg")]

@@ -22,8 +22,8 @@ use starling_macros::task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
+use super::batched::{check_size, not_a_matrix_error};
 use super::blocks::{Field, block, check_dtype, machine_epsilon, matrix, part, pick, to_matrix_chunk, with_field};
-use super::each::{check_size, not_a_matrix_error};
 use super::factors::{least_squares, qr, r_factor, singular_values, svd};
 use crate::block::AnyBlock;
 use crate::error::{ArrayError, BuildError};

@@ -4,7 +4,7 @@
 //! whose output shape depends on the data are `async`, because the workers count the elements first.
 
 pub(crate) mod blocks;
-mod choosing;
+mod boolean_index;
 mod exchange;
 mod lines;
 mod ranks;

@@ -7,11 +7,12 @@ use futures::lock::Mutex;
 use starling_client::Cluster;
 
 use super::options::{CsvFileOptions, CsvOptions, OnBadRow};
-use super::split::{Split, ranges, split, trusted_ends};
+use super::split::{Split, ranges, split, verified_record_ends};
 use super::tasks;
 use crate::BagError;
 use starling_files::csv_parse::{
-    Beginning, CsvError, CsvLayout, Dialect, Given, LOOK_BYTES, Marks, find_column, numbered, unique, western_note,
+    CsvError, CsvLayout, Dialect, DialectOptions, Punctuation, SNIFF_BYTES, SniffedColumns, find_column, numbered,
+    unique, windows_1252_warning,
 };
 use starling_files::paths::absolute;
 use starling_files::stamp::FileStamp;
@@ -34,7 +35,7 @@ pub struct CsvFiles {
 struct CsvFilesState {
     pattern: String,
     options: CsvFileOptions,
-    dialect_options: Arc<Given>,
+    dialect_options: Arc<DialectOptions>,
     cached_scan: Mutex<Option<ScanResult>>,
 }
 
@@ -113,7 +114,7 @@ impl CsvFiles {
     }
 
     /// The user's options for the dialect of the files.
-    pub(crate) fn dialect_options(&self) -> &Arc<Given> {
+    pub(crate) fn dialect_options(&self) -> &Arc<DialectOptions> {
         &self.shared.dialect_options
     }
 
@@ -160,7 +161,7 @@ impl CsvFiles {
     }
 
     async fn scan_file(&self, file: FileStamp) -> Result<ScannedFile, BagError> {
-        let (dialect, sniffed_columns) = if *self.shared.dialect_options == Given::default() {
+        let (dialect, sniffed_columns) = if *self.shared.dialect_options == DialectOptions::default() {
             self.cluster.submit(tasks::look::task(file.clone())).result().await?
         } else {
             let (dialect, sniffed_columns) = self.sniff_with_options(&file).await?;
@@ -187,8 +188,8 @@ impl CsvFiles {
         }
     }
 
-    async fn sniff_with_options(&self, file: &FileStamp) -> Result<(Dialect, Beginning), BagError> {
-        let dialect_options = Given::clone(&self.shared.dialect_options);
+    async fn sniff_with_options(&self, file: &FileStamp) -> Result<(Dialect, SniffedColumns), BagError> {
+        let dialect_options = DialectOptions::clone(&self.shared.dialect_options);
         Ok(self.cluster.submit(tasks::look_as::task(file.clone(), dialect_options)).result().await?)
     }
 
@@ -196,7 +197,7 @@ impl CsvFiles {
     async fn record_ends(
         &self,
         file: &FileStamp,
-        marks: Marks,
+        marks: Punctuation,
         block_bytes: u64,
     ) -> Result<Result<Vec<u64>, String>, BagError> {
         let blocks_per_task = (SCAN_BYTES / block_bytes).max(1);
@@ -207,7 +208,7 @@ impl CsvFiles {
             })
             .collect::<Vec<_>>();
         let scans = self.cluster.gather(&scans).await?.concat();
-        Ok(trusted_ends(&file.path, marks, block_bytes, &scans))
+        Ok(verified_record_ends(&file.path, marks, block_bytes, &scans))
     }
 
     /// Describes a file in UTF-8 with commas.
@@ -227,17 +228,17 @@ impl CsvFiles {
         &self,
         file: FileStamp,
         dialect: Dialect,
-        sniffed_columns: Beginning,
+        sniffed_columns: SniffedColumns,
         ends: &[u64],
     ) -> ScannedFile {
         let dialect_options = &self.shared.dialect_options;
-        if dialect.encoding.is_western() && dialect_options.encoding.is_none() {
-            tracing::warn!("{}", western_note(&file.path));
+        if dialect.encoding.is_windows_1252() && dialect_options.encoding.is_none() {
+            tracing::warn!("{}", windows_1252_warning(&file.path));
         }
-        // The header lies in the first [`LOOK_BYTES`] of the file, so later record ends are those of rows.
-        let ends = ends.iter().copied().filter(|end| *end >= LOOK_BYTES);
+        // The header lies in the first [`SNIFF_BYTES`] of the file, so later record ends are those of rows.
+        let ends = ends.iter().copied().filter(|end| *end >= SNIFF_BYTES);
         let offsets: Vec<u64> = [0].into_iter().chain(ends).chain([file.len]).collect();
-        let Beginning { mut names, unnamed, commas, .. } = sniffed_columns;
+        let SniffedColumns { mut names, unnamed, commas, .. } = sniffed_columns;
         names.resize(names.len() + unnamed as usize, String::new());
         ScannedFile {
             stamp: file,

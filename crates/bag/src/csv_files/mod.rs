@@ -32,7 +32,7 @@ pub use options::{CsvFileOptions, CsvOptions, OnBadRow};
 #[doc(hidden)]
 pub use scan::{BlockScan, BlocksScanner};
 #[doc(hidden)]
-pub use split::trusted_ends;
+pub use split::verified_record_ends;
 pub use split::{Range, Split};
 pub(crate) use tasks::fault;
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use starling_files::csv_parse::{Encoding, Given};
+use starling_files::csv_parse::{DialectOptions, Encoding};
 use starling_files::input::Compression;
 
 /// Basic options for reading CSV files. The dialect is detected.
@@ -92,9 +92,9 @@ impl From<CsvOptions> for CsvFileOptions {
 
 impl CsvFileOptions {
     /// The options for the dialect of the files. An unknown encoding becomes an error when a file is inspected.
-    pub(crate) fn dialect_options(&self) -> Given {
+    pub(crate) fn dialect_options(&self) -> DialectOptions {
         let encoding = |name: &String| Encoding::of_name(name).unwrap_or_else(|| Encoding::Other(name.clone()));
-        Given {
+        DialectOptions {
             encoding: self.encoding.as_ref().map(encoding),
             delimiter: self.delimiter,
             quote: self.quote,

@@ -10,7 +10,7 @@ use std::ops::Range;
 use memchr::{memchr, memchr_iter, memchr2};
 use serde::{Deserialize, Serialize};
 
-use starling_files::csv_parse::{BYTE_ORDER_MARK, Marks, WINDOW, mask};
+use starling_files::csv_parse::{BYTE_ORDER_MARK, Punctuation, WINDOW, mask};
 
 /// The result of the boundary scan of one block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl BlockScan {
     ///
     /// If the block starts outside quotes, a newline after an even number of quotes ends a record. If it starts in a
     /// quoted field, a newline after an odd number does. Once both ends are known, only quotes matter.
-    pub fn update(&mut self, marks: Marks, offset: u64, bytes: &[u8]) {
+    pub fn update(&mut self, marks: Punctuation, offset: u64, bytes: &[u8]) {
         let (Some(&first), Some(&last)) = (bytes.first(), bytes.last()) else { return };
         match self.last {
             // This byte follows the quote that ended the previous chunk.
@@ -78,7 +78,7 @@ impl BlockScan {
     }
 
     /// Scans all quotes from `from` on.
-    fn scan_quotes(&mut self, marks: Marks, bytes: &[u8], from: usize) {
+    fn scan_quotes(&mut self, marks: Punctuation, bytes: &[u8], from: usize) {
         let (windows, rest) = bytes[from..].as_chunks::<WINDOW>();
         for (window_index, window) in windows.iter().enumerate() {
             let offset = from + window_index * WINDOW;
@@ -103,7 +103,7 @@ impl BlockScan {
     /// pair is text. In the other it may be stray, but in most files an earlier quote was, which leaves nothing to
     /// check.
     #[inline(always)]
-    fn scan_quote_pair(&mut self, marks: Marks, bytes: &[u8], index: usize) {
+    fn scan_quote_pair(&mut self, marks: Punctuation, bytes: &[u8], index: usize) {
         let stray = if self.quotes_odd { &mut self.stray_if_inside } else { &mut self.stray_if_outside };
         if !*stray {
             let before = if index == 0 { self.last } else { Some(bytes[index - 1]) };
@@ -114,7 +114,7 @@ impl BlockScan {
 
     /// Scans the quote at `index` in `bytes`. A neighbour outside of `bytes` is checked by the next call, or by
     /// `split`.
-    fn scan_quote(&mut self, marks: Marks, bytes: &[u8], index: usize) {
+    fn scan_quote(&mut self, marks: Punctuation, bytes: &[u8], index: usize) {
         let before = if index == 0 { self.last } else { Some(bytes[index - 1]) };
         if before.is_some_and(|byte| !marks.is_edge(byte)) {
             // The quote can only close a field, or be the first half of a doubled one.
@@ -135,7 +135,7 @@ impl BlockScan {
 
 /// Scans consecutive blocks of a file, from chunks of any size.
 pub struct BlocksScanner {
-    marks: Marks,
+    marks: Punctuation,
     block_bytes: u64,
     range: Range<u64>,
     /// The offset of the next byte within the range.
@@ -145,7 +145,7 @@ pub struct BlocksScanner {
 
 impl BlocksScanner {
     /// Creates a scanner for `range`, which must start at a block boundary.
-    pub fn new(marks: Marks, block_bytes: u64, range: Range<u64>) -> BlocksScanner {
+    pub fn new(marks: Punctuation, block_bytes: u64, range: Range<u64>) -> BlocksScanner {
         let scans = vec![BlockScan::default(); (range.end - range.start).div_ceil(block_bytes) as usize];
         BlocksScanner { marks, block_bytes, range, offset: 0, scans }
     }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::scan::BlockScan;
-use starling_files::csv_parse::Marks;
+use starling_files::csv_parse::Punctuation;
 
 /// The bytes `start..end` of a file, which hold whole records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,12 @@ pub(super) fn ranges(offsets: &[u64]) -> Vec<Range> {
 ///
 /// # Errors
 /// A warning for the user if it is not. The file must then be read as one range.
-pub fn trusted_ends(path: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u64>, String> {
+pub fn verified_record_ends(
+    path: &str,
+    marks: Punctuation,
+    block_bytes: u64,
+    scans: &[BlockScan],
+) -> Result<Vec<u64>, String> {
     let (block, problem) = match (first_stray(marks, scans), record_ends(block_bytes, scans)) {
         (None, Ok(ends)) => return Ok(ends),
         (Some(block), _) => (block, "a stray quote; put the field in quotes and write each quote in it twice"),
@@ -86,7 +91,7 @@ pub(super) fn record_ends(block_bytes: u64, scans: &[BlockScan]) -> Result<Vec<u
 }
 
 /// The number of the block with the file's first stray quote. Parity is right up to there.
-fn first_stray(marks: Marks, scans: &[BlockScan]) -> Option<usize> {
+fn first_stray(marks: Punctuation, scans: &[BlockScan]) -> Option<usize> {
     let mut in_quotes = false;
     // The start of the file counts as a record boundary.
     let mut previous_byte = b'\n';

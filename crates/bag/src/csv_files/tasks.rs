@@ -6,10 +6,13 @@ use starling_macros::task;
 
 use super::scan::{BlockScan, BlocksScanner};
 use starling_files::csv_parse::{
-    Beginning, CsvError, Dialect, Encoding, Given, InspectedFile, Malformed, Marks, RecordFault, could_be_western,
-    unique,
+    CsvError, Dialect, DialectOptions, Encoding, InspectedFile, Malformed, Punctuation, RecordFault,
+    could_be_windows_1252, unique,
 };
 use starling_files::stamp::{FileStamp, for_each_piece};
+
+// A task id depends on how its signature is spelled.
+use starling_files::csv_parse::{DialectOptions as Given, Punctuation as Marks, SniffedColumns as Beginning};
 
 /// The size in bytes up to which encoding detection reads the entire file.
 const FULL_SNIFF_BYTES_MAX: u64 = 16 << 20;
@@ -34,7 +37,7 @@ pub fn scan(
 
 pub(crate) fn scan_blocks(
     file: &FileStamp,
-    marks: Marks,
+    marks: Punctuation,
     block_bytes: u64,
     first: u64,
     count: u64,
@@ -51,25 +54,25 @@ pub(crate) fn scan_blocks(
 /// header.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn look(file: &FileStamp) -> Result<(Dialect, Option<Beginning>), CsvError> {
-    let InspectedFile { first, dialect, beginning } = sniff_file(file, &Given::default())?;
+    let InspectedFile { first, dialect, column_info } = sniff_file(file, &DialectOptions::default())?;
     // The boundary scan would mistake a leading empty line for the header, and does not recognize bare carriage
     // returns as line terminators.
     let starts_with_header = !matches!(first.get(dialect.mark as usize), Some(b'\n' | b'\r'));
     let has_newlines = first.contains(&b'\n') || !first.contains(&b'\r');
-    let is_plain = dialect.is_plain() && beginning.is_plain() && starts_with_header && has_newlines;
-    Ok((dialect, Some(beginning).filter(|_| !is_plain)))
+    let is_plain = dialect.is_plain() && column_info.is_plain() && starts_with_header && has_newlines;
+    Ok((dialect, Some(column_info).filter(|_| !is_plain)))
 }
 
 /// Detects the dialect and the columns of a file for which the user has set options.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::csv::tasks")]
 pub(super) fn look_as(file: &FileStamp, given: &Given) -> Result<(Dialect, Beginning), CsvError> {
-    sniff_file(file, given).map(|sniffed| (sniffed.dialect, sniffed.beginning))
+    sniff_file(file, given).map(|sniffed| (sniffed.dialect, sniffed.column_info))
 }
 
 /// Sniffs the start of a file. Invalid UTF-8 may occur later, so small files are then validated in full.
-fn sniff_file(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError> {
+fn sniff_file(file: &FileStamp, given: &DialectOptions) -> Result<InspectedFile, CsvError> {
     let io = |source| CsvError::Io { path: file.path.clone(), source };
-    let sniffed = Dialect::look_into(&file.path, &mut file.open(0, file.len)?, given).map_err(io)??;
+    let sniffed = Dialect::sniff_reader(&file.path, &mut file.open(0, file.len)?, given).map_err(io)??;
     let is_entire_file = sniffed.first.len() as u64 >= file.len;
     let encoding_is_tentative = given.encoding.is_none() && sniffed.dialect.encoding == Encoding::Utf8;
     if is_entire_file || !encoding_is_tentative || file.len > FULL_SNIFF_BYTES_MAX {
@@ -77,13 +80,13 @@ fn sniff_file(file: &FileStamp, given: &Given) -> Result<InspectedFile, CsvError
     }
     let mut contents = Vec::new();
     file.open(0, file.len)?.read_to_end(&mut contents).map_err(io)?;
-    if std::str::from_utf8(&contents).is_ok() || !could_be_western(&contents) {
+    if std::str::from_utf8(&contents).is_ok() || !could_be_windows_1252(&contents) {
         // An invalid sequence in otherwise valid UTF-8 does not change the encoding. Parsing its record reports it.
         return Ok(sniffed);
     }
-    let given = Given { encoding: Some(Encoding::western()), ..given.clone() };
-    let (dialect, beginning) = Dialect::look(&file.path, &sniffed.first, false, &given)?;
-    Ok(InspectedFile { dialect, beginning, ..sniffed })
+    let given = DialectOptions { encoding: Some(Encoding::western()), ..given.clone() };
+    let (dialect, column_info) = Dialect::sniff(&file.path, &sniffed.first, false, &given)?;
+    Ok(InspectedFile { dialect, column_info, ..sniffed })
 }
 
 /// The column names of a header record that ends at `end`.

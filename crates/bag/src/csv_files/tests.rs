@@ -7,9 +7,9 @@ use proptest::prelude::*;
 
 use super::FileStamp;
 use super::scan::BlockScan;
-use super::split::{Split, split, trusted_ends};
+use super::split::{Split, split, verified_record_ends};
 use super::testing::{KnownPosts, known_posts, written};
-use starling_files::csv_parse::{CsvLayout, Given, Malformed, Marks, RecordFault, RowReader};
+use starling_files::csv_parse::{CsvLayout, DialectOptions, Malformed, Punctuation, RecordFault, RowReader};
 
 fn scan_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Vec<BlockScan> {
     bytes
@@ -17,7 +17,7 @@ fn scan_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Vec<Block
         .map(|block| {
             let mut scan = BlockScan::default();
             for (number, chunk) in block.chunks(read_bytes).enumerate() {
-                scan.update(Marks::default(), (number * read_bytes) as u64, chunk);
+                scan.update(Punctuation::default(), (number * read_bytes) as u64, chunk);
             }
             scan
         })
@@ -40,7 +40,7 @@ fn read_rows(
     projection: impl IntoIterator<Item = usize>,
 ) -> Result<Rows, Malformed> {
     let (input, layout) = (Box::new(Cursor::new(bytes.to_vec())), CsvLayout::plain(column_count as u32));
-    let mut records = RowReader::new(input, &layout, &Given::default(), offset, projection.into_iter());
+    let mut records = RowReader::new(input, &layout, &DialectOptions::default(), offset, projection.into_iter());
     let mut rows = Rows::new();
     while records.advance()? {
         rows.push(records.fields().iter().map(<[u8]>::to_vec).collect());
@@ -50,7 +50,8 @@ fn read_rows(
 
 fn read_in_blocks(bytes: &[u8], block_bytes: usize, read_bytes: usize) -> Result<(Split, Rows), ReadFailure> {
     let scans = scan_blocks(bytes, block_bytes, read_bytes);
-    let ends = trusted_ends("a.csv", Marks::default(), block_bytes as u64, &scans).map_err(|_| ReadFailure::Quotes)?;
+    let ends = verified_record_ends("a.csv", Punctuation::default(), block_bytes as u64, &scans)
+        .map_err(|_| ReadFailure::Quotes)?;
     let file_split = split(bytes.len() as u64, ends);
     let mut rows = oracle(&bytes[..file_split.header_end as usize]);
     let column_count = rows.first().map_or(0, Vec::len);
@@ -184,8 +185,9 @@ fn an_odd_number_of_quotes_is_an_error_of_the_split() {
 
 #[test]
 fn ambiguous_quotes_are_reported_with_offset() {
-    let warning =
-        |text: &str| trusted_ends("a.csv", Marks::default(), 8, &scan_blocks(text.as_bytes(), 8, 8)).unwrap_err();
+    let warning = |text: &str| {
+        verified_record_ends("a.csv", Punctuation::default(), 8, &scan_blocks(text.as_bytes(), 8, 8)).unwrap_err()
+    };
     let stray = "a.csv, near byte 8: a stray quote; put the field in quotes and write each quote in it twice";
     for text in ["a,b\n1,x\n5\",6\"\n", "a,b\n1,x\n5\",6\n"] {
         assert!(warning(text).starts_with(stray), "{}", warning(text));

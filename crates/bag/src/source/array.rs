@@ -3,14 +3,14 @@
 use std::io::{self, Read};
 
 use starling_runtime::executor::Cancellation;
-use starling_runtime::task::items::{Content, RawSink, Record, RecordPlace, Stop};
+use starling_runtime::task::items::{Content, RawSink, Record, RecordPosition, Stop};
 
 use super::read::{FeedError, SkippedRecords};
-use super::{FileRange, Unfit};
+use super::{BadRecordPolicy, FileRange};
 use crate::csv_files::BYTE_ORDER_MARK;
 use starling_files::input::{ItemEnd, ItemScan};
 
-const REMEDY: &str = "; correct the item, or set JsonOptions::errors to JsonErrors::Skip to leave such items out";
+const ERROR_HINT: &str = "; correct the item, or set JsonOptions::errors to JsonErrors::Skip to leave such items out";
 
 /// The number of bytes that are read at a time.
 const READ_BYTES: u64 = 256 << 10;
@@ -25,15 +25,15 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Feed
     let cancellation = Cancellation::current();
     while let Some((offset, item)) = items.next().map_err(io)? {
         cancellation.stop_if_cancelled();
-        let place = RecordPlace::Byte(offset);
+        let place = RecordPosition::Byte(offset);
         let text = item.map_err(|message| range.record_error(place, message, ""))?;
-        let is_kept = reading.unfit == Unfit::Keep;
-        match sink.push_record(&Record { content: Content::Json(text), is_kept, path: file.path(), place }) {
+        let errors_as_items = reading.on_bad_record == BadRecordPolicy::Keep;
+        match sink.push_record(&Record { content: Content::Json(text), errors_as_items, path: file.path(), place }) {
             Ok(()) => {}
-            Err(Stop::Unfit(message)) if reading.unfit == Unfit::Skip => {
+            Err(Stop::BadRecord(message)) if reading.on_bad_record == BadRecordPolicy::Skip => {
                 skipped.add(|| format!("{place}: {message}"));
             }
-            Err(Stop::Unfit(message)) => return Err(range.record_error(place, message.into(), REMEDY).into()),
+            Err(Stop::BadRecord(message)) => return Err(range.record_error(place, message.into(), ERROR_HINT).into()),
             Err(stop) => return Err(stop.into()),
         }
     }

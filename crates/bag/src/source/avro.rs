@@ -2,7 +2,7 @@
 
 use apache_avro::Reader;
 use apache_avro::types::Value;
-use starling_runtime::task::items::{Cell, RawSink, RecordPlace};
+use starling_runtime::task::items::{Cell, RawSink, RecordPosition};
 
 use super::FileRange;
 use super::read::FeedError;
@@ -28,7 +28,7 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Feed
             }
             other => cell(other),
         };
-        range.push_cell(sink, &cell, RecordPlace::Row(number))?;
+        range.push_cell(sink, &cell, RecordPosition::Row(number))?;
     }
     Ok(())
 }

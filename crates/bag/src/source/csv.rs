@@ -7,8 +7,8 @@ use starling_runtime::task::items::Cell;
 
 use super::read::FeedError;
 use starling_files::csv_parse::{
-    Beginning, CsvError, CsvLayout, Dialect, Given, InspectedFile, Malformed, NOT_UTF8, RecordFault, RowReader,
-    find_column, find_columns, numbered, unique, western_note,
+    CsvError, CsvLayout, Dialect, DialectOptions, InspectedFile, Malformed, NOT_UTF8, RecordFault, RowReader,
+    SniffedColumns, find_column, find_columns, numbered, unique, windows_1252_warning,
 };
 
 /// The reason why reading stopped early.
@@ -35,16 +35,16 @@ pub(super) fn feed(
     mut input: impl Read + Send + 'static,
     projection: Option<&[String]>,
     missing_columns: bool,
-    options: &Given,
+    options: &DialectOptions,
     mut push: impl FnMut(u64, Result<Cell, String>) -> Result<(), FeedError>,
 ) -> Result<(), CsvFeedError> {
-    let sniffed = Dialect::look_into(path, &mut input, options);
+    let sniffed = Dialect::sniff_reader(path, &mut input, options);
     let sniffed = sniffed.map_err(|source| Malformed { offset: 0, fault: RecordFault::Io(source) })?;
-    let InspectedFile { first, dialect, beginning } = sniffed?;
-    if dialect.encoding.is_western() && options.encoding.is_none() {
-        tracing::warn!("{}", western_note(path));
+    let InspectedFile { first, dialect, column_info } = sniffed?;
+    if dialect.encoding.is_windows_1252() && options.encoding.is_none() {
+        tracing::warn!("{}", windows_1252_warning(path));
     }
-    let Beginning { mut names, unnamed, commas, .. } = beginning;
+    let SniffedColumns { mut names, unnamed, commas, .. } = column_info;
     if names.is_empty() {
         return Err(CsvError::Empty { path: path.to_owned() }.into());
     }
@@ -69,7 +69,7 @@ pub(super) fn feed(
         match rows.advance() {
             Ok(true) => {}
             Ok(false) => return Ok(()),
-            Err(malformed) if options.skips_bad_rows && malformed.is_misfit() => {
+            Err(malformed) if options.skips_bad_rows && malformed.is_field_count_mismatch() => {
                 let message = "it has the wrong number of fields".to_owned();
                 push(malformed.offset, Err(message)).map_err(CsvFeedError::Other)?;
                 continue;

@@ -1,11 +1,11 @@
 //! Fuzz targets for JSON arrays, XML rows and CSV splitting.
 
-use starling_files::csv_parse::Marks;
+use starling_files::csv_parse::Punctuation;
 use starling_testing::fuzzing::decoder;
 
 use super::array::ArrayItems;
 use super::xml;
-use crate::csv_files::{BlocksScanner, trusted_ends};
+use crate::csv_files::{BlocksScanner, verified_record_ends};
 use crate::stackexchange::{Moment, tags};
 
 starling_testing::watch_allocations!();
@@ -41,10 +41,10 @@ decoder!(csv_cuts, "text", ["\u{feff}a,b\r\n\"one\ntwo\",\"\"\"\"\n3,4\n\"five, 
 
 fn csv_cuts(bytes: &[u8]) {
     const BLOCK_BYTES: u64 = 7;
-    let mut scanner = BlocksScanner::new(Marks::default(), BLOCK_BYTES, 0..bytes.len() as u64);
+    let mut scanner = BlocksScanner::new(Punctuation::default(), BLOCK_BYTES, 0..bytes.len() as u64);
     bytes.chunks(16).for_each(|chunk| scanner.update(chunk));
     let scans = scanner.finish().expect("the whole range was scanned");
-    for end in trusted_ends("file", Marks::default(), BLOCK_BYTES, &scans).unwrap_or_default() {
+    for end in verified_record_ends("file", Punctuation::default(), BLOCK_BYTES, &scans).unwrap_or_default() {
         let quotes = bytes[..end as usize].iter().filter(|byte| **byte == b'"').count();
         assert!(quotes % 2 == 0, "the cut at {end} is inside of a field");
     }

@@ -35,7 +35,7 @@ pub(super) use read::{SkippedRecords, cause};
 use super::BagError;
 use crate::partition_size::partition_bytes_max;
 use starling_files::Paths;
-use starling_files::csv_parse::Given;
+use starling_files::csv_parse::DialectOptions;
 use starling_files::input::{Compression, InputFile, ReadError};
 
 /// The minimum and maximum partition size in bytes. Each partition's output must be merged with the others, so there
@@ -60,7 +60,7 @@ pub(crate) struct Reading {
     pub(crate) block_bytes: u64,
     pub(crate) compression: Compression,
     pub(crate) line_bytes_max: u64,
-    pub(crate) unfit: Unfit,
+    pub(crate) on_bad_record: BadRecordPolicy,
     /// The projection: the fields that the record type needs; `None` for all.
     pub(crate) wanted: Option<Vec<String>>,
 }
@@ -83,12 +83,12 @@ pub(crate) enum SourceFormat {
     /// One JSON array with all items.
     JsonArray,
     /// As [`Csv`](SourceFormat::Csv), with the user's options.
-    CsvAs { missing_columns: bool, given: Given },
+    CsvAs { missing_columns: bool, given: DialectOptions },
 }
 
 /// The policy for bad records, which cannot be deserialized into the item type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Unfit {
+pub(crate) enum BadRecordPolicy {
     /// The computation fails.
     Fail,
     /// The record is skipped.

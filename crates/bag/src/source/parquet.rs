@@ -8,7 +8,7 @@ use parquet::errors::ParquetError;
 use parquet::file::reader::{ChunkReader, FileReader, Length, SerializedFileReader};
 use parquet::record::{Field, Row};
 use parquet::schema::types::Type;
-use starling_runtime::task::items::{Cell, RawSink, RecordPlace};
+use starling_runtime::task::items::{Cell, RawSink, RecordPosition};
 
 use super::read::FeedError;
 use super::{FileRange, Span};
@@ -102,7 +102,7 @@ pub(super) fn feed(range: &FileRange, sink: &mut dyn RawSink) -> Result<(), Feed
     let wanted = projection(reader.metadata().file_metadata().schema(), range.reading.wanted.as_deref());
     let group = reader.get_row_group(number as usize).map_err(to_read_error)?;
     for (row, number) in group.get_row_iter(wanted).map_err(to_read_error)?.zip(rows_before + 1..) {
-        range.push_cell(sink, &record(row.map_err(to_read_error)?), RecordPlace::Row(number))?;
+        range.push_cell(sink, &record(row.map_err(to_read_error)?), RecordPosition::Row(number))?;
     }
     Ok(())
 }

@@ -4,15 +4,16 @@ use std::io::BufReader;
 
 use starling_core::failure::FailureCause;
 use starling_runtime::executor::{Cancellation, stop_if_cancelled};
-use starling_runtime::task::items::{Cell, Content, RawSink, Record, RecordPlace, Stop, encode_to};
+use starling_runtime::task::items::{Cell, Content, RawSink, Record, RecordPosition, Stop, encode_to};
 
-use super::{FileRange, SourceFormat, Span, TextErrors, Unfit, xml};
+use super::{BadRecordPolicy, FileRange, SourceFormat, Span, TextErrors, xml};
 use crate::csv_files::{BYTE_ORDER_MARK, CsvError};
-use starling_files::csv_parse::{Given, RecordFault};
+use starling_files::csv_parse::{DialectOptions, RecordFault};
 use starling_files::input::{LineRead, LineReader, ReadError};
 
-const JSON_REMEDY: &str = "; correct the line, or set JsonOptions::errors to JsonErrors::Skip to leave such lines out, or keep \
-                           them by read_json_lines_kept; a file that is one array is read by read_json_array";
+const JSON_ERROR_HINT: &str = "; correct the line, or set JsonOptions::errors to JsonErrors::Skip to leave such \
+                               lines out, or keep them by read_json_lines_kept; a file that is one array is read by \
+                               read_json_array";
 
 /// The reason why reading stopped early.
 pub(super) enum FeedError {
@@ -75,7 +76,7 @@ impl FileRange {
             SourceFormat::Text { not_utf8, with_path } => self.feed_text(sink, *not_utf8, *with_path),
             SourceFormat::JsonLines => self.feed_json(sink),
             SourceFormat::XmlRows { element } => self.feed_xml(sink, element),
-            SourceFormat::Csv { missing_columns } => self.feed_csv(sink, *missing_columns, &Given::default()),
+            SourceFormat::Csv { missing_columns } => self.feed_csv(sink, *missing_columns, &DialectOptions::default()),
             SourceFormat::CsvAs { missing_columns, given } => self.feed_csv(sink, *missing_columns, given),
             SourceFormat::Avro => self.feed_avro(sink),
             SourceFormat::Parquet => self.feed_parquet(sink),
@@ -84,9 +85,9 @@ impl FileRange {
         match result {
             // The items are valid only if the file was not modified during the read.
             Ok(()) => self.file.check().map_err(|error| cause(&error)),
-            Err(FeedError::Stop(Stop::Enough)) => Ok(()),
+            Err(FeedError::Stop(Stop::LimitReached)) => Ok(()),
             Err(FeedError::Stop(Stop::Failed(cause))) => Err(*cause),
-            Err(FeedError::Stop(Stop::Unfit(message))) => Err(FailureCause::Codec { message: message.into() }),
+            Err(FeedError::Stop(Stop::BadRecord(message))) => Err(FailureCause::Codec { message: message.into() }),
             // If the file has changed meanwhile, that is the cause of any other error.
             Err(FeedError::Read(error)) => Err(cause(&self.file.check().err().unwrap_or(error))),
         }
@@ -125,13 +126,13 @@ impl FileRange {
             if line.iter().all(u8::is_ascii_whitespace) {
                 return Ok(());
             }
-            let record = self.record(Content::Json(line), RecordPlace::Byte(offset));
+            let record = self.record(Content::Json(line), RecordPosition::Byte(offset));
             match sink.push_record(&record) {
-                Err(Stop::Unfit(message)) if self.reading.unfit == Unfit::Skip => {
+                Err(Stop::BadRecord(message)) if self.reading.on_bad_record == BadRecordPolicy::Skip => {
                     skipped.add(|| format!("byte {offset}: {message}"));
                     Ok(())
                 }
-                outcome => self.check_record(outcome, &record, JSON_REMEDY),
+                outcome => self.check_record(outcome, &record, JSON_ERROR_HINT),
             }
         })?;
         skipped.log(self.file.path());
@@ -141,16 +142,26 @@ impl FileRange {
     fn feed_xml(&self, sink: &mut dyn RawSink, element: &str) -> Result<(), FeedError> {
         self.for_each_line(|offset, line| {
             let row = xml::row(line, element, self.reading.wanted.as_deref());
-            let row = row.map_err(|message| self.record_error(RecordPlace::Byte(offset), message, ""))?;
-            row.map_or(Ok(()), |row| self.push_cell(sink, &row, RecordPlace::Byte(offset)))
+            let row = row.map_err(|message| self.record_error(RecordPosition::Byte(offset), message, ""))?;
+            row.map_or(Ok(()), |row| self.push_cell(sink, &row, RecordPosition::Byte(offset)))
         })
     }
 
-    fn record<'a>(&'a self, content: Content<'a>, place: RecordPlace) -> Record<'a> {
-        Record { content, is_kept: self.reading.unfit == Unfit::Keep, path: self.file.path(), place }
+    fn record<'a>(&'a self, content: Content<'a>, place: RecordPosition) -> Record<'a> {
+        Record {
+            content,
+            errors_as_items: self.reading.on_bad_record == BadRecordPolicy::Keep,
+            path: self.file.path(),
+            place,
+        }
     }
 
-    pub(super) fn push_cell(&self, sink: &mut dyn RawSink, cell: &Cell, place: RecordPlace) -> Result<(), FeedError> {
+    pub(super) fn push_cell(
+        &self,
+        sink: &mut dyn RawSink,
+        cell: &Cell,
+        place: RecordPosition,
+    ) -> Result<(), FeedError> {
         stop_if_cancelled();
         let record = self.record(Content::Cell(cell), place);
         self.check_record(sink.push_record(&record), &record, "")
@@ -163,16 +174,16 @@ impl FileRange {
         remedy: &'static str,
     ) -> Result<(), FeedError> {
         match outcome {
-            Err(Stop::Unfit(message)) => Err(self.record_error(record.place, message.into(), remedy).into()),
+            Err(Stop::BadRecord(message)) => Err(self.record_error(record.place, message.into(), remedy).into()),
             outcome => Ok(outcome?),
         }
     }
 
     /// Builds the error for a bad record at `place`.
-    pub(super) fn record_error(&self, place: RecordPlace, message: String, remedy: &'static str) -> ReadError {
+    pub(super) fn record_error(&self, place: RecordPosition, message: String, remedy: &'static str) -> ReadError {
         let line = match place {
-            RecordPlace::Byte(offset) => self.line_of(offset),
-            RecordPlace::Row(_) => String::new(),
+            RecordPosition::Byte(offset) => self.line_of(offset),
+            RecordPosition::Row(_) => String::new(),
         };
         let place = line.strip_suffix(", ").map_or_else(|| place.to_string(), str::to_owned);
         ReadError::Record { path: self.file.path().to_owned(), place, message, remedy }
@@ -221,24 +232,29 @@ impl FileRange {
         Ok(())
     }
 
-    fn feed_csv(&self, sink: &mut dyn RawSink, missing_columns: bool, options: &Given) -> Result<(), FeedError> {
+    fn feed_csv(
+        &self,
+        sink: &mut dyn RawSink,
+        missing_columns: bool,
+        options: &DialectOptions,
+    ) -> Result<(), FeedError> {
         let compression = self.reading.compression_of(&self.file);
         let input = BufReader::with_capacity(1 << 18, self.file.unpacked(compression)?);
         let wanted = self.reading.wanted.as_deref();
         let mut skipped = SkippedRecords::default();
         let push = |offset, cell: Result<Cell, String>| -> Result<(), FeedError> {
             stop_if_cancelled();
-            let place = RecordPlace::Byte(offset);
+            let place = RecordPosition::Byte(offset);
             let push_result = match &cell {
                 Ok(cell) => sink.push_record(&self.record(Content::Cell(cell), place)),
-                Err(message) => Err(Stop::Unfit(message.as_str().into())),
+                Err(message) => Err(Stop::BadRecord(message.as_str().into())),
             };
             match push_result {
-                Err(Stop::Unfit(message)) if options.skips_bad_rows => {
+                Err(Stop::BadRecord(message)) if options.skips_bad_rows => {
                     skipped.add(|| format!("byte {offset}: {message}"));
                     Ok(())
                 }
-                Err(Stop::Unfit(message)) => Err(self.record_error(place, message.into(), "").into()),
+                Err(Stop::BadRecord(message)) => Err(self.record_error(place, message.into(), "").into()),
                 outcome => Ok(outcome?),
             }
         };

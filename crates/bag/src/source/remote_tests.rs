@@ -9,7 +9,7 @@ use starling_client::{Cluster, LocalOptions};
 use crate::csv_files::CsvOptions;
 use crate::{Bag, JsonOptions, TextOptions, WriteOptions};
 use starling_files::input::{Compression, set_environment};
-use starling_files::stores::server::{KEY, Manner, Server, Tags};
+use starling_files::stores::server::{KEY, Server, ServerBehavior, Tags};
 
 macro_rules! task {
     ($($input:tt)*) => { starling_macros::task_closure!(crate = starling_runtime, $($input)*) };
@@ -127,7 +127,7 @@ async fn stale_objects_are_removed_even_if_output_is_empty() {
 async fn write_succeeds_without_list_permission() {
     let cluster = cluster().await;
     let server = s3("unlisted");
-    server.set_manner(Manner { refuses_lists: true, ..Manner::default() });
+    server.set_behavior(ServerBehavior { refuses_lists: true, ..ServerBehavior::default() });
     server.put("/unlisted/in.txt", "one\n");
     let lines = Bag::read_text(&cluster, "s3://unlisted/in.txt");
     lines.to_text_files("s3://unlisted/out", WriteOptions::default()).await.unwrap();
@@ -139,11 +139,11 @@ async fn weak_etag_matches_its_strong_form() {
     let cluster = cluster().await;
     let server = Server::http();
     // Apache gives weak tags while a file is new.
-    server.set_manner(Manner { tags: Tags::Weak, ..Manner::default() });
+    server.set_behavior(ServerBehavior { tags: Tags::Weak, ..ServerBehavior::default() });
     server.put("/t.txt", "one\ntwo\n");
     let bag = Bag::read_text(&cluster, format!("{}/t.txt", server.url));
     assert_eq!(bag.npartitions().await.unwrap(), 1);
-    server.set_manner(Manner::default());
+    server.set_behavior(ServerBehavior::default());
     assert_eq!(bag.count().await.unwrap(), 2);
 }
 
@@ -172,7 +172,7 @@ async fn server_without_range_requests_is_streamed() {
     let cluster = cluster().await;
     let lines = lines(50_000);
     let server = Server::http();
-    server.set_manner(Manner { is_whole: true, ..Manner::default() });
+    server.set_behavior(ServerBehavior { is_whole: true, ..ServerBehavior::default() });
     server.put("/t.txt", lines.join("\n"));
     let options = TextOptions { block_bytes: 1000, ..TextOptions::default() };
     let bag = Bag::read_text_with(&cluster, format!("{}/t.txt", server.url), options);
@@ -243,8 +243,8 @@ async fn a_large_object_is_read_in_ranges_that_fit_memory() {
     let cluster = cluster().await;
     let server = s3("large");
     const LINES: u64 = 2_000_000;
-    server.put_made("/large/lines.txt", LINES * 16);
-    server.set_manner(Manner { breaks_after: Some(5_000_000), ..Manner::default() });
+    server.put_generated("/large/lines.txt", LINES * 16);
+    server.set_behavior(ServerBehavior { breaks_after: Some(5_000_000), ..ServerBehavior::default() });
     // One partition, which is larger than a single range request.
     let bag = Bag::read_text_in_blocks(&cluster, "s3://large/lines.txt", LINES * 16);
     let last = bag.clone().max().await.unwrap();

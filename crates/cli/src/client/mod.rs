@@ -11,7 +11,7 @@ use clap::Args;
 use starling_actors::{Cluster, LocalOptions, NodeConfig, NodeRole};
 use starling_core::spec::Resources;
 use starling_pyhost::companion::{Companion, HostedInfo};
-use starling_pyhost::{HostError, Hosting, Interpreter};
+use starling_pyhost::{HostError, Interpreter, PythonPoolGuard};
 use starling_runtime::mesh::Multiaddr;
 use starling_runtime::secret::ClusterSecret;
 use starling_runtime::store::MemoryConfig;
@@ -114,7 +114,7 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
 }
 
 /// The cluster, and the Python processes of its workers if these are in this process.
-async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>, Option<Hosting>), CliError> {
+async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>, Option<PythonPoolGuard>), CliError> {
     let Some(workers) = options.workers else {
         let mut connection = options.connection.clone();
         if options.join_from_stdin {

@@ -9,7 +9,7 @@ use starling_core::wire::{JobSummary, KeptName};
 use starling_runtime::task::{Call, ClientError, Future, Graph, ResultSource};
 
 use super::Cluster;
-use crate::job::KeptResults;
+use crate::job::PersistedResults;
 
 /// A handle on a job that continues without its client. The cluster keeps the results, of type `R`, until the job is
 /// forgotten. Dropping the handle has no effect: any client that knows the job id can call [`Cluster::detached`].
@@ -153,7 +153,7 @@ impl Cluster {
     /// [`ClientError::NoSuchJob`] if there is no such job, or if it was forgotten. [`ClientError::SchedulerLost`] if no
     /// scheduler can be found.
     pub async fn detached<T>(&self, job: JobId) -> Result<Vec<Future<T>>, ClientError> {
-        let tasks = self.client.kept_tasks(KeptName::Job(job)).await?.ok_or(ClientError::NoSuchJob(job))?;
+        let tasks = self.client.persisted_tasks(KeptName::Job(job)).await?.ok_or(ClientError::NoSuchJob(job))?;
         self.watch(&tasks)
     }
 
@@ -198,7 +198,7 @@ impl Cluster {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
         self.check_own_futures(futures.iter().copied())?;
         let tasks: Vec<TaskId> = futures.iter().map(|future| future.task()).collect();
-        self.client.keep_tasks(KeptName::DataSet(name.into()), &tasks, false).await
+        self.client.persist_tasks(KeptName::DataSet(name.into()), &tasks, false).await
     }
 
     /// Futures of the outputs of a data set, in the order in which they were published. They behave as those of
@@ -209,7 +209,7 @@ impl Cluster {
     /// scheduler can be found.
     pub async fn data_set<T>(&self, name: impl Into<String>) -> Result<Vec<Future<T>>, ClientError> {
         let name = name.into();
-        let tasks = self.client.kept_tasks(KeptName::DataSet(name.clone())).await?;
+        let tasks = self.client.persisted_tasks(KeptName::DataSet(name.clone())).await?;
         self.watch(&tasks.ok_or(ClientError::NoSuchDataSet(name))?)
     }
 
@@ -239,7 +239,7 @@ impl Cluster {
     pub async fn publish_outcomes<T>(&self, name: String, futures: &[Future<T>]) -> Result<(), ClientError> {
         self.check_own_futures(futures)?;
         let tasks: Vec<TaskId> = futures.iter().map(Future::task).collect();
-        self.client.keep_tasks(KeptName::DataSet(name), &tasks, true).await
+        self.client.persist_tasks(KeptName::DataSet(name), &tasks, true).await
     }
 
     /// True if this client has submitted the future's task, and so can publish it.
@@ -250,7 +250,7 @@ impl Cluster {
 
     fn watch<T>(&self, tasks: &[TaskId]) -> Result<Vec<Future<T>>, ClientError> {
         self.client.watch(tasks)?;
-        let results: Arc<dyn ResultSource> = Arc::new(KeptResults(self.client.shared()));
+        let results: Arc<dyn ResultSource> = Arc::new(PersistedResults(self.client.shared()));
         Ok(tasks.iter().map(|task| Future::new(*task, Arc::clone(&results))).collect())
     }
 }

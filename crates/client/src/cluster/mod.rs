@@ -19,7 +19,7 @@ use starling_runtime::task::{
 use crate::access::AccessControl;
 use crate::cluster_error::ClusterError;
 use crate::connect::{MeshOwnership, RECONNECT_TIMEOUT, connect};
-use crate::job::{ClientHandle, EmbeddedNodes, EndListener, JobClient};
+use crate::job::{ClientHandle, CompletionListener, EmbeddedNodes, JobClient};
 use crate::visit::{JoinedMesh, join_mesh};
 use starling_link::NoOutputs;
 use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
@@ -199,7 +199,12 @@ impl Cluster {
     /// Like [`submit`](Cluster::submit), and notifies `listener` once when the task finishes, unless the future is
     /// dropped first. Used by the Python host.
     #[doc(hidden)]
-    pub fn submit_heard<R>(&self, call: Call<R>, listener: Arc<dyn EndListener>, token: u64) -> Future<R> {
+    pub fn submit_with_listener<R>(
+        &self,
+        call: Call<R>,
+        listener: Arc<dyn CompletionListener>,
+        token: u64,
+    ) -> Future<R> {
         let future = self.submit(call);
         self.client.listen(future.task(), listener, token);
         future

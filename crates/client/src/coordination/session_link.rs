@@ -17,7 +17,7 @@ use starling_link::{Hello, LeaderRoute, MessageReceiver, Welcome, frame_with};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps a session connected until it ends.
-pub(super) async fn keep_connected(session: Arc<ClientSession>, id: SessionId, route: LeaderRoute) {
+pub(super) async fn run_reconnect_loop(session: Arc<ClientSession>, id: SessionId, route: LeaderRoute) {
     let guard = EndOnDrop(session);
     let session = &guard.0;
     let error = tokio::select! {

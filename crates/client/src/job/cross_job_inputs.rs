@@ -1,9 +1,9 @@
-//! Cross-job inputs: using an output of a detached job or data set (a kept output) as a task argument.
+//! Cross-job inputs: using an output of a detached job or data set (a persisted output) as a task argument.
 //!
-//! A task's inputs must belong to its own job, so a helper task without inputs copies the kept output into the client's
-//! job. The helper watches the kept task like any client, waits without occupying a slot, and returns the fetched
-//! output as its own. It runs near the kept output if the location is known, and is recomputed if its copy is lost.
-//! Each kept output has at most one helper, created on first use and released with the output's futures.
+//! A task's inputs must belong to its own job, so a helper task without inputs copies the persisted output into the
+//! client's job. The helper watches the persisted task like any client, waits without occupying a slot, and returns the
+//! fetched output as its own. It runs near the persisted output if the location is known, and is recomputed if its copy
+//! is lost. Each persisted output has at most one helper, created on first use and released with the output's futures.
 
 use std::sync::Arc;
 
@@ -16,13 +16,13 @@ use starling_runtime::task::{Call, ClientError, Entries, Future, Linked, TaskArg
 use starling_runtime::value::Value;
 
 use super::writer::Queued;
-use super::{JobClient, JobState, KeptResults};
+use super::{JobClient, JobState, PersistedResults};
 use crate::node_client::CurrentNode;
 
 /// The maximum number of holders in the copy task's placement hint.
 const HOLDERS_MAX: usize = 8;
 
-pub(super) static KEPT_OUTPUT: TaskDef = TaskDef {
+pub(super) static PERSISTED_OUTPUT: TaskDef = TaskDef {
     name: "starling::kept_output",
     signature: "(task: TaskId) -> T",
     version: 0,
@@ -30,7 +30,7 @@ pub(super) static KEPT_OUTPUT: TaskDef = TaskDef {
     entries: || Entries { call: Arc::new(run), items: None },
 };
 
-inventory::submit! { Linked(&KEPT_OUTPUT) }
+inventory::submit! { Linked(&PERSISTED_OUTPUT) }
 
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let task: TaskId = args.owned(0)?;
@@ -41,12 +41,12 @@ fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
     let node = CurrentNode::get().ok_or_else(|| fetch_error("this thread does not run a task".to_owned()))?;
     let client = node.client().map_err(|error| fetch_error(error.to_string()))?;
     client.watch(&[task]).map_err(|error| fetch_error(error.to_string()))?;
-    let kept: Future<()> = Future::new(task, Arc::new(KeptResults(client)));
+    let kept: Future<()> = Future::new(task, Arc::new(PersistedResults(client)));
     block_on(kept.value()).map_err(|error| fetch_error(error.to_string()))
 }
 
 impl JobClient {
-    /// The index of the task that copies this kept output into the client's job. Queues the task if there is none.
+    /// The index of the task that copies this persisted output into the client's job. Queues the task if there is none.
     pub(super) fn copy_task_for(&self, state: &mut JobState, task: TaskId, priority: i32) -> Result<u32, ClientError> {
         state.check_not_lost()?;
         let Some(watched) = state.watched.get(&task) else { return Err(ClientError::ForeignFuture(task)) };
@@ -63,9 +63,9 @@ impl JobClient {
         };
         let preferred = holders.iter().filter_map(|holder| state.workers.get(holder)).take(HOLDERS_MAX);
         let preferred: Vec<String> = preferred.map(|info| info.node.hex()).collect();
-        let call = Call::<()>::new(&KEPT_OUTPUT).arg::<TaskId>(task).priority(priority);
+        let call = Call::<()>::new(&PERSISTED_OUTPUT).arg::<TaskId>(task).priority(priority);
         let parts = call.workers(preferred).allow_other_workers().into_parts()?;
-        let kind = self.known_kind(state, &KEPT_OUTPUT)?;
+        let kind = self.known_kind(state, &PERSISTED_OUTPUT)?;
         let index = state.next_index();
         let (payload, options) = (parts.payload.into(), parts.options);
         let spec = TaskSpec { task: TaskId::new(self.job, index), kind, payload, inputs: Default::default(), options };

@@ -197,7 +197,7 @@ impl JobState {
 
     /// Handles the answer to the request to keep a detached job. Returns false if the answer belongs to another
     /// request.
-    pub(super) fn on_detached_kept(&mut self, token: u64, problem: &str) -> bool {
+    pub(super) fn on_detached_persisted(&mut self, token: u64, problem: &str) -> bool {
         let predicate = |stage: &DetachStage| matches!(stage, DetachStage::Keeping { token: pending_token, .. } if *pending_token == token);
         let Some(position) = self.find_pending_detach(predicate) else { return false };
         let DetachStage::Keeping { job, .. } = self.detaching[position].stage else { return false };

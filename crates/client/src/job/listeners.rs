@@ -11,19 +11,19 @@ use super::fetch::decode_inline;
 use super::{JobClient, JobState};
 
 /// A callback for task completion.
-pub trait EndListener: Send + Sync {
+pub trait CompletionListener: Send + Sync {
     /// Called when the task with this token finishes. The client's lock is held, so this must not call the client, drop
     /// a future, or block.
-    fn hear(&self, token: u64, end: TaskEnd);
+    fn on_task_finished(&self, token: u64, end: TaskCompletion);
 }
 
 /// The outcome of a finished task.
-pub struct TaskEnd {
+pub struct TaskCompletion {
     task: TaskId,
     outcome: Result<ResultAt, Box<ClientError>>,
 }
 
-impl TaskEnd {
+impl TaskCompletion {
     /// Returns the output if it was small enough to be inlined in the completion message.
     ///
     /// # Errors
@@ -40,16 +40,16 @@ impl TaskEnd {
 /// The listener registered for an unfinished task.
 pub(super) struct RegisteredListener {
     task: TaskId,
-    listener: Arc<dyn EndListener>,
+    listener: Arc<dyn CompletionListener>,
     token: u64,
 }
 
 impl JobClient {
     /// Notifies `listener` once when a task of this job finishes, unless the task is released first.
-    pub(crate) fn listen(&self, task: TaskId, listener: Arc<dyn EndListener>, token: u64) {
+    pub(crate) fn listen(&self, task: TaskId, listener: Arc<dyn CompletionListener>, token: u64) {
         let mut state = self.lock();
         match state.tasks.get(&task.index).and_then(|entry| entry.outcome.clone()) {
-            Some(outcome) => listener.hear(token, TaskEnd { task, outcome }),
+            Some(outcome) => listener.on_task_finished(token, TaskCompletion { task, outcome }),
             None => drop(state.listeners.insert(task.index, RegisteredListener { task, listener, token })),
         }
     }
@@ -59,7 +59,7 @@ impl JobState {
     /// Notifies the listener of a finished task, if there is one.
     pub(super) fn notify_listener(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
         if let Some(RegisteredListener { task, listener, token }) = self.listeners.remove(&index) {
-            listener.hear(token, TaskEnd { task, outcome: outcome.clone().map_err(Box::new) });
+            listener.on_task_finished(token, TaskCompletion { task, outcome: outcome.clone().map_err(Box::new) });
         }
     }
 }

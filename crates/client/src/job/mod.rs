@@ -7,8 +7,9 @@
 //! When the link is lost, [`connect`](crate::connect) reconnects to the current leader. The job is resumed there
 //! (`resume`), and everything that may still be needed is resent (`replay_log`).
 //!
-//! Work that outlives the client is submitted as a separate job (`detach`), published from this job (`kept_tasks`), or
-//! marked as fire-and-forget (`fire_and_forget`). The protocol calls the tasks of detached jobs and data sets *kept*.
+//! Work that outlives the client is submitted as a separate job (`detach`), published from this job
+//! (`persisted_tasks`), or marked as fire-and-forget (`fire_and_forget`). The protocol calls the tasks of detached jobs
+//! and data sets *kept*.
 //!
 //! This module depends on `link` and `locked`, and on `node_client` for a helper task that acts as a client itself
 //! (`cross_job_inputs`).
@@ -21,10 +22,10 @@ mod fetch;
 mod fire_and_forget;
 mod gather;
 mod handle;
-mod kept_tasks;
 mod labels;
 mod listeners;
 mod permissions;
+mod persisted_tasks;
 mod queries;
 mod registry_lookup;
 mod replay_log;
@@ -70,16 +71,16 @@ use starling_link::LeaderRoute;
 
 pub(crate) use self::fetch::FutureOrigin;
 pub(crate) use self::handle::ClientHandle;
-pub(crate) use self::kept_tasks::KeptResults;
-pub use self::listeners::{EndListener, TaskEnd};
+pub use self::listeners::{CompletionListener, TaskCompletion};
 pub(crate) use self::permissions::NO_JOB;
+pub(crate) use self::persisted_tasks::PersistedResults;
 pub use self::resend::ResendableValue;
 pub(crate) use self::task_stream::PendingPage;
 
 use self::detach::PendingDetach;
-use self::kept_tasks::KeptTask;
 use self::labels::TaskLabels;
 use self::listeners::RegisteredListener;
+use self::persisted_tasks::PersistedTask;
 use self::replay_log::ReplayLog;
 use self::resend::ResendState;
 use self::warnings::WarningListener;
@@ -191,8 +192,8 @@ struct JobState {
     detaching: Vec<PendingDetach>,
     /// The tokens of the unacknowledged batches of rejected detached jobs.
     rejected_tokens: BTreeSet<u64>,
-    /// The kept tasks whose outcome this client waits for, of any job.
-    watched: FixedMap<TaskId, KeptTask>,
+    /// The persisted tasks whose outcome this client waits for, of any job.
+    watched: FixedMap<TaskId, PersistedTask>,
     workers: BTreeMap<WorkerId, WorkerInfo>,
     /// The nodes whose workers have disconnected. A worker may return while its node is still in the mesh.
     missing_nodes: BTreeSet<NodeId>,
@@ -494,7 +495,7 @@ impl JobClient {
                         state.reject(token, &ClientError::Rejected(error));
                     }
                 }
-                ToClient::Done { token, ref problem, .. } if state.on_detached_kept(token, problem) => {}
+                ToClient::Done { token, ref problem, .. } if state.on_detached_persisted(token, problem) => {}
                 ToClient::WhoHas { token, .. }
                 | ToClient::Explained { token, .. }
                 | ToClient::Report { token, .. }

@@ -145,7 +145,7 @@ impl ReplayLog {
             if indices.clone().is_some_and(|mut indices| !indices.any(|index| is_needed(index, &inputs))) {
                 continue;
             }
-            let decoding = Decoding::<ClientMessage>::of_protocol(*protocol);
+            let decoding = Decoding::<ClientMessage>::for_protocol(*protocol);
             match postcard::take_from_bytes::<Term>(frame).and_then(|(_, rest)| decoding.first(rest)) {
                 Ok(Base(FromClient::Submit { tasks, .. })) => {
                     for spec in tasks.into_iter().rev() {

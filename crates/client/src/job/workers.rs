@@ -81,7 +81,7 @@ impl JobClient {
 
     async fn wait_until_settled(&self) -> Result<BTreeMap<WorkerId, WorkerInfo>, ClientError> {
         // After a failover, the new scheduler replies only once it knows the workers.
-        self.kept_tasks(KeptName::Job(self.job)).await?;
+        self.persisted_tasks(KeptName::Job(self.job)).await?;
         let started = Instant::now();
         loop {
             let changed = self.workers_changed.notified();

@@ -35,9 +35,9 @@ pub enum LedgerEntry {
     /// As `Label`, for a job with this weight.
     WeightedLabel(Arc<KeptLabels>, Weight),
     /// Fire-and-forget: a job's client has left, and the `wanted` tasks must still run. Replaces its earlier entry.
-    Fired(Arc<KeptEntry>),
+    FireAndForget(Arc<KeptEntry>),
     /// The fire-and-forget tasks with these indices have ended. With the last one, the ledger forgets the job.
-    FiredEnded(JobId, Vec<u32>),
+    FireAndForgetFinished(JobId, Vec<u32>),
 }
 
 impl LedgerEntry {
@@ -48,7 +48,9 @@ impl LedgerEntry {
             Founded(_) | JobsBelow(_) | Keep(_) | Forget(_) | Coordinate(_) | Actor(_) | ForgetActor(_) | Label(_) => {
                 10
             }
-            LedgerEntry::WeightedLabel(..) | LedgerEntry::Fired(_) | LedgerEntry::FiredEnded(..) => V11,
+            LedgerEntry::WeightedLabel(..) | LedgerEntry::FireAndForget(_) | LedgerEntry::FireAndForgetFinished(..) => {
+                V11
+            }
         }
     }
 
@@ -71,7 +73,7 @@ pub struct LedgerState {
     protocol: u32,
     /// The unfinished fire-and-forget tasks of jobs without a client.
     #[serde(deserialize_with = "read_or_default")]
-    fired: BTreeMap<JobId, Arc<KeptEntry>>,
+    fire_and_forget: BTreeMap<JobId, Arc<KeptEntry>>,
 }
 
 impl LedgerState {
@@ -81,13 +83,13 @@ impl LedgerState {
             self.protocol = entry.protocol();
         }
         match entry {
-            LedgerEntry::Fired(tasks) => drop(self.fired.insert(tasks.job, tasks)),
-            LedgerEntry::FiredEnded(job, completed) => {
-                let Some(tasks) = self.fired.get_mut(&job).map(Arc::make_mut) else { return };
+            LedgerEntry::FireAndForget(tasks) => drop(self.fire_and_forget.insert(tasks.job, tasks)),
+            LedgerEntry::FireAndForgetFinished(job, completed) => {
+                let Some(tasks) = self.fire_and_forget.get_mut(&job).map(Arc::make_mut) else { return };
                 let completed = BTreeSet::from_iter(completed);
                 tasks.wanted.retain(|index| !completed.contains(index));
                 if tasks.wanted.is_empty() {
-                    self.fired.remove(&job);
+                    self.fire_and_forget.remove(&job);
                 }
             }
             other => other.into_v10().into_iter().for_each(|entry: Entry| self.released.apply(entry)),
@@ -103,7 +105,7 @@ impl LedgerState {
     pub fn restored(&self) -> Vec<Input> {
         let kept = self.released.kept.values().cloned().map(Input::Restored);
         let labels = self.released.labels.values().cloned().map(v10::restored_labels);
-        kept.chain(labels).chain(self.fired.values().cloned().map(Input::RestoredFired)).collect()
+        kept.chain(labels).chain(self.fire_and_forget.values().cloned().map(Input::RestoredFireAndForget)).collect()
     }
 }
 

@@ -51,7 +51,7 @@ pub enum Input {
         weight: Option<Weight>,
     },
     /// The ledger has these fire-and-forget tasks. A new scheduler receives this before [`Input::Recovered`].
-    RestoredFired(Arc<KeptEntry>),
+    RestoredFireAndForget(Arc<KeptEntry>),
     Recovered,
     Logged(LedgerEntry),
     /// If the entry `was_proposed`, the quorum may still agree on it.

@@ -118,7 +118,7 @@ fn a_loss_without_blame_and_a_weight_convert_both_ways() {
 
 #[test]
 fn released_entries_keep_their_encoding() {
-    for entry in starling_testing::fuzzing::invent::<Entry>() {
+    for entry in starling_testing::fuzzing::generate_values::<Entry>() {
         assert_eq!(encode(&LedgerEntry::from(entry.clone())), encode(&entry));
         assert_eq!(LedgerEntry::from(entry).protocol(), 10);
     }
@@ -138,20 +138,24 @@ fn snapshots_open_in_both_protocols() {
 #[test]
 fn entries_have_their_old_form_until_the_ledger_has_a_new_one() {
     let mut ledger = LedgerState::default();
-    let (weighted, fired) = (LedgerEntry::WeightedLabel(labels(&[]), weight()), LedgerEntry::Fired(kept(&[0])));
+    let (weighted, fire_and_forget) =
+        (LedgerEntry::WeightedLabel(labels(&[]), weight()), LedgerEntry::FireAndForget(kept(&[0])));
     assert_eq!(weighted.readable_in(&ledger), Some(LedgerEntry::Label(weighted_labels())));
-    assert_eq!(fired.readable_in(&ledger), None);
-    ledger.apply(fired.clone());
-    assert_eq!((weighted.readable_in(&ledger), fired.readable_in(&ledger)), (Some(weighted), Some(fired)));
+    assert_eq!(fire_and_forget.readable_in(&ledger), None);
+    ledger.apply(fire_and_forget.clone());
+    assert_eq!(
+        (weighted.readable_in(&ledger), fire_and_forget.readable_in(&ledger)),
+        (Some(weighted), Some(fire_and_forget))
+    );
 }
 
 #[test]
 fn the_ledger_forgets_fired_tasks_as_they_end() {
     let mut ledger = LedgerState::default();
-    ledger.apply(LedgerEntry::Fired(kept(&[0, 1, 2])));
-    ledger.apply(LedgerEntry::FiredEnded(JOB, vec![2, 0, 9]));
+    ledger.apply(LedgerEntry::FireAndForget(kept(&[0, 1, 2])));
+    ledger.apply(LedgerEntry::FireAndForgetFinished(JOB, vec![2, 0, 9]));
     let mut ledger: LedgerState = postcard::from_bytes(&encode(&ledger)).unwrap();
-    assert_eq!((ledger.restored(), ledger.protocol()), (vec![Input::RestoredFired(kept(&[1]))], V11));
-    ledger.apply(LedgerEntry::FiredEnded(JOB, vec![1]));
+    assert_eq!((ledger.restored(), ledger.protocol()), (vec![Input::RestoredFireAndForget(kept(&[1]))], V11));
+    ledger.apply(LedgerEntry::FireAndForgetFinished(JOB, vec![1]));
     assert_eq!(ledger.restored(), []);
 }

@@ -350,7 +350,7 @@ impl Replay {
             Input::Tick => "time passed".to_owned(),
             Input::OfProtocol(version) => format!("the record is of protocol {version}"),
             Input::Restored(entry) => format!("the ledger keeps {}", entry.name),
-            Input::RestoredFired(entry) => format!("the ledger has fire-and-forget tasks of {}", entry.name),
+            Input::RestoredFireAndForget(entry) => format!("the ledger has fire-and-forget tasks of {}", entry.name),
             Input::Recovered => "the recovery is over".to_owned(),
             Input::Logged(_) => "the ledger has recorded an entry".to_owned(),
             Input::NotLogged { problem, .. } => format!("the ledger has not recorded an entry: {problem}"),
@@ -442,7 +442,7 @@ impl Input {
             Input::RestoredLabels { labels, .. } => {
                 labels.job == task.job && labels.tasks.iter().any(|(index, _)| *index == task.index)
             }
-            Input::Restored(entry) | Input::RestoredFired(entry) => {
+            Input::Restored(entry) | Input::RestoredFireAndForget(entry) => {
                 entry.job == task.job && entry.tasks.iter().any(|spec| spec.task.index == task.index)
             }
         }

@@ -77,7 +77,7 @@ pub struct Change {
     pub nbytes: Option<u64>,
     /// The attempt that computed the output.
     pub attempt: Attempt,
-    /// The output's partitions in kept sets: index in [`Delta::sets`], and partition within that set.
+    /// The output's partitions in persisted sets: index in [`Delta::sets`], and partition within that set.
     pub places: SmallVec<[(u32, u32); 1]>,
 }
 
@@ -89,7 +89,7 @@ pub struct Holding {
     pub attempt: Attempt,
     /// The output's size in bytes.
     pub nbytes: u64,
-    /// The output's partitions in kept sets; empty if it is unnamed, so that only its own job needs it.
+    /// The output's partitions in persisted sets; empty if it is unnamed, so that only its own job needs it.
     pub places: SmallVec<[KeptPlace; 1]>,
 }
 

@@ -36,7 +36,7 @@ impl Scheduler {
         self.admit_fire_and_forget_backlog(client, effects);
         self.drop_backlog(client, effects);
         self.transfers.drop_requests(client);
-        self.kept_outputs.stop_watching(client);
+        self.persisted_outputs.stop_watching(client);
         self.stream.end(client);
         self.admission.nested_clients.remove(&client);
         self.resending.clients.remove(&client);
@@ -117,13 +117,13 @@ impl Scheduler {
             FromClient::Restore { job, token, tasks, values, failed, end } => {
                 self.on_restore(client, job, token, JobContents { tasks, values, failed }, end, effects);
             }
-            FromClient::Keep { token, name, job, wanted } => self.on_keep(client, token, name, job, wanted, effects),
-            FromClient::Forget { token, name } => self.kept_outputs.on_forget(client, token, name, effects),
+            FromClient::Keep { token, name, job, wanted } => self.on_persist(client, token, name, job, wanted, effects),
+            FromClient::Forget { token, name } => self.persisted_outputs.on_forget(client, token, name, effects),
             FromClient::Jobs { token } => {
                 effects.send_to_client(client, ToClient::Jobs { token, jobs: self.summaries() })
             }
             FromClient::Kept { token, name } => {
-                let tasks = self.kept_outputs.tasks_of(&name);
+                let tasks = self.persisted_outputs.tasks_of(&name);
                 effects.send_to_client(client, ToClient::Kept { token, tasks });
             }
             FromClient::Watch { tasks } => self.on_watch(client, &tasks, effects),
@@ -239,7 +239,7 @@ impl Scheduler {
 
     /// Handles a client's failed fetch: reports other holders, or recomputes the output.
     fn on_unreachable(&mut self, client: ClientId, task: TaskId, holders: &[WorkerId], effects: &mut Outputs) {
-        let is_watching = self.kept_outputs.is_watching(client, task);
+        let is_watching = self.persisted_outputs.is_watching(client, task);
         if !is_watching && !self.cluster.is_owned_by(client, task.job) {
             return;
         }

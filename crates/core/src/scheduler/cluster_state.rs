@@ -1,6 +1,6 @@
 //! The core scheduling state: tasks, workers and queues. Placement, send-ahead and work stealing are its methods.
 //!
-//! Clients, replica transfers and kept outputs belong to the [`Scheduler`](super::Scheduler).
+//! Clients, replica transfers and persisted outputs belong to the [`Scheduler`](super::Scheduler).
 
 use crate::ids::{Attempt, TaskId, Time};
 

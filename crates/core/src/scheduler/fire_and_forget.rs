@@ -92,8 +92,11 @@ impl Scheduler {
 
     /// Sends the unfinished fire-and-forget tasks of a job to the ledger, because its client has left.
     pub(super) fn log_fire_and_forget(&self, id: JobId, effects: &mut Outputs) {
-        let Some(job) =
-            self.cluster.jobs.job(id).filter(|job| job.fire_and_forget_tasks > 0 && self.kept_outputs.has_ledger())
+        let Some(job) = self
+            .cluster
+            .jobs
+            .job(id)
+            .filter(|job| job.fire_and_forget_tasks > 0 && self.persisted_outputs.has_ledger())
         else {
             return;
         };
@@ -103,7 +106,7 @@ impl Scheduler {
         let wanted: Vec<u32> =
             job.iter().filter(|(_, record)| record.is_fire_and_forget).map(|(index, _)| index).collect();
         match self.cluster.ledger_entry(&KeptName::Job(id), id, job, &wanted) {
-            Ok(entry) => effects.to_log.push(LedgerEntry::Fired(Arc::new(entry))),
+            Ok(entry) => effects.to_log.push(LedgerEntry::FireAndForget(Arc::new(entry))),
             Err(problem) => warn_not_logged(id, &problem, effects),
         }
     }
@@ -129,7 +132,7 @@ impl Scheduler {
         }
         self.fire_and_forget.in_ledger.retain(|id, completed| {
             if !completed.is_empty() {
-                effects.to_log.push(LedgerEntry::FiredEnded(*id, std::mem::take(completed)));
+                effects.to_log.push(LedgerEntry::FireAndForgetFinished(*id, std::mem::take(completed)));
             }
             self.cluster.jobs.job(*id).is_some_and(|job| job.fire_and_forget_tasks > 0)
         });

@@ -35,11 +35,11 @@ impl Scheduler {
         assert!(self.cluster.pending.is_empty(), "pending work is left after an event");
         assert!(self.cluster.placement.bytes_by_worker.iter().all(|bytes| *bytes == 0));
         let mut totals = RecordTotals::default();
-        let kept_jobs = self.kept_outputs.jobs();
+        let persisted_jobs = self.persisted_outputs.jobs();
         for (id, job) in self.cluster.jobs.iter() {
             let has_client = self.clients.get(&job.client).is_some_and(|jobs| jobs.contains(&id));
             let may_lack_client =
-                kept_jobs.contains(&id) || job.fire_and_forget_tasks > 0 || self.recovery.is_restoring(id);
+                persisted_jobs.contains(&id) || job.fire_and_forget_tasks > 0 || self.recovery.is_restoring(id);
             assert!(has_client || job.client == NO_CLIENT && may_lack_client, "{id:?} has no client");
             self.check_job(id, job, &mut totals);
         }

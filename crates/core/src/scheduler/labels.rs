@@ -1,7 +1,7 @@
 //! Reference counting of task labels. A label lives as long as the client that registered it, or any job that uses it.
 //!
-//! The ledger stores kept tasks under their function ids. Their labels follow in a separate entry ([`KeptLabels`]), so
-//! that restoring a task never depends on a label.
+//! The ledger stores persisted tasks under their function ids. Their labels follow in a separate entry
+//! ([`KeptLabels`]), so that restoring a task never depends on a label.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl Scheduler {
         assert!(self.cluster.kinds.ref_counts().eq(ref_counts), "the reference counts of labels are wrong");
     }
 
-    /// Writes the labels of kept tasks, and their job's weight, to the ledger.
+    /// Writes the labels of persisted tasks, and their job's weight, to the ledger.
     pub(super) fn log_labels(&self, entry: &KeptEntry, effects: &mut Outputs) {
         let Some(job) = self.cluster.jobs.job(entry.job) else { return };
         let mut positions: BTreeMap<u32, u32> = BTreeMap::new();
@@ -75,9 +75,9 @@ impl Scheduler {
         }
     }
 
-    /// Registers the labels of kept tasks from the ledger. Returns the label ids by task index, and the references that
-    /// the caller must release once the tasks are restored.
-    pub(super) fn retain_kept_labels(&mut self, entry: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
+    /// Registers the labels of persisted tasks from the ledger. Returns the label ids by task index, and the references
+    /// that the caller must release once the tasks are restored.
+    pub(super) fn retain_persisted_labels(&mut self, entry: &KeptEntry) -> (BTreeMap<u32, KindId>, Vec<u32>) {
         let Some((stored_labels, weight)) =
             self.recovery.labels.remove(&entry.name).filter(|stored_labels| stored_labels.0.job == entry.job)
         else {

@@ -1,7 +1,7 @@
 //! Decides which outputs workers publish in the gossiped [`registry`](crate::registry).
 //!
 //! The registry locates an output when there is no scheduler, or when all holders that the scheduler named are gone. It
-//! gets kept outputs, replicated outputs, and long-lived outputs that are large enough to be worth fetching. Most
+//! gets persisted outputs, replicated outputs, and long-lived outputs that are large enough to be worth fetching. Most
 //! intermediate results are freed before they qualify.
 //!
 //! All holders of an output are notified whenever it gains a holder or a name.
@@ -15,7 +15,7 @@ use crate::protocol::Outputs;
 use crate::wire::{INLINE_RESULT_BYTES_MAX, KeptSet, ListedOutput, ToWorker};
 
 use super::Scheduler;
-use super::kept_outputs::{KeptPartitions, SetsOfJob};
+use super::persisted_outputs::{PersistedPartitions, SetsOfJob};
 use super::record::{SchedulerTask, StateData};
 
 /// The age from which an output without a name is listed, in microseconds.
@@ -41,11 +41,11 @@ impl SchedulerTask {
     pub(super) fn should_be_listed(&self) -> bool {
         let StateData::Memory { nbytes, .. } = self.state else { return false };
         let is_large_enough = nbytes > INLINE_RESULT_BYTES_MAX as u64 && (self.wanted || nbytes >= LISTING_BYTES_MIN);
-        self.is_kept_or_replicated() || is_large_enough
+        self.is_persisted_or_replicated() || is_large_enough
     }
 
-    fn is_kept_or_replicated(&self) -> bool {
-        self.kept_names > 0 || self.replicas > 1
+    fn is_persisted_or_replicated(&self) -> bool {
+        self.persist_count > 0 || self.replicas > 1
     }
 }
 
@@ -53,7 +53,7 @@ impl Scheduler {
     /// Schedules the listing of an output that is new or has a new holder.
     pub(super) fn schedule_listing(&mut self, task: TaskId) {
         let Some(record) = self.cluster.jobs.get(task).filter(|record| record.should_be_listed()) else { return };
-        if record.is_kept_or_replicated() {
+        if record.is_persisted_or_replicated() {
             self.listing.due.insert(task);
         } else {
             self.listing.delayed.push_back((Time(self.cluster.now.0.saturating_add(LISTING_AGE_MIN_US)), task));
@@ -88,7 +88,7 @@ impl Scheduler {
                 continue;
             };
             if job_sets.as_ref().is_none_or(|(job, _)| *job != task.job) {
-                job_sets = Some((task.job, self.kept_outputs.sets_of(task.job)));
+                job_sets = Some((task.job, self.persisted_outputs.sets_of(task.job)));
             }
             let sets = job_sets.as_ref().map_or(&[][..], |(_, sets)| sets);
             for worker in self.cluster.worker_ids(holders) {
@@ -111,7 +111,7 @@ struct ListMessage {
 }
 
 impl ListMessage {
-    fn add(&mut self, task: TaskId, sets: &[(Arc<KeptSet>, &KeptPartitions)]) {
+    fn add(&mut self, task: TaskId, sets: &[(Arc<KeptSet>, &PersistedPartitions)]) {
         let mut output = ListedOutput { task, places: Default::default() };
         for (set, partitions) in sets {
             for partition in partitions.of(task.index) {

@@ -42,7 +42,7 @@
 //!   values).
 //! - Scheduling: `transitions`, `placement`, `send_ahead`, `stealing`, `fair_share`, `usage`.
 //! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`.
-//! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `kept_outputs`,
+//! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `persisted_outputs`,
 //!   `fire_and_forget`.
 //! - Failover: `recovery` (reconnecting clients), `restore` (their tasks), `inventory` (reconnecting workers).
 //! - Introspection: [`view`], `report`, `progress`, `explain`, `demand`, `stream` (the task stream).
@@ -60,10 +60,10 @@ mod fire_and_forget;
 mod invariants;
 mod inventory;
 mod job_queues;
-mod kept_outputs;
 mod kinds;
 mod labels;
 mod listing;
+mod persisted_outputs;
 mod pins;
 mod placement;
 mod pool;
@@ -104,9 +104,9 @@ use self::admission::AdmissionControl;
 use self::cluster_state::ClusterState;
 use self::fire_and_forget::FireAndForgetJobs;
 use self::inventory::OrphanTable;
-use self::kept_outputs::KeptOutputs;
 use self::labels::ClientLabels;
 use self::listing::PendingListings;
+use self::persisted_outputs::PersistedOutputs;
 use self::record::{JobTable, NO_CLIENT};
 use self::recovery::RecoveryState;
 use self::replication::ReplicationQueue;
@@ -262,7 +262,7 @@ pub struct Scheduler {
     recovery: RecoveryState,
     /// Outputs and executions that workers report for unknown tasks.
     orphans: OrphanTable,
-    kept_outputs: KeptOutputs,
+    persisted_outputs: PersistedOutputs,
     fire_and_forget: FireAndForgetJobs,
     resending: ResendState,
     stream: StreamRecorder,
@@ -289,7 +289,7 @@ impl Scheduler {
             labels: ClientLabels::default(),
             recovery: RecoveryState::default(),
             orphans: OrphanTable::default(),
-            kept_outputs: KeptOutputs::default(),
+            persisted_outputs: PersistedOutputs::default(),
             fire_and_forget: FireAndForgetJobs::default(),
             resending: ResendState::default(),
             stream: StreamRecorder::default(),
@@ -307,9 +307,9 @@ impl Scheduler {
     }
 
     /// Makes the scheduler recover from a ledger, with job ids reserved up to [`Scheduler::jobs_below`]. First come the
-    /// kept outputs ([`Event::Restored`]), then the reports of workers and clients, until [`Event::Recovered`].
+    /// persisted outputs ([`Event::Restored`]), then the reports of workers and clients, until [`Event::Recovered`].
     pub fn recovering(mut self) -> Scheduler {
-        self.kept_outputs.reserve();
+        self.persisted_outputs.reserve();
         self.recovery.is_in_progress = true;
         self
     }
@@ -359,13 +359,13 @@ impl Scheduler {
             Input::RestoredLabels { labels, weight } => {
                 self.recovery.labels.insert(labels.name.clone(), (labels, weight));
             }
-            Input::RestoredFired(entry) => self.fire_and_forget.restored.push(entry),
+            Input::RestoredFireAndForget(entry) => self.fire_and_forget.restored.push(entry),
             Input::Recovered => self.on_recovered(effects),
             Input::Logged(entry) => self.on_logged(&entry, effects),
             Input::NotLogged { entry, problem, was_proposed } => {
                 self.on_not_logged(&entry, &problem, was_proposed, effects);
             }
-            Input::OfProtocol(version) => self.cluster.rules = Rules::of_protocol(version),
+            Input::OfProtocol(version) => self.cluster.rules = Rules::for_protocol(version),
         }
         self.release_unneeded(effects);
         self.close_fire_and_forget_jobs(effects);

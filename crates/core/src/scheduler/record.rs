@@ -160,7 +160,7 @@ pub(super) struct SchedulerTask {
     /// True if an earlier output was [pinned](super::pins). Workers may still have stale copies.
     pub(super) has_lost_pin: bool,
     /// The number of names under which the output is kept without a client.
-    pub(super) kept_names: u8,
+    pub(super) persist_count: u8,
     /// The replication factor.
     pub(super) replicas: u8,
 }
@@ -195,7 +195,7 @@ impl SchedulerTask {
             announced: false,
             has_ahead_dependents: false,
             has_lost_pin: false,
-            kept_names: 0,
+            persist_count: 0,
             replicas: options.replicas,
         }
     }
@@ -214,7 +214,7 @@ impl SchedulerTask {
 
     /// True if a client, a pending dependent or a kept name needs the output.
     pub(super) fn is_needed(&self) -> bool {
-        self.wanted || self.waiters > 0 || self.kept_names > 0 || self.is_fire_and_forget
+        self.wanted || self.waiters > 0 || self.persist_count > 0 || self.is_fire_and_forget
     }
 
     /// The inputs, each with a function that maps the output's size to the number of bytes that this task reads.

@@ -5,7 +5,7 @@
 //! them when the recovery ends, so that it has all reports first ([`restore`](super::restore)).
 //!
 //! Messages about a job that is not restored yet are deferred and replayed in order. During the recovery, so are
-//! messages about kept outputs. Every result that the client holds is announced again.
+//! messages about persisted outputs. Every result that the client holds is announced again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -92,17 +92,17 @@ struct RestoringJob {
     deferred: DeferredMessages,
 }
 
-/// The jobs and kept outputs that wait to be restored.
+/// The jobs and persisted outputs that wait to be restored.
 #[derive(Debug, Default)]
 pub(super) struct RecoveryState {
     /// True while the scheduler gathers reports after its start.
     pub(super) is_in_progress: bool,
     restoring: BTreeMap<JobId, RestoringJob>,
-    /// The kept outputs from the ledger, until they are restored.
-    kept_entries: Vec<Arc<KeptEntry>>,
+    /// The persisted outputs from the ledger, until they are restored.
+    persisted_entries: Vec<Arc<KeptEntry>>,
     /// The labels of their tasks, and the weights of their jobs.
     pub(super) labels: BTreeMap<KeptName, (Arc<KeptLabels>, Option<Weight>)>,
-    /// Messages about kept outputs that came before these were restored.
+    /// Messages about persisted outputs that came before these were restored.
     deferred: DeferredMessages,
 }
 
@@ -305,9 +305,9 @@ impl Scheduler {
         }
     }
 
-    /// Remembers kept outputs from the ledger.
+    /// Remembers persisted outputs from the ledger.
     pub(super) fn on_restored(&mut self, entry: Arc<KeptEntry>) {
-        self.recovery.kept_entries.push(entry);
+        self.recovery.persisted_entries.push(entry);
     }
 
     /// Ends the recovery and restores everything that was gathered.
@@ -315,9 +315,9 @@ impl Scheduler {
         self.recovery.is_in_progress = false;
         self.finish_if_all_retiring(effects);
         self.orphans.grace_ends_at.0 = self.cluster.now.0.saturating_add(ORPHAN_GRACE_US);
-        // The kept outputs come first, since clients may restore more tasks of the same jobs.
-        for entry in std::mem::take(&mut self.recovery.kept_entries) {
-            self.restore_kept(&entry, effects);
+        // The persisted outputs come first, since clients may restore more tasks of the same jobs.
+        for entry in std::mem::take(&mut self.recovery.persisted_entries) {
+            self.restore_persisted(&entry, effects);
         }
         self.recovery.labels.clear();
         self.restore_fire_and_forget(effects);

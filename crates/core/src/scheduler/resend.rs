@@ -32,7 +32,7 @@ impl Scheduler {
     /// The worker to which a client scattered a value. `None` if that worker has since been told to leave: the value
     /// would be lost with it, so the client has to resend it.
     pub(super) fn holder_of_scattered(&self, worker: WorkerId) -> Option<PoolSlot> {
-        self.cluster.pool.slot(worker).filter(|slot| !self.was_told_to_leave(*slot))
+        self.cluster.pool.slot(worker).filter(|slot| !self.is_leave_requested(*slot))
     }
 
     /// Requests a needed output that cannot be recomputed from its client, or fails it.
@@ -64,7 +64,7 @@ impl Scheduler {
             if let Some(client) = self.resender_of(task.job) {
                 effects.send_to_client(client, ToClient::Recomputing { task });
             }
-            self.kept_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
+            self.persisted_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
         }
     }
 

@@ -70,20 +70,26 @@ impl Scheduler {
 
     /// Restores tasks that the ledger keeps. If this binary lacks a task's function, the task is kept as long as its
     /// output exists.
-    pub(super) fn restore_kept(&mut self, kept_entry: &KeptEntry, effects: &mut Outputs) {
-        self.restore_entry(kept_entry, effects);
-        let values = kept_entry.values.iter().map(|(index, _)| *index);
-        self.keep(kept_entry.name.clone(), kept_entry.job, kept_entry.wanted.clone(), values.collect(), effects);
-        self.kept_outputs.set_logged(&kept_entry.name);
+    pub(super) fn restore_persisted(&mut self, persisted_entry: &KeptEntry, effects: &mut Outputs) {
+        self.restore_entry(persisted_entry, effects);
+        let values = persisted_entry.values.iter().map(|(index, _)| *index);
+        self.keep(
+            persisted_entry.name.clone(),
+            persisted_entry.job,
+            persisted_entry.wanted.clone(),
+            values.collect(),
+            effects,
+        );
+        self.persisted_outputs.set_logged(&persisted_entry.name);
     }
 
     /// Creates the records of an entry's tasks. Those that nobody needs at the end of the event are dropped again.
-    pub(super) fn restore_entry(&mut self, kept_entry: &KeptEntry, effects: &mut Outputs) {
-        if self.cluster.jobs.job(kept_entry.job).is_none() {
-            self.cluster.jobs.open_as(kept_entry.job, Job::new(NO_CLIENT, kept_entry.label.clone()));
+    pub(super) fn restore_entry(&mut self, persisted_entry: &KeptEntry, effects: &mut Outputs) {
+        if self.cluster.jobs.job(persisted_entry.job).is_none() {
+            self.cluster.jobs.open_as(persisted_entry.job, Job::new(NO_CLIENT, persisted_entry.label.clone()));
         }
-        let (labels, label_refs) = self.retain_kept_labels(kept_entry);
-        let tasks = kept_entry.tasks.iter().filter(|spec| is_task_of(kept_entry.job, spec)).map(|spec| {
+        let (labels, label_refs) = self.retain_persisted_labels(persisted_entry);
+        let tasks = persisted_entry.tasks.iter().filter(|spec| is_task_of(persisted_entry.job, spec)).map(|spec| {
             if self.cluster.check_options(spec).is_err() {
                 return RestoredItem::Value { index: spec.task.index, wanted: false };
             }
@@ -92,10 +98,10 @@ impl Scheduler {
             spec.kind = labels.get(&spec.task.index).copied().unwrap_or(spec.kind);
             RestoredItem::Task(spec)
         });
-        let values = kept_entry.values.iter().filter(|(index, _)| *index < u32::MAX);
+        let values = persisted_entry.values.iter().filter(|(index, _)| *index < u32::MAX);
         let values = values.map(|(index, _)| RestoredItem::Value { index: *index, wanted: false });
         let items = tasks.chain(values).collect();
-        self.restore_items(kept_entry.job, items, BTreeMap::new(), effects);
+        self.restore_items(persisted_entry.job, items, BTreeMap::new(), effects);
         label_refs.into_iter().for_each(|label| self.cluster.kinds.release_label(label));
     }
 
@@ -149,8 +155,8 @@ impl Scheduler {
         record.wanted |= is_wanted;
         let is_unfinished = record.state.is_pending() || matches!(record.state, StateData::Released);
         match &record.state {
-            // A kept task does not fail here, because others may wait for it, and it may succeed for them.
-            _ if failure.is_some() && is_unfinished && record.kept_names == 0 => {
+            // A persisted task does not fail here, because others may wait for it, and it may succeed for them.
+            _ if failure.is_some() && is_unfinished && record.persist_count == 0 => {
                 let Some(failure) = failure else { return };
                 // The client knows of the failure, so it is not notified again.
                 record.wanted = was_wanted;

@@ -29,8 +29,8 @@ impl Scheduler {
         effects.send_to_client(client, ToClient::Done { token, moved, problem: String::new() });
         for task in failed {
             let Some(record) = self.cluster.jobs.get(task) else { continue };
-            if record.kept_names > 0 {
-                self.kept_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
+            if record.persist_count > 0 {
+                self.persisted_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
             }
             if record.is_needed() {
                 self.require(task, effects);

@@ -28,7 +28,7 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    pub(super) fn of_protocol(version: u32) -> Rules {
+    pub(super) fn for_protocol(version: u32) -> Rules {
         Rules {
             has_common_inputs: version >= 7,
             has_large_common_inputs: version >= 10,
@@ -46,6 +46,6 @@ impl Rules {
 
 impl Default for Rules {
     fn default() -> Rules {
-        Rules::of_protocol(PROTOCOL_VERSION)
+        Rules::for_protocol(PROTOCOL_VERSION)
     }
 }

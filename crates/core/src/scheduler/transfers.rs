@@ -457,7 +457,7 @@ impl Scheduler {
     }
 
     /// True if the worker was told to leave, and is not gone yet.
-    pub(super) fn was_told_to_leave(&self, slot: PoolSlot) -> bool {
+    pub(super) fn is_leave_requested(&self, slot: PoolSlot) -> bool {
         self.cluster.pool.get(slot).is_some_and(|worker| worker.is_retiring)
             && !self.transfers.retiring.contains_key(&slot)
     }

@@ -180,8 +180,8 @@ impl Scheduler {
             if record.wanted {
                 effects.send_to_client(client, ToClient::Failed { task, failure: (*failure).clone() });
             }
-            if record.kept_names > 0 {
-                self.kept_outputs.notify_watchers(
+            if record.persist_count > 0 {
+                self.persisted_outputs.notify_watchers(
                     task,
                     &ToClient::Failed { task, failure: (*failure).clone() },
                     effects,
@@ -218,8 +218,8 @@ impl Scheduler {
         }
         record.announced = false;
         let dependents = record.dependents.clone();
-        if record.kept_names > 0 && record.is_computable() {
-            self.kept_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
+        if record.persist_count > 0 && record.is_computable() {
+            self.persisted_outputs.notify_watchers(task, &ToClient::Recomputing { task }, effects);
         }
         // The task may be forgotten if nobody needs it and no known task names it.
         self.cluster.pending.unneeded.push(task);

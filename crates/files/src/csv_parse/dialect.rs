@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 use super::encoding::{ENCODING_NAMES, Encoding, UnknownEncoding};
 use super::error::CsvError;
 use super::fields::{FieldSpan, Form, FoundRecord, Splitter};
-use super::marks::{BYTE_ORDER_MARK, Marks};
-use super::values::{Commas, commas, normalize_number};
+use super::marks::{BYTE_ORDER_MARK, Punctuation};
+use super::values::{CommaRole, commas, normalize_number};
 
 /// The size of the sample in bytes.
-pub const LOOK_BYTES: u64 = 64 << 10;
+pub const SNIFF_BYTES: u64 = 64 << 10;
 
 /// The maximum sample size, which is used if the first record is very long.
 const SAMPLE_BYTES_MAX: u64 = 16 << 20;
@@ -34,7 +34,7 @@ const SEPARATORS: [u8; 4] = *b",;\t|";
 /// The dialect options that the user set. The encoding, delimiter, escape and decimal separator are detected if `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_structs)]
-pub struct Given {
+pub struct DialectOptions {
     pub encoding: Option<Encoding>,
     pub delimiter: Option<u8>,
     pub quote: u8,
@@ -52,9 +52,9 @@ pub struct Given {
     pub skips_bad_rows: bool,
 }
 
-impl Default for Given {
-    fn default() -> Given {
-        Given {
+impl Default for DialectOptions {
+    fn default() -> DialectOptions {
+        DialectOptions {
             encoding: None,
             delimiter: None,
             quote: b'"',
@@ -70,7 +70,7 @@ impl Default for Given {
     }
 }
 
-impl Given {
+impl DialectOptions {
     /// Returns true if all `values` are numbers in the user's non-default notation, or `None` if the user set no
     /// separators.
     fn are_numbers(&self, values: &[&[u8]]) -> Option<bool> {
@@ -95,7 +95,7 @@ impl Given {
 #[allow(clippy::exhaustive_structs)]
 pub struct Dialect {
     pub encoding: Encoding,
-    pub marks: Marks,
+    pub marks: Punctuation,
     /// The escape character within quoted fields.
     pub escape: Option<u8>,
     /// The comment character.
@@ -109,7 +109,7 @@ pub struct Dialect {
 
 /// The column information sniffed from a file's first records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beginning {
+pub struct SniffedColumns {
     /// The fields of the header, or of the first record if there is no header, without trailing empty names.
     pub names: Vec<String>,
     /// The number of trailing empty names.
@@ -120,7 +120,7 @@ pub struct Beginning {
     pub commas: Vec<u32>,
 }
 
-impl Beginning {
+impl SniffedColumns {
     /// Returns true if no record has extra fields, and numbers need no conversion.
     pub fn is_plain(&self) -> bool {
         !self.has_trailing && self.commas.is_empty()
@@ -133,58 +133,58 @@ pub struct InspectedFile {
     /// The sample: the start of the file, or all of it.
     pub first: Vec<u8>,
     pub dialect: Dialect,
-    pub beginning: Beginning,
+    pub column_info: SniffedColumns,
 }
 
 impl Dialect {
-    /// As [`look`](Dialect::look), but reads enough of `input` to include the first record. Invalid UTF-8 after the
+    /// As [`sniff`](Dialect::sniff), but reads enough of `input` to include the first record. Invalid UTF-8 after the
     /// header is not an error here, since the affected columns may not be projected.
-    pub fn look_into(
+    pub fn sniff_reader(
         path: &str,
         input: &mut impl Read,
-        options: &Given,
+        options: &DialectOptions,
     ) -> io::Result<Result<InspectedFile, CsvError>> {
         let mut first = Vec::new();
-        let mut sample_bytes = LOOK_BYTES;
+        let mut sample_bytes = SNIFF_BYTES;
         loop {
             input.by_ref().take(sample_bytes - first.len() as u64).read_to_end(&mut first)?;
             let is_entire_file = (first.len() as u64) < sample_bytes;
-            let (dialect, beginning) = match Dialect::sniff_leniently(path, &first, is_entire_file, options) {
+            let (dialect, column_info) = match Dialect::sniff_leniently(path, &first, is_entire_file, options) {
                 Ok(sniffed) => sniffed,
                 Err(error) => return Ok(Err(error)),
             };
-            if is_entire_file || !beginning.names.is_empty() || sample_bytes >= SAMPLE_BYTES_MAX {
-                return Ok(Ok(InspectedFile { first, dialect, beginning }));
+            if is_entire_file || !column_info.names.is_empty() || sample_bytes >= SAMPLE_BYTES_MAX {
+                return Ok(Ok(InspectedFile { first, dialect, column_info }));
             }
             sample_bytes *= 4;
         }
     }
 
-    /// As [`look`](Dialect::look), but falls back to UTF-8 if the encoding is unknown and the header is valid UTF-8.
+    /// As [`sniff`](Dialect::sniff), but falls back to UTF-8 if the encoding is unknown and the header is valid UTF-8.
     fn sniff_leniently(
         path: &str,
         prefix: &[u8],
         is_entire_file: bool,
-        options: &Given,
-    ) -> Result<(Dialect, Beginning), CsvError> {
-        let error = match Dialect::look(path, prefix, is_entire_file, options) {
+        options: &DialectOptions,
+    ) -> Result<(Dialect, SniffedColumns), CsvError> {
+        let error = match Dialect::sniff(path, prefix, is_entire_file, options) {
             Err(error @ CsvError::NotUtf8 { .. }) if options.encoding.is_none() => error,
             sniffed => return sniffed,
         };
-        let options = Given { encoding: Some(Encoding::Utf8), ..options.clone() };
-        let (dialect, sniffed_columns) = Dialect::look(path, prefix, is_entire_file, &options)?;
+        let options = DialectOptions { encoding: Some(Encoding::Utf8), ..options.clone() };
+        let (dialect, sniffed_columns) = Dialect::sniff(path, prefix, is_entire_file, &options)?;
         let has_invalid_names = sniffed_columns.names.iter().any(|name| name.contains(char::REPLACEMENT_CHARACTER));
         if has_invalid_names { Err(error) } else { Ok((dialect, sniffed_columns)) }
     }
 
     /// Sniffs the dialect and columns of the file at `path` from `prefix`, its first bytes. `is_entire_file` is set if
     /// they are the entire file. Options in `options` override detection.
-    pub fn look(
+    pub fn sniff(
         path: &str,
         prefix: &[u8],
         is_entire_file: bool,
-        options: &Given,
-    ) -> Result<(Dialect, Beginning), CsvError> {
+        options: &DialectOptions,
+    ) -> Result<(Dialect, SniffedColumns), CsvError> {
         if let Some(name) = options.encoding.as_ref().and_then(Encoding::unknown) {
             let message = format!("the option encoding is {name:?}; it may be {ENCODING_NAMES}");
             return Err(CsvError::Row { path: path.to_owned(), line: 1, message });
@@ -199,7 +199,7 @@ impl Dialect {
             _ => 0,
         };
         let text = decode_sample(prefix, is_entire_file, &encoding);
-        let marks = Marks { quote: options.quote, delimiter: options.delimiter.unwrap_or(b',') };
+        let marks = Punctuation { quote: options.quote, delimiter: options.delimiter.unwrap_or(b',') };
         let mut dialect = Dialect { encoding, marks, escape: options.escape, comment: options.comment, mark, head: 0 };
         let mut delimiter = options.delimiter;
         if let Some((declared, length)) = declared_delimiter(&text) {
@@ -226,7 +226,7 @@ impl Dialect {
             (RecordSample::of(text, is_entire_file, &dialect), TableCandidate { header: 0, width: 1, mismatches: 0 })
         });
         dialect.marks.delimiter = sample.separator;
-        let sniffed_columns = sample.beginning(&table, options);
+        let sniffed_columns = sample.column_info(&table, options);
         if options.has_header {
             dialect.head += sample.lines.get(table.header).map_or(0, |header| header.start);
         }
@@ -442,8 +442,8 @@ impl RecordSample {
         table.split_first().is_some_and(|(header, rest)| is_below_title(titles, header, rest))
     }
 
-    fn beginning(&self, table: &TableCandidate, options: &Given) -> Beginning {
-        let Some(header) = self.lines.get(table.header) else { return Beginning::default() };
+    fn column_info(&self, table: &TableCandidate, options: &DialectOptions) -> SniffedColumns {
+        let Some(header) = self.lines.get(table.header) else { return SniffedColumns::default() };
         let rest = &self.lines[table.header + usize::from(options.has_header)..];
         // Column names may be missing at the end, but only if no record has a value there.
         let used_fields = rest.iter().map(|line| line.used_fields).max().unwrap_or(0);
@@ -463,12 +463,12 @@ impl RecordSample {
             let is_number = |text: &[u8]| {
                 commas(text).is_some() || text.strip_prefix(b"-").unwrap_or(text).iter().all(u8::is_ascii_digit)
             };
-            values.iter().any(|text| commas(text) == Some(Commas::Decimals))
+            values.iter().any(|text| commas(text) == Some(CommaRole::Decimals))
                 && values.iter().all(|text| is_number(text))
         };
         let has_separators = options.decimal.is_some() || options.thousands.is_some();
         let numbers = if self.separator == b',' && !has_separators { 0..0 } else { 0..columns as u32 };
-        Beginning {
+        SniffedColumns {
             names: names.collect(),
             unnamed: (header.fields.len() - columns) as u32,
             has_trailing: header.fields.len() > columns || rest.iter().any(|line| line.fields.len() > columns),
@@ -511,12 +511,12 @@ fn is_number(text: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn look(text: &str) -> (Dialect, Beginning) {
-        Dialect::look("a.csv", text.as_bytes(), true, &Given::default()).unwrap()
+    fn sniff(text: &str) -> (Dialect, SniffedColumns) {
+        Dialect::sniff("a.csv", text.as_bytes(), true, &DialectOptions::default()).unwrap()
     }
 
     fn delimiter(text: &str) -> char {
-        look(text).0.marks.delimiter.into()
+        sniff(text).0.marks.delimiter.into()
     }
 
     #[test]
@@ -531,8 +531,8 @@ mod tests {
         assert_eq!(delimiter("text\nfirst; second\nthird\n"), ',');
         assert_eq!(delimiter("a,b\n1\n2,x\n"), ',');
         assert_eq!(delimiter("data;1USD;1EUR\n1;3,9432;4,3434\n2;3,9909;4,3646\n"), ';');
-        let options = Given { delimiter: Some(b','), ..Given::default() };
-        assert_eq!(Dialect::look("a", b"a;b\n1;2\n", true, &options).unwrap().0.marks.delimiter, b',');
+        let options = DialectOptions { delimiter: Some(b','), ..DialectOptions::default() };
+        assert_eq!(Dialect::sniff("a", b"a;b\n1;2\n", true, &options).unwrap().0.marks.delimiter, b',');
     }
 
     #[test]
@@ -540,7 +540,7 @@ mod tests {
         for text in
             ["a,b\n1,x\n", "\u{feff}a,b\n1,x\n", "a\n1\n\n2\n", "", "\n\na,b\n1,2\n", "a,b\n", "a,b\r\n1,\"x\r\n\"\r\n"]
         {
-            let (dialect, sniffed_columns) = look(text);
+            let (dialect, sniffed_columns) = sniff(text);
             assert!(dialect.is_plain(), "{text:?}: {dialect:?}");
             assert!(
                 !sniffed_columns.has_trailing && sniffed_columns.commas.is_empty(),
@@ -562,21 +562,22 @@ mod tests {
             ("Person,,Sums,\n", "id,name,first,second\n1,x,2,3\n2,y,3,4\n"),
         ];
         for (head, table) in tables {
-            let (dialect, _) = look(&format!("{head}{table}"));
+            let (dialect, _) = sniff(&format!("{head}{table}"));
             let rest = &format!("{head}{table}")[dialect.head as usize..];
             assert_eq!(rest.trim_start(), table, "{dialect:?}");
         }
         // A short header is an error in the file, not a title.
-        assert_eq!(look("text\nhello, world\nof, texts\n").0.head, 0);
-        assert_eq!(look("a,b,c\n1,2\n3,4\n").0.head, 0);
+        assert_eq!(sniff("text\nhello, world\nof, texts\n").0.head, 0);
+        assert_eq!(sniff("a,b,c\n1,2\n3,4\n").0.head, 0);
         // A column without a name still counts.
-        assert_eq!(look("a,,c,\n1,x,2,y\n3,y,4,z\n").0.head, 0);
-        assert_eq!(look(",town,name\nx,Delft,Ann\ny,Gouda,Bo\n").0.head, 0);
+        assert_eq!(sniff("a,,c,\n1,x,2,y\n3,y,4,z\n").0.head, 0);
+        assert_eq!(sniff(",town,name\nx,Delft,Ann\ny,Gouda,Bo\n").0.head, 0);
     }
 
     #[test]
     fn binary_formats_are_named_in_the_error() {
-        let error = |prefix: &[u8]| Dialect::look("a.csv", prefix, true, &Given::default()).unwrap_err().to_string();
+        let error =
+            |prefix: &[u8]| Dialect::sniff("a.csv", prefix, true, &DialectOptions::default()).unwrap_err().to_string();
         assert!(error(b"\x1f\x8b\x08\0\0\0\0\0\0\xff\x4b\x04").contains("option compression=gzip"));
         assert!(error(b"PK\x03\x04\x14\0\x06\0\x08\0\0\0!\0\xff").contains("the file is a workbook or an archive"));
         assert!(error(b"a,b\n1,\xa3\xf3d\x9f\n").contains("a.csv, line 2: the text is not UTF-8"));
@@ -584,28 +585,28 @@ mod tests {
 
     #[test]
     fn backslashes_before_quotes_are_found() {
-        assert_eq!(look("a,b\nx,\"say \\\"hi\\\", you\"\ny,\"z\"\n").0.escape, Some(b'\\'));
-        assert_eq!(look("a,b\n\"C:\\\",1\n\"D:\\\",2\n").0.escape, None);
-        assert_eq!(look("a,b\n5\" pipe,1\n").0.escape, None);
+        assert_eq!(sniff("a,b\nx,\"say \\\"hi\\\", you\"\ny,\"z\"\n").0.escape, Some(b'\\'));
+        assert_eq!(sniff("a,b\n\"C:\\\",1\n\"D:\\\",2\n").0.escape, None);
+        assert_eq!(sniff("a,b\n5\" pipe,1\n").0.escape, None);
     }
 
     #[test]
     fn decimal_commas_are_detected_per_column() {
-        let (_, sniffed_columns) = look("a;b;c;d\n1,5;1,200;x;1,5\n2;2,300;y;none\n");
+        let (_, sniffed_columns) = sniff("a;b;c;d\n1,5;1,200;x;1,5\n2;2,300;y;none\n");
         assert_eq!(sniffed_columns.commas, [0]);
-        assert_eq!(look("a;b\n1,200;1\n0,5;2\n").1.commas, [0]);
+        assert_eq!(sniff("a;b\n1,200;1\n0,5;2\n").1.commas, [0]);
     }
 
     #[test]
     fn trailing_empty_columns_are_dropped() {
-        let (_, sniffed_columns) = look("a,b,\n1,2,\n");
+        let (_, sniffed_columns) = sniff("a,b,\n1,2,\n");
         assert_eq!(
             (sniffed_columns.names.as_slice(), sniffed_columns.has_trailing),
             (["a", "b"].map(String::from).as_slice(), true)
         );
         assert_eq!(sniffed_columns.unnamed, 1);
-        assert!(look("a,b\n1,2,\n3,4,\n").1.has_trailing);
-        let (_, sniffed_columns) = look("a,b,\n1,2,3\n");
+        assert!(sniff("a,b\n1,2,\n3,4,\n").1.has_trailing);
+        let (_, sniffed_columns) = sniff("a,b,\n1,2,3\n");
         assert_eq!(
             (sniffed_columns.names.as_slice(), sniffed_columns.unnamed),
             (["a", "b", ""].map(String::from).as_slice(), 0)
@@ -614,9 +615,10 @@ mod tests {
 
     #[test]
     fn invalid_utf8_after_the_header_is_left_to_the_reader() {
-        let look = |mut prefix: &[u8]| Dialect::look_into("a.csv", &mut prefix, &Given::default()).unwrap();
-        let sniffed = look("name;n\nZoë;1\n".as_bytes()).map(|sniffed| sniffed.dialect).unwrap();
-        assert_eq!(look(b"name;n\nZo\xc3\xab;1\nZo\xeb;2\n").map(|sniffed| sniffed.dialect).unwrap(), sniffed);
-        assert!(matches!(look(b"Zo\xc3\xab;Zo\xeb\n1;2\n"), Err(CsvError::NotUtf8 { line: 1, .. })));
+        let sniff =
+            |mut prefix: &[u8]| Dialect::sniff_reader("a.csv", &mut prefix, &DialectOptions::default()).unwrap();
+        let sniffed = sniff("name;n\nZoë;1\n".as_bytes()).map(|sniffed| sniffed.dialect).unwrap();
+        assert_eq!(sniff(b"name;n\nZo\xc3\xab;1\nZo\xeb;2\n").map(|sniffed| sniffed.dialect).unwrap(), sniffed);
+        assert!(matches!(sniff(b"Zo\xc3\xab;Zo\xeb\n1;2\n"), Err(CsvError::NotUtf8 { line: 1, .. })));
     }
 }

@@ -30,7 +30,7 @@ pub const ENCODING_NAMES: &str = "the name of an encoding, such as utf-8, utf-16
 pub const NOT_UTF8: &str = "the text is not UTF-8; convert the file, or name its encoding (option encoding)";
 
 /// The warning for a file whose encoding is guessed to be Windows-1252.
-pub fn western_note(path: &str) -> String {
+pub fn windows_1252_warning(path: &str) -> String {
     format!(
         "{path} is not in UTF-8 and is read as Windows-1252; if letters are wrong, name its encoding (option encoding, such as \
          windows-1250)"
@@ -64,7 +64,7 @@ impl Encoding {
     }
 
     /// Returns true for Windows-1252, which is only guessed unless the user named it.
-    pub fn is_western(&self) -> bool {
+    pub fn is_windows_1252(&self) -> bool {
         *self == Encoding::western()
     }
 
@@ -81,7 +81,7 @@ impl Encoding {
             Ok(_) => Ok(Encoding::Utf8),
             // The sample ends in the middle of a character.
             Err(error) if error.error_len().is_none() && !is_entire_file => Ok(Encoding::Utf8),
-            Err(_) if could_be_western(prefix) => Ok(Encoding::western()),
+            Err(_) if could_be_windows_1252(prefix) => Ok(Encoding::western()),
             Err(_) => Err(UnknownEncoding),
         }
     }
@@ -147,7 +147,7 @@ fn detect_utf_16(prefix: &[u8]) -> Option<&'static encoding_rs::Encoding> {
 
 /// Returns true if bytes that are not UTF-8 are plausible Windows-1252 text. Other single-byte encodings have letters
 /// where it has symbols, and non-Latin alphabets decode to long runs of accented letters.
-pub fn could_be_western(bytes: &[u8]) -> bool {
+pub fn could_be_windows_1252(bytes: &[u8]) -> bool {
     if is_mostly_utf_8(bytes) {
         return false;
     }

@@ -167,7 +167,7 @@ pub struct Malformed {
 
 impl Malformed {
     /// Returns true if only the field count is wrong, so that reading can continue with the next record.
-    pub fn is_misfit(&self) -> bool {
+    pub fn is_field_count_mismatch(&self) -> bool {
         matches!(self.fault, RecordFault::FieldCount { .. })
     }
 }

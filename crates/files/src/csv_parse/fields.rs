@@ -5,7 +5,7 @@
 
 use memchr::{memchr, memchr_iter, memchr2};
 
-use super::marks::Marks;
+use super::marks::Punctuation;
 use super::mask::{WINDOW, mask};
 
 /// The byte range of a projected field within its record.
@@ -86,7 +86,7 @@ pub struct Splitter {
 
 impl Splitter {
     /// Creates a splitter that projects the distinct column indices `projection`.
-    pub fn new(marks: Marks, escape: Option<u8>, comment: Option<u8>, projection: &[usize]) -> Splitter {
+    pub fn new(marks: Punctuation, escape: Option<u8>, comment: Option<u8>, projection: &[usize]) -> Splitter {
         let mut span_indices = vec![NOT_PROJECTED; projection.iter().max().map_or(0, |last| last + 1)];
         for (index, &column) in (0..).zip(projection) {
             span_indices[column] = index;
@@ -348,7 +348,7 @@ impl Splitter {
 
 /// The number of fields in a record, without empty ones after the first `expected`. Spreadsheets write such fields if
 /// the sheet is wider than the table.
-pub fn fields_but_trailing(record: &[u8], fields: usize, expected: usize, delimiter: u8) -> usize {
+pub fn count_fields_trimmed(record: &[u8], fields: usize, expected: usize, delimiter: u8) -> usize {
     let extra_fields = fields.saturating_sub(expected);
     let end = record.iter().rposition(|byte| !matches!(byte, b'\n' | b'\r')).map_or(0, |last| last + 1);
     let tail = end.checked_sub(extra_fields).and_then(|start| record.get(start..end));

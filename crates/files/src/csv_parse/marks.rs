@@ -8,20 +8,20 @@ pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The quote and delimiter characters of a dialect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_structs)]
-pub struct Marks {
+pub struct Punctuation {
     /// The quote character, which is escaped by doubling.
     pub quote: u8,
     /// The field delimiter.
     pub delimiter: u8,
 }
 
-impl Default for Marks {
-    fn default() -> Marks {
-        Marks { quote: b'"', delimiter: b',' }
+impl Default for Punctuation {
+    fn default() -> Punctuation {
+        Punctuation { quote: b'"', delimiter: b',' }
     }
 }
 
-impl Marks {
+impl Punctuation {
     /// Returns true if `byte` may precede an opening quote or follow a closing one.
     pub fn is_edge(self, byte: u8) -> bool {
         byte == self.delimiter || byte == b'\n' || byte == b'\r' || byte == self.quote

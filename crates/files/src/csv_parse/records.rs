@@ -213,11 +213,11 @@ impl RecordBuffer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::csv_parse::Given;
+    use crate::csv_parse::DialectOptions;
 
     /// Feeds `text` in 1 KiB chunks. Returns the record lengths and the final result.
     fn split(text: &str) -> (Vec<usize>, NextRecord) {
-        let (dialect, _) = Dialect::look("a.csv", b"a,b\n1,2\n", true, &Given::default()).unwrap();
+        let (dialect, _) = Dialect::sniff("a.csv", b"a,b\n1,2\n", true, &DialectOptions::default()).unwrap();
         let mut records = RecordBuffer::new(&dialect, true, &[0, 1], 0, Vec::new());
         let (mut chunks, mut lengths) = (text.as_bytes().chunks(1024), Vec::new());
         loop {

@@ -6,10 +6,10 @@ use csv::ByteRecord;
 use serde::{Deserialize, Serialize};
 use starling_runtime::executor::stop_if_cancelled;
 
-use super::dialect::{Dialect, Given};
+use super::dialect::{Dialect, DialectOptions};
 use super::encoding::Encoding;
 use super::error::{Malformed, RecordFault};
-use super::fields::{Form, fields_but_trailing, is_blank};
+use super::fields::{Form, count_fields_trimmed, is_blank};
 use super::records::{NextRecord, RecordBuffer};
 use super::values::normalize_number;
 use crate::scratch;
@@ -49,7 +49,7 @@ pub struct RowReader {
     /// The text of the file, in UTF-8.
     input: Box<dyn Read + Send>,
     layout: CsvLayout,
-    options: Given,
+    options: DialectOptions,
     records: RecordBuffer,
     projected: Vec<ProjectedField>,
     /// The file offset that corresponds to `offset_index` in the buffer of `records`.
@@ -67,7 +67,7 @@ impl RowReader {
     pub fn new(
         input: Box<dyn Read + Send>,
         layout: &CsvLayout,
-        options: &Given,
+        options: &DialectOptions,
         start: u64,
         projection: impl Iterator<Item = usize>,
     ) -> RowReader {
@@ -115,7 +115,7 @@ impl RowReader {
                         return Ok(true);
                     }
                     let record = &self.records.text()[bytes];
-                    let found = fields_but_trailing(record, fields, expected, self.layout.dialect.marks.delimiter);
+                    let found = count_fields_trimmed(record, fields, expected, self.layout.dialect.marks.delimiter);
                     if found != expected && is_blank(record) {
                         continue;
                     }
@@ -207,18 +207,18 @@ mod tests {
 
     /// The records of a file in the table's columns `column_indices`, with their lines.
     fn read(bytes: &[u8], column_indices: &[Option<u32>]) -> Result<Vec<(u64, Vec<String>)>, Malformed> {
-        read_as(bytes, column_indices, &Given::default())
+        read_as(bytes, column_indices, &DialectOptions::default())
     }
 
     fn read_as(
         bytes: &[u8],
         column_indices: &[Option<u32>],
-        options: &Given,
+        options: &DialectOptions,
     ) -> Result<Vec<(u64, Vec<String>)>, Malformed> {
-        let (dialect, beginning) = Dialect::look("a.csv", bytes, true, options).unwrap();
-        let columns = beginning.names.len() as u32;
+        let (dialect, column_info) = Dialect::sniff("a.csv", bytes, true, options).unwrap();
+        let columns = column_info.names.len() as u32;
         let layout =
-            CsvLayout { dialect, columns, unnamed: 0, places: column_indices.to_vec(), commas: beginning.commas };
+            CsvLayout { dialect, columns, unnamed: 0, places: column_indices.to_vec(), commas: column_info.commas };
         let mut rows =
             RowReader::new(Box::new(io::Cursor::new(bytes.to_vec())), &layout, options, 0, 0..column_indices.len());
         let mut read = Vec::new();
@@ -249,10 +249,10 @@ mod tests {
         let text = format!("\u{feff}a,b\r\n{}3\r\n", "ż,\"x\r\ny\"\r\n".repeat(50_000));
         let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for (bytes, last_record) in [(text.as_bytes(), 3), (utf_16.as_slice(), 6)] {
-            let (dialect, _) = Dialect::look("a.csv", bytes, true, &Given::default()).unwrap();
+            let (dialect, _) = Dialect::sniff("a.csv", bytes, true, &DialectOptions::default()).unwrap();
             let layout = CsvLayout { dialect, ..CsvLayout::plain(2) };
             let mut rows =
-                RowReader::new(Box::new(io::Cursor::new(bytes.to_vec())), &layout, &Given::default(), 0, 0..2);
+                RowReader::new(Box::new(io::Cursor::new(bytes.to_vec())), &layout, &DialectOptions::default(), 0, 0..2);
             for _ in 0..50_000 {
                 assert!(rows.advance().unwrap());
             }
@@ -263,18 +263,22 @@ mod tests {
     #[test]
     fn user_options_are_applied() {
         let places = [Some(0), Some(1), Some(2)];
-        let options = Given { has_header: false, null_values: vec!["N/A".into(), "-".into()], ..Given::default() };
-        let read_rows = |text: &str, options: &Given| read_as(text.as_bytes(), &places, options);
+        let options = DialectOptions {
+            has_header: false,
+            null_values: vec!["N/A".into(), "-".into()],
+            ..DialectOptions::default()
+        };
+        let read_rows = |text: &str, options: &DialectOptions| read_as(text.as_bytes(), &places, options);
         let expected = [row(1, &["1", "", "x"]), row(2, &["", "3.5", "\"N/A\""])];
         assert_eq!(read_rows("1;N/A;x\n-;3,5;\"\"\"N/A\"\"\"\n", &options).unwrap(), expected);
 
-        let options = Given { truncated_rows: true, ..Given::default() };
+        let options = DialectOptions { truncated_rows: true, ..DialectOptions::default() };
         let expected = [row(2, &["1", "x", "y"]), row(3, &["2", "", ""]), row(4, &["3", "z", ""])];
         assert_eq!(read_rows("a,b,c\n1,x,y\n2\n3,z\n", &options).unwrap(), expected);
         let malformed = read_rows("a,b,c\n1,x,y\n2,x,y,z\n", &options).unwrap_err();
         assert!(matches!(malformed.fault, RecordFault::FieldCount { expected: 3, found: 4 }));
 
-        let options = Given { thousands: Some(b','), ..Given::default() };
+        let options = DialectOptions { thousands: Some(b','), ..DialectOptions::default() };
         let expected = [row(2, &["1200.5", "1,200 or so", "7"]), row(3, &["80", "1,300", "1000"])];
         let text = "a,b,c\n\"1,200.5\",\"1,200 or so\",7\n80,\"1,300\",\"1,000\"\n";
         assert_eq!(read_rows(text, &options).unwrap(), expected);

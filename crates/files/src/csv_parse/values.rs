@@ -5,7 +5,7 @@ use std::borrow::Cow;
 /// The meaning of a comma in a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums)]
-pub enum Commas {
+pub enum CommaRole {
     /// A decimal separator.
     Decimals,
     /// Ambiguous: a decimal or thousands separator, as in `1,200`.
@@ -13,7 +13,7 @@ pub enum Commas {
 }
 
 /// The meaning of the comma in a number with a single one; `None` for any other text.
-pub fn commas(text: &[u8]) -> Option<Commas> {
+pub fn commas(text: &[u8]) -> Option<CommaRole> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let comma = memchr::memchr(b',', digits)?;
     let (integer_part, decimals) = (&digits[..comma], &digits[comma + 1..]);
@@ -21,7 +21,7 @@ pub fn commas(text: &[u8]) -> Option<Commas> {
         return None;
     }
     let is_ambiguous = decimals.len() == 3 && (1..=3).contains(&integer_part.len()) && integer_part[0] != b'0';
-    Some(if is_ambiguous { Commas::Either } else { Commas::Decimals })
+    Some(if is_ambiguous { CommaRole::Either } else { CommaRole::Decimals })
 }
 
 /// Writes the number with a point instead of its comma. Returns false if the text already has a point, and so is no
@@ -74,7 +74,7 @@ pub fn without_thousands(text: &[u8], separator: u8, decimal: u8, number: &mut V
 
 /// Normalizes an unambiguous number, date or time. The result has ASCII minus signs, spaces and apostrophes, hyphens in
 /// dates, and seconds in times. Surrounding whitespace is always trimmed.
-pub fn respelled(text: &str) -> Cow<'_, str> {
+pub fn normalize_spelling(text: &str) -> Cow<'_, str> {
     const NUMBER_BYTES_MAX: usize = 64;
     let text = text.trim();
     let begins_number = |first: char| first.is_ascii_digit() || matches!(first, '-' | '.' | ',' | '\u{2212}');
@@ -135,10 +135,10 @@ mod tests {
     #[test]
     fn comma_before_three_digits_is_ambiguous() {
         for text in ["3,9432", "-0,125", "1234,567", ",5", "12,3"] {
-            assert_eq!(commas(text.as_bytes()), Some(Commas::Decimals), "{text}");
+            assert_eq!(commas(text.as_bytes()), Some(CommaRole::Decimals), "{text}");
         }
         for text in ["1,200", "-999,000"] {
-            assert_eq!(commas(text.as_bytes()), Some(Commas::Either), "{text}");
+            assert_eq!(commas(text.as_bytes()), Some(CommaRole::Either), "{text}");
         }
         for text in ["", "12", "1,2,3", "1.200,50", "a,5", "5,", ",", "1,5 EUR"] {
             assert_eq!(commas(text.as_bytes()), None, "{text}");
@@ -194,12 +194,12 @@ mod tests {
             ("   ", ""),
         ];
         for (text, expected) in cases {
-            assert_eq!(respelled(text), expected, "{text}");
+            assert_eq!(normalize_spelling(text), expected, "{text}");
         }
         for text in
             ["01/02/2024", "2024/13/1", "2024-2-1", "5000/1/2", "2024/1/2/3", "2024/02/01 noon", "12 Main St", "1/2"]
         {
-            assert_eq!(respelled(text), text);
+            assert_eq!(normalize_spelling(text), text);
         }
     }
 }

@@ -128,7 +128,7 @@ fn list_matching(url: &str) -> Result<Vec<RemoteStamp>, ReadError> {
         }
         Ok::<_, Error>(found)
     })?;
-    let mut found = listed.map_err(|error| store_path.error_with_remedy(&error, &store_path.remote.list_remedy))?;
+    let mut found = listed.map_err(|error| store_path.error_with_hint(&error, &store_path.remote.list_hint))?;
     if found.len() > FILES_MAX {
         return Err(invalid(format!("it matches more than {FILES_MAX} files; name fewer")));
     }
@@ -301,7 +301,7 @@ pub(crate) fn names(url: &str) -> Result<Vec<String>, ReadError> {
         Err(Error::NotFound { .. }) => Ok(Vec::new()),
         // `object_store` has no error kind for a forbidden listing.
         Err(error) if error.to_string().contains("403 Forbidden") => Ok(Vec::new()),
-        Err(error) => Err(store_path.error_with_remedy(&error, &store_path.remote.list_remedy)),
+        Err(error) => Err(store_path.error_with_hint(&error, &store_path.remote.list_hint)),
     }
 }
 
@@ -338,7 +338,7 @@ pub fn beside(url: &str) -> Result<Vec<String>, ReadError> {
             );
             Ok(Vec::new())
         }
-        Err(error) => Err(store_path.error_with_remedy(&error, &store_path.remote.list_remedy)),
+        Err(error) => Err(store_path.error_with_hint(&error, &store_path.remote.list_hint)),
     }
 }
 

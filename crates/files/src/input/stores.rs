@@ -11,7 +11,7 @@ use starling_runtime::executor::stop_if_cancelled;
 
 use super::error::ReadError;
 use crate::paths::{shown_url, without_user};
-use crate::stores::{AbortOnDrop, MakeError, Remote, environment, io_runtime, open};
+use crate::stores::{AbortOnDrop, CreateStoreError, Remote, environment, io_runtime, open};
 
 /// The interval at which a thread that waits for a store checks if its task was cancelled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -31,10 +31,10 @@ pub(super) struct StorePath {
 impl StorePath {
     /// Converts an error of the store, and adds the remedy.
     pub(super) fn to_error(&self, error: &object_store::Error) -> ReadError {
-        self.error_with_remedy(error, &self.remote.remedy)
+        self.error_with_hint(error, &self.remote.remedy)
     }
 
-    pub(super) fn error_with_remedy(&self, error: &object_store::Error, remedy: &str) -> ReadError {
+    pub(super) fn error_with_hint(&self, error: &object_store::Error, remedy: &str) -> ReadError {
         let mut message = error.to_string();
         if message.len() > 500 {
             message.truncate(message.floor_char_boundary(500));
@@ -82,7 +82,7 @@ pub(super) fn locate(url: &str) -> Result<StorePath, ReadError> {
         Some(remote) => remote.clone(),
         None => {
             let created = open(scheme, host, &environment()).map_err(|error| match error {
-                MakeError::Environment(problem) => bad_url(url, format!("{problem}, on this node")),
+                CreateStoreError::Environment(problem) => bad_url(url, format!("{problem}, on this node")),
                 other => bad_url(url, other.to_string()),
             })?;
             stores.insert(key, created.clone());

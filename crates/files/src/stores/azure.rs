@@ -11,7 +11,7 @@ use object_store::ClientOptions;
 use object_store::azure::MicrosoftAzureBuilder;
 
 use super::connection::{Connector, StoreProtocol, io_runtime};
-use super::factory::{MakeError, Remote, bucket_retries};
+use super::factory::{CreateStoreError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
@@ -33,8 +33,12 @@ const DOMAINS: [&str; 4] =
     ["core.windows.net", "core.chinacloudapi.cn", "core.usgovcloudapi.net", "fabric.microsoft.com"];
 
 /// `authority` is the part of the URL between the scheme and the path.
-pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
-    let address = ContainerAddress::parse(authority).ok_or(MakeError::NoHost(
+pub(super) fn azure(
+    scheme: &str,
+    authority: &str,
+    environment: &[(String, String)],
+) -> Result<Remote, CreateStoreError> {
+    let address = ContainerAddress::parse(authority).ok_or(CreateStoreError::NoHost(
         "write it as az://CONTAINER/PATH or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH",
     ))?;
     let mut variables = Variables::new(environment);
@@ -71,7 +75,7 @@ pub(super) fn azure(scheme: &str, authority: &str, environment: &[(String, Strin
                  AZURE_SKIP_SIGNATURE=true for a public container"
             .to_owned(),
     };
-    let store = builder.build().map_err(|error| MakeError::Environment(format!("{error}; {credentials}")))?;
+    let store = builder.build().map_err(|error| CreateStoreError::Environment(format!("{error}; {credentials}")))?;
     let remedy = format!(
         "{scheme}://{authority} is accessed with each node's own environment; here the server is {endpoint}, and \
          {credentials}"
@@ -112,7 +116,7 @@ fn is_name(name: &str) -> bool {
 }
 
 /// The variable that selects the authentication method; `None` for the machine's managed identity.
-fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, MakeError> {
+fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, CreateStoreError> {
     let flag = |name: &'static str| variables.is_true(name).then_some(name);
     let names = [&["AZURE_STORAGE_TOKEN", CONNECTION_STRING], KEY, CLIENT_CREDENTIAL, SAS].concat();
     let name = flag("AZURE_SKIP_SIGNATURE").or(variables.first_of(&names).map(|(name, _)| name));
@@ -120,13 +124,13 @@ fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, M
     if let Some(name) = name.filter(|name| CLIENT_CREDENTIAL.contains(name))
         && let Some(missing) = [CLIENT, TENANT].into_iter().find(|names| variables.first_of(names).is_none())
     {
-        return Err(MakeError::Environment(format!("{name} is set, and {} is not", missing[0])));
+        return Err(CreateStoreError::Environment(format!("{name} is set, and {} is not", missing[0])));
     }
     Ok(name.or(flag("AZURE_USE_AZURE_CLI")))
 }
 
 /// Replaces the account, its keys and its endpoint by those of the connection string, if there is one.
-fn apply_connection_string(variables: &mut Variables) -> Result<(), MakeError> {
+fn apply_connection_string(variables: &mut Variables) -> Result<(), CreateStoreError> {
     let Some(text) = variables.get(CONNECTION_STRING).map(str::to_owned) else { return Ok(()) };
     let field = |name: &str| {
         let mut fields = text.split(';').filter_map(|field| field.trim().split_once('='));
@@ -135,7 +139,7 @@ fn apply_connection_string(variables: &mut Variables) -> Result<(), MakeError> {
     let account_of_endpoint = || Some(field("BlobEndpoint")?.split_once("://")?.1.split_once(".blob.")?.0);
     let (key, sas) = (field("AccountKey"), field("SharedAccessSignature"));
     let Some(account) = field("AccountName").or_else(account_of_endpoint).filter(|_| key.or(sas).is_some()) else {
-        return Err(MakeError::Environment(format!(
+        return Err(CreateStoreError::Environment(format!(
             "{CONNECTION_STRING} is incomplete: it needs AccountName, and AccountKey or SharedAccessSignature"
         )));
     };
@@ -154,7 +158,7 @@ fn apply_connection_string(variables: &mut Variables) -> Result<(), MakeError> {
     Ok(())
 }
 
-fn choose_account<'a>(url_account: Option<&'a str>, variables: &'a Variables) -> Result<&'a str, MakeError> {
+fn choose_account<'a>(url_account: Option<&'a str>, variables: &'a Variables) -> Result<&'a str, CreateStoreError> {
     let is_for_one_account = variables.first_of(&[KEY, SAS, ENDPOINT].concat()).is_some();
     let problem = match (url_account, variables.first_of(ACCOUNT)) {
         (Some(account), Some((_, other))) if account != other && is_for_one_account => format!(
@@ -170,5 +174,5 @@ fn choose_account<'a>(url_account: Option<&'a str>, variables: &'a Variables) ->
              abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH"
         ),
     };
-    Err(MakeError::Environment(problem))
+    Err(CreateStoreError::Environment(problem))
 }

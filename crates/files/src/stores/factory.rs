@@ -14,7 +14,7 @@ use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use super::azure::azure;
 use super::connection::{Connector, StoreProtocol, io_runtime};
 use super::gcs::gcs;
-use super::ranges::{Ranged, StoreKind};
+use super::ranges::{RangedStore, StoreKind};
 use super::s3::s3;
 use crate::paths::is_azure;
 
@@ -26,13 +26,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 #[allow(clippy::exhaustive_structs)]
 pub struct Remote {
-    pub store: Arc<Ranged>,
+    pub store: Arc<RangedStore>,
     /// The name of the service in errors of tables.
     pub name: &'static str,
     /// The remedy if a file cannot be read or written.
     pub remedy: Arc<str>,
     /// The remedy if files cannot be listed.
-    pub list_remedy: Arc<str>,
+    pub list_hint: Arc<str>,
 }
 
 impl Remote {
@@ -42,15 +42,15 @@ impl Remote {
         kind: StoreKind,
         name: &'static str,
         remedy: &str,
-    ) -> Result<Remote, MakeError> {
-        Ok(Remote { store: remote(store, kind)?, name, remedy: remedy.into(), list_remedy: remedy.into() })
+    ) -> Result<Remote, CreateStoreError> {
+        Ok(Remote { store: remote(store, kind)?, name, remedy: remedy.into(), list_hint: remedy.into() })
     }
 }
 
 /// An error from creating a store.
 #[derive(Debug, thiserror::Error)]
 #[allow(clippy::exhaustive_enums)]
-pub enum MakeError {
+pub enum CreateStoreError {
     /// No store has URLs of this scheme.
     #[error("only paths and URLs with http://, https://, s3://, s3a://, gs://, az://, abfss:// and hdfs:// are known")]
     UnknownScheme,
@@ -71,18 +71,18 @@ pub enum MakeError {
 
 /// Creates the store for URLs that begin with `scheme://host`, from these environment variables. Sends no request.
 /// For Azure, `host` includes the container before an `@`.
-pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
+pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, CreateStoreError> {
     match scheme {
-        "http" | "https" if host.is_empty() => Err(MakeError::NoHost("write it as http://HOST/PATH")),
+        "http" | "https" if host.is_empty() => Err(CreateStoreError::NoHost("write it as http://HOST/PATH")),
         "http" | "https" => http(&format!("{scheme}://{host}")),
-        "s3" | "s3a" if host.is_empty() => Err(MakeError::NoHost("write it as s3://BUCKET/PATH")),
+        "s3" | "s3a" if host.is_empty() => Err(CreateStoreError::NoHost("write it as s3://BUCKET/PATH")),
         "s3" | "s3a" => s3(host, environment),
-        "gs" | "gcs" if host.is_empty() => Err(MakeError::NoHost("write it as gs://BUCKET/PATH")),
+        "gs" | "gcs" if host.is_empty() => Err(CreateStoreError::NoHost("write it as gs://BUCKET/PATH")),
         "gs" | "gcs" => gcs(host, environment),
         _ if is_azure(scheme) => azure(scheme, host, environment),
-        "hdfs" if host.is_empty() => Err(MakeError::NoHost("write it as hdfs://NAMENODE:PORT/PATH")),
+        "hdfs" if host.is_empty() => Err(CreateStoreError::NoHost("write it as hdfs://NAMENODE:PORT/PATH")),
         "hdfs" => hdfs(&format!("hdfs://{host}")),
-        _ => Err(MakeError::UnknownScheme),
+        _ => Err(CreateStoreError::UnknownScheme),
     }
 }
 
@@ -91,8 +91,8 @@ pub fn is_writable(scheme: &str) -> bool {
     matches!(scheme, "s3" | "s3a" | "gs" | "gcs" | "hdfs") || is_azure(scheme)
 }
 
-fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<Ranged>> {
-    Ok(Arc::new(Ranged { store: Arc::new(store), runtime: io_runtime()?, service }))
+fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<RangedStore>> {
+    Ok(Arc::new(RangedStore { store: Arc::new(store), runtime: io_runtime()?, service }))
 }
 
 fn retries(max_retries: usize) -> RetryConfig {
@@ -106,7 +106,7 @@ pub(super) fn bucket_retries(has_credentials: bool) -> RetryConfig {
 }
 
 /// Creates the store for the web server at `base`, a URL without a path.
-pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
+pub(super) fn http(base: &str) -> Result<Remote, CreateStoreError> {
     // The connector has an idle timeout instead of a total one.
     let options = ClientOptions::new().with_timeout_disabled().with_allow_http(base.starts_with("http://"));
     let store = HttpBuilder::new()
@@ -127,7 +127,7 @@ pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
             }
         )
         .into(),
-        list_remedy: format!(
+        list_hint: format!(
             "{base} does not list files, as only servers with WebDAV do: name each file by its whole URL, and check that it \
              exists"
         )
@@ -136,13 +136,13 @@ pub(super) fn http(base: &str) -> Result<Remote, MakeError> {
 }
 
 /// Creates the store for a name node, or for a name service configured under `HADOOP_CONF_DIR`.
-fn hdfs(namenode: &str) -> Result<Remote, MakeError> {
+fn hdfs(namenode: &str) -> Result<Remote, CreateStoreError> {
     let remedy: Arc<str> = format!(
         "{namenode} and its data nodes must be reachable from every node; the name of a name service needs HADOOP_CONF_DIR, the \
          directory with its core-site.xml and hdfs-site.xml"
     )
     .into();
     let store = HdfsObjectStoreBuilder::new().with_url(namenode).with_io_runtime(io_runtime()?).build();
-    let store = store.map_err(|source| MakeError::Hdfs { source, remedy: Arc::clone(&remedy) })?;
-    Ok(Remote { store: remote(store, StoreKind::Hdfs)?, name: "HDFS", list_remedy: Arc::clone(&remedy), remedy })
+    let store = store.map_err(|source| CreateStoreError::Hdfs { source, remedy: Arc::clone(&remedy) })?;
+    Ok(Remote { store: remote(store, StoreKind::Hdfs)?, name: "HDFS", list_hint: Arc::clone(&remedy), remedy })
 }

@@ -10,7 +10,7 @@ use object_store::gcp::{GcpCredential, GoogleCloudStorageBuilder};
 use object_store::{ClientOptions, StaticCredentialProvider};
 
 use super::connection::{Connector, StoreProtocol, io_runtime};
-use super::factory::{MakeError, Remote, bucket_retries};
+use super::factory::{CreateStoreError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
@@ -24,7 +24,7 @@ const CREDENTIALS: &[&str] = &[
 /// The file of `gcloud auth application-default login`, in the home directory.
 const GCLOUD_FILE: &str = ".config/gcloud/application_default_credentials.json";
 
-pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
+pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remote, CreateStoreError> {
     let mut variables = Variables::new(environment);
     let mut endpoint = variables.first_of(&["GOOGLE_BASE_URL"]).map(|(name, url)| (name, url.to_owned()));
     if let Some((name, host)) = variables.first_of(&["STORAGE_EMULATOR_HOST"]) {
@@ -56,7 +56,7 @@ pub(super) fn gcs(bucket: &str, environment: &[(String, String)]) -> Result<Remo
         "the machine's service account is used: set GOOGLE_APPLICATION_CREDENTIALS, or GOOGLE_SKIP_SIGNATURE=true for \
          a public bucket",
     );
-    let store = builder.build().map_err(|error| MakeError::Environment(format!("{error}; {credentials}")))?;
+    let store = builder.build().map_err(|error| CreateStoreError::Environment(format!("{error}; {credentials}")))?;
     let endpoint = endpoint.map(|(name, url)| format!("{name} is {url}, and ")).unwrap_or_default();
     let remedy = format!("gs://{bucket} is accessed with each node's own environment; here {endpoint}{credentials}");
     Remote::for_bucket(store, StoreKind::Bucket, "GCS", &remedy)

@@ -29,6 +29,6 @@ mod upload;
 mod variables;
 
 pub(crate) use connection::{AbortOnDrop, io_runtime};
-pub use factory::{MakeError, Remote, is_writable, open};
+pub use factory::{CreateStoreError, Remote, is_writable, open};
 pub(crate) use ranges::is_same_etag;
 pub use variables::environment;

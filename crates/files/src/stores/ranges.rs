@@ -60,19 +60,19 @@ impl StoreKind {
 
 /// A remote store for files of any size.
 #[derive(Debug)]
-pub struct Ranged {
+pub struct RangedStore {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) runtime: Handle,
     pub(super) service: StoreKind,
 }
 
-impl fmt::Display for Ranged {
+impl fmt::Display for RangedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.store.fmt(f)
     }
 }
 
-impl Ranged {
+impl RangedStore {
     /// Returns true if the server supports range requests for this file.
     pub(crate) async fn has_ranges(&self, location: &Path) -> Result<bool> {
         if self.service != StoreKind::Web {
@@ -113,7 +113,7 @@ impl Ranged {
 }
 
 #[async_trait]
-impl ObjectStore for Ranged {
+impl ObjectStore for RangedStore {
     async fn get_opts(&self, location: &Path, mut options: GetOptions) -> Result<GetResult> {
         if self.service == StoreKind::Hdfs {
             return self.store.get_opts(location, options).await;

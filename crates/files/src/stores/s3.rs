@@ -8,7 +8,7 @@ use object_store::{Certificate, ClientOptions};
 
 use super::aws_profile::{Profile, ProfileError};
 use super::connection::{Connector, StoreProtocol, io_runtime};
-use super::factory::{MakeError, Remote, bucket_retries};
+use super::factory::{CreateStoreError, Remote, bucket_retries};
 use super::ranges::StoreKind;
 use super::variables::Variables;
 
@@ -17,21 +17,21 @@ const REGION: &[&str] = &["AWS_REGION", "AWS_DEFAULT_REGION"];
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 
-const CREDENTIALS_REMEDY: &str =
+const CREDENTIALS_HINT: &str =
     "set it and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or AWS_SKIP_SIGNATURE=true for a public bucket";
 
-pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remote, MakeError> {
+pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remote, CreateStoreError> {
     let mut variables = Variables::new(environment);
     for (one, other) in [(KEY_ID, SECRET_KEY), (SECRET_KEY, KEY_ID)] {
         if variables.has(one) && !variables.has(other) {
-            return Err(MakeError::Environment(format!("{one} is set, and {other} is not")));
+            return Err(CreateStoreError::Environment(format!("{one} is set, and {other} is not")));
         }
     }
     let mut origin = String::new();
     if let Some((variable, name)) = variables.first_of(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]) {
         let name = name.to_owned();
         apply_profile(&name, &mut variables)
-            .map_err(|error| MakeError::Environment(format!("{variable} is {name}, but {error}")))?;
+            .map_err(|error| CreateStoreError::Environment(format!("{variable} is {name}, but {error}")))?;
         origin = format!(" and its profile {name} ({variable})");
     }
     if let Some((name, endpoint)) = variables.first_of(ENDPOINT) {
@@ -93,10 +93,10 @@ fn has_credentials(variables: &Variables) -> bool {
 }
 
 /// Fails if the machine's role is forbidden, and warns if the user probably expects another identity.
-fn check_machine_role(variables: &Variables) -> Result<(), MakeError> {
+fn check_machine_role(variables: &Variables) -> Result<(), CreateStoreError> {
     if variables.is_true("AWS_EC2_METADATA_DISABLED") {
-        return Err(MakeError::Environment(format!(
-            "AWS_EC2_METADATA_DISABLED forbids the machine's role, and {KEY_ID} is not set: {CREDENTIALS_REMEDY}"
+        return Err(CreateStoreError::Environment(format!(
+            "AWS_EC2_METADATA_DISABLED forbids the machine's role, and {KEY_ID} is not set: {CREDENTIALS_HINT}"
         )));
     }
     let has_identity = |profile: Profile| !profile.credentials().is_ok_and(|found| found.is_empty());
@@ -106,11 +106,11 @@ fn check_machine_role(variables: &Variables) -> Result<(), MakeError> {
     Ok(())
 }
 
-fn client_options(variables: &Variables) -> Result<ClientOptions, MakeError> {
+fn client_options(variables: &Variables) -> Result<ClientOptions, CreateStoreError> {
     let options = ClientOptions::new().with_timeout_disabled();
     let Some(path) = variables.get("AWS_CA_BUNDLE") else { return Ok(options) };
     let read_error = |error: &dyn std::fmt::Display| {
-        MakeError::Environment(format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}"))
+        CreateStoreError::Environment(format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}"))
     };
     let pem = std::fs::read(path).map_err(|error| read_error(&error))?;
     let certificates = Certificate::from_pem_bundle(&pem).map_err(|error| read_error(&error))?;
@@ -127,6 +127,6 @@ fn describe(variables: &Variables) -> String {
         Some((name, endpoint)) => format!("{name} is {endpoint}"),
         None => "AWS_ENDPOINT_URL is not set, so the server is Amazon's".to_owned(),
     };
-    let remedy = if has_credentials(variables) { String::new() } else { format!(": {CREDENTIALS_REMEDY}") };
+    let remedy = if has_credentials(variables) { String::new() } else { format!(": {CREDENTIALS_HINT}") };
     format!("here {endpoint}, {}, {}{remedy}", is_set("AWS_REGION"), is_set(KEY_ID))
 }

@@ -39,7 +39,7 @@ struct ServerData {
     objects: BTreeMap<String, StoredObject>,
     uploads: BTreeMap<u32, StartedUpload>,
     log: Vec<String>,
-    manner: Manner,
+    behavior: ServerBehavior,
     /// Canned responses for the next file requests.
     canned_responses: VecDeque<Response>,
     is_blocked: bool,
@@ -48,7 +48,7 @@ struct ServerData {
 /// The behavior of a mock server: its capabilities and injected faults.
 #[derive(Clone, Default)]
 #[allow(clippy::exhaustive_structs)]
-pub struct Manner {
+pub struct ServerBehavior {
     /// The server ignores ranges and sends whole files.
     pub is_whole: bool,
     /// The server does not send the length of files.
@@ -211,12 +211,12 @@ impl Server {
     }
 
     /// As [`put`](Server::put), with a later time.
-    pub fn put_later(&self, path: &str, bytes: impl Into<Vec<u8>>) {
+    pub fn put_newer(&self, path: &str, bytes: impl Into<Vec<u8>>) {
         self.state(|state| put(state, path, ObjectContent::Bytes(Arc::new(bytes.into())), 11));
     }
 
     /// Puts a file with `nbytes` bytes of [`made`].
-    pub fn put_made(&self, path: &str, nbytes: u64) {
+    pub fn put_generated(&self, path: &str, nbytes: u64) {
         self.state(|state| put(state, path, ObjectContent::Generated(nbytes), 10));
     }
 
@@ -224,8 +224,8 @@ impl Server {
         self.state(|state| state.objects.remove(path)).unwrap();
     }
 
-    pub fn set_manner(&self, manner: Manner) {
-        self.state(|state| state.manner = manner);
+    pub fn set_behavior(&self, behavior: ServerBehavior) {
+        self.state(|state| state.behavior = behavior);
     }
 
     /// Gives this response to the next `times` requests for files.
@@ -281,7 +281,7 @@ fn serve(stream: impl Read + Write, kind: ServerKind, shared: &SharedServer) {
     while let Some(request) = read_request(&mut stream) {
         let (response, behavior) = {
             let mut state = shared.state.lock().unwrap();
-            (handle_request(&request, kind, &mut state), state.manner.clone())
+            (handle_request(&request, kind, &mut state), state.behavior.clone())
         };
         if send(stream.get_mut(), &request, &response, &behavior, shared).is_err() {
             return;
@@ -293,7 +293,7 @@ fn send(
     stream: &mut impl Write,
     request: &ReceivedRequest,
     response: &Response,
-    behavior: &Manner,
+    behavior: &ServerBehavior,
     shared: &SharedServer,
 ) -> io::Result<()> {
     let (mut start, end) = response.range;
@@ -394,7 +394,7 @@ fn handle_request(request: &ReceivedRequest, kind: ServerKind, state: &mut Serve
             return response("404 Not Found", "<Error><Code>NoSuchBucket</Code></Error>");
         }
         if request.query.contains_key("list-type") {
-            if state.manner.refuses_lists {
+            if state.behavior.refuses_lists {
                 return response("403 Forbidden", "<Error><Code>AccessDenied</Code></Error>");
             }
             return list(request, state);
@@ -416,7 +416,7 @@ fn get(request: &ReceivedRequest, state: &ServerData) -> Response {
     let mut headers = vec![("last-modified", format!("Wed, 21 Oct 2015 07:28:{} GMT", object.time))];
     let tag = format!("\"{}\"", object.version);
     let conditions = request.headers.get("if-match");
-    match state.manner.tags {
+    match state.behavior.tags {
         Tags::Strong if conditions.is_some_and(|expected| *expected != tag) => {
             return response("412 Precondition Failed", "");
         }
@@ -427,7 +427,7 @@ fn get(request: &ReceivedRequest, state: &ServerData) -> Response {
         Tags::None => {}
     }
     let body = object.content.clone();
-    let range = request.headers.get("range").filter(|_| !state.manner.is_whole);
+    let range = request.headers.get("range").filter(|_| !state.behavior.is_whole);
     let Some(range) = range else { return Response { status: "200 OK", headers, body, range: (0, size) } };
     headers.push(("accept-ranges", "bytes".to_owned()));
     let (start, end) = range.strip_prefix("bytes=").unwrap().split_once('-').unwrap();
@@ -454,7 +454,7 @@ fn handle_write(request: &ReceivedRequest, state: &mut ServerData) -> Response {
             put(state, &request.path, ObjectContent::Bytes(Arc::new(request.body.clone())), 10);
             written()
         }
-        ("PUT", Some(_), Some(part)) if state.manner.refused_part == Some(part) => {
+        ("PUT", Some(_), Some(part)) if state.behavior.refused_part == Some(part) => {
             response("400 Bad Request", "<Error><Code>EntityTooLarge</Code></Error>")
         }
         ("PUT", Some(id), Some(part)) => match state.uploads.get_mut(&id) {

@@ -9,10 +9,10 @@ use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutPayload};
 
 use super::factory::http;
-use super::ranges::{RANGE_BYTES, Ranged};
+use super::ranges::{RANGE_BYTES, RangedStore};
 use super::s3::s3;
-use super::server::{KEY, Manner, Server, Tags, made};
-use super::{MakeError, open};
+use super::server::{KEY, Server, ServerBehavior, Tags, made};
+use super::{CreateStoreError, open};
 
 const MIB: u64 = 1 << 20;
 
@@ -28,15 +28,15 @@ fn environment(server: &Server) -> Vec<(String, String)> {
     .into()
 }
 
-fn bucket(server: &Server) -> Arc<Ranged> {
+fn bucket(server: &Server) -> Arc<RangedStore> {
     s3("bucket", &environment(server)).unwrap().store
 }
 
-fn web(server: &Server) -> Arc<Ranged> {
+fn web(server: &Server) -> Arc<RangedStore> {
     http(&server.url).unwrap().store
 }
 
-async fn read(store: &Ranged, path: &str, range: Option<GetRange>) -> object_store::Result<Bytes> {
+async fn read(store: &RangedStore, path: &str, range: Option<GetRange>) -> object_store::Result<Bytes> {
     store.get_opts(&Path::from(path), GetOptions { range, ..GetOptions::default() }).await?.bytes().await
 }
 
@@ -66,14 +66,14 @@ fn creating_a_store_sends_no_request() {
         let error = open(scheme, "", &[]).unwrap_err().to_string();
         assert!(error.starts_with(&format!("write it as {scheme}://")), "{error}");
     }
-    assert!(matches!(open("ftp", "files.example", &[]), Err(MakeError::UnknownScheme)));
+    assert!(matches!(open("ftp", "files.example", &[]), Err(CreateStoreError::UnknownScheme)));
 }
 
 #[tokio::test]
 async fn read_ahead_is_at_most_two_ranges() {
     let server = Server::s3();
     let nbytes = 5 * RANGE_BYTES + 12_345;
-    server.put_made("/bucket/large", nbytes);
+    server.put_generated("/bucket/large", nbytes);
     let response = bucket(&server).get(&Path::from("large")).await.unwrap();
     assert_eq!(response.meta.size, nbytes);
     let mut stream = response.into_stream();
@@ -95,8 +95,8 @@ async fn read_ahead_is_at_most_two_ranges() {
 #[tokio::test]
 async fn server_without_ranges_gets_backpressure() {
     let server = Server::http();
-    server.set_manner(Manner { is_whole: true, ..Manner::default() });
-    server.put_made("/large", 4096 * MIB);
+    server.set_behavior(ServerBehavior { is_whole: true, ..ServerBehavior::default() });
+    server.put_generated("/large", 4096 * MIB);
     let store = web(&server);
     assert!(!store.has_ranges(&Path::from("large")).await.unwrap());
     let mut stream = store.get(&Path::from("large")).await.unwrap().into_stream();
@@ -119,8 +119,8 @@ async fn every_kind_of_range_is_read_from_every_kind_of_server() {
     for tags in [Tags::Strong, Tags::Weak, Tags::None] {
         for (is_whole, is_endless) in [(false, false), (true, false), (true, true)] {
             let server = Server::http();
-            server.set_manner(Manner { is_whole, is_endless, tags, ..Manner::default() });
-            server.put_made("/file", nbytes);
+            server.set_behavior(ServerBehavior { is_whole, is_endless, tags, ..ServerBehavior::default() });
+            server.put_generated("/file", nbytes);
             server.put("/empty", "");
             let store = web(&server);
             let found = store.head(&Path::from("file")).await.unwrap();
@@ -148,13 +148,13 @@ async fn every_kind_of_range_is_read_from_every_kind_of_server() {
 async fn broken_connection_resumes_the_range() {
     let server = Server::s3();
     let nbytes = 2 * MIB;
-    server.put_made("/bucket/file", nbytes);
+    server.put_generated("/bucket/file", nbytes);
     for tags in [Tags::Strong, Tags::Weak, Tags::None] {
-        server.set_manner(Manner { breaks_after: Some(400_000), tags, ..Manner::default() });
+        server.set_behavior(ServerBehavior { breaks_after: Some(400_000), tags, ..ServerBehavior::default() });
         assert!(read(&bucket(&server), "file", None).await.unwrap() == made(0, nbytes));
     }
     // Without ranges the server starts from the beginning each time, so the reader makes no progress.
-    server.set_manner(Manner { breaks_after: Some(400_000), is_whole: true, ..Manner::default() });
+    server.set_behavior(ServerBehavior { breaks_after: Some(400_000), is_whole: true, ..ServerBehavior::default() });
     let error = read(&bucket(&server), "file", None).await.unwrap_err();
     assert!(matches!(error, Error::Generic { .. }), "{error}");
     let response = read(&bucket(&server), "file", Some(GetRange::Bounded(10..300_000))).await.unwrap();
@@ -182,13 +182,13 @@ async fn throttled_requests_back_off() {
 async fn a_file_that_changes_while_it_is_read_is_an_error() {
     for tags in [Tags::Strong, Tags::Weak, Tags::None] {
         let server = Server::http();
-        server.set_manner(Manner { tags, ..Manner::default() });
-        server.put_made("/file", 4 * RANGE_BYTES);
+        server.set_behavior(ServerBehavior { tags, ..ServerBehavior::default() });
+        server.put_generated("/file", 4 * RANGE_BYTES);
         let store = web(&server);
         let tag = store.head(&Path::from("file")).await.unwrap().e_tag;
         let mut stream = store.get(&Path::from("file")).await.unwrap().into_stream();
         stream.next().await.unwrap().unwrap();
-        server.put_later("/file", made(0, 4 * RANGE_BYTES));
+        server.put_newer("/file", made(0, 4 * RANGE_BYTES));
         let error = loop {
             match stream.next().await.expect("the change was not detected") {
                 Ok(_) => {}
@@ -205,7 +205,7 @@ async fn a_file_that_changes_while_it_is_read_is_an_error() {
 #[tokio::test]
 async fn growing_file_without_length_is_not_truncated() {
     let server = Server::http();
-    server.set_manner(Manner { is_whole: true, is_endless: true, ..Manner::default() });
+    server.set_behavior(ServerBehavior { is_whole: true, is_endless: true, ..ServerBehavior::default() });
     server.put("/file", "another text");
     // The first request is for a range, and the second counts the bytes.
     server.refuse(2, "200 OK", &[], "a text");
@@ -224,7 +224,7 @@ async fn failed_multipart_upload_leaves_no_parts() {
     assert!(server.bytes("/bucket/large") == bytes);
     assert!(server.log().len() > 5 && server.uploads() == 0, "{:?}", server.log());
 
-    server.set_manner(Manner { refused_part: Some(3), ..Manner::default() });
+    server.set_behavior(ServerBehavior { refused_part: Some(3), ..ServerBehavior::default() });
     let error = store.put(&Path::from("other"), payload()).await.unwrap_err();
     assert!(error.to_string().contains("EntityTooLarge"), "{error}");
     assert_eq!((server.uploads(), server.paths()), (0, vec!["/bucket/large".to_owned()]));
@@ -244,7 +244,7 @@ async fn failed_multipart_upload_leaves_no_parts() {
 #[tokio::test]
 async fn upload_may_have_more_chunks_than_the_part_limit() {
     let server = Server::s3();
-    server.set_manner(Manner { refused_part: Some(10_001), ..Manner::default() });
+    server.set_behavior(ServerBehavior { refused_part: Some(10_001), ..ServerBehavior::default() });
     let bytes = made(0, 16 * 12_000);
     let upload = bucket(&server).put_multipart(&Path::from("long")).await.unwrap();
     let mut writer = object_store::WriteMultipart::new_with_chunk_size(upload, 16);
@@ -269,7 +269,7 @@ async fn azure_emulates_suffix_ranges() {
 #[tokio::test]
 async fn configured_private_ca_is_trusted() {
     let (server, certificate) = Server::s3_with_tls();
-    server.put_made("/bucket/file", 3 * MIB);
+    server.put_generated("/bucket/file", 3 * MIB);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), certificate).unwrap();
     let mut environment = environment(&server);

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::factory::MakeError;
+use super::factory::CreateStoreError;
 
 /// The variables of the environment that stores need.
 pub fn environment() -> Vec<(String, String)> {
@@ -56,7 +56,7 @@ impl Variables {
 
     /// Fails unless the value of the setting `name` is the URL of a server. One without TLS needs the variable
     /// `allow_http`.
-    pub(super) fn check_endpoint(&self, name: &str, endpoint: &str, allow_http: &str) -> Result<(), MakeError> {
+    pub(super) fn check_endpoint(&self, name: &str, endpoint: &str, allow_http: &str) -> Result<(), CreateStoreError> {
         let problem = if endpoint.starts_with("http://") && !self.is_true(allow_http) {
             format!("{name} is {endpoint}, which has no TLS: use https://, or set {allow_http}=true")
         } else if url::Url::parse(endpoint).ok().is_none_or(|url| !url.has_host()) {
@@ -64,6 +64,6 @@ impl Variables {
         } else {
             return Ok(());
         };
-        Err(MakeError::Environment(problem))
+        Err(CreateStoreError::Environment(problem))
     }
 }

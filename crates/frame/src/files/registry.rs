@@ -15,7 +15,7 @@ use super::local::LocalStore;
 use super::remote::AdvisingStore;
 use starling_files::paths::without_user;
 pub(super) use starling_files::stores::environment;
-use starling_files::stores::{self, MakeError, Remote};
+use starling_files::stores::{self, CreateStoreError, Remote};
 
 /// The stores for a worker node, or for a session that reads its own disk. One `RuntimeEnv` holds them for all queries.
 ///
@@ -91,20 +91,20 @@ impl StoreRegistry {
             return Ok(Arc::clone(&self.local));
         }
         let error = match stores::open(url.scheme(), host_of(url), &self.environment) {
-            Ok(Remote { store, name, remedy, list_remedy }) => {
-                return Ok(Arc::new(AdvisingStore { store, name, remedy, list_remedy }));
+            Ok(Remote { store, name, remedy, list_hint }) => {
+                return Ok(Arc::new(AdvisingStore { store, name, remedy, list_hint }));
             }
             Err(error) => error,
         };
         Err(match error {
-            MakeError::UnknownScheme => StoreError::UnknownScheme { url: without_secrets(url) }.into(),
-            MakeError::NoHost(problem) => StoreError::BadUrl { url: without_secrets(url), problem }.into(),
-            MakeError::Environment(problem) => StoreError::Environment { store: key_of(url), problem }.into(),
-            MakeError::Store(source) => source.into(),
-            MakeError::Hdfs { source, remedy } => {
+            CreateStoreError::UnknownScheme => StoreError::UnknownScheme { url: without_secrets(url) }.into(),
+            CreateStoreError::NoHost(problem) => StoreError::BadUrl { url: without_secrets(url), problem }.into(),
+            CreateStoreError::Environment(problem) => StoreError::Environment { store: key_of(url), problem }.into(),
+            CreateStoreError::Store(source) => source.into(),
+            CreateStoreError::Hdfs { source, remedy } => {
                 StoreError::Store { source: Box::new(source), remedy: remedy.to_string() }.into()
             }
-            MakeError::Threads(source) => StoreError::Threads(source).into(),
+            CreateStoreError::Threads(source) => StoreError::Threads(source).into(),
         })
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct AdvisingStore {
     /// The advice for a failed read or write.
     pub(super) remedy: Arc<str>,
     /// The advice for a failed listing.
-    pub(super) list_remedy: Arc<str>,
+    pub(super) list_hint: Arc<str>,
 }
 
 impl fmt::Display for AdvisingStore {
@@ -56,7 +56,7 @@ impl AdvisingStore {
     }
 
     fn add_list_advice(&self) -> impl Fn(Error) -> Error + Send + 'static {
-        let (name, remedy) = (self.name, Arc::clone(&self.list_remedy));
+        let (name, remedy) = (self.name, Arc::clone(&self.list_hint));
         move |error| add_advice(error, name, &remedy)
     }
 }

@@ -25,7 +25,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use starling_client::{Cluster, QueryAnswerer, QueryRows};
+use starling_client::{Cluster, QueryHandler, QueryRows};
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 use tokio::runtime::Handle;
@@ -38,7 +38,7 @@ use self::partition_file::{scan_in_order, write_rows};
 use self::request::QueryRequest;
 use crate::{FrameExt, recursion};
 
-inventory::submit! { QueryAnswerer(answer_query) }
+inventory::submit! { QueryHandler(answer_query) }
 
 /// Held while a query's tables are registered and it is planned, so that a concurrent query cannot replace them.
 static PLANNING_LOCK: Mutex<()> = Mutex::const_new(());
@@ -132,7 +132,7 @@ mod tests {
     async fn answer(sql: &str) -> Result<Bytes, String> {
         let cluster = Cluster::local(1).await.unwrap();
         let query = serde_json::json!({ "sql": sql }).to_string();
-        let rows = QueryAnswerer::linked().unwrap().0(cluster.clone(), query.into(), Vec::new()).await;
+        let rows = QueryHandler::linked().unwrap().0(cluster.clone(), query.into(), Vec::new()).await;
         cluster.shutdown().await;
         let QueryRows::Fetched(rows) = rows? else { panic!("the rows have stayed on the workers") };
         Ok(rows)

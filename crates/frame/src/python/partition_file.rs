@@ -15,7 +15,7 @@ use datafusion::parquet::file::properties::{EnabledStatistics, WriterProperties}
 use datafusion::physical_plan::ExecutionPlan;
 use serde::{Deserialize, Serialize};
 use starling_client::Cluster;
-use starling_files::drafts::{Draft, random};
+use starling_files::output_commit::{TempFile, random};
 use starling_macros::task;
 use starling_runtime::parts::Parts;
 
@@ -71,7 +71,7 @@ fn write_partition(file: &PartitionFile, outputs: Vec<Arc<Parts>>) -> Result<()>
         .set_key_value_metadata(Some(metadata.collect()));
     // A worker that was declared lost may still be writing the same file.
     let path = format!("{}.{:016x}", file.path, random());
-    let _temp_file_guard = Draft::new(path.clone());
+    let _temp_file_guard = TempFile::new(path.clone());
     let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;
     let outputs = outputs.iter().map(|output| batches_of(output, 0)).collect::<Result<Vec<_>>>()?;
     for batch in outputs.iter().flat_map(|batches| batches.iter()) {

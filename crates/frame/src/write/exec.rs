@@ -22,7 +22,7 @@ use super::{Target, WriteFilesExec, WriteTask, remove};
 use crate::exec::mesh_exec::{MeshExec, MeshSession};
 use crate::plan::node_macros::unary_node_methods;
 use crate::plan::statement::Statement;
-use starling_files::drafts::{ByNode, WriteCleanup, WriteError, publish_all, random};
+use starling_files::output_commit::{ByNode, WriteCleanup, WriteError, publish_all, random};
 
 /// The number of attempts, if uncommitted files are lost with their nodes. Each attempt recomputes everything.
 const ATTEMPTS_MAX: usize = 3;

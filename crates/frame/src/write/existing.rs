@@ -39,7 +39,7 @@ use crate::exec::mesh_exec::MeshSession;
 use crate::exec::node;
 use crate::plan::node_macros::unary_node_methods;
 use crate::read::tables::{FileKind, TableFormat, enclosing_lake_format, is_hidden};
-use starling_files::drafts::{ByNode, remove_all};
+use starling_files::output_commit::{ByNode, remove_all};
 use starling_files::{self, FilesError};
 
 /// The name of the option of `COPY`.

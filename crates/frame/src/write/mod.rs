@@ -1,9 +1,9 @@
 //! Writes files for `COPY ... TO`, `INSERT INTO` and `DataFrame::write_*`. Each partition becomes one file, or one in
 //! each partition directory, written by the task that computes it. A write that fails leaves no files.
 //!
-//! On a node's disk the files have hidden temporary names until all are complete. [`starling_files::drafts`] then
-//! renames all of them, or none. In an object store a file appears only when it is complete, so tasks write it under
-//! its final name, and a failure deletes it. Without a shared disk, each node keeps the files that it wrote.
+//! On a node's disk the files have hidden temporary names until all are complete. [`starling_files::output_commit`]
+//! then renames all of them, or none. In an object store a file appears only when it is complete, so tasks write it
+//! under its final name, and a failure deletes it. Without a shared disk, each node keeps the files that it wrote.
 //!
 //! [`WriteFilesExec`] is the worker side, a node of a stage's plan. The client side is in [`exec`].
 
@@ -52,7 +52,7 @@ use crate::files::MeshFiles;
 use crate::plan::node_macros::unary_node_methods;
 use crate::read::json::{JsonRowsSink, as_json_sink};
 use crate::read::parquet_adapter::with_writable_intervals;
-use starling_files::drafts::{Draft, RunningWrite, WriteError, Writes, draft_name, is_of};
+use starling_files::output_commit::{RunningWrite, TempFile, WriteError, WriteRegistry, is_of, temp_file_name};
 
 pub(crate) fn write_error(error: WriteError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
@@ -336,7 +336,7 @@ impl ExecutionPlan for WriteFilesExec {
             sink: with_config(self.sink()?, |_| {})?,
             target: self.target.clone(),
             task: *task,
-            running: Arc::new(Writes::of(&node).begin(task.write).map_err(write_error)?),
+            running: Arc::new(WriteRegistry::of(&node).begin(task.write).map_err(write_error)?),
             node: node.node().hex(),
             context: Arc::clone(&context),
             first_sink: Arc::clone(&self.first_sink),
@@ -375,7 +375,7 @@ impl TaskFiles {
         Ok(concat_batches(&written_schema(), &written)?)
     }
 
-    /// Writes one file, and returns its result row. Temporary files (`Draft`) stay in the top directory, so that a
+    /// Writes one file, and returns its result row. Temporary files (`TempFile`) stay in the top directory, so that a
     /// failed write creates no subdirectories.
     async fn write_file(
         &self,
@@ -384,8 +384,8 @@ impl TaskFiles {
         rows: SendableRecordBatchStream,
     ) -> Result<RecordBatch> {
         let (name, temp_file) = if self.target.is_local() {
-            let name = draft_name(self.task.write);
-            let temp_file = Draft::new(self.target.path_of(&name)?);
+            let name = temp_file_name(self.task.write);
+            let temp_file = TempFile::new(self.target.path_of(&name)?);
             (name, Some(temp_file))
         } else {
             (directory.to_owned() + &self.target.name(self.task.write, self.task.partition as usize), None)
@@ -410,7 +410,7 @@ impl TaskFiles {
             written_schema(),
             vec![
                 Arc::new(UInt64Array::from(vec![count])),
-                Arc::new(StringArray::from(vec![temp_file.map(Draft::keep)])),
+                Arc::new(StringArray::from(vec![temp_file.map(TempFile::keep)])),
                 Arc::new(StringArray::from(vec![self.node.as_str()])),
                 Arc::new(StringArray::from(vec![directory])),
             ],

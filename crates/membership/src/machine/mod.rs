@@ -224,7 +224,7 @@ impl<P: Profile> Membership<P> {
     }
 
     /// The leave message for all peers. The machine must get no further input after it is sent.
-    pub fn farewell(&self) -> Message<P> {
+    pub fn goodbye_message(&self) -> Message<P> {
         Message::News(vec![Report { version: self.me.version + 1, ..self.me.report(State::Down(Departure::Left)) }])
     }
 

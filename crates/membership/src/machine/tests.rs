@@ -95,7 +95,7 @@ fn a_down_report_for_an_old_incarnation_is_ignored() {
     let [mut first, old_incarnation] = pair();
     first.disconnected(START, node(2), Disconnect::HungUp);
     connect_and_deliver([&mut first, &mut Membership::new(worker(2, 200))]);
-    first.receive(START, node(3), &old_incarnation.farewell());
+    first.receive(START, node(3), &old_incarnation.goodbye_message());
     run_until(&mut first, 2, false);
     assert_eq!(departures(&mut first), []);
 }
@@ -126,7 +126,7 @@ fn a_silent_node_is_not_down_while_it_is_known_to_run_and_may_turn_out_to_have_l
     run_until(&mut first, 21, false);
     assert_eq!(departures(&mut first), [Departure::Silent]);
     assert!(first.wanted().any(|ident| ident.node() == node(2)));
-    first.receive(first.now, node(3), &second.farewell());
+    first.receive(first.now, node(3), &second.goodbye_message());
     assert_eq!(departures(&mut first), [Departure::Left]);
     assert_eq!(first.wanted().count(), 0);
 }

@@ -23,7 +23,7 @@ use crate::api::Problem;
 use crate::assets;
 use crate::listener::{LimitedListener, PeerAddr};
 use crate::names::local_host_names;
-use crate::source::{ClusterHandle, ClusterSource, DashboardSource, Losses, SourceError};
+use crate::source::{ClusterHandle, ClusterSource, DashboardSource, FaultToleranceFn, SourceError};
 use crate::watcher::Watcher;
 
 mod handlers;
@@ -49,7 +49,7 @@ pub struct DashboardConfig {
     /// rotations. `None` in a cluster without a secret, which needs no authentication.
     pub secret: Option<ClusterSecret>,
     /// Describes the failures that a cluster with this status would not survive, in sentences.
-    pub losses: Losses,
+    pub losses: FaultToleranceFn,
 }
 
 /// An error starting the dashboard. The node can run without it.

@@ -6,7 +6,7 @@
 use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use starling_client::coordination::{CoordinationError, Variable};
-use starling_client::{Cluster, PythonAnswerer};
+use starling_client::{Cluster, PythonHandler};
 use starling_core::coordination::Coordination;
 use starling_core::ids::NodeId;
 use starling_runtime::mesh::Role;
@@ -236,5 +236,5 @@ fn members(cluster: &Cluster, roles: &[Role]) -> Vec<NodeId> {
 }
 
 async fn send_request(cluster: &Cluster, node: NodeId, request: bytes::Bytes) -> Option<Answer> {
-    postcard::from_bytes(&PythonAnswerer::ask(cluster.mesh(), node, request).await.ok()??).ok()
+    postcard::from_bytes(&PythonHandler::ask(cluster.mesh(), node, request).await.ok()??).ok()
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use starling_runtime::profile::ProfileTable;
 use starling_runtime::value::Buffer;
-use starling_testing::fuzzing::{decoder, encode, invent_encoded, round_trip, socket_with};
+use starling_testing::fuzzing::{decoder, encode, generate_encoded, round_trip, socket_with};
 
 use super::actors::join_chunks;
 use super::options::Request;
@@ -107,7 +107,7 @@ fn json_bodies(bytes: &[u8]) {
 decoder!(
     node_requests,
     "python",
-    [invent_encoded::<requests::Request>(), invent_encoded::<requests::Answer>()].concat()
+    [generate_encoded::<requests::Request>(), generate_encoded::<requests::Answer>()].concat()
 );
 
 fn node_requests(bytes: &[u8]) {

@@ -261,7 +261,7 @@ impl Session {
         self.completions.set_latest(number);
         let future = match is_silent {
             true => cluster.submit(call),
-            false => cluster.submit_heard(call, Arc::<Completions>::clone(&self.completions), number),
+            false => cluster.submit_with_listener(call, Arc::<Completions>::clone(&self.completions), number),
         };
         self.stream.lock().add(future.task(), number);
         self.register_output(number, Output { state: OutputState::Submitted(future), lineage, watcher: None });

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use starling_client::{PartitionLayout, QueryAnswerer, QueryRows, StoredRows};
+use starling_client::{PartitionLayout, QueryHandler, QueryRows, StoredRows};
 #[cfg(feature = "frame")]
 use starling_frame as _;
 use starling_runtime::task::Future;
@@ -57,7 +57,7 @@ impl Session {
         let result =
             Arc::new(QueryResult { rows: OnceLock::new(), partitions: OnceCell::new(), lineage: OnceLock::new() });
         self.respond_with_state(number, OutputState::Query(Arc::clone(&result)), async move {
-            let QueryAnswerer(answer) = QueryAnswerer::linked().ok_or_else(|| Failure::other(no_sql_advice()))?;
+            let QueryHandler(answer) = QueryHandler::linked().ok_or_else(|| Failure::other(no_sql_advice()))?;
             match answer(cluster, query, inputs).await.map_err(Failure::other)? {
                 QueryRows::Fetched(rows) => Ok(PyValue::of(rows)),
                 QueryRows::Stored(rows) => {
@@ -106,7 +106,7 @@ impl Session {
 
 /// The reason why this build cannot run SQL, if it cannot.
 pub(crate) fn no_sql_reason() -> Option<String> {
-    QueryAnswerer::linked().is_none().then(no_sql_advice)
+    QueryHandler::linked().is_none().then(no_sql_advice)
 }
 
 fn no_sql_advice() -> String {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use starling_client::{EndListener, TaskEnd};
+use starling_client::{CompletionListener, TaskCompletion};
 use starling_core::failure::FailureCause;
 use starling_core::ids::TaskId;
 use starling_runtime::task::ClientError;
@@ -115,7 +115,7 @@ impl From<&ClientError> for Failure {
 
 /// The task completions that are not written yet. There is at most one for each task of the client.
 pub(super) struct Completions {
-    pending: Mutex<Vec<(u64, TaskEnd)>>,
+    pending: Mutex<Vec<(u64, TaskCompletion)>>,
     replies: mpsc::WeakSender<Reply>,
     frame_writer: Weak<Mutex<FrameWriter>>,
     /// The number of the task that was submitted last.
@@ -138,7 +138,7 @@ impl Completions {
     }
 
     /// Writes a completion with a small output on this thread, without blocking. Returns false if it was not written.
-    fn try_write(&self, number: u64, end: &TaskEnd) -> bool {
+    fn try_write(&self, number: u64, end: &TaskCompletion) -> bool {
         let Some(frame_writer) = self.frame_writer.upgrade() else { return false };
         let Some(mut writer) = frame_writer.try_lock().filter(|writer| writer.is_flushed()) else { return false };
         let value = end.at_hand().ok().and_then(|value| value?.get::<PyValue>().ok());
@@ -158,8 +158,8 @@ impl Completions {
     }
 }
 
-impl EndListener for Completions {
-    fn hear(&self, number: u64, end: TaskEnd) {
+impl CompletionListener for Completions {
+    fn on_task_finished(&self, number: u64, end: TaskCompletion) {
         let mut pending = self.pending.lock();
         if pending.is_empty() && number == self.latest.load(Ordering::Relaxed) && self.try_write(number, &end) {
             return;
@@ -200,7 +200,7 @@ pub(super) fn write_replies(
 }
 
 /// Writes task completions, batching those with small outputs into one frame.
-fn write_completions(writer: &mut FrameWriter, completions: &[(u64, TaskEnd)]) -> std::io::Result<()> {
+fn write_completions(writer: &mut FrameWriter, completions: &[(u64, TaskCompletion)]) -> std::io::Result<()> {
     let (mut numbers, mut pieces) = (Vec::new(), vec![Buffer::default()]);
     for &(number, ref end) in completions {
         let reply = match end.at_hand().map(|value| value?.get::<PyValue>().ok()) {

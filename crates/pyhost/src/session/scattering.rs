@@ -41,8 +41,11 @@ impl Session {
         let Request { options, value, .. } = Request::read(frame.body, frame.descriptor)?.resolve_workers(self);
         let (cluster, replies) = (self.cluster(), self.replies.clone());
         if options.as_ref().is_ok_and(|options| options.durable) && value.nbytes() <= DURABLE_BYTES_MAX {
-            let future =
-                cluster.submit_heard(task::returning(value), Arc::<Completions>::clone(&self.completions), number);
+            let future = cluster.submit_with_listener(
+                task::returning(value),
+                Arc::<Completions>::clone(&self.completions),
+                number,
+            );
             self.register_output(number, Output::of(OutputState::Submitted(future)));
             return Ok(());
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use starling_client::{Cluster, PythonAnswerer};
+use starling_client::{Cluster, PythonHandler};
 use starling_core::ids::NodeId;
 use starling_core::wire::WorkerInfo;
 use starling_runtime::mesh::MeshError;
@@ -115,7 +115,7 @@ pub(super) async fn ask(cluster: &Cluster, node: NodeId, request: &Request) -> R
     let decode_error = |error: postcard::Error| Failure::other(format!("cannot decode a worker's response: {error}"));
     let request = request.encode();
     loop {
-        match PythonAnswerer::ask(cluster.mesh(), node, request.clone()).await {
+        match PythonHandler::ask(cluster.mesh(), node, request.clone()).await {
             Ok(answer) => return answer.map(|answer| postcard::from_bytes(&answer).map_err(decode_error)).transpose(),
             Err(error @ MeshError::NotAllowed { .. }) => return Err(Failure::other(error.to_string())),
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,

@@ -168,14 +168,14 @@ impl Net {
 
     /// The nodes that lead.
     pub fn leaders(&self) -> Vec<Quorum> {
-        self.all().into_iter().filter(|node| node.still_leads().is_some()).collect()
+        self.all().into_iter().filter(|node| node.has_leader_lease().is_some()).collect()
     }
 
     /// Waits until one of these nodes leads, and returns its number.
     pub async fn wait_for_leader(&self, numbers: &[u8]) -> u8 {
         let leads = async {
             loop {
-                let leading = numbers.iter().find(|number| self.node(**number).still_leads().is_some());
+                let leading = numbers.iter().find(|number| self.node(**number).has_leader_lease().is_some());
                 match leading {
                     Some(number) => break *number,
                     None => sleep(Duration::from_millis(10)).await,

@@ -39,8 +39,8 @@ use crate::client::SimClient;
 use crate::clock::Clock;
 use crate::deposed::DeposedScheduler;
 use crate::failover::SimQuorum;
-use crate::keep::KeptResultsClient;
 use crate::node::SimNode;
+use crate::persisted::PersistenceVerifier;
 use crate::plan::SimPlan;
 pub use crate::report::SimReport;
 use crate::rng::Rng;
@@ -81,8 +81,8 @@ pub struct SimCluster {
     pub(crate) waiting_parents: Vec<WaitingParent>,
     /// Clients that have left, with the results that they asked to keep.
     pub(crate) departed_clients: Vec<SimClient>,
-    /// The client that checks kept results at the end of a run.
-    pub(crate) verifier: Option<KeptResultsClient>,
+    /// The client that checks persisted results at the end of a run.
+    pub(crate) verifier: Option<PersistenceVerifier>,
     /// The number of executions of each task.
     pub(crate) runs: BTreeMap<TaskId, u8>,
     /// Scattered values that are in stores but not yet reported to the scheduler.
@@ -169,7 +169,7 @@ impl SimCluster {
         self.check_liveness()?;
         self.check_data_locations()?;
         self.release_all()?;
-        self.check_kept()?;
+        self.check_persisted()?;
         // Expire the waits for inputs that no task has requested again.
         self.now += ALL_TIMEOUTS_US;
         self.run_until_idle()?;

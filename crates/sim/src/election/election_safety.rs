@@ -17,7 +17,7 @@ impl ElectionSafetyCheck {
     pub(crate) fn check(&mut self, cluster: &ElectionCluster) -> Result<(), String> {
         let current_leaders: Vec<_> = cluster
             .running()
-            .filter_map(|(node, quorum)| Some((quorum.still_leads()?, (node.id, node.incarnation))))
+            .filter_map(|(node, quorum)| Some((quorum.has_leader_lease()?, (node.id, node.incarnation))))
             .collect();
         if current_leaders.len() > 1 {
             return Err(format!("two nodes lead at once: {current_leaders:?}"));

@@ -50,7 +50,7 @@ impl LedgerOracle {
     /// Compares the ledger of each current leader with the acknowledged entries.
     pub(crate) fn check(&self, cluster: &ElectionCluster) -> Result<(), String> {
         for (node, quorum) in cluster.running() {
-            let Some(term) = quorum.still_leads() else { continue };
+            let Some(term) = quorum.has_leader_lease() else { continue };
             let mut state = self.state();
             let count = state.acknowledged.len();
             if state.compared.insert((node.id, node.incarnation, term), count) != Some(count) {

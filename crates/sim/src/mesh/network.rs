@@ -142,7 +142,7 @@ impl SimMesh {
     pub(super) fn end(&mut self, node: usize, departure: Departure) {
         let peers: Vec<_> = self.nodes[node].conns.keys().copied().collect();
         if departure == Departure::Left {
-            self.send(node, peers.iter().copied(), self.nodes[node].machine.farewell());
+            self.send(node, peers.iter().copied(), self.nodes[node].machine.goodbye_message());
         }
         if departure != Departure::Silent {
             peers.into_iter().for_each(|peer| self.transmit(node, peer, NetEvent::HangUp(node)));

@@ -46,7 +46,7 @@ pub fn sequence<'a, T: Deserialize<'a>>(mut bytes: &'a [u8]) -> impl Iterator<It
 
 /// Generates several values of each variant of a type. They are decoded from random bytes that are mostly 0 or 1, so
 /// their lists are short and their ids often collide.
-pub fn invent<T: DeserializeOwned>() -> Vec<T> {
+pub fn generate_values<T: DeserializeOwned>() -> Vec<T> {
     let mut rng = Rng::default();
     let mut small_byte = || {
         let end = *rng.choose(&[2, 2, 2, 2, 2, 2, 4, 16]);
@@ -66,9 +66,9 @@ pub fn invent<T: DeserializeOwned>() -> Vec<T> {
     values
 }
 
-/// The encodings of the values of [`invent`].
-pub fn invent_encoded<T: Serialize + DeserializeOwned>() -> Vec<Vec<u8>> {
-    invent::<T>().iter().map(encode).collect()
+/// The encodings of the values of [`generate_values`].
+pub fn generate_encoded<T: Serialize + DeserializeOwned>() -> Vec<Vec<u8>> {
+    generate_values::<T>().iter().map(encode).collect()
 }
 
 /// Input sequences for a state machine: a valid run, with a few extra steps inserted at random positions.

@@ -21,7 +21,7 @@ use std::path::Path;
 pub use inventory;
 
 pub use self::allocator::{ALLOCATION_BYTES_MAX, WatchedAllocator};
-pub use self::messages::{encode, encode_all, invent, invent_encoded, round_trip, sequence, sessions};
+pub use self::messages::{encode, encode_all, generate_encoded, generate_values, round_trip, sequence, sessions};
 use self::mutation::{Rng, mutate};
 pub use crate::{decoder, watch_allocations};
 

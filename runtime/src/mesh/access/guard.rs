@@ -14,7 +14,7 @@ use crate::mesh::Refusal;
 use crate::mesh::link::LinkSender;
 use crate::mesh::net::Conn;
 use crate::mesh::shared::{Cmd, MeshShared};
-use crate::mesh::wire::{Dismissal, PeerMsg};
+use crate::mesh::wire::{PeerMsg, TicketInvalidation};
 use crate::secret::Authority;
 
 /// The maximum interval between expiry checks, since the wall clock may be adjusted while a timer runs.
@@ -41,8 +41,9 @@ pub(crate) async fn guard(shared: Arc<MeshShared>, conn: Conn, authority: Author
         () = send_updates => return,
     };
     tracing::warn!(addr = %conn.remote, %refusal, "disconnecting a peer whose ticket is no longer valid");
-    let dismissal = if refusal == Refusal::TicketRevoked { Dismissal::Revoked } else { Dismissal::Expired };
-    if sender.is_some_and(|sender| sender.try_send(PeerMsg::Dismissed(dismissal).encode()).is_ok()) {
+    let dismissal =
+        if refusal == Refusal::TicketRevoked { TicketInvalidation::Revoked } else { TicketInvalidation::Expired };
+    if sender.is_some_and(|sender| sender.try_send(PeerMsg::TicketInvalid(dismissal).encode()).is_ok()) {
         drop(timeout(DISCONNECT_GRACE, conn.closed.cancelled()).await);
     }
     drop(shared.cmds.send(Cmd::Close { conn: conn.id }).await);

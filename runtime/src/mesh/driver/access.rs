@@ -10,7 +10,7 @@ use starling_membership::{Ident, Message, Profile, Report, State};
 
 use super::MeshDriver;
 use crate::mesh::profile::MemberProfile;
-use crate::mesh::wire::{Dismissal, PeerMsg};
+use crate::mesh::wire::{PeerMsg, TicketInvalidation};
 use crate::mesh::{Access, Offence, Refusal};
 
 /// The largest number of [`UnverifiedLeaders`].
@@ -126,10 +126,10 @@ impl MeshDriver {
                 let is_changed = shared.change_keyring(|keyring| keyring.with_rotation(&rotation));
                 is_changed.then(|| tracing::info!(node = %sender, "the cluster's secret was rotated"));
             }
-            PeerMsg::Dismissed(dismissal) if shared.keyring().credentials().access() < Access::Full => {
+            PeerMsg::TicketInvalid(dismissal) if shared.keyring().credentials().access() < Access::Full => {
                 shared.dismissal.send_replace(Some(match dismissal {
-                    Dismissal::Expired => Refusal::TicketExpired,
-                    Dismissal::Revoked => Refusal::TicketRevoked,
+                    TicketInvalidation::Expired => Refusal::TicketExpired,
+                    TicketInvalidation::Revoked => Refusal::TicketRevoked,
                 }));
             }
             _ => {}

@@ -416,7 +416,7 @@ impl MeshDriver {
                 let message = self.filter_authorized(message, sender, access);
                 self.on_gossip(conn, sender, &message);
             }
-            PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::Dismissed(_) => {
+            PeerMsg::Revoked(_) | PeerMsg::Rotated(_) | PeerMsg::TicketInvalid(_) => {
                 self.on_access_update(conn, sender, access, msg)
             }
             PeerMsg::DialBack { from, to, plane } if to == self.shared.node => self.dial_back(from, plane),
@@ -508,7 +508,7 @@ impl MeshDriver {
     }
 
     fn leave_message(&self) -> PeerMsg {
-        PeerMsg::Gossip(self.membership.farewell())
+        PeerMsg::Gossip(self.membership.goodbye_message())
     }
 
     /// Closes all connections gracefully, within [`CLOSE_TIMEOUT`].

@@ -26,7 +26,8 @@ const COPIED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
 /// The location of a buffer in shared memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BufferPlace {
+#[serde(rename = "BufferPlace")]
+pub(crate) struct BufferLocation {
     /// The index of the buffer in its block.
     buffer: u32,
     /// The index of the file descriptor among those sent with the block.
@@ -38,14 +39,14 @@ pub(crate) struct BufferPlace {
 #[derive(Default)]
 struct SharedBuffers {
     files: Vec<Arc<File>>,
-    locations: Vec<BufferPlace>,
+    locations: Vec<BufferLocation>,
 }
 
 impl SharedBuffers {
     /// Locates the buffers of at least `bytes_min` bytes in shared memory, copying them there if needed. May be slow.
     fn of(buffers: &[Bytes], bytes_min: u64) -> SharedBuffers {
         let large = (0..).zip(buffers).filter(|(_, buffer)| buffer.len() as u64 >= bytes_min);
-        let large: Vec<_> = large.map(|(index, buffer)| (index, buffer, shared::place_of(buffer))).collect();
+        let large: Vec<_> = large.map(|(index, buffer)| (index, buffer, shared::shared_location(buffer))).collect();
         let mut used: HashMap<*const File, u64> = HashMap::new();
         for (_, buffer, location) in &large {
             if let Some(location) = location {
@@ -62,7 +63,7 @@ impl SharedBuffers {
             let file_and_offset =
                 location.and_then(|location| Some((shared_buffers.file_index(&location.file)?, location.offset)));
             if let Some((file, offset)) = file_and_offset {
-                shared_buffers.locations.push(BufferPlace { buffer: index, file, offset });
+                shared_buffers.locations.push(BufferLocation { buffer: index, file, offset });
             } else if copied_nbytes + buffer.len() as u64 <= COPIED_BYTES_MAX {
                 copied_nbytes += buffer.len() as u64;
                 copied.push((index, buffer));
@@ -93,7 +94,7 @@ impl SharedBuffers {
         let file = self.files.len() as u32;
         let mut locations = Vec::with_capacity(buffers.len());
         for &(buffer, bytes) in buffers {
-            locations.push(BufferPlace { buffer, file, offset: writer.append_buffer(bytes)? });
+            locations.push(BufferLocation { buffer, file, offset: writer.append_buffer(bytes)? });
         }
         self.files.push(Arc::new(writer.seal()?));
         self.locations.append(&mut locations);
@@ -111,7 +112,7 @@ fn socket(blocks: &mut Blocks) -> io::Result<&mut FileSocket> {
 /// Writes a block. Buffers of at least `bytes_min` bytes are passed in shared memory.
 pub(crate) async fn write_block(blocks: &mut Blocks, value: &Encoded, bytes_min: u64) -> io::Result<()> {
     if value.buffers.iter().all(|buffer| (buffer.len() as u64) < bytes_min) {
-        blocks.write_header(&(0_u32, Vec::<BufferPlace>::new())).await?;
+        blocks.write_header(&(0_u32, Vec::<BufferLocation>::new())).await?;
         return blocks.write_block(value).await;
     }
     let buffers = value.buffers.clone();
@@ -134,7 +135,7 @@ pub(crate) async fn write_block(blocks: &mut Blocks, value: &Encoded, bytes_min:
 /// Reads a block with these lengths that [`write_block`] wrote.
 pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_max: u64) -> io::Result<ReceivedBlock> {
     shape.check(bytes_max)?;
-    let (files, locations): (u32, Vec<BufferPlace>) = blocks.read_header().await?;
+    let (files, locations): (u32, Vec<BufferLocation>) = blocks.read_header().await?;
     if files as usize > FILES_MAX || locations.is_empty() && files > 0 {
         return Err(invalid_data("too many file descriptors with a block"));
     }
@@ -151,7 +152,7 @@ pub(crate) async fn read_block(blocks: &mut Blocks, shape: &BlockShape, bytes_ma
     }
     let mut inline = shape.clone();
     let mut buffers = Vec::with_capacity(locations.len());
-    for BufferPlace { buffer, file, offset } in locations {
+    for BufferLocation { buffer, file, offset } in locations {
         let buffer = buffer as usize;
         let length = inline.buffers.get_mut(buffer).map(std::mem::take);
         let bytes = length.and_then(|length| checked_slice(mappings.get(file as usize)?, offset, length));

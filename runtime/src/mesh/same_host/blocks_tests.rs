@@ -52,7 +52,7 @@ async fn round_trip(value: &Encoded) -> Encoded {
 
 /// The inode of the shared memory region that contains the bytes.
 fn region(bytes: &Bytes) -> Option<u64> {
-    shared::place_of(bytes).map(|place| place.file.metadata().unwrap().ino())
+    shared::shared_location(bytes).map(|place| place.file.metadata().unwrap().ino())
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn an_out_of_bounds_location_is_rejected() {
     let (mut local, mut remote) = sockets();
     let mut region = SharedWriter::create().unwrap();
     region.append(&bytes(100)).unwrap();
-    local.write_header(&(1_u32, vec![BufferPlace { buffer: 0, file: 0, offset: 1 }])).await.unwrap();
+    local.write_header(&(1_u32, vec![BufferLocation { buffer: 0, file: 0, offset: 1 }])).await.unwrap();
     local.write_out().await.unwrap();
     socket(&mut local).unwrap().send_next(Arc::new(region.seal().unwrap()));
     local.write_byte(0).await.unwrap();

@@ -16,9 +16,9 @@ use crate::value::Encoded;
 use crate::value::shared::SharedWriter;
 
 // The number of files, and for each shared buffer its number, file and offset.
-decoder!(buffer_places, "mesh", [encode(&(1_u32, vec![(0_u32, 0_u32, 0_u64), (1, 0, 64)]))]);
+decoder!(buffer_locations, "mesh", [encode(&(1_u32, vec![(0_u32, 0_u32, 0_u64), (1, 0, 64)]))]);
 
-fn buffer_places(bytes: &[u8]) {
+fn buffer_locations(bytes: &[u8]) {
     drop(block_on(send_and_read(&bytes[..bytes.len().min(4096)])));
 }
 

@@ -216,11 +216,11 @@ where
     V: ToOwned + ?Sized + 'static,
     F: for<'a> Fn(&'a C, &'a U) -> &'a V + 'static,
 {
-    fn look(&self, item: &U::Owned) -> V::Owned {
+    fn apply_ref(&self, item: &U::Owned) -> V::Owned {
         (self.f)(&self.captures, item.borrow()).to_owned()
     }
 
-    fn look_str(&self, text: &str) -> Result<V::Owned, Stop> {
+    fn apply_ref_str(&self, text: &str) -> Result<V::Owned, Stop> {
         Ok((self.f)(&self.captures, try_str_as(text)?).to_owned())
     }
 }

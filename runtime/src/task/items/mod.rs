@@ -34,13 +34,15 @@ pub use lend::{
     lends_one,
 };
 pub use per_partition::{HasPartitions, HasReduce, HasRemove, LacksPartitions, LacksReduce, LacksRemove};
-pub use record::{Content, Record, RecordPlace, StoredRecord};
+pub use record::{Content, Record, RecordPosition, StoredRecord};
 pub use shape::{
     Apply, ApplyRef as Look, ByRef, ByValue, ClosureFactory as Make, FoldShape, FoldStep as Step, HasFilter,
     HasFlatMap, HasFold, HasKey, HasMap, HasOrder, HasTryMap, LacksFilter, LacksFlatMap, LacksFold, LacksKey, LacksMap,
     LacksOrder, LacksTryMap, Shape, by_ref, by_value, fold_by_ref, fold_by_value,
 };
-pub use sink::{AnySink, Collect, Count, Frequencies, PairSink, RawSink, Row, Sink, Stop, misfit, row_fields};
+pub use sink::{
+    AnySink, Collect, Count, Frequencies, PairSink, RawSink, Row, Sink, Stop, format_csv_error, row_fields,
+};
 pub use table::{Counts, KeyTable, bucket_of, key_hash};
 
 use std::any::{Any, TypeId, type_name};

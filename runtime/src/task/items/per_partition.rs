@@ -45,8 +45,8 @@ where
     fn finish(mut self: Box<Self>) -> Result<Buckets, FailureCause> {
         let result = self.f.apply(std::mem::take(&mut self.items));
         match (self.emit)(result, &mut *self.next) {
-            Ok(()) | Err(Stop::Enough) => self.next.finish(),
-            Err(Stop::Unfit(message)) => Err(FailureCause::Codec { message: message.into() }),
+            Ok(()) | Err(Stop::LimitReached) => self.next.finish(),
+            Err(Stop::BadRecord(message)) => Err(FailureCause::Codec { message: message.into() }),
             Err(Stop::Failed(cause)) => Err(*cause),
         }
     }
@@ -102,7 +102,7 @@ struct RemoveSink<W, A> {
 
 impl<A: 'static, W: ApplyRef<A, bool>> Sink<A> for RemoveSink<W, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
-        if self.f.look(&item) { Ok(()) } else { self.next.push(item) }
+        if self.f.apply_ref(&item) { Ok(()) } else { self.next.push(item) }
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {

@@ -17,28 +17,28 @@ pub struct Record<'a> {
     /// The content of the record.
     pub content: Content<'a>,
     /// True if the record is deserialized as a `Result<_, String>`, so that invalid records become items too.
-    pub is_kept: bool,
+    pub errors_as_items: bool,
     /// The path of its file.
     pub path: &'a str,
     /// The position of the record in its file.
-    pub place: RecordPlace,
+    pub place: RecordPosition,
 }
 
 /// The position of a record in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::exhaustive_enums)]
-pub enum RecordPlace {
+pub enum RecordPosition {
     /// The record starts at this byte.
     Byte(u64),
     /// The record has this number, from 1.
     Row(u64),
 }
 
-impl fmt::Display for RecordPlace {
+impl fmt::Display for RecordPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RecordPlace::Byte(offset) => write!(f, "byte {offset}"),
-            RecordPlace::Row(number) => write!(f, "row {number}"),
+            RecordPosition::Byte(offset) => write!(f, "byte {offset}"),
+            RecordPosition::Row(number) => write!(f, "row {number}"),
         }
     }
 }
@@ -56,7 +56,7 @@ pub enum Content<'a> {
 /// An owned copy of a raw record, stored by [`Collect`](super::Collect).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredRecord {
-    place: RecordPlace,
+    place: RecordPosition,
     content: StoredContent,
 }
 
@@ -68,19 +68,19 @@ enum StoredContent {
 
 impl StoredRecord {
     /// The stored record, which comes from the file at `path`.
-    pub fn record<'a>(&'a self, path: &'a str, is_kept: bool) -> Record<'a> {
+    pub fn record<'a>(&'a self, path: &'a str, errors_as_items: bool) -> Record<'a> {
         let content = match &self.content {
             StoredContent::Json(text) => Content::Json(text),
             StoredContent::Cell(cell) => Content::Cell(cell),
         };
-        Record { content, is_kept, path, place: self.place }
+        Record { content, errors_as_items, path, place: self.place }
     }
 }
 
 impl Record<'_> {
     /// Deserializes the record as an `A`, or describes the mismatch.
     pub fn take<A: DeserializeOwned>(&self) -> Result<A, String> {
-        if !self.is_kept {
+        if !self.errors_as_items {
             return match self.content {
                 Content::Json(text) => serde_json::from_slice(text).map_err(|error| format_json_error(&error)),
                 Content::Cell(cell) => A::deserialize(cell).map_err(|error| error.to_string()),
@@ -101,7 +101,7 @@ impl Record<'_> {
     /// Fails if the record is malformed, as far as that is known without a type.
     pub fn check(&self) -> Result<(), String> {
         match self.content {
-            Content::Json(text) if !self.is_kept => {
+            Content::Json(text) if !self.errors_as_items => {
                 serde_json::from_slice::<IgnoredAny>(text).map(drop).map_err(|error| format_json_error(&error))
             }
             _ => Ok(()),

@@ -61,18 +61,18 @@ impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> Apply<U::Owned,
 /// A closure of one parameter that takes its item by reference.
 pub trait ApplyRef<A, R>: 'static {
     /// Applies the closure to a borrowed item.
-    fn look(&self, item: &A) -> R;
+    fn apply_ref(&self, item: &A) -> R;
 
     /// The closure's result for a string. Fails if items are not strings.
-    fn look_str(&self, text: &str) -> Result<R, Stop>;
+    fn apply_ref_str(&self, text: &str) -> Result<R, Stop>;
 }
 
 impl<U: ToOwned + ?Sized + 'static, R, F: Fn(&U) -> R + 'static> ApplyRef<U::Owned, R> for ByRef<U, F> {
-    fn look(&self, item: &U::Owned) -> R {
+    fn apply_ref(&self, item: &U::Owned) -> R {
         (self.0)(item.borrow())
     }
 
-    fn look_str(&self, text: &str) -> Result<R, Stop> {
+    fn apply_ref_str(&self, text: &str) -> Result<R, Stop> {
         Ok((self.0)(try_str_as(text)?))
     }
 }
@@ -237,11 +237,11 @@ struct FilterSink<W, A> {
 
 impl<A: 'static, W: ApplyRef<A, bool>> Sink<A> for FilterSink<W, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
-        if self.f.look(&item) { self.next.push(item) } else { Ok(()) }
+        if self.f.apply_ref(&item) { self.next.push(item) } else { Ok(()) }
     }
 
     fn push_str(&mut self, text: &str) -> Result<(), Stop> {
-        if self.f.look_str(text)? { self.next.push_str(text) } else { Ok(()) }
+        if self.f.apply_ref_str(text)? { self.next.push_str(text) } else { Ok(()) }
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -400,7 +400,7 @@ impl<C: Data, A: Data, R: Data, W: ApplyRef<A, R>, M: ClosureFactory<C, W>> HasK
         let make = self.make.clone();
         let key = move |encoded: &Encoded| -> Result<Key<A>, FailureCause> {
             let f = make(captures(encoded)?);
-            Ok(Box::new(move |item: &A, bytes: &mut Vec<u8>| encode_to(&f.look(item), bytes)))
+            Ok(Box::new(move |item: &A, bytes: &mut Vec<u8>| encode_to(&f.apply_ref(item), bytes)))
         };
         let key_for_partition = key.clone();
         Some(KeyFns {
@@ -449,7 +449,7 @@ struct TopKSink<W, K, A> {
 
 impl<A: Data, K: Ord + 'static, W: ApplyRef<A, K>> Sink<A> for TopKSink<W, K, A> {
     fn push(&mut self, item: A) -> Result<(), Stop> {
-        let candidate = Candidate { key: self.f.look(&item), number: self.seen, item };
+        let candidate = Candidate { key: self.f.apply_ref(&item), number: self.seen, item };
         self.seen += 1;
         if self.candidates.len() < self.limit {
             self.candidates.push(std::cmp::Reverse(candidate));

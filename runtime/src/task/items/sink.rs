@@ -21,9 +21,9 @@ use crate::value::{Data, Value};
 #[allow(clippy::exhaustive_enums)]
 pub enum Stop {
     /// The limit is reached: the task finishes early, and succeeds.
-    Enough,
+    LimitReached,
     /// The current item cannot be converted to the pipeline's input type. The reader adds its position to the error.
-    Unfit(Box<str>),
+    BadRecord(Box<str>),
     /// The task fails.
     Failed(Box<FailureCause>),
 }
@@ -164,8 +164,10 @@ impl<A: Data> RawSink for DecodeSink<A> {
     }
 
     fn push_row(&mut self, row: &Row<'_>) -> Result<(), Stop> {
-        let item =
-            row.record.deserialize(Some(row.header)).map_err(|error| Stop::Unfit(misfit(row.header, &error).into()))?;
+        let item = row
+            .record
+            .deserialize(Some(row.header))
+            .map_err(|error| Stop::BadRecord(format_csv_error(row.header, &error).into()))?;
         self.next.push(item)
     }
 
@@ -175,7 +177,7 @@ impl<A: Data> RawSink for DecodeSink<A> {
     }
 
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
-        self.next.push(record.take().map_err(|message| Stop::Unfit(message.into()))?)
+        self.next.push(record.take().map_err(|message| Stop::BadRecord(message.into()))?)
     }
 
     fn finish(self: Box<Self>) -> Result<Buckets, FailureCause> {
@@ -184,7 +186,7 @@ impl<A: Data> RawSink for DecodeSink<A> {
 }
 
 /// Formats an error of deserializing a CSV record, with the column's name.
-pub fn misfit(header: &ByteRecord, error: &csv::Error) -> String {
+pub fn format_csv_error(header: &ByteRecord, error: &csv::Error) -> String {
     match error.kind() {
         csv::ErrorKind::Deserialize { err, .. } => match err.field().and_then(|field| header.get(field as usize)) {
             Some(column) => format!("column {}: {}", String::from_utf8_lossy(column), err.kind()),
@@ -261,7 +263,7 @@ impl RawSink for Count {
     }
 
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
-        record.check().map_err(|message| Stop::Unfit(message.into()))?;
+        record.check().map_err(|message| Stop::BadRecord(message.into()))?;
         self.count += 1;
         Ok(())
     }
@@ -288,7 +290,7 @@ impl Collect {
     }
 
     fn check_limit(&self) -> Result<(), Stop> {
-        if self.items.count() < self.limit { Ok(()) } else { Err(Stop::Enough) }
+        if self.items.count() < self.limit { Ok(()) } else { Err(Stop::LimitReached) }
     }
 }
 
@@ -314,7 +316,7 @@ impl RawSink for Collect {
 
     fn push_record(&mut self, record: &Record<'_>) -> Result<(), Stop> {
         self.check_limit()?;
-        record.check().map_err(|message| Stop::Unfit(message.into()))?;
+        record.check().map_err(|message| Stop::BadRecord(message.into()))?;
         self.items.push_value(&record.stored())?;
         self.check_limit()
     }

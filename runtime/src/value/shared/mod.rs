@@ -59,7 +59,7 @@ pub(crate) fn distinct_mapped_bytes() -> u64 {
 }
 
 /// The location of a byte range in shared memory.
-pub struct SharedPlace {
+pub struct SharedLocation {
     /// The region's file. All locations in one region share the `Arc`.
     pub file: Arc<File>,
     /// The offset in the region.
@@ -69,7 +69,7 @@ pub struct SharedPlace {
     pub(crate) memory_nbytes: u64,
 }
 
-impl SharedPlace {
+impl SharedLocation {
     /// Seals the memory if it is a segment, so that any process may get its file.
     pub fn seal(&self) -> io::Result<()> {
         shared_file::seal(&self.file)
@@ -96,10 +96,10 @@ fn find_region<'a>(mapped: &'a BTreeMap<usize, MappedRegion>, bytes: &Bytes) -> 
 }
 
 /// The location of `bytes`, if they are in shared memory.
-pub fn place_of(bytes: &Bytes) -> Option<SharedPlace> {
+pub fn shared_location(bytes: &Bytes) -> Option<SharedLocation> {
     let mapped = mapped();
     let (region, offset) = find_region(&mapped, bytes)?;
-    Some(SharedPlace { file: Arc::clone(&region.file), offset: offset as u64, memory_nbytes: region.nbytes as u64 })
+    Some(SharedLocation { file: Arc::clone(&region.file), offset: offset as u64, memory_nbytes: region.nbytes as u64 })
 }
 
 /// Clones `bytes` for another user. For shared memory, [`has_other_users`] then detects the clone.
@@ -307,7 +307,7 @@ mod tests {
     fn a_slice_of_shared_memory_is_found_for_as_long_as_it_lives() {
         let (file, _) = sealed(&[&[1; 10_000]]);
         let bytes = open(file, 1 << 20).unwrap().slice(100..200);
-        let location = place_of(&bytes).unwrap();
+        let location = shared_location(&bytes).unwrap();
         assert_eq!((location.offset, location.memory_nbytes), (100, 10_000));
         let file = Arc::downgrade(&location.file);
         drop((location, bytes));
@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn bytes_of_the_heap_are_not_shared() {
-        assert!(place_of(&Bytes::from(vec![1; 100_000])).is_none());
+        assert!(shared_location(&Bytes::from(vec![1; 100_000])).is_none());
     }
 
     #[test]

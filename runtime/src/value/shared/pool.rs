@@ -229,7 +229,7 @@ fn is_locked(file: &File) -> bool {
 #[cfg(test)]
 #[cfg(target_os = "linux")]
 mod tests {
-    use super::super::{open, place_of};
+    use super::super::{open, shared_location};
     use super::*;
 
     const SIZE: u64 = 64_000;
@@ -255,7 +255,7 @@ mod tests {
     fn a_segment_that_a_process_has_mapped_is_not_written_again() {
         let pool = SegmentPool::new(u64::MAX);
         let bytes = marked_bytes(&pool, 1);
-        let retained = shared_file::map_segment(&place_of(&bytes).unwrap().file_for_task().unwrap()).unwrap();
+        let retained = shared_file::map_segment(&shared_location(&bytes).unwrap().file_for_task().unwrap()).unwrap();
         drop(bytes);
         assert_eq!((marked_bytes(&pool, 2)[0], retained[0]), (2, 1));
     }
@@ -263,14 +263,14 @@ mod tests {
     #[test]
     fn a_task_cannot_write_to_its_input() {
         let bytes = marked_bytes(&SegmentPool::new(0), 1);
-        assert!(place_of(&bytes).unwrap().file_for_task().unwrap().write_all_at(&[2], 0).is_err());
+        assert!(shared_location(&bytes).unwrap().file_for_task().unwrap().write_all_at(&[2], 0).is_err());
     }
 
     #[test]
     fn a_segment_that_was_sealed_for_a_peer_leaves_the_pool() {
         let pool = SegmentPool::new(u64::MAX);
         let bytes = marked_bytes(&pool, 1);
-        let location = place_of(&bytes).unwrap();
+        let location = shared_location(&bytes).unwrap();
         location.seal().unwrap();
         let retained = open(location.file.try_clone().unwrap(), SIZE).unwrap();
         drop((location, bytes));

@@ -47,7 +47,7 @@ impl ClientSessions {
             route().ok_or_else(|| CoordinationError::SchedulerLost("the client is not connected".to_owned()))?;
         let session = Arc::new(ClientSession::default());
         let runtime = route.runtime.clone();
-        spawn_on(&runtime, session_link::keep_connected(Arc::clone(&session), SessionId(rand::random()), route));
+        spawn_on(&runtime, session_link::run_reconnect_loop(Arc::clone(&session), SessionId(rand::random()), route));
         *current = Some(Arc::clone(&session));
         Ok(session)
     }

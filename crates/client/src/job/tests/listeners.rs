@@ -1,14 +1,14 @@
 //! Tests of task completion listeners.
 
 use super::*;
-use crate::job::{EndListener, TaskEnd};
+use crate::job::{CompletionListener, TaskCompletion};
 
 /// Records each notification: the token, and whether the task failed.
 #[derive(Default)]
 struct RecordingListener(Mutex<Vec<(u64, bool)>>);
 
-impl EndListener for RecordingListener {
-    fn hear(&self, token: u64, end: TaskEnd) {
+impl CompletionListener for RecordingListener {
+    fn on_task_finished(&self, token: u64, end: TaskCompletion) {
         self.0.lock().unwrap().push((token, end.at_hand().is_err()));
     }
 }

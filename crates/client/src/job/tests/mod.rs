@@ -1,7 +1,7 @@
 //! Unit tests of the client, in which the test acts as the scheduler.
 
-mod kept_tasks;
 mod listeners;
+mod persisted_tasks;
 mod registry_lookup;
 mod retry;
 
@@ -19,7 +19,7 @@ use starling_core::wire::{FromClient, ToClient};
 use starling_runtime::mesh::{MemberInfo, Mesh, MeshConfig, MeshLimits, Role};
 use starling_runtime::task::{Call, ClientError, Entries, Future, Graph, ResultSource, TaskDef, key};
 
-use super::cross_job_inputs::KEPT_OUTPUT;
+use super::cross_job_inputs::PERSISTED_OUTPUT;
 use super::writer::{DRAIN_MAX, NextToSend, Queued, UNACKNOWLEDGED_MAX};
 use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient};
 use starling_link::NoOutputs;
@@ -43,7 +43,7 @@ async fn client() -> Arc<JobClient> {
     let member = MemberInfo { name: "client".into(), role: Role::Client, room: 0, keeps: false };
     let config = MeshConfig { keypair: None, listen: Vec::new(), secret: None, member, limits: MeshLimits::default() };
     let (mesh, _) = Mesh::start(config, Arc::new(NoOutputs)).await.unwrap();
-    let kinds = [DEF.kind(), KEPT_OUTPUT.kind()].into();
+    let kinds = [DEF.kind(), PERSISTED_OUTPUT.kind()].into();
     JobClient::new(JOB, mesh.clone(), remote_actors(&mesh).unwrap(), kinds, true)
 }
 
@@ -133,7 +133,7 @@ async fn waking_a_waiter_may_drop_the_last_future() {
         let result = starling_core::wire::ResultAt::Workers(smallvec::smallvec![WorkerId(1)]);
         shared_client.handle(vec![ToClient::Finished { task, nbytes: 1, result }]);
     });
-    assert_eq!(kept_tasks::released(&client), [task]);
+    assert_eq!(persisted_tasks::released(&client), [task]);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Tests of retries, of tasks without futures, of restarts, and of kept outputs as inputs.
+//! Tests of retries, of tasks without futures, of restarts, and of persisted outputs as inputs.
 
 use smallvec::smallvec;
 use starling_core::protocol::ClientMessage::{self, Base};
@@ -6,11 +6,11 @@ use starling_core::spec::TaskSpec;
 use starling_core::wire::ResultAt;
 use starling_runtime::task::FutureStatus;
 
-use super::kept_tasks::{failure, inline, released, watched};
+use super::persisted_tasks::{failure, inline, released, watched};
 use super::*;
 use crate::cluster::Cluster;
 
-const KEPT: TaskId = TaskId::new(JobId(80), 3);
+const PERSISTED: TaskId = TaskId::new(JobId(80), 3);
 
 fn failed(future: &Future<u64>) -> ToClient {
     ToClient::Failed { task: future.task(), failure: failure(future.task(), FailureCause::UnknownKind) }
@@ -163,16 +163,16 @@ async fn tasks_dropped_by_a_restart_are_not_replayed_or_usable_as_arguments() {
 async fn one_copy_task_serves_all_dependents_of_a_kept_output() {
     let client = client().await;
     let cluster = Cluster::of(Arc::clone(&client));
-    let kept = watched(&client, KEPT).await;
+    let kept = watched(&client, PERSISTED).await;
     client.handle(vec![
         ToClient::Worker { worker: WorkerId(4), info: worker_named("one") },
-        ToClient::Finished { task: KEPT, nbytes: 9, result: ResultAt::Workers(smallvec![WorkerId(4)]) },
+        ToClient::Finished { task: PERSISTED, nbytes: 9, result: ResultAt::Workers(smallvec![WorkerId(4)]) },
     ]);
     let dependents =
         [cluster.submit(call().arg::<u64>(&kept)), cluster.submit(call().arg::<u64>(&kept).arg::<u64>(&kept))];
     let tasks = queued_tasks(&client);
     let [copy_task, one, other] = &tasks[..] else { panic!("{tasks:?}") };
-    assert_eq!((copy_task.kind, copy_task.inputs.len()), (KEPT_OUTPUT.kind(), 0));
+    assert_eq!((copy_task.kind, copy_task.inputs.len()), (PERSISTED_OUTPUT.kind(), 0));
     let requirements = copy_task.options.requirements.as_ref().unwrap();
     assert_eq!(
         (&requirements.workers[..], requirements.allow_other_workers),

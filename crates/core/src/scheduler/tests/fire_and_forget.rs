@@ -157,7 +157,7 @@ fn completions_are_logged_until_they_are_committed() {
             assert_eq!(env.new_entries, []);
             env.tick_after(1_000_000);
         }
-        let ended = was_proposed.then(|| LedgerEntry::FiredEnded(JobId(0), vec![1, 2]));
+        let ended = was_proposed.then(|| LedgerEntry::FireAndForgetFinished(JobId(0), vec![1, 2]));
         assert_eq!(env.new_entries, Vec::from_iter(ended));
     }
 }

@@ -141,7 +141,7 @@ fn recovery_message() -> impl Strategy<Value = FromClient> {
     ]
 }
 
-/// Kept outputs as the ledger may contain them, sensible or not.
+/// Persisted outputs as the ledger may contain them, sensible or not.
 fn any_kept() -> impl Strategy<Value = KeptEntry> {
     (kept_name(), specs(), vec((0..14u32, any::<u64>()), 0..2), vec(0..14u32, 0..3)).prop_map(
         |(name, tasks, values, wanted)| KeptEntry { name, job: JobId(0), label: "kept".into(), tasks, values, wanted },
@@ -251,8 +251,8 @@ fn event() -> impl Strategy<Value = Event> {
 fn input() -> impl Strategy<Value = Input> {
     let entry = || {
         prop_oneof![
-            any_kept().prop_map(|kept| LedgerEntry::Fired(Arc::new(kept))),
-            vec(0..14u32, 0..3).prop_map(|ended| LedgerEntry::FiredEnded(JobId(0), ended)),
+            any_kept().prop_map(|kept| LedgerEntry::FireAndForget(Arc::new(kept))),
+            vec(0..14u32, 0..3).prop_map(|ended| LedgerEntry::FireAndForgetFinished(JobId(0), ended)),
         ]
     };
     prop_oneof![
@@ -260,7 +260,7 @@ fn input() -> impl Strategy<Value = Input> {
         4 => (0..2u32, vec(any_task(), 0..4)).prop_map(|(client, tasks)| {
             Input::FromClient { client: ClientId(client), message: ClientMessage::FireAndForget { tasks } }
         }),
-        1 => any_kept().prop_map(|kept| Input::RestoredFired(Arc::new(kept))),
+        1 => any_kept().prop_map(|kept| Input::RestoredFireAndForget(Arc::new(kept))),
         1 => entry().prop_map(Input::Logged),
         1 => (entry(), any::<bool>()).prop_map(|(entry, was_proposed)| {
             Input::NotLogged { entry, problem: "no quorum".into(), was_proposed }

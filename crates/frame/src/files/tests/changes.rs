@@ -131,7 +131,7 @@ async fn remote_files_are_compared_after_the_plan_has_run() {
     let plan = frame.create_physical_plan().await.unwrap();
     let checked = check(&plan, &context.runtime_env()).unwrap();
     checked.again().await.unwrap();
-    server.put_later("/t.csv", "n\n1\n3\n");
+    server.put_newer("/t.csv", "n\n1\n3\n");
     let text = store_error(checked.again().await).to_string();
     assert!(text.contains("t.csv of") && text.contains("written to or replaced"), "{text}");
     server.remove("/t.csv");

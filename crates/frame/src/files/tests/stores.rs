@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::files::local::LocalStore;
 use crate::files::registry::{StoreRegistry, runtime_env};
-use starling_files::stores::server::{KEY, Manner, Server, Tags};
+use starling_files::stores::server::{KEY, Server, ServerBehavior, Tags};
 
 /// The number of rows in every table.
 const ROWS: i64 = 20_000;
@@ -100,7 +100,12 @@ async fn tables_are_read_from_a_server_without_ranges() {
     let temp_dir = tables().await;
     let server = Server::http();
     for is_endless in [false, true] {
-        server.set_manner(Manner { is_whole: true, is_endless, tags: Tags::Weak, ..Manner::default() });
+        server.set_behavior(ServerBehavior {
+            is_whole: true,
+            is_endless,
+            tags: Tags::Weak,
+            ..ServerBehavior::default()
+        });
         let context = session(&[]);
         for format in ["parquet", "csv", "json"] {
             server.put(&format!("/t.{format}"), fs::read(temp_dir.path().join(format!("t.{format}"))).unwrap());

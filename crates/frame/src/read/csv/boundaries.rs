@@ -16,8 +16,8 @@ use super::CsvTableError;
 use super::partitioning::{FileLocation, FilePart, RemoteObject, TableFile};
 use super::source;
 use super::table::on_file_holders;
-use starling_bag::csv_files::{BlockScan, BlocksScanner, CsvError, scan_task, trusted_ends};
-use starling_files::csv_parse::Marks;
+use starling_bag::csv_files::{BlockScan, BlocksScanner, CsvError, scan_task, verified_record_ends};
+use starling_files::csv_parse::Punctuation;
 
 /// The approximate number of bytes that one task scans.
 const TASK_BYTES: u64 = 16 << 20;
@@ -53,8 +53,8 @@ impl SplitPoints {
         starts.zip(ends).map(move |(start, end)| FilePart { file, start, end }).filter(|part| part.start < part.end)
     }
 
-    pub(super) fn of(name: &str, marks: Marks, block_bytes: u64, scans: &[BlockScan]) -> SplitPoints {
-        match trusted_ends(name, marks, block_bytes, scans) {
+    pub(super) fn of(name: &str, marks: Punctuation, block_bytes: u64, scans: &[BlockScan]) -> SplitPoints {
+        match verified_record_ends(name, marks, block_bytes, scans) {
             Ok(ends) => SplitPoints { ends, warning: None },
             Err(warning) => {
                 tracing::warn!("{warning}");
@@ -66,17 +66,17 @@ impl SplitPoints {
 
 /// The split points that a client has computed.
 #[derive(Default)]
-pub(super) struct SplitPointCache(Mutex<HashMap<(FileLocation, Marks, u64), Arc<SplitPoints>>>);
+pub(super) struct SplitPointCache(Mutex<HashMap<(FileLocation, Punctuation, u64), Arc<SplitPoints>>>);
 
 /// The largest number of files in the cache.
 const CACHED_FILES_MAX: usize = 16_384;
 
 impl SplitPointCache {
-    fn get(&self, key: &(FileLocation, Marks, u64)) -> Option<Arc<SplitPoints>> {
+    fn get(&self, key: &(FileLocation, Punctuation, u64)) -> Option<Arc<SplitPoints>> {
         self.0.lock().get(key).cloned()
     }
 
-    fn put(&self, key: (FileLocation, Marks, u64), split_points: &Arc<SplitPoints>) {
+    fn put(&self, key: (FileLocation, Punctuation, u64), split_points: &Arc<SplitPoints>) {
         let mut cache = self.0.lock();
         if cache.len() >= CACHED_FILES_MAX {
             cache.clear();
@@ -130,7 +130,7 @@ pub(super) async fn find_split_points(
 async fn scan_object(
     context: &TaskContext,
     object: &RemoteObject,
-    marks: Marks,
+    marks: Punctuation,
     block_bytes: u64,
     first: u64,
     count: u64,

@@ -31,7 +31,7 @@ fn csv_field(bytes: &[u8]) {
         return;
     }
     let text = String::from_utf8_lossy(bytes);
-    let inferred = infer_value_type(&text).keeping_digits(&text).data_type();
+    let inferred = infer_value_type(&text).lossless_type(&text).data_type();
     for data_type in [inferred, DataType::Int32, DataType::Float64, DataType::Decimal128(20, 4), DataType::Date32] {
         let Ok(mut column) = new_text_column(&data_type, 1) else { continue };
         if column.push(bytes).is_ok() {

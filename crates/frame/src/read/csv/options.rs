@@ -9,7 +9,7 @@ use super::CsvTableError;
 
 use super::type_inference::{DecimalSeparator, NumberFormat};
 pub use starling_bag::csv_files::OnBadRow;
-use starling_files::csv_parse::{ENCODING_NAMES, Encoding, Given, Marks};
+use starling_files::csv_parse::{DialectOptions, ENCODING_NAMES, Encoding, Punctuation};
 
 /// Options for reading CSV files. By default the files have a header line, and their syntax is inferred.
 #[derive(Clone, Debug)]
@@ -154,15 +154,15 @@ impl Format {
     }
 
     /// The options that the user gave, which are not inferred from the file.
-    pub(super) fn given(&self) -> Given {
-        Given {
+    pub(super) fn dialect_options(&self) -> DialectOptions {
+        DialectOptions {
             encoding: self.encoding.clone(),
             delimiter: Some(self.delimiter).filter(|delimiter| !self.find_delimiter || *delimiter != b','),
             quote: self.quote,
             escape: self.escape,
             comment: self.comment,
             has_header: self.has_header,
-            ..Given::default()
+            ..DialectOptions::default()
         }
     }
 
@@ -176,8 +176,8 @@ impl Format {
         NumberFormat { decimals, thousands: self.thousands }
     }
 
-    pub(super) fn marks(&self) -> Marks {
-        Marks { quote: self.quote, delimiter: self.delimiter }
+    pub(super) fn marks(&self) -> Punctuation {
+        Punctuation { quote: self.quote, delimiter: self.delimiter }
     }
 }
 

@@ -17,7 +17,7 @@ use super::options::{Format, OnBadRow};
 use super::row_error::{CsvRowError, CsvRowErrorKind};
 use super::strict::{StrictFields, is_blank_line};
 use starling_files::csv_parse::{
-    Dialect, Form, Marks, NextRecord, RecordBuffer, fields_but_trailing, is_blank, respelled,
+    Dialect, Form, NextRecord, Punctuation, RecordBuffer, count_fields_trimmed, is_blank, normalize_spelling,
 };
 
 /// A batch ends when the strings of a column have this many bytes. The offsets of a column allow far more.
@@ -51,7 +51,7 @@ fn is_null_value(null_values: &[Vec<u8>], text: &[u8]) -> bool {
 /// Retries a value that failed to parse, after normalizing its format. Returns false if it still fails.
 fn push_normalized(column: &mut dyn TextColumn, text: &[u8], null_values: &[Vec<u8>]) -> bool {
     let Ok(text) = std::str::from_utf8(text) else { return false };
-    let normalized = respelled(text);
+    let normalized = normalize_spelling(text);
     if normalized.is_empty() || is_null_value(null_values, normalized.as_bytes()) {
         column.push_null();
         return true;
@@ -69,7 +69,7 @@ pub(super) struct BatchReader {
     truncated_rows: bool,
     /// The number of columns in the file.
     expected: usize,
-    marks: Marks,
+    marks: Punctuation,
     schema: SchemaRef,
     origins: Vec<ColumnOrigin>,
     /// The columns that come from the file, in the order of `origins` and of the spans of `records`.
@@ -208,7 +208,7 @@ impl BatchReader {
             }
             if !IS_STRICT && fields != self.expected {
                 let record = &self.records.text()[bytes.clone()];
-                fields = fields_but_trailing(record, fields, self.expected, self.marks.delimiter);
+                fields = count_fields_trimmed(record, fields, self.expected, self.marks.delimiter);
                 if fields != self.expected && is_blank(record) {
                     continue;
                 }

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use csv::ByteRecord;
 use memchr::{memchr, memchr_iter, memchr2};
-use starling_files::csv_parse::{Dialect, Marks};
+use starling_files::csv_parse::{Dialect, Punctuation};
 
 use super::value_types::{InferredType, infer_value_type};
 
@@ -15,7 +15,7 @@ const AFTER_SAMPLE_BYTES: u64 = 1 << 20;
 /// A `Read` adapter that finds the first quote that neither opens nor closes a field.
 pub(super) struct QuoteChecker<R> {
     text: R,
-    marks: Marks,
+    marks: Punctuation,
     /// The escape and the comment character. Each is the quote if the dialect has none.
     escape: u8,
     comment: u8,

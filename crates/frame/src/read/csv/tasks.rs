@@ -17,7 +17,7 @@ use super::warnings;
 use crate::read::decompress;
 use starling_bag::csv_files::{BlockScan, CsvError, FileStamp};
 use starling_files::csv_parse::{
-    Dialect, Encoding, Given, LOOK_BYTES, could_be_western, is_blank, numbered, trimmed, unique,
+    Dialect, DialectOptions, Encoding, SNIFF_BYTES, could_be_windows_1252, is_blank, numbered, trimmed, unique,
 };
 
 /// True if a file's name has this extension, in any case, perhaps followed by that of a compression.
@@ -86,11 +86,11 @@ pub(super) fn sample_stream<'a>(
     records: usize,
     extra_records: usize,
 ) -> Result<Sample, CsvTableError> {
-    let mut explicit = format.given();
+    let mut explicit = format.dialect_options();
     loop {
         match sample_records(open()?, path, format, &explicit, records, extra_records)? {
             SampleOutcome::Sample(sample) => return Ok(sample),
-            SampleOutcome::NotUtf8 { is_western: true, .. } if explicit.encoding.is_none() => {
+            SampleOutcome::NotUtf8 { is_windows_1252: true, .. } if explicit.encoding.is_none() => {
                 explicit.encoding = Some(Encoding::western());
             }
             SampleOutcome::NotUtf8 { line, .. } => return Err(CsvError::NotUtf8 { path: path.to_owned(), line }.into()),
@@ -100,10 +100,10 @@ pub(super) fn sample_stream<'a>(
 
 enum SampleOutcome {
     Sample(Sample),
-    /// A record is not UTF-8, although the file began as UTF-8. `is_western` means that it could be Windows-1252.
+    /// A record is not UTF-8, although the file began as UTF-8. `is_windows_1252` means that it could be Windows-1252.
     NotUtf8 {
         line: u64,
-        is_western: bool,
+        is_windows_1252: bool,
     },
 }
 
@@ -111,14 +111,14 @@ fn sample_records(
     mut input: Box<dyn Read + Send + '_>,
     path: &str,
     format: &Format,
-    explicit: &Given,
+    explicit: &DialectOptions,
     records: usize,
     late: usize,
 ) -> Result<SampleOutcome, CsvTableError> {
     let to_error = |source: io::Error| CsvTableError::Arrow { path: path.to_owned(), line: 1, source: source.into() };
     let mut first = Vec::new();
-    input.by_ref().take(LOOK_BYTES).read_to_end(&mut first).map_err(to_error)?;
-    let (dialect, findings) = Dialect::look(path, &first, (first.len() as u64) < LOOK_BYTES, explicit)?;
+    input.by_ref().take(SNIFF_BYTES).read_to_end(&mut first).map_err(to_error)?;
+    let (dialect, findings) = Dialect::sniff(path, &first, (first.len() as u64) < SNIFF_BYTES, explicit)?;
     let is_crlf = memchr::memmem::find(&first, b"\r\n").is_some();
     let mut text = dialect.encoding.text(Box::new(io::Cursor::new(first).chain(input)));
     let bom_bytes = if dialect.encoding == Encoding::Utf8 { dialect.mark } else { 0 };
@@ -144,7 +144,7 @@ fn sample_records(
         let Ok(names) = names else {
             return Ok(SampleOutcome::NotUtf8 {
                 line: lines_above + 1,
-                is_western: record.iter().all(could_be_western),
+                is_windows_1252: record.iter().all(could_be_windows_1252),
             });
         };
         data_start = reader.position().byte();
@@ -171,9 +171,10 @@ fn sample_records(
         let line = record.position().map_or(0, csv::Position::line) + lines_before;
         if let Err(field) = observe_record(&mut sampled, &record, format, number_format, line) {
             // If other non-ASCII characters are valid UTF-8, the file is UTF-8 and this character is corrupt.
-            let is_western = dialect.encoding == Encoding::Utf8 && !has_valid_non_ascii && could_be_western(field);
-            if count < records || is_western && explicit.encoding.is_none() {
-                return Ok(SampleOutcome::NotUtf8 { line, is_western });
+            let is_windows_1252 =
+                dialect.encoding == Encoding::Utf8 && !has_valid_non_ascii && could_be_windows_1252(field);
+            if count < records || is_windows_1252 && explicit.encoding.is_none() {
+                return Ok(SampleOutcome::NotUtf8 { line, is_windows_1252 });
             }
             // A broken later record is an error when it is read.
             break;
@@ -211,8 +212,8 @@ fn sample_records(
         path,
         names: &names,
         sampled: &values.first,
-        is_western: dialect.encoding.is_western() && format.encoding.is_none(),
-        has_given_delimiter: explicit.delimiter.is_some(),
+        is_windows_1252: dialect.encoding.is_windows_1252() && format.encoding.is_none(),
+        has_explicit_delimiter: explicit.delimiter.is_some(),
         are_names_spaced,
         blank_rows_from: blank_rows_from.filter(|_| !has_record),
         stray_quote: reader.into_inner().find_stray(),

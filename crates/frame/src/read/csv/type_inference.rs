@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use super::value_types::{InferredType, has_number_separators, infer_value_type};
-use starling_files::csv_parse::{Commas, commas, respelled, without_thousands};
+use starling_files::csv_parse::{CommaRole, commas, normalize_spelling, without_thousands};
 
 /// The number format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl ColumnSample {
     pub(super) fn observe(&mut self, raw: &str, number_format: NumberFormat, line: u64) {
         let decimals = number_format.decimals;
         let raw_type = infer_value_type(raw);
-        let normalized = if raw_type == InferredType::Utf8 { respelled(raw) } else { Cow::Borrowed(raw) };
+        let normalized = if raw_type == InferredType::Utf8 { normalize_spelling(raw) } else { Cow::Borrowed(raw) };
         if normalized.is_empty() {
             self.has_blanks = true;
             return;
@@ -99,7 +99,7 @@ impl ColumnSample {
                 self.first_point.get_or_insert_with(|| (raw.to_owned(), line));
             }
             InferredType::Utf8 if decimals != DecimalSeparator::Point => match commas(text.as_bytes()) {
-                Some(Commas::Either) if decimals == DecimalSeparator::Inferred => {
+                Some(CommaRole::Either) if decimals == DecimalSeparator::Inferred => {
                     self.has_ambiguous_commas = true;
                     self.observe_value(InferredType::Float64);
                     self.near_miss.get_or_insert_with(|| (raw.to_owned(), line));
@@ -117,7 +117,7 @@ impl ColumnSample {
             InferredType::Utf8 => self.observe_string(text, raw, line),
             _ => self.observe_value(kind),
         }
-        let kind = kind.keeping_digits(text);
+        let kind = kind.lossless_type(text);
         self.kind = Some(self.kind.map_or(kind, |previous| previous.merge(kind)));
     }
 
@@ -228,7 +228,7 @@ impl ColumnSample {
 
 /// True if the point of a number may separate thousands, as in `1.200`.
 fn may_have_thousands(number: &str) -> bool {
-    commas(number.replace('.', ",").as_bytes()) == Some(Commas::Either)
+    commas(number.replace('.', ",").as_bytes()) == Some(CommaRole::Either)
 }
 
 /// True if a string has only digits but is not a number, such as `01067` or a very long one.

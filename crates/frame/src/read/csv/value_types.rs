@@ -64,7 +64,7 @@ impl InferredType {
     }
 
     /// The type that keeps all digits of a string of this type.
-    pub(super) fn keeping_digits(self, text: &str) -> InferredType {
+    pub(super) fn lossless_type(self, text: &str) -> InferredType {
         let is_integer = || {
             let unsigned = text.strip_prefix('-').unwrap_or(text).as_bytes();
             matches!(unsigned, [b'1'..=b'9', ..]) && digits(unsigned) == unsigned.len()

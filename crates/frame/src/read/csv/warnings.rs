@@ -5,7 +5,7 @@ use datafusion::common::utils::quote_identifier;
 use super::stray_quotes::QuotedNewlines;
 use super::type_inference::{ColumnSample, NearMiss};
 use super::value_types::InferredType;
-use starling_files::csv_parse::{respelled, western_note};
+use starling_files::csv_parse::{normalize_spelling, windows_1252_warning};
 
 /// The findings from sampling a file.
 pub(super) struct SampledFile<'a> {
@@ -14,9 +14,9 @@ pub(super) struct SampledFile<'a> {
     pub(super) names: &'a [String],
     pub(super) sampled: &'a [ColumnSample],
     /// True if the encoding was guessed to be Windows-1252.
-    pub(super) is_western: bool,
+    pub(super) is_windows_1252: bool,
     /// True if the user gave the separator.
-    pub(super) has_given_delimiter: bool,
+    pub(super) has_explicit_delimiter: bool,
     /// True if each name but the first begins with a space.
     pub(super) are_names_spaced: bool,
     /// The line where the trailing empty records begin.
@@ -43,7 +43,7 @@ impl SampledFile<'_> {
     }
 
     fn guessed_encoding(&self) -> Option<String> {
-        self.is_western.then(|| western_note(self.path))
+        self.is_windows_1252.then(|| windows_1252_warning(self.path))
     }
 
     /// There is only one column, but its name contains another separator than the given one.
@@ -51,7 +51,7 @@ impl SampledFile<'_> {
         let [name] = self.names else { return None };
         let separator = name.chars().find(|character| matches!(character, ',' | ';' | '\t' | '|'))?;
         let delimiter = if separator == '\t' { "tab".to_owned() } else { format!("'{separator}'") };
-        self.has_given_delimiter.then(|| {
+        self.has_explicit_delimiter.then(|| {
             format!(
                 "{} has one column, {name:?}; if these are several, name their separator: option delimiter={delimiter}",
                 self.path
@@ -115,7 +115,7 @@ impl SampledFile<'_> {
             _ => ("numbers", "double"),
         };
         let name = quote_identifier(column);
-        let advice = match NearMiss::of(&respelled(text)) {
+        let advice = match NearMiss::of(&normalize_spelling(text)) {
             Some(NearMiss::Separators) => {
                 "set its thousands separator (option thousands) or decimal separator (option decimal)".to_owned()
             }

@@ -24,7 +24,7 @@ pub(super) enum TypeOrigin {
     /// Inferred from the files. A value that does not match was outside the sample.
     Inferred,
     /// A schema that the user gave. Strings may hold numbers, and keys without a column are ignored.
-    Given,
+    DialectOptions,
 }
 
 /// An Arrow column that is being built.
@@ -176,7 +176,7 @@ impl ScalarColumn {
                 let raw = as_integer_text(value.raw(), data_type);
                 // Reject numbers that would be rounded: fractions in a decimal column, long integers in a float column.
                 let is_lossy = match data_type {
-                    _ if self.type_origin == TypeOrigin::Given => false,
+                    _ if self.type_origin == TypeOrigin::DialectOptions => false,
                     DataType::Float64 => is_digits(&raw) && !is_exact(&raw),
                     data_type => data_type.is_decimal() && !is_digits(&raw),
                 };
@@ -185,7 +185,7 @@ impl ScalarColumn {
             (JsonKind::Text, data_type) if data_type.is_floating() && is_non_finite(value) => {
                 self.builder.push(value.raw().trim_matches('"').as_bytes())
             }
-            (JsonKind::Text, _) if self.type_origin == TypeOrigin::Given => match value.text() {
+            (JsonKind::Text, _) if self.type_origin == TypeOrigin::DialectOptions => match value.text() {
                 Some(text) if !text.is_empty() => self.builder.push(text.as_bytes()),
                 _ => Err(InvalidValue),
             },
@@ -328,7 +328,7 @@ impl ObjectColumn {
                 _ => self.key_indices.get(&*key).copied(),
             };
             let Some(index) = index else {
-                if self.type_origin == TypeOrigin::Given {
+                if self.type_origin == TypeOrigin::DialectOptions {
                     continue;
                 }
                 return Err(JsonMismatch { column: key.into_owned(), reason: MismatchReason::NoColumn });
@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn a_value_of_another_type_is_reported() {
-        for type_origin in [TypeOrigin::Inferred, TypeOrigin::Given] {
+        for type_origin in [TypeOrigin::Inferred, TypeOrigin::DialectOptions] {
             assert!(column_strings(DataType::Int64, type_origin, &["1", "2.75"]).unwrap_err().contains("2.75"));
             assert!(column_strings(DataType::Int8, type_origin, &["300"]).is_err());
             assert!(column_strings(DataType::Boolean, type_origin, &["1"]).is_err());
@@ -426,14 +426,14 @@ mod tests {
         }
         // If the sample had held a string, the column would be one of strings.
         assert!(column_strings(DataType::Int64, TypeOrigin::Inferred, &["\"007\""]).is_err());
-        assert_eq!(column_strings(DataType::Int64, TypeOrigin::Given, &["\"7\""]).unwrap(), ["7"]);
+        assert_eq!(column_strings(DataType::Int64, TypeOrigin::DialectOptions, &["\"7\""]).unwrap(), ["7"]);
         assert!(column_strings(DataType::Float64, TypeOrigin::Inferred, &["0.5", "9007199254740993"]).is_err());
         assert!(
             column_strings(DataType::Decimal128(38, 0), TypeOrigin::Inferred, &["12345678901234567890", "2.5"])
                 .is_err()
         );
         assert_eq!(
-            column_strings(DataType::Decimal128(9, 2), TypeOrigin::Given, &["2.5", "\"1.25\""]).unwrap(),
+            column_strings(DataType::Decimal128(9, 2), TypeOrigin::DialectOptions, &["2.5", "\"1.25\""]).unwrap(),
             ["2.50", "1.25"]
         );
     }
@@ -451,12 +451,12 @@ mod tests {
     fn times_are_read_as_arrow_reads_them_and_the_wrong_one_is_found() {
         let times = DataType::Timestamp(TimeUnit::Second, None);
         assert_eq!(
-            column_strings(times.clone(), TypeOrigin::Given, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
+            column_strings(times.clone(), TypeOrigin::DialectOptions, &["\"2024-02-01T10:00:00\"", "null"]).unwrap(),
             ["2024-02-01T10:00:00", ""]
         );
         let error = column_strings(
             DataType::new_list(times, true),
-            TypeOrigin::Given,
+            TypeOrigin::DialectOptions,
             &["[\"2024-02-01\"]", "[null, \"soon\"]"],
         );
         assert!(error.unwrap_err().starts_with("Mismatch(1, "));
@@ -494,7 +494,7 @@ mod tests {
             Field::new("at", DataType::new_list(times, true), true),
             Field::new("n", DataType::Int64, false),
         ]);
-        let mut rows = ObjectColumn::new(&fields, &[0, 1], TypeOrigin::Given, 4).unwrap();
+        let mut rows = ObjectColumn::new(&fields, &[0, 1], TypeOrigin::DialectOptions, 4).unwrap();
         for record in [r#"{"n": 1}"#, r#"{"n": 2, "at": ["2024-02-01", "soon"]}"#, "{}", r#"{"n": 3, "at": []}"#] {
             rows.push(JsonValue::new(record)).unwrap();
         }

@@ -88,7 +88,7 @@ impl JsonTableError {
     pub(super) fn of(mismatch: JsonMismatch, path: String, line: u64, type_origin: TypeOrigin) -> JsonTableError {
         let remedy = match type_origin {
             TypeOrigin::Inferred => INFER_MORE_ADVICE,
-            TypeOrigin::Given => CHANGE_SCHEMA_ADVICE,
+            TypeOrigin::DialectOptions => CHANGE_SCHEMA_ADVICE,
         };
         let column = mismatch.column;
         match mismatch.reason {

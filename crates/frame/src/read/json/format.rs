@@ -99,7 +99,7 @@ impl JsonFileFormat {
 
     fn options(&self, layout: RecordLayout) -> JsonScanOptions {
         let type_origin =
-            if self.is_inferred.load(Ordering::Relaxed) { TypeOrigin::Inferred } else { TypeOrigin::Given };
+            if self.is_inferred.load(Ordering::Relaxed) { TypeOrigin::Inferred } else { TypeOrigin::DialectOptions };
         JsonScanOptions { layout, type_origin, on_bad_row: self.on_bad_row }
     }
 }

@@ -62,7 +62,7 @@ impl JsonFileSource {
             Some(json_source) => Some(json_source.options),
             None if source.is::<JsonSource>() => Some(JsonScanOptions {
                 layout: RecordLayout::Either,
-                type_origin: TypeOrigin::Given,
+                type_origin: TypeOrigin::DialectOptions,
                 on_bad_row: OnBadRow::Fail,
             }),
             None => None,

@@ -11,7 +11,7 @@ use crate::read::csv::reader::{BatchProgress, BatchReader, BatchReaderConfig, Co
 use crate::read::csv::row_error::CsvRowErrorKind;
 use starling_bag::csv_files::{BlockScan, KnownPosts, known_posts, written};
 use starling_bag::stackexchange::{GenerateOptions, generate};
-use starling_files::csv_parse::{Dialect, Marks};
+use starling_files::csv_parse::{Dialect, Punctuation};
 
 type Rows = Vec<Vec<Option<String>>>;
 
@@ -83,7 +83,7 @@ fn oracle(bytes: &[u8], columns: usize) -> Rows {
 }
 
 fn cut(bytes: &[u8], block_bytes: usize, chunk_size: usize) -> SplitPoints {
-    let marks = Marks::default();
+    let marks = Punctuation::default();
     let scans: Vec<BlockScan> = bytes
         .chunks(block_bytes)
         .map(|block| {

@@ -1,4 +1,4 @@
-//! Tests of outputs that are kept without a client: detached jobs and data sets.
+//! Tests of outputs that are persisted without a client: detached jobs and data sets.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn commit_entries(env: &mut Env) -> Vec<Entry> {
 /// Commits the only proposed ledger entry, and returns its content.
 fn commit_keep(env: &mut Env) -> KeptEntry {
     match commit_entries(env).as_slice() {
-        [Entry::Keep(kept_entry)] => (**kept_entry).clone(),
+        [Entry::Keep(persisted_entry)] => (**persisted_entry).clone(),
         other => panic!("expected exactly one `Keep` entry: {other:?}"),
     }
 }
@@ -61,15 +61,15 @@ fn detached_job_runs_without_its_client_until_forgotten() {
     env.discarding_effects(|env| env.submit(vec![intermediate(0, &[]), spec(1, &[0]), spec(2, &[])]));
     keep(&mut env, 0, KeptName::Job(JobId(0)), &[1]);
     env.expect(&[]);
-    let kept_entry = commit_keep(&mut env);
+    let persisted_entry = commit_keep(&mut env);
     env.expect(&["c0 < done: 0 moved"]);
     assert_eq!(
-        (kept_entry.label.as_str(), kept_entry.wanted.as_slice(), kept_entry.values.len()),
+        (persisted_entry.label.as_str(), persisted_entry.wanted.as_slice(), persisted_entry.values.len()),
         ("job", &[1][..], 0)
     );
-    let indices: Vec<u32> = kept_entry.tasks.iter().map(|spec| spec.task.index).collect();
+    let indices: Vec<u32> = persisted_entry.tasks.iter().map(|spec| spec.task.index).collect();
     assert_eq!(indices, [0, 1], "only the task and its dependencies are kept");
-    assert_eq!(kept_entry.tasks[1], intermediate(1, &[0]));
+    assert_eq!(persisted_entry.tasks[1], intermediate(1, &[0]));
     lose_client(&mut env, 0);
     // Nobody wants task 2 any more.
     env.expect(&["w1 < cancel 2#1"]);
@@ -257,13 +257,13 @@ fn scattered_dependencies_are_kept_with_the_data_set() {
         env.finish(1, 1, 1);
     });
     keep(&mut env, 0, data_set("a"), &[1]);
-    let kept_entry = commit_keep(&mut env);
-    assert_eq!(kept_entry.values, [(0, 50)]);
+    let persisted_entry = commit_keep(&mut env);
+    assert_eq!(persisted_entry.values, [(0, 50)]);
     env.expect(&["c0 < done: 0 moved"]);
     env.release(&[0, 1]);
     lose_client(&mut env, 0);
     env.expect(&[]);
-    // The value is kept too, so that the lost output can be recomputed.
+    // The value is persisted too, so that the lost output can be recomputed.
     env.discarding_effects(|env| env.replica(2, 0));
     env.lose(1);
     env.expect(&["w2 < gone 1", "w2 < compute 1#2 (0@2)"]);
@@ -271,19 +271,19 @@ fn scattered_dependencies_are_kept_with_the_data_set() {
 
 #[test]
 fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
-    let kept_entry = |name, wanted: Vec<u32>| {
+    let persisted_entry = |name, wanted: Vec<u32>| {
         let tasks = vec![intermediate(1, &[0]), intermediate(2, &[1]), intermediate(4, &[2]), intermediate(5, &[4, 3])];
         KeptEntry { name, job: JobId(0), label: "job".into(), tasks, values: vec![(0, 50), (3, 50)], wanted }
     };
     let mut env = Env::recovering(Term(1), |config| (config.send_ahead, config.stealing) = (false, false));
-    env.event(Event::Restored(Arc::new(kept_entry(data_set("a"), vec![2]))));
-    env.event(Event::Restored(Arc::new(kept_entry(KeptName::Job(JobId(0)), vec![4, 5]))));
+    env.event(Event::Restored(Arc::new(persisted_entry(data_set("a"), vec![2]))));
+    env.event(Event::Restored(Arc::new(persisted_entry(KeptName::Job(JobId(0)), vec![4, 5]))));
     env.discarding_effects(|env| {
         env.join(1, 1);
         env.event(Event::ClientJoined { client: ClientId(1) });
     });
     env.inventory(1, &[(0, 0, 50), (2, 1, 10), (7, 1, 10)], &[]);
-    // Requests about kept outputs wait until the recovery is over.
+    // Requests about persisted outputs wait until the recovery is over.
     watch(&mut env, 1, &[2, 4]);
     env.client(1, FromClient::Kept { token: 1, name: data_set("a") });
     forget(&mut env, 1, data_set("b"));
@@ -325,7 +325,7 @@ fn failover_restores_kept_outputs_and_recomputes_lost_ones() {
 fn output_of_an_unknown_function_is_kept_while_in_memory() {
     let mut foreign = intermediate(1, &[]);
     foreign.kind = crate::ids::KindId(99);
-    let kept_entry = KeptEntry {
+    let persisted_entry = KeptEntry {
         name: data_set("a"),
         job: JobId(0),
         label: "job".into(),
@@ -334,7 +334,7 @@ fn output_of_an_unknown_function_is_kept_while_in_memory() {
         wanted: vec![1, 2, 3],
     };
     let mut env = Env::recovering(Term(1), |_| {});
-    env.event(Event::Restored(Arc::new(kept_entry)));
+    env.event(Event::Restored(Arc::new(persisted_entry)));
     env.join(1, 1);
     env.inventory(1, &[(1, 1, 10)], &[]);
     env.event(Event::Recovered);
@@ -349,7 +349,7 @@ fn output_of_an_unknown_function_is_kept_while_in_memory() {
 fn a_kept_task_whose_function_this_binary_lacks_fails_for_that_reason() {
     let mut foreign = intermediate(0, &[]);
     foreign.kind = crate::ids::KindId(0x63);
-    let kept_entry = KeptEntry {
+    let persisted_entry = KeptEntry {
         name: KeptName::Job(JobId(0)),
         job: JobId(0),
         label: "job".into(),
@@ -359,7 +359,7 @@ fn a_kept_task_whose_function_this_binary_lacks_fails_for_that_reason() {
     };
     let mut env = Env::recovering(Term(1), |_| {});
     env.discarding_effects(|env| {
-        env.event(Event::Restored(Arc::new(kept_entry)));
+        env.event(Event::Restored(Arc::new(persisted_entry)));
         env.event(Event::Recovered);
         env.event(Event::ClientJoined { client: ClientId(1) });
     });

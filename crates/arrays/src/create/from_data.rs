@@ -139,7 +139,7 @@ impl Algorithm for LocalData {
 }
 
 /// The identity task, which stores an inline block, or copies a block of another job.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_arrays::create::given")]
 pub(crate) fn held(block: &AnyBlock) -> AnyBlock {
     block.clone()
 }
@@ -151,7 +151,7 @@ fn import_call<T: Element>(block: Future<Block<T>>, shape: Dims) -> Call<AnyBloc
 
 // `#[task]` cannot take arguments of any type. A live `Block<T>` is not an `AnyBlock`, but has the same encoding.
 static IMPORT_BLOCK: TaskDef = TaskDef {
-    name: concat!(module_path!(), "::read"),
+    name: "starling_arrays::create::given::read",
     signature: "(Value,DType,Dims) -> AnyBlock",
     version: 0,
     json: None,

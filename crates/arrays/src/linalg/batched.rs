@@ -157,7 +157,7 @@ impl Algorithm for BatchedMatrixOp {
     }
 }
 
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_arrays::linalg::each")]
 fn decompose(blocks: &[Arc<AnyBlock>], op: MatrixOp) -> Result<AnyBlock, KernelError> {
     let Some((matrices, rhs)) = blocks.split_first() else { return Err(KernelError::Empty(op.name())) };
     let rhs = rhs.first().map(|rhs| &rhs.0);

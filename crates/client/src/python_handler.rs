@@ -14,16 +14,16 @@ use crate::node_client::{CurrentNode, NodeClient};
 /// The handler of requests to a node's Python processes. Requests and replies are opaque outside `starling-pyhost`.
 #[derive(Debug)]
 #[allow(clippy::exhaustive_structs)]
-pub struct PythonAnswerer(pub fn(CurrentNode, Bytes) -> BoxFuture<'static, Bytes>);
+pub struct PythonHandler(pub fn(CurrentNode, Bytes) -> BoxFuture<'static, Bytes>);
 
-inventory::collect!(PythonAnswerer);
+inventory::collect!(PythonHandler);
 
-impl PythonAnswerer {
+impl PythonHandler {
     /// Serves the request on this link. If the program has no Python host, the link is closed.
     pub async fn serve(mut link: Link, node: &Weak<NodeClient>) {
         let Some(request) = receive_long(&mut link.rx).await else { return };
-        let handler = inventory::iter::<PythonAnswerer>.into_iter().next();
-        let Some((PythonAnswerer(answer), node)) = handler.zip(node.upgrade()) else { return };
+        let handler = inventory::iter::<PythonHandler>.into_iter().next();
+        let Some((PythonHandler(answer), node)) = handler.zip(node.upgrade()) else { return };
         let answer = answer(CurrentNode(node), request).await;
         // An error means that the peer has gone.
         if send_long(&link.tx, answer).await.is_ok() {

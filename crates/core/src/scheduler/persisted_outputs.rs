@@ -1,4 +1,4 @@
-//! Kept outputs: detached jobs and published data sets, whose results stay in memory without a client. They are
+//! Persisted outputs: detached jobs and published data sets, whose results stay in memory without a client. They are
 //! recorded in the ledger, so they survive a scheduler failover. "Keep" and "forget" correspond to Dask's
 //! `publish_dataset` and `unpublish_dataset`.
 
@@ -20,7 +20,7 @@ use super::cluster_state::ClusterState;
 use super::fire_and_forget::warn_not_logged;
 use super::record::{Job, NO_CLIENT, SchedulerTask, StateData};
 
-/// The maximum number of kept tasks that all clients together may watch.
+/// The maximum number of persisted tasks that all clients together may watch.
 const WATCHED_MAX: usize = 1_000_000;
 
 /// The number of job ids that are reserved at a time. More are reserved when half of them are used. Tests reserve few,
@@ -30,36 +30,36 @@ const JOBS_RESERVED: u32 = if cfg!(test) { 64 } else { 1 << 16 };
 /// The maximum number of requests that may wait for the ledger.
 const WAITERS_MAX: usize = 10_000;
 
-/// The tasks that are kept under one name.
+/// The tasks that are persisted under one name.
 #[derive(Debug)]
-struct KeptTasks {
+struct PersistedTasks {
     job: JobId,
     wanted: Vec<u32>,
-    partitions: KeptPartitions,
+    partitions: PersistedPartitions,
     /// The set's name and partition count, as sent to workers.
     set: Arc<KeptSet>,
-    /// Scattered values that are kept with the tasks, since they cannot be recomputed.
+    /// Scattered values that are persisted with the tasks, since they cannot be recomputed.
     values: Vec<u32>,
     /// True if the ledger is known to contain these tasks.
     is_logged: bool,
 }
 
-impl KeptTasks {
-    /// The indices of all kept tasks, each once.
+impl PersistedTasks {
+    /// The indices of all persisted tasks, each once.
     fn distinct_indices(&self) -> BTreeSet<u32> {
         self.wanted.iter().chain(&self.values).copied().collect()
     }
 }
 
-/// The partition numbers of a kept set's tasks: pairs of task index and partition, sorted.
+/// The partition numbers of a persisted set's tasks: pairs of task index and partition, sorted.
 #[derive(Debug, Default)]
-pub(super) struct KeptPartitions(Vec<(u32, u32)>);
+pub(super) struct PersistedPartitions(Vec<(u32, u32)>);
 
-impl KeptPartitions {
-    fn new(wanted: &[u32]) -> KeptPartitions {
+impl PersistedPartitions {
+    fn new(wanted: &[u32]) -> PersistedPartitions {
         let mut partitions: Vec<(u32, u32)> = wanted.iter().copied().zip(0..).collect();
         partitions.sort_unstable();
-        KeptPartitions(partitions)
+        PersistedPartitions(partitions)
     }
 
     /// The partitions of a task: usually one, but a set may list a task several times.
@@ -70,10 +70,10 @@ impl KeptPartitions {
     }
 }
 
-/// The kept sets that contain outputs of one job, each with its partition numbers.
-pub(super) type SetsOfJob<'a> = Vec<(Arc<KeptSet>, &'a KeptPartitions)>;
+/// The persisted sets that contain outputs of one job, each with its partition numbers.
+pub(super) type SetsOfJob<'a> = Vec<(Arc<KeptSet>, &'a PersistedPartitions)>;
 
-/// A client that waits until the ledger has recorded that a name is kept or forgotten.
+/// A client that waits until the ledger has recorded that a name is persisted or forgotten.
 #[derive(Debug)]
 struct LedgerWaiter {
     client: ClientId,
@@ -82,10 +82,10 @@ struct LedgerWaiter {
     is_forget: bool,
 }
 
-/// The outputs that are kept without a client, and the clients that watch them.
+/// The outputs that are persisted without a client, and the clients that watch them.
 #[derive(Debug, Default)]
-pub(super) struct KeptOutputs {
-    kept: BTreeMap<KeptName, KeptTasks>,
+pub(super) struct PersistedOutputs {
+    kept: BTreeMap<KeptName, PersistedTasks>,
     /// The clients that wait for the ledger.
     waiters: Vec<LedgerWaiter>,
     watchers: BTreeMap<TaskId, SmallVec<[ClientId; 1]>>,
@@ -93,7 +93,7 @@ pub(super) struct KeptOutputs {
     reserved: Option<u32>,
 }
 
-impl KeptOutputs {
+impl PersistedOutputs {
     /// Notes that the ledger has reserved the first job ids.
     pub(super) fn reserve(&mut self) {
         self.reserved = Some(JOBS_RESERVED);
@@ -140,7 +140,7 @@ impl KeptOutputs {
         }
     }
 
-    /// The names under which outputs of a job are kept.
+    /// The names under which outputs of a job are persisted.
     pub(super) fn names_of(&self, job: JobId) -> impl Iterator<Item = &KeptName> {
         self.kept.iter().filter(move |(_, kept)| kept.job == job).map(|(name, _)| name)
     }
@@ -175,7 +175,7 @@ impl KeptOutputs {
 }
 
 impl Scheduler {
-    pub(super) fn on_keep(
+    pub(super) fn on_persist(
         &mut self,
         client: ClientId,
         token: u64,
@@ -185,11 +185,11 @@ impl Scheduler {
         effects: &mut Outputs,
     ) {
         // A client whose connection was lost before the answer sends the request again.
-        let duplicate = self.kept_outputs.kept.get(&name).filter(|kept| kept.job == job && kept.wanted == wanted);
+        let duplicate = self.persisted_outputs.kept.get(&name).filter(|kept| kept.job == job && kept.wanted == wanted);
         match duplicate.filter(|_| self.cluster.is_owned_by(client, job)).map(|kept| kept.is_logged) {
             Some(true) => return effects.send_to_client(client, done_reply(token, String::new())),
             Some(false) => {
-                return self.kept_outputs.propose_entry(
+                return self.persisted_outputs.propose_entry(
                     LedgerWaiter { client, token, name, is_forget: false },
                     None,
                     effects,
@@ -197,24 +197,24 @@ impl Scheduler {
             }
             None => {}
         }
-        match self.build_kept_entry(client, &name, job, &wanted) {
+        match self.build_persisted_entry(client, &name, job, &wanted) {
             Ok(mut entry) => {
                 if self.resending.clients.contains(&client) && !entry.values.is_empty() {
                     self.require_two_replicas(&mut entry);
                 }
                 let values = entry.values.iter().map(|(index, _)| *index).collect();
                 let waiter = LedgerWaiter { client, token, name: name.clone(), is_forget: false };
-                if self.kept_outputs.waiters.len() < WAITERS_MAX {
+                if self.persisted_outputs.waiters.len() < WAITERS_MAX {
                     self.keep(name, job, wanted, values, effects);
                 }
-                self.kept_outputs.propose_entry(waiter, Some(LedgerEntry::Keep(Arc::new(entry))), effects);
+                self.persisted_outputs.propose_entry(waiter, Some(LedgerEntry::Keep(Arc::new(entry))), effects);
             }
             Err(problem) => effects.send_to_client(client, done_reply(token, problem)),
         }
     }
 
-    /// Raises each kept output to two replicas. They depend on scattered values that only their client can resend, and
-    /// it may disconnect.
+    /// Raises each persisted output to two replicas. They depend on scattered values that only their client can resend,
+    /// and it may disconnect.
     fn require_two_replicas(&mut self, entry: &mut KeptEntry) {
         let wanted: BTreeSet<u32> = entry.wanted.iter().copied().collect();
         for spec in entry.tasks.iter_mut().filter(|spec| wanted.contains(&spec.task.index)) {
@@ -226,8 +226,8 @@ impl Scheduler {
         }
     }
 
-    /// Builds the ledger entry for kept tasks. The error is a message for the user.
-    fn build_kept_entry(
+    /// Builds the ledger entry for persisted tasks. The error is a message for the user.
+    fn build_persisted_entry(
         &self,
         client: ClientId,
         name: &KeptName,
@@ -243,16 +243,16 @@ impl Scheduler {
             }
             _ => {}
         }
-        if self.kept_outputs.kept.contains_key(name) {
+        if self.persisted_outputs.kept.contains_key(name) {
             return Err(format!("{name} is kept already: forget it first"));
         }
-        if self.kept_outputs.kept.len() >= KEPT_MAX {
+        if self.persisted_outputs.kept.len() >= KEPT_MAX {
             return Err(format!("{KEPT_MAX} jobs and data sets are already kept: forget some first"));
         }
         self.cluster.ledger_entry(name, id, job, wanted)
     }
 
-    /// Keeps the wanted outputs, and the scattered values that are in memory.
+    /// Persists the wanted outputs, and the scattered values that are in memory.
     pub(super) fn keep(
         &mut self,
         name: KeptName,
@@ -264,32 +264,39 @@ impl Scheduler {
         let jobs = &self.cluster.jobs;
         values.retain(|index| jobs.get(TaskId::new(job, *index)).is_some_and(|record| record.state.is_memory()));
         let set = Arc::new(KeptSet { name: name.clone(), partitions: wanted.len() as u32 });
-        let kept = KeptTasks { job, partitions: KeptPartitions::new(&wanted), wanted, set, values, is_logged: false };
+        let kept = PersistedTasks {
+            job,
+            partitions: PersistedPartitions::new(&wanted),
+            wanted,
+            set,
+            values,
+            is_logged: false,
+        };
         for index in kept.distinct_indices() {
             let task = TaskId::new(job, index);
             if let Some(record) = self.cluster.jobs.get_mut(task) {
-                record.kept_names = record.kept_names.saturating_add(1);
+                record.persist_count = record.persist_count.saturating_add(1);
                 self.require(task, effects);
                 self.schedule_relisting(task);
             }
         }
-        self.kept_outputs.kept.insert(name, kept);
+        self.persisted_outputs.kept.insert(name, kept);
     }
 
-    /// True if something is kept under this name, or is about to be.
+    /// True if something is persisted under this name, or is about to be.
     pub fn keeps(&self, name: &KeptName) -> bool {
-        self.kept_outputs.kept.contains_key(name)
+        self.persisted_outputs.kept.contains_key(name)
     }
 
-    /// Stops keeping the outputs under this name.
-    fn release_kept(&mut self, name: &KeptName, effects: &mut Outputs) {
-        let Some(kept) = self.kept_outputs.kept.remove(name) else { return };
+    /// Releases the outputs under this name.
+    fn release_persisted(&mut self, name: &KeptName, effects: &mut Outputs) {
+        let Some(kept) = self.persisted_outputs.kept.remove(name) else { return };
         let job = kept.job;
         for index in kept.distinct_indices() {
             let task = TaskId::new(job, index);
             let Some(record) = self.cluster.jobs.get_mut(task) else { continue };
-            record.kept_names = record.kept_names.saturating_sub(1);
-            let is_kept = record.kept_names > 0;
+            record.persist_count = record.persist_count.saturating_sub(1);
+            let is_kept = record.persist_count > 0;
             self.cluster.pending.unneeded.push(task);
             self.schedule_relisting(task);
             let Some(record) = self.cluster.jobs.get(task).filter(|_| !is_kept) else { continue };
@@ -297,17 +304,17 @@ impl Scheduler {
             if record.state.is_pending() {
                 let name = self.cluster.kinds.name(record.kind);
                 let failure = TaskFailure { task, name, node: None, cause: FailureCause::Cancelled };
-                self.kept_outputs.notify_watchers(task, &ToClient::Failed { task, failure }, effects);
+                self.persisted_outputs.notify_watchers(task, &ToClient::Failed { task, failure }, effects);
             }
-            self.kept_outputs.watchers.remove(&task);
+            self.persisted_outputs.watchers.remove(&task);
         }
         self.close_if_abandoned(job, effects);
     }
 
-    /// True if a job has kept or fire-and-forget tasks.
+    /// True if a job has persisted or fire-and-forget tasks.
     fn outlives_client(&self, id: JobId) -> bool {
         self.cluster.jobs.job(id).is_some_and(|job| job.fire_and_forget_tasks > 0)
-            || self.kept_outputs.names_of(id).next().is_some()
+            || self.persisted_outputs.names_of(id).next().is_some()
     }
 
     /// Closes a job that has neither a client nor tasks that outlive one.
@@ -330,22 +337,22 @@ impl Scheduler {
             | LedgerEntry::ForgetActor(_)
             | LedgerEntry::Label(_)
             | LedgerEntry::WeightedLabel(..)
-            | LedgerEntry::FiredEnded(..) => {}
-            LedgerEntry::Fired(fire_and_forget_entry) => self.on_fire_and_forget_logged(fire_and_forget_entry),
-            LedgerEntry::Keep(kept_entry) => {
-                self.kept_outputs.set_logged(&kept_entry.name);
-                self.kept_outputs.reply_to_waiters(&kept_entry.name, false, "", effects);
-                self.log_labels(kept_entry, effects);
+            | LedgerEntry::FireAndForgetFinished(..) => {}
+            LedgerEntry::FireAndForget(fire_and_forget_entry) => self.on_fire_and_forget_logged(fire_and_forget_entry),
+            LedgerEntry::Keep(persisted_entry) => {
+                self.persisted_outputs.set_logged(&persisted_entry.name);
+                self.persisted_outputs.reply_to_waiters(&persisted_entry.name, false, "", effects);
+                self.log_labels(persisted_entry, effects);
             }
             LedgerEntry::Forget(name) => {
                 // If no client requested this, the entry undoes a `Keep` that was committed after it had been
-                // aborted. Tasks that are about to be kept under the same name stay.
+                // aborted. Tasks that are about to be persisted under the same name stay.
                 let is_requested =
-                    self.kept_outputs.waiters.iter().any(|waiter| waiter.is_forget && waiter.name == *name);
-                if is_requested || self.kept_outputs.kept.get(name).is_some_and(|kept| kept.is_logged) {
-                    self.release_kept(name, effects);
+                    self.persisted_outputs.waiters.iter().any(|waiter| waiter.is_forget && waiter.name == *name);
+                if is_requested || self.persisted_outputs.kept.get(name).is_some_and(|kept| kept.is_logged) {
+                    self.release_persisted(name, effects);
                 }
-                self.kept_outputs.reply_to_waiters(name, true, "", effects);
+                self.persisted_outputs.reply_to_waiters(name, true, "", effects);
             }
         }
     }
@@ -359,37 +366,38 @@ impl Scheduler {
         effects: &mut Outputs,
     ) {
         match entry {
-            // Without their labels, kept tasks are shown under their function names.
+            // Without their labels, persisted tasks are shown under their function names.
             LedgerEntry::Founded(_)
             | LedgerEntry::Coordinate(_)
             | LedgerEntry::Actor(_)
             | LedgerEntry::ForgetActor(_)
             | LedgerEntry::Label(_)
             | LedgerEntry::WeightedLabel(..) => {}
-            LedgerEntry::Fired(fire_and_forget_entry) => {
+            LedgerEntry::FireAndForget(fire_and_forget_entry) => {
                 warn_not_logged(fire_and_forget_entry.job, problem, effects);
                 if was_proposed {
                     self.on_fire_and_forget_logged(fire_and_forget_entry);
                 }
             }
-            LedgerEntry::FiredEnded(job, completed) => self.on_completions_not_logged(*job, completed),
+            LedgerEntry::FireAndForgetFinished(job, completed) => self.on_completions_not_logged(*job, completed),
             // The next job reserves ids again.
             LedgerEntry::JobsBelow(_) => {
-                self.kept_outputs.reserved =
-                    self.kept_outputs.reserved.map(|reserved| reserved.saturating_sub(JOBS_RESERVED));
+                self.persisted_outputs.reserved =
+                    self.persisted_outputs.reserved.map(|reserved| reserved.saturating_sub(JOBS_RESERVED));
             }
-            LedgerEntry::Keep(kept_entry) => {
+            LedgerEntry::Keep(persisted_entry) => {
                 // A name that was requested again and is in the ledger stays.
-                if self.kept_outputs.kept.get(&kept_entry.name).is_some_and(|kept| !kept.is_logged) {
-                    self.release_kept(&kept_entry.name, effects);
+                if self.persisted_outputs.kept.get(&persisted_entry.name).is_some_and(|kept| !kept.is_logged) {
+                    self.release_persisted(&persisted_entry.name, effects);
                 }
-                self.kept_outputs.reply_to_waiters(&kept_entry.name, false, problem, effects);
+                self.persisted_outputs.reply_to_waiters(&persisted_entry.name, false, problem, effects);
             }
-            LedgerEntry::Forget(name) => self.kept_outputs.reply_to_waiters(name, true, problem, effects),
+            LedgerEntry::Forget(name) => self.persisted_outputs.reply_to_waiters(name, true, problem, effects),
         }
     }
 
-    /// Detaches a disconnected client from its job. Kept and fire-and-forget tasks continue; the rest are released.
+    /// Detaches a disconnected client from its job. Persisted and fire-and-forget tasks continue; the rest are
+    /// released.
     pub(super) fn detach_client(&mut self, id: JobId, effects: &mut Outputs) {
         if !self.outlives_client(id) {
             return self.close_job(id, effects);
@@ -409,11 +417,11 @@ impl Scheduler {
         self.log_fire_and_forget(id, effects);
     }
 
-    /// Subscribes a client to kept tasks, and reports the outcome of those that have already completed.
+    /// Subscribes a client to persisted tasks, and reports the outcome of those that have already completed.
     pub(super) fn on_watch(&mut self, client: ClientId, tasks: &[TaskId], effects: &mut Outputs) {
         for &task in tasks {
-            let record = self.cluster.jobs.get(task).filter(|record| record.kept_names > 0);
-            let Some(record) = record.filter(|_| self.kept_outputs.watchers.len() < WATCHED_MAX) else {
+            let record = self.cluster.jobs.get(task).filter(|record| record.persist_count > 0);
+            let Some(record) = record.filter(|_| self.persisted_outputs.watchers.len() < WATCHED_MAX) else {
                 let cause = FailureCause::DataLost { input: task };
                 let failure = TaskFailure { task, name: String::new(), node: None, cause };
                 effects.send_to_client(client, ToClient::Failed { task, failure });
@@ -430,7 +438,7 @@ impl Scheduler {
                 }
                 _ => {}
             }
-            let watchers = self.kept_outputs.watchers.entry(task).or_default();
+            let watchers = self.persisted_outputs.watchers.entry(task).or_default();
             if !watchers.contains(&client) {
                 watchers.push(client);
             }
@@ -438,23 +446,27 @@ impl Scheduler {
     }
 
     pub(super) fn notify_watchers_finished(&self, task: TaskId, effects: &mut Outputs) {
-        if self.kept_outputs.watchers.is_empty() {
+        if self.persisted_outputs.watchers.is_empty() {
             return;
         }
         let Some(record) = self.cluster.jobs.get(task) else { return };
         if let StateData::Memory { nbytes, holders } = &record.state {
             let result = ResultAt::Try { attempt: record.attempt, holders: self.cluster.worker_ids(holders).collect() };
-            self.kept_outputs.notify_watchers(task, &ToClient::Finished { task, nbytes: *nbytes, result }, effects);
+            self.persisted_outputs.notify_watchers(
+                task,
+                &ToClient::Finished { task, nbytes: *nbytes, result },
+                effects,
+            );
         }
     }
 
     /// Reserves job ids in the ledger before they are used.
     pub(super) fn reserve_jobs(&mut self, effects: &mut Outputs) {
         let issued_ids = self.cluster.jobs.issued_ids() as u32;
-        let Some(reserved) = self.kept_outputs.reserved else { return };
+        let Some(reserved) = self.persisted_outputs.reserved else { return };
         if reserved.saturating_sub(issued_ids) < JOBS_RESERVED / 2 {
             let new_limit = reserved.saturating_add(JOBS_RESERVED);
-            self.kept_outputs.reserved = Some(new_limit);
+            self.persisted_outputs.reserved = Some(new_limit);
             effects.to_log.push(LedgerEntry::JobsBelow(self.cluster.jobs.id_after(new_limit)));
         }
     }
@@ -472,7 +484,7 @@ impl Scheduler {
     }
 
     fn summary(&self, id: JobId, job: &Job) -> JobSummary {
-        let names: Vec<&KeptName> = self.kept_outputs.names_of(id).collect();
+        let names: Vec<&KeptName> = self.persisted_outputs.names_of(id).collect();
         let count = |state| job.counts.get(state);
         JobSummary {
             job: id,
@@ -513,7 +525,7 @@ impl ClusterState {
             ancestors(job, wanted).ok_or_else(|| format!("{name} names a task that job {} does not have", id.0))?
         {
             let Some(record) = job.get(index) else { continue };
-            if record.kept_names == u8::MAX {
+            if record.persist_count == u8::MAX {
                 return Err(format!("task {} is kept under {} names already", TaskId::new(id, index), u8::MAX));
             }
             if record.is_computable() {

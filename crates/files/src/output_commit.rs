@@ -1,5 +1,5 @@
-//! The output commit protocol for local disks. Tasks write temporary files ([`Draft`]), which are renamed once all are
-//! complete, or removed on failure.
+//! The output commit protocol for local disks. Tasks write temporary files ([`TempFile`]), which are renamed once all
+//! are complete, or removed on failure.
 //!
 //! ```text
 //!  task:    content -> .part-WRITE-RANDOM.tmp   in the write's directory, synced to the disk
@@ -66,19 +66,19 @@ fn temporary_prefix(write: u64) -> String {
 }
 
 /// Generates a unique temporary file name for this write.
-pub fn draft_name(write: u64) -> String {
+pub fn temp_file_name(write: u64) -> String {
     format!("{}{:016x}.tmp", temporary_prefix(write), random())
 }
 
 /// A temporary file, which is removed on drop unless it is kept.
-pub struct Draft {
+pub struct TempFile {
     path: String,
     is_persisted: bool,
 }
 
-impl Draft {
-    pub fn new(path: String) -> Draft {
-        Draft { path, is_persisted: false }
+impl TempFile {
+    pub fn new(path: String) -> TempFile {
+        TempFile { path, is_persisted: false }
     }
 
     /// Keeps the completed file and returns its path.
@@ -88,7 +88,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for TempFile {
     fn drop(&mut self) {
         if !self.is_persisted {
             // If this fails, the write's final cleanup removes the file.
@@ -99,7 +99,7 @@ impl Drop for Draft {
 
 /// A node's registry of running and finished writes.
 #[derive(Debug, Default)]
-pub struct Writes {
+pub struct WriteRegistry {
     state: Mutex<WritesState>,
     changed: Condvar,
 }
@@ -112,13 +112,13 @@ struct WritesState {
 
 /// A running task of a write.
 pub struct RunningWrite {
-    writes: Arc<Writes>,
+    writes: Arc<WriteRegistry>,
     write: u64,
 }
 
-impl Writes {
-    pub fn of(node: &CurrentNode) -> Arc<Writes> {
-        node.extension(Writes::default)
+impl WriteRegistry {
+    pub fn of(node: &CurrentNode) -> Arc<WriteRegistry> {
+        node.extension(WriteRegistry::default)
     }
 
     fn lock(&self) -> MutexGuard<'_, WritesState> {
@@ -213,7 +213,7 @@ fn publish(files: Vec<(String, String)>, are_new: bool) -> Result<u32, WriteErro
 #[task(crate = starling_runtime, json = false, module = "starling_collections::files::drafts")]
 fn finish(write: u64, directory: Option<String>, is_good: bool) -> Result<(), WriteError> {
     if let Some(node) = CurrentNode::get() {
-        Writes::of(&node).end(write);
+        WriteRegistry::of(&node).end(write);
     }
     directory.map_or(Ok(()), |directory| remove_written(Path::new(&directory), write, is_good))
 }
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn finished_write_stops_and_awaits_its_tasks() {
-        let writes = Arc::new(Writes::default());
+        let writes = Arc::new(WriteRegistry::default());
         let running = Arc::clone(&writes).begin(1).unwrap();
         let ending = std::thread::spawn({
             let writes = Arc::clone(&writes);
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn the_files_of_a_write_are_known_by_their_names() {
-        let draft = draft_name(7);
+        let draft = temp_file_name(7);
         assert!(is_of(&draft, 7, true) && is_of(&format!("{draft}#1"), 7, false));
         assert!(!is_of(&draft, 9, false));
         let part = "part-00003-0000000000000007.csv.gz";

@@ -1,4 +1,4 @@
-//! Kept tasks: listing, publishing, watching and forgetting the detached jobs and data sets of any client.
+//! Persisted tasks: listing, publishing, watching and forgetting the detached jobs and data sets of any client.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use super::requests::unexpected_reply;
 use super::writer::Queued;
 use super::{FIRST_UNSENT_INDEX, IDS_MAX, JobClient, JobState, TaskEntry};
 
-/// A kept task that this client watches.
+/// A persisted task that this client watches.
 #[derive(Default)]
-pub(super) struct KeptTask {
+pub(super) struct PersistedTask {
     pub(super) entry: TaskEntry,
     /// The reference count: one for each separately requested group of futures.
     ref_count: usize,
@@ -26,11 +26,11 @@ pub(super) struct KeptTask {
     pub(super) copy_task: Option<u32>,
 }
 
-/// The result source for futures of kept tasks. It is a separate type from the client, so that these futures can be
-/// distinguished from those of the client's own job.
-pub(crate) struct KeptResults(pub(crate) Arc<JobClient>);
+/// The result source for futures of persisted tasks. It is a separate type from the client, so that these futures can
+/// be distinguished from those of the client's own job.
+pub(crate) struct PersistedResults(pub(crate) Arc<JobClient>);
 
-impl ResultSource for KeptResults {
+impl ResultSource for PersistedResults {
     fn release(&self, task: TaskId) {
         let mut state = self.0.lock();
         let Some(watched) = state.watched.get_mut(&task) else { return };
@@ -38,7 +38,7 @@ impl ResultSource for KeptResults {
         if watched.ref_count > 0 {
             return;
         }
-        let Some(KeptTask { entry, copy_task, .. }) = state.watched.remove(&task) else { return };
+        let Some(PersistedTask { entry, copy_task, .. }) = state.watched.remove(&task) else { return };
         state.notifications.wake(entry.waiters);
         if let Some(copy_task) = copy_task {
             state.release_task(TaskId::new(self.0.job, copy_task));
@@ -86,15 +86,15 @@ impl JobClient {
     }
 
     /// The wanted tasks of a detached job or data set. `None` if it does not exist.
-    pub(crate) async fn kept_tasks(&self, name: KeptName) -> Result<Option<Vec<TaskId>>, ClientError> {
+    pub(crate) async fn persisted_tasks(&self, name: KeptName) -> Result<Option<Vec<TaskId>>, ClientError> {
         match self.ask(|token| FromClient::Kept { token, name }).await? {
             ToClient::Kept { tasks, .. } => Ok(tasks),
             _ => Err(unexpected_reply()),
         }
     }
 
-    /// Asks the scheduler to keep tasks of this client's job under a name.
-    pub(crate) async fn keep_tasks(
+    /// Asks the scheduler to persist tasks of this client's job under a name.
+    pub(crate) async fn persist_tasks(
         &self,
         name: KeptName,
         tasks: &[TaskId],
@@ -104,7 +104,7 @@ impl JobClient {
             if task.index >= FIRST_UNSENT_INDEX {
                 return Err(self.unsent_failure_of(*task).unwrap_or(ClientError::ForeignFuture(*task)));
             }
-            // The scheduler can keep only tasks that it knows.
+            // The scheduler can persist only tasks that it knows.
             match self.accepted(*task).await {
                 Err(ClientError::Failed(_)) if keeps_failures => {}
                 accepted => accepted?,
@@ -117,13 +117,13 @@ impl JobClient {
 
     /// Ends a detached job or data set. Returns false if it did not exist.
     pub(crate) async fn forget(&self, name: KeptName) -> Result<bool, ClientError> {
-        if self.kept_tasks(name.clone()).await?.is_none() {
+        if self.persisted_tasks(name.clone()).await?.is_none() {
             return Ok(false);
         }
         let forget = name.clone();
         let problem = self.request_action(|token| FromClient::Forget { token, name: forget }).await?;
         // After a failover the request is resent, and the second attempt may find the job already forgotten.
-        if problem.is_empty() || self.kept_tasks(name).await?.is_none() {
+        if problem.is_empty() || self.persisted_tasks(name).await?.is_none() {
             return Ok(true);
         }
         Err(ClientError::NotForgotten(problem))
@@ -160,8 +160,8 @@ impl JobState {
         }
     }
 
-    /// True if this failure is the reply to watching a task that is no longer kept. Such a failure does not apply to
-    /// the client's own task of the same id. The loss of a value is reported separately.
+    /// True if this failure is the reply to watching a task that is no longer persisted. Such a failure does not apply
+    /// to the client's own task of the same id. The loss of a value is reported separately.
     pub(super) fn is_unknown_watch(&self, failure: &TaskFailure) -> bool {
         let is_unsettled = self.watched.get(&failure.task).is_some_and(|watched| watched.entry.outcome.is_none());
         is_unsettled && failure.cause == FailureCause::DataLost { input: failure.task }

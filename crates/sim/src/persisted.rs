@@ -1,4 +1,4 @@
-//! Checks persisted ("kept") results, which outlive their client. At the end of a run a new client, the verifier, looks
+//! Checks persisted results, which outlive their client. At the end of a run a new client, the verifier, looks
 //! them up, checks each task's outcome, and deletes them.
 
 use std::collections::BTreeMap;
@@ -8,49 +8,49 @@ use starling_core::scheduler;
 use starling_core::wire::{FromClient, ToClient};
 
 use crate::check::data_locations;
-use crate::client::{KeepRequest, SimClient};
+use crate::client::{PersistRequest, SimClient};
 use crate::cluster::{SimCluster, SimEvent, SimLink};
 
-/// The client that checks kept results.
+/// The client that checks persisted results.
 #[derive(Debug)]
-pub(crate) struct KeptResultsClient {
+pub(crate) struct PersistenceVerifier {
     pub(crate) id: ClientId,
     /// The messages received since the last request.
     pub(crate) received: Vec<ToClient>,
 }
 
 impl SimCluster {
-    /// Checks that all results which the scheduler agreed to keep exist with the right values, then deletes them.
-    pub(crate) fn check_kept(&mut self) -> Result<(), String> {
+    /// Checks that all results which the scheduler agreed to persist exist with the right values, then deletes them.
+    pub(crate) fn check_persisted(&mut self) -> Result<(), String> {
         let mut owners = std::mem::take(&mut self.departed_clients);
         owners.extend(std::mem::take(&mut self.clients).into_values());
-        let keep_requests: Vec<(usize, KeepRequest)> = owners
+        let persist_requests: Vec<(usize, PersistRequest)> = owners
             .iter()
             .enumerate()
-            .flat_map(|(owner, client)| client.keep_requests.values().map(move |keep| (owner, keep.clone())))
+            .flat_map(|(owner, client)| client.persist_requests.values().map(move |keep| (owner, keep.clone())))
             .collect();
-        if keep_requests.is_empty() {
+        if persist_requests.is_empty() {
             return Ok(());
         }
         let id = ClientId(self.next_client_id);
         self.next_client_id += 1;
-        self.verifier = Some(KeptResultsClient { id, received: Vec::new() });
+        self.verifier = Some(PersistenceVerifier { id, received: Vec::new() });
         let term = self.term;
         self.send(SimLink::FromClient(id), SimEvent::ClientConnected { client: id, term });
         let lookup =
-            |token: usize, keep: &KeepRequest| FromClient::Kept { token: token as u64, name: keep.name.clone() };
+            |token: usize, keep: &PersistRequest| FromClient::Kept { token: token as u64, name: keep.name.clone() };
         let responses = self.verifier_request(
-            keep_requests.iter().enumerate().map(|(token, (_, keep))| lookup(token, keep)).collect(),
+            persist_requests.iter().enumerate().map(|(token, (_, keep))| lookup(token, keep)).collect(),
         )?;
         let mut to_delete = Vec::new();
         for message in responses {
             let ToClient::Kept { token, tasks } = message else { continue };
-            let Some((owner, keep)) = keep_requests.get(token as usize) else { continue };
+            let Some((owner, keep)) = persist_requests.get(token as usize) else { continue };
             match tasks {
                 // A later request may have reused the name of an earlier one.
                 Some(tasks) if to_delete.iter().all(|(_, name)| *name != keep.name) => {
                     to_delete.push((token, keep.name.clone()));
-                    self.check_kept_outcomes(&mut owners[*owner], keep, tasks)?;
+                    self.check_persisted_outcomes(&mut owners[*owner], keep, tasks)?;
                 }
                 None if keep.is_confirmed => {
                     return Err(format!("the scheduler has promised to keep {}, and has not kept it", keep.name));
@@ -77,11 +77,11 @@ impl SimCluster {
         Ok(self.verifier.as_mut().map(|verifier| std::mem::take(&mut verifier.received)).unwrap_or_default())
     }
 
-    /// Checks that each kept task has a valid outcome: its value in some store, or a permitted failure.
-    fn check_kept_outcomes(
+    /// Checks that each persisted task has a valid outcome: its value in some store, or a permitted failure.
+    fn check_persisted_outcomes(
         &mut self,
         owner: &mut SimClient,
-        keep: &KeepRequest,
+        keep: &PersistRequest,
         tasks: Vec<TaskId>,
     ) -> Result<(), String> {
         let wanted: Vec<u32> = tasks.iter().map(|task| task.index).collect();

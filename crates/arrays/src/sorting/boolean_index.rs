@@ -150,14 +150,14 @@ fn check_mask(mask: &Node) -> Result<(), BuildError> {
 }
 
 /// The elements at which the mask is true.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_arrays::sorting::choosing")]
 fn chosen(block: &AnyBlock, mask: &AnyBlock) -> Result<AnyBlock, KernelError> {
     order::compress(&block.0, &mask.0).map(AnyBlock)
 }
 
 /// The indices of the non-zero elements, one per row. The block starts at the flat index `start` of an array of this
 /// shape.
-#[task(crate = starling_runtime, json = false)]
+#[task(crate = starling_runtime, json = false, module = "starling_arrays::sorting::choosing")]
 fn places_in(block: &AnyBlock, start: usize, shape: &Dims) -> Result<AnyBlock, KernelError> {
     let block = block.0.to_contiguous();
     let flat_indices: Vec<usize> = with_element!(block.dtype(), T => {

@@ -11,7 +11,7 @@ use super::*;
 use crate::cluster::Cluster;
 
 const DETACHED: JobId = JobId(70);
-const KEPT: TaskId = TaskId::new(JobId(80), 3);
+const PERSISTED: TaskId = TaskId::new(JobId(80), 3);
 
 /// Makes a call in the background.
 fn spawn_call<T, F>(client: &Arc<JobClient>, call: impl FnOnce(Cluster) -> F) -> JoinHandle<Result<T, ClientError>>
@@ -231,7 +231,7 @@ async fn a_pending_detached_job_resumes_from_its_stage_after_a_reconnect() {
     accept(&client, batches.iter().map(|batch| batch.0));
     keep_token(&queued_messages(&client), 3_000);
 
-    // The request to keep the job was sent. The job and the request are sent again.
+    // The request to persist the job was sent. The job and the request are sent again.
     let resent_again = super::resume(&client, Vec::new());
     let batches = batches_of(&resent_again[2..]);
     assert_eq!(queued_messages(&client), []);
@@ -246,7 +246,7 @@ async fn all_pending_operations_fail_when_the_scheduler_is_lost() {
     let client = client().await;
     let detaching = detach(&client, 1);
     let jobs = spawn_call(&client, |cluster| async move { cluster.jobs().await });
-    let kept = watched(&client, KEPT).await;
+    let kept = watched(&client, PERSISTED).await;
     tokio::task::yield_now().await;
     client.fail_all("gone");
     assert!(is_lost(detaching.await.unwrap()));
@@ -258,7 +258,7 @@ async fn all_pending_operations_fail_when_the_scheduler_is_lost() {
     assert!(is_lost(cluster.data_set::<u64>("x").await));
 }
 
-/// Creates a future of a kept task.
+/// Creates a future of a persisted task.
 pub(super) async fn watched(client: &Arc<JobClient>, task: TaskId) -> Future<u64> {
     let pending = spawn_call(client, move |cluster| async move { cluster.detached::<u64>(task.job).await });
     let message = next_message(client).await;
@@ -284,20 +284,20 @@ async fn kept_tasks_are_distinct_from_own_tasks_with_the_same_index() {
     let client = client().await;
     let own_future: Vec<Future<u64>> = (0..4).map(|_| submit(&client, call())).collect();
     client.lock().queue.clear();
-    let kept = watched(&client, KEPT).await;
-    client.handle(vec![inline(KEPT, 80), inline(TaskId::new(JOB, 3), 7), inline(TaskId::new(DETACHED, 3), 1)]);
+    let kept = watched(&client, PERSISTED).await;
+    client.handle(vec![inline(PERSISTED, 80), inline(TaskId::new(JOB, 3), 7), inline(TaskId::new(DETACHED, 3), 1)]);
     assert_eq!((kept.result().await, own_future[3].result().await), (Ok(80), Ok(7)));
-    client.handle(vec![ToClient::Recomputing { task: KEPT }]);
+    client.handle(vec![ToClient::Recomputing { task: PERSISTED }]);
     assert_eq!(futures::FutureExt::now_or_never(kept.wait()), None);
     assert_eq!(own_future[3].result().await, Ok(7));
-    client.handle(vec![ToClient::Failed { task: KEPT, failure: failure(KEPT, FailureCause::Cancelled) }]);
+    client.handle(vec![ToClient::Failed { task: PERSISTED, failure: failure(PERSISTED, FailureCause::Cancelled) }]);
     assert!(matches!(kept.result().await, Err(ClientError::Failed(_))));
 
-    // These calls neither cancel nor release the kept task.
+    // These calls neither cancel nor release the persisted task.
     kept.cancel();
     let cluster = Cluster::of(Arc::clone(&client));
     cluster.cancel([&kept]);
-    assert_eq!(cluster.publish("x", [&kept]).await, Err(ClientError::ForeignFuture(KEPT)));
+    assert_eq!(cluster.publish("x", [&kept]).await, Err(ClientError::ForeignFuture(PERSISTED)));
     drop(kept);
     assert!(client.lock().queue.is_empty() && client.lock().watched.is_empty());
 }
@@ -305,11 +305,11 @@ async fn kept_tasks_are_distinct_from_own_tasks_with_the_same_index() {
 #[tokio::test]
 async fn a_kept_task_is_watched_until_its_last_future_is_dropped() {
     let client = client().await;
-    let [one, other] = [watched(&client, KEPT).await, watched(&client, KEPT).await];
+    let [one, other] = [watched(&client, PERSISTED).await, watched(&client, PERSISTED).await];
     let clone = one.clone();
     drop(one);
     drop(other);
-    client.handle(vec![inline(KEPT, 80)]);
+    client.handle(vec![inline(PERSISTED, 80)]);
     assert_eq!(clone.result().await, Ok(80));
     drop(clone);
     assert!(client.lock().watched.is_empty());
@@ -341,26 +341,28 @@ async fn kept_tasks_are_watched_again_after_a_reconnect_unless_failed() {
 #[tokio::test]
 async fn a_kept_result_with_a_stale_location_is_requested_and_watched_again() {
     let client = client().await;
-    let kept = watched(&client, KEPT).await;
+    let kept = watched(&client, PERSISTED).await;
     let gone = ResultAt::Workers(smallvec![WorkerId(4)]);
-    client.handle(vec![ToClient::Finished { task: KEPT, nbytes: 9, result: gone }]);
+    client.handle(vec![ToClient::Finished { task: PERSISTED, nbytes: 9, result: gone }]);
     let fetching = tokio::spawn(async move { kept.result().await });
-    let expected =
-        [FromClient::Unreachable { task: KEPT, holders: vec![WorkerId(4)] }, FromClient::Watch { tasks: vec![KEPT] }];
+    let expected = [
+        FromClient::Unreachable { task: PERSISTED, holders: vec![WorkerId(4)] },
+        FromClient::Watch { tasks: vec![PERSISTED] },
+    ];
     assert_eq!(next_messages(&client).await, expected);
     // The task was forgotten in the meantime.
-    let lost = failure(KEPT, FailureCause::DataLost { input: KEPT });
-    client.handle(vec![ToClient::Failed { task: KEPT, failure: lost.clone() }]);
+    let lost = failure(PERSISTED, FailureCause::DataLost { input: PERSISTED });
+    client.handle(vec![ToClient::Failed { task: PERSISTED, failure: lost.clone() }]);
     assert_eq!(fetching.await.unwrap(), Err(ClientError::Failed(lost)));
 }
 
 #[tokio::test]
 async fn a_function_that_only_this_program_has_is_named_in_the_failure() {
     let client = client().await;
-    let kept = watched(&client, KEPT).await;
-    for (id, name) in [(KEPT_OUTPUT.kind().0, KEPT_OUTPUT.name), (0x63, "kind 0000000000000063")] {
-        let unnamed = TaskFailure { name: format!("kind {id:016x}"), ..failure(KEPT, FailureCause::UnknownKind) };
-        client.handle(vec![ToClient::Failed { task: KEPT, failure: unnamed.clone() }]);
+    let kept = watched(&client, PERSISTED).await;
+    for (id, name) in [(PERSISTED_OUTPUT.kind().0, PERSISTED_OUTPUT.name), (0x63, "kind 0000000000000063")] {
+        let unnamed = TaskFailure { name: format!("kind {id:016x}"), ..failure(PERSISTED, FailureCause::UnknownKind) };
+        client.handle(vec![ToClient::Failed { task: PERSISTED, failure: unnamed.clone() }]);
         let expected = TaskFailure { name: name.to_owned(), ..unnamed };
         assert_eq!(kept.result().await, Err(ClientError::Failed(expected)));
     }

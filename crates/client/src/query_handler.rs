@@ -16,14 +16,14 @@ type QueryFuture<'a, T> = BoxFuture<'a, Result<T, String>>;
 /// The handler of a JSON-encoded query from the Python package. The futures are the partitions of the query's tables.
 #[derive(Debug)]
 #[allow(clippy::exhaustive_structs)]
-pub struct QueryAnswerer(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> QueryFuture<'static, QueryRows>);
+pub struct QueryHandler(pub fn(Cluster, Bytes, Vec<Future<Value>>) -> QueryFuture<'static, QueryRows>);
 
-inventory::collect!(QueryAnswerer);
+inventory::collect!(QueryHandler);
 
-impl QueryAnswerer {
+impl QueryHandler {
     /// Returns the handler that `starling-frame` registers, if that crate is linked in.
-    pub fn linked() -> Option<&'static QueryAnswerer> {
-        inventory::iter::<QueryAnswerer>.into_iter().next()
+    pub fn linked() -> Option<&'static QueryHandler> {
+        inventory::iter::<QueryHandler>.into_iter().next()
     }
 }
 
