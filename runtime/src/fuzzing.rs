@@ -98,10 +98,10 @@ decoder!(record_fields, "values", [r#"{"a": [1, 2.5e3, null], "b": "é\n"}"#, "-
 /// The bytes as a JSON record, and as a field of CSV or XML.
 fn record_fields(bytes: &[u8]) {
     let cell = Cell::Loose(String::from_utf8_lossy(bytes).into_owned());
-    for (content, is_kept) in
+    for (content, errors_as_items) in
         [(Content::Json(bytes), false), (Content::Json(bytes), true), (Content::Cell(&cell), false)]
     {
-        let record = Record { content, is_kept, path: "file", place: RecordPosition::Byte(0) };
+        let record = Record { content, errors_as_items, path: "file", place: RecordPosition::Byte(0) };
         drop((record.take::<serde_json::Value>(), record.take::<Result<BTreeMap<String, Vec<f32>>, String>>()));
         drop((record.take::<Option<i8>>(), record.take::<u64>(), record.take::<f64>(), record.take::<bool>()));
     }
