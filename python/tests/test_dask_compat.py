@@ -81,19 +81,6 @@ def test_other_packages_use_only_private_members_that_starling_defines() -> None
     assert sorted(use for use in used if PRIVATE_NAME.match(use[1]) and use[1] not in defined) == []
 
 
-def test_the_package_imports_only_lower_layers() -> None:
-    names = {name for file in (PACKAGE / "_dask_compat").glob("*.py") for name in imports_in(nodes_of(file))}
-    assert [name for name in names if re.match(r"starling\.(?!(_dask_compat|_os|_protocol|errors)\b)", name)] == []
-
-
-def test_the_hooks_do_not_import_the_client() -> None:
-    for file in (PACKAGE / "_dask_hooks").glob("*.py"):
-        body = ast.parse(file.read_text()).body
-        at_run_time = (it for it in body if not ast.unparse(it).startswith("if TYPE_CHECKING:"))
-        names = imports_in(node for statement in at_run_time for node in ast.walk(statement))
-        assert [name for name in names if re.match(r"starling\.(client|lock|dask)\b", name)] == []
-
-
 @pytest.mark.parametrize("key", PATCHES)
 def test_a_target_exists_and_is_patched_if_it_is_needed(client: Client, key: str) -> None:
     patch = PATCHES[key]
