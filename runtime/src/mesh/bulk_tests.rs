@@ -36,7 +36,8 @@ async fn mesh(stall_timeout: Duration) -> (Mesh, tokio::sync::mpsc::Receiver<Mes
     Mesh::start(MeshConfig { keypair: None, listen, secret: None, member, limits }, Arc::new(Numbers)).await.unwrap()
 }
 
-/// A TCP proxy to an address. Once frozen, it discards all traffic.
+/// A TCP proxy to an address. Once frozen, it discards all traffic. Each connection holds a clone of `is_frozen` for as
+/// long as it forwards.
 async fn start_proxy(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multiaddr {
     let (ip, port) = crate::mesh::addr::socket(to).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -46,11 +47,13 @@ async fn start_proxy(to: &Multiaddr, is_frozen: watch::Receiver<bool>) -> Multia
             let mut remote = TcpStream::connect((ip, port)).await.unwrap();
             let mut is_frozen = is_frozen.clone();
             tokio::spawn(async move {
-                let frozen = async { drop(is_frozen.wait_for(|is_frozen| *is_frozen).await) };
                 tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut local, &mut remote) => {}
-                    () = frozen => std::future::pending::<()>().await,
+                    biased;
+                    _ = is_frozen.wait_for(|is_frozen| *is_frozen) => {}
+                    _ = tokio::io::copy_bidirectional(&mut local, &mut remote) => return,
                 }
+                drop(is_frozen);
+                std::future::pending::<()>().await;
             });
         }
     });
@@ -78,7 +81,10 @@ async fn a_fetch_reconnects_after_a_silent_connection_loss() {
     assert_eq!(fetch_all(&local).await, [1, 2, 3]);
     assert!(first.is_open());
     freeze.send_replace(true);
+    while freeze.receiver_count() > 1 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     assert_eq!(fetch_all(&local).await, [1, 2, 3]);
-    assert!(!first.is_open(), "it is used again");
+    assert!(!first.is_open(), "the frozen connection is still open");
     assert!(shared.table().conn(remote.node(), Plane::Bulk).is_some());
 }
