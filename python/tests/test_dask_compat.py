@@ -169,6 +169,7 @@ def outcomes(lines: list[str]) -> list[str]:
     return [line.partition(":")[0] for line in lines]
 
 
+@pytest.mark.full_program
 def test_each_missing_target_warns_once_and_doctor_names_it(tmp_path: Path) -> None:
     keys = [key for key, patch in PATCHES.items() if patching.is_needed(key) and not patch.applied_by]
     script = """
@@ -188,6 +189,7 @@ def test_each_missing_target_warns_once_and_doctor_names_it(tmp_path: Path) -> N
         assert outcomes(about) == ["warning", "WRONG" if patch.is_essential else "note"], patch
 
 
+@pytest.mark.full_program
 def test_frames_are_computed_without_the_patches_for_the_engine(tmp_path: Path) -> None:
     script = """
         import dask.dataframe as dd, pandas as pd
@@ -204,6 +206,7 @@ def test_frames_are_computed_without_the_patches_for_the_engine(tmp_path: Path) 
     ("old", "new"),
     [("_get_lock_maker", "_get_lock_factory"), (r"\b(get_dask|_get)_scheduler", "_name"), ("locks", "locking")],
 )
+@pytest.mark.full_program
 def test_netcdf_writes_are_refused_after_a_rename_in_xarray(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path, old: str, new: str
 ) -> None:
@@ -247,6 +250,7 @@ def copy_with_rename(package: str, site: Path, pattern: str, new: str) -> None:
                 copy.symlink_to(file)
 
 
+@pytest.mark.full_program
 def test_a_lock_function_that_xarray_no_longer_calls_counts_as_missing(tmp_path: Path) -> None:
     script = """
         import threading, xarray
@@ -258,6 +262,7 @@ def test_a_lock_function_that_xarray_no_longer_calls_counts_as_missing(tmp_path:
     assert re.match("refused: .* no longer calls .* in xarray.backends.locks.get_write_lock", refusal)
 
 
+@pytest.mark.full_program
 def test_xarray_refuses_scipy_without_its_patch(tmp_path: Path) -> None:
     script = """
         import xarray
@@ -268,6 +273,7 @@ def test_xarray_refuses_scipy_without_its_patch(tmp_path: Path) -> None:
     assert outcomes(run(script, tmp_path)) == ["warning", "refused"]
 
 
+@pytest.mark.full_program
 def test_dask_writes_are_refused_without_the_function_for_locks(tmp_path: Path) -> None:
     script = """
         import dask.array as da, dask.dataframe as dd, numpy, pandas
@@ -286,6 +292,7 @@ def test_dask_writes_are_refused_without_the_function_for_locks(tmp_path: Path) 
     assert "pass lock=starling.Lock()" in lines[1]
 
 
+@pytest.mark.full_program
 def test_shuffles_by_disk_are_refused_unless_the_cluster_is_local(nodes: Nodes, tmp_path: Path) -> None:
     script = """
         import sys, dask.bag as db, dask.dataframe as dd, pandas
@@ -303,6 +310,7 @@ def test_shuffles_by_disk_are_refused_unless_the_cluster_is_local(nodes: Nodes, 
     assert ("shuffle_method='tasks'" in lines[2], "shuffle='tasks'" in lines[3]) == (True, True)
 
 
+@pytest.mark.full_program
 def test_a_dask_without_its_classes_of_tasks_computes_by_itself(tmp_path: Path) -> None:
     script = """
         with starling.Client(n_workers=1) as client:

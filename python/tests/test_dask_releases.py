@@ -27,6 +27,8 @@ from starling import Client, futures_of, get_worker
 from starling._diagnostics import versions
 from starling.errors import VersionMismatchWarning
 
+pytestmark = pytest.mark.full_program
+
 ROWS = pd.DataFrame({"key": [n * 7 % 10 for n in range(40)], "n": range(40), "name": list("abcde") * 8})
 
 
