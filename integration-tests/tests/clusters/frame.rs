@@ -423,7 +423,7 @@ fn an_expression_too_deep_for_the_threads_stack_is_refused_with_the_limit() {
             let casts = "::BIGINT".repeat(999);
             let error =
                 frames.sql(&format!("SELECT value{casts} FROM generate_series(1, 3)")).await.unwrap_err().to_string();
-            assert!(error.contains("1000 levels") && error.contains("has room for"), "{error}");
+            assert!(error.contains("1000 levels") && error.contains("allows only"), "{error}");
             cluster.shutdown().await;
         });
     };

@@ -104,9 +104,6 @@ mod dashboard {
         running.wait_for_line("the dashboard's port is in use");
         let port = port_of(&running);
         let logs = get(&port, "/api/v1/logs", "");
-        assert!(
-            logs.contains(&format!("port is in use: took another (wanted: {}, port: {port})", requested.port())),
-            "{logs}"
-        );
+        assert!(logs.contains(&format!("listens on another (wanted: {}, port: {port})", requested.port())), "{logs}");
     }
 }
