@@ -157,13 +157,18 @@ def _convert_strings(translate: Translator, expr: Expr) -> Frame:
     while operation_of(source) in ("Filter", "Projection"):
         source = source.frame
 
-    def convert(value: Value, dtype: Dtype) -> Value:
+    def convert(value: Value, source_dtype: Dtype, dtype: Dtype) -> Value:
         if isinstance(value, ObjectStrings) and operation_of(source) == "FromMapProjectable":
-            # A filter that Dask's optimizer moves before the conversion treats missing values differently.
-            value = NEEDS_OPTIMIZER if translate.may_move_filter_before(expr) else value.converted
-        return replace(value, dtype=dtype) if isinstance(value, Column) and value.kind is Kind.STRING else value
+            value = value.converted
+        if not isinstance(value, Column) or value.kind is not Kind.STRING:
+            return value
+        # Before the conversion a missing string is NaN, which `!=` selects, and afterwards NA, which it does not.
+        if not same_dtype(source_dtype, dtype) and translate.may_move_filter_before(expr):
+            return NEEDS_OPTIMIZER
+        return replace(value, dtype=dtype)
 
-    return replace(frame, columns=tuple(map(convert, frame.columns, dtypes_of(expr._meta))))
+    columns = map(convert, frame.columns, dtypes_of(expr.frame._meta), dtypes_of(expr._meta))
+    return replace(frame, columns=tuple(columns))
 
 
 @rule("Projection", "Drop")
