@@ -367,3 +367,15 @@ def test_array_expressions_cause_no_warning() -> None:
     command = [sys.executable, "-c", script]
     completed = subprocess.run(command, cwd=PACKAGE.parent, env=environment, capture_output=True, text=True, check=True)
     assert "VersionMismatchWarning" not in completed.stderr
+
+
+@pytest.mark.full_program
+def test_the_engine_stays_on_if_its_own_import_loads_dask_dataframe() -> None:
+    script = """
+import starling
+with starling.Client(n_workers=0):
+    import starling._frames.compute
+    from starling._frames.settings import engine_status
+    print(engine_status())
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], cwd=PACKAGE.parent, text=True) == "None\n"

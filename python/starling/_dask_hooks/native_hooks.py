@@ -82,9 +82,10 @@ def _attach(_: types.ModuleType) -> None:
 def _fix_seed(defaults: dict[str, Any]) -> None:
     """Fixes the seed of a sort's sample. Dask derives it from the input's name, which changes if the engine computes
     the input."""
-    from starling._frames.settings import tasks_are_adjusted
+    from starling._frames.settings import find_outdated_package
 
-    if tasks_are_adjusted():
+    # `_dask_compat.expressions` may be what is importing dask.dataframe, so this must not need it.
+    if not find_outdated_package():
         defaults["random_state"] = 0
 
 

@@ -28,12 +28,19 @@ class Settings(NamedTuple):
     nbytes_min: int
 
 
-@functools.cache
-def engine_status() -> str | None:
-    """Why the engine cannot run data frames with the installed packages, and what to do about it. None if it can."""
+def find_outdated_package() -> str | None:
+    """Advice if Dask or pandas is too old for the engine."""
     for name, oldest in OLDEST_VERSIONS.items():
         if version_of(name) < oldest:
             return f"the engine needs {name} {format_version(oldest)} or later: upgrade {name_release(name)}"
+    return None
+
+
+@functools.cache
+def engine_status() -> str | None:
+    """Why the engine cannot run data frames with the installed packages, and what to do about it. None if it can."""
+    if advice := find_outdated_package():
+        return advice
     from starling._dask_compat.expressions import missing_essential
 
     if path := missing_essential():
