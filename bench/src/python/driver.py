@@ -32,7 +32,7 @@ def tasks(n: int) -> bool:
     return bool(client.submit(sum, parts, pure=False).result() == n * (n - 1) // 2)
 
 
-def round_trip(number: int) -> Any:
+def trip(number: int) -> Any:
     return client.submit(noop, number, pure=False).result()
 
 
@@ -147,5 +147,5 @@ def timed(run: Callable[[int], bool | tuple[bool, float]]) -> protocol.Case:
 if __name__ == "__main__":
     graphs = (tasks, start, block, moved_block, blocks, merge, groupby, set_index, mean, rechunk)
     cases = {run.__name__: timed(run) for run in graphs}
-    cases["trip"] = lambda request: protocol.timed_trips(request, round_trip)
+    cases["trip"] = lambda request: protocol.timed_trips(request, trip)
     protocol.serve(cases, setup, lambda: client.close())
