@@ -81,7 +81,9 @@ async fn a_fetch_reconnects_after_a_silent_connection_loss() {
     assert_eq!(fetch_all(&local).await, [1, 2, 3]);
     assert!(first.is_open());
     freeze.send_replace(true);
+    let deadline = tokio::time::Instant::now() + stall_timeout * 15;
     while freeze.receiver_count() > 1 {
+        assert!(tokio::time::Instant::now() < deadline, "the proxy still forwards");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     assert_eq!(fetch_all(&local).await, [1, 2, 3]);
