@@ -43,7 +43,16 @@ from starling.local_cluster import LocalCluster
 from starling.lock import Lock, Semaphore
 from starling.multi_lock import MultiLock
 from starling.native import explain
-from starling.plugins import Environ, InstallPlugin, NannyPlugin, PipInstall, UploadDirectory, UploadFile, WorkerPlugin
+from starling.plugins import (
+    CondaInstall,
+    Environ,
+    InstallPlugin,
+    NannyPlugin,
+    PipInstall,
+    UploadDirectory,
+    UploadFile,
+    WorkerPlugin,
+)
 from starling.query import Query, Table
 from starling.scheduler import Scheduler
 from starling.scheduler_plugin import SchedulerPlugin
@@ -81,6 +90,7 @@ __all__ = [
     "ClientExecutor",
     "Cluster",
     "ClusterLost",
+    "CondaInstall",
     "Datasets",
     "DoneAndNotDoneFutures",
     "Environ",

@@ -22,7 +22,7 @@ from nodes import Nodes
 from waiting import TIMEOUT_SECONDS, until
 
 import starling
-from starling import Client, Environ, NannyPlugin, PipInstall, UploadDirectory, WorkerPlugin, get_worker
+from starling import Client, CondaInstall, Environ, NannyPlugin, PipInstall, UploadDirectory, WorkerPlugin, get_worker
 
 
 @pytest.fixture(scope="module")
@@ -296,6 +296,22 @@ def test_pip_installs_into_the_environment_of_the_worker(nodes: Nodes, tmp_path:
             client.register_plugin(PipInstall(["tiny==2"], options))
         client.register_plugin(PipInstall(["tiny"], options))
         assert Path(call(client, value_of, "tiny")).is_relative_to(tmp_path / "env")
+
+
+def test_conda_installs_only_into_a_conda_environment(tmp_path: Path) -> None:
+    conda = tmp_path / "conda"
+    conda.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/calls\n[ "$5" != absent ] || ! echo "not found" >&2\n')
+    conda.chmod(0o700)
+    with Client(n_workers=1, threads_per_worker=1, set_as_default=False, dashboard_address=None) as client:
+        client.run(setattr, sys, "prefix", str(tmp_path))
+        client.run(lambda: os.environ.update(CONDA_EXE=str(conda)))
+        with pytest.raises(RuntimeError, match="not a conda environment: use PipInstall"):
+            client.register_plugin(CondaInstall(["gdal"]))
+        (tmp_path / "conda-meta").mkdir()
+        client.register_plugin(CondaInstall(["gdal"], ["-c", "local"]))
+        assert (tmp_path / "calls").read_text() == f"install --yes --prefix {tmp_path} -c local gdal\n"
+        with pytest.raises(RuntimeError, match="conda install has failed: not found"):
+            client.register_plugin(CondaInstall(["absent"]))
 
 
 PRELOAD = """

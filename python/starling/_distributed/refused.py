@@ -17,7 +17,6 @@ REFUSED: Final = {
     "dask_jobqueue.HTCondorCluster": _OTHER_BATCH_SYSTEM,
     "dask_jobqueue.MoabCluster": _OTHER_BATCH_SYSTEM,
     "dask_jobqueue.OARCluster": _OTHER_BATCH_SYSTEM,
-    "distributed.CondaInstall": "use PipInstall, or an InstallPlugin that calls conda",
     "distributed.Nanny": _NO_NANNY,
     "distributed.Reschedule": "raise any exception in a task with `retries=`",
     "distributed.Security": _NO_TLS,
