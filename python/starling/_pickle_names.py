@@ -29,7 +29,6 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     "_profile": ("_worker.profiler", ()),
     "_query": ("query", ()),
     "_session": ("_core.session", ()),
-    "_settings": ("_dask_hooks.dask_config", ("_Scheduler",)),
     "_slot": ("_worker.slot", ("Worker", "get_worker")),
     "_tasks": ("_worker.task_api", ("fire_and_forget", "rejoin", "secede", "worker_client")),
     "_tray": ("_worker.prefetch", ()),
@@ -86,6 +85,7 @@ _MOVED: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
     # Members that are defined below the module that exports them.
     "client": ("client", ("_argument", "_take_handed", "_with_worker")),
     "query": ("query", ("Table",)),
+    "_settings": ("_settings", ("_Scheduler",)),
 }
 """Maps each old module name to the current module, and to the members pickled under the old name. Never remove a
 row."""
