@@ -12,10 +12,13 @@ from starling._distributed import as_distributed
 
 _USAGE: Final = """\
 usage: python -m starling (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]
+       python -m starling (scheduler | worker) [OPTION ...]
        python -m starling --doctor
 
 Runs a program as `python` does. In the program and its tasks, `dask.distributed`, `distributed` and `dask_jobqueue`
 are Starling.
+
+scheduler and worker take the options of `dask scheduler` and `dask worker`.
 
 --doctor prints the versions of the packages, the state of Starling's patches of them, and that of the SQL engine."""
 
@@ -36,6 +39,10 @@ def main() -> None:
         case ["-c", code, *arguments]:
             sys.argv[:] = ["-c", *arguments]
             _run_as_main(code, None)
+        case ["scheduler" | "worker" as command, *_] if not os.path.isfile(command):
+            from starling import launch
+
+            launch.run()
         case [script, *_] if not script.startswith("-"):
             del sys.argv[0]
             if not getattr(sys.flags, "safe_path", sys.flags.isolated):

@@ -10,6 +10,7 @@ import contextlib
 import ctypes
 import errno
 import fcntl
+import functools
 import os
 import select
 import signal
@@ -66,10 +67,31 @@ def read_kernel_file(path: str) -> str:
 
 
 def cpu_count() -> int:
-    """The number of cores that this process may use."""
+    """The number of cores that this process may use, by its affinity and by the CPU quotas of its cgroups."""
     if sys.platform == "linux" and not IS_PORTABLE:
-        return len(os.sched_getaffinity(0))
+        return min([len(os.sched_getaffinity(0)), *_cpu_quotas()])
     return os.cpu_count() or 1
+
+
+@functools.cache
+def _cpu_quotas() -> list[int]:
+    """The quotas of this process's cgroup and of its ancestors, rounded up to whole cores."""
+    quotas = []
+    with contextlib.suppress(OSError):
+        for line in read_kernel_file("/proc/self/cgroup").splitlines():
+            _, controllers, path = line.split(":", 2)
+            if controllers and "cpu" not in controllers.split(","):
+                continue
+            names = ["cpu.cfs_quota_us", "cpu.cfs_period_us"] if controllers else ["cpu.max"]
+            # A container may see its own cgroup as the root, and not under this path.
+            parts = path.rstrip("/").split("/")
+            for depth in range(1, len(parts) + 1):
+                folder = f"/sys/fs/cgroup{'/cpu' if controllers else ''}{'/'.join(parts[:depth])}"
+                # A cgroup without a quota has `max` or -1.
+                with contextlib.suppress(OSError, ValueError):
+                    quota, period = map(int, " ".join(read_kernel_file(f"{folder}/{name}") for name in names).split())
+                    quotas += [-(-quota // period)] if quota > 0 else []
+    return quotas
 
 
 def process_age(pid: int | None) -> float:

@@ -7,10 +7,11 @@ import functools
 import os
 import uuid
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from types import TracebackType
 from typing import Any, ClassVar
 
+from starling._client import settings as client_settings
 from starling._client.everywhere import _with_worker as _with_worker
 from starling._client.methods.cluster import ClusterMethods
 from starling._client.methods.collections import CollectionMethods
@@ -34,10 +35,12 @@ from starling._deploy.companion import Companion
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import UNSUPPORTED_CLIENT_ATTRIBUTES, no_attribute
+from starling._settings.config import user_settings
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
 from starling.datasets import Datasets as Datasets
 from starling.errors import KilledWorker as KilledWorker
+from starling.errors import StarlingError
 from starling.errors import VersionMismatch as VersionMismatch
 from starling.executor import ClientExecutor
 from starling.future import Future as Future
@@ -68,7 +71,8 @@ class Client(
         task's own cluster needs no secret, because the client uses the worker's connection. A ticket from
         `starling ticket` replaces both address and secret. A viewer ticket allows only read-only calls.
     timeout
-        The connection timeout, in seconds or as a string like `"10s"`.
+        The connection timeout, in seconds or as a string like `"10s"`. Dask's setting
+        `distributed.comm.timeouts.connect` replaces the default.
     set_as_default
         True to make this the default client, and Dask's scheduler, until it is closed.
     asynchronous
@@ -97,6 +101,8 @@ class Client(
 
     _address: str | None = None
     """The address with which this client connected."""
+    _teardowns: Sequence[Callable[[], object]] = ()
+    """The calls with which its preloads end."""
     _async_class: ClassVar[type[Client]]
     """:class:`AsyncClient`, which its module registers here."""
 
@@ -110,7 +116,7 @@ class Client(
         self,
         address: str | Cluster | None = None,
         loop: object = None,
-        timeout: float | str | None = 60,
+        timeout: float | str | None = client_settings.DEFAULT_TIMEOUT,
         set_as_default: bool = True,
         asynchronous: bool = False,
         name: str | None = None,
@@ -124,6 +130,8 @@ class Client(
         if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
         options = connecting.cluster_options(options)
+        # The worker has applied the settings of a task, and reading them could import Dask.
+        settings = {} if task_context.current_slot() else user_settings()
         for_new_cluster = options.keys() - _IGNORED_OPTIONS - {"processes"}
         if address is None and scheduler_file is None and not for_new_cluster:
             address = connecting.configured_address()
@@ -146,13 +154,19 @@ class Client(
             self._session, set_as_default = task_client._session, False
             self._key_scope = PrivateKeyScope(self._session)
         else:
-            self._owned = connecting.join(address, scheduler_file, name, secret_file, insecure, seconds(timeout))
+            name, timeout = name or settings.get("client-name"), client_settings.connect_seconds(timeout, settings)
+            self._owned = connecting.join(address, scheduler_file, name and str(name), secret_file, insecure, timeout)
             self._session, self._address = self._owned.session, address
         self._start(set_as_default)
         # The client of a task would print on its worker, and a viewer may not read topics.
         is_of_task = self.cluster is None and self._session.before_waiting is not None
         if not is_of_task and not (isinstance(self._owned, Companion) and self._owned.is_viewer):
             self._subscriptions.add_defaults()
+        try:
+            self._teardowns = client_settings.apply(self, settings)
+        except BaseException:
+            self.__exit__(None, None, None)
+            raise
 
     @classmethod
     def _of_session(cls, session: Session) -> Client:
@@ -307,15 +321,21 @@ class Client(
         # A task in a thread has the program's client, and may use it in a `with` statement.
         if (worker := thread_context.worker.get()) and self.cluster is worker.host.cluster:
             return
-        open_clients.remove(self)
-        self._subscriptions.close()
-        if self._owned is not None:
-            self._owned.close()
+        teardowns, self._teardowns = self._teardowns, ()
+        try:
+            for teardown in teardowns:
+                teardown()
+        finally:
+            open_clients.remove(self)
+            self._subscriptions.close()
+            if self._owned is not None:
+                self._owned.close()
 
     @awaitable
     def shutdown(self, timeout: float | str | None = None) -> None:
-        """Like :meth:`close`, but also shuts down a batch or SSH cluster passed to this client. Other clusters keep
-        running.
+        """Like :meth:`close`, but also shuts down a batch or SSH cluster passed to this client, or a cluster of
+        `starling scheduler` and `starling worker`. The latter needs the secret: with a ticket, this warns. Other
+        clusters keep running.
 
         Parameters
         ----------
@@ -329,9 +349,23 @@ class Client(
         >>> other.cluster.status
         'closed'
         """
-        self.close(timeout)
+        try:
+            if self.cluster is None and self.status == "running" and not self._session.is_over:
+                self._request_shutdown()
+        finally:
+            self.close(timeout)
         if self.cluster is not None and not isinstance(self.cluster, LocalCluster):
             self.cluster.close()
+
+    def _request_shutdown(self) -> None:
+        problem = "that needs its secret, and this client has only a ticket"
+        try:
+            is_viewer = isinstance(self._owned, Companion) and self._owned.is_viewer
+            if not is_viewer and self._session.rpc("shut_down_cluster") != "needs_secret":
+                return
+        except StarlingError as error:
+            problem = str(error)
+        warnings.warn(f"the cluster was not shut down: {problem}", stacklevel=4)
 
     @property
     def status(self) -> str:

@@ -6,22 +6,27 @@ The scheduler, or the connection to it, lives in the companion: a `starling clie
 from __future__ import annotations
 
 import atexit
+import contextlib
 import math
 import os
 import re
 import socket
-import sys
+import threading
 import uuid
 import warnings
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from starling import errors
 from starling._core import event_loop, open_clients, thread_context
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
+from starling._core.session import RpcRequest
+from starling._core.sizes import parse_bytes as parse_bytes
 from starling._deploy.companion import Companion
 from starling._deploy.scaler import Policy, Scaler
 from starling._diagnostics import dashboard, displays, node_logs, stalls
+from starling._settings import config, nodes
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -71,6 +76,8 @@ class Cluster:
         The file with the cluster's secret, created if missing. By default a new secret is generated.
     join
         The address of a running scheduler, to use in place of a new one.
+    settings
+        Dask's settings by dotted key, which replace those of this process for the scheduler.
     timeout
         How long to wait for the scheduler.
     asynchronous
@@ -109,7 +116,11 @@ class Cluster:
         join: str | None = None,
         timeout: float | str | None = 60,
         asynchronous: bool = False,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
+        self._dask_settings = config.user_settings(settings)
+        config.warn_of_unsupported(self._dask_settings)
+        idle_timeout_ms = nodes.idle_timeout_ms(self._dask_settings)
         self.name = f"starling-{uuid.uuid4().hex[:8]}" if name is None else str(name)
         self._is_async = asynchronous
         self._workers_per_job = workers_per_job
@@ -125,6 +136,18 @@ class Cluster:
         self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
         _open.add(self)
         stalls.watch(self._companion.session, self)
+        if idle_timeout_ms:
+            close = self._close_when_idle
+            threading.Thread(target=close, args=(idle_timeout_ms,), name="starling-idle", daemon=True).start()
+
+    def _close_when_idle(self, timeout_ms: int) -> None:
+        session = self._companion.session
+        with contextlib.suppress(errors.StarlingError):
+            RpcRequest(session, "wait_until_idle", {"timeout_ms": timeout_ms}).send_and_wait(flags=None)
+            session.lose(
+                f"the cluster has shut down after its idle timeout of {timeout_ms / 1000:g} s: create a new one"
+            )
+            self.__exit__()
 
     # What subclasses implement.
 
@@ -142,7 +165,8 @@ class Cluster:
         return ()
 
     def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
-        return Companion(arguments if arguments[0] == "--join" else ["--workers", "0", *arguments], timeout, {})
+        arguments = arguments if arguments[0] == "--join" else ["--workers", "0", *arguments]
+        return Companion(arguments, timeout, nodes.scheduler_environment(self._dask_settings))
 
     def _first_jobs(self) -> tuple[str, int]:
         """The prefix of the jobs' names, and the number of jobs that the companion has started itself."""
@@ -401,7 +425,7 @@ def _close_all() -> None:
 class Adaptive:
     """Scales a cluster with its load, until :meth:`stop`, `scale` or another `adapt` is called.
 
-    Dask's settings `distributed.adaptive.interval`, `wait-count` and `target-duration` replace the defaults.
+    Dask's settings below `distributed.adaptive` replace the defaults.
 
     Parameters
     ----------
@@ -447,6 +471,10 @@ class Adaptive:
         minimum_memory: str | int | None = None,
         maximum_memory: str | int | None = None,
     ) -> None:
+        if (minimum, minimum_jobs, minimum_cores, minimum_memory) == (None,) * 4:
+            minimum = config.user_setting("distributed.adaptive.minimum")
+        if (maximum, maximum_jobs, maximum_cores, maximum_memory) == (None,) * 4:
+            maximum = config.user_setting("distributed.adaptive.maximum")
         min_jobs = max(
             cluster._to_job_counts(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0
         )
@@ -491,20 +519,12 @@ def _round_maximum(jobs: float) -> int:
 
 
 def _setting(name: str, given: float | str | None, default: float) -> float:
-    if given is None and (config := sys.modules.get("dask.config")):
-        given = config.get(f"distributed.adaptive.{name}", None)
+    if given is None:
+        given = config.user_setting(f"distributed.adaptive.{name.replace('_', '-')}")
     value = default if given is None else seconds(given)
     if value is None or not 0 < value < _UNBOUNDED:
         raise ValueError(f"{name} is {given!r}: give a finite value above 0")
     return value
-
-
-def parse_bytes(size: str) -> int:
-    """The number of bytes in a size such as `"4 GB"` or `"512MiB"`."""
-    found = re.fullmatch(r"(\d+\.?\d*(?:e\d+)?) *(?:([kmgtp])(i?))?b?", size.strip().lower())
-    if found is None:
-        raise ValueError(f"{size!r} is not a size: use bytes, or a string like '4 GB'")
-    return int(float(found[1]) * (1024 if found[3] else 1000) ** " kmgtp".index(found[2] or " "))
 
 
 def _listen_options(host: str | None, interface: str | None, port: int, dashboard: str | int | None) -> list[str]:

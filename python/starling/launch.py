@@ -1,87 +1,110 @@
-"""Starts a node with the options of `dask worker`: `python -m starling.launch OPTION...`.
+"""Starts a node with Dask's options and settings: `python -m starling.launch [scheduler | worker] OPTION...`.
 
-Batch jobs and SSH connections run this, since they know the remote Python interpreter but not the path of the
-`starling` binary. It `exec`s that binary, and passes unknown options through unchanged.
+`starling scheduler` and `starling worker` run this, and so do batch jobs and SSH connections, since they know the
+remote Python interpreter but not the path of the `starling` binary. It `exec`s that binary, and takes its options too.
+
+With `scheduler` or `worker`, the node starts and ends as Dask's does. Without, it is a plain worker, or a plain
+scheduler after `--role scheduler`. Either prints `listening on /ip4/HOST/tcp/PORT` to standard error, and then a line
+with `is ready`.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import re
-import socket
 import sys
 from collections.abc import Sequence
+from typing import Final
 
-from starling import _os, errors
+from starling import errors
+from starling._deploy import command_line
+from starling._deploy.command_line import CommandLine, NodeOptions
 from starling._deploy.companion import find_binary
 from starling._deploy.program import LOCAL_DIRECTORY
-from starling.cluster import parse_bytes
+from starling._settings import config, nodes
+from starling.plugins._preload import Preload
 
-_REPEATABLE = ("--nthreads", "--memory-limit", "--death-timeout", "--scheduler-timeout", "--lifetime", "--interface")
+_WORKER_DEFAULTS: Final = {"--death-timeout": "36500d", "--scheduler-timeout": "60s"}
+"""Dask's worker waits for its scheduler to start, and does not outlive it."""
+
+
+def run() -> None:
+    """Like :func:`main`, with the arguments of this process. An error ends it with a message."""
+    nodes.print_warnings_plainly()
+    try:
+        main(sys.argv[1:])
+    except (OSError, ValueError, errors.StarlingError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        sys.exit(2 if isinstance(error, ValueError) else 1)
 
 
 def main(arguments: Sequence[str]) -> None:
     """Replaces this process with a node."""
-    options, others = _parser().parse_known_args(arguments)
-    command = [find_binary(), *_node_arguments(options), *others]
-    if options.local_directory:
-        folder = os.path.abspath(os.path.expanduser(options.local_directory))
+    program = find_binary()
+    is_dask_command = bool(arguments) and arguments[0] in ("scheduler", "worker")
+    role, arguments = (arguments[0], arguments[1:]) if is_dask_command else (_role_in(arguments), arguments)
+    line = CommandLine.parse(role, arguments, program)
+    if line.dask["--version"]:
+        os.execvp(program, [program, "--version"])
+    prepare = _prepare_scheduler if role == "scheduler" else _prepare_worker
+    options, unknown = prepare(line, is_dask_command)
+    options = {"--role": role, "--config": os.devnull, "--dask-command": is_dask_command, **options, **line.node}
+    if "--no-listen" in line.node:
+        options["--listen"] = None
+    # The node reports unknown arguments, and suggests the options that they resemble.
+    os.execvp(program, [program, *_format(options), *unknown])
+
+
+def _role_in(arguments: Sequence[str]) -> str:
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--role")
+    return "scheduler" if parser.parse_known_args(arguments)[0].role == "scheduler" else "worker"
+
+
+def _prepare_scheduler(line: CommandLine, is_dask_command: bool) -> tuple[NodeOptions, list[str]]:
+    """Sets the node's environment. Returns its options, and the arguments that are not known."""
+    timeout = line.dask["--idle-timeout"]
+    settings = config.user_settings({"distributed.scheduler.idle-timeout": timeout} if timeout else None)
+    config.warn_of_unsupported(settings)
+    os.environ.update(nodes.scheduler_environment(settings))
+    # As in Dask, the next job starts with an empty scheduler.
+    options = {"--no-data-dir": is_dask_command and "--data-dir" not in line.node}
+    return options | command_line.scheduler_options(line.dask), [] if line.dask["--preload"] else line.rest
+
+
+def _prepare_worker(line: CommandLine, is_dask_command: bool) -> tuple[NodeOptions, list[str]]:
+    """Like :func:`_prepare_scheduler`."""
+    folder = nodes.absolute_path(line.dask["--local-directory"])
+    if folder:
         os.makedirs(folder, exist_ok=True)
         os.environ[LOCAL_DIRECTORY] = folder
-        command += ["--spill-directory", folder]
-    os.execvp(command[0], command)
+    settings = config.user_settings({"temporary-directory": folder} if folder else None)
+    config.warn_of_unsupported(settings)
+    os.environ.update(nodes.worker_environment(settings))
+    options = command_line.worker_options(line.dask, settings)
+    rest = list(line.rest)
+    address = rest.pop(0) if rest and not rest[0].startswith("-") else settings.get("scheduler-address")
+    if address and not options["--scheduler-file"] and "--join" not in line.node:
+        options["--join"] = command_line.join_address(address)
+    if is_dask_command:
+        options |= {name: options.get(name) or default for name, default in _WORKER_DEFAULTS.items()}
+        if options.get("--join") and not options["--interface"] and not options["--listen"]:
+            options["--listen"] = command_line.loopback_address_for(options["--join"])
+    preload = Preload.of(line.dask["--preload"], rest or None)
+    os.environ.update(preload.environment())
+    options |= {"--python": line.dask["--python"] or sys.executable, "--preload": preload.scripts}
+    return options, [] if preload.scripts else rest
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m starling.launch", allow_abbrev=False)
-    parser.add_argument("--role", default="worker")
-    parser.add_argument("--config", default=os.devnull, help="by default, no configuration file is read")
-    parser.add_argument("--host", help="the name or IP address to listen on")
-    parser.add_argument("--worker-port", "--port", dest="port", type=int, help="the port to listen on")
-    parser.add_argument("--local-directory", help="the folder for spilled results and for files of tasks")
-    parser.add_argument("--resources", help="NAME=AMOUNT, separated by commas or spaces")
-    parser.add_argument("--job-lifetime", type=float, help="as --lifetime, in seconds from the start of --job-pid")
-    parser.add_argument("--job-pid", type=int, help="the process of the job's script")
-    # In Dask the last of a repeated option wins, which lets `worker_extra_args` override. A node rejects repeats.
-    for name in _REPEATABLE:
-        parser.add_argument(name, dest=name)
-    parser.add_argument("--nanny", "--no-nanny", "--dashboard", action="store_true", help="without effect")
-    parser.add_argument("--protocol", "--nanny-port", help="without effect")
-    return parser
-
-
-def _node_arguments(options: argparse.Namespace) -> list[str]:
-    values = {name: getattr(options, name) for name in _REPEATABLE}
-    values |= {"--role": options.role, "--config": options.config}
-    if options.role == "worker":
-        values["--python"] = sys.executable
-    if (limit := values.pop("--memory-limit")) not in (None, "auto"):
-        values["--memory-limit"] = _memory_bytes(limit)
-    if options.host or options.port:
-        values["--listen"] = _listen_address(options.host or "0.0.0.0", options.port or 0)
-    if options.resources:
-        values["--resources"] = ",".join(options.resources.replace(",", " ").split())
-    if options.job_lifetime and not values["--lifetime"]:
-        values["--lifetime"] = f"{max(1, options.job_lifetime - _os.process_age(options.job_pid)):.1f}"
-    return [f"{name}={value}" for name, value in values.items() if value is not None]
-
-
-def _memory_bytes(limit: str) -> int:
-    """Parses a Dask memory limit: a size, a fraction of the machine's memory, or `None`. Returns 0 for no limit."""
-    if re.fullmatch(r"0?\.\d+|1\.0", limit):
-        return int(float(limit) * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
-    return 0 if limit.lower() == "none" else parse_bytes(limit)
-
-
-def _listen_address(host: str, port: int) -> str:
-    if ":" in host:
-        return f"/ip6/{host.strip('[]')}/tcp/{port}"
-    return f"/ip4/{socket.gethostbyname(host)}/tcp/{port}"
+def _format(options: NodeOptions) -> list[str]:
+    arguments = []
+    for name, value in options.items():
+        if value is True:
+            arguments.append(name)
+        elif value is not None and value is not False:
+            arguments += [f"{name}={each}" for each in (value if isinstance(value, list) else [value])]
+    return arguments
 
 
 if __name__ == "__main__":
-    try:
-        main(sys.argv[1:])
-    except (OSError, ValueError, errors.StarlingError) as error:
-        sys.exit(f"error: {error}")
+    run()

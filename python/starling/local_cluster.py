@@ -15,12 +15,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from starling import _os
-from starling._core.event_loop import awaitable
+from starling._core import open_clients
+from starling._core.event_loop import awaitable, blocking
 from starling._dask_hooks import dask_config
 from starling._deploy import connecting, program
 from starling._deploy.companion import Companion
 from starling._deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling._deploy.program import Program
+from starling._settings import keywords
 from starling._worker.threads import ThreadHost
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
@@ -40,8 +42,6 @@ _IGNORED_OPTIONS: Final = {
     "worker_dashboard_address",
 }
 """Options of Dask that every client accepts, since no result depends on them."""
-_ONLY_EMPTY: Final = {"blocked_handlers", "service_kwargs", "services", "worker_class", "worker_services"}
-"""Dask options that are accepted only with their default values."""
 _PREFIX: Final = "worker"
 
 
@@ -72,10 +72,13 @@ class LocalCluster(Cluster):
     name, host, interface, scheduler_port, dashboard_address, secret_file, timeout, asynchronous
         As for :class:`Cluster`.
     scheduler_kwargs
-        An alternative way to pass `host`, `interface`, `port` and `dashboard_address`; or `{"dashboard": False}`.
+        `allowed_failures`, `idle_timeout` and `scheduler_file`. Also an alternative way to pass `host`, `interface`,
+        `port` and `dashboard_address`; or `{"dashboard": False}`.
     ip
         Another name for `host`.
     **others
+        As for Dask's workers: `lifetime`, `lifetime_stagger`, `lifetime_restart`, `plugins`, and `config` with further
+        settings. Dask's other arguments for workers warn, unless they cannot matter.
         `dashboard=False` disables the dashboard. `death_timeout`, `direct_to_workers`, `heartbeat_interval`, `loop`,
         `protocol`, `scheduler_sync_interval`, `security=None` or `True`, `silence_logs` and `worker_dashboard_address`
         are accepted for compatibility with Dask, and ignored.
@@ -120,10 +123,15 @@ class LocalCluster(Cluster):
             "host": ip if host is None else host,
             "interface": interface,
             "port": scheduler_port,
+            "contact_address": None,
+            "scheduler_file": None,
         }
         scheduler |= {"dashboard_address": dashboard_address, "dashboard": others.get("dashboard") is not False}
         _check_options(others, (scheduler_kwargs or {}).keys() - scheduler.keys())
         scheduler.update(scheduler_kwargs or {})
+        settings = keywords.worker_settings(others) | keywords.scheduler_settings(scheduler)
+        if local_directory is not None:
+            settings["temporary-directory"] = None
         if program.is_importing_script:
             raise RuntimeError(
                 "each process for tasks would start a cluster: make it below `if __name__ == '__main__':`"
@@ -144,16 +152,17 @@ class LocalCluster(Cluster):
         self._runs_in_threads = not self.processes
         self._preload = Preload.of(preload, preload_argv)
         self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
-        environment = self._preload.environment()
+        environment = self._preload.environment() | dask_config.worker_environment(settings)
         if self._program is not None:
-            environment |= self._program.environment() | dask_config.worker_environment()
+            environment |= self._program.environment()
         elif env:
             warnings.warn("env has no effect on tasks in threads: set os.environ, or leave out processes", stacklevel=2)
         if local_directory is not None:
             os.makedirs(local_directory, exist_ok=True)
             environment["TMPDIR"] = os.path.abspath(local_directory)
         # Created lazily, by the first task that accesses `local_directory`.
-        self._folder = os.path.join(environment.get("TMPDIR") or tempfile.gettempdir(), f"starling-{uuid.uuid4().hex}")
+        parent = environment.get(LOCAL_DIRECTORY) or environment.get("TMPDIR") or tempfile.gettempdir()
+        self._folder = os.path.join(parent, f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
         self._first_workers, self._arguments, self._environment = workers, arguments, environment
         super().__init__(
@@ -165,8 +174,22 @@ class LocalCluster(Cluster):
             secret_file=secret_file,
             timeout=timeout,
             asynchronous=asynchronous,
+            settings=settings,
         )
         self._import_script()
+        if others.get("plugins") or scheduler["scheduler_file"]:
+            self._set_up(others.get("plugins") or (), scheduler["scheduler_file"])
+
+    def _set_up(self, plugins: Iterable[Any], scheduler_file: str | None) -> None:
+        try:
+            with blocking(), open_clients.client_class._without_subscriptions(self._companion.session, self) as client:
+                for plugin in plugins:
+                    client.register_plugin(plugin)
+                if scheduler_file:
+                    client.write_scheduler_file(scheduler_file)
+        except BaseException:
+            self.__exit__()
+            raise
 
     def _start_companion(self, arguments: list[str], timeout: float | None) -> Companion:
         arguments = [*self._arguments, *arguments]
@@ -240,9 +263,9 @@ class LocalCluster(Cluster):
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def _check_options(others: dict[str, Any], unknown_scheduler_options: Iterable[str]) -> None:
-    given = {name for name, value in connecting.cluster_options(others).items() if value or name not in _ONLY_EMPTY}
-    if unknown := sorted({*(given - _IGNORED_OPTIONS), *unknown_scheduler_options}):
+def _check_options(others: dict[str, Any], scheduler_options: Iterable[str]) -> None:
+    names = connecting.cluster_options(others).keys() - _IGNORED_OPTIONS - keywords.WORKER_KEYWORDS.keys()
+    if unknown := sorted({*names, *(set(scheduler_options) - keywords.SCHEDULER_KEYWORDS.keys())}):
         raise TypeError(
             f"a local cluster has no option {', '.join(unknown)}: help(LocalCluster) lists its options; start "
             "`starling` for a cluster with others"

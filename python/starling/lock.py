@@ -18,6 +18,7 @@ from starling._core.lazy_exports import lazy_exports
 from starling._core.rpc import ask, is_awaited
 from starling._core.session import RpcRequest
 from starling._protocol import wire
+from starling._settings.nodes import lease_ms
 
 if TYPE_CHECKING:
     from starling.client import Client as Client
@@ -73,7 +74,8 @@ class _Leased:
 
     def _acquire(self, limit: float | None) -> bool:
         client = self._resolved_client()
-        request = RpcRequest(client._session, "acquire", {"name": self.name, "wait": limit, "leases": self._leases})
+        details = {"name": self.name, "wait": limit, "leases": self._leases, "lease_ms": lease_ms()}
+        request = RpcRequest(client._session, "acquire", details)
         return ask(client, request, self._record_lease, self._release_late_lease, self._wait)
 
     def _record_lease(self, token: int | None) -> bool:

@@ -15,12 +15,14 @@ from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable, blocking
 from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._deploy.ssh import Host, RemoteNode, logger
+from starling._settings import export, keywords
 from starling.cluster import Cluster, parse_bytes
 
 _CONNECT_SECONDS: Final = 5
 _LOGINS_MAX: Final = 8
 """The maximum number of concurrent logins per host. By default, sshd drops connections beyond 10 unauthenticated
 ones."""
+_SETTINGS: Final = {"config", "max_spill", "memory_pause_fraction", "memory_spill_fraction", "memory_target_fraction"}
 
 
 class SSHCluster(Cluster):
@@ -37,9 +39,11 @@ class SSHCluster(Cluster):
         `proxy_command`, `connect_timeout` or `keepalive_interval`. `~/.ssh/config` also applies.
     worker_options
         `n_workers` for each host, and their `nthreads`, `memory_limit`, `resources`, `local_directory`, `host`,
-        `interface` or `preload`. Any other key is an option of a node, such as `spill_limit`.
+        `interface`, `env`, `config`, `preload` or `preload_argv`. Any other key is an option of `starling worker`, such
+        as `lifetime` or `spill_limit`. The nodes also get the Dask settings that this program has changed.
     scheduler_options
-        A dict with `host`, `interface`, `port`, `contact_address`, `dashboard` or `dashboard_address`.
+        A dict with `host`, `interface`, `port`, `contact_address`, `dashboard`, `dashboard_address`,
+        `allowed_failures` or `idle_timeout`.
     remote_python
         The command that starts Python on the hosts, or one command per host; by default `sys.executable`.
     name, asynchronous
@@ -95,13 +99,20 @@ class SSHCluster(Cluster):
         count = workers.pop("n_workers", 1)
         if not isinstance(count, int) or count < 1:
             raise ValueError(f"n_workers is {count!r}: give an integer of at least 1")
-        self._worker_arguments = _arguments(workers)
+        # The arguments that no option stands for travel as settings, which other users cannot read.
+        overrides = keywords.worker_settings({name: workers.pop(name) for name in _SETTINGS & workers.keys()})
+        overrides |= {
+            f"distributed.nanny.environ.{name}": value for name, value in (workers.pop("env", None) or {}).items()
+        }
+        if argv := workers.pop("preload_argv", None):
+            overrides["distributed.worker.preload-argv"] = list(argv)
+        self._worker_arguments, self._worker_environment = _arguments(workers), export(overrides)
         limit = workers.get("memory_limit")
         with contextlib.ExitStack() as undo:
             self.secret_file = write_secret(None)
             """The file for `Client(cluster.scheduler_address, secret_file=...)` in other programs."""
             undo.callback(Path(self.secret_file).unlink, missing_ok=True)
-            node = RemoteNode(first, _scheduler_arguments(scheduler), self._read_secret())
+            node = RemoteNode(first, _scheduler_arguments(scheduler), self._read_secret(), export(scheduler.settings))
             undo.callback(node.stop)
             node.wait_until_ready(seconds(timeout))
             contacts = (
@@ -117,6 +128,7 @@ class SSHCluster(Cluster):
                 join=_reachable_address(node),
                 timeout=timeout,
                 asynchronous=asynchronous,
+                settings=scheduler.settings,
             )
             self._end_scheduler = undo.pop_all().close
         self._start_workers(timeout)
@@ -168,7 +180,8 @@ class SSHCluster(Cluster):
             if len(neighbours) >= _LOGINS_MAX:
                 with contextlib.suppress(RuntimeError, TimeoutError):
                     neighbours[-_LOGINS_MAX].wait_until_ready(_CONNECT_SECONDS)
-            neighbours.append(RemoteNode(host, [*self._worker_arguments, f"--name={worker}"], self._read_secret()))
+            arguments = [*self._worker_arguments, f"--name={worker}"]
+            neighbours.append(RemoteNode(host, arguments, self._read_secret(), self._worker_environment))
         self._nodes[name] = neighbours[-count:]
 
     def _read_secret(self) -> str:

@@ -14,6 +14,8 @@ _UNITS: Final = {
     **dict.fromkeys(("", "s", "second", "seconds"), 1.0),
     **dict.fromkeys(("m", "min", "minute", "minutes"), 60.0),
     **dict.fromkeys(("h", "hour", "hours"), 3600.0),
+    **dict.fromkeys(("d", "day", "days"), 86_400.0),
+    **dict.fromkeys(("w", "week", "weeks"), 604_800.0),
 }
 
 
@@ -25,7 +27,7 @@ def seconds(timeout: float | str | datetime.timedelta | None) -> float | None:
         raise TypeError(f"the timeout is {timeout!r}: give a number of seconds, and several futures in a list")
     if not isinstance(timeout, str):
         return timeout
-    match = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", ""))
+    match = re.fullmatch(r"(\d+\.?\d*|\.\d+)([a-z]*)", timeout.replace(" ", "").lower())
     if match and match[2] in _UNITS:
         return float(match[1]) * _UNITS[match[2]]
     raise ValueError(f"{timeout!r} is not a duration: use seconds, or a string like '100 ms'")

@@ -3,20 +3,17 @@ slow."""
 
 from __future__ import annotations
 
-import json
-import os
-import sys
 import threading
 import types
 import warnings
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._core import addresses
 from starling._dask_compat import import_hooks, releases
-from starling._dask_compat.private_members import INHERITED_CONFIG_VARIABLE
 from starling._dask_hooks import entry_points, file_locks, native_hooks, p2p
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
+from starling._settings import config, nodes
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -35,11 +32,6 @@ _STARLING_FRAMES: Final = (
     r"|_dask_\w+[\\/]\w+|_frames[\\/]compute)\.py"
 )
 """Starling's files, whose frames Dask should omit from task tracebacks."""
-_PRE_SPAWN_ENVIRON: Final = "distributed.nanny.pre-spawn-environ"
-_ENVIRON: Final = "distributed.nanny.environ"
-"""Dask's settings with environment variables for workers."""
-_VARIABLE_BYTES_MAX: Final = 120 * 1024
-"""Linux limits an environment variable to slightly more than this."""
 
 _lock = threading.Lock()
 _overrides: dict[str, Any] = {}
@@ -61,32 +53,9 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
         file_locks.install()
 
 
-def worker_environment() -> dict[str, str]:
-    """The environment variables that pass this process's Dask configuration to workers. Empty if Dask is not
-    imported."""
-    config = sys.modules.get("dask.config")
-    if config is None:
-        return {}
-    # Tasks choose their own scheduler, and objects such as clients cannot be serialized.
-    settings = {name: value for name, value in config.config.items() if name != "scheduler" and _is_json(value)}
-    settings = {name: value for name, value in settings.items() if not addresses.is_ticket(value)}
-    text = config.serialize(settings)
-    inherited = {INHERITED_CONFIG_VARIABLE: text} if len(text) <= _VARIABLE_BYTES_MAX else {}
-    configured = {**(config.get(_PRE_SPAWN_ENVIRON, None) or {}), **(config.get(_ENVIRON, None) or {})}
-    # Dask's default for this one makes every large array a new mapping, which is slow.
-    slow_default = ("MALLOC_TRIM_THRESHOLD_", "65536")
-    variables = [
-        (name, str(value)) for name, value in configured.items() if value is not None and name not in os.environ
-    ]
-    return inherited | dict(variable for variable in variables if variable != slow_default)
-
-
-def _is_json(value: Any) -> bool:
-    try:
-        json.dumps(value)
-    except (TypeError, ValueError):
-        return False
-    return True
+def worker_environment(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:
+    """The environment variables that pass this process's Dask settings to a local worker, and to its tasks."""
+    return config.export_all(overrides) | nodes.worker_environment(config.user_settings(overrides))
 
 
 def _apply_overrides(_: types.ModuleType) -> None:
@@ -110,6 +79,8 @@ def _apply_overrides(_: types.ModuleType) -> None:
                 dask.config.set({name: value})
                 _applied[name] = value, previous
 
+
+config.install_defaults()
 
 TASKS_SCHEDULER: Final = _Scheduler()
 """The scheduler inside `as_current`, and in tasks where Dask would otherwise consult the real `distributed`."""

@@ -12,6 +12,7 @@ from starling._core import addresses
 from starling._deploy.companion import Companion
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
+from starling._settings.config import user_settings
 
 _IGNORED_CLIENT_OPTIONS: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
 """Options of Dask's client that have no effect. Connections are always encrypted."""
@@ -37,8 +38,9 @@ def configured_address() -> str | None:
     """Dask's `scheduler-address` setting. It applies only after `as_distributed`, since it is meant for Dask."""
     if not StandIn.is_used:
         return None
-    config = sys.modules.get("dask.config")
-    return (config.get("scheduler-address", None) if config else os.environ.get("DASK_SCHEDULER_ADDRESS")) or None
+    if "dask.config" not in sys.modules and (address := os.environ.get("DASK_SCHEDULER_ADDRESS")):
+        return address
+    return user_settings().get("scheduler-address") or None
 
 
 def join(

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 import cloudpickle
 
 from starling._protocol.call_format import StandIn
+from starling._settings.nodes import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 
 _PACKAGES: Final = "STARLING_PACKAGES"
 """The environment variable with the directories from which workers import this package. The node's launch command reads
@@ -23,8 +24,6 @@ _DESCRIPTION: Final = "STARLING_PROGRAM_PART_"
 _PART_BYTES: Final = 100_000
 MAIN_IN_TASKS: Final = "__mp_main__"
 """The name under which processes import the script, as with `multiprocessing`."""
-LOCAL_DIRECTORY: Final = "STARLING_LOCAL_DIRECTORY"
-"""The environment variable with the parent of the workers' local directories."""
 
 is_importing_script = False
 """True while a worker process is importing the main script."""

@@ -7,9 +7,11 @@ import tempfile
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from starling._settings import config, keywords
+
 
 class SchedulerOptions(NamedTuple):
-    """Where a scheduler and its dashboard listen."""
+    """Where a scheduler and its dashboard listen, and its settings."""
 
     host: str | None = None
     interface: str | None = None
@@ -17,6 +19,8 @@ class SchedulerOptions(NamedTuple):
     dashboard_address: str | int | None = ":8787"
     contact_address: str | None = None
     """The `HOST:PORT` by which workers reach the scheduler, if that is not where it listens."""
+    settings: Mapping[str, Any] = {}
+    """Dask's settings for which the other options stand, for :class:`starling.cluster.Cluster`."""
 
     @classmethod
     def parse(cls, options: Mapping[str, Any]) -> SchedulerOptions:
@@ -24,10 +28,15 @@ class SchedulerOptions(NamedTuple):
         given = {name.replace("-", "_"): value for name, value in options.items() if name != "protocol"}
         if given.pop("dashboard", True) is False:
             given["dashboard_address"] = None
-        if unknown := sorted(given.keys() - cls._fields):
-            raise TypeError(f"scheduler_options has {', '.join(unknown)}: it takes dashboard, {', '.join(cls._fields)}")
-        contact = (given.get("contact_address") or "").rpartition("://")[2] or None
-        return cls(**given)._replace(port=int(given.get("port") or 0), contact_address=contact)
+        fields = [name for name in cls._fields if name != "settings"]
+        if unknown := sorted(given.keys() - fields - keywords.SCHEDULER_KEYWORDS.keys()):
+            known = ", ".join(["dashboard", *fields, "allowed_failures", "idle_timeout"])
+            raise TypeError(f"scheduler_options has {', '.join(unknown)}: it takes {known}")
+        contact = given.get("contact_address") or config.user_setting("distributed.scheduler.contact-address") or ""
+        given |= {"port": int(given.get("port") or 0), "contact_address": contact.rpartition("://")[2] or None}
+        return cls(
+            **{name: given[name] for name in fields if name in given}, settings=keywords.scheduler_settings(given)
+        )
 
 
 def write_secret(folder: str | None) -> str:

@@ -71,9 +71,12 @@ def _ssh_arguments(option: str, value: Any) -> list[str]:
 
 
 class RemoteNode:
-    """A remote node started through :mod:`starling.launch`. The constructor does not wait for it."""
+    """A remote node started through :mod:`starling.launch`. The constructor does not wait for it.
 
-    def __init__(self, host: Host, arguments: Sequence[str], secret: str) -> None:
+    The values of `environment` have no line breaks.
+    """
+
+    def __init__(self, host: Host, arguments: Sequence[str], secret: str, environment: Mapping[str, str]) -> None:
         command = f"{host.python} -m starling.launch --attached {shlex.join(arguments)}"
         if "\n" in command:
             raise ValueError(f"the command {command!r} has a line break: take it out of the options")
@@ -97,7 +100,8 @@ class RemoteNode:
             )
         except FileNotFoundError:
             raise RuntimeError("there is no `ssh` here: install the client of OpenSSH") from None
-        text = f"IFS= read -r STARLING_SECRET; export STARLING_SECRET; {command}\n{secret}\n"
+        exports = "".join(f"export {name}={shlex.quote(value)}; " for name, value in environment.items())
+        text = f"IFS= read -r STARLING_SECRET; export STARLING_SECRET; {exports}{command}\n{secret}\n"
         threading.Thread(target=self._write, args=(self._process.stdin, text), name="starling-ssh", daemon=True).start()
         threading.Thread(target=self._read, args=(self._process.stdout,), name="starling-ssh", daemon=True).start()
 

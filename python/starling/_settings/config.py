@@ -62,17 +62,20 @@ def user_settings(overrides: Mapping[str, Any] | None = None) -> dict[str, Any]:
 
     `overrides` replace values of the configuration.
     """
-    config = _dask_config()
+    config = _dask_config(is_needed=any(key not in _SUPPORT for key in overrides or ()))
     if config is None:
-        return dict(overrides or {})
+        return {key: value for key, value in (overrides or {}).items() if key in _SUPPORT}
     changed = _without(_without(config.config, _defaults()), config.merge(*config.defaults))
+    changed = _with(config, changed, overrides or {})
     values = {key: config.get(key, _MISSING, config=changed) for key in _SUPPORT}
-    return {key: value for key, value in values.items() if value is not _MISSING} | dict(overrides or {})
+    return {key: value for key, value in values.items() if value is not _MISSING}
 
 
 def user_setting(key: str) -> Any:
-    """The value of one key, or `None` if it is the default. This is quick, and does not import Dask."""
+    """The value of one key, or `None` if it is the default. This is quick enough for each call of a method."""
     config = sys.modules.get("dask.config")
+    if config is None and _may_have_at_start(key.rpartition(".")[2]):
+        config = _dask_config(is_needed=True)
     value = config and config.get(key, None)
     return None if value == SETTINGS[key].default else value
 
@@ -90,6 +93,13 @@ def _without(tree: Mapping[Any, Any], defaults: Mapping[Any, Any]) -> dict[Any, 
         elif not (_is_json(value) and value == default and isinstance(value, bool) == isinstance(default, bool)):
             changed[name] = value
     return changed
+
+
+def _with(config: Any, tree: Mapping[Any, Any], overrides: Mapping[str, Any]) -> Any:
+    """A copy of a tree, with these values at their dotted keys."""
+    for key, value in overrides.items():
+        tree = config.merge(tree, functools.reduce(lambda inner, name: {name: inner}, key.split(".")[::-1], value))
+    return tree
 
 
 def _canonical(name: object) -> str:
@@ -127,7 +137,7 @@ def export(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:
     overrides
         Further settings, by dotted key.
     """
-    config = _dask_config()
+    config = _dask_config(is_needed=bool(overrides))
     if config is None:
         return {}
     tree = _without(config.config, config.merge(*config.defaults))
@@ -137,7 +147,7 @@ def export(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:
         in_files = config.collect()
     for key in SETTINGS:
         if config.get(key, _MISSING, config=in_files) is not _MISSING:
-            config.set({key: copy.deepcopy(config.get(key, None))}, config=tree)
+            tree = _with(config, tree, {key: config.get(key, None)})
     return _inheritance(config, {name: value for name, value in tree.items() if name != "jobqueue"}, overrides)
 
 
@@ -148,8 +158,8 @@ def export_all(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:
 
 
 def _inheritance(config: Any, tree: Mapping[str, Any], overrides: Mapping[str, Any] | None) -> dict[str, str]:
-    tree = _portable({name: value for name, value in tree.items() if _canonical(name) not in _NOT_INHERITED})
-    config.set(_portable(overrides or {}), config=tree)
+    tree = {name: value for name, value in tree.items() if _canonical(name) not in _NOT_INHERITED}
+    tree = _portable(_with(config, tree, overrides or {}))
     if len(text := config.serialize(tree)) > _VARIABLE_BYTES_MAX:
         warnings.warn("tasks do not see Dask's settings, which exceed 90 KiB: remove large values", stacklevel=4)
         return {}
@@ -190,10 +200,14 @@ def _has_dask() -> bool:
 
 def may_be_configured(word: str = "") -> bool:
     """False if no variable or file of Dask has a key with this word. Importing Dask to ask it is slow."""
+    word = word.replace("-", "[-_]")
     if any(re.match(f"DASK_.*({word.upper()}|INHERIT_CONFIG)", name) for name in os.environ):
         return _has_dask()
     line = re.compile(rf"(?m)^[^#\n]*{word}[^#\n]*:".encode())
     return any(map(line.search, _configuration_files())) and _has_dask()
+
+
+_may_have_at_start: Final = functools.cache(may_be_configured)
 
 
 def _configuration_files() -> Iterator[bytes]:

@@ -12,7 +12,7 @@ class Option(NamedTuple):
     """An option of a command."""
 
     metavar: str | None
-    """The name of its value. `None` for a flag, which has a second form that begins with `--no-`."""
+    """The name of its value. `None` for a flag. All but `--version` have a second form that begins with `--no-`."""
     support: Support
 
 

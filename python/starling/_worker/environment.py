@@ -19,6 +19,7 @@ from starling._dask_compat import import_hooks, patching
 from starling._deploy import program as program_module
 from starling._deploy.program import MAIN_IN_TASKS, Program
 from starling._protocol.call_format import StandIn
+from starling._settings import nodes
 
 
 def prepare() -> None:
@@ -28,6 +29,7 @@ def prepare() -> None:
     sys.argv[:] = ["starling"] if program is None else program.argv
     if program is not None:
         sys.path[:] = program.path
+    nodes.apply_to_process()
     import_hooks.after_import("multiprocessing.reduction", _send_by_value)
     has_real = "distributed" in sys.modules or importlib.util.find_spec("distributed") is not None
     if has_real:

@@ -49,7 +49,9 @@ class EventSocket:
         """Like :meth:`attach`, and also captures the worker loggers. For worker processes."""
         self.attach(descriptor)
         capture_worker_logs(True)
-        logging.getLogger("distributed.worker").setLevel(logging.INFO)
+        # Dask's settings may have given it a level.
+        if not any(logging.getLogger(name).level for name in ("distributed", "distributed.worker")):
+            logging.getLogger("distributed.worker").setLevel(logging.INFO)
 
     def attach(self, descriptor: int) -> None:
         """Adopts the node's socket, in non-blocking mode."""

@@ -119,6 +119,7 @@ class JobQueueCluster(Cluster):
                 dashboard_address=scheduler.dashboard_address,
                 secret_file=secret_file,
                 asynchronous=asynchronous,
+                settings=scheduler.settings,
             )
         except BaseException:
             self._queue.close()
