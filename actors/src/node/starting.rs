@@ -515,9 +515,10 @@ fn spawn_worker(
     profiler.set_threads(executor.task_threads());
     let (mesh, store) = (mesh.clone(), store.clone());
     let (spans, name) = (Spans::installed(), config.name.clone());
+    let allocations = node_client.allocations();
     let inbox = host.spawn("worker", INBOX_FULL, move |inbox| {
         let actor = WorkerActor::new(machine, inbox, registry, executor, store, mesh, runtime);
-        actor.with_retirement_signal(retired).with_spans(spans, name)
+        actor.with_allocations(allocations).with_retirement_signal(retired).with_spans(spans, name)
     })?;
     // It is set before any task can be assigned, since registration follows.
     let _ = inbox_slot.set(inbox.clone());

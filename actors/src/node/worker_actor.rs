@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
+use starling_client::TaskAllocations;
 use starling_core::failure::FailureCause;
 use starling_core::fixed::{FixedMap, FixedSet};
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
@@ -72,6 +73,7 @@ pub(crate) struct WorkerActor {
     published: FixedSet<TaskId>,
     started: Instant,
     executor: Executor,
+    allocations: Arc<TaskAllocations>,
     store: Arc<Store>,
     mesh: Mesh,
     /// Runs fetches.
@@ -117,6 +119,7 @@ impl WorkerActor {
             published: FixedSet::default(),
             started: Instant::now(),
             executor,
+            allocations: Arc::default(),
             store,
             mesh,
             runtime,
@@ -138,6 +141,11 @@ impl WorkerActor {
     /// Sets the signal to notify when the scheduler has retired the worker.
     pub(crate) fn with_retirement_signal(self, retired: Arc<Notify>) -> WorkerActor {
         WorkerActor { retired, ..self }
+    }
+
+    /// Publishes the cores and devices of tasks in this table.
+    pub(crate) fn with_allocations(self, allocations: Arc<TaskAllocations>) -> WorkerActor {
+        WorkerActor { allocations, ..self }
     }
 
     /// Traces tasks to `spans`, under the worker's name.
@@ -374,6 +382,9 @@ impl WorkerActor {
     }
 
     fn execute(&mut self, execution: Execution) {
+        if let Some(allocation) = self.machine.allocation(execution.task, execution.attempt) {
+            self.allocations.insert(execution.task, execution.attempt, allocation.clone());
+        }
         if let Err(execution) = self.executor.execute(execution) {
             // The state machine counts free threads, so this is an internal error. Fail the task, so that its client
             // does not wait forever.
@@ -447,6 +458,7 @@ impl NodeActor for WorkerActor {
             }
         }
         self.spare_effects = effects;
+        self.allocations.retain(|task, attempt| self.machine.allocation(task, attempt).is_some());
         self.drop_values(freed);
         if !self.to_registry.is_empty() {
             self.registry

@@ -33,6 +33,7 @@ pub(super) struct ConfigFile {
     pub(super) spill_directory: Option<PathBuf>,
     pub(super) spill_limit: Option<String>,
     pub(super) resources: Option<String>,
+    pub(super) devices: Option<String>,
     pub(super) python: Option<PathBuf>,
     pub(super) preload: Vec<String>,
     pub(super) allowed_failures: Option<u32>,

@@ -30,6 +30,7 @@ mod connection;
 #[cfg_attr(not(feature = "dashboard"), path = "no_dashboard.rs")]
 mod dashboard;
 mod data;
+mod devices;
 mod doctor;
 mod fault_tolerance;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -230,6 +231,8 @@ enum CliError {
     #[error("{option} is for a {role}: give it to a node of that role")]
     WrongRole { option: &'static str, role: &'static str },
     #[error(transparent)]
+    Devices(#[from] devices::DeviceError),
+    #[error(transparent)]
     Memory(#[from] MemoryConfigError),
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -325,6 +328,7 @@ impl CliError {
             | CliError::NoThreads
             | CliError::MinimumAboveMaximum
             | CliError::Call(_)
+            | CliError::Devices(_)
             | CliError::Memory(_)
             | CliError::InsecurePython
             | CliError::WrongRole { .. } => USAGE,

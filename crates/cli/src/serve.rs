@@ -14,6 +14,7 @@ use starling_runtime::mesh::{Multiaddr, Protocol};
 use super::config::ConfigFile;
 use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::dashboard::DashboardOptions;
+use super::devices::{self, DeviceOptions};
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
 use super::run_loop::{ExitReason, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
@@ -72,6 +73,9 @@ pub(super) struct NodeOptions {
     /// The resources that this worker offers to tasks, under names of your choice: gpu=1,disk=0.5.
     #[arg(long, value_name = "NAME=AMOUNT,...", value_parser = parse_resources)]
     resources: Option<Resources>,
+
+    #[command(flatten)]
+    devices: DeviceOptions,
 
     /// The Python interpreter that runs Python tasks, in processes of their own. It needs the package starling. The
     /// default is the one that `starling` was installed for, and otherwise none.
@@ -235,7 +239,10 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     if runs_tasks {
         eprint_line(format_args!("{memory}"));
     }
-    let resources = options.resources.clone().or(file.resources()?).unwrap_or_default();
+    let mut resources = options.resources.clone().or(file.resources()?).unwrap_or_default();
+    if runs_tasks {
+        devices::declare(&mut resources, &options.devices.resolve(file.devices.as_deref())?)?;
+    }
     let allowed_failures = options.allowed_failures.or(file.allowed_failures).unwrap_or(defaults.allowed_failures);
     let saturation_ms = options.saturation_ms.or(file.saturation_ms);
     let saturation = saturation_ms.map_or(defaults.saturation, Duration::from_millis);
@@ -323,6 +330,7 @@ impl NodeOptions {
             NodeRole::Scheduler => {
                 vec![
                     (self.resources.is_some(), "--resources", "worker"),
+                    (self.devices.devices.is_some(), "--devices", "worker"),
                     (self.python.is_some(), "--python", "worker"),
                     (!self.preload.is_empty(), "--preload", "worker"),
                 ]

@@ -11,6 +11,7 @@
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod access;
+mod allocations;
 pub mod blocking;
 mod cluster;
 mod cluster_error;
@@ -31,6 +32,8 @@ mod spawning;
 mod visit;
 
 pub use access::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
+#[doc(hidden)]
+pub use allocations::TaskAllocations;
 pub use cluster::{
     Cluster, ConnectOptions, Detached, ProfileError, ScatterOptions, SchedulerInfo, Scope, TaskRecording, TaskStream,
     WeakCluster,

@@ -14,6 +14,7 @@ use starling_runtime::slots::Slots;
 use starling_runtime::store::{MemoryConfig, Store};
 use tokio::runtime::Handle;
 
+use super::allocations::TaskAllocations;
 use super::cluster::Cluster;
 use super::cluster_error::ClusterError;
 use super::connect::{MeshOwnership, RECONNECT_TIMEOUT, open_client};
@@ -112,6 +113,11 @@ impl NodeClient {
     /// The node's dashboard, once it has one.
     pub fn dashboard(&self) -> Arc<OnceLock<ServedDashboard>> {
         self.slots.get_or_init(OnceLock::new)
+    }
+
+    /// The cores and devices of the node's tasks.
+    pub fn allocations(&self) -> Arc<TaskAllocations> {
+        self.slots.get_or_init(TaskAllocations::default)
     }
 
     /// The client's display name.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::allocation::CORES;
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, TaskId};
 use crate::protocol::ObstacleReason;
@@ -258,6 +259,12 @@ impl fmt::Display for ObstacleKind {
             ObstacleKind::Restricted => write!(f, "is not one of the workers that the task is restricted to"),
             ObstacleKind::Lacks { resource, needed: 0, .. } => {
                 write!(f, "does not run {resource}, which the task needs")
+            }
+            ObstacleKind::Lacks { resource, total: 0, .. } if resource == CORES => {
+                write!(f, "cannot run a task with cores, because it or the scheduler is of an earlier release")
+            }
+            ObstacleKind::Lacks { resource, needed, total } if resource == CORES => {
+                write!(f, "has {} threads, and the task takes {} cores", Amount(*total), Amount(*needed))
             }
             ObstacleKind::Lacks { resource, needed, total } => {
                 write!(f, "has {} of the resource {resource}, and the task takes {}", Amount(*total), Amount(*needed))

@@ -6,7 +6,7 @@
 //! `Cargo.toml` enforce that.
 //!
 //! - [`ids`]: the typed ids of everything that crosses a boundary.
-//! - [`spec`]: the description of a task ([`spec::TaskSpec`]).
+//! - [`spec`]: the description of a task ([`spec::TaskSpec`]); `allocation`: its cores and devices.
 //! - [`graph`]: a keyed task graph and its validation; [`order`]: static task ordering.
 //! - [`label`]: display names for tasks.
 //! - [`wire`]: the released messages between client, scheduler and worker, and the protocol version; [`protocol`]: the
@@ -26,6 +26,8 @@
 // Programs can name this crate's public types, so new ones must be able to grow.
 #![warn(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+#[doc(hidden)]
+pub mod allocation;
 pub mod coordination;
 pub mod directory;
 pub mod election;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+use crate::allocation::CORES;
 use crate::ids::{KindId, TaskId};
 
 /// One task as its client describes it. The scheduler does not read the payload, which holds the encoded arguments.
@@ -121,14 +122,25 @@ pub struct Requirements {
 }
 
 impl Requirements {
-    /// The resources of which the task uses some.
+    /// The resources of which the task uses some. Cores are slots, and are not among them.
     pub(crate) fn used(&self) -> impl Iterator<Item = (&String, &Amount)> {
-        self.resources.iter().filter(|(_, amount)| amount.0 > 0)
+        self.resources.iter().filter(|(name, amount)| amount.0 > 0 && *name != CORES)
+    }
+
+    /// The number of cores, if the task requests any.
+    pub(crate) fn cores(&self) -> Option<u32> {
+        let amount = self.resources.get(CORES).filter(|amount| amount.0 > 0)?;
+        Some(u32::try_from(amount.0.div_ceil(1000)).unwrap_or(u32::MAX))
+    }
+
+    /// The number of slots that the task occupies.
+    pub(crate) fn slots(&self) -> u32 {
+        self.cores().unwrap_or(1)
     }
 
     /// True if the task needs nothing but capabilities.
     pub(crate) fn are_only_capabilities(&self) -> bool {
-        self.workers.is_empty() && self.used().next().is_none()
+        self.workers.is_empty() && self.resources.values().all(|amount| amount.0 == 0)
     }
 }
 
@@ -146,16 +158,24 @@ impl Amount {
         Amount(count.saturating_mul(1000))
     }
 
-    /// Reads an amount such as `2` or `0.5`. Returns `None` if the text is not a number with at most three decimals, or
-    /// if the number is too large.
+    /// Reads an amount such as `2`, `0.5` or `100e9`. Returns `None` if the text is not a number with at most three
+    /// decimals, or if the number is too large.
     pub fn parse(text: &str) -> Option<Amount> {
-        let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
+        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let (whole, decimals) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-        if whole.is_empty() || decimals.len() > 3 || !digits(whole) || !digits(decimals) {
+        if whole.is_empty() || !digits(whole) || !digits(decimals) {
             return None;
         }
-        let thousandths: u64 = format!("{decimals:0<3}").parse().ok()?;
-        whole.parse::<u64>().ok()?.checked_mul(1000)?.checked_add(thousandths).map(Amount)
+        let significand: u128 = format!("{whole}{decimals}").parse().ok()?;
+        let shift = i32::from(exponent.parse::<i8>().ok()?) + 3 - i32::try_from(decimals.len()).ok()?;
+        let scale = 10_u128.checked_pow(shift.unsigned_abs())?;
+        let thousandths = if shift >= 0 {
+            significand.checked_mul(scale)
+        } else {
+            significand.is_multiple_of(scale).then(|| significand / scale)
+        };
+        u64::try_from(thousandths?).ok().map(Amount)
     }
 }
 
@@ -182,6 +202,16 @@ mod tests {
         assert_eq!((part.problem(1), part.problem(9)), (None, None));
         assert!(part.problem(0).unwrap().contains("from input 1 on, and there are 0"));
         assert!(PartOf { index: 8, ..part }.problem(1).unwrap().contains("part 8 of 8"));
+    }
+
+    #[test]
+    fn amount_may_have_an_exponent() {
+        for (text, thousandths) in [("100e9", 100_000_000_000_000), ("1.2345E+2", 123_450), ("5e-3", 5)] {
+            assert_eq!(Amount::parse(text), Some(Amount(thousandths)), "{text}");
+        }
+        for text in ["e3", "1e", "1e-4", "1e17", "1e127", "1e999", "1e2e3", "1e1.5"] {
+            assert_eq!(Amount::parse(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! `docs/internals/python.md` describes. No interpreter is loaded into this process, and nothing here reads a pickle.
 
 mod address;
+mod allocation;
 pub mod companion;
 mod error;
 mod events;

@@ -6,9 +6,11 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 use starling_client::CurrentNode;
+use starling_core::allocation::Allocation;
 use starling_core::ids::{Attempt, NodeId, TaskId};
 use starling_runtime::executor::preparing;
 
+use crate::allocation::overlap_partly;
 use crate::error::HostError;
 use crate::interpreter::Interpreter;
 use crate::plugins::sync::sync_blocking;
@@ -128,7 +130,7 @@ impl PythonHost {
         self.processes.lock()
     }
 
-    /// The number of processes that are kept for later tasks.
+    /// The number of processes that are kept for later tasks. As many again are kept for tasks with an allocation.
     fn idle_max(&self) -> usize {
         self.slots.load(Ordering::Relaxed).max(1)
     }
@@ -164,10 +166,12 @@ impl PythonHost {
     pub(crate) fn acquire(&self, node: &CurrentNode, requirement: ProcessRequirement) -> Result<Slot, HostError> {
         let worker = PythonWorker::of(node);
         sync_blocking(self, node, &worker)?;
+        let allocation = worker.current_allocation();
+        self.retire_overlapping(worker.node, &allocation);
         let memory = worker.memory.as_ref().filter(|_| requirement != ProcessRequirement::Immediate);
         let acquire_idle = || {
             matches!(requirement, ProcessRequirement::Any | ProcessRequirement::Immediate)
-                .then(|| self.acquire_idle(worker.node))
+                .then(|| self.acquire_idle(worker.node, &allocation))
                 .flatten()
         };
         if !memory.is_some_and(|memory| memory.has_queue())
@@ -177,7 +181,7 @@ impl PythonHost {
         }
         preparing(|| {
             let mut slot = match memory {
-                None => self.spawn(&worker, 0)?,
+                None => self.spawn(&worker, &allocation, 0)?,
                 Some(memory) => memory.wait_in_queue(|| {
                     let nbytes = if let ProcessRequirement::WithMemory(nbytes) = requirement {
                         nbytes
@@ -185,7 +189,7 @@ impl PythonHost {
                         memory.typical_bytes()
                     };
                     let has_capacity = || memory.has_capacity(&self.processes_on(worker.node), nbytes);
-                    acquire_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, nbytes)))
+                    acquire_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, &allocation, nbytes)))
                 })??,
             };
             if let ProcessRequirement::WithMemory(_) = requirement {
@@ -202,9 +206,9 @@ impl PythonHost {
         let worker = PythonWorker::of(node);
         sync_blocking(self, node, &worker)?;
         let mut live = self.processes_on(worker.node);
-        live.retain(|process| !process.is_retired());
+        live.retain(|process| !process.is_retired() && !process.has_allocation());
         let capacity = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.spare_process_capacity(&live));
-        let spawned = (live.len()..slots).take(capacity).map(|_| self.spawn(&worker, 0));
+        let spawned = (live.len()..slots).take(capacity).map(|_| self.spawn(&worker, &Allocation::default(), 0));
         let mut acquired = spawned.collect::<Result<Vec<Slot>, HostError>>()?;
         let needs_setup = |slot: &mut Slot| {
             let process = slot.process();
@@ -215,14 +219,28 @@ impl PythonHost {
         Ok(acquired)
     }
 
+    /// Shuts down the idle processes that use these devices in another combination, so that they free device memory.
+    fn retire_overlapping(&self, node: NodeId, allocation: &Allocation) {
+        if allocation.devices.is_empty() {
+            return;
+        }
+        let is_obsolete = |slot: &mut Slot| {
+            let process = slot.process();
+            let overlaps = process.worker.node == node && overlap_partly(&process.allocation, allocation);
+            overlaps && process.results.is_empty() && slot.is_process_idle()
+        };
+        let obsolete: Vec<Slot> = self.processes().idle.extract_if(.., is_obsolete).collect();
+        drop(obsolete);
+    }
+
     /// Starts a process that is expected to reach this size.
-    fn spawn(&self, worker: &Arc<PythonWorker>, nbytes: u64) -> Result<Slot, HostError> {
+    fn spawn(&self, worker: &Arc<PythonWorker>, allocation: &Allocation, nbytes: u64) -> Result<Slot, HostError> {
         // Under this lock, a restart either retires the process or comes before its start.
         let mut processes = self.processes();
         if self.is_closed() {
             return Err(HostError::Closed);
         }
-        let slot = Slot::spawn(&self.interpreter, worker)?;
+        let slot = Slot::spawn(&self.interpreter, worker, allocation)?;
         slot.process().memory.expect(nbytes);
         processes.started.retain(|process| process.strong_count() > 0);
         processes.started.push(Arc::downgrade(slot.process()));
@@ -254,8 +272,10 @@ impl PythonHost {
         Some((processes.idle.remove(index), number))
     }
 
-    fn acquire_idle(&self, node: NodeId) -> Option<Slot> {
-        self.acquire_idle_if(|process| process.worker.node == node && !process.results.has_waiters())
+    fn acquire_idle(&self, node: NodeId, allocation: &Allocation) -> Option<Slot> {
+        self.acquire_idle_if(|process| {
+            process.worker.node == node && process.allocation == *allocation && !process.results.has_waiters()
+        })
     }
 
     /// Acquires the most recently used free process that matches the predicate.
@@ -290,12 +310,14 @@ impl PythonHost {
         if !is_only || !slot.process().is_free() || is_drained(&slot) {
             dropped = Some(slot);
         } else {
+            let has_allocation = slot.process().has_allocation();
             processes.idle.push(slot);
-            let is_stateless = |slot: &Slot| slot.process().results.is_empty();
+            let is_evictable =
+                |slot: &Slot| slot.process().has_allocation() == has_allocation && slot.process().results.is_empty();
             if processes.idle.len() > self.idle_max()
-                && processes.idle.iter().filter(|slot| is_stateless(slot)).count() > self.idle_max()
+                && processes.idle.iter().filter(|slot| is_evictable(slot)).count() > self.idle_max()
                 && let Some(index) =
-                    processes.idle.iter().position(|slot| is_stateless(slot) && !slot.has_prefetched_tasks())
+                    processes.idle.iter().position(|slot| is_evictable(slot) && !slot.has_prefetched_tasks())
             {
                 dropped = Some(processes.idle.remove(index));
             }

@@ -172,6 +172,9 @@ impl TaskPipeline for PrefetchQueue {
     fn take(&self, task: TaskId, attempt: Attempt, args: &mut TaskArgs) -> bool {
         // Check only now that the task has arrived, so that any earlier setup call or restart has taken effect.
         let Some(process) = self.process.upgrade().filter(|process| process.allows_prefetch()) else { return false };
+        if process.worker.allocations.get(task, attempt).is_some() {
+            return false;
+        }
         let Ok((call, inputs)) = arguments(args) else { return false };
         if Reference::among(&inputs).is_some() {
             return false;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process_group};
+use starling_core::allocation::Allocation;
 use starling_runtime::processes::tree_bytes;
 
 use crate::loans::Loans;
@@ -31,6 +32,8 @@ pub(crate) struct Process {
     socket: UnixStream,
     /// The worker whose tasks it runs.
     pub(crate) worker: Arc<PythonWorker>,
+    /// The cores and devices that its environment names.
+    pub(crate) allocation: Allocation,
     /// The number of the last task.
     last_task: AtomicU64,
     /// The number of running tasks, excluding suspended ones.
@@ -99,6 +102,7 @@ impl Process {
             child: Mutex::new(child),
             socket,
             worker,
+            allocation: Allocation::default(),
             last_task: AtomicU64::new(0),
             running: AtomicUsize::new(0),
             exclusive_waits: AtomicUsize::new(0),
@@ -127,6 +131,17 @@ impl Process {
     pub(crate) fn with_profile_socket(mut self, socket: ProfileSocket) -> Process {
         self.profiles = Some(Mutex::new(socket));
         self
+    }
+
+    /// Sets the allocation with which the process was started.
+    pub(crate) fn with_allocation(mut self, allocation: Allocation) -> Process {
+        self.allocation = allocation;
+        self
+    }
+
+    /// True if the process serves tasks with cores or devices.
+    pub(crate) fn has_allocation(&self) -> bool {
+        self.allocation.cores.is_some() || !self.allocation.devices.is_empty()
     }
 
     /// Sets the lifeline that kills the process group.
@@ -210,7 +225,7 @@ impl Process {
 
     /// True if tasks may be prefetched. Otherwise the process must return to the pool between tasks.
     pub(crate) fn allows_prefetch(&self) -> bool {
-        if self.results.has_waiters() {
+        if self.has_allocation() || self.results.has_waiters() {
             return false;
         }
         let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::json;
 use starling_client::{Cluster, CurrentNode};
+use starling_core::allocation::Allocation;
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::{
     TaskPipeline, block_on, current_task, forward_next_task, is_cancelled, preparing, recall_forwarded_tasks,
@@ -25,6 +26,7 @@ use starling_runtime::os;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use crate::allocation::{allocated_ids, environment};
 use crate::error::HostError;
 use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
@@ -91,7 +93,11 @@ enum Incoming {
 
 impl Slot {
     /// Starts a process for tasks of this worker. It is ready after [`Slot::handshake`].
-    pub(crate) fn spawn(interpreter: &Interpreter, worker: &Arc<PythonWorker>) -> Result<Slot, HostError> {
+    pub(crate) fn spawn(
+        interpreter: &Interpreter,
+        worker: &Arc<PythonWorker>,
+        allocation: &Allocation,
+    ) -> Result<Slot, HostError> {
         // macOS sets close-on-exec only after it has opened a pipe or socket. Another slot must not inherit these.
         static SPAWNING: Mutex<()> = Mutex::new(());
         let _spawning = os::is_portable().then(|| SPAWNING.lock());
@@ -115,6 +121,7 @@ impl Slot {
             .command()
             .args(["--fd", "0"])
             .envs(worker.setup.environment())
+            .envs(environment(allocation, worker.devices()))
             .stdin(Stdio::from(OwnedFd::from(child_end)))
             // Ctrl-C in the terminal must reach only the node, which lets its tasks finish.
             .process_group(0)
@@ -122,7 +129,10 @@ impl Slot {
             .map_err(|source| HostError::Start { python: interpreter.path.clone(), source })?;
         starling_runtime::processes::attribute(child.id(), worker.node);
         let process = Arc::new(
-            Process::new(child, shutdown_end, Arc::clone(worker)).with_profile_socket(profiles).with_lifeline(lifeline),
+            Process::new(child, shutdown_end, Arc::clone(worker))
+                .with_profile_socket(profiles)
+                .with_lifeline(lifeline)
+                .with_allocation(allocation.clone()),
         );
         let (queue, PrefetchFiles { memory, tickets }) = PrefetchQueue::new(&process)?;
         let files = vec![
@@ -168,6 +178,7 @@ impl Slot {
         let mut hello = crate::worker::describe_local_worker(node);
         hello["protocol"] = json!(PROTOCOL);
         hello["node"] = json!(node.node().hex());
+        hello["task_devices"] = json!(allocated_ids(&self.process.allocation, self.process.worker.devices()));
         let started = Instant::now();
         // A process that has already exited is detected below.
         let _ = self.write(|writer| {

@@ -14,6 +14,7 @@ use crate::error::HostError;
 use crate::outcome::Outcome;
 use crate::plugins::sync::sync_blocking;
 use crate::pool::{ProcessRequirement, PythonHost};
+use crate::process::Process;
 use crate::slot::Slot;
 use crate::state::results::Reference;
 use crate::value::PyValue;
@@ -160,6 +161,12 @@ fn run_in_slot(
         // If a run fails or unwinds, its slot is dropped, which aborts the task.
         let mut slot =
             pinned.map_or_else(|| host.acquire(&node, requirement), |reference| reference.take_process(host))?;
+        if pinned.is_some()
+            && let Err(error) = check_devices(slot.process())
+        {
+            host.return_slot(slot);
+            return Err(error);
+        }
         match slot
             .run_setup_calls()
             .and_then(|()| slot.run(call, inputs, Some(host).filter(|_| requirement != ProcessRequirement::Isolated)))
@@ -170,6 +177,20 @@ fn run_in_slot(
         }
         reruns += 1;
     }
+}
+
+/// Checks that the process of a pinned input has the devices of the current task, if that requests any.
+fn check_devices(process: &Process) -> Result<(), HostError> {
+    let (needed, available) = (process.worker.current_allocation().devices, &process.allocation.devices);
+    if needed.is_empty() || needed == *available {
+        return Ok(());
+    }
+    Err(HostError::State(format!(
+        "the task takes {} GPU, but an input cannot be pickled and stays in a process with {}: request the same number \
+         for both tasks, or return a value that can be pickled",
+        needed.len(),
+        available.len()
+    )))
 }
 
 /// The kind of process for an immediate rerun, if other tasks may have caused the previous process to exit.

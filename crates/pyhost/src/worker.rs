@@ -1,9 +1,10 @@
 //! The state that all Python processes of one worker share.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
-use starling_client::CurrentNode;
+use starling_client::{CurrentNode, TaskAllocations};
+use starling_core::allocation::{Allocation, device_id, device_ids};
 use starling_core::ids::NodeId;
 use starling_core::spec::Amount;
 use starling_core::wire::WorkerInfo;
@@ -33,6 +34,8 @@ pub(crate) struct PythonWorker {
     pub(crate) memory: Option<WorkerMemory>,
     /// Limits the calls that need no slot.
     pub(crate) calls: Semaphore,
+    devices: OnceLock<Vec<String>>,
+    pub(crate) allocations: Arc<TaskAllocations>,
 }
 
 impl PythonWorker {
@@ -46,21 +49,42 @@ impl PythonWorker {
             log: WorkerLog::default(),
             memory,
             calls,
+            devices: OnceLock::new(),
+            allocations: Arc::default(),
         }
+    }
+
+    /// The allocation that the process of the current task must have. Threads have none of their own.
+    pub(crate) fn current_allocation(&self) -> Allocation {
+        self.allocations.current().filter(|_| PythonHost::threads().is_none()).unwrap_or_default()
     }
 
     /// The Python state of this node's worker.
     pub(crate) fn of(node: &CurrentNode) -> Arc<PythonWorker> {
-        node.extension(|| {
+        let worker = node.extension(|| {
             let memory = PythonHost::threads().is_none().then(|| TaskProcessMemory::of(node.store(), node.memory()));
-            PythonWorker::new(node.node(), memory.flatten())
-        })
+            PythonWorker {
+                allocations: node.extension(TaskAllocations::default),
+                ..PythonWorker::new(node.node(), memory.flatten())
+            }
+        });
+        // A request may arrive before the node has described its worker.
+        if let Some(info) = node.worker_info() {
+            worker.devices.get_or_init(|| device_ids(&info.resources).into_iter().map(str::to_owned).collect());
+        }
+        worker
+    }
+
+    /// The ids of the devices that the worker declares.
+    pub(crate) fn devices(&self) -> &[String] {
+        self.devices.get().map_or(&[], Vec::as_slice)
     }
 }
 
 /// A worker as Python sees it.
 pub(crate) fn describe(worker: &WorkerInfo, address: &str) -> Value {
-    let user_resources = worker.resources.iter().filter(|resource| version_of(*resource).is_none());
+    let user_resources =
+        worker.resources.iter().filter(|resource| version_of(*resource).or(device_id(resource.0)).is_none());
     let resources: serde_json::Map<String, Value> =
         user_resources.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
     json!({
@@ -71,6 +95,7 @@ pub(crate) fn describe(worker: &WorkerInfo, address: &str) -> Value {
         "nthreads": worker.nthreads,
         "memory_limit": worker.memory_limit,
         "resources": resources,
+        "devices": device_ids(&worker.resources),
         "python": python_of(&worker.resources),
     })
 }

@@ -7,6 +7,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_core::allocation::CORES;
 use starling_core::failure::FailureCause;
 use starling_core::label::label_text;
 use starling_core::spec::{Amount, NAME_BYTES_MAX, PartOf, REQUIREMENTS_MAX, Requirements, TaskOptions};
@@ -195,6 +196,19 @@ impl<R> Call<R> {
     pub fn resource(mut self, name: impl Into<String>, amount: f64) -> Call<R> {
         self.untyped.add_resource(name.into(), amount);
         self
+    }
+
+    /// Makes the task occupy this many of a worker's slots, for a function that starts threads of its own. It runs only
+    /// on a worker with at least as many threads.
+    ///
+    /// ```
+    /// # use starling_runtime::task::Call;
+    /// # fn parallel(call: Call<u64>) -> Call<u64> {
+    /// call.cores(4)
+    /// # }
+    /// ```
+    pub fn cores(self, cores: u32) -> Call<R> {
+        self.resource(CORES, cores.into())
     }
 
     /// Replaces the task's requirements with a set that many calls share. For the Python host.

@@ -29,6 +29,8 @@ impl ClassId {
 #[derive(Debug)]
 pub(super) struct Class {
     pub(super) requirements: Arc<Requirements>,
+    /// The number of slots that each task occupies.
+    slots: u32,
     /// The workers that are excluded regardless of the requirements, in ascending order.
     pub(super) avoided: Vec<WorkerId>,
     /// The worker restrictions to match as node id prefixes: no worker had that name when the class was created.
@@ -79,21 +81,21 @@ impl Class {
             && (self.requirements.workers.is_empty()
                 || (self.requirements.allow_other_workers && self.named.is_empty())
                 || self.is_named(&worker.info))
-            && self.has_resources(&worker.info)
+            && self.has_resources(worker)
     }
 
-    fn has_resources(&self, info: &WorkerInfo) -> bool {
+    fn has_resources(&self, worker: &PoolWorker) -> bool {
         let needs = &self.requirements.resources;
-        needs.iter().all(|(name, needed)| info.resources.get(name).is_some_and(|offered| offered >= needed))
+        needs.iter().all(|(name, needed)| worker.total_amount(name).is_some_and(|offered| offered >= *needed))
     }
 
     fn is_met_by_all(&self, workers: usize) -> bool {
         self.unnamed.len() == workers && self.requirements.are_only_capabilities()
     }
 
-    fn add_worker(&mut self, slot: PoolSlot, PoolWorker { id, info, .. }: &PoolWorker) {
-        if self.has_resources(info) && !self.avoided.contains(id) {
-            let list = if self.is_named(info) { &mut self.named } else { &mut self.unnamed };
+    fn add_worker(&mut self, slot: PoolSlot, worker: &PoolWorker) {
+        if self.has_resources(worker) && !self.avoided.contains(&worker.id) {
+            let list = if self.is_named(&worker.info) { &mut self.named } else { &mut self.unnamed };
             if let Err(position) = list.binary_search(&slot) {
                 list.insert(position, slot);
             }
@@ -164,6 +166,12 @@ impl ClassTable {
         self.iter().filter(|(_, class)| class.is_met_by_all(workers)).count()
     }
 
+    /// The number of slots that a task of this class occupies.
+    #[inline]
+    pub(super) fn slots(&self, id: ClassId) -> u32 {
+        self.get(id).map_or(1, |class| class.slots)
+    }
+
     /// True if no task has requirements.
     pub(super) fn is_empty(&self) -> bool {
         self.index.is_empty()
@@ -215,6 +223,7 @@ impl ClassTable {
         let id_prefixes = requirements.workers.iter().filter(|name| !name.is_empty() && !is_worker_name(name));
         let mut class = Class {
             requirements: Arc::clone(requirements),
+            slots: requirements.slots(),
             avoided: avoided.clone(),
             id_prefixes: id_prefixes.cloned().collect(),
             tasks: 0,

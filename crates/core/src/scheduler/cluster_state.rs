@@ -125,9 +125,10 @@ impl ClusterState {
             .is_none_or(|class| class.requirements.are_only_capabilities() && class.is_eligible(slot))
     }
 
-    /// The expected run time of a task with this function or label, in microseconds, at least 1.
-    pub(super) fn expected_us(&self, kind: u32) -> u32 {
-        self.kinds.expected_us(kind, self.rules)
+    /// The expected run time of a task multiplied by its slots, in microseconds, at least 1.
+    pub(super) fn slot_time_us(&self, task: TaskId) -> u32 {
+        let Some(record) = self.jobs.get(task) else { return 1 };
+        self.kinds.expected_us(record.kind, self.rules).saturating_mul(self.classes.slots(record.class))
     }
 }
 

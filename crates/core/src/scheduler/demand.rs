@@ -153,7 +153,8 @@ impl ClusterState {
         };
         let offered = |name| worker.info.resources.get(name).map_or(0, |amount| amount.0);
         let concurrency = class.requirements.used().map(|(name, needed)| offered(name) / needed.0).min();
-        concurrency.map_or(1, |concurrency| u64::from(worker.nthreads()).div_ceil(concurrency.max(1)))
+        let threads = concurrency.map_or(1, |concurrency| u64::from(worker.nthreads()).div_ceil(concurrency.max(1)));
+        threads.max(class.requirements.slots().into())
     }
 
     /// The workers that have pinned outputs, or to which unfinished tasks are restricted. If any task is restricted,

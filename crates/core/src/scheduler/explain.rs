@@ -131,8 +131,8 @@ impl ClusterState {
         let is_avoided = class.is_some_and(|class| class.is_only_avoided(worker));
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
-                let total = worker.info.resources.get(name);
-                if total < Some(needed) {
+                let total = worker.total_amount(name);
+                if total < Some(*needed) {
                     let total = total.map_or(0, |total| total.0);
                     return Base(ObstacleKind::Lacks { resource: name.clone(), needed: needed.0, total });
                 }
@@ -149,8 +149,8 @@ impl ClusterState {
         }
         if let Some(class) = class {
             for (name, needed) in &class.requirements.resources {
-                let left = worker.free_amount(name);
-                if left < *needed {
+                if !worker.has_free_resource(name, &class.requirements.resources) {
+                    let left = worker.free_amount(name);
                     return Base(ObstacleKind::InUse { resource: name.clone(), needed: needed.0, left: left.0 });
                 }
             }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::allocation::{DeviceRequest, GPU};
 use crate::ids::{JobId, TaskId};
 use crate::spec::Resources;
 
 use super::Scheduler;
 use super::classes::ClassId;
 use super::cluster_state::ClusterState;
+use super::devices::DeviceLoad;
 use super::kinds::is_label;
-use super::pool::{LoadLevel, PoolSlot};
+use super::pool::{LoadLevel, PoolSlot, PoolWorker};
 use super::record::{Job, NO_CLIENT, ProcessingPhase, QueueId, SchedulerTask, StateData};
 use super::view::{StateCounts, TaskState};
 
@@ -272,6 +274,19 @@ impl ClusterState {
         }
     }
 
+    fn check_allocations(&self, worker: &PoolWorker) {
+        let (mut extra_slots, mut devices) = (0, DeviceLoad::new(&worker.info.resources));
+        for task in &worker.processing {
+            let Some(class) = self.jobs.get(*task).and_then(|record| self.classes.get(record.class)) else { continue };
+            let is_suspended = self.phase_of(*task) == Some(ProcessingPhase::Suspended);
+            extra_slots += if is_suspended { 0 } else { class.requirements.slots() as usize - 1 };
+            if let Some((load, request)) = devices.as_mut().zip(DeviceRequest::of(&class.requirements.resources)) {
+                load.add(request, is_suspended);
+            }
+        }
+        assert_eq!((worker.extra_slots, &worker.devices), (extra_slots, &devices), "{:?}: allocations", worker.id);
+    }
+
     fn check_workers(&self, totals: &RecordTotals) {
         for (slot, worker) in self.pool.iter() {
             let id = worker.id;
@@ -284,7 +299,9 @@ impl ClusterState {
             assert_eq!(worker.occupancy_us, totals.occupancy_us.get(&slot).copied().unwrap_or(0), "{id:?}: occupancy");
             assert_eq!(worker.phases(), totals.phases.get(&slot).copied().unwrap_or_default(), "{id:?}: phases");
             assert_eq!(*worker.used(), totals.used.get(&slot).cloned().unwrap_or_default(), "{id:?}: resources");
-            for (name, used) in worker.used().iter().filter(|_| !self.pins.may_overcommit) {
+            self.check_allocations(worker);
+            let is_limited = |name: &str| !self.pins.may_overcommit && (worker.devices.is_none() || name != GPU);
+            for (name, used) in worker.used().iter().filter(|(name, _)| is_limited(name)) {
                 assert!(worker.info.resources.get(name).is_some_and(|total| total >= used), "{id:?}: too much {name}");
             }
             let (outputs, nbytes) = totals.outputs.get(&slot).copied().unwrap_or_default();

@@ -53,6 +53,7 @@ mod classes;
 mod clients;
 mod cluster_state;
 mod demand;
+mod devices;
 mod explain;
 mod failures;
 mod fair_share;
@@ -348,6 +349,7 @@ impl Scheduler {
                 self.log_fire_and_forget_completions(effects);
                 self.cluster.review_fallbacks(effects);
                 self.cluster.review_failures(effects);
+                self.cluster.steal_device_tasks(effects);
             }
             Input::WorkerJoined { worker, info, protocol } => self.on_worker_joined(worker, info, protocol, effects),
             Input::WorkerLost { worker, blames_tasks } => self.on_worker_lost(worker, blames_tasks, effects),

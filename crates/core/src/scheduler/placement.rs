@@ -185,7 +185,10 @@ impl ClusterState {
             .chain(input_holders)
             .filter_map(|slot| self.pool.get(slot).map(|worker| (slot, worker)))
             .filter(|(_, worker)| worker.load_level() != LoadLevel::Full && worker.has_free_resources(needs))
-            .min_by_key(|(slot, worker)| (u64::MAX - bytes_by_worker(*slot), worker.wait_us(), *slot))
+            .min_by_key(|(slot, worker)| {
+                let is_delayed = worker.delays_allocation(&class.requirements);
+                (is_delayed, u64::MAX - bytes_by_worker(*slot), worker.wait_us(), *slot)
+            })
             .map(|found| found.0)
     }
 
@@ -410,15 +413,17 @@ impl ClusterState {
             requirements: class.map(|class| Arc::clone(&class.requirements)),
             part: record.part,
         };
-        if let Some((class, worker)) = class.zip(self.pool.get_mut(slot)) {
-            worker.acquire_resources(&class.requirements);
-        }
-        let expected_us = self.kinds.expected_us(record.kind, self.rules);
+        let slots = self.classes.slots(record.class);
+        let expected_us = self.kinds.expected_us(record.kind, self.rules).saturating_mul(slots);
         let may_send_dependents = record.has_ahead_dependents && record.dependents.len() <= DEPENDENTS_MAX;
         let phase = if unfinished > 0 { ProcessingPhase::Ahead { unfinished } } else { ProcessingPhase::Sent };
         let claim_us = waiting_claim_us(self.kinds.measured_us(record.kind), || {
             self.pool.get(slot).map_or(0, PoolWorker::next_start_us)
-        });
+        })
+        .saturating_mul(slots);
+        if let Some((class, worker)) = class.zip(self.pool.get_mut(slot)) {
+            worker.acquire_resources(&class.requirements, phase);
+        }
         job.usage.served_at = Some(self.now);
         let position = self.pool.add_task(slot, task, expected_us, phase, self.now);
         job.set_state(task.index, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });

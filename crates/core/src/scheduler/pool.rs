@@ -13,10 +13,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use smallvec::SmallVec;
 
+use crate::allocation::{CORES, DeviceRequest, GPU};
 use crate::ids::{TaskId, Time, WorkerId};
+use crate::protocol::V11;
 use crate::spec::{Amount, Requirements, Resources};
 use crate::wire::{WorkerInfo, WorkerStatus};
 
+use super::devices::DeviceLoad;
 use super::job_queues::JobQueues;
 use super::record::ProcessingPhase;
 
@@ -96,6 +99,10 @@ pub(super) struct PoolWorker {
     pending_drops: VecDeque<(u32, TaskId)>,
     /// The amounts of the worker's resources that are in use.
     used: Resources,
+    /// The slots that tasks with several cores occupy beyond their first, unless they are suspended.
+    pub(super) extra_slots: usize,
+    /// `None` if the worker declares no devices.
+    pub(super) devices: Option<DeviceLoad>,
     /// Tasks whose inputs are computed here, but that did not fit into the send-ahead budget. Entries may be stale.
     pub(super) deferred_ahead: VecDeque<TaskId>,
     /// Tasks that wait for capacity here because most of their input bytes are here.
@@ -126,9 +133,14 @@ impl PoolWorker {
         self.processing.len() - self.ahead - self.suspended
     }
 
-    /// The number of tasks in flight, and of threads that cancelled tasks still occupy.
+    /// The number of slots that tasks in flight need, and that cancelled tasks still occupy.
     fn busy(&self) -> usize {
-        self.in_flight() + self.stopping
+        self.in_flight() + self.extra_slots + self.stopping
+    }
+
+    /// The number of slots that no task needs.
+    pub(super) fn free_slots(&self) -> usize {
+        (self.nthreads as usize).saturating_sub(self.busy())
     }
 
     /// The number of assigned tasks that wait for a thread.
@@ -229,26 +241,63 @@ impl PoolWorker {
         !self.status.paused && !self.is_retiring
     }
 
+    /// The worker's total amount of a resource. Its cores are its threads.
+    pub(super) fn total_amount(&self, resource: &str) -> Option<Amount> {
+        if resource == CORES && self.protocol >= V11 {
+            return Some(Amount::whole(self.nthreads.into()));
+        }
+        self.info.resources.get(resource).copied()
+    }
+
     /// The amount of a resource that is not in use.
     pub(super) fn free_amount(&self, resource: &str) -> Amount {
-        let amount = |resources: &Resources| resources.get(resource).map_or(0, |amount| amount.0);
-        Amount(amount(&self.info.resources).saturating_sub(amount(&self.used)))
+        let used = self.used.get(resource).copied().unwrap_or_default();
+        Amount(self.total_amount(resource).unwrap_or_default().0.saturating_sub(used.0))
     }
 
-    /// True if these amounts are not in use.
+    /// True if the use of this resource does not keep a task with these needs from being assigned.
+    pub(super) fn has_free_resource(&self, name: &str, needs: &Resources) -> bool {
+        match self.device_request(needs) {
+            Some((load, request)) if name == GPU => load.accepts(request),
+            _ => needs.get(name).is_none_or(|needed| self.free_amount(name) >= *needed),
+        }
+    }
+
+    /// As [`PoolWorker::has_free_resource`], for all resources.
     pub(super) fn has_free_resources(&self, needs: &Resources) -> bool {
-        needs.iter().all(|(name, needed)| self.free_amount(name) >= *needed)
+        needs.keys().all(|name| self.has_free_resource(name, needs))
     }
 
-    /// Counts the resources of a task that starts.
-    pub(super) fn acquire_resources(&mut self, requirements: &Requirements) {
+    /// The load of the worker's devices and a task's request for them, if both exist.
+    pub(super) fn device_request(&self, needs: &Resources) -> Option<(&DeviceLoad, DeviceRequest)> {
+        Some((self.devices.as_ref()?, DeviceRequest::of(needs)?))
+    }
+
+    /// True if a task would have to wait here for its cores or devices.
+    pub(super) fn delays_allocation(&self, requirements: &Requirements) -> bool {
+        requirements.cores().is_some_and(|cores| cores as usize > self.free_slots())
+            || self.device_request(&requirements.resources).is_some_and(|(load, request)| !load.fits(request))
+    }
+
+    /// Counts the resources, cores and devices of a task that enters this phase.
+    pub(super) fn acquire_resources(&mut self, requirements: &Requirements, phase: ProcessingPhase) {
+        let is_suspended = phase == ProcessingPhase::Suspended;
+        self.extra_slots += if is_suspended { 0 } else { requirements.slots() as usize - 1 };
+        if let Some((load, request)) = self.devices.as_mut().zip(DeviceRequest::of(&requirements.resources)) {
+            load.add(request, is_suspended);
+        }
         for (name, needed) in requirements.used() {
             self.used.entry(name.clone()).or_default().0 += needed.0;
         }
     }
 
-    /// Frees the resources of a task that has ended.
-    pub(super) fn release_resources(&mut self, requirements: &Requirements) {
+    /// Frees the resources, cores and devices of a task that leaves this phase.
+    pub(super) fn release_resources(&mut self, requirements: &Requirements, phase: ProcessingPhase) {
+        let is_suspended = phase == ProcessingPhase::Suspended;
+        self.extra_slots -= if is_suspended { 0 } else { requirements.slots() as usize - 1 };
+        if let Some((load, request)) = self.devices.as_mut().zip(DeviceRequest::of(&requirements.resources)) {
+            load.remove(request, is_suspended);
+        }
         for (name, needed) in requirements.used() {
             if let Some(used) = self.used.get_mut(name) {
                 used.0 = used.0.saturating_sub(needed.0);
@@ -335,6 +384,8 @@ impl WorkerPool {
         self.by_id.insert(id, slot);
         self.slots[slot.0 as usize] = Some(Box::new(PoolWorker {
             id,
+            devices: DeviceLoad::new(&info.resources),
+            extra_slots: 0,
             info,
             protocol,
             nthreads,

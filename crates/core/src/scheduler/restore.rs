@@ -347,12 +347,16 @@ impl ClusterState {
     pub(super) fn adopt_running(&mut self, task: TaskId, slot: PoolSlot, attempt: Attempt, is_suspended: bool) {
         let Some(record) = self.jobs.get_mut(task) else { return };
         record.attempt = attempt;
-        let expected_us = if is_suspended { 0 } else { self.kinds.expected_us(record.kind, self.rules) };
-        if let Some((class, worker)) = self.classes.get(record.class).zip(self.pool.get_mut(slot)) {
-            worker.acquire_resources(&class.requirements);
-        }
+        let slots = self.classes.slots(record.class);
+        let expected_us =
+            if is_suspended { 0 } else { self.kinds.expected_us(record.kind, self.rules).saturating_mul(slots) };
         let phase = if is_suspended { ProcessingPhase::Suspended } else { ProcessingPhase::Started };
-        let claim_us = claim_us(phase, self.kinds.measured_us(record.kind));
+        if let Some((class, worker)) = self.classes.get(record.class).zip(self.pool.get_mut(slot)) {
+            worker.acquire_resources(&class.requirements, phase);
+            // A worker with devices accepts more requests while a task is suspended.
+            self.pending.with_capacity.extend(worker.devices.as_ref().map(|_| slot));
+        }
+        let claim_us = claim_us(phase, self.kinds.measured_us(record.kind)).saturating_mul(slots);
         let position = self.pool.add_task(slot, task, expected_us, phase, self.now);
         self.jobs.set_state(task, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
     }

@@ -38,7 +38,7 @@ const BACKOFF_US: u64 = 1_000;
 /// The state of the search for tasks to steal.
 #[derive(Debug)]
 pub(super) struct WorkStealing {
-    is_enabled: bool,
+    pub(super) is_enabled: bool,
     /// The earliest time of the next search.
     not_before: Time,
 }
@@ -127,16 +127,21 @@ impl ClusterState {
     }
 
     /// True if `to` may run a task that is assigned elsewhere. Tasks that use resources stay, because the resources are
-    /// taken where the task is. So do those with a pinned input.
-    fn may_move(&self, task: TaskId, to: PoolSlot) -> bool {
+    /// taken where the task is. So do those with a pinned input. A task with cores or devices moves only if they are
+    /// unused there.
+    pub(super) fn may_move(&self, task: TaskId, to: PoolSlot) -> bool {
         if self.pinned_worker(task).is_some() {
             return false;
         }
         let class_id = self.jobs.get(task).map_or(ClassId::ANY, |record| record.class);
-        match self.classes.get(class_id) {
-            None => true,
-            Some(class) => class.requirements.used().next().is_none() && class.is_eligible(to),
-        }
+        let Some(class) = self.classes.get(class_id) else { return true };
+        let Some(thief) = self.pool.get(to).filter(|_| class.is_eligible(to)) else { return false };
+        let needs = &class.requirements.resources;
+        !thief.delays_allocation(&class.requirements)
+            && match thief.device_request(needs) {
+                Some((load, request)) => load.has_unused_devices(request) && thief.has_free_resources(needs),
+                None => class.requirements.used().next().is_none(),
+            }
     }
 
     /// The time that a worker would need to fetch the missing inputs of a task, in microseconds.
@@ -173,8 +178,7 @@ impl ClusterState {
                 self.assign_to_thief(task, slot, thief, effects);
             }
         } else if matches!(phase, Some(ProcessingPhase::StealRequested { .. })) {
-            let kind = self.jobs.get(task).map_or(0, |record| record.kind);
-            self.change_phase(task, ProcessingPhase::Started, self.expected_us(kind));
+            self.change_phase(task, ProcessingPhase::Started, self.slot_time_us(task));
             // The expected run time may be lower than when the task was sent.
             self.pending.with_capacity.push(slot);
         }

@@ -288,7 +288,7 @@ impl ClusterState {
         expected_us: u32,
         phase: ProcessingPhase,
     ) {
-        self.release_resources(task, worker);
+        self.release_resources(task, worker, phase);
         if let Some(moved) = self.pool.remove_task(worker, position, expected_us, phase, self.now)
             && let Some(record) = self.jobs.get_mut(moved)
             && let StateData::Processing { position: moved_position, .. } = &mut record.state
@@ -299,7 +299,7 @@ impl ClusterState {
         self.wake_deferred_ahead(worker);
     }
 
-    fn release_resources(&mut self, task: TaskId, worker: PoolSlot) {
+    fn release_resources(&mut self, task: TaskId, worker: PoolSlot, phase: ProcessingPhase) {
         if self.classes.is_empty() {
             return;
         }
@@ -307,7 +307,7 @@ impl ClusterState {
         if let Some(class) = self.classes.get(class)
             && let Some(worker) = self.pool.get_mut(worker)
         {
-            worker.release_resources(&class.requirements);
+            worker.release_resources(&class.requirements, phase);
         }
     }
 

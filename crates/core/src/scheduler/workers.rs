@@ -184,7 +184,7 @@ impl Scheduler {
         }
         let Some(record) = self.cluster.jobs.get(task) else { return };
         if matches!(record.state, StateData::Processing { phase: ProcessingPhase::Suspended, .. }) {
-            let expected_us = self.cluster.expected_us(record.kind);
+            let expected_us = self.cluster.slot_time_us(task);
             self.cluster.change_phase(task, ProcessingPhase::Started, expected_us);
         }
     }
@@ -237,6 +237,7 @@ impl Scheduler {
         if run_us > 0 {
             self.cluster.kinds.observe(record.kind, run_us);
         }
+        let slots = self.cluster.classes.slots(record.class);
         if record.wanted {
             record.announced = true;
             let result = match inline.filter(|bytes| bytes.len() <= INLINE_RESULT_BYTES_MAX) {
@@ -248,7 +249,7 @@ impl Scheduler {
             };
             effects.send_to_client(client, ToClient::Finished { task, nbytes, result });
         }
-        job.usage.add_run(self.cluster.now, run_us, measured_us);
+        job.usage.add_run(self.cluster.now, run_us.saturating_mul(slots.into()), measured_us);
         self.notify_watchers_finished(task, effects);
     }
 
@@ -387,8 +388,13 @@ impl ClusterState {
         if matches!(phase, ProcessingPhase::Ahead { .. }) {
             return;
         }
+        if let Some((class, worker)) = self.classes.get(record.class).zip(self.pool.get_mut(worker)) {
+            worker.release_resources(&class.requirements, phase);
+            worker.acquire_resources(&class.requirements, next);
+        }
         self.pool.change_phase(worker, (phase, expected_us), (next, next_us));
-        let claim_us = claim_us(next, self.kinds.measured_us(record.kind));
+        let claim_us =
+            claim_us(next, self.kinds.measured_us(record.kind)).saturating_mul(self.classes.slots(record.class));
         self.jobs
             .set_state(task, StateData::Processing { worker, position, expected_us: next_us, claim_us, phase: next });
     }

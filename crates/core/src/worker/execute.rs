@@ -105,6 +105,7 @@ impl Worker {
     }
 
     pub(super) fn start_executions(&mut self, effects: &mut WorkerEffects) {
+        self.review_reservation();
         let Some((first, ..)) = self.ready.peek() else { return };
         if first.user < self.dispatched_user_max {
             self.recall_lower_priority(first.user, effects);
@@ -126,12 +127,22 @@ impl Worker {
             if assigned.timeout_ms > 0 && self.occupied_slots() >= self.config.nthreads as usize {
                 break;
             }
-            let has_capacity = self.has_resources_for(&assigned.requirements);
+            let has_resources = self.has_resources_for(&assigned.requirements);
+            let devices = self.find_devices(task, assigned).filter(|_| has_resources);
+            if devices.is_some() && !self.has_cores_for(assigned) {
+                break;
+            }
             self.ready.pop();
-            if has_capacity {
-                self.dispatch_task(task, effects);
-            } else {
-                self.constrained.push(entry);
+            match devices {
+                Some(devices) => self.dispatch_task(task, devices, effects),
+                None if has_resources => {
+                    self.reserve_devices(task);
+                    self.constrained.push(entry);
+                }
+                None => {
+                    self.end_reservation(task);
+                    self.constrained.push(entry);
+                }
             }
         }
     }
@@ -152,7 +163,7 @@ impl Worker {
         effects.extend(lower_priority.into_iter().map(|(_, task, attempt)| Effect::TakeBack { task, attempt }));
     }
 
-    fn dispatch_task(&mut self, task: TaskId, effects: &mut WorkerEffects) {
+    fn dispatch_task(&mut self, task: TaskId, devices: Vec<usize>, effects: &mut WorkerEffects) {
         let Some(assigned) = self.assignments.get_mut(&task) else { return };
         assigned.state = AssignedState::Executing;
         self.dispatched_user_max = self.dispatched_user_max.max(assigned.priority.user);
@@ -179,6 +190,9 @@ impl Worker {
         }));
         self.deadlines.extend(running.deadline.map(|deadline| (deadline, task)));
         self.acquire_resources(&running.requirements);
+        if running.requirements.is_some() {
+            self.allocate(task, devices);
+        }
         self.running.insert(task, running);
     }
 
@@ -192,6 +206,7 @@ impl Worker {
         if let Some(deadline) = running.deadline {
             self.deadlines.remove(&(deadline, task));
         }
+        self.allocations.release(task);
         self.release_resources(&running.requirements);
         Some(running)
     }

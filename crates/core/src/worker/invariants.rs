@@ -34,6 +34,7 @@ impl Worker {
         assert!(self.withdrawn.is_empty(), "the dependents of {:?} were not rechecked", self.withdrawn);
         self.check_ready();
         self.check_threads();
+        self.check_allocations();
         self.check_fetches();
         self.check_registered();
     }
@@ -111,7 +112,7 @@ impl Worker {
             let assigned = self.assignments.get(task).filter(|assigned| assigned.serial == *serial);
             if let Some(assigned) = assigned.filter(|assigned| assigned.state == AssignedState::Ready) {
                 assert!(
-                    !self.has_resources_for(&assigned.requirements),
+                    !self.has_resources_for(&assigned.requirements) || self.find_devices(*task, assigned).is_none(),
                     "{task} is constrained although its resources are free"
                 );
                 constrained.insert(*task);
@@ -128,7 +129,7 @@ impl Worker {
             0 => self.dispatch_budget.tasks_max(self.config.nthreads),
             _ => self.config.nthreads as usize,
         };
-        let has_slot = self.occupied_slots() < slots_max;
+        let has_slot = self.occupied_slots() < slots_max && self.has_cores_for(next);
         assert!(!has_slot || self.status.is_paused(), "{task} is ready and a slot is free");
     }
 
@@ -137,7 +138,7 @@ impl Worker {
         assert_eq!(suspended, self.suspended, "the slots are counted wrongly");
         let mut in_use: BTreeMap<String, Amount> = BTreeMap::new();
         for required in self.running.values().filter_map(|running| running.requirements.as_ref()) {
-            for (name, amount) in required.resources.iter().filter(|entry| entry.1.0 > 0) {
+            for (name, amount) in required.used() {
                 in_use.entry(name.clone()).or_default().0 += amount.0;
             }
         }

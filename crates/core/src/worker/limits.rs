@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::allocation::GPU;
 use crate::failure::{FailureCause, TaskFailure};
 use crate::ids::{Attempt, TaskId, Time};
 use crate::protocol::WorkerEffects;
@@ -25,16 +26,17 @@ pub(super) struct ResourcesInUse(BTreeMap<String, Amount>);
 impl ResourcesInUse {
     /// True if a task with these requirements may run now. A task that needs more of a resource than the worker has
     /// gets it exclusively: the scheduler has placed the task here, and it would otherwise wait forever.
-    fn has_resources_for(&self, requirements: &Requirements, resources: &Resources) -> bool {
-        requirements.resources.iter().all(|(name, amount)| {
+    /// Devices are [allocated](super::allocations) instead.
+    fn has_resources_for(&self, requirements: &Requirements, resources: &Resources, has_devices: bool) -> bool {
+        requirements.used().filter(|(name, _)| !has_devices || *name != GPU).all(|(name, amount)| {
             let in_use = self.0.get(name).map_or(0, |in_use| in_use.0);
             let total = resources.get(name).map_or(0, |total| total.0);
-            in_use == 0 || amount.0 == 0 || in_use.checked_add(amount.0).is_some_and(|sum| sum <= total)
+            in_use == 0 || in_use.checked_add(amount.0).is_some_and(|sum| sum <= total)
         })
     }
 
     fn acquire(&mut self, requirements: &Requirements) {
-        for (name, amount) in requirements.resources.iter().filter(|entry| entry.1.0 > 0) {
+        for (name, amount) in requirements.used() {
             let in_use = self.0.entry(name.clone()).or_default();
             in_use.0 = in_use.0.saturating_add(amount.0);
         }
@@ -94,9 +96,9 @@ impl StatusReports {
 
 impl Worker {
     pub(super) fn has_resources_for(&self, requirements: &Option<Arc<Requirements>>) -> bool {
-        requirements
-            .as_ref()
-            .is_none_or(|required| self.resources_in_use.has_resources_for(required, &self.config.resources))
+        requirements.as_ref().is_none_or(|required| {
+            self.resources_in_use.has_resources_for(required, &self.config.resources, self.allocations.has_devices())
+        })
     }
 
     pub(super) fn acquire_resources(&mut self, requirements: &Option<Arc<Requirements>>) {
@@ -109,8 +111,12 @@ impl Worker {
     pub(super) fn release_resources(&mut self, requirements: &Option<Arc<Requirements>>) {
         if let Some(required) = requirements.as_ref().filter(|required| !required.resources.is_empty()) {
             self.resources_in_use.release(required);
-            self.constrained.drain(..).for_each(|entry| self.ready.push(entry));
+            self.requeue_constrained();
         }
+    }
+
+    pub(super) fn requeue_constrained(&mut self) {
+        self.constrained.drain(..).for_each(|entry| self.ready.push(entry));
     }
 
     pub(super) fn on_status(&mut self, status: WorkerStatus, effects: &mut WorkerEffects) {
@@ -176,7 +182,8 @@ impl Worker {
     /// Reports how many slots cancelled tasks occupy, if that has changed. Tasks that stop immediately do not count.
     pub(super) fn report_stopping(&mut self, effects: &mut WorkerEffects) {
         let is_stopping = |running: &&RunningTask| running.is_dropped() && !running.is_suspended;
-        let slots = self.running.values().filter(is_stopping).count() as u32;
+        let slots_of = |running: &RunningTask| self.slots_of(running.requirements.as_deref());
+        let slots = self.running.values().filter(is_stopping).map(slots_of).sum::<usize>() as u32;
         if self.is_registered && slots != self.stopping_reported {
             self.stopping_reported = slots;
             effects.push(Effect::ToScheduler(FromWorker::Stopping { slots }));

@@ -47,9 +47,11 @@
 //! - `scheduler_messages`: the handlers; `failover`: reconnecting; `hand_back`: draining and lost inputs.
 //! - `inputs`: dependency tracking; `fetch`: transfers from peers; `registry_lookup`: publishing and finding outputs;
 //!   `pins`: outputs that are bound to this worker.
-//! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory.
+//! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory;
+//!   `allocations`: cores and devices.
 //! - `invariants`: the checks that hold between events.
 
+mod allocations;
 mod execute;
 mod failover;
 mod fetch;
@@ -79,6 +81,7 @@ use crate::registry::Holding;
 use crate::spec::{PartOf, Requirements, Resources};
 use crate::wire::{FromWorker, PinKind, Priority, ToWorker, WorkerStatus};
 
+use self::allocations::Allocations;
 pub use self::execute::HANDED_OUT_PER_THREAD_MAX;
 use self::execute::{DispatchBudget, RunningTask};
 use self::failover::discard_scheduler_messages;
@@ -379,6 +382,7 @@ pub struct Worker {
     deadlines: BTreeSet<(Time, TaskId)>,
     /// The resources that running tasks use.
     resources_in_use: ResourcesInUse,
+    allocations: Allocations,
     /// For each task the number of stale fetches, searches and abandoned executions that have not ended.
     stale: FixedMap<TaskId, u32>,
     /// The assignments that ended without an output in this event. Their dependents must be rechecked.
@@ -415,6 +419,7 @@ impl Worker {
     pub fn new(config: Config) -> Worker {
         let config = Config { nthreads: config.nthreads.max(1), fetches_max: config.fetches_max.max(1), ..config };
         Worker {
+            allocations: Allocations::new(&config.resources),
             config,
             own_id: None,
             peers: BTreeMap::new(),
@@ -481,7 +486,13 @@ impl Worker {
             WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => {
                 self.on_event(Event::FromScheduler(message), effects);
             }
-            WorkerEvent::Pin(change) => self.on_pin_change(change, effects),
+            WorkerEvent::Pin(change) => {
+                self.on_pin_change(change, effects);
+                if self.allocations.has_devices() {
+                    self.update_pinned_devices(change.task);
+                    self.start_executions(effects);
+                }
+            }
         }
     }
 

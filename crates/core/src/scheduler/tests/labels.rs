@@ -123,7 +123,7 @@ fn run_time_is_estimated_per_label() {
     env.finish_with(1, 2, 1, 10, 3_000);
     env.finish_with(1, 3, 1, 10, 900_000);
     let kinds = &env.scheduler.cluster.kinds;
-    assert_eq!(env.scheduler.cluster.expected_us(kinds.find(label("load").kind()).unwrap()), 3_000);
+    assert_eq!(kinds.expected_us(kinds.find(label("load").kind()).unwrap(), env.scheduler.cluster.rules), 3_000);
 }
 
 #[test]

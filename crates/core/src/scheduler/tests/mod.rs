@@ -1,6 +1,7 @@
 //! Tests of the scheduler machine. Every effect is asserted: `expect` fails if one is missing or left over.
 
 mod admission;
+mod allocations;
 mod cancel_and_explain;
 mod capabilities;
 mod env;

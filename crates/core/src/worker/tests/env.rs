@@ -84,6 +84,10 @@ impl Env {
 
     pub(super) fn with(nthreads: u32, fetches_max: usize, fetch_bytes_max: u64) -> Env {
         let resources = Resources::from([("gpu".to_owned(), Amount::whole(2))]);
+        Env::with_resources(nthreads, fetches_max, fetch_bytes_max, resources)
+    }
+
+    pub(super) fn with_resources(nthreads: u32, fetches_max: usize, fetch_bytes_max: u64, resources: Resources) -> Env {
         let config = Config { node: NodeId([OWN_ID as u8; 32]), nthreads, fetches_max, fetch_bytes_max, resources };
         let mut env = Env { worker: Worker::new(config), now: Time(0), is_checked: true, effects: Vec::new() };
         env.registered();

@@ -1,6 +1,7 @@
 //! Tests of the worker machine. Every effect is asserted: `expect` fails if one is missing or left over.
 
 mod acquiring;
+mod allocations;
 mod assignments;
 mod dispatch;
 mod env;
