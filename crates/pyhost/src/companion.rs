@@ -25,7 +25,7 @@ pub struct Companion {
     frame_writer: SharedFrameWriter,
 }
 
-/// Describes to the program a cluster whose scheduler runs in the companion.
+/// Describes to the program the nodes that run in the companion.
 #[derive(Debug, Serialize)]
 pub struct HostedInfo {
     /// A file on this machine with the cluster's secret.
@@ -36,6 +36,8 @@ pub struct HostedInfo {
     pub memory_limit: u64,
     /// True if the workers are in this process, and none is expected from other machines.
     pub is_local: bool,
+    /// The node id of the worker, if the companion hosts one worker of a cluster that runs elsewhere.
+    pub worker: Option<String>,
 }
 
 impl Companion {

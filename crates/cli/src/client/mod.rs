@@ -2,6 +2,7 @@
 //! `starling.Client`.
 
 mod hosted;
+mod worker;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -47,7 +48,11 @@ pub(super) struct ClientOptions {
     #[arg(long, value_name = "N", conflicts_with = "join")]
     workers: Option<usize>,
 
-    /// The address on which that cluster listens.
+    /// Run one worker of this name in this process, which joins the running cluster. The process exits with it.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["workers", "insecure"])]
+    worker: Option<String>,
+
+    /// The address on which that cluster or worker listens.
     #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     host: IpAddr,
 
@@ -55,7 +60,7 @@ pub(super) struct ClientOptions {
     #[arg(long, value_name = "NAME")]
     interface: Option<String>,
 
-    /// The port of its scheduler; 0 for any.
+    /// The port of its scheduler, or of that worker; 0 for any.
     #[arg(long, default_value_t = 0)]
     port: u16,
 
@@ -98,6 +103,9 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
     super::signals::ignore_group_signals();
     let companion = Companion::open(options.fd).map_err(HostError::from)?;
     let runtime = start_runtime(io_threads())?;
+    if let Some(name) = &options.worker {
+        return worker::serve(options, name, companion, runtime);
+    }
     let (cluster, hosted, hosting) = match runtime.block_on(cluster(options)) {
         Ok(started) => started,
         Err(error) => {
@@ -116,25 +124,10 @@ pub(super) fn client(options: &ClientOptions) -> Result<(), CliError> {
 /// The cluster, and the Python processes of its workers if these are in this process.
 async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>, Option<PythonPoolGuard>), CliError> {
     let Some(workers) = options.workers else {
-        let mut connection = options.connection.clone();
-        if options.join_from_stdin {
-            connection.join.push(std::io::read_to_string(std::io::stdin()).map_err(HostError::from)?);
-        }
-        return Ok((connect::connect_as(&connection, options.name.clone()).await?, None, None));
+        return Ok((connect::connect_as(&options.connection()?, options.name.clone()).await?, None, None));
     };
     let mut worker_config = options.worker_config(workers)?;
-    let interpreter = options.python.clone().map(|path| match options.python_version.clone() {
-        Some(version) => Ok(Interpreter::of_version(path, version)),
-        None => Interpreter::probe(path),
-    });
-    let interpreter = match (interpreter.transpose()?, options.threads_fd) {
-        (Some(interpreter), Some(fd)) => Some(interpreter.in_threads(fd).map_err(HostError::from)?),
-        (interpreter, _) => interpreter,
-    };
-    let hosting = interpreter.map(|interpreter| {
-        interpreter.add_to(&mut worker_config.resources);
-        starling_pyhost::host(interpreter, 0)
-    });
+    let hosting = options.host_python(&mut worker_config)?;
     let secret = match &options.connection.secret_file {
         Some(path) => ClusterSecret::create(path)?.0,
         None => ClusterSecret::generate(),
@@ -153,11 +146,35 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
         threads,
         memory_limit,
         is_local: options.python.is_some() && hosted.addrs.iter().all(is_loopback),
+        worker: None,
     };
     Ok((cluster, Some(info), hosting))
 }
 
 impl ClientOptions {
+    /// The connection options, with the ticket from standard input.
+    fn connection(&self) -> Result<ConnectionOptions, CliError> {
+        let mut connection = self.connection.clone();
+        if self.join_from_stdin {
+            connection.join.push(std::io::read_to_string(std::io::stdin()).map_err(HostError::from)?);
+        }
+        Ok(connection)
+    }
+
+    /// Lets workers with this configuration run Python tasks, if an interpreter is given.
+    fn host_python(&self, config: &mut NodeConfig) -> Result<Option<PythonPoolGuard>, CliError> {
+        let Some(path) = self.python.clone() else { return Ok(None) };
+        let mut interpreter = match self.python_version.clone() {
+            Some(version) => Interpreter::of_version(path, version),
+            None => Interpreter::probe(path)?,
+        };
+        if let Some(fd) = self.threads_fd {
+            interpreter = interpreter.in_threads(fd).map_err(HostError::from)?;
+        }
+        interpreter.add_to(&mut config.resources);
+        Ok(Some(starling_pyhost::host(interpreter, 0)))
+    }
+
     fn listen_addrs(&self, port: u16) -> Result<Vec<Multiaddr>, CliError> {
         match &self.interface {
             Some(name) => parse_addrs(&interface::listen_addrs(name, port)?),

@@ -1,12 +1,14 @@
 //! Adaptive scaling for a Python `Cluster`. Python requests each decision, and starts and stops the worker groups.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::Cluster;
 use starling_core::ids::Time;
-use starling_core::scaling::{Autoscaler, ScalingPolicy};
+use starling_core::scaling::{Autoscaler, ScalingPlan, ScalingPolicy};
+use starling_runtime::task::ClientError;
 use tokio::sync::Mutex;
 
 /// A request for one decision.
@@ -23,6 +25,8 @@ pub(super) struct ScaleRequest {
     cooldown_ms: u64,
     /// The groups that have exited on their own since the last request.
     ended: Vec<String>,
+    /// The group of each managed worker by the worker's name, if that does not begin with the group's name.
+    groups: Option<BTreeMap<String, String>>,
 }
 
 /// A client's autoscaler with its clock.
@@ -46,7 +50,32 @@ impl ScaleRequest {
         let mut autoscaler = scaling.autoscaler.lock().await;
         autoscaler.policy = policy;
         self.ended.iter().for_each(|name| autoscaler.group_ended(now(), name));
-        let plan = cluster.autoscale(&mut autoscaler, now).await.map_err(|error| error.to_string())?;
+        let plan = match &self.groups {
+            None => cluster.autoscale(&mut autoscaler, now).await,
+            Some(groups) => autoscale_groups(cluster, &mut autoscaler, groups, now).await,
+        };
+        let plan = plan.map_err(|error| error.to_string())?;
         Ok(json!({"start": plan.start, "stop": plan.stop, "size": autoscaler.size()}))
     }
+}
+
+/// Like [`Cluster::autoscale`], for workers with arbitrary names, such as those of a `SpecCluster`.
+async fn autoscale_groups(
+    cluster: &Cluster,
+    autoscaler: &mut Autoscaler,
+    groups: &BTreeMap<String, String>,
+    now: impl FnOnce() -> Time,
+) -> Result<ScalingPlan, ClientError> {
+    let mut demand = cluster.demand(autoscaler.policy.target_duration).await?;
+    for worker in &mut demand.workers {
+        worker.name = groups.get(&worker.name).cloned().unwrap_or_default();
+    }
+    autoscaler.nodes_ended(|node| cluster.mesh().has_ended(node));
+    let plan = autoscaler.decide(now(), &demand);
+    for &node in &plan.retire {
+        let cluster = cluster.clone();
+        // A worker that cannot leave counts as running again in the next decision.
+        tokio::spawn(async move { cluster.retire_workers([node.hex()]).await.ok() });
+    }
+    Ok(plan)
 }
