@@ -91,6 +91,7 @@ pub struct MeshOptions {
     pub(crate) limits: MeshLimits,
     pub(crate) cluster: Option<ClusterLabel>,
     pub(crate) joined_by_file: Option<JoinedByFile>,
+    pub(crate) is_stealing_disabled: bool,
 }
 
 /// The scheduler file by which a worker has joined.
@@ -123,6 +124,14 @@ impl MeshOptions {
     #[must_use]
     pub fn joined_by_file(mut self, path: PathBuf, is_written_by_member: fn(&Path, &Mesh) -> bool) -> MeshOptions {
         self.joined_by_file = Some(JoinedByFile { path, is_written_by_member });
+        self
+    }
+
+    /// Turns work stealing on or off for the terms in which this node leads. It is on by default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn work_stealing(mut self, is_enabled: bool) -> MeshOptions {
+        self.is_stealing_disabled = !is_enabled;
         self
     }
 

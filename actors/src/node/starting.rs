@@ -254,7 +254,7 @@ impl Startup {
                 .push(spawn(default_directory::record_bootstrap_time(claimed.path.clone(), member.quorum.clone())));
         }
         self.has_resumed = !member.quorum.is_new();
-        let leadership = prepare_to_lead(&self.host, &self.config, &self.mesh, &self.leaders, &member)?;
+        let leadership = prepare_to_lead(&self.host, &self.config, &self.options, &self.mesh, &self.leaders, &member)?;
         self.inboxes = Some(leadership.inboxes.clone());
         self.quorum_member = Some(member);
         self.tasks.push(spawn(leadership.run()));
@@ -441,6 +441,7 @@ fn worker_info(config: &NodeConfig, mesh: &Mesh) -> WorkerInfo {
 fn prepare_to_lead(
     host: &ActorHost,
     config: &NodeConfig,
+    options: &MeshOptions,
     mesh: &Mesh,
     leaders: &Leaders,
     quorum_member: &QuorumMember,
@@ -453,6 +454,7 @@ fn prepare_to_lead(
         allowed_failures: config.allowed_failures,
         saturation_us: u64::try_from(config.saturation.as_micros()).unwrap_or(u64::MAX).clamp(1, SATURATION_US_MAX),
         tasks_max: config.tasks_max,
+        stealing: !options.is_stealing_disabled,
         ..scheduler::Config::default()
     };
     let runtime = tokio::runtime::Handle::current();

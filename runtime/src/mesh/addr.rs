@@ -56,6 +56,8 @@ pub fn parse_addr(text: &str) -> Result<Multiaddr, MeshError> {
         check(&addr).map_err(|why| bad(&why))?;
         return Ok(addr);
     }
+    // Dask's two schemes for TCP. Connections are always encrypted.
+    let text = text.strip_prefix("tcp://").or_else(|| text.strip_prefix("tls://")).unwrap_or(text);
     if text.is_empty() {
         return Err(bad("it is empty"));
     }

@@ -14,7 +14,7 @@ use crate::memory::SystemLimits;
 /// [`MemoryConfig::counts_process`] is set.
 ///
 /// A fraction of 0 switches its threshold off; a `limit` of 0 switches all of them off, and nothing is spilled.
-/// `refuse` falls back to the limit itself.
+/// `refuse` falls back to the limit itself. If it is infinite, the worker may exceed its limit.
 #[derive(Clone, Debug, PartialEq)]
 #[allow(clippy::exhaustive_structs)]
 pub struct MemoryConfig {
@@ -112,7 +112,8 @@ impl MemoryConfig {
     /// Fails if a threshold is not a fraction, or if the thresholds do not rise.
     pub fn check(&self) -> Result<(), MemoryConfigError> {
         let named = [("target", self.target), ("spill", self.spill), ("pause", self.pause), ("refuse", self.refuse)];
-        if let Some(&(name, value)) = named.iter().find(|(_, value)| !(0.0..=1.0).contains(value)) {
+        let is_valid = |name, value| (0.0..=1.0).contains(&value) || (name == "refuse" && value == f64::INFINITY);
+        if let Some(&(name, value)) = named.iter().find(|(name, value)| !is_valid(*name, *value)) {
             return Err(MemoryConfigError::NoFraction { name, value });
         }
         let enabled: Vec<_> = named.into_iter().filter(|(_, value)| *value > 0.0).collect();
@@ -148,7 +149,7 @@ impl MemoryConfig {
             target: to_bytes(self.target),
             spill: to_bytes(self.spill),
             pause: to_bytes(self.pause),
-            refuse: to_bytes(self.refuse).min(limit),
+            refuse: if self.refuse == f64::INFINITY { u64::MAX } else { to_bytes(self.refuse).min(limit) },
         }
     }
 }
@@ -156,6 +157,12 @@ impl MemoryConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_infinite_refuse_lets_the_worker_exceed_its_limit() {
+        let config = MemoryConfig { refuse: f64::INFINITY, ..MemoryConfig::limited(1000) };
+        assert_eq!((config.check(), config.thresholds().refuse), (Ok(()), u64::MAX));
+    }
 
     #[test]
     fn the_default_is_dasks_fractions_of_no_limit() {

@@ -163,7 +163,7 @@ impl SpillManager {
     /// The limit on managed bytes for admitting a value of `nbytes` bytes.
     pub(super) fn admission_limit(&self, nbytes: u64) -> u64 {
         match nbytes {
-            ..SPILL_BYTES_MIN => self.thresholds.limit,
+            ..SPILL_BYTES_MIN => self.thresholds.limit.max(self.thresholds.refuse),
             _ if self.is_memory_low.load(Ordering::Relaxed) => 0,
             _ => self.refuse_above(),
         }
