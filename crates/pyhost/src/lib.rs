@@ -6,6 +6,7 @@
 
 mod address;
 mod allocation;
+mod cancellation;
 pub mod companion;
 mod error;
 mod events;
@@ -23,6 +24,7 @@ mod prefetch_queue;
 mod process;
 mod profile;
 mod requests;
+mod reschedule;
 mod router;
 mod seceded;
 mod session;

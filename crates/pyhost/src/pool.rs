@@ -364,6 +364,17 @@ impl PythonHost {
         shutdown::wait_for_all();
     }
 
+    /// Kills the worker's processes that are not idle. Their tasks are rerun like those of a crashed shared process.
+    pub(crate) fn kill_busy(&self, worker: &PythonWorker) {
+        let processes = self.processes_on(worker.node);
+        processes.iter().for_each(|process| process.retire());
+        for process in processes.iter().filter(|process| !self.is_idle(process)) {
+            process.mark_task_abandoned();
+            // If this fails, the process has exited.
+            let _ = process.kill();
+        }
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }

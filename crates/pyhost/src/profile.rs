@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use starling_core::ids::NodeId;
 use starling_runtime::profile::{ForeignTasks, ProfileStack, ProfileTable};
 use starling_runtime::task::inventory;
@@ -39,6 +40,16 @@ fn sample(node: NodeId, duration: Duration) -> Vec<ProfileStack> {
     responses.flat_map(ProfileTable::into_stacks).collect()
 }
 
+/// The answers of a node's processes to a JSON query, which Python's `_worker/stack_history.py` defines.
+pub(crate) fn inspect(host: &PythonHost, node: NodeId, query: &str) -> serde_json::Value {
+    let processes = host.processes_on(node);
+    let mut sockets: Vec<_> = processes.iter().filter_map(|process| process.profiles()).collect();
+    sockets.retain_mut(|socket| socket.request(Kind::Ask, query.as_bytes()).is_ok());
+    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let bodies = sockets.iter_mut().filter_map(|socket| socket.read_body(deadline));
+    bodies.filter_map(|body| serde_json::from_slice::<serde_json::Value>(&body).ok()).collect()
+}
+
 /// The node's end of a process's profiling socket.
 pub(crate) struct ProfileSocket {
     writer: FrameWriter,
@@ -57,20 +68,26 @@ impl ProfileSocket {
     }
 
     fn request_profile(&mut self, duration: Duration) -> io::Result<()> {
-        self.request_id += 1;
         let ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-        self.writer.frame(Kind::Profile, self.request_id, &ms.to_le_bytes(), None)?;
+        self.request(Kind::Profile, &ms.to_le_bytes())
+    }
+
+    fn request(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
+        self.request_id += 1;
+        self.writer.frame(kind, self.request_id, body, None)?;
         self.writer.flush()
     }
 
-    /// The response to the last request. `None` on timeout, or if the process has exited.
     fn read_response(&mut self, deadline: Instant) -> Option<ProfileTable> {
+        parse(&self.read_body(deadline)?).inspect_err(|error| tracing::warn!(%error, "no profile")).ok()
+    }
+
+    /// The response to the last request. `None` on timeout, or if the process has exited.
+    fn read_body(&mut self, deadline: Instant) -> Option<Bytes> {
         loop {
             let received = self.reader.next();
             match received {
-                Ok(Received::Frame(frame)) if frame.number == self.request_id => {
-                    return parse(&frame.body).inspect_err(|error| tracing::warn!(%error, "no profile")).ok();
-                }
+                Ok(Received::Frame(frame)) if frame.number == self.request_id => return Some(frame.body),
                 // This is a late response to an earlier request.
                 Ok(Received::Frame(_)) => {}
                 Ok(Received::TimedOut) if Instant::now() < deadline => {}

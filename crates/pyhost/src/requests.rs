@@ -45,6 +45,10 @@ pub(crate) enum Request {
     FetchPlugin { id: String },
     /// Asks any node for its log.
     Log,
+    /// Passes a JSON query about its stacks to each process. The value is the JSON list of their answers.
+    Inspect { query: String },
+    /// Like `Restart`, but running tasks are killed, and start again.
+    KillAndRestart,
 }
 
 impl Request {
@@ -94,6 +98,18 @@ fn execute(node: &CurrentNode, request: Request) -> Result<Answer, HostError> {
         Request::Run { call, sets_up } => return run(host?, node, call, sets_up),
         Request::Prepare { slots } => prepare(host?, node, slots)?,
         Request::Restart => host?.restart(&worker),
+        Request::KillAndRestart => {
+            let host = host?;
+            // The tasks must not start again with the earlier setup calls.
+            worker.setup.restart();
+            host.kill_busy(&worker);
+            host.drop_retired();
+            crate::shutdown::wait_for_all();
+        }
+        Request::Inspect { query } => {
+            let answers = crate::profile::inspect(host?, worker.node, &query).to_string();
+            return Ok(Answer::Returned { value: PyValue::of(answers.into()), is_dropped: false });
+        }
         Request::RetireProcesses => host?.retire_all(&worker),
         Request::PluginsChanged => worker.plugins.invalidate(),
         Request::HoldPlugin { id, call: Some(call) } => drop(worker.plugins.stored_calls.lock().insert(id, call)),

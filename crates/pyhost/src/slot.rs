@@ -20,13 +20,14 @@ use starling_client::{Cluster, CurrentNode};
 use starling_core::allocation::Allocation;
 use starling_core::ids::{Attempt, TaskId};
 use starling_runtime::executor::{
-    TaskPipeline, block_on, current_task, forward_next_task, is_cancelled, preparing, recall_forwarded_tasks,
+    TaskPipeline, block_on, current_task, forward_next_task, preparing, recall_forwarded_tasks,
 };
 use starling_runtime::os;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::allocation::{allocated_ids, environment};
+use crate::cancellation::GracePeriod;
 use crate::error::HostError;
 use crate::frame::{Frame, KEEPS_PROCESS, Kind, NOT_FOR_TASKS, PROTOCOL};
 use crate::interpreter::{Interpreter, START_TIMEOUT, parse_handshake_version};
@@ -72,6 +73,7 @@ pub(crate) struct Slot {
     /// The number of the current task, or of the last one.
     task: u64,
     state: TaskState,
+    grace: GracePeriod,
     /// The file descriptors to send in the handshake.
     files: Vec<(Kind, OwnedFd)>,
     /// In the portable implementation, keeps these descriptors open until the first task finishes. macOS may discard an
@@ -156,6 +158,7 @@ impl Slot {
             buffered_results,
             task: 0,
             state: TaskState::None,
+            grace: GracePeriod::None,
             files,
             files_in_flight: Vec::new(),
             out_of_band: None,
@@ -329,6 +332,7 @@ impl Slot {
     ) -> Result<Outcome, HostError> {
         let task = self.process.next_task_number();
         self.begin_task(task)?;
+        self.grace = if host.is_some() { GracePeriod::of_task(call, inputs) } else { GracePeriod::None };
         let sent = self.write(|writer| {
             if self.process.is_thread() {
                 // A thread submits through the program's client, which knows nothing of this task.
@@ -346,6 +350,7 @@ impl Slot {
     /// As [`Slot::run`], for a prefetched task. `None` if the process exited before it started the task.
     pub(crate) fn run_prefetched(&mut self, task: u64, host: &PythonHost) -> Result<Option<Outcome>, HostError> {
         self.begin_task(task)?;
+        self.grace = GracePeriod::NotStarted;
         let outcome = self.run_to_end(task, Some(host));
         let has_ended = matches!(outcome, Err(HostError::Ended { .. } | HostError::OverLimit(_)));
         if has_ended && self.queue.as_ref().is_some_and(|queue| matches!(queue.close(), Ok(Some(_)))) {
@@ -406,7 +411,7 @@ impl Slot {
     fn next_prefetched_result(&mut self) -> Result<Option<Frame>, HostError> {
         let (Some(queue), Incoming::Direct(reader)) = (&self.queue, &self.incoming) else { return Ok(None) };
         let started_at = Instant::now();
-        while queue.is_quiet() && !is_cancelled() {
+        while queue.is_quiet() && !self.grace.is_over(&self.process) {
             // Check the prefetch buffer last, since data in the socket may belong to a later task.
             let is_readable = reader.is_readable();
             let mut results = queue.buffered_results()?.into_iter();
@@ -507,7 +512,7 @@ impl Slot {
         loop {
             // A thread cannot be stopped, so a cancelled task keeps its slot there until it returns, or until a
             // restart.
-            if is_cancelled() && (!self.process.is_thread() || self.process.is_retired()) {
+            if self.grace.is_over(&self.process) && (!self.process.is_thread() || self.process.is_retired()) {
                 return Err(HostError::Cancelled);
             }
             let received = match &mut self.incoming {

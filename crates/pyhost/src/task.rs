@@ -15,6 +15,7 @@ use crate::outcome::Outcome;
 use crate::plugins::sync::sync_blocking;
 use crate::pool::{ProcessRequirement, PythonHost};
 use crate::process::Process;
+use crate::reschedule::{RescheduleRequest, refusal};
 use crate::slot::Slot;
 use crate::state::results::Reference;
 use crate::value::PyValue;
@@ -46,7 +47,10 @@ inventory::submit! { Linked(&VALUE) }
 /// The maximum number of local reruns within one attempt.
 const RERUNS_MAX: usize = 8;
 
-type TaskResult = Result<Value, FailureCause>;
+/// The number of arguments of a [`delegate`]: it has a part index, but no multi-part inputs.
+const DELEGATE_ARGS: usize = 3;
+
+pub(crate) type TaskResult = Result<Value, FailureCause>;
 
 /// Selects the part that a task reads from its multi-part inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +74,11 @@ pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option
     builder.part(part.number as usize, part.of as usize, first_part_input)
 }
 
+/// A call on behalf of a [rescheduled](crate::reschedule) task, which returns [`refusal`] if it is rescheduled itself.
+pub(crate) fn delegate(call: PyValue, inputs: Vec<Future<PyValue>>) -> Call<PyValue> {
+    self::call(call, inputs, None).arg::<u32>(0_u32)
+}
+
 /// A call that returns this value, before other tasks and without Python.
 pub(crate) fn returning(value: PyValue) -> Call<PyValue> {
     Call::new(&VALUE).arg::<PyValue>(value).priority(i32::MAX)
@@ -81,12 +90,20 @@ pub(crate) fn copying(future: Future<PyValue>) -> Call<PyValue> {
 }
 
 fn run(args: &mut TaskArgs) -> TaskResult {
-    match run_prefetched().map_err(HostError::into_cause)? {
+    let prefetched = match run_prefetched().map_err(HostError::into_cause)? {
+        ControlFlow::Break(result) if RescheduleRequest::of(&result).is_none() => return result,
+        prefetched => prefetched,
+    };
+    let (call, inputs) = arguments(args)?;
+    let run_here = |requirement| run_in_slot(&call, &inputs, requirement).map_err(HostError::into_cause)?;
+    let result = match prefetched {
         ControlFlow::Break(result) => result,
-        ControlFlow::Continue(requirement) => {
-            let (call, inputs) = arguments(args)?;
-            run_in_slot(&call, &inputs, requirement).map_err(HostError::into_cause)?
-        }
+        ControlFlow::Continue(requirement) => run_here(requirement),
+    };
+    match RescheduleRequest::of(&result) {
+        None => result,
+        Some(_) if args.len() == DELEGATE_ARGS => Ok(refusal()),
+        Some(request) => request.run(&call, &inputs, || run_here(ProcessRequirement::Any)),
     }
 }
 

@@ -5,12 +5,14 @@
 
 mod actors;
 mod coordination;
+mod debugging;
 mod fire_and_forget;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod inspection;
 mod lineage;
 mod logs;
+mod metrics;
 mod options;
 mod order;
 mod panics;
@@ -18,6 +20,7 @@ mod plugins;
 mod publishing;
 mod query;
 mod questions;
+mod recreation;
 mod replies;
 mod scaling;
 mod scattering;
@@ -37,7 +40,7 @@ use starling_client::Cluster;
 use starling_client::coordination::LockGuard;
 use starling_core::fixed::FixedMap;
 use starling_core::spec::Requirements;
-use starling_runtime::task::Future;
+use starling_runtime::task::{Call, Future};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -50,6 +53,7 @@ use self::publishing::PendingReport;
 use self::query::QueryResult;
 pub(crate) use self::query::no_sql_reason;
 use self::questions::JsonRequest;
+use self::recreation::{CallLog, CallRecord};
 use self::replies::{Completions, Failure, REPLIES_MAX, Reply, write_replies};
 pub(crate) use self::suspension::watch_for_suspensions;
 use self::task_stream::StreamState;
@@ -82,6 +86,7 @@ pub(crate) struct Session {
     /// The reports in progress, by the id of the request that started them.
     reports: Mutex<HashMap<u64, PendingReport>>,
     stream: Mutex<StreamState>,
+    calls: Arc<Mutex<CallLog>>,
     /// The pending requests. Dropping a sender cancels its request.
     pending_requests: Mutex<HashMap<u64, oneshot::Sender<()>>>,
 }
@@ -141,7 +146,8 @@ impl Session {
         location: ClientLocation,
     ) -> io::Result<Arc<Session>> {
         let (replies, reply_rx) = mpsc::channel(REPLIES_MAX);
-        let completions = Arc::new(Completions::new(&replies, &frame_writer));
+        let calls = Arc::new(Mutex::new(CallLog::new(location)));
+        let completions = Arc::new(Completions::new(&replies, &frame_writer, Arc::clone(&calls)));
         let pending = Arc::clone(&completions);
         let write = move || {
             if catch_unwind(AssertUnwindSafe(|| write_replies(reply_rx, &pending, &frame_writer))).is_err() {
@@ -172,6 +178,7 @@ impl Session {
             locks: Mutex::default(),
             reports: Mutex::default(),
             stream: Mutex::default(),
+            calls,
             pending_requests: Mutex::default(),
         }))
     }
@@ -250,21 +257,27 @@ impl Session {
             Ok(request) => request,
             Err(failure) => return self.refuse(number, failure),
         };
-        let mut call = match options.actor.clone() {
+        let record = CallRecord::of(number, &value, &inputs, &options);
+        let call = match options.actor.clone() {
             Some(name) => actor::call(value, inputs, name),
             None => task::call(value, inputs, options.part()),
         };
-        if let Some(requirements) = self.requirements.get() {
-            call = call.requiring(Arc::clone(requirements));
-        }
-        let (call, cluster) = (options.apply(call), self.cluster());
+        let (call, cluster) = (options.apply(self.requiring_python(call)), self.cluster());
         self.completions.set_latest(number);
         let future = match is_silent {
             true => cluster.submit(call),
             false => cluster.submit_with_listener(call, Arc::<Completions>::clone(&self.completions), number),
         };
         self.stream.lock().add(future.task(), number);
+        self.calls.lock().push(record(future.task()));
         self.register_output(number, Output { state: OutputState::Submitted(future), lineage, watcher: None });
+    }
+
+    fn requiring_python(&self, call: Call<PyValue>) -> Call<PyValue> {
+        match self.requirements.get() {
+            Some(requirements) => call.requiring(Arc::clone(requirements)),
+            None => call,
+        }
     }
 
     /// Reports to the client that its call or value was rejected.

@@ -13,7 +13,7 @@ use super::coordination::SharedRequest;
 use super::logs::{self, TopicRequest};
 use super::scaling::ScaleRequest;
 use super::shared_futures::ShareRequest;
-use super::{Session, plugins};
+use super::{Session, debugging, metrics, plugins};
 use crate::address;
 use crate::requests::Request;
 use crate::value::PyValue;
@@ -62,6 +62,12 @@ pub(super) enum JsonRequest {
     Shared { request: SharedRequest },
     Stalls { tasks: Vec<u64> },
     IsIdle,
+    Services,
+    Metrics { workers: Option<Vec<String>> },
+    Inspect { workers: Vec<String>, query: Value },
+    RestartWorkers { workers: Vec<String>, timeout: Option<f64> },
+    Dependencies { tasks: Vec<u64> },
+    Recreate { task: u64, of_cause: bool, collector: u64, call: Vec<u8> },
 }
 
 impl Session {
@@ -100,6 +106,16 @@ impl Session {
                 Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(to_message)?))
             }
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
+            JsonRequest::Services => Ok(metrics::services(&cluster).await),
+            JsonRequest::Metrics { workers } => Ok(metrics::worker_metrics(&cluster, workers).await),
+            JsonRequest::Inspect { workers, query } => debugging::inspect(&cluster, workers, query).await,
+            JsonRequest::RestartWorkers { workers, timeout } => {
+                debugging::restart_workers(&cluster, workers, timeout).await
+            }
+            JsonRequest::Dependencies { tasks } => Ok(self.dependencies(&self.futures(&tasks)?)),
+            JsonRequest::Recreate { task, of_cause, collector, call } => {
+                Ok(self.recreate(task, of_cause, collector, call).await?.into())
+            }
             JsonRequest::Scheduler => Ok(self.describe_scheduler().await),
             JsonRequest::GetMetadata { path } => {
                 let value = cluster.metadata().get::<Value>(path).await.map_err(|error| error.to_string())?;

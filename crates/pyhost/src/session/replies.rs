@@ -12,6 +12,7 @@ use starling_runtime::task::ClientError;
 use starling_runtime::value::Buffer;
 use tokio::sync::mpsc;
 
+use super::recreation::CallLog;
 use super::suspension::last_suspension;
 use crate::error::reason;
 use crate::frame::Kind;
@@ -120,15 +121,21 @@ pub(super) struct Completions {
     frame_writer: Weak<Mutex<FrameWriter>>,
     /// The number of the task that was submitted last.
     latest: AtomicU64,
+    calls: Arc<Mutex<CallLog>>,
 }
 
 impl Completions {
-    pub(super) fn new(replies: &mpsc::Sender<Reply>, frame_writer: &SharedFrameWriter) -> Completions {
+    pub(super) fn new(
+        replies: &mpsc::Sender<Reply>,
+        frame_writer: &SharedFrameWriter,
+        calls: Arc<Mutex<CallLog>>,
+    ) -> Completions {
         Completions {
             pending: Mutex::default(),
             replies: replies.downgrade(),
             frame_writer: Arc::downgrade(frame_writer),
             latest: AtomicU64::new(0),
+            calls,
         }
     }
 
@@ -184,10 +191,10 @@ pub(super) fn write_replies(
         // Lock before taking the completions, or a later one could overtake them.
         let mut writer = frame_writer.lock();
         // Completions go first, since a reply may report a later completion of the same task.
-        let completions = std::mem::take(&mut *completions.pending.lock());
-        let written = completions
+        let pending = std::mem::take(&mut *completions.pending.lock());
+        let written = pending
             .chunks(BATCH_LEN_MAX)
-            .try_for_each(|completions| write_completions(&mut writer, completions))
+            .try_for_each(|pending| write_completions(&mut writer, pending, &completions.calls))
             .and_then(|()| batch.drain(..).try_for_each(|reply| write_reply(&mut writer, reply)))
             .and_then(|()| writer.flush());
         if let Err(error) = written {
@@ -200,7 +207,11 @@ pub(super) fn write_replies(
 }
 
 /// Writes task completions, batching those with small outputs into one frame.
-fn write_completions(writer: &mut FrameWriter, completions: &[(u64, TaskCompletion)]) -> std::io::Result<()> {
+fn write_completions(
+    writer: &mut FrameWriter,
+    completions: &[(u64, TaskCompletion)],
+    calls: &Mutex<CallLog>,
+) -> std::io::Result<()> {
     let (mut numbers, mut pieces) = (Vec::new(), vec![Buffer::default()]);
     for &(number, ref end) in completions {
         let reply = match end.at_hand().map(|value| value?.get::<PyValue>().ok()) {
@@ -211,7 +222,19 @@ fn write_completions(writer: &mut FrameWriter, completions: &[(u64, TaskCompleti
             }
             Ok(Some(value)) => Reply::Value { number, value },
             Ok(None) => Reply::Ended { number },
-            Err(error) => Reply::Failed { number, failure: error.into() },
+            Err(error) => {
+                let failure = Failure::from(error);
+                // `KilledWorker` names the task that has killed its workers, which may be a dependency.
+                if let (ClientError::Failed(failed), reason::WORKERS_LOST | reason::PROCESS_ENDED) =
+                    (error, failure.reason)
+                {
+                    let cause = calls.lock().number_of(failed.task).filter(|cause| *cause != number);
+                    if let Some(cause) = cause {
+                        write_reply(writer, Reply::Answer { number, answer: serde_json::json!({"cause": cause}) })?;
+                    }
+                }
+                Reply::Failed { number, failure }
+            }
         };
         write_reply(writer, reply)?;
     }
