@@ -1,6 +1,7 @@
 //! The cluster hosted in a companion process: a scheduler with its dashboard, and the workers of a `LocalCluster`.
 
 use std::any::Any;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -14,6 +15,7 @@ use tokio::task::JoinSet;
 use crate::CliError;
 use crate::config::ConfigFile;
 use crate::dashboard::DashboardOptions;
+use crate::devices;
 use crate::local_secret::PublishedSecret;
 
 /// The nodes of a companion. They shut down with its client.
@@ -28,6 +30,8 @@ pub(super) struct HostedCluster {
     scheduler: Mutex<Option<(Node, Box<dyn Any + Send>)>>,
     /// The configuration shared by all workers, except for name and secret.
     worker: NodeConfig,
+    /// The shares of the devices that no worker has. A worker that finds none has no devices.
+    device_shares: Arc<Mutex<VecDeque<Vec<String>>>>,
     /// A task for each worker, which owns its node.
     workers: Mutex<JoinSet<()>>,
     is_closing: watch::Sender<bool>,
@@ -60,9 +64,15 @@ impl HostedCluster {
             published_secret,
             mesh,
             scheduler: Mutex::new(Some((scheduler, dashboard))),
+            device_shares: Arc::default(),
             workers: Mutex::default(),
             is_closing: watch::Sender::new(false),
         })
+    }
+
+    /// Sets the devices of the workers, one share for each.
+    pub(super) fn with_devices(self, shares: VecDeque<Vec<String>>) -> HostedCluster {
+        HostedCluster { device_shares: Arc::new(Mutex::new(shares)), ..self }
     }
 
     /// Connects the client that owns the nodes' lifetime.
@@ -74,7 +84,13 @@ impl HostedCluster {
     /// Starts a worker, and waits until it has registered.
     pub(super) async fn start_worker(&self, name: String) -> Result<(), CliError> {
         let slots = starling_pyhost::AddedSlots::new(self.worker.nthreads as usize);
-        let node = Node::start(NodeConfig { name, secret: self.mesh.secret(), ..self.worker.clone() }).await?;
+        let mut config = NodeConfig { name, secret: self.mesh.secret(), ..self.worker.clone() };
+        let device_shares = Arc::clone(&self.device_shares);
+        let mut free_shares = device_shares.lock().await;
+        devices::declare(&mut config.resources, free_shares.front().map_or(&[], Vec::as_slice))?;
+        let node = Node::start(config).await?;
+        let share = free_shares.pop_front();
+        drop(free_shares);
         let mut is_closing = self.is_closing.subscribe();
         let mut workers = self.workers.lock().await;
         while workers.try_join_next().is_some() {}
@@ -83,6 +99,7 @@ impl HostedCluster {
                 _ = node.stopped() => {}
                 _ = is_closing.wait_for(|is_closing| *is_closing) => {}
             }
+            device_shares.lock().await.extend(share);
             // This blocks while a process starts, and must not delay the other nodes' gossip.
             let id = node.id();
             let _ = tokio::task::spawn_blocking(move || slots.end_processes_of(id)).await;

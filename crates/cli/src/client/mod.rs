@@ -20,6 +20,7 @@ use starling_runtime::store::MemoryConfig;
 use self::hosted::HostedCluster;
 use super::connection::ConnectionOptions;
 use super::dashboard::DashboardOptions;
+use super::devices::{self, DeviceOptions};
 use super::launch::interface;
 use super::parse::{parse_addrs, parse_memory_limit, parse_resources};
 use super::run_loop::is_loopback;
@@ -85,6 +86,9 @@ pub(super) struct ClientOptions {
     #[arg(long, value_name = "NAME=AMOUNT,...", value_parser = parse_resources)]
     resources: Option<Resources>,
 
+    #[command(flatten)]
+    devices: DeviceOptions,
+
     /// The interpreter that runs the tasks of these workers.
     #[arg(long, value_name = "PATH")]
     python: Option<PathBuf>,
@@ -134,8 +138,10 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
     };
     let dashboard = DashboardOptions::at(options.dashboard_address.as_deref())?;
     let (threads, memory_limit) = (worker_config.nthreads, worker_config.memory.limit);
-    let hosted =
-        Arc::new(HostedCluster::start(options.listen_addrs(options.port)?, secret, &dashboard, worker_config).await?);
+    let device_shares = devices::divide(&options.devices.resolve(None)?, workers);
+    device_shares.iter().try_for_each(|ids| devices::declare(&mut worker_config.resources.clone(), ids))?;
+    let hosted = HostedCluster::start(options.listen_addrs(options.port)?, secret, &dashboard, worker_config).await?;
+    let hosted = Arc::new(hosted.with_devices(device_shares));
     for number in 0..workers {
         hosted.start_worker(format!("worker-{number}")).await?;
     }

@@ -11,7 +11,7 @@ use super::ClientOptions;
 use crate::connect::resolve_connection;
 use crate::parse::parse_addrs;
 use crate::ticket_text::redact_tickets;
-use crate::{CliError, scheduler_file};
+use crate::{CliError, devices, scheduler_file};
 
 /// A worker that has registered, and the client beside it.
 struct HostedWorker {
@@ -61,6 +61,7 @@ async fn start(options: &ClientOptions, name: &str) -> Result<HostedWorker, CliE
     let (join, listen) = (parse_addrs(&addrs)?, options.listen_addrs(options.port)?);
     let mut config =
         NodeConfig { name: name.to_owned(), join: join.clone(), listen, secret, ..options.worker_config(1)? };
+    devices::declare(&mut config.resources, &options.devices.resolve(None)?)?;
     let hosting = options.host_python(&mut config)?;
     let (threads, memory_limit) = (config.nthreads, config.memory.limit);
     let slots = AddedSlots::new(threads as usize);

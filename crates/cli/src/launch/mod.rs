@@ -210,6 +210,7 @@ impl NodePlacement {
             overrides
                 .extend(threads_each.into_iter().flat_map(|threads| ["--threads".to_owned(), threads.to_string()]));
             overrides.extend(self.per_worker_options(number)?);
+            overrides.push(format!("--device-share={}/{count}", number - 1));
             workers::build_worker_args(args, &overrides).ok_or_else(|| LaunchError::MissingNworkersArg.into())
         };
         (1..=count).map(worker_args).collect()
