@@ -87,6 +87,7 @@ nav:
       - deployment.md
       - ansible.md
       - batch-systems.md
+      - mpi.md
       - sharing.md
       - scaling.md
       - dashboard.md

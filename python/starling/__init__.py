@@ -65,11 +65,15 @@ _pickle_names.install()
 # Workers import this package, and need none of these.
 _IMPORTED_ON_USE = {
     **dict.fromkeys(("LSFCluster", "PBSCluster", "SGECluster", "SLURMCluster"), "starling.batch"),
+    "Nanny": "starling._servers.nanny",
     "SSHCluster": "starling.ssh_cluster",
+    **dict.fromkeys(("SpecCluster", "SubprocessCluster"), "starling.spec"),
 }
 
 if TYPE_CHECKING:
+    from starling._servers.nanny import Nanny
     from starling.batch import LSFCluster, PBSCluster, SGECluster, SLURMCluster
+    from starling.spec import SpecCluster, SubprocessCluster
     from starling.ssh_cluster import SSHCluster
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this package.
@@ -103,6 +107,7 @@ __all__ = [
     "LocalCluster",
     "Lock",
     "MultiLock",
+    "Nanny",
     "NannyPlugin",
     "NativeError",
     "NativeWarning",
@@ -117,8 +122,10 @@ __all__ = [
     "Scheduler",
     "SchedulerPlugin",
     "Semaphore",
+    "SpecCluster",
     "StallWarning",
     "StarlingError",
+    "SubprocessCluster",
     "Table",
     "TaskError",
     "TaskTimeout",

@@ -35,6 +35,7 @@ def main() -> None:
             _doctor.main()
         case ["-m", module, *arguments]:
             sys.argv[1:] = arguments
+            module = "starling.spec" if module == "distributed.cli.dask_spec" else module
             runpy.run_module(module, run_name="__main__", alter_sys=True)
         case ["-c", code, *arguments]:
             sys.argv[:] = ["-c", *arguments]

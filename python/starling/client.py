@@ -127,6 +127,9 @@ class Client(
     ) -> None:
         self.cluster: Cluster | None = None
         self._owned: Companion | Cluster | None = None
+        if not isinstance(address, Cluster):
+            # Runners and other libraries' cluster managers have this attribute.
+            address = getattr(address, "scheduler_address", address)
         if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
         options = connecting.cluster_options(options)
@@ -319,7 +322,8 @@ class Client(
         ('closed', 'running')
         """
         # A task in a thread has the program's client, and may use it in a `with` statement.
-        if (worker := thread_context.worker.get()) and self.cluster is worker.host.cluster:
+        host = (worker := thread_context.worker.get()) and worker.host
+        if host and self.cluster is host.cluster and self._session is host.session:
             return
         teardowns, self._teardowns = self._teardowns, ()
         try:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
+import importlib
 import math
 import os
 import re
@@ -230,11 +232,12 @@ class Cluster:
         memory: str | float | None,
     ) -> list[int]:
         """Converts each given size to a number of jobs."""
+        worker_threads, worker_memory = self._worker_size()
         sizes = {
             "workers": (workers, 1),
             "jobs": (jobs and jobs * self._workers_per_job, 1),
-            "cores": (cores, self._threads_per_worker),
-            "memory": (parse_bytes(memory) if isinstance(memory, str) else memory, self._memory_per_worker),
+            "cores": (cores, worker_threads),
+            "memory": (parse_bytes(memory) if isinstance(memory, str) else memory, worker_memory),
         }
         counts = []
         for unit, (size, per_worker) in sizes.items():
@@ -246,6 +249,13 @@ class Cluster:
                 raise ValueError(f"this cluster does not know the {unit} of a worker: give a number of workers")
             counts.append(rounded(min(size / (per_worker * self._workers_per_job), _UNBOUNDED)))
         return counts
+
+    def _worker_size(self) -> tuple[int | None, int | None]:
+        """The threads and the bytes of memory of a new worker, if they are known."""
+        return self._threads_per_worker, self._memory_per_worker
+
+    def _stop_adapting(self, jobs: int) -> None:
+        self.scale(jobs=jobs)
 
     def _planned_workers(self) -> int:
         """The number of workers that have joined or will join, without a change of the load."""
@@ -294,6 +304,12 @@ class Cluster:
     def scheduler_address(self) -> str:
         """The address for `Client`. This user's programs on this machine need no secret for it."""
         return f"tcp://{self._join_address}"
+
+    @functools.cached_property
+    def scheduler(self) -> Any:
+        """A :class:`Scheduler` with the `address` and the `workers`. Its plugins run in this program."""
+        # That module needs the client, which imports this one.
+        return importlib.import_module("starling._servers.scheduler").of_cluster(self)
 
     @property
     def dashboard_link(self) -> str | None:
@@ -497,7 +513,7 @@ class Adaptive:
         """Stops adaptive scaling, and keeps the current size. Retiring workers are not replaced."""
         scaler = self.cluster._scaler
         if scaler.policy is self._policy and self.cluster.status == "running":
-            self.cluster.scale(jobs=min(max(scaler.size, self._policy.minimum), self._policy.maximum))
+            self.cluster._stop_adapting(min(max(scaler.size, self._policy.minimum), self._policy.maximum))
 
     def __repr__(self) -> str:
         return f"<Adaptive: {self.minimum} to {self.maximum} workers>"

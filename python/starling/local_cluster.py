@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import platform
 import re
@@ -94,6 +95,15 @@ class LocalCluster(Cluster):
     _replaces_jobs = False
     _checked_policy: object = None
     _threads: ThreadHost | None = None
+
+    def __new__(cls, *args: Any, worker_class: Any = None, **options: Any) -> LocalCluster:
+        """With a custom `worker_class`, or for a subclass that has `new_worker_spec`, also a :class:`SpecCluster`."""
+        if hasattr(cls, "new_worker_spec") or not (
+            worker_class is None or keywords.is_plain_worker_class(worker_class)
+        ):
+            # That module derives a class from this one.
+            cls = importlib.import_module("starling._spec.local").variant_of(cls)
+        return super().__new__(cls)
 
     def __init__(
         self,
@@ -212,7 +222,7 @@ class LocalCluster(Cluster):
         except BaseException:
             threads.close()
             raise
-        threads.start(self)
+        threads.start(self._companion.session, self)
         return self._companion
 
     def _first_jobs(self) -> tuple[str, int]:

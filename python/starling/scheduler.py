@@ -1,4 +1,4 @@
-"""An emulation of Dask's `Scheduler` object, for `run_on_scheduler` and plugins. The real scheduler runs no Python."""
+"""Dask's `Scheduler` object, for plugins and `run_on_scheduler`. The real scheduler is a node, and runs no Python."""
 
 from __future__ import annotations
 
@@ -9,23 +9,37 @@ import logging
 import types
 import uuid
 from collections.abc import Callable, Collection
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
-from starling._core import event_loop, open_clients, task_context, thread_context
+from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._diagnostics.observer import Observer
 from starling._protocol import serialization
+from starling._server import Server
 from starling.scheduler_plugin import hooks_of, name_of
 from starling.shared import Variable
+
+if TYPE_CHECKING:
+    from starling.client import Client
 
 _POLL_SECONDS: Final = 0.1
 _PLUGINS_VARIABLE: Final = "starling.scheduler.plugins"
 _logger: Final = logging.getLogger("starling.scheduler")
 
 
-class Scheduler:
-    """The `dask_scheduler` argument of :meth:`Client.run_on_scheduler`. A single instance runs all functions, handlers
-    and plugins on one event loop.
+class Scheduler(Server):
+    """A scheduler that starts when it is awaited, and stops with `client.shutdown()` or with this program.
+
+    The `dask_scheduler` argument of :meth:`Client.run_on_scheduler` is another instance, on a worker. It runs all
+    functions, handlers and plugins of clients on one event loop.
+
+    Parameters
+    ----------
+    **options
+        `host` or `interface`, and `port`; by default all interfaces and a free port. `dashboard` and
+        `dashboard_address`; by default there is none. `scheduler_file`, `secret_file` and `contact_address`.
+        `allowed_failures` and `idle_timeout`. `plugins`, `preload` and `preload_argv`, which run in this
+        program. Dask's other options warn if they would matter.
 
     Attributes
     ----------
@@ -47,28 +61,55 @@ class Scheduler:
     >>> client.run_on_scheduler(lambda dask_scheduler: dask_scheduler.remove_plugin("empty"))
     """
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        import asyncio
+    contact_address: str | None = None
+    """The address that a :class:`SpecCluster` gives to its workers, if it is not :attr:`address`."""
+    _address: str | None = None
+    """Set if this program has started the scheduler."""
+    _stored: Variable | None = None
+    """Set only in the instance that serves clients."""
 
-        if args or options or task_context.current_slot() is None:
-            raise TypeError(
-                "a scheduler is not a Python object: use LocalCluster(n_workers=0), or `starling --role scheduler`"
-            )
+    def __init__(self, **options: Any) -> None:
         self.handlers: dict[str, Callable[..., Any]] = {}
         self.extensions: dict[str, Any] = {}
         self.plugins: dict[str, Any] = {}
-        self.loop = self.io_loop = event_loop.shared_loop()
-        self._client = open_clients.get()
-        self._observer, self._observing = Observer(self._client._session), asyncio.Lock()
         # The pickles of the registered plugins, from which a restarted process restores them.
         self._registered: dict[str, bytes] = {}
+        self._is_closed = self._is_polling = False
+        if options or task_context.current_slot() is None:
+            self._initial_plugins = list(options.pop("plugins", None) or ())
+            self.contact_address = options.pop("contact_address", None)
+            self._create_node("scheduler", options)
+            return
+        self._attach(open_clients.get(), event_loop.shared_loop())
         self._stored = Variable(_PLUGINS_VARIABLE, self._client)
         with contextlib.suppress(TimeoutError):
             self._registered = self._stored.get(0)
         event_loop.run_on(self.loop, self._restore_plugins)
-        self._is_closed = False
-        self.loop.add_callback(self._poll)
         thread_context.at_exit(functools.partial(event_loop.run_on, self.loop, self._close))
+
+    def _attach(self, client: Client, loop: Any) -> None:
+        import asyncio
+
+        self.loop = self.io_loop = loop
+        self._client = client
+        self._observer, self._observing = Observer(client._session), asyncio.Lock()
+
+    async def start(self) -> Scheduler:
+        await super().start()
+        while self._node is not None and self._initial_plugins:
+            plugin = self._initial_plugins.pop(0)
+            if "start" in hooks_of(plugin):
+                await _call_maybe_async(plugin.start, self)
+            self.add_plugin(plugin)
+        return self
+
+    async def close(self, timeout: float | str | None = None, **options: Any) -> str:
+        self._require_node()
+        if not self._is_closed:
+            with contextlib.suppress(errors.StarlingError):
+                await self._notify_plugins()
+            await self._close()
+        return await super().close()
 
     def identity(self) -> dict[str, Any]:
         """Like :meth:`Client.scheduler_info`."""
@@ -78,12 +119,34 @@ class Scheduler:
     @property
     def address(self) -> str:
         """The address of the cluster's scheduler."""
-        return str(self.identity()["address"])
+        return self._address or str(self.identity()["address"])
+
+    listen_address = address
+
+    @property
+    def ip(self) -> str:
+        """The host in :attr:`address`."""
+        return addresses.get_address_host(self.address)
+
+    @property
+    def port(self) -> int:
+        """The port in :attr:`address`."""
+        return addresses.get_address_host_port(self.address)[1]
+
+    @property
+    def id(self) -> str:
+        """The id of the scheduler's node."""
+        return str(self.identity()["id"])
+
+    @property
+    def total_nthreads(self) -> int:
+        """The number of threads of all workers."""
+        return sum(worker.nthreads for worker in self.workers.values())
 
     @property
     def workers(self) -> dict[str, Any]:
         """The workers by their addresses, with the entries of :meth:`identity` as attributes."""
-        workers = self.identity()["workers"]
+        workers = self.identity()["workers"] if hasattr(self, "loop") and not self._client._session.is_over else {}
         return {address: types.SimpleNamespace(**{**info, "address": address}) for address, info in workers.items()}
 
     def log_event(self, topic: str | Collection[str], msg: Any) -> None:
@@ -139,7 +202,35 @@ class Scheduler:
         self.plugins.pop(name, None)
         self._update_observer()
 
+    async def retire_workers(self, workers: Collection[str] | None = None, **options: Any) -> dict[str, Any]:
+        """Shuts down workers after moving their results, and returns their entries of :meth:`identity`.
+
+        Parameters
+        ----------
+        workers
+            As for :meth:`Client.retire_workers`.
+        **options
+            `names`, for the workers by their names. `close_workers` and `remove` are ignored: retired workers exit.
+
+        Examples
+        --------
+        >>> async def retire_none(dask_scheduler):
+        ...     return await dask_scheduler.retire_workers([])
+        >>> client.run_on_scheduler(retire_none)
+        {}
+        """
+        if unknown := sorted(options.keys() - {"close_workers", "names", "remove", "stimulus_id"}):
+            raise TypeError(f"retire_workers has no option {', '.join(unknown)}: name the workers")
+        workers = workers if options.get("names") is None else list(map(str, options["names"]))
+        retired: dict[str, Any] = await event_loop.in_thread(self._client.retire_workers, workers)
+        return retired
+
+    def __repr__(self) -> str:
+        return f"<Scheduler {self._address}>" if self._address else super().__repr__()
+
     def __getattr__(self, name: str) -> Any:
+        if name in ("_client", "_observer"):
+            raise RuntimeError("this Scheduler has not been started: await it")
         advice = "this object only emulates Dask's scheduler, so use the client to inspect tasks and workers"
         raise AttributeError(f"there is no Scheduler.{name}: {advice}")
 
@@ -175,12 +266,16 @@ class Scheduler:
     # Plugins.
 
     def _store(self, registered: dict[str, bytes]) -> None:
-        with event_loop.blocking():
-            self._stored.set(registered)
+        if self._stored is not None:
+            with event_loop.blocking():
+                self._stored.set(registered)
         self._registered = registered
 
     def _update_observer(self) -> None:
         self._observer.follow({hook for plugin in self.plugins.values() for hook in hooks_of(plugin)})
+        if not self._is_polling:
+            self._is_polling = True
+            self.loop.add_callback(self._poll)
 
     async def _start_plugin(self, pickled: bytes) -> Any:
         plugin = serialization.loads([pickled])
@@ -198,7 +293,7 @@ class Scheduler:
     async def _poll(self) -> None:
         import asyncio
 
-        while not self._is_closed:
+        while not (self._is_closed or self._client._session.is_over):
             await asyncio.sleep(_POLL_SECONDS)
             # The cluster has no leader at the moment, or is ending.
             with contextlib.suppress(errors.StarlingError):

@@ -102,12 +102,12 @@ import importlib.util, starling
 starling.as_distributed()
 import dask.distributed, distributed.worker_client
 assert importlib.util.find_spec("distributed") and callable(distributed.worker_client)
-for module in (starling, distributed, dask.distributed, distributed.nanny):
-    assert not hasattr(module, "Nanny") and not hasattr(module, "unheard_of")
-    try: exec(f"from {module.__name__} import Nanny")
+for module in (starling, distributed, dask.distributed, distributed.core):
+    assert not hasattr(module, "rpc") and not hasattr(module, "unheard_of")
+    try: exec(f"from {module.__name__} import rpc")
     except ImportError as error: print(error)
 """
-    assert output_of(program, tmp_path).splitlines() == [f"Starling has no Nanny: {REFUSED['distributed.Nanny']}"] * 4
+    assert output_of(program, tmp_path).splitlines() == [f"Starling has no rpc: {REFUSED['distributed.rpc']}"] * 4
 
 
 def test_a_missing_method_suggests_an_alternative() -> None:

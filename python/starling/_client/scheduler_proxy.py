@@ -49,6 +49,11 @@ class SchedulerProxy:
         """See :meth:`Client.set_metadata`."""
         await in_thread(self._client.set_metadata, keys, value)
 
+    async def terminate(self) -> None:
+        """Shuts down the cluster as :meth:`Client.shutdown` does, without closing the client."""
+        if not self._client._session.is_over:
+            await in_thread(self._client._request_shutdown)
+
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
         if name in _CLIENT_METHODS:
             return functools.partial(in_thread, getattr(self._client, _CLIENT_METHODS[name]))

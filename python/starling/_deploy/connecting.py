@@ -43,6 +43,11 @@ def configured_address() -> str | None:
     return user_settings().get("scheduler-address") or None
 
 
+def is_refusal(error: Exception) -> bool:
+    """True if a companion has failed to join for a reason that waiting for the scheduler does not remove."""
+    return any(word in str(error) for word in ("secret", "ticket", "exit code"))
+
+
 def join(
     address: str | None,
     scheduler_file: str | os.PathLike[str] | None,
@@ -50,9 +55,10 @@ def join(
     secret_file: str | None,
     insecure: bool,
     timeout: float | None,
+    is_watched: bool = True,
 ) -> Companion:
     """Starts a companion (the `starling client` subprocess) that joins a cluster by address, ticket or scheduler
-    file."""
+    file. If `is_watched`, it warns of stalls and of different versions."""
     ticket = address if addresses.is_ticket(address) else None
     if ticket and (secret_file or insecure):
         raise ValueError("a ticket replaces the secret: leave out secret_file and insecure")
@@ -65,7 +71,7 @@ def join(
     arguments += ["--insecure"] if insecure else []
     companion = Companion(arguments, timeout, {}, ticket)
     # The version check runs tasks, which a viewer may not do.
-    if not companion.is_viewer:
+    if is_watched and not companion.is_viewer:
         threading.Thread(
             target=versions.watch, args=(companion.session,), name="starling-versions", daemon=True
         ).start()

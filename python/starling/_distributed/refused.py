@@ -4,8 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 _NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `run` or `run_on_scheduler`"
-_NO_NANNY: Final = "each node watches its own Python processes: start `starling --join ADDRESS`, or use LocalCluster"
-_NO_SPECS: Final = "use LocalCluster, SSHCluster or SLURMCluster, or subclass starling.Cluster"
+_NO_NANNY: Final = "each node watches its own Python processes: use Nanny, or start `starling worker`"
 _NO_TLS: Final = "connections are always encrypted: give nodes and clients the cluster's secret file"
 _OTHER_BATCH_SYSTEM: Final = "submit jobs that run `starling --join ADDRESS`, or subclass starling.Cluster"
 _PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `copyreg`"
@@ -17,11 +16,8 @@ REFUSED: Final = {
     "dask_jobqueue.HTCondorCluster": _OTHER_BATCH_SYSTEM,
     "dask_jobqueue.MoabCluster": _OTHER_BATCH_SYSTEM,
     "dask_jobqueue.OARCluster": _OTHER_BATCH_SYSTEM,
-    "distributed.Nanny": _NO_NANNY,
     "distributed.Reschedule": "raise any exception in a task with `retries=`",
     "distributed.Security": _NO_TLS,
-    "distributed.SpecCluster": _NO_SPECS,
-    "distributed.SubprocessCluster": "use LocalCluster, whose tasks run in processes",
     "distributed.connect": _NO_COMMS,
     "distributed.get_task_metadata": "use `get_task_stream`",
     "distributed.rpc": _NO_COMMS,
@@ -29,7 +25,6 @@ REFUSED: Final = {
     "distributed.comm.*": _NO_COMMS,
     "distributed.comm.tcp.*": _NO_COMMS,
     "distributed.core.*": _NO_COMMS,
-    "distributed.deploy.spec.*": _NO_SPECS,
     "distributed.diagnostics.MemorySampler": "use the dashboard, or its `/metrics`",
     "distributed.nanny.*": _NO_NANNY,
     "distributed.protocol.*": _PICKLES,

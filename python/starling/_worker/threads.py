@@ -30,6 +30,7 @@ from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
+    from starling._core.session import Session
     from starling.client import Client
     from starling.cluster import Cluster
 
@@ -42,8 +43,10 @@ class ThreadHost:
     """The threads and workers of one cluster. The companion (the `starling client` subprocess, which hosts the
     cluster's nodes) requests threads over `companion_socket`."""
 
-    def __init__(self, folder: str, preload: Preload) -> None:
+    def __init__(self, folder: str, preload: Preload, owner: Worker | None = None) -> None:
         self.folder, self.preload = folder, preload
+        self.owner = owner
+        """The `Worker` that the program has started, if the companion hosts only that."""
         node_socket, self.companion_socket = _os.stream_pair()
         self._connection = Connection(node_socket)
         self._lock = threading.Lock()
@@ -53,10 +56,10 @@ class ThreadHost:
         self.cluster: Cluster | None = None
         self._task_client: Client | None = None
 
-    def start(self, cluster: Cluster) -> None:
-        """Begins to serve a cluster whose companion is running."""
-        self.cluster = cluster
-        cluster._companion.session.before_waiting = self._before_waiting
+    def start(self, session: Session, cluster: Cluster | None = None) -> None:
+        """Begins to serve a companion that is running."""
+        self.session, self.cluster = session, cluster
+        session.before_waiting = self._before_waiting
         task_threads.track(self)
         threading.Thread(target=self._serve, name="starling-threads", daemon=True).start()
 
@@ -130,8 +133,7 @@ class ThreadHost:
     def client(self) -> Client:
         """The client for tasks. As in Dask, it is the program's own client, if that is the default and is
         synchronous."""
-        assert self.cluster is not None
-        session, default = self.cluster._companion.session, open_clients.default()
+        session, default = self.session, open_clients.default()
         if default is not None and default._session is session and not default._is_async:
             return default
         with self._lock:
@@ -169,7 +171,9 @@ class ThreadWorker:
     """What the threads of one worker share."""
 
     def __init__(self, hello: dict[str, Any], host: ThreadHost) -> None:
-        self.host, self.info = host, Worker(hello)
+        self.host, self.info = host, host.owner or Worker(hello)
+        if host.owner is not None:
+            host.owner._describe(hello)
         self.events, self.plugins = events.EventSocket(), plugin_host.PluginState()
         self.info.state.tasks = self.plugins.tasks
         self.exits = contextlib.ExitStack()

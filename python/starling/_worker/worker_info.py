@@ -12,23 +12,45 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from starling._core import addresses, event_loop, open_clients, thread_context
 from starling._deploy.program import LOCAL_DIRECTORY
 from starling._distributed.refused import UNSUPPORTED_WORKER_ATTRIBUTES, no_attribute
+from starling._server import Server
 from starling._worker import events
 from starling.plugins import _host as plugin_host
 
 if TYPE_CHECKING:
     from starling._client.scheduler_proxy import SchedulerProxy
+    from starling._servers.worker import WorkerNode
     from starling.client import Client
 
 
-class Worker:
-    """The worker that runs a task, as :func:`starling.get_worker` returns it.
+class Worker(Server):
+    """A worker whose tasks run in threads of this program. It starts when it is awaited, and stops with its scheduler
+    or with this program. :func:`starling.get_worker` returns an instance in the tasks of any worker.
 
     Its attributes are `name`, `address`, `id`, `nthreads`, `total_resources` and `memory_limit`. As in Dask, the last
     three are also available through `state` and `memory_manager`. Each process of a worker has one instance, shared by
     its threads.
 
+    Parameters
+    ----------
+    scheduler_ip, scheduler_port
+        The scheduler's address, or its host and port, or a worker ticket. The default is Dask's `scheduler-address`.
+    **options
+        `scheduler_file` in place of the address, and `secret_file`. `name`, `nthreads` (by default the number of
+        cores), `memory_limit`, `resources`, `local_directory`, `preload`, `preload_argv` and `plugins`. `host` or
+        `interface`, and `port`, which may be a range such as `"9000:9100"`. `death_timeout`, the time to wait for the
+        scheduler, 60 s by default. `lifetime`, `lifetime_stagger` and `lifetime_restart`. Dask's other options warn
+        if they would matter.
+
     Examples
     --------
+    >>> import asyncio
+    >>> async def main():
+    ...     async with Scheduler(host="127.0.0.1") as s, Worker(s.address, name="alice") as worker:
+    ...         async with Client(s.address, asynchronous=True) as client:
+    ...             print(await client.submit(lambda: get_worker().name))
+    ...         await worker.close_gracefully()
+    >>> asyncio.run(main())
+    alice
     >>> client.submit(lambda: get_worker().log_event("cleaned", {"rows": 7})).result()
     >>> client.get_events("cleaned")
     ((..., {'rows': 7, 'worker': 'tcp://...'}),)
@@ -36,12 +58,20 @@ class Worker:
 
     _instances: ClassVar[weakref.WeakSet[Worker]] = weakref.WeakSet()
     """Non-empty in a process that runs tasks. fsspec and other libraries check this to detect a worker."""
-    status = "running"
+    _node: WorkerNode | None
 
-    def __init__(self, hello: dict[str, Any]) -> None:
-        if not isinstance(hello, dict):
-            raise TypeError("a worker is not a Python object: start `starling --join ADDRESS`, or use LocalCluster")
-        self.name: str = hello.get("name", "")
+    def __init__(self, scheduler_ip: Any = None, scheduler_port: int | None = None, **options: Any) -> None:
+        if isinstance(scheduler_ip, dict):
+            # A slot describes its worker with the node's handshake.
+            self._describe(scheduler_ip)
+            return
+        self._create_node("worker", {"scheduler_ip": scheduler_ip, "scheduler_port": scheduler_port, **options})
+        assert self._node is not None
+        self._describe({"nthreads": self._node.nthreads, "resources": dict(options.get("resources") or {})})
+        self._instances.discard(self)
+
+    def _describe(self, hello: dict[str, Any]) -> None:
+        self.name: Any = hello.get("name", "") if self._node is None else self._node.name
         self.address: str = hello.get("address", "")
         self.id: str = hello.get("node", "")
         self.nthreads: int = hello.get("nthreads", 1)
@@ -74,12 +104,12 @@ class Worker:
     @property
     def scheduler(self) -> SchedulerProxy:
         """The `scheduler` proxy of :attr:`client`."""
-        return open_clients.get().scheduler
+        return (open_clients.get() if self._node is None else self._node.client).scheduler
 
     @property
     def loop(self) -> Any:
-        """The event loop of this process, as `Client.loop`."""
-        return event_loop.shared_loop()
+        """The event loop on which this worker was started, or else that of this process, as `Client.loop`."""
+        return (self._node and self._node.loop) or event_loop.shared_loop()
 
     @property
     def local_directory(self) -> str:
@@ -88,7 +118,7 @@ class Worker:
         parent = (
             thread_worker.host.folder if thread_worker else os.environ.get(LOCAL_DIRECTORY) or tempfile.gettempdir()
         )
-        directory = os.path.join(parent, f"starling-worker-{self.id}")
+        directory = os.path.join(parent if self._node is None else self._node.folder, f"starling-worker-{self.id}")
         os.makedirs(directory, mode=0o700, exist_ok=True)
         if os.lstat(directory).st_uid != os.getuid():
             raise PermissionError(
@@ -109,7 +139,24 @@ class Worker:
         topic, msg
             As for :meth:`Client.log_event`. A dict gets the worker's address under `worker`.
         """
-        events.current(self.id).log_event(topic, {**msg, "worker": self.address} if isinstance(msg, dict) else msg)
+        msg = {**msg, "worker": self.address} if isinstance(msg, dict) else msg
+        if self._node is None or events.current(self.id).is_open:
+            events.current(self.id).log_event(topic, msg)
+        else:
+            with event_loop.blocking():
+                self._node.client.log_event(topic, msg)
+
+    async def close_gracefully(self, reason: str = "") -> None:
+        """Closes the worker after it has finished its tasks, and handed its results to other workers.
+
+        Parameters
+        ----------
+        reason
+            Accepted for compatibility with Dask, and ignored.
+        """
+        node: Any = self._require_node()
+        await event_loop.in_thread(node.retire)
+        await self.close()
 
     def __getattr__(self, name: str) -> Any:
         raise no_attribute("Worker", name, UNSUPPORTED_WORKER_ATTRIBUTES)

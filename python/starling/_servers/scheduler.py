@@ -1,0 +1,148 @@
+"""The node behind `Scheduler`."""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import json
+import os
+import tempfile
+import threading
+import uuid
+from pathlib import Path
+from typing import Any, Final
+
+from starling import errors
+from starling._core import addresses, event_loop
+from starling._deploy.companion import Companion
+from starling._distributed.utils import Status
+from starling._servers import options as server_options
+from starling._servers.node import SCHEDULER_CLOSING, Node, internal_client
+from starling._settings import config, nodes
+from starling.cluster import Cluster, _listen_options
+from starling.plugins._preload import Preload
+from starling.scheduler import Scheduler
+
+_START_SECONDS: Final = 60.0
+_WORKERS_EXIT_SECONDS: Final = 2.0
+"""How long a closing scheduler waits for its workers to leave."""
+
+
+def create(owner: Scheduler, options: dict[str, Any]) -> SchedulerNode:
+    """The node for the constructor's arguments."""
+    return SchedulerNode(owner, **options)
+
+
+def of_cluster(cluster: Cluster) -> Scheduler:
+    """The `scheduler` of a cluster manager that has started its own."""
+    scheduler = Scheduler.__new__(Scheduler)
+    Scheduler.__init__(scheduler, host="127.0.0.1")
+    scheduler._node, scheduler._address, scheduler.status = None, cluster.scheduler_address, Status.running
+    scheduler._attach(internal_client(cluster._companion.session), event_loop.shared_loop())
+    return scheduler
+
+
+class SchedulerNode(Node):
+    """A scheduler in a companion."""
+
+    owner: Scheduler
+
+    def __init__(
+        self,
+        owner: Scheduler,
+        *,
+        host: str | None = None,
+        port: int | None = 0,
+        interface: str | None = None,
+        dashboard: bool | None = None,
+        dashboard_address: str | int | None = None,
+        scheduler_file: str | os.PathLike[str] | None = None,
+        secret_file: str | os.PathLike[str] | None = None,
+        preload: Any = None,
+        preload_argv: Any = (),
+        **others: Any,
+    ) -> None:
+        settings = config.user_settings(server_options.scheduler_settings(others))
+        config.warn_of_unsupported(settings)
+        self._environment, self._idle_timeout_ms = (
+            nodes.scheduler_environment(settings),
+            nodes.idle_timeout_ms(settings),
+        )
+        super().__init__(owner)
+        has_dashboard = dashboard_address is not None if dashboard is None else dashboard
+        dashboard_address = (":8787" if dashboard_address is None else dashboard_address) if has_dashboard else None
+        if port is None:
+            port = server_options.first_free_port([addresses.DEFAULT_PORT])
+        host = "0.0.0.0" if host is None and not interface else host
+        self._arguments = ["--workers", "0", *_listen_options(host, interface, int(port or 0), dashboard_address)]
+        self._scheduler_file = Path(scheduler_file) if scheduler_file else None
+        self._secret_file = secret_file
+        self._preload = Preload.of(preload or (), preload_argv or ())
+        self._file_text: str | None = None
+
+    def _start(self) -> None:
+        with contextlib.ExitStack() as stack:
+            secret_file = self._secret_file or (None if self._is_private() else _user_secret_file(stack))
+            secret = ["--secret-file", os.fspath(secret_file)] if secret_file else []
+            self.companion = Companion([*self._arguments, *secret], _START_SECONDS, self._environment)
+        self.owner._address = self.rpc("scheduler")["address"]
+        self.owner._attach(self.client, self.loop)
+        self._preload.run(self.owner)
+        if self._scheduler_file is not None:
+            self._write_file(self._scheduler_file)
+
+    def _is_private(self) -> bool:
+        """True if all others find this scheduler by its address on this machine, and thereby its secret too."""
+        hosts = [argument.removeprefix("--host=") for argument in self._arguments if argument.startswith("--host=")]
+        return self._scheduler_file is None and any(ipaddress.ip_address(host).is_loopback for host in hosts)
+
+    def _write_file(self, path: Path) -> None:
+        identity = self.rpc("scheduler")
+        content = {"type": "Scheduler", "id": identity["id"], "address": identity["address"]}
+        self._file_text = json.dumps({**content, "addresses": [addresses.to_join(identity["address"])]})
+        # Readers must never see a part of it.
+        draft = path.with_name(f".{path.name}.{uuid.uuid4().hex}")
+        draft.write_text(self._file_text)
+        draft.replace(path)
+
+    def _supervise(self) -> None:
+        if self._idle_timeout_ms:
+            threading.Thread(target=self._close_when_idle, name="starling-idle", daemon=True).start()
+        while not self.session.is_over:
+            with contextlib.suppress(errors.StarlingError):
+                self.rpc("wait_for_shutdown_request")
+                return
+            self.closing.wait(1)
+
+    def _close_when_idle(self) -> None:
+        with contextlib.suppress(errors.StarlingError):
+            self.rpc("wait_until_idle", timeout_ms=self._idle_timeout_ms)
+            self.close()
+
+    def _stop(self) -> None:
+        if self._scheduler_file is not None:
+            with contextlib.suppress(OSError, ValueError):
+                if self._scheduler_file.read_text() == self._file_text:
+                    self._scheduler_file.unlink()
+        if hasattr(self, "companion"):
+            with contextlib.suppress(errors.StarlingError, TimeoutError):
+                self._dismiss_workers()
+            self.companion.close()
+
+    def _dismiss_workers(self) -> None:
+        self.rpc("shared", _WORKERS_EXIT_SECONDS, request={"set_event": {"name": SCHEDULER_CLOSING}})
+        if workers := self.rpc("workers", _WORKERS_EXIT_SECONDS):
+            self.rpc("retire_workers", _WORKERS_EXIT_SECONDS, workers=[worker["id"] for worker in workers])
+
+
+def _user_secret_file(stack: contextlib.ExitStack) -> str | None:
+    """The secret that this user's workers and clients find on other machines, as with `starling --role scheduler`.
+    `None` if the user has none, and no home directory to create it in."""
+    if secret := os.environ.get("STARLING_SECRET"):
+        path = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="starling-")), "secret")
+        path.touch(0o600)
+        path.write_text(secret)
+        return str(path)
+    path = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "starling", "secret")
+    nearest = next(each for each in (path, *path.parents) if os.path.exists(each))
+    return str(path) if nearest == path or os.access(nearest, os.W_OK) else None

@@ -1,0 +1,1 @@
+"""The parts of `SpecCluster`, which `starling.spec` exports."""
