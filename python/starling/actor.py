@@ -129,6 +129,8 @@ class Actor:
         return value if self.client.asynchronous else value.result()
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
+        # An option of Dask. Methods that are not coroutines always run on the actor's own thread.
+        kwargs.pop("separate_thread", None)
         if (key := hosted_key(self._info.name)) not in hosted:
             return self._send([name.encode(), *serialization.dumps((args, kwargs))])
         # The actor would wait for itself.

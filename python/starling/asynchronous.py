@@ -42,6 +42,13 @@ class AsyncClient(Client):
         """The event loop in which this client was awaited."""
         return self._loop or event_loop.running_loop()
 
+    @property
+    def status(self) -> str:
+        """`newly-created` until the client is awaited, and then `running` or `closed`."""
+        if "_session" in vars(self):
+            return super().status
+        return "closed" if self._connect is None else "newly-created"
+
     def __await__(self) -> Generator[Any, None, AsyncClient]:
         return self.__aenter__().__await__()
 

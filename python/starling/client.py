@@ -186,6 +186,16 @@ class Client(
         client._start(False)
         return client
 
+    def start(self) -> Client:
+        """Returns this client, which is connected already, or connects when it is awaited.
+
+        Examples
+        --------
+        >>> client.start().status
+        'running'
+        """
+        return self
+
     def _start(self, set_as_default: bool) -> None:
         self.id = f"Client-{uuid.uuid4()}"
         self._subscriptions = Subscriptions(self._session)
@@ -289,7 +299,7 @@ class Client(
         --------
         >>> future = client.submit(abs, -1)
         >>> client.restart()
-        <Client: 2 workers, 2 threads>
+        <Client: tcp://127.0.0.1:..., workers=2, threads=2, memory=...>
         >>> future.status
         'cancelled'
         """
@@ -392,15 +402,17 @@ class Client(
         raise TypeError("a client cannot be sent to another process: call starling.get_client in the task")
 
     def __repr__(self) -> str:
-        if self._session.is_over:
-            return "<Client: closed>"
-        with event_loop.blocking():
-            threads = self.nthreads()
-        return f"<Client: {len(threads)} workers, {sum(threads.values())} threads>"
+        if self.status == "closed":
+            return "<Client: closed. No scheduler connected>"
+        workers = self._select_workers(None)
+        limits = [worker["memory_limit"] for worker in workers]
+        size = f"workers={len(workers)}, threads={sum(worker['nthreads'] for worker in workers)}"
+        memory = f", memory={displays.format_size(sum(limits))}" if all(limits) else ""
+        return f"<Client: {self._describe_scheduler()['address']}, {size}{memory}>"
 
     def _repr_html_(self) -> str:
-        if self._session.is_over:
-            return displays.closed_html("Client")
+        if self.status == "closed":
+            return displays.closed_html("Client", ". No scheduler connected.")
         with event_loop.blocking():
             return displays.overview_html("Client", self.scheduler_info(), self.dashboard_link, {})
 
@@ -433,7 +445,8 @@ def _is_at(client: Client, address: str) -> bool:
 
 
 def default_client(c: Client | None = None) -> Client:
-    """Returns the most recently created open client with `set_as_default=True`.
+    """Returns the client of the enclosing :meth:`Client.as_current`, or else the most recently created open client with
+    `set_as_default=True`.
 
     Parameters
     ----------
@@ -450,7 +463,7 @@ def default_client(c: Client | None = None) -> Client:
     >>> default_client() is client
     True
     """
-    return open_clients.required(c or open_clients.default())
+    return open_clients.required(c or open_clients.current.get() or open_clients.default())
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dask.base import is_dask_collection
 from dask.core import flatten
 from dask.delayed import delayed
+from dask.optimization import cull
 
 from starling._core.lazy_exports import lazy_exports
 from starling._core.session import has_token
@@ -100,6 +101,18 @@ def follow_futures(collection: Any) -> Any:
     if graph and all(isinstance(future, Future) for future in graph.values()):
         return _rebuild(collection, dict(graph))
     return collection
+
+
+def normalize(client: Client, collection: Any) -> Any:
+    """Returns an equivalent collection that has the client's futures in place of the tasks that they stand for."""
+    # An expression gets its keys only when it is optimized.
+    graph = {} if hasattr(type(collection), "expr") else dict(collection.__dask_graph__())
+    found = {key: task for key, task in client._session.find_all(graph).items() if has_token(key) and not task.is_named}
+    if not (tasks := client._session.usable(found)):
+        return collection
+    needed, _ = cull(graph | dict.fromkeys(tasks), list(flatten(collection.__dask_keys__())))
+    rebuild, state = collection.__dask_postpersist__()
+    return rebuild(needed | {key: Future(tasks[key], client, key) for key in needed.keys() & tasks.keys()}, *state)
 
 
 def _submit_together(

@@ -9,9 +9,10 @@ from __future__ import annotations
 import sys
 import threading
 import uuid
-from collections.abc import Iterator, MutableMapping, Sequence
+from collections.abc import AsyncIterator, Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
+from starling._core import event_loop, shared_names
 from starling._core.client_base import ClientBase
 from starling._core.session import Session, Task, has_token, with_suffix
 from starling._protocol import serialization
@@ -53,15 +54,14 @@ class Datasets(MutableMapping[str, Any]):
         Parameters
         ----------
         name
-            The dataset's name.
+            The dataset's name: a string, a number, or a tuple of these.
         value
             Any picklable value. It may contain futures and persisted collections.
         override
             True to replace an existing dataset with this name. Otherwise that raises `KeyError`, as assignment does.
         """
-        if not isinstance(name, str):
-            raise TypeError(f"the name of a data set is {name!r}: give a string")
-        if name.startswith(_RESERVED):
+        encoded = shared_names.encode(name)
+        if isinstance(name, str) and name.startswith((*_RESERVED, shared_names.PREFIX)):
             raise ValueError(f"the name {name!r} is reserved: give one that does not begin with 'starling.'")
         pieces, outputs = dump_with_futures(value, self._session, first=1)
         if name in self:
@@ -69,7 +69,7 @@ class Datasets(MutableMapping[str, Any]):
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
             del self[name]
         tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *outputs]
-        self._session.rpc("publish", name=name, tasks=[task.number for task in tasks])
+        self._session.rpc("publish", name=encoded, tasks=[task.number for task in tasks])
 
     def __getitem__(self, name: str) -> Any:
         tasks: list[Task] = []
@@ -83,7 +83,7 @@ class Datasets(MutableMapping[str, Any]):
         self._rpc("unpublish", name)
 
     def _rpc(self, method: str, name: str, **details: Any) -> Any:
-        response = self._session.rpc(method, name=name, **details) if isinstance(name, str) else None
+        response = self._session.rpc(method, name=shared_names.encode(name), **details)
         if response is None:
             raise KeyError(f"the data set {name!r} was not found: client.list_datasets() has the names")
         return response
@@ -94,11 +94,21 @@ class Datasets(MutableMapping[str, Any]):
     def __iter__(self) -> Iterator[str]:
         return iter(self._names())
 
+    def __aiter__(self) -> AsyncIterator[str]:
+        if not self._client.asynchronous:
+            raise TypeError("the client of the datasets is not asynchronous: write `for`")
+        return self._iterate_async()
+
+    async def _iterate_async(self) -> AsyncIterator[str]:
+        for name in await event_loop.in_thread(self._names):
+            yield name
+
     def __len__(self) -> int:
         return len(self._names())
 
-    def _names(self) -> list[str]:
-        return [name for name in self._session.rpc("data_sets") if not name.startswith(_RESERVED)]
+    def _names(self) -> list[Any]:
+        names = [shared_names.decode(name) for name in self._session.rpc("data_sets") if not name.startswith(_RESERVED)]
+        return sorted(names, key=lambda name: isinstance(name, str))
 
 
 def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Buffer], list[Task]]:

@@ -16,7 +16,7 @@ from starling._core import event_loop, open_clients
 from starling._core.callbacks import call_when_done, wait_for_callback
 from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
-from starling._core.session import CANCELLED, ERROR, FINISHED, PENDING, Released, Session, Task
+from starling._core.session import CANCELLED, ERROR, FINISHED, PENDING, Failure, Released, Session, Task
 from starling._dask_compat.private_members import task_ref_class
 from starling._diagnostics import displays
 from starling._protocol import serialization
@@ -54,7 +54,7 @@ class Future:
     """
 
     # Libraries set their own attributes on futures. The `__dict__` is allocated only when they do.
-    __slots__ = ("__dict__", "__weakref__", "_task", "client", "key")
+    __slots__ = ("__dict__", "__weakref__", "_task", "_type", "client", "key")
 
     def __init__(self, task: Task | Hashable, client: ClientBase | None = None, key: Any = None) -> None:
         if client is None or not isinstance(task, Task):
@@ -99,9 +99,11 @@ class Future:
         if self.status != FINISHED:
             return None
         if self._task._value is not None:
-            return type(self._load())
-        with event_loop.blocking():
-            return self.client.submit(type, self).result()
+            self._load()
+        elif not hasattr(self, "_type"):
+            with event_loop.blocking():
+                self._type = self.client.submit(type, self).result()
+        return self._type
 
     def done(self) -> bool:
         """True if the task has finished, failed or been cancelled."""
@@ -132,7 +134,7 @@ class Future:
         (3, 1)
         """
         if self.client.asynchronous:
-            return self._when_done_async(self._load, timeout)
+            return self._result_async(timeout)
         time_left = deadline(timeout)
         self._task.wait(time_left())
         if self._task.failure is not None:
@@ -140,9 +142,17 @@ class Future:
             raise self._task.failure.exception()
         return self._load(time_left())
 
+    async def _result_async(self, timeout: float | str | None) -> Any:
+        result = await self._when_done_async(lambda limit: self._task.failure or self._load(limit), timeout)
+        if isinstance(result, Failure):
+            raise result.exception()
+        return result
+
     def _load(self, timeout: float | None = None) -> Any:
         """The result of a task that is done."""
-        return self._task.fetch().load(self._task._session, timeout)
+        result = self._task.fetch().load(self._task._session, timeout)
+        self._type = type(result)
+        return result
 
     def _when_done(self, get_value: Callable[[float | None], Any], timeout: float | str | None) -> Any:
         """Waits for the task, and returns `get_value(remaining_timeout)`, or an awaitable of it for an asynchronous
@@ -275,7 +285,7 @@ class Future:
         call_when_done(self._task, functools.partial(function, self))
 
     def __await__(self) -> Generator[Any, None, Any]:
-        return self._when_done_async(self._load, None).__await__()
+        return self._result_async(None).__await__()
 
     def __reduce__(self) -> tuple[Any, ...]:
         reduce_future = serialization.pickling.reduce_future
@@ -294,10 +304,17 @@ class Future:
         return self._task.number
 
     def _repr_html_(self) -> str:
-        return displays.future_html(self.key, self._task)
+        return displays.future_html(self.key, self._task, self._type_name())
 
     def __repr__(self) -> str:
-        return f"<Future: {self.status}, key: {self.key}>"
+        type_name = self._type_name()
+        return f"<Future: {self.status}, {f'type: {type_name}, ' if type_name else ''}key: {self.key}>"
+
+    def _type_name(self) -> str | None:
+        """The type of the result, if this future has loaded it. Loading it only for display could run code."""
+        if self.status != FINISHED or (kind := getattr(self, "_type", None)) is None:
+            return None
+        return f"{kind.__module__.partition('.')[0]}.{kind.__name__}".removeprefix("builtins.")
 
 
 def _find_by_key(key: Any, client: ClientBase | None) -> tuple[Task, ClientBase, Any]:
@@ -332,6 +349,8 @@ def collect(futures: Any, found: list[Future], in_graphs: bool = False) -> None:
     """Appends the futures in a nested collection to `found`."""
     if isinstance(futures, Future):
         found.append(futures)
+    elif isinstance(futures, type):
+        return
     elif hasattr(futures, "__dask_graph__"):
         graph = futures.__dask_graph__() if in_graphs else None
         found += [value for value in dict(graph or {}).values() if isinstance(value, Future)]
@@ -587,6 +606,10 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         """
         self.futures, self.queue = Counter(), queue.SimpleQueue()
         _wake_all(self._wakers)
+
+    def __repr__(self) -> str:
+        with self.lock:
+            return f"<as_completed: waiting={self.futures.total()} done={self.queue.qsize()}>"
 
     def __iter__(self) -> Iterator[Any]:
         return self

@@ -8,10 +8,10 @@ import os
 import threading
 import uuid
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from starling import errors
-from starling._core import open_clients
+from starling._core import open_clients, shared_names
 from starling._core.durations import seconds
 from starling._core.event_loop import in_thread
 from starling._core.lazy_exports import lazy_exports
@@ -55,6 +55,14 @@ def _wait_in_slot(request: RpcRequest) -> Any:
     return request.send_and_wait(flags=None)
 
 
+class _AwaitableBool(int):
+    """An answer that is known immediately, but that asynchronous Dask programs await."""
+
+    def __await__(self) -> Generator[Any, None, bool]:
+        yield from ()
+        return bool(self)
+
+
 class _Leased:
     """The base class of locks and semaphores: a named resource with a limited number of leases."""
 
@@ -62,21 +70,24 @@ class _Leased:
     _wait = staticmethod(_wait_for_lease)
 
     def __init__(self, name: str | None, client: Client | None) -> None:
-        self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
+        self.id = uuid.uuid4().hex
+        self.name = f"{type(self).__name__.lower()}-{self.id}" if name in (None, "") else name
         self._client = client
         self._tokens: list[int] = []
         # The thread that has acquired it last.
         self._thread = 0
 
     def _resolved_client(self) -> Client:
-        self._client = self._client or open_clients.get()
+        self._client = self._client or open_clients.for_primitive(self)
         return self._client
 
+    def _request(self, operation: str, **details: Any) -> RpcRequest:
+        session = self._resolved_client()._session
+        return RpcRequest(session, operation, {"name": shared_names.encode(self.name), **details})
+
     def _acquire(self, limit: float | None) -> bool:
-        client = self._resolved_client()
-        details = {"name": self.name, "wait": limit, "leases": self._leases, "lease_ms": lease_ms()}
-        request = RpcRequest(client._session, "acquire", details)
-        return ask(client, request, self._record_lease, self._release_late_lease, self._wait)
+        request = self._request("acquire", wait=limit, leases=self._leases, lease_ms=lease_ms())
+        return ask(self._resolved_client(), request, self._record_lease, self._release_late_lease, self._wait)
 
     def _record_lease(self, token: int | None) -> bool:
         if token is not None:
@@ -85,22 +96,19 @@ class _Leased:
         return token is not None
 
     def _release_late_lease(self, token: int) -> None:
-        assert self._client is not None
         with contextlib.suppress(errors.ClusterLost):
-            RpcRequest(self._client._session, "release", {"name": self.name, "token": token}).send()
+            self._request("release", token=token).send()
 
-    def release(self) -> None:
-        """Releases the lock, or one lease of the semaphore. Raises `RuntimeError` if this object holds none."""
+    def release(self) -> bool:
+        """Releases the lock, or one lease of the semaphore, and returns true. Raises `RuntimeError` if this object
+        holds none."""
         if not self._tokens or self._client is None:
-            raise RuntimeError(f"the {type(self).__name__.lower()} {self.name} is not held: acquire it first")
-        request = RpcRequest(self._client._session, "release", {"name": self.name, "token": self._tokens.pop()})
-        return ask(self._client, request, lambda _: None, wait=_wait_in_slot)
+            raise RuntimeError(f"Released too often: the {type(self).__name__.lower()} {self.name} is not held")
+        return ask(self._client, self._request("release", token=self._tokens.pop()), lambda _: True, wait=_wait_in_slot)
 
     def get_value(self) -> int:
         """Returns the number of leases currently held across the cluster."""
-        client = self._resolved_client()
-        request = RpcRequest(client._session, "holders", {"name": self.name, "leases": self._leases})
-        return ask(client, request, int, wait=_wait_in_slot)
+        return ask(self._resolved_client(), self._request("holders", leases=self._leases), int, wait=_wait_in_slot)
 
     def close(self) -> Any:
         """Releases all leases held by this object. The cluster keeps no state for a lock or semaphore without
@@ -132,7 +140,7 @@ class _Leased:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await self.release()  # type: ignore[func-returns-value, misc]
+        await self.release()  # type: ignore[misc]
 
     def __exit__(self, *error: object) -> None:
         self.release()
@@ -161,6 +169,7 @@ class Lock(_Leased):
     >>> Lock("index").acquire(blocking=False)
     False
     >>> lock.release()
+    True
     >>> lock.close()
     """
 
@@ -182,8 +191,9 @@ class Lock(_Leased):
         return self._acquire(seconds(timeout) if blocking else 0.0)
 
     def locked(self) -> bool:
-        """True if this object holds the lock."""
-        return bool(self._tokens)
+        """True if this object holds the lock. :meth:`get_value` also counts other holders."""
+        is_held = bool(self._tokens)
+        return cast(bool, _AwaitableBool(is_held)) if self._client and is_awaited(self._client) else is_held
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Lock, (self.name,)
@@ -225,6 +235,7 @@ class Semaphore(_Leased):
     ...     database.acquire(), database.get_value()
     ...     database.release()
     (True, 2)
+    True
     >>> database.close()
     """
 

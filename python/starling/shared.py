@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from starling import _shared_values
-from starling._core import event_loop, open_clients
+from starling._core import event_loop, open_clients, shared_names
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
 from starling._core.lazy_exports import lazy_exports
@@ -32,16 +32,17 @@ class _Shared:
     """The base class of the named coordination primitives."""
 
     def __init__(self, name: str | None = None, client: Client | None = None) -> None:
-        self.name = name or f"{type(self).__name__.lower()}-{uuid.uuid4().hex}"
+        self.name = f"{type(self).__name__.lower()}-{uuid.uuid4().hex}" if name in (None, "") else name
         self._client = client
 
     @assignable_property
-    def client(self) -> Client:
-        """The client passed to the constructor, or else the default client at the time of first use."""
-        return self._resolved_client()
+    def client(self) -> Client | None:
+        """The client passed to the constructor, or else the default client at the time of first use, if any."""
+        self._client = self._client or open_clients.find()
+        return self._client
 
     def _resolved_client(self) -> Client:
-        self._client = self._client or open_clients.get()
+        self._client = self._client or open_clients.for_primitive(self)
         return self._client
 
     def _rpc(
@@ -55,7 +56,9 @@ class _Shared:
 
     def _make_request(self, operation: str, **details: Any) -> RpcRequest:
         session = self._resolved_client()._session
-        return RpcRequest(session, "shared", {"request": {operation: {"name": self.name, **details}}})
+        return RpcRequest(
+            session, "shared", {"request": {operation: {"name": shared_names.encode(self.name), **details}}}
+        )
 
     def _store(
         self, value: Any, make_request: Callable[[str], RpcRequest], on_response: Callable[[Any], None], may_wait: bool
@@ -185,7 +188,8 @@ class Variable(_Shared):
         return self._store(value, self._replacement, _ignore_response, may_wait=False)
 
     def _replacement(self, text: str | None) -> RpcRequest:
-        return RpcRequest(self._resolved_client()._session, "replace_variable", {"name": self.name, "value": text})
+        details = {"name": shared_names.encode(self.name), "value": text}
+        return RpcRequest(self._resolved_client()._session, "replace_variable", details)
 
     def get(self, timeout: float | str | None = None) -> Any:
         """Waits until there is a value and returns it, or raises `TimeoutError`.
@@ -213,8 +217,12 @@ class Variable(_Shared):
         return read(load)
 
     def delete(self) -> None:
-        """Removes the value."""
-        return ask(self._resolved_client(), self._replacement(None), _ignore_response)
+        """Removes the value. With an asynchronous client, awaiting this is optional."""
+        client = self._resolved_client()
+        # Dask programs do not await this, and the cluster keeps only the order of requests that have been answered.
+        with event_loop.blocking():
+            ask(client, self._replacement(None), _ignore_response)
+        return cast(None, event_loop.Done()) if is_awaited(client) else None
 
 
 class Queue(_Shared):

@@ -20,6 +20,7 @@ _CLIENT_METHODS: Final = {
     "nbytes": "nbytes",
     "ncores": "nthreads",
     "processing": "processing",
+    "publish_list": "list_datasets",
     "retire_workers": "retire_workers",
 }
 """Maps handlers of Dask's scheduler to the `Client` methods with the same parameters and result."""

@@ -72,13 +72,15 @@ def awaitable_eagerly(method: _Method) -> _Method:
     def call(self: Any, /, *args: Any, asynchronous: bool | None = None, **options: Any) -> Any:
         if asynchronous and not self.asynchronous:
             lazy(self, *args, **options)
-            return _Done()
+            return Done()
         return lazy(self, *args, asynchronous=asynchronous, **options)
 
     return cast(_Method, call)
 
 
-class _Done:
+class Done:
+    """The return value of a call that has already taken effect, so that awaiting it is optional."""
+
     def __await__(self) -> Iterator[None]:
         yield from ()
 

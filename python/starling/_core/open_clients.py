@@ -55,6 +55,19 @@ def remove(client: Client) -> None:
     _notify_listeners()
 
 
+def make_default(client: Client) -> None:
+    """Makes an open client the newest default client."""
+    with _lock:
+        _defaults[:] = [*(other for other in _defaults if other is not client), client]
+    _notify_listeners()
+
+
+def all_open() -> set[Client]:
+    """The clients that have not been closed."""
+    with _lock:
+        return set(_clients)
+
+
 def is_open(client: Client) -> bool:
     """True until the client is closed or has lost its cluster."""
     return not client._session.is_over and client in _clients
@@ -81,6 +94,17 @@ def find() -> Client | None:
 def get() -> Client:
     """Like :func:`find`, but raises `ValueError` if there is none."""
     return required(find())
+
+
+def for_primitive(primitive: object) -> Client:
+    """Like :func:`get`, for a lock, event, queue or variable that has no client of its own."""
+    if (client := find()) is None:
+        raise _NoClientError(f"{primitive!r} is not properly initialized, since there is no client: create one first")
+    return client
+
+
+class _NoClientError(RuntimeError, ValueError):
+    """Dask raises a `RuntimeError` here, and a `ValueError` wherever else a client is missing."""
 
 
 def required(client: Client | None) -> Client:
@@ -127,8 +151,8 @@ def serve_tasks(has_distributed: bool) -> None:
 def _notify_listeners() -> None:
     """Sets the newest blocking default client as Dask's scheduler."""
     with _lock:
-        scheduler = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
-        scheduler = TASKS_SCHEDULER if _current_blocks else scheduler
+        scheduler: Any = next((client for client in reversed(_defaults) if not client._is_async), _fallback)
+        scheduler = _CURRENT_CLIENT if _current_blocks else scheduler
         has_clients = bool(_clients)
         for listener in listeners:
             listener(scheduler, has_clients)
@@ -154,7 +178,22 @@ class _Scheduler:
 
 
 TASKS_SCHEDULER: Final = _Scheduler()
-"""The scheduler inside `as_current`, and in tasks where Dask would otherwise consult the real `distributed`."""
+"""The scheduler in tasks, where Dask would otherwise consult the real `distributed`."""
+
+
+class _CurrentClient:
+    """The scheduler inside `as_current`. Dask takes it for a client because of the class's name, and computes with its
+    `get`. Libraries find the client through that method."""
+
+    asynchronous = False
+
+    @property
+    def get(self) -> Callable[..., Any]:
+        client = find()
+        return TASKS_SCHEDULER if client is None or client.asynchronous else client.get
+
+
+_CURRENT_CLIENT: Final = _CurrentClient()
 
 
 @atexit.register

@@ -119,7 +119,7 @@ class Companion:
         try:
             frames = self.connection.receive()
         except TimeoutError:
-            raise TimeoutError(f"the cluster has not answered after {timeout} s") from None
+            raise TimeoutError(f"cannot connect: the cluster has not answered after {timeout} s") from None
         parent_socket.settimeout(None)
         if not frames:
             code = self._process.wait(_EXIT_SECONDS)

@@ -15,15 +15,17 @@ _ERROR_LENGTH_MAX: Final = 300
 _LEFT: Final = "text-align: left"
 
 
-def closed_html(title: str) -> str:
+def closed_html(title: str, note: str = "") -> str:
     """A client or cluster that is closed."""
-    return _element("strong", f"{title}: closed")
+    return _element("strong", f"{title}: closed{note}")
 
 
-def future_html(key: Any, task: Task) -> str:
-    """The key and status, and the exception of a failed task. It neither waits nor fetches a result."""
+def future_html(key: Any, task: Task, type_name: str | None) -> str:
+    """The key, status and type, and the exception of a failed task. It neither waits nor fetches a result."""
     status = task.status
     parts = [_element("strong", "Future"), _element("code", key), _element("span", status)]
+    if type_name:
+        parts.append(_element("code", type_name))
     if status == "error" and (failure := task.failure):
         parts.append(_element("code", repr(plain_results.exception(failure))[:_ERROR_LENGTH_MAX]))
     return " ".join(parts)
@@ -37,7 +39,7 @@ def overview_html(title: str, info: Mapping[str, Any], link: str | None, more: M
         "Scheduler": info["address"],
         "Workers": len(workers),
         "Threads": sum(worker["nthreads"] for worker in workers),
-        "Memory": _size(sum(limits) if all(limits) else None),
+        "Memory": format_size(sum(limits) if all(limits) else None),
         **more,
     }
     cells = {"Dashboard": _link(link)} if link else {}
@@ -53,7 +55,9 @@ def _worker_table(workers: list[dict[str, Any]]) -> str:
         return ""
     rows = _row("th", "Name", "Host", "Threads", "Memory")
     for worker in workers[:_WORKERS_MAX]:
-        rows += _row("td", worker["name"], worker["host"], worker["nthreads"], _size(worker["memory_limit"] or None))
+        rows += _row(
+            "td", worker["name"], worker["host"], worker["nthreads"], format_size(worker["memory_limit"] or None)
+        )
     summary = "Workers" if len(workers) <= _WORKERS_MAX else f"The first {_WORKERS_MAX} workers"
     return f"<details>{_element('summary', summary)}<table>{rows}</table></details>"
 
@@ -66,7 +70,7 @@ def _link(url: str) -> str:
     return _element("a", text, href=url, target="_blank", rel="noopener")
 
 
-def _size(nbytes: int | None) -> str:
+def format_size(nbytes: int | None) -> str:
     return "no limit" if nbytes is None else f"{nbytes / 2**30:,.2f} GiB"
 
 

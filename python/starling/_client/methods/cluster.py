@@ -12,7 +12,7 @@ from starling._client import everywhere
 from starling._core import addresses
 from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
-from starling._core.durations import deadline
+from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.session import FINISHED, PENDING, RpcRequest, Task
 from starling._diagnostics import dashboard, stalls, versions
@@ -28,7 +28,7 @@ class ClusterMethods(ClientBase):
     @assignable_property
     def dashboard_link(self) -> str | None:
         """The link to the cluster's dashboard; `None` if no node has one."""
-        return dashboard.link(self._session)
+        return dashboard.link(self._session) if self.cluster is None else self.cluster.dashboard_link
 
     def scheduler_info(self, n_workers: int = -1) -> dict[str, Any]:
         """Describes the scheduler and its workers.
@@ -119,11 +119,15 @@ class ClusterMethods(ClientBase):
         --------
         >>> client.wait_for_workers(2, timeout="5 minutes")
         """
-        if n_workers < 1:
+        if n_workers is None or n_workers < 1:
             raise ValueError(f"n_workers is {n_workers}: give at least 1")
         request = stalls.workers_request(self._session, n_workers, timeout)
         try:
             request.send_and_wait(deadline(timeout)())
+        except TimeoutError:
+            request.cancel()
+            limit = timeout if isinstance(timeout, str) else f"{seconds(timeout)} s"
+            raise TimeoutError(f"only {len(self.nthreads())}/{n_workers} workers have joined after {limit}") from None
         except BaseException:
             request.cancel()
             raise

@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, cast
 
 from starling._client.methods.results import ResultMethods
-from starling._core.event_loop import awaitable
+from starling._core import event_loop
 
 if TYPE_CHECKING:
     from starling.client import Client
 
 
+class _FutureList(list[Any]):
+    """The futures of `get(sync=False)` for an asynchronous client. Awaiting the list is optional."""
+
+    def __await__(self) -> Generator[Any, None, list[Any]]:
+        yield from ()
+        return list(self)
+
+
 class CollectionMethods(ResultMethods):
     """A mixin of :class:`starling.Client`."""
 
-    @awaitable
-    def get(self, dsk: Any, keys: Any, **options: Any) -> Any:
+    def get(self, dsk: Any, keys: Any, *, sync: bool = True, asynchronous: bool | None = None, **options: Any) -> Any:
         """Computes tasks of a Dask graph. Dask calls this for `scheduler=client`.
 
         Parameters
@@ -24,8 +33,12 @@ class CollectionMethods(ResultMethods):
             The graph.
         keys
             A key, or nested lists of keys. The results have the same structure.
+        sync
+            False to return futures, immediately also for an asynchronous client.
+        asynchronous
+            True to return an awaitable of the results. The default is `client.asynchronous`.
         **options
-            The task options of :meth:`compute`, and `sync=False` to return futures.
+            The task options of :meth:`compute`.
 
         Examples
         --------
@@ -34,7 +47,13 @@ class CollectionMethods(ResultMethods):
         """
         from starling import dask
 
-        return dask.get(cast("Client", self), dsk, keys, **options)
+        get = functools.partial(dask.get, cast("Client", self), dsk, keys, sync=sync, **options)
+        is_async = self.asynchronous if asynchronous is None else asynchronous
+        if is_async and sync:
+            return event_loop.in_thread(get)
+        with event_loop.blocking():
+            result = get()
+        return _FutureList(result) if is_async and type(result) is list else result
 
     def compute(self, collections: Any, sync: bool = False, optimize_graph: bool = True, **options: Any) -> Any:
         """Computes Dask collections, and returns a future for each.
@@ -83,3 +102,25 @@ class CollectionMethods(ResultMethods):
         from starling import dask
 
         return dask.persist(cast("Client", self), collections, optimize_graph, **options)
+
+    def normalize_collection(self, collection: Any) -> Any:
+        """Returns an equivalent collection whose graph has this client's futures in place of their tasks.
+
+        The new collection keeps those results alive. :meth:`compute` and :meth:`persist` use existing futures anyway.
+
+        Parameters
+        ----------
+        collection
+            A Dask array, bag or delayed object. A DataFrame is returned unchanged.
+
+        Examples
+        --------
+        >>> import dask
+        >>> total = dask.delayed(sum, pure=True)([1, 2])
+        >>> persisted = client.persist(total)
+        >>> len(futures_of(client.normalize_collection(total + 1)))
+        1
+        """
+        from starling import dask
+
+        return dask.normalize(cast("Client", self), collection)

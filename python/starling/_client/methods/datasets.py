@@ -28,9 +28,9 @@ class DatasetMethods(ClientBase):
         ----------
         *args
             The value to publish as `name`. It may contain futures and persisted collections. Several values are
-            published as a tuple.
+            published as a tuple. Without `name`, a dict of values by their names.
         name
-            The name for the positional value.
+            The name for the positional value: a string, a number, or a tuple of these.
         override
             True to replace a dataset of the same name.
         **named
@@ -47,7 +47,9 @@ class DatasetMethods(ClientBase):
         >>> client.get_dataset("total").result()  # in any client
         3
         """
-        if (name is None) != (not args):
+        if name is None and len(args) == 1 and isinstance(args[0], dict):
+            named = args[0] | named
+        elif (name is None) != (not args):
             raise ValueError("a data set needs a value and a name: write publish_dataset(value, name='posts')")
         if name is not None:
             named[name] = args[0] if len(args) == 1 else args
@@ -55,13 +57,13 @@ class DatasetMethods(ClientBase):
             self.datasets.publish(dataset_name, value, override)
 
     @awaitable
-    def get_dataset(self, name: str, default: Any = _NO_DEFAULT) -> Any:
+    def get_dataset(self, name: str | list[str], default: Any = _NO_DEFAULT) -> Any:
         """Returns a published dataset.
 
         Parameters
         ----------
         name
-            The dataset's name.
+            The dataset's name, or a list of names for a list of datasets.
         default
             Returned if there is no such dataset. Without a default, a missing dataset raises `KeyError`.
 
@@ -71,11 +73,13 @@ class DatasetMethods(ClientBase):
         >>> client.get_dataset("limits"), client.get_dataset("other", None)
         ([0, 10], None)
         """
+        if isinstance(name, list):
+            return [self.get_dataset(each, default) for each in name]
         return self.datasets[name] if default is _NO_DEFAULT else self.datasets.get(name, default)
 
     @awaitable
     def list_datasets(self) -> tuple[str, ...]:
-        """Returns the names of the published datasets, in alphabetical order.
+        """Returns the names of the published datasets, in alphabetical order, with those that are not strings first.
 
         Examples
         --------
@@ -86,13 +90,13 @@ class DatasetMethods(ClientBase):
         return tuple(iter(self.datasets))
 
     @awaitable
-    def unpublish_dataset(self, name: str) -> None:
+    def unpublish_dataset(self, name: str | list[str]) -> None:
         """Removes a dataset.
 
         Parameters
         ----------
         name
-            The name of the dataset. An unknown name is ignored.
+            The name of the dataset, or a list of names. An unknown name is ignored.
 
         Examples
         --------
@@ -101,5 +105,6 @@ class DatasetMethods(ClientBase):
         >>> "limits" in client.datasets
         False
         """
-        with contextlib.suppress(KeyError):
-            del self.datasets[name]
+        for each in name if isinstance(name, list) else [name]:
+            with contextlib.suppress(KeyError):
+                del self.datasets[each]

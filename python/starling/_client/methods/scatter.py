@@ -7,13 +7,13 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from starling._client import gathering
-from starling._client.methods.submit import SubmitMethods
+from starling._client.methods.submit import SubmitMethods, _argument
 from starling._core import plain_results
 from starling._core.event_loop import awaitable
 from starling._core.task_options import _options
 from starling._protocol import call_format, serialization
 from starling.errors import KilledWorker
-from starling.future import Future, wait_for
+from starling.future import Future, futures_of, wait_for
 
 
 class ScatterMethods(SubmitMethods):
@@ -78,6 +78,10 @@ class ScatterMethods(SubmitMethods):
         try:
             pieces = serialization.dumps(value)
         except TypeError:
+            if hasattr(value, "__dask_graph__") and futures_of(value):
+                # A task assembles a persisted collection from the results of its futures.
+                key = None if self._session.is_taken(key) else key
+                return self._submit(call_format.pickle_function(_argument), (value,), {}, key, may_share, options)
             if not self._runs_in_threads:
                 raise
             return self._scatter_unpicklable(value, options, key)
