@@ -21,6 +21,7 @@ REFUSED: Final = {
     "distributed.connect": _NO_COMMS,
     "distributed.get_task_metadata": "use `get_task_stream`",
     "distributed.rpc": _NO_COMMS,
+    "distributed.utils_test.*": "this helper depends on the internals of Dask's scheduler, workers or connections",
     "distributed.widgets": "clients, clusters and futures show themselves in a notebook",
     "distributed.comm.*": _NO_COMMS,
     "distributed.comm.tcp.*": _NO_COMMS,
@@ -29,7 +30,6 @@ REFUSED: Final = {
     "distributed.nanny.*": _NO_NANNY,
     "distributed.protocol.*": _PICKLES,
     "distributed.security.*": _NO_TLS,
-    "distributed.utils_test.*": "it runs Dask's scheduler in the test's process: use a fixture with a LocalCluster",
 }
 """By dotted name. A `*` stands for all names of a module that `names.py` does not have."""
 
@@ -38,12 +38,10 @@ UNSUPPORTED_CLIENT_ATTRIBUTES: Final = {
     "benchmark_hardware": "use `starling doctor` to check a cluster",
     "call_stack": _PROFILE,
     "dump_cluster_state": _RECORD,
-    "normalize_collection": "leave the call out, since `compute` and `persist` use the futures that exist",
     "profile": _PROFILE,
     "recreate_error_locally": _RECREATE,
     "recreate_task_locally": _RECREATE,
     "restart_workers": "use `restart` for new processes, or `retire_workers`",
-    "start": "a client connects when it is made or awaited",
     "story": _RECORD,
 }
 """Unsupported attributes of Dask's `Client`, with advice."""

@@ -8,16 +8,23 @@ import functools
 import importlib
 import inspect
 import logging
+import os
 import socket
+import sys
+import tempfile
 import threading
 import uuid
 from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, Final
 
-from starling._core import event_loop, task_context
+from starling._core import event_loop, open_clients, task_context
 from starling._core.durations import seconds
 from starling._core.task_context import functions_by_thread
+
+LINUX: Final = sys.platform == "linux"
+MACOS: Final = sys.platform == "darwin"
+WINDOWS: Final = False
 
 
 class _ThreadState(threading.local):
@@ -107,6 +114,35 @@ def import_term(name: str) -> Any:
 def has_keyword(func: Callable[..., Any], keyword: str) -> bool:
     """True if the function has a parameter of this name."""
     return keyword in inspect.signature(func).parameters
+
+
+@contextlib.contextmanager
+def temp_default_client(c: Any) -> Iterator[None]:
+    """Like `Client.as_current`, and also makes the client the default of other threads during the block."""
+    previous = open_clients.default()
+    open_clients.make_default(c)
+    try:
+        with c.as_current():
+            yield
+    finally:
+        if previous is not None and open_clients.is_open(previous):
+            open_clients.make_default(previous)
+
+
+@contextlib.contextmanager
+def tmp_text(filename: str, text: str) -> Iterator[str]:
+    """Yields the path of a temporary file with this name and text."""
+    with tempfile.TemporaryDirectory() as folder:
+        with open(path := os.path.join(folder, filename), "w") as file:
+            file.write(text)
+        yield path
+
+
+def is_valid_xml(text: str) -> bool:
+    """Returns true, or raises the parser's error."""
+    from xml.etree import ElementTree
+
+    return ElementTree.fromstring(text) is not None
 
 
 def open_port(host: str = "") -> int:

@@ -44,13 +44,18 @@ def pack(error: BaseException) -> tuple[str, bytes]:
 
 def _pack(error: BaseException, max_bytes: int) -> bytes:
     entries = [(entry.filename, entry.lineno or 0, entry.name) for entry in traceback.extract_tb(error.__traceback__)]
-    entries = [entry for entry in entries if not entry[0].startswith(_PACKAGE_DIRECTORY)][-_FRAMES_MAX:]
+    entries = [entry for entry in entries if not _is_internal(entry[0])][-_FRAMES_MAX:]
     max_bytes -= len(pickle.dumps(entries, 5)) + _FRAMING_BYTES
     if max_bytes < 0:
         return b""
     pickled = exception_pickles.dumps(error, max_bytes)
     cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     return pickle.dumps((pickled, entries, _pack(cause, max_bytes - len(pickled)) if cause is not None else b""), 5)
+
+
+def _is_internal(filename: str) -> bool:
+    # The functions in `_testing` are tasks.
+    return filename.startswith(_PACKAGE_DIRECTORY) and not filename.startswith(_PACKAGE_DIRECTORY + "_testing")
 
 
 def _unpickle(pickled: bytes, text: str) -> BaseException:

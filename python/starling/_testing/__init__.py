@@ -1,0 +1,1 @@
+"""The stand-in's `distributed.utils_test`, with which libraries test themselves on a cluster."""
