@@ -52,11 +52,17 @@ impl Cluster {
         now: impl FnOnce() -> Time,
     ) -> Result<ScalingPlan, ClientError> {
         let demand = self.demand(autoscaler.policy.target_duration).await?;
+        Ok(self.autoscale_for(autoscaler, now(), &demand))
+    }
+
+    /// Like [`Cluster::autoscale`], for a demand that the caller has read. Used by the Python host.
+    #[doc(hidden)]
+    pub fn autoscale_for(&self, autoscaler: &mut Autoscaler, now: Time, demand: &Demand) -> ScalingPlan {
         autoscaler.nodes_ended(|node| self.mesh().has_ended(node));
-        let plan = autoscaler.decide(now(), &demand);
+        let plan = autoscaler.decide(now, demand);
         if !plan.retire.is_empty() {
             self.client.shrink(plan.retire.clone());
         }
-        Ok(plan)
+        plan
     }
 }

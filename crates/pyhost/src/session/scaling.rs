@@ -7,8 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::Cluster;
 use starling_core::ids::Time;
-use starling_core::scaling::{Autoscaler, ScalingPlan, ScalingPolicy};
-use starling_runtime::task::ClientError;
+use starling_core::scaling::{Autoscaler, ScalingPolicy};
 use tokio::sync::Mutex;
 
 /// A request for one decision.
@@ -50,32 +49,13 @@ impl ScaleRequest {
         let mut autoscaler = scaling.autoscaler.lock().await;
         autoscaler.policy = policy;
         self.ended.iter().for_each(|name| autoscaler.group_ended(now(), name));
-        let plan = match &self.groups {
-            None => cluster.autoscale(&mut autoscaler, now).await,
-            Some(groups) => autoscale_groups(cluster, &mut autoscaler, groups, now).await,
-        };
-        let plan = plan.map_err(|error| error.to_string())?;
+        let mut demand = cluster.demand(autoscaler.policy.target_duration).await.map_err(|error| error.to_string())?;
+        if let Some(groups) = &self.groups {
+            for worker in &mut demand.workers {
+                worker.name = groups.get(&worker.name).cloned().unwrap_or_default();
+            }
+        }
+        let plan = cluster.autoscale_for(&mut autoscaler, now(), &demand);
         Ok(json!({"start": plan.start, "stop": plan.stop, "size": autoscaler.size()}))
     }
-}
-
-/// Like [`Cluster::autoscale`], for workers with arbitrary names, such as those of a `SpecCluster`.
-async fn autoscale_groups(
-    cluster: &Cluster,
-    autoscaler: &mut Autoscaler,
-    groups: &BTreeMap<String, String>,
-    now: impl FnOnce() -> Time,
-) -> Result<ScalingPlan, ClientError> {
-    let mut demand = cluster.demand(autoscaler.policy.target_duration).await?;
-    for worker in &mut demand.workers {
-        worker.name = groups.get(&worker.name).cloned().unwrap_or_default();
-    }
-    autoscaler.nodes_ended(|node| cluster.mesh().has_ended(node));
-    let plan = autoscaler.decide(now(), &demand);
-    for &node in &plan.retire {
-        let cluster = cluster.clone();
-        // A worker that cannot leave counts as running again in the next decision.
-        tokio::spawn(async move { cluster.retire_workers([node.hex()]).await.ok() });
-    }
-    Ok(plan)
 }
