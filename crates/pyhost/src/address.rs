@@ -5,7 +5,7 @@
 //! workers behind different NATs may share a host and port, and so may a worker and its replacement.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -57,14 +57,15 @@ pub(crate) async fn worker_addresses(cluster: &Cluster, mut nodes: Vec<NodeId>) 
 pub(crate) async fn scheduler_address(cluster: &Cluster) -> Option<String> {
     let leader = cluster.leader()?;
     await_gossip(cluster.mesh(), &[leader]).await;
-    preferred_endpoint(&addrs_of(cluster.mesh(), leader)).map(|endpoint| format!("tcp://{endpoint}"))
+    let addrs = addrs_of(cluster.mesh(), leader);
+    contact_addr(&addrs, default_route_ip).and_then(endpoint).map(|endpoint| format!("tcp://{endpoint}"))
 }
 
 /// A dashboard of the cluster, at an address that other machines reach.
 pub(crate) async fn dashboard_address(mesh: &Mesh) -> Option<DashboardAddress> {
     let (member, DashboardAddress { mut addr, token }) = DashboardAddress::find(mesh).await?;
     if addr.ip().is_unspecified() {
-        addr.set_ip(preferred_addr(&member.addrs).and_then(socket_addr).unwrap_or(addr).ip());
+        addr.set_ip(contact_addr(&member.addrs, default_route_ip).and_then(socket_addr).unwrap_or(addr).ip());
     }
     Some(DashboardAddress { addr, token })
 }
@@ -94,6 +95,22 @@ pub(crate) fn worker_address(node: NodeId, host: &str, addrs: &[Multiaddr]) -> S
 /// The `HOST:PORT` that other machines can most likely reach. The choice is the same on all nodes.
 fn preferred_endpoint(addrs: &[Multiaddr]) -> Option<String> {
     preferred_addr(addrs).and_then(endpoint)
+}
+
+/// The address to give to jobs and browsers. For a node on this machine it is that of the default route, as in Dask.
+fn contact_addr(addrs: &[Multiaddr], route_ip: impl FnOnce() -> Option<IpAddr>) -> Option<&Multiaddr> {
+    let route_ip = if addrs.len() > 1 { route_ip() } else { None };
+    let routed =
+        route_ip.and_then(|ip| addrs.iter().find(|addr| socket_addr(addr).is_some_and(|addr| addr.ip() == ip)));
+    routed.or_else(|| preferred_addr(addrs))
+}
+
+/// This machine's source address on its default route.
+fn default_route_ip() -> Option<IpAddr> {
+    // Connecting a UDP socket only reads the routing table. The destination is reserved for documentation.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 fn preferred_addr(addrs: &[Multiaddr]) -> Option<&Multiaddr> {
@@ -162,6 +179,14 @@ mod tests {
         assert_eq!(address(&["172.17.0.1:7", "192.168.0.9:7", "[fd00::2]:7"]), "tcp://192.168.0.9:7/abababababababab");
         assert_eq!(address(&["[fd00::2]:7"]), "tcp://[fd00::2]:7/abababababababab");
         assert_eq!(address(&[]), "tcp://head/abababababababab");
+    }
+
+    #[test]
+    fn the_contact_address_is_on_the_default_route_if_the_node_listens_there() {
+        let addrs = ["10.1.0.5:7", "10.9.0.5:7"].map(|text| parse_addr(text).unwrap());
+        assert_eq!(contact_addr(&addrs, || Some([10, 9, 0, 5].into())), Some(&addrs[1]));
+        assert_eq!(contact_addr(&addrs, || Some([10, 9, 0, 6].into())), Some(&addrs[0]));
+        assert_eq!(contact_addr(&addrs, || None), Some(&addrs[0]));
     }
 
     #[test]
