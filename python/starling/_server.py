@@ -57,7 +57,14 @@ class Server:
             except BaseException:
                 node.close_soon()
                 raise
+            await self._after_start()
         return self
+
+    async def _after_start(self) -> None:
+        pass
+
+    async def _before_close(self) -> None:
+        pass
 
     async def close(self, timeout: float | str | None = None, **options: Any) -> str:
         """Stops the node at once. Other workers rerun the tasks of a worker, and recompute its results.
@@ -73,7 +80,9 @@ class Server:
         >>> asyncio.run(Scheduler().close())
         'OK'
         """
-        await event_loop.in_thread(self._require_node().close)
+        node = self._require_node()
+        await self._before_close()
+        await event_loop.in_thread(node.close)
         return "OK"
 
     async def finished(self) -> None:

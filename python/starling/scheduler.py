@@ -94,22 +94,18 @@ class Scheduler(Server):
         self._client = client
         self._observer, self._observing = Observer(client._session), asyncio.Lock()
 
-    async def start(self) -> Scheduler:
-        await super().start()
-        while self._node is not None and self._initial_plugins:
+    async def _after_start(self) -> None:
+        while self._initial_plugins:
             plugin = self._initial_plugins.pop(0)
             if "start" in hooks_of(plugin):
                 await _call_maybe_async(plugin.start, self)
             self.add_plugin(plugin)
-        return self
 
-    async def close(self, timeout: float | str | None = None, **options: Any) -> str:
-        self._require_node()
+    async def _before_close(self) -> None:
         if not self._is_closed:
             with contextlib.suppress(errors.StarlingError):
                 await self._notify_plugins()
             await self._close()
-        return await super().close()
 
     def identity(self) -> dict[str, Any]:
         """Like :meth:`Client.scheduler_info`."""

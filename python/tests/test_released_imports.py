@@ -66,7 +66,8 @@ def test_a_public_module_has_its_released_names(name: str) -> None:
     module = importlib.import_module(name)
     members = RELEASED[name].split()
     assert [member for member in members if not callable(getattr(module, member, None))] == []
-    for member in set(members) & set(starling.__all__):
+    # The `Nanny` of the plugins is the argument of `NannyPlugin.setup`.
+    for member in set(members) & set(starling.__all__) - {"Nanny"}:
         assert getattr(module, member) is getattr(starling, member)
     assert not hasattr(module, "no_such_name")
 

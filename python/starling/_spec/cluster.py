@@ -26,7 +26,7 @@ from starling._deploy.companion import Companion
 from starling._deploy.remote_clusters import refuse_certificates
 from starling._diagnostics import displays, stalls
 from starling._distributed.utils import Status
-from starling._servers.node import internal_client
+from starling._servers.node import internal_client, logger
 from starling._spec.scaler import SpecScaler
 from starling._spec.specs import Spec, class_of, worker_names
 from starling.cluster import Adaptive, Cluster, _ScaleResult, parse_bytes
@@ -77,7 +77,7 @@ class SpecCluster(Cluster):
     ...     print(list(cluster.new_worker_spec()))
     ...     _ = cluster.scale(2)
     ...     cluster.wait_for_workers(2)
-    ...     cluster.sync(cluster.scale_down, [0])
+    ...     cluster.sync(lambda: cluster.scale_down([0]))
     ...     print(cluster.observed)
     ...     cluster.adapt(maximum=4)
     ...     cluster.close()
@@ -300,9 +300,11 @@ class SpecCluster(Cluster):
         try:
             if ids := [worker["id"] for worker in self._joined() if worker["name"] in wanted]:
                 self._companion.session.rpc("retire_workers", _RETIRE_SECONDS, workers=ids)
-        except (errors.StarlingError, TimeoutError) as error:
-            if not self._companion.session.is_over:
-                self._scaler.warn("workers stop before they have handed over their results", error)
+        except TimeoutError as error:
+            self._scaler.warn("workers stop before they have handed over their results", error)
+        except errors.StarlingError as error:
+            # The last worker cannot retire.
+            logger.info("%s", error)
 
     def _has_joined(self, name: Any, joined: set[str]) -> bool:
         return any(str(worker) in joined for worker in worker_names(name, self.worker_spec.get(name, {})))
