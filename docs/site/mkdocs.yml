@@ -64,6 +64,7 @@ nav:
       - python-state.md
       - python-setup.md
       - python-logs.md
+      - python-debugging.md
   - Problems:
       - slow-jobs.md
       - out-of-memory.md

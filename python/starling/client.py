@@ -16,6 +16,7 @@ from starling._client.everywhere import _with_worker as _with_worker
 from starling._client.methods.cluster import ClusterMethods
 from starling._client.methods.collections import CollectionMethods
 from starling._client.methods.datasets import DatasetMethods
+from starling._client.methods.debugging import DebuggingMethods
 from starling._client.methods.logs import LogMethods
 from starling._client.methods.run import RunMethods
 from starling._client.methods.scatter import ScatterMethods
@@ -57,6 +58,7 @@ class Client(
     DatasetMethods,
     RunMethods,
     ClusterMethods,
+    DebuggingMethods,
     LogMethods,
     StateMethods,
 ):

@@ -14,6 +14,7 @@ import os
 import re
 import socket
 import threading
+import time
 import uuid
 import warnings
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -27,7 +28,7 @@ from starling._core.session import RpcRequest
 from starling._core.sizes import parse_bytes as parse_bytes
 from starling._deploy.companion import Companion
 from starling._deploy.scaler import Policy, Scaler
-from starling._diagnostics import dashboard, displays, node_logs, stalls
+from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._settings import config, nodes
 
 if TYPE_CHECKING:
@@ -124,7 +125,7 @@ class Cluster:
         config.warn_of_unsupported(self._dask_settings)
         idle_timeout_ms = nodes.idle_timeout_ms(self._dask_settings)
         self.name = f"starling-{uuid.uuid4().hex[:8]}" if name is None else str(name)
-        self._is_async = asynchronous
+        self._is_async, self._started = asynchronous, time.time()
         self._workers_per_job = workers_per_job
         self._threads_per_worker = threads_per_worker
         self._memory_per_worker = memory_per_worker
@@ -318,9 +319,17 @@ class Cluster:
 
     @property
     def scheduler_info(self) -> dict[str, Any]:
-        """The scheduler's `address`, and its `workers` as in :meth:`Client.scheduler_info`."""
-        workers = {worker["address"]: worker for worker in self._joined()}
-        return {"type": "Scheduler", "address": self.scheduler_address, "workers": workers}
+        """The same as :meth:`Client.scheduler_info`. A closed cluster has no `workers`."""
+        session = self._companion.session
+        info: dict[str, Any] = (
+            {"type": "Scheduler", "workers": {}} if session.is_over else scheduler_info.describe(session, self)
+        )
+        workers = {address: {**worker, "address": address} for address, worker in info["workers"].items()}
+        return {**info, "address": self.scheduler_address, "workers": workers}
+
+    def _directory_of(self, worker_id: str) -> str | None:
+        """The `local_directory` of a worker, if this program knows it."""
+        return None
 
     @property
     def workers(self) -> Mapping[Any, Job]:

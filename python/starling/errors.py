@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import importlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 
 class StarlingError(Exception):
@@ -21,6 +21,13 @@ class FutureCancelledError(concurrent.futures.CancelledError):
 
 class KilledWorker(StarlingError):
     """Every worker that ran the task was lost."""
+
+    task: Any = None
+    """The key of that task. A future that depends on it has the same exception."""
+
+
+class Reschedule(Exception):
+    """Raise this in a task to have it run again, on another worker if possible. That is not a failure or a retry."""
 
 
 class TaskTimeout(StarlingError, TimeoutError):

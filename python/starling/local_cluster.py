@@ -225,6 +225,9 @@ class LocalCluster(Cluster):
         threads.start(self._companion.session, self)
         return self._companion
 
+    def _directory_of(self, worker_id: str) -> str:
+        return os.path.join(self._folder, f"starling-worker-{worker_id}")
+
     def _first_jobs(self) -> tuple[str, int]:
         return _PREFIX, self._first_workers
 

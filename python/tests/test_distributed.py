@@ -111,8 +111,8 @@ for module in (starling, distributed, dask.distributed, distributed.core):
 
 
 def test_a_missing_method_suggests_an_alternative() -> None:
-    with pytest.raises(AttributeError, match=r"no Client\.profile: use `starling profile`"):
-        Client(asynchronous=True).profile()
+    with pytest.raises(AttributeError, match=r"no Client\.story: use `starling explain`"):
+        Client(asynchronous=True).story()
 
 
 def run_by_starling(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:

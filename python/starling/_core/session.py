@@ -25,7 +25,7 @@ from typing import Any, Final
 from starling import errors
 from starling._protocol import error_format, serialization, wire
 from starling._protocol.call_format import Input, PickledCall
-from starling._protocol.task_keys import TaskKeys, with_key
+from starling._protocol.task_keys import TaskKeys, with_key, with_keys
 from starling._protocol.wire import Buffer, Connection, Frame, Received, Value
 
 PENDING: Final = "pending"
@@ -91,10 +91,12 @@ class _Latch:
 class Failure:
     """The reason why a task has no result."""
 
-    __slots__ = ("pickled", "reason", "text")
+    __slots__ = ("key", "pickled", "reason", "text")
 
     def __init__(self, reason: int, text: str, pickled: bytes = b"") -> None:
         self.reason, self.text, self.pickled = reason, text, pickled
+        self.key: Any = None
+        """The key of the task that has killed its workers, if that is the reason."""
 
     @classmethod
     def of(cls, body: bytes) -> Failure:
@@ -108,7 +110,10 @@ class Failure:
 
     def exception(self) -> BaseException:
         """A new exception object each time, since raising one changes it."""
-        return error_format.unpack(self.reason, self.text, self.pickled)
+        error = error_format.unpack(self.reason, self.text, self.pickled)
+        if self.key is not None and isinstance(error, errors.KilledWorker):
+            error.task = self.key
+        return error
 
 
 class Task:
@@ -401,6 +406,8 @@ class Session:
         self.no_sql_reason: str | None = None
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.keys = TaskKeys()
+        # A task that is about to fail, the number of the dependency that has killed its workers, and its key.
+        self._cause: tuple[int, int, Any] = (0, 0, None)
         connection.start_writer()
         _sessions.add(self)
 
@@ -410,7 +417,7 @@ class Session:
         self, key: Any, call: PickledCall, options: bytes = b"", is_silent: bool = False, is_listed: bool = True
     ) -> Task:
         """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key."""
-        pieces, inputs = self.prepare_call(key, call)
+        pieces, inputs = self.prepare_call(key, call, options)
         self.has_submitted = True
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options
         if inputs:
@@ -423,18 +430,18 @@ class Session:
             self.name(key, task)
         return task
 
-    def prepare_call(self, key: Any, call: PickledCall) -> PickledCall:
+    def prepare_call(self, key: Any, call: PickledCall, options: bytes = b"") -> PickledCall:
         """Returns the call as :meth:`submit` would send it, for callers that must keep all of its inputs alive."""
         pieces, inputs = call
-        if self.keys.are_sent and pieces:
-            pieces = [with_key(pieces[0], key), *pieces[1:]]
+        if pieces:
+            pieces = with_key(pieces, key, options, self.keys.are_sent)
         if sum(map(len, pieces)) >= _SCATTERED_MIN:
             # The scheduler accepts only small calls, so scatter this one as the task's last input.
             return [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
         return pieces, inputs
 
     def submit_all(
-        self, head: Buffer, inputs: Sequence[Input], options: bytes, keys: Sequence[Any], tails: Sequence[bytes]
+        self, head: Buffer, inputs: Sequence[Input], options: bytes, keys: list[str], tails: Sequence[bytes]
     ) -> list[Task]:
         """Submits many small calls in one frame. Each call is a single buffer: `head` followed by its tail."""
         if not keys:
@@ -450,9 +457,7 @@ class Session:
                 for task in tasks:
                     task._set_done(self._close_reason.status, None, self._close_reason)
         self.keys.recent.extend(zip(numbers, keys, strict=True))
-        if self.keys.are_sent:
-            tails = list(map(with_key, tails, keys))
-        pieces = [wire.pack_numbers(numbers), head, *tails]
+        pieces = [wire.pack_numbers(numbers), head, *with_keys(tails, keys, options, self.keys.are_sent)]
         self._connection.send(*wire.value_frame(wire.SUBMIT_ALL, 0, pieces, 0, prefix))
         with self._lock:
             self._prune_keys()
@@ -688,7 +693,11 @@ class Session:
                     self._handle_values(body, callbacks)
                 elif task is not None and kind in _COMPLETION_KINDS:
                     value = Value(body, descriptor) if kind == wire.VALUE else None
-                    callbacks += task._handle_completion(value, Failure.of(body) if kind == wire.FAILED else None)
+                    failure = self._failure_of(task, body) if kind == wire.FAILED else None
+                    callbacks += task._handle_completion(value, failure)
+                elif kind == wire.ANSWER and task is not None:
+                    cause = json.loads(body)["cause"]
+                    self._cause = number, cause, self._cause[2] if cause == self._cause[1] else self._key_of(cause)
                 elif kind == wire.ANSWER and (request := self._pending_requests.pop(number, None)):
                     request._arrive(body)
                     callbacks.append(request._settle_abandoned)
@@ -698,6 +707,18 @@ class Session:
                     os.close(descriptor)
         for callback in callbacks:
             callback()
+
+    def _failure_of(self, task: Task, body: bytes) -> Failure:
+        failure = Failure.of(body)
+        if failure.reason in (errors.WORKERS_LOST, errors.PROCESS_ENDED):
+            dependent, _, key = self._cause
+            failure.key = key if dependent == task.number and key is not None else task.key
+        return failure
+
+    def _key_of(self, number: int) -> Any:
+        """The key of a task that has a future or is recent, or else `None`."""
+        task = reference() if (reference := self._by_number.get(number)) else None
+        return dict(self.keys.recent.copy()).get(number) if task is None else task.key
 
     def _handle_values(self, body: bytes, callbacks: list[Callable[[], None]]) -> None:
         """Handles a VALUES frame, with the lock held. Appends the callbacks to run."""

@@ -14,6 +14,7 @@ import types
 from importlib.machinery import ModuleSpec
 from typing import Any, Final, NoReturn
 
+from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
 from starling._distributed.refused import REFUSED
 from starling._protocol.call_format import StandIn
@@ -56,7 +57,8 @@ _inactive_modules: dict[str, types.ModuleType] = {}
 
 def switch(is_wanted: bool) -> None:
     """In a slot, which may serve several clients: switches `distributed` between the shim and the real package."""
-    names = [name for name in list(sys.modules) if name.partition(".")[0] in _PACKAGES or name == "dask.distributed"]
+    prefixes = tuple(f"{package}." for package in (*_PACKAGES, "dask.distributed"))
+    names = [name for name in list(sys.modules) if f"{name}.".startswith(prefixes)]
     present = {name: sys.modules.pop(name) for name in names}
     sys.modules.update(_inactive_modules)
     _inactive_modules.clear()
@@ -68,6 +70,7 @@ def switch(is_wanted: bool) -> None:
     StandIn.is_used = is_wanted
     if is_wanted and "distributed" not in sys.modules:
         _install()
+    claim_modules(is_wanted)
 
 
 def _install() -> None:
@@ -78,6 +81,9 @@ def _install() -> None:
         if name in NAMES and not member.startswith("_"):
             module.__all__.append(member)
     sys.modules.update(modules)
+    if SubmoduleFinder not in sys.meta_path:
+        sys.meta_path.append(SubmoduleFinder)
+    claim_modules(True)
 
 
 def _add_module(modules: dict[str, types.ModuleType], name: str) -> types.ModuleType:

@@ -7,16 +7,13 @@ _NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `r
 _NO_NANNY: Final = "each node watches its own Python processes: use Nanny, or start `starling worker`"
 _NO_TLS: Final = "connections are always encrypted: give nodes and clients the cluster's secret file"
 _OTHER_BATCH_SYSTEM: Final = "submit jobs that run `starling --join ADDRESS`, or subclass starling.Cluster"
-_PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `copyreg`"
-_PROFILE: Final = "use `starling profile`, or the dashboard"
+_PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `dask_serialize`"
 _RECORD: Final = "use `starling explain`, or start the scheduler with `--record` and use `starling replay`"
-_RECREATE: Final = "compute with `scheduler='sync'`, or call the function here"
 
 REFUSED: Final = {
     "dask_jobqueue.HTCondorCluster": _OTHER_BATCH_SYSTEM,
     "dask_jobqueue.MoabCluster": _OTHER_BATCH_SYSTEM,
     "dask_jobqueue.OARCluster": _OTHER_BATCH_SYSTEM,
-    "distributed.Reschedule": "raise any exception in a task with `retries=`",
     "distributed.Security": _NO_TLS,
     "distributed.connect": _NO_COMMS,
     "distributed.get_task_metadata": "use `get_task_stream`",
@@ -26,7 +23,6 @@ REFUSED: Final = {
     "distributed.comm.*": _NO_COMMS,
     "distributed.comm.tcp.*": _NO_COMMS,
     "distributed.core.*": _NO_COMMS,
-    "distributed.diagnostics.MemorySampler": "use the dashboard, or its `/metrics`",
     "distributed.nanny.*": _NO_NANNY,
     "distributed.protocol.*": _PICKLES,
     "distributed.security.*": _NO_TLS,
@@ -36,19 +32,13 @@ REFUSED: Final = {
 UNSUPPORTED_CLIENT_ATTRIBUTES: Final = {
     "amm": "use `replicate` and `rebalance`",
     "benchmark_hardware": "use `starling doctor` to check a cluster",
-    "call_stack": _PROFILE,
     "dump_cluster_state": _RECORD,
-    "profile": _PROFILE,
-    "recreate_error_locally": _RECREATE,
-    "recreate_task_locally": _RECREATE,
-    "restart_workers": "use `restart` for new processes, or `retire_workers`",
     "story": _RECORD,
 }
 """Unsupported attributes of Dask's `Client`, with advice."""
 
 UNSUPPORTED_WORKER_ATTRIBUTES: Final = {
     "data": "the node holds the results: pass futures as arguments, or keep state in an actor",
-    "get_current_task": "pass the key as an argument",
 }
 """Unsupported attributes of Dask's `Worker`, with advice."""
 

@@ -21,6 +21,7 @@ from typing import Any, Final
 from starling._core import event_loop, open_clients, task_context
 from starling._core.durations import seconds
 from starling._core.task_context import functions_by_thread
+from starling._protocol import task_keys
 
 LINUX: Final = sys.platform == "linux"
 MACOS: Final = sys.platform == "darwin"
@@ -40,6 +41,16 @@ class _ThreadState(threading.local):
     @property
     def on_event_loop_thread(self) -> bool:
         return event_loop.this_thread.runs_loop
+
+    def __getattr__(self, name: str) -> Any:
+        """`key` exists only on the thread of a task."""
+        if name == "key" and (key := task_keys.running_keys(threading.get_ident())[1]) is not None:
+            return key
+        raise AttributeError(f"thread_state has no attribute {name!r} on this thread")
+
+    def __reduce__(self) -> str:
+        # A function that is pickled by value may refer to it.
+        return "thread_state"
 
 
 thread_state: Final = _ThreadState()

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import pickle
 import sys
+import threading
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from starling._protocol import array_pickles, call_format, serialization
+from starling._protocol import array_pickles, call_format, serialization, task_keys
 from starling._protocol.wire import Buffer
 
 
@@ -40,10 +41,15 @@ class FusedSteps:
 
     def __call__(self, values: dict[Any, Any]) -> Any:
         outputs: dict[Any, Any] = {}
+        thread = threading.get_ident()
         for step in self._steps:
             if outputs:
                 values.update(_take(outputs, step.sources))
-            outputs[step.key] = serialization.loads(step.pieces)[0](values)
+            task_keys.steps_by_thread[thread] = step.key
+            try:
+                outputs[step.key] = serialization.loads(step.pieces)[0](values)
+            finally:
+                task_keys.steps_by_thread.pop(thread, None)
             values.clear()
             if step is not self._steps[-1]:
                 _isolate(outputs, step.key)

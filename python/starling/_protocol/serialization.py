@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import cloudpickle
 
-from starling._protocol import array_pickles, open_files
+from starling._protocol import array_pickles, custom_serializers, open_files
 from starling._protocol.wire import Buffer
 
 PLAIN: Final = frozenset((type(None), bool, int, float, str, bytes))
@@ -48,10 +48,22 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         super().__init__(file, **options)
 
 
+class _CustomPickler(_Pickler):
+    """Also applies the serializers that users have registered."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if (reduced := custom_serializers.reduce(value)) is not NotImplemented:
+            return reduced
+        reduced = super().reducer_override(value)
+        is_class_by_value = issubclass(type(value), type) and type(reduced) is tuple
+        return custom_serializers.with_registration(value, reduced) if is_class_by_value else reduced
+
+
 def dumps_by_value(value: object, buffer_callback: Callable[[pickle.PickleBuffer], None] | None = None) -> bytes:
     """Pickles with cloudpickle, which includes the code of functions that other processes cannot import."""
     file = io.BytesIO()
-    _Pickler(file, protocol=5, buffer_callback=buffer_callback).dump(value)
+    pickler = _CustomPickler if custom_serializers.is_used else _Pickler
+    pickler(file, protocol=5, buffer_callback=buffer_callback).dump(value)
     return file.getvalue()
 
 
@@ -65,10 +77,11 @@ def dumps_result(value: object) -> list[Buffer]:
 
 
 def _dumps_with_arrays(value: object, protocol: int, buffer_callback: Callable[[pickle.PickleBuffer], None]) -> bytes:
-    if not (reducers := array_pickles.reducers()):
+    if not (reducers := array_pickles.reducers()) and not custom_serializers.is_used:
         return pickle.dumps(value, protocol, buffer_callback=buffer_callback)
     file = io.BytesIO()
-    pickler = pickle.Pickler(file, protocol, buffer_callback=buffer_callback)
+    pickler_class = custom_serializers.Pickler if custom_serializers.is_used else pickle.Pickler
+    pickler = pickler_class(file, protocol, buffer_callback=buffer_callback)
     pickler.dispatch_table = reducers | copyreg.dispatch_table
     pickler.dump(value)
     return file.getvalue()
@@ -77,6 +90,8 @@ def _dumps_with_arrays(value: object, protocol: int, buffer_callback: Callable[[
 def dumps(value: object, dumps_by_name: Callable[..., bytes] = pickle.dumps) -> list[Buffer]:
     """The pickle of a value and its buffers."""
     buffers: list[pickle.PickleBuffer] = []
+    if custom_serializers.is_used:
+        dumps_by_name = _dumps_with_arrays
     try:
         # Plain pickle is three times as fast as cloudpickle, which is needed only for code that cannot be imported.
         head = dumps_by_name(value, 5, buffer_callback=buffers.append)
@@ -117,9 +132,10 @@ def dumps_plain(values: Iterable[object]) -> Iterator[list[bytes]]:
     pickles: list[bytes] = []
     buffers: list[pickle.PickleBuffer] = []
     remaining, keep = _PLAIN_BYTES_MAX, buffers.append
+    dumps_by_name: Callable[..., bytes] = _dumps_with_arrays if custom_serializers.is_used else pickle.dumps
     for value in () if has_modules_by_value() else values:
         try:
-            pickled = pickle.dumps(value, 5, buffer_callback=keep)
+            pickled = dumps_by_name(value, 5, buffer_callback=keep)
         except Exception:
             break
         if buffers or len(pickled) > _PLAIN_BYTES_MAX or pickled.find(b"__main__") >= 0:

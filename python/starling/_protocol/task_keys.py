@@ -1,46 +1,116 @@
-"""Sends task keys to workers for plugins. The cluster itself identifies tasks only by number.
+"""Sends task keys to workers. The cluster itself identifies tasks only by number.
 
-While a plugin observes tasks, the first buffer of each call has a trailer: the pickled key, its length and a marker
-byte. Pickle ignores data after its STOP opcode, which differs from the marker.
+A submitted call has a *trailer*: a body, its length and a marker byte. Pickle ignores data after its STOP opcode, which
+differs from all markers, and buffers that it does not need. So workers of any release load such a call. They decode
+the trailer only on demand.
+
+| marker | body |
+|---|---|
+| `s` | a key that is a string, in UTF-8 |
+| `p` | the pickle of the key, and of the task's options if they restrict its workers |
+| `t` | the same for a task with a time limit. `crates/pyhost/src/cancellation.rs` reads this marker. |
+| `k` | while a plugin observes tasks: the pickle of the key, followed by one of the other trailers |
 """
 
 from __future__ import annotations
 
 import pickle
+import re
 import struct
 from collections import deque
+from collections.abc import Iterable
 from typing import Any, Final
 
 from starling._protocol import wire
-from starling._protocol.wire import Buffer, Received
+from starling._protocol.wire import Buffer, Received, Value
 
 HIDDEN: Final = "starling.versions"
 """The key and label of internal tasks, which are hidden from plugins and the task stream."""
 _END: Final = struct.Struct("<Ic")
-_MARK: Final = b"k"
+_OBSERVED: Final = b"k"
 _RECENT_MAX: Final = 8192
+_RESTRICTIONS: Final = re.compile(rb'"(?:workers|resources|timeout_ms)":')
+_APPENDED_BYTES_MAX: Final = 64 * 1024
+"""Appending copies the buffer. A call that is larger, or has several buffers, gets another one for its trailer."""
+_BUFFER_PREFIX: Final = b"starling.trailer"
+
+calls_by_thread: Final[dict[int, Received]] = {}
+"""The call of each running task."""
+steps_by_thread: Final[dict[int, Any]] = {}
+"""The key of the current step of each running fused task."""
 
 
 class TaskKeys:
     """A session's record of the keys of its submitted tasks."""
 
     are_sent = False
-    """True if calls include their keys. Set per instance by a client, and on the class in a worker process."""
+    """True if calls ask plugins to observe them. Set per instance by a client, and on the class in a worker process."""
 
     def __init__(self) -> None:
         self.recent: deque[tuple[int, Any]] = deque(maxlen=_RECENT_MAX)
-        """The numbers and keys of the last tasks, for the task stream."""
+        """The numbers and keys of the last tasks, for the task stream and for errors."""
 
 
-def with_key(piece: Buffer, key: Any) -> bytes:
-    """Appends the task's key to the first buffer of a call."""
-    pickled = pickle.dumps(None if key is HIDDEN else key, 5)
-    return b"".join((piece, pickled, _END.pack(len(pickled), _MARK)))
+def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) -> list[Buffer]:
+    """Adds the trailer to the buffers of a call."""
+    if _RESTRICTIONS.search(options):
+        body, marker = pickle.dumps((key, options), 5), b"t" if b'"timeout_ms":' in options else b"p"
+    elif type(key) is str and key.isascii():
+        body, marker = key.encode(), b"s"
+    else:
+        body, marker = pickle.dumps((key, b""), 5), b"p"
+    trailer = body + _END.pack(len(body), marker)
+    if is_observed:
+        body = pickle.dumps(None if key is HIDDEN else key, 5) + trailer
+        return [b"".join((pieces[0], body, _END.pack(len(body), _OBSERVED))), *pieces[1:]]
+    if len(pieces) == 1 and len(pieces[0]) <= _APPENDED_BYTES_MAX:
+        return [b"".join((pieces[0], trailer))]
+    return [*pieces, _BUFFER_PREFIX + trailer]
 
 
-def key_of(call: Received, inputs: list[Received]) -> Any:
-    """The key appended to a call, or `None`."""
-    # A large call comes as the last input.
-    piece = (wire.pieces_of(call) or wire.pieces_of(inputs[-1]))[0]
-    length, mark = _END.unpack(piece[-_END.size :])
-    return pickle.loads(piece[-_END.size - length : -_END.size]) if mark == _MARK else None
+def with_keys(tails: Iterable[bytes], keys: list[str], options: bytes, is_observed: bool) -> list[Buffer]:
+    """Like :func:`with_key` for the small calls of one `map`, whose keys differ only in their hash."""
+    calls = zip(tails, keys, strict=True)
+    if is_observed or _RESTRICTIONS.search(options) or not keys[0].isascii():
+        return [with_key([tail], key, options, is_observed)[0] for tail, key in calls]
+    end = _END.pack(len(keys[0]), b"s")
+    return [tail + key.encode() + end for tail, key in calls]
+
+
+def whole_call(call: Received, inputs: list[Received]) -> Received:
+    """The value that holds a task's call. A large call comes as the last input."""
+    return inputs[-1] if inputs and isinstance(call, Value) and call.is_empty else call
+
+
+def observed_key(call: Received) -> Any:
+    """The key of a call that plugins must observe, or `None`."""
+    body, marker = _split_trailer(wire.pieces_of(call)[0])
+    return pickle.loads(body) if marker == _OBSERVED else None
+
+
+def key_and_options(call: Received) -> tuple[Any, bytes]:
+    """The contents of a call's trailer. The key is `None` for calls of `Client.run`, and of earlier releases."""
+    first, *others = wire.pieces_of(call)
+    has_buffer = bool(others) and others[-1][: len(_BUFFER_PREFIX)] == _BUFFER_PREFIX
+    body, marker = _split_trailer(others[-1] if has_buffer else first)
+    if marker == _OBSERVED:
+        if body.endswith(pickle.STOP):
+            return pickle.loads(body), b""
+        body, marker = _split_trailer(body)
+    if marker == b"s":
+        return body.decode(), b""
+    return pickle.loads(body) if marker in (b"p", b"t") else (None, b"")
+
+
+def _split_trailer(piece: Buffer) -> tuple[bytes, bytes]:
+    if piece[-1:] == pickle.STOP:
+        return b"", b""
+    length, marker = _END.unpack(piece[-_END.size :])
+    return bytes(piece[-_END.size - length : -_END.size]), marker
+
+
+def running_keys(thread: int) -> tuple[Any, Any]:
+    """The key of the task that runs on a thread, and that of its current step if it is fused. `None` if unknown."""
+    call = calls_by_thread.get(thread)
+    key = None if call is None else key_and_options(call)[0]
+    return key, steps_by_thread.get(thread, key)

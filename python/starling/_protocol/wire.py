@@ -499,6 +499,11 @@ class Value:
         self._closer = _DescriptorCloser(descriptor) if descriptor >= 0 else None
         self._attached: list[Buffer] | None = None
 
+    @property
+    def is_empty(self) -> bool:
+        """True if the value has no buffers."""
+        return len(self._body) == 4
+
     def attach(self) -> None:
         """Maps the shared memory now, and closes its descriptor. :meth:`pieces` then always returns the same
         buffers."""

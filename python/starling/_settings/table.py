@@ -34,7 +34,7 @@ LIFETIME: Final = works("The worker finishes its tasks, hands over its results a
 LIFETIME_STAGGER: Final = works("It varies each worker's lifetime at random, by up to this time.")
 LIFETIME_RESTART: Final = works("A new worker replaces the one whose lifetime is over.")
 PRELOAD: Final = works("Each process of a worker runs these scripts, with these arguments, before its first task.")
-PROFILER: Final = no_effect("The profiler samples only while a profile is requested, and costs nothing otherwise.")
+PROFILER: Final = no_effect("Profiles count in units of 10 ms, and the profiler chooses its own interval.")
 
 _ADAPTIVE: Final = works("It is the default of that argument of `adapt`.")
 _BOKEH: Final = no_effect("It configures Dask's Bokeh application, and Starling's dashboard is another program.")
@@ -147,7 +147,7 @@ _WORKER: Final[dict[str, tuple[Any, Support]]] = {
     "lifetime.duration": (None, LIFETIME),
     "lifetime.stagger": ("0 seconds", LIFETIME_STAGGER),
     "lifetime.restart": (False, LIFETIME_RESTART),
-    "profile.enabled": (True, PROFILER),
+    "profile.enabled": (True, works("False stops the sampling for `Client.profile`, in processes that import Dask.")),
     "profile.interval": ("10ms", PROFILER),
     "profile.cycle": ("1000ms", PROFILER),
     "profile.low-level": (False, warns("Profiles of Python tasks have only Python frames: use `py-spy --native`.")),

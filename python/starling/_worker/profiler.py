@@ -21,6 +21,7 @@ from typing import Any, Final, TypeAlias
 
 from starling._protocol import call_format, wire
 from starling._protocol.wire import Connection
+from starling._worker import stack_history
 
 _SAMPLE_INTERVAL_SECONDS: Final = 0.01
 """The time between two samples in seconds."""
@@ -45,14 +46,18 @@ def start(requests: socket.socket, functions: RunningFunctions, thread: int | No
 
 
 def _serve_requests(requests: socket.socket, functions: RunningFunctions, thread: int | None) -> None:
-    connection = Connection(requests)
+    # A new thread may get the id of an earlier one.
+    connection, started = Connection(requests), time.time()
     # The socket fails only when the slot has ended.
     with requests, contextlib.suppress(OSError):
         while frames := connection.receive():
             for frame in frames:
-                (milliseconds,) = struct.unpack("<I", frame.body)
-                stacks = sample(functions, milliseconds / 1000, thread)
-                connection.put(wire.PROFILE, frame.number, json.dumps(_encode_stacks(stacks)).encode())
+                if frame.kind == wire.ASK:
+                    answer: Any = stack_history.answer(json.loads(frame.body), thread, started)
+                else:
+                    (milliseconds,) = struct.unpack("<I", frame.body)
+                    answer = _encode_stacks(sample(functions, milliseconds / 1000, thread))
+                connection.put(wire.PROFILE, frame.number, json.dumps(answer).encode())
                 connection.flush()
 
 

@@ -28,10 +28,10 @@ from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
 from starling._protocol import call_format, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import heap, job_signals, lifeline, profiler
+from starling._worker import heap, job_signals, lifeline, profiler, stack_history
 from starling._worker.actor_host import ActorHost
 from starling._worker.events import to_node
-from starling._worker.failures import raised_frame
+from starling._worker.failures import raised_frame, reschedule_request
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
 from starling._worker.worker_info import Worker as Worker
@@ -181,18 +181,22 @@ class Slot:
         self._running[thread] = number
         # Until the function is known, the profiler attributes the time to deserialization.
         functions_by_thread[thread] = call_format.load_call
+        whole_call = task_keys.calls_by_thread[thread] = task_keys.whole_call(call, inputs) if inputs else call
+        if not stack_history.is_sampling:
+            stack_history.start()
         if job_signals.received and len(self._running) == 1:
             job_signals.received.clear()
         try:
-            if plugin_host.observers and (key := task_keys.key_of(call, inputs)) is not None:
+            if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
                     return _run(number, call, inputs, thread)
             return _run(number, call, inputs, thread)
         except BaseException as error:
             job_signals.end_process_if_received()
-            return raised_frame(number, error, call_format.name_of(functions_by_thread[thread])), -1
+            name = call_format.name_of(functions_by_thread[thread])
+            return raised_frame(number, error, name, reschedule_request(error, whole_call)), -1
         finally:
-            del self._running[thread], functions_by_thread[thread]
+            del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
             if shared_arrays.is_allocating:
                 shared_arrays.release()
             if to_node.needs_flush:

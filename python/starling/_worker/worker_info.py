@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+import threading
 import types
 import weakref
 from collections.abc import Iterable
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from starling._core import addresses, event_loop, open_clients, thread_context
 from starling._deploy.program import LOCAL_DIRECTORY
 from starling._distributed.refused import UNSUPPORTED_WORKER_ATTRIBUTES, no_attribute
+from starling._protocol import task_keys
 from starling._server import Server
 from starling._worker import events
 from starling.plugins import _host as plugin_host
@@ -130,6 +132,19 @@ class Worker(Server):
     def plugins(self) -> dict[str, Any]:
         """This process's copies of the registered plugins, by name."""
         return plugin_host.state_of(self.id).plugins
+
+    def get_current_task(self) -> Any:
+        """Returns the key of the task that runs on this thread. Raises `KeyError` on any other thread.
+
+        Examples
+        --------
+        >>> client.submit(lambda: get_worker().get_current_task(), key="self-aware").result()
+        'self-aware'
+        """
+        _, key = task_keys.running_keys(threading.get_ident())
+        if key is None:
+            raise KeyError("no task with a key runs on this thread: call get_current_task in a task")
+        return key
 
     def log_event(self, topic: str | Iterable[str], msg: Any) -> None:
         """Adds an event to a topic, from any thread.

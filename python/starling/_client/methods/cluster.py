@@ -15,7 +15,7 @@ from starling._core.client_base import ClientBase
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.session import FINISHED, PENDING, RpcRequest, Task
-from starling._diagnostics import dashboard, stalls, versions
+from starling._diagnostics import dashboard, scheduler_info, stalls, versions
 from starling.errors import VersionMismatch
 from starling.future import futures_of, wait
 
@@ -41,25 +41,18 @@ class ClusterMethods(ClientBase):
         Returns
         -------
         dict
-            The scheduler's `address` and `id`, the totals `n_workers`, `total_threads` and `total_memory`, and the
-            `workers` by address. Each worker has `id`, `name`, `host`, `nthreads`, `memory_limit`, `resources`, and
-            `python`, which is a version such as `"3.11"`, or `None`.
+            The scheduler's `address` and `id`, the port of the `dashboard` in `services`, the totals `n_workers`,
+            `total_threads` and `total_memory`, and the `workers` by address. Each worker has `id`, `name`, `host`,
+            `nthreads`, `memory_limit`, `resources`, `status`, and `python`, which is a version such as `"3.11"`, or
+            `None`. Its `metrics` are `cpu`, `memory`, `managed_bytes`, `spilled_bytes` and `task_counts`. `started` and
+            a worker's `local_directory` are `None` unless this program has started the cluster.
 
         Examples
         --------
         >>> client.scheduler_info()["total_threads"]
         2
         """
-        workers, scheduler = self._select_workers(None), self._describe_scheduler()
-        return {
-            "type": "Scheduler",
-            "id": scheduler["id"],
-            "address": scheduler["address"],
-            "n_workers": len(workers),
-            "total_threads": sum(worker["nthreads"] for worker in workers),
-            "total_memory": sum(worker["memory_limit"] for worker in workers),
-            "workers": {worker.pop("address"): worker for worker in workers[: None if n_workers < 0 else n_workers]},
-        }
+        return scheduler_info.describe(self._session, self.cluster, n_workers)
 
     def _describe_scheduler(self) -> Any:
         # A calling task keeps its slot, since its own node answers.
@@ -161,11 +154,11 @@ class ClusterMethods(ClientBase):
         for address, reported in workers.items() if check else ():
             if difference := versions.differences(local, reported):
                 raise VersionMismatch(versions.mismatch_message(address, difference))
-        for address, reported in self.scheduler_info()["workers"].items():
+        for reported in self._select_workers(None):
             if reported["python"] is not None and not versions.has_same_python(reported):
                 if check:
                     raise VersionMismatch(versions.python_mismatch_message(reported))
-                workers[address] = {"python": reported["python"]}
+                workers[reported["address"]] = {"python": reported["python"]}
         by_address = {address: {"packages": reported} for address, reported in workers.items()}
         return {
             "client": {"packages": dict(local)},
@@ -200,8 +193,9 @@ class ClusterMethods(ClientBase):
         named = [worker["address"] for worker in all_workers] if named is None else list(named)
         if not named:
             return {}
+        entries = scheduler_info.describe(self._session, self.cluster)["workers"]
         self._session.rpc("retire_workers", workers=named)
-        return {worker.pop("address"): worker for worker in addresses.select(all_workers, named)}
+        return {it["address"]: entries.get(it["address"], it) for it in addresses.select(all_workers, named)}
 
     @awaitable
     def who_has(self, futures: Any = None) -> dict[Any, tuple[str, ...]]:

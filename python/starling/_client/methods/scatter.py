@@ -2,18 +2,27 @@
 
 from __future__ import annotations
 
+import sys
 import uuid
+import weakref
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from starling._client import gathering
 from starling._client.methods.submit import SubmitMethods, _argument
 from starling._core import plain_results
 from starling._core.event_loop import awaitable
+from starling._core.session import Task
 from starling._core.task_options import _options
 from starling._protocol import call_format, serialization
+from starling._protocol.wire import Buffer
 from starling.errors import KilledWorker
 from starling.future import Future, futures_of, wait_for
+
+_TOKENIZED_BYTES_MAX: Final = 1024 * 1024
+"""Dask's token of a value with a larger pickle, not counting its arrays, takes many times as long as sending it."""
+_fingerprints: Final[weakref.WeakKeyDictionary[Task, str]] = weakref.WeakKeyDictionary()
+"""For the scattered values that have Dask's key, a hash of what that may ignore: the options, and the pickle."""
 
 
 class ScatterMethods(SubmitMethods):
@@ -44,7 +53,8 @@ class ScatterMethods(SubmitMethods):
         broadcast
             True to send each value to every worker.
         hash
-            True to derive keys from a hash of the data, so that equal values share one future.
+            True to derive keys from a hash of the data, so that equal values share one future. Once Dask is imported,
+            the hash of an array, or of a value of up to 1 MiB, is Dask's token.
         timeout
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         asynchronous
@@ -87,6 +97,9 @@ class ScatterMethods(SubmitMethods):
             return self._scatter_unpicklable(value, options, key)
         if key is None:
             name = type(value).__name__
+            has_token = may_share and "dask" in sys.modules and len(pieces[0]) <= _TOKENIZED_BYTES_MAX
+            if has_token and (task := self._scatter_by_token(value, pieces, options)) is not None:
+                return Future(task, self)
             same = call_format.PickledFunction(name, options, False).key(pieces) if may_share else None
             key = same or f"{name}-{uuid.uuid4()}"
             if found := self._session.usable(self._session.find_all([key])):
@@ -95,6 +108,22 @@ class ScatterMethods(SubmitMethods):
         task = self._session.scatter(f"{key}-{uuid.uuid4()}" if self._session.is_taken(key) else key, pieces, options)
         task.is_named = True
         return Future(task, self)
+
+    def _scatter_by_token(self, value: Any, pieces: list[Buffer], options: bytes) -> Task | None:
+        """Scatters a value under the key that Dask gives it. `None` if there is none, or if it is taken."""
+        from dask.base import tokenize
+
+        try:
+            key = f"{type(value).__name__}-{tokenize(value)}"
+        except Exception:
+            return None
+        fingerprint = call_format.PickledFunction("", options, False).key(pieces[:1])
+        if found := self._session.usable(self._session.find_all([key])):
+            return found[key] if _fingerprints.get(found[key]) == fingerprint else None
+        task = self._session.scatter(key, pieces, options)
+        # Another value may get this key later, so the keys of dependents must not rely on it.
+        _fingerprints[task], task.is_named = fingerprint, True
+        return task
 
     def _scatter_unpicklable(self, value: Any, options: bytes, key: Any) -> Future:
         """Scatters an unpicklable value with `processes=False`: a task in this process picks it up and returns it."""

@@ -1,0 +1,57 @@
+"""Runs a task again in the client's process. `crates/pyhost/src/session/recreation.rs` finds its call."""
+
+from __future__ import annotations
+
+import types
+from typing import Any
+
+from starling._core.session import Task
+from starling._protocol import call_format, wire
+from starling._protocol.wire import Buffer, Value
+
+
+def run_locally(task: Task, of_cause: bool) -> Any:
+    """Runs a task, or with `of_cause` the task whose exception it has."""
+    session = task._session
+    (head,), _ = call_format.pickle_call(call_format.pickle_function(_return_inputs), (_RawInputs(),), {})
+    collector = session.new_task(f"inputs-of-{task.key}")
+    session.rpc("recreate", task=task.number, of_cause=of_cause, collector=collector.number, call=list(head))
+    collector.wait()
+    call, *inputs = (_Pieces(pieces) for pieces in collector.fetch().load(session))
+    function, (args, kwargs) = call_format.load_call(call, [*inputs])
+    result = function(*args, **kwargs)
+    if type(result) is types.CoroutineType:
+        import asyncio
+
+        return asyncio.run(result)
+    return result
+
+
+class _Pieces(Value):
+    """A value whose buffers are already in this process."""
+
+    def __init__(self, pieces: list[Buffer]) -> None:
+        super().__init__(b"")
+        self._attached = pieces
+
+
+class _RawInputs:
+    """Loads as the buffers of all inputs of its task."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _raw_inputs, ()
+
+
+def _raw_inputs() -> list[list[Buffer]]:
+    """Referenced by pickles. The last input is the call of the recreated task, and comes first."""
+    assert call_format._loading.inputs is not None
+    *inputs, call = call_format._loading.inputs[0]
+    return [
+        [bytearray(it) if index else bytes(it) for index, it in enumerate(wire.pieces_of(value))]
+        for value in (call, *inputs)
+    ]
+
+
+def _return_inputs(inputs: Any) -> Any:
+    """Referenced by pickles."""
+    return inputs

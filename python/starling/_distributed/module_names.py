@@ -1,0 +1,59 @@
+"""Makes modules and classes appear under Dask's names, for libraries that look at those."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+import types
+from importlib.machinery import ModuleSpec
+from typing import Any, Final
+
+_CLASSES: Final = {
+    "distributed.client": ("starling.client:Client", "starling.asynchronous:AsyncClient", "starling.future:Future"),
+    "distributed.deploy.local": ("starling.local_cluster:LocalCluster",),
+}
+"""The classes that libraries recognize by their module, by the module of the shim that they claim."""
+_ALIAS_PREFIX: Final = "dask.distributed."
+
+
+class _ModuleName(str):
+    """The `__module__` of such a class. A pickle gets the real name, which also loads where there is no shim."""
+
+    __slots__ = ("real",)
+    real: str
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return str, (self.real,)
+
+
+def claim_modules(is_claimed: bool) -> None:
+    """Sets the `__module__` of the classes to that of the shim, which must be installed, or back to the real one."""
+    for module, sources in _CLASSES.items():
+        for real, _, name in (source.partition(":") for source in sources):
+            cls = getattr(importlib.import_module(real), name)
+            if is_claimed:
+                # Pickle checks that it finds the class there.
+                setattr(sys.modules[module], name, cls)
+                cls.__module__ = _ModuleName(module)
+                cls.__module__.real = real
+            else:
+                cls.__module__ = real
+
+
+class SubmoduleFinder:
+    """Imports `dask.distributed.NAME` as the shim's module `distributed.NAME`."""
+
+    @classmethod
+    def find_spec(cls, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name.startswith(_ALIAS_PREFIX) and hasattr(sys.modules.get(name.removeprefix("dask.")), "__starling__"):
+            loader: Any = cls
+            return ModuleSpec(name, loader, is_package=True)
+        return None
+
+    @staticmethod
+    def create_module(spec: ModuleSpec) -> None:
+        return None
+
+    @staticmethod
+    def exec_module(module: types.ModuleType) -> None:
+        sys.modules[module.__name__] = sys.modules[module.__name__.removeprefix("dask.")]

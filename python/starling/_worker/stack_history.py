@@ -1,0 +1,126 @@
+"""The recent stacks of this process's tasks, for `Client.profile`, and the present ones, for `Client.call_stack`.
+
+A thread samples the stacks while there are tasks, and ends when there are none. It starts with a sample every 10 ms,
+and slows down to one every 100 ms, which then counts ten times. So short jobs have a profile, and long ones pay
+nearly nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import linecache
+import re
+import sys
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Iterator
+from types import FrameType
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from starling._core.task_context import functions_by_thread
+from starling._protocol import call_format, task_keys
+from starling._settings.config import user_setting
+
+_TICK_SECONDS: Final = 0.01
+"""The time that one count stands for."""
+_TICKS_MAX: Final = 10
+_SAMPLES_PER_SLOWDOWN: Final = 10
+_IDLE_SECONDS: Final = 1.0
+_SAMPLES_MAX: Final = 20_000
+"""The length of the history: about half an hour of one busy thread. Older samples are dropped."""
+_FRAMES_MAX: Final = 100
+"""The maximum stack depth. Deeper stacks keep their outermost frames in a profile."""
+_TASK_RUNNER_MODULE: Final = "starling._worker.slot"
+_TOKEN: Final = re.compile("-[0-9a-f]{32}$")
+
+_Stack: TypeAlias = tuple[tuple[str, str, int, int], ...]
+"""For each frame, outermost first: the function, its file, its first line and the current line."""
+
+
+class _Sample(NamedTuple):
+    time: float
+    thread: int
+    name: str
+    """The task's key, without its hash."""
+    stack: _Stack
+    ticks: int
+
+
+_history: Final[deque[_Sample]] = deque(maxlen=_SAMPLES_MAX)
+_stacks: Final[dict[_Stack, _Stack]] = {}
+"""Lets equal samples share their stack."""
+
+is_sampling = False
+"""While this is false, a slot calls :func:`start` before each task."""
+
+
+def start() -> None:
+    """Starts the sampling thread."""
+    global is_sampling
+    is_sampling = True
+    # Without a thread there is no profile, but the tasks run.
+    with contextlib.suppress(RuntimeError):
+        threading.Thread(target=_sample_until_idle, name="starling-stacks", daemon=True).start()
+
+
+def _sample_until_idle() -> None:
+    global is_sampling
+    samples, busy_at = 0, time.monotonic()
+    try:
+        while functions_by_thread or time.monotonic() - busy_at < _IDLE_SECONDS:
+            ticks = min(1 + samples // _SAMPLES_PER_SLOWDOWN, _TICKS_MAX)
+            time.sleep(ticks * _TICK_SECONDS)
+            samples += 1
+            if functions_by_thread:
+                busy_at = time.monotonic()
+                if user_setting("distributed.worker.profile.enabled") is not False:
+                    _record(ticks)
+    finally:
+        is_sampling = False
+
+
+def _record(ticks: int) -> None:
+    if len(_stacks) >= _SAMPLES_MAX:
+        _stacks.clear()
+    for thread, _, key, stack in _running_tasks():
+        name = _TOKEN.sub("", str(key[0] if type(key) is tuple and key else key))
+        stack = stack[:_FRAMES_MAX]
+        _history.append(_Sample(time.time(), thread, sys.intern(name), _stacks.setdefault(stack, stack), ticks))
+
+
+def _running_tasks() -> Iterator[tuple[int, Any, Any, _Stack]]:
+    """The thread of each task, its key, the key of its current step, and its stack."""
+    for thread, function in list(functions_by_thread.items()):
+        key, step = task_keys.running_keys(thread)
+        if key is not None and key != task_keys.HIDDEN:
+            stack = _stack_of(sys._current_frames().get(thread))
+            # The task may have ended meanwhile. A function that is written in C has no frame.
+            if functions_by_thread.get(thread) is function:
+                yield thread, key, step, stack or ((call_format.name_of(function), "<built-in>", 0, 0),)
+
+
+def _stack_of(frame: FrameType | None) -> _Stack:
+    frames = []
+    while frame is not None and frame.f_globals.get("__name__") != _TASK_RUNNER_MODULE:
+        code = frame.f_code
+        frames.append((code.co_name, code.co_filename, code.co_firstlineno, frame.f_lineno or code.co_firstlineno))
+        frame = frame.f_back
+    return tuple(reversed(frames))
+
+
+def answer(query: dict[str, Any], only: int | None, since: float) -> list[Any]:
+    """The rows for a query of `_diagnostics/profiles.py`, about all threads or `only` one, as of `since`."""
+    if query["subject"] == "call_stack":
+        tasks = (task for task in _running_tasks() if only in (None, task[0]))
+        return [[repr(key), repr(step), _with_source(stack)] for _, key, step, stack in tasks]
+    start, stop = max(since, query["start"] or 0), query["stop"]
+    counts: Counter[tuple[str, _Stack]] = Counter()
+    for sample in _history.copy():
+        if only in (None, sample.thread) and start <= sample.time and (stop is None or sample.time <= stop):
+            counts[sample.name, sample.stack] += sample.ticks
+    return [[name, count, _with_source(stack)] for (name, stack), count in counts.most_common(query["rows_max"])]
+
+
+def _with_source(stack: _Stack) -> list[Any]:
+    return [[*frame, linecache.getline(frame[1], frame[3]).lstrip()[:200]] for frame in stack]
