@@ -59,3 +59,9 @@ impl ScaleRequest {
         Ok(json!({"start": plan.start, "stop": plan.stop, "size": autoscaler.size()}))
     }
 }
+
+/// The number of threads that would finish the known tasks in `target_ms`, for a policy that is written in Python.
+pub(super) async fn demand(cluster: &Cluster, target_ms: u64) -> Result<Value, String> {
+    let demand = cluster.demand(Duration::from_millis(target_ms)).await.map_err(|error| error.to_string())?;
+    Ok(json!({"threads": demand.threads, "needs_worker": demand.lacks_worker || demand.nbytes > 0}))
+}
