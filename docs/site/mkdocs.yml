@@ -63,6 +63,7 @@ nav:
       - libraries.md
       - python-state.md
       - python-setup.md
+      - gpus.md
       - python-logs.md
       - python-debugging.md
   - Problems:

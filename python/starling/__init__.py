@@ -16,7 +16,7 @@ from starling._distributed import as_distributed
 from starling._notebook import performance_report, progress
 from starling._worker.output import print as print
 from starling._worker.output import warn
-from starling._worker.task_api import fire_and_forget, rejoin, secede, worker_client
+from starling._worker.task_api import fire_and_forget, get_devices, rejoin, secede, worker_client
 from starling._worker.worker_info import Worker
 from starling.actor import Actor, ActorFuture, ActorRestartedWarning, BaseActorFuture
 from starling.asynchronous import AsyncClient
@@ -145,6 +145,7 @@ __all__ = [
     "fire_and_forget",
     "futures_of",
     "get_client",
+    "get_devices",
     "get_task_stream",
     "get_worker",
     "performance_report",

@@ -14,7 +14,16 @@ if TYPE_CHECKING:
     from starling.client import Client as Client
 else:
     __getattr__ = lazy_exports(__name__, "starling.client", "Client")
-_OPTIONS: Final = {"allow_other_workers", "priority", "pure", "resources", "retries", "task_timeout", "workers"}
+_OPTIONS: Final = {
+    "allow_other_workers",
+    "priority",
+    "pure",
+    "resources",
+    "retries",
+    "task_cores",
+    "task_timeout",
+    "workers",
+}
 
 
 class ClientExecutor(concurrent.futures.Executor):
@@ -25,8 +34,8 @@ class ClientExecutor(concurrent.futures.Executor):
     client
         A client of the cluster.
     **options
-        `workers`, `resources`, `retries`, `priority`, `allow_other_workers`, `pure` and `task_timeout`, as for
-        :meth:`Client.submit`.
+        `workers`, `resources`, `retries`, `priority`, `allow_other_workers`, `pure`, `task_timeout` and `task_cores`,
+        as for :meth:`Client.submit`.
 
     Examples
     --------
@@ -37,6 +46,7 @@ class ClientExecutor(concurrent.futures.Executor):
     """
 
     def __init__(self, client: Client, **options: Any) -> None:
+        options = {"task_cores" if name == "cores" else name: value for name, value in options.items()}
         if unknown := options.keys() - _OPTIONS:
             raise TypeError(f"unsupported arguments to ClientExecutor: {sorted(unknown)}; it takes {sorted(_OPTIONS)}")
         self._client, self._options = client, options

@@ -21,6 +21,7 @@ from starling._core.event_loop import awaitable, blocking
 from starling._dask_hooks import dask_config
 from starling._deploy import connecting, program
 from starling._deploy.companion import Companion
+from starling._deploy.devices import Devices, device_arguments
 from starling._deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling._deploy.program import Program
 from starling._settings import keywords
@@ -64,6 +65,9 @@ class LocalCluster(Cluster):
         The memory limit of each worker, including its processes. By default memory is divided like the cores.
     resources
         The abstract resources of each worker, such as `{"gpu": 1}`.
+    devices
+        The GPUs that the workers divide among themselves: a list of indices or UUIDs, or `"auto"` for all that are
+        visible. A task with the resource `GPU` then sees only its own.
     local_directory
         The directory for temporary files, and for results that spill beyond `memory_limit`.
     env
@@ -125,6 +129,7 @@ class LocalCluster(Cluster):
         scheduler_kwargs: Mapping[str, Any] | None = None,
         secret_file: str | os.PathLike[str] | None = None,
         asynchronous: bool = False,
+        devices: Devices = None,
         preload: Scripts | None = None,
         preload_argv: Iterable[Any] | None = None,
         **others: Any,
@@ -160,6 +165,7 @@ class LocalCluster(Cluster):
         env = {name: str(value) for name, value in (env or {}).items()}
         self.processes = processes is None or bool(processes)
         self._runs_in_threads = not self.processes
+        arguments += device_arguments(devices, self.processes)
         self._preload = Preload.of(preload, preload_argv)
         self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
         environment = self._preload.environment() | dask_config.worker_environment(settings)

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import contextvars
 import functools
+import inspect
 import json
 import math
-from collections.abc import Iterable, Mapping
+import numbers
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from starling._core.durations import seconds
 
 _PRIORITY_MAX: Final = 2**31 - 1
+_CORES: Final = "starling::cores"
+"""The resource that gives a task's number of slots."""
 
 base_priority: Final = contextvars.ContextVar("base_priority", default=0)
 """For a task running in a thread: the priority offset of its subtasks, so that they run before its siblings. For a task
@@ -23,6 +27,31 @@ def _timeout_ms(task_timeout: float | str | None) -> int | None:
     if limit is not None and not 0 < limit < math.inf:
         raise ValueError(f"task_timeout is {task_timeout!r}: give a duration above 0, or None for no limit")
     return None if limit is None else math.ceil(limit * 1000)
+
+
+def pop_cores(function: Callable[..., Any], kwargs: dict[str, Any], task_cores: int | None) -> int | None:
+    """A call's number of cores. Removes `cores` from its keyword arguments, unless the function may accept that."""
+    if task_cores is not None or "cores" not in kwargs:
+        return task_cores
+    try:
+        # A decorator may accept keywords that the decorated function does not.
+        inspect.signature(function, follow_wrapped=False).bind_partial(cores=None)
+    except TypeError:
+        cores: int | None = kwargs.pop("cores")
+        return cores
+    except ValueError:
+        # The signature of this built-in function is unknown.
+        pass
+    return None
+
+
+def with_cores(resources: Mapping[str, float] | None, cores: object) -> Mapping[str, float] | None:
+    """Adds a number of cores, unless it is `None`, to a task's resources."""
+    if cores is None:
+        return resources
+    if not isinstance(cores, numbers.Integral) or isinstance(cores, bool) or int(cores) < 1:
+        raise ValueError(f"cores is {cores!r}: give an integer of at least 1")
+    return {**(resources or {}), _CORES: int(cores)}
 
 
 def _options(

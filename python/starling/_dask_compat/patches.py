@@ -45,6 +45,8 @@ _OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engi
 _DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
 _NO_P2P: Final = "the method `p2p` fails, so use `tasks`"
 _NO_DISK: Final = "the shuffle method `disk` is refused unless the cluster is a LocalCluster"
+_KEEPS_REQUESTS: Final = "keeps the annotations that request cores or devices"
+_LOST_REQUESTS: Final = "Dask drops annotations that request cores or devices, unless `optimize_graph` is false"
 _NO_NETCDF: Final = "writing chunked data to netCDF on a cluster is refused"
 _NO_SCIPY: Final = "xarray refuses to write chunked data with the engine `scipy`"
 _UNGUARDED: Final = "it writes without a cluster-wide lock, which may corrupt the file"
@@ -175,6 +177,11 @@ PATCHES: Final[dict[str, Patch]] = {
         caller="dask.bag.core:Bag.groupby",
         is_essential=True,
     ),
+    # Requests for cores and devices survive fusion.
+    "optimize_array": Patch(
+        "dask.array.optimization:optimize", _KEEPS_REQUESTS, _LOST_REQUESTS, "dsk, keys", in_place=True
+    ),
+    "optimize_bag": Patch("dask.bag.core:optimize", _KEEPS_REQUESTS, _LOST_REQUESTS, "dsk, keys", in_place=True),
     # Files are written under cluster-wide locks.
     "dask_lock": Patch(
         "dask.utils:get_scheduler_lock",

@@ -13,7 +13,16 @@ Key: TypeAlias = Any
 Item: TypeAlias = int | tuple[tuple[int, int], ...]
 """An item of an output: its index, or for a slice of an array its start and stop on each axis."""
 
-TASK_OPTIONS: Final = ("workers", "resources", "retries", "priority", "allow_other_workers", "task_timeout")
+TASK_OPTIONS: Final = (
+    "workers",
+    "resources",
+    "retries",
+    "priority",
+    "allow_other_workers",
+    "task_timeout",
+    "cores",
+    "task_cores",
+)
 """The options that a call sets for all tasks, and an annotation for some."""
 
 

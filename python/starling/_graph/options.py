@@ -7,7 +7,7 @@ from typing import Any
 
 from dask.utils import key_split
 
-from starling._core.task_options import _options, _timeout_ms
+from starling._core.task_options import _options, _timeout_ms, with_cores
 from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
 
 
@@ -36,7 +36,7 @@ class OptionEncoder:
 def _encode(options: Mapping[str, Any], label: str, part: list[int] | None) -> bytes:
     return _options(
         options.get("workers"),
-        options.get("resources"),
+        with_cores(options.get("resources"), options.get("task_cores", options.get("cores"))),
         options.get("retries"),
         options.get("priority") or 0,
         options.get("allow_other_workers") or False,

@@ -1,4 +1,4 @@
-"""`secede`, `rejoin` and `worker_client` for use inside tasks, and `fire_and_forget`."""
+"""`secede`, `rejoin`, `worker_client` and `get_devices` for use inside tasks, and `fire_and_forget`."""
 
 from __future__ import annotations
 
@@ -28,6 +28,20 @@ class _Seceded(threading.local):
 
 
 _seceded = _Seceded()
+
+
+def get_devices() -> list[str]:
+    """Returns the ids of the GPUs that this task sees, as its worker has declared them.
+
+    The list is empty unless the task has the resource `GPU`, and its worker declares devices. Libraries number these
+    devices from 0. Raises `ValueError` outside a task.
+
+    Examples
+    --------
+    >>> client.submit(get_devices).result()
+    []
+    """
+    return list(task_context.get_worker()._task_devices)
 
 
 def secede() -> None:

@@ -78,6 +78,7 @@ class Worker(Server):
         self.id: str = hello.get("node", "")
         self.nthreads: int = hello.get("nthreads", 1)
         self.total_resources: dict[str, float] = hello.get("resources", {})
+        self._task_devices: list[str] = hello.get("task_devices", [])
         self.memory_limit: int | None = hello.get("memory_limit") or None
         self.state = types.SimpleNamespace(
             address=self.address,

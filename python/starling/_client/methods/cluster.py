@@ -43,9 +43,9 @@ class ClusterMethods(ClientBase):
         dict
             The scheduler's `address` and `id`, the port of the `dashboard` in `services`, the totals `n_workers`,
             `total_threads` and `total_memory`, and the `workers` by address. Each worker has `id`, `name`, `host`,
-            `nthreads`, `memory_limit`, `resources`, `status`, and `python`, which is a version such as `"3.11"`, or
-            `None`. Its `metrics` are `cpu`, `memory`, `managed_bytes`, `spilled_bytes` and `task_counts`. `started` and
-            a worker's `local_directory` are `None` unless this program has started the cluster.
+            `nthreads`, `memory_limit`, `resources`, `devices`, `status`, and `python`, which is a version such as
+            `"3.11"`, or `None`. Its `metrics` are `cpu`, `memory`, `managed_bytes`, `spilled_bytes` and `task_counts`.
+            `started` and a worker's `local_directory` are `None` unless this program has started the cluster.
 
         Examples
         --------

@@ -67,7 +67,7 @@ class CollectionMethods(ResultMethods):
         optimize_graph
             False to skip Dask's graph optimizations.
         **options
-            `workers`, `resources`, `retries`, `priority`, `allow_other_workers` and `task_timeout`, as for
+            `workers`, `resources`, `retries`, `priority`, `allow_other_workers`, `task_timeout` and `cores`, as for
             :meth:`submit`. `actors` is true, or a list of the delayed objects to run as actors. With `traverse=False`,
             nested lists and dicts are not searched for collections.
 

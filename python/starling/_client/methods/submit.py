@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from starling._core.client_base import ClientBase
-from starling._core.task_options import _options, _timeout_ms
+from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
 from starling._protocol import call_format, serialization, wire
 from starling.actor import submit_actor
 from starling.future import Future
@@ -40,6 +40,7 @@ class SubmitMethods(ClientBase):
         actors: bool = False,
         pure: bool = True,
         task_timeout: float | str | None = None,
+        task_cores: int | None = None,
         **kwargs: Any,
     ) -> Future:
         """Runs `func(*args, **kwargs)` on a worker, and returns its future immediately.
@@ -54,7 +55,8 @@ class SubmitMethods(ClientBase):
         workers
             The names, hosts or addresses of the workers that may run the task. The default is all.
         resources
-            The abstract resources that the task holds while it runs, such as `{"gpu": 1}`.
+            The abstract resources that the task holds while it runs, such as `{"disk": 1}`. On a worker that
+            declares its devices, `{"GPU": 1}` gives the task a device of its own.
         retries
             The number of retries after an exception; 0 by default.
         priority
@@ -68,6 +70,9 @@ class SubmitMethods(ClientBase):
         task_timeout
             Seconds, or a string like `"10s"`. A task that runs longer is stopped, and raises :class:`TaskTimeout`.
             With `processes=False` it cannot be stopped, and this warns.
+        task_cores
+            The number of slots that the task occupies, and of its BLAS and OpenMP threads. It can be written as
+            `cores`, unless `func` accepts that keyword, by name or as `**kwargs`, in which case `func` gets it.
         fifo_timeout
             Accepted for compatibility with Dask, and ignored.
 
@@ -78,6 +83,8 @@ class SubmitMethods(ClientBase):
         '1024'
         """
         function = call_format.pickle_function(func)
+        if kwargs or task_cores is not None:
+            resources = with_cores(resources, pop_cores(func, kwargs, task_cores))
         limit = _timeout_ms(task_timeout)
         if limit is not None:
             self._check_task_timeout(limit)
@@ -130,6 +137,7 @@ class SubmitMethods(ClientBase):
         pure: bool = True,
         batch_size: int | None = None,
         task_timeout: float | str | None = None,
+        task_cores: int | None = None,
         **kwargs: Any,
     ) -> list[Future]:
         """Runs `func` on each item, and returns the futures in the order of the items.
@@ -142,7 +150,7 @@ class SubmitMethods(ClientBase):
             The items, which may be futures. The shortest iterable decides the number of tasks.
         key
             The prefix of the keys, or a list with a key for each task.
-        workers, retries, resources, priority, allow_other_workers, actor, actors, pure, task_timeout
+        workers, retries, resources, priority, allow_other_workers, actor, actors, pure, task_timeout, task_cores
             As for :meth:`submit`.
         fifo_timeout, batch_size
             Accepted for compatibility with Dask, and ignored.
@@ -159,7 +167,8 @@ class SubmitMethods(ClientBase):
             function.name = key
         workers = [workers] if isinstance(workers, str) else list(workers or ())
         options_of = functools.partial(_options, workers, resources, retries, priority, allow_other_workers)
-        options = options_of(function.name, timeout_ms=_timeout_ms(task_timeout))
+        resources, limit = with_cores(resources, pop_cores(func, kwargs, task_cores)), _timeout_ms(task_timeout)
+        options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         self._check_task_timeout(task_timeout)
         calls = list(zip(*iterables, strict=False))
         keys: list[Any] = [None] * len(calls)

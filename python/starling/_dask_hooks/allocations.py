@@ -1,0 +1,47 @@
+"""Keeps the annotations that request cores or devices, which Dask drops when it fuses the tasks of arrays and bags.
+
+A task that lost its request would see no device. Starling fuses the other tasks of such a graph itself.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+from starling._core import open_clients
+from starling._core.session import RpcRequest
+from starling._dask_compat import patching
+
+
+@functools.cache
+def install() -> None:
+    """Patches Dask's optimizers."""
+    patching.attach("optimize_array", _optimize)
+    patching.attach("optimize_bag", _optimize)
+
+
+def _optimize(optimize: Callable[..., Any], /, dsk: Any, keys: Any, *args: Any, **kwargs: Any) -> Any:
+    from dask.blockwise import optimize_blockwise
+    from dask.core import flatten
+
+    if not _has_requests(dsk):
+        return optimize(dsk, keys, *args, **kwargs)
+    wanted = list(flatten(keys if isinstance(keys, (list, set)) else [keys]))
+    # This step merges annotations, or does not fuse their layers.
+    return optimize_blockwise(dsk, keys=wanted).cull(set(wanted))
+
+
+def _has_requests(graph: Any) -> bool:
+    """True if a layer requests cores, or devices from a cluster that may have some."""
+    annotations = [layer.annotations for layer in getattr(graph, "layers", {}).values() if layer.annotations]
+    if not annotations or (client := open_clients.find()) is None:
+        return False
+    if any("cores" in each or "task_cores" in each for each in annotations):
+        return True
+    resources = (each.get("resources") or () for each in annotations)
+    if not any(callable(each) or "GPU" in each for each in resources):
+        return False
+    # Elsewhere the request is dropped as in Dask, since a program may depend on that to run at all.
+    workers = RpcRequest(client._session, "workers", {}).send_and_wait(flags=None)
+    return not workers or any(worker["devices"] for worker in workers)
