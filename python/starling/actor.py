@@ -132,7 +132,9 @@ class Actor:
         # An option of Dask. Methods that are not coroutines always run on the actor's own thread.
         kwargs.pop("separate_thread", None)
         if (key := hosted_key(self._info.name)) not in hosted:
-            return self._send([name.encode(), *serialization.dumps((args, kwargs))])
+            task = None if self._future is None else self._future._task
+            pieces = self.client._session.code.embed_in_arguments(serialization.dumps((args, kwargs)), task)
+            return self._send([name.encode(), *pieces])
         # The actor would wait for itself.
         result = getattr(hosted[key], name)(*args, **kwargs)
         return result if inspect.iscoroutine(result) else EagerActorFuture(result)

@@ -24,6 +24,7 @@ from starling._client.methods.scatter import _take_handed as _take_handed
 from starling._client.methods.state import StateMethods
 from starling._client.methods.submit import _argument as _argument
 from starling._client.scheduler_proxy import SchedulerProxy
+from starling._client.user_code import CodeOptions
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
@@ -87,6 +88,12 @@ class Client(
         True to join a cluster that runs with `--insecure`.
     scheduler_file
         A file with the scheduler's address, as `starling --scheduler-file` writes it.
+    send_modules
+        False to keep the modules below the folder of the script or notebook from being sent to workers that lack them.
+        The default is Dask's setting `starling.send-modules`, or true.
+    environment
+        `"installed"`, or the path of a `uv.lock`, `pylock.toml` or `requirements.txt`: workers build that environment
+        with uv, and run this client's tasks in it. The default is Dask's setting `starling.environment`.
     loop
         Accepted for compatibility with Dask, and ignored.
     **options
@@ -125,6 +132,9 @@ class Client(
         secret_file: str | None = None,
         insecure: bool = False,
         scheduler_file: str | os.PathLike[str] | None = None,
+        *,
+        send_modules: bool | None = None,
+        environment: str | os.PathLike[str] | bool | None = None,
         **options: Any,
     ) -> None:
         self.cluster: Cluster | None = None
@@ -137,6 +147,7 @@ class Client(
         options = connecting.cluster_options(options)
         # The worker has applied the settings of a task, and reading them could import Dask.
         settings = {} if task_context.current_slot() else user_settings()
+        code_options = CodeOptions.of(send_modules, environment)
         for_new_cluster = options.keys() - _IGNORED_OPTIONS - {"processes"}
         if address is None and scheduler_file is None and not for_new_cluster:
             address = connecting.configured_address()
@@ -168,6 +179,7 @@ class Client(
         if not is_of_task and not (isinstance(self._owned, Companion) and self._owned.is_viewer):
             self._subscriptions.add_defaults()
         try:
+            code_options.apply(self)
             self._teardowns = client_settings.apply(self, settings)
         except BaseException:
             self.__exit__(None, None, None)

@@ -12,10 +12,10 @@ import uuid
 from collections.abc import AsyncIterator, Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
-from starling._core import event_loop, shared_names
+from starling._core import event_loop, shared_names, task_context
 from starling._core.client_base import ClientBase
 from starling._core.session import Session, Task, has_token, with_suffix
-from starling._protocol import serialization
+from starling._protocol import bundle_format, serialization
 from starling._protocol.wire import Buffer
 from starling.future import Future
 
@@ -113,7 +113,7 @@ class Datasets(MutableMapping[str, Any]):
 
 def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Buffer], list[Task]]:
     """Pickles a value, with its futures replaced by indices from `first`. Returns the buffers and the futures'
-    tasks."""
+    tasks. A trailer says that a last task follows, which holds the modules that they need."""
     numbers: dict[Task, int] = {}
 
     def reduce_future(future: Future) -> tuple[Any, ...]:
@@ -121,11 +121,17 @@ def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Bu
             raise ValueError(f"{future.key} is a future of another client: use that client")
         return _future, (numbers.setdefault(future._task, first + len(numbers)), future.key, future._task.is_named)
 
-    return serialization.dumps_with_futures(value, reduce_future), list(numbers)
+    pieces, tasks = serialization.dumps_with_futures(value, reduce_future), list(numbers)
+    # The cluster keeps no tasks for a value of a queue or variable that has no futures.
+    if (first or tasks) and session.code.is_needed() and (holder := session.code.holder_for(session, pieces, tasks)):
+        return [bundle_format.with_trailer(pieces[0], b""), *pieces[1:]], [*tasks, holder]
+    return pieces, tasks
 
 
 def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: ClientBase) -> Any:
     """The inverse of :func:`dump_with_futures`. `tasks` has the client's task for each number."""
+    if bundle_format.trailer_of(pieces[0]) is not None:
+        _adopt_modules(tasks[:-1], tasks[-1], client._session)
     _loading.client, _loading.tasks, _loading.suffix = client, tasks, None
     try:
         value = serialization.loads(pieces)
@@ -136,6 +142,17 @@ def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: Clien
     from starling.dask import follow_futures
 
     return follow_futures(value)
+
+
+def _adopt_modules(tasks: list[Task], holder: Task, session: Session) -> None:
+    """Passes the publisher's modules on to the dependents of these tasks, and to a running task. A program outside a
+    task never imports them."""
+    holder.wait()
+    bundle = session.code.adopt(holder, holder.fetch().pieces(session)[0])
+    for task in tasks:
+        task.code = holder
+    if (slot := task_context.current_slot()) is not None:
+        slot.add_modules(bundle)
 
 
 class _Loading(threading.local):

@@ -43,6 +43,7 @@ def start(session: Session, call: PickledCall, workers: Iterable[str] | None, **
     all_workers = session.rpc("workers")
     compatible = [worker["address"] for worker in all_workers if versions.has_same_python(worker)]
     tasks: dict[str, Task] = {}
+    call = session.code.embed(call, bool(options.get("sets_up"))), call[1]
     for name in compatible if workers is None else [workers] if isinstance(workers, str) else workers:
         named = addresses.select(all_workers, [name])
         if address := next((it["address"] for it in named if versions.has_same_python(it)), None):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling._core import event_loop, task_context, thread_context
 
 if TYPE_CHECKING:
+    from starling._core.client_base import ClientBase
     from starling.client import Client
 
 client_class: type[Client]
@@ -71,6 +72,12 @@ def all_open() -> set[Client]:
 def is_open(client: Client) -> bool:
     """True until the client is closed or has lost its cluster."""
     return not client._session.is_over and client in _clients
+
+
+def has_others(client: ClientBase) -> bool:
+    """True if another open client shares this one's session."""
+    with _lock:
+        return any(other is not client and other._session is client._session for other in _clients)
 
 
 def default() -> Client | None:

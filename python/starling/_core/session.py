@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from starling import errors
+from starling._code.sender import CodeSender
 from starling._protocol import error_format, serialization, wire
 from starling._protocol.call_format import Input, PickledCall
 from starling._protocol.task_keys import TaskKeys, with_key, with_keys
@@ -127,6 +128,7 @@ class Task:
         "_session",
         "_successor",
         "_value",
+        "code",
         "failure",
         "is_named",
         "key",
@@ -148,6 +150,8 @@ class Task:
         """True if the user chose the key, so that it does not identify the value."""
         self.status = PENDING
         self.failure: Failure | None = None
+        self.code: Task | None = None
+        """The holder of the user's modules that the task needs, and that its output may need."""
         # The result, if it was small enough to arrive inline with the completion message.
         self._value: Received | None = None
         self._callbacks: list[Callable[[], None]] | None = None
@@ -376,10 +380,10 @@ class RpcRequest:
 class Session:
     """The tasks of a client and its connection to the cluster."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, first_number: int = 1) -> None:
         self._connection = connection
         self._lock = threading.Lock()
-        self._numbers = itertools.count(1)
+        self._numbers = itertools.count(first_number)
         self._by_number: dict[int, weakref.ref[Task]] = {}
         # Modified only under the lock. Finalizers cannot take it, so they queue keys for removal in `_collected_keys`.
         self._by_key: dict[Any, weakref.ref[Task]] = {}
@@ -408,6 +412,7 @@ class Session:
         self.keys = TaskKeys()
         # A task that is about to fail, the number of the dependency that has killed its workers, and its key.
         self._cause: tuple[int, int, Any] = (0, 0, None)
+        self.code = CodeSender()
         connection.start_writer()
         _sessions.add(self)
 
@@ -423,6 +428,8 @@ class Session:
         if inputs:
             prefix += self._numbers_of(inputs)
         task = self.new_task(key)
+        if inputs and self.code.has_holders:
+            task.code = self.code.holder_among(inputs)
         self.keys.recent.append((task.number, key))
         self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, pieces, is_silent * wire.SILENT, prefix))
         # Register the key last, or Ctrl-C could leave behind a task that was never sent.
@@ -432,12 +439,12 @@ class Session:
 
     def prepare_call(self, key: Any, call: PickledCall, options: bytes = b"") -> PickledCall:
         """Returns the call as :meth:`submit` would send it, for callers that must keep all of its inputs alive."""
-        pieces, inputs = call
+        pieces, inputs = self.code.attach(self, call) if self.code.is_needed() else call
         if pieces:
             pieces = with_key(pieces, key, options, self.keys.are_sent)
         if sum(map(len, pieces)) >= _SCATTERED_MIN:
             # The scheduler accepts only small calls, so scatter this one as the task's last input.
-            return [], [*inputs, self.send_ahead(f"call-{key}", pieces)]
+            return [], [*inputs, self.store(f"call-{key}", pieces)]
         return pieces, inputs
 
     def submit_all(
@@ -450,6 +457,9 @@ class Session:
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options + self._numbers_of(inputs)
         numbers = list(itertools.islice(self._numbers, len(keys)))
         tasks = [Task(self, number, key) for number, key in zip(numbers, keys, strict=True)]
+        if (holder := self.code.holder_among(inputs)) is not None:
+            for task in tasks:
+                task.code = holder
         references = list(map(weakref.ref, tasks))
         with self._lock:
             self._by_number.update(zip(numbers, references, strict=True))
@@ -477,12 +487,19 @@ class Session:
                 raise errors.FutureCancelledError(f"{dependency.key} was released: submit it again")
 
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
-        """Puts a value on workers without waiting."""
+        """Puts a serialized value on workers without waiting."""
+        task = self.store(key, pieces, options)
+        if self.code.is_needed():
+            task.code = self.code.holder_for(self, pieces)
+        if is_listed:
+            self.name(key, task)
+        return task
+
+    def store(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"") -> Task:
+        """Scatters unlisted buffers that need no modules."""
         task = self.new_task(key)
         prefix = _SUBMIT.pack(len(options), 0) + options
         self._connection.send(*wire.value_frame(wire.SCATTER, task.number, pieces, 0, prefix))
-        if is_listed:
-            self.name(key, task)
         return task
 
     def send_ahead(self, key: Any, pieces: Sequence[Buffer]) -> Task:
@@ -620,6 +637,7 @@ class Session:
         with self._lock:
             tasks = self._tasks()
         self.rpc("restart", timeout)
+        self.code.note_restart()
         failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
         with self._lock:
             callbacks = [callback for task in tasks for callback in task._set_done(CANCELLED, None, failure)]

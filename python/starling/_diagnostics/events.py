@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from starling import errors
 from starling._core.session import RpcRequest, Session
 from starling._protocol import event_format
+from starling._protocol.bundle_format import NOTICE_TOPIC
 
 Event: TypeAlias = tuple[float, Any]
 """A Unix timestamp and a message."""
@@ -32,7 +33,7 @@ _logger: Final = logging.getLogger("starling.client")
 
 def topics(session: Session) -> list[str]:
     """The names of the users' topics."""
-    return [name for name in session.rpc("topic", request="names") if name != _KEYS_TOPIC]
+    return [name for name in session.rpc("topic", request="names") if name not in (_KEYS_TOPIC, NOTICE_TOPIC)]
 
 
 def read(session: Session, topic: str) -> tuple[Event, ...]:
@@ -103,6 +104,7 @@ class Subscriptions:
         """Subscribes to the topics that every client outside a task handles."""
         self.add("print", _print)
         self.add("warn", _warn)
+        self.add(NOTICE_TOPIC, self._session.code.show_notice)
         self.add(_KEYS_TOPIC, self._set_keys)
         self.refresh_keys()
 

@@ -104,7 +104,9 @@ def watch(session: Session) -> None:
             # The worker may have left. If it is faulty, the user's own tasks will show that.
             pass
         else:
-            warn(difference, mismatch_message(worker, difference))
+            # A check that preceded the client's environment has seen the worker's own.
+            if session.code.environment is None or task.code is not None:
+                warn(difference, mismatch_message(worker, difference))
         finally:
             has_compared.set()
 

@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from starling._protocol import function_pickles, serialization, wire
+from starling._protocol import bundle_format, function_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received
 from starling.errors import VersionMismatch
 
@@ -28,8 +28,15 @@ that pickle, which is 0 if the function is an input."""
 _CACHEABLE: Final = 1
 _AS_DISTRIBUTED: Final = 2
 """The flag of a client that has called `as_distributed`."""
+GUARDED: Final = 16
+"""The flag of :data:`GUARD`. `call_bundles.py` has the higher flags."""
 _PYTHON: Final = sys.version_info[:2]
 _HEAD_WITHOUT_FUNCTION: Final = _HEAD.pack(*_PYTHON, 0, 0, 0)
+_EXEC: Final = b"cbuiltins\nexec\n."
+_REFUSAL: Final = b"raise RuntimeError('this worker cannot build the environment of a client: upgrade its Starling')"
+GUARD: Final = _HEAD.pack(*_PYTHON, GUARDED, 0, len(_EXEC)) + _EXEC + b"((V%b\nt}t." % _REFUSAL
+"""A call that raises an error, and that precedes one which needs the client's environment. A worker that knows
+environments skips it. Its length is part of the protocol."""
 _CACHE_ENTRIES_MAX: Final = 512
 _CACHEABLE_BYTES_MAX: Final = 64 * 1024
 _key_numbers: Iterator[int]
@@ -51,6 +58,7 @@ class Input(Protocol):
     key: Any
     number: int
     is_named: bool
+    code: Any
 
     @property
     def _session(self) -> object: ...
@@ -85,6 +93,10 @@ class PickledFunction:
             compressed = function_pickles.compress(self.head[_HEAD.size :])
             if len(compressed) < length:
                 self.head = _HEAD.pack(*_PYTHON, flags, True, len(compressed)) + compressed
+
+    def vary_keys(self, salt: bytes) -> None:
+        """Makes the keys differ from those with another salt."""
+        self._digest.update(salt)
 
     def call(self, arguments: PickledCall) -> PickledCall:
         """Combines the output of :func:`pickle_arguments` with this function into a call."""
@@ -240,7 +252,7 @@ def _input_list(numbers: Sequence[int]) -> list[Any]:
 
 
 _function_cache: dict[bytes, Callable[..., Any]] = {}
-"""Unpickled functions, keyed by the `head` of their calls."""
+"""Unpickled functions, keyed by the `head` of their calls and the hash of their bundle, if any."""
 _last_function: tuple[bytes, Callable[..., Any]] | None = None
 """The most recently used cache entry."""
 
@@ -252,7 +264,7 @@ def forget_functions() -> None:
     _last_function = None
 
 
-def _load_function(head: bytes) -> Callable[..., Any]:
+def _load_function(head: bytes, cache_key: bytes) -> Callable[..., Any]:
     """Unpickles the function in a call's `head`, and caches it if allowed."""
     major, minor, flags, is_compressed, _ = _HEAD.unpack_from(head)
     if (major, minor) != _PYTHON:
@@ -269,7 +281,7 @@ def _load_function(head: bytes) -> Callable[..., Any]:
     if flags & _CACHEABLE:
         if len(_function_cache) >= _CACHE_ENTRIES_MAX:
             _function_cache.clear()
-        _function_cache[head] = function
+        _function_cache[cache_key] = function
     return function
 
 
@@ -281,13 +293,18 @@ def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any
         return last[1], pickle.loads(call[len(last[0]) :])
     # A large call comes as the last input.
     pieces = wire.pieces_of(call) or wire.pieces_of(inputs.pop())
-    length = _HEAD.unpack_from(pieces[0])[-1]
+    _, _, flags, _, length = _HEAD.unpack_from(pieces[0])
+    if flags & GUARDED:
+        pieces[0] = pieces[0][len(GUARD) :]
+        length = _HEAD.unpack_from(pieces[0])[-1]
     at = _HEAD.size + length
     head = bytes(pieces[0][:at]) if length else serialization.loads(wire.pieces_of(inputs.pop()))
-    function = _function_cache.get(head)
+    bundle = bundle_format.running.get()
+    cache_key = head if bundle is None else head + bundle.digest
+    function = _function_cache.get(cache_key)
     if function is None:
-        function = _load_function(head)
-    else:
+        function = _load_function(head, cache_key)
+    elif bundle is None:
         _last_function = head, function
     pieces[0] = pieces[0][at:]
     outer, _loading.inputs = _loading.inputs, (inputs, {})

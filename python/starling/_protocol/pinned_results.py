@@ -50,9 +50,14 @@ def unpin_all(node: str) -> None:
     unpin(b"".join(id for id, (owner, _) in list(_results.items()) if owner == node))
 
 
+def is_reference(piece: Buffer) -> bool:
+    """True if a serialized value that ends with this buffer is a reference."""
+    return piece[-len(_SUFFIX) :] == _SUFFIX
+
+
 def unpin_reference(piece: Buffer) -> None:
     """Unpins a result, if this first buffer of a serialized value is a reference to one."""
-    if piece[-len(_SUFFIX) :] == _SUFFIX:
+    if is_reference(piece):
         unpin(bytes(piece[-len(_SUFFIX) - _ID_BYTES : -len(_SUFFIX)]))
 
 

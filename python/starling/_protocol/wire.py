@@ -460,6 +460,20 @@ def value_frame(
     return HEADER.pack(length, kind, descriptor >= 0, flags, number) + before + block, descriptor
 
 
+def encode_frame(frame: Frame) -> bytes:
+    """A received frame, for forwarding together with its descriptor."""
+    descriptors = _LONG_BODY if len(frame.body) > BODY_MAX else frame.descriptor >= 0
+    return HEADER.pack(len(frame.body), frame.kind, descriptors, frame.flags, frame.number) + frame.body
+
+
+def forwarding_frame(kind: int, number: int, value: Received) -> tuple[bytes, int]:
+    """Like :func:`value_frame` for a received value, whose shared memory is not copied while it has a descriptor."""
+    if isinstance(value, bytes) or value._attached is not None:
+        return value_frame(kind, number, pieces_of(value))
+    body, descriptor = value.block()
+    return encode_frame(Frame(kind, 0, number, body, descriptor)), descriptor
+
+
 def _too_long(length: int) -> ValueError:
     return ValueError(f"a message of {length} bytes is too long: the limit is {BODY_MAX}")
 
@@ -509,6 +523,14 @@ class Value:
         buffers."""
         if self._descriptor >= 0:
             self._attached, self._descriptor, self._closer = self.pieces(), -1, None
+
+    def peek(self, index: int) -> int | None:
+        """One byte of the first buffer, usually without a copy. `None` if there are no buffers."""
+        (count,) = struct.unpack_from("<I", self._body)
+        if not count:
+            return None
+        is_in_body = self._descriptor < 0 and self._attached is None
+        return self._body[4 + 8 * count + index] if is_in_body else self.pieces()[0][index]
 
     def block(self) -> tuple[bytes, int]:
         """The encoded value, for forwarding in another frame. The caller owns the returned descriptor."""

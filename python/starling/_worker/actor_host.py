@@ -19,9 +19,11 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from starling import actor, errors
+from starling._code import importer
 from starling._core import event_loop, task_context, thread_context
-from starling._protocol import serialization, wire
+from starling._protocol import bundle_format, serialization, wire
 from starling._protocol.wire import Buffer, Connection, Frame, Value
+from starling._worker import events
 from starling._worker.failures import raised_frame
 
 
@@ -38,6 +40,8 @@ class ActorHost:
             target=contextvars.copy_context().run, args=arguments, name="starling-actor", daemon=True
         ).start()
         self._object = actor.hosted[actor.hosted_key(name)] = constructed.result()
+        # Releases the modules of the constructor, and of each bundle that has come with a call.
+        self._releases = {b"": importer.retain()}
         kind = type(self._object)
         members = {name: getattr(kind, name, None) for name in dir(kind) if not name.startswith("__")}
         self._coroutines = {name for name, member in members.items() if inspect.iscoroutinefunction(member)}
@@ -64,6 +68,8 @@ class ActorHost:
             while True:
                 self._calls.get_nowait()
         self._calls.put(None)
+        for release in list(self._releases.values()):
+            release()
 
     def take(self, frame: Frame) -> None:
         """Dispatches an INVOKE frame, on the reader thread. It holds a name, and for a method call the arguments."""
@@ -84,6 +90,15 @@ class ActorHost:
             self._send_result(number, await self._call(name, arguments) if arguments else getattr(self._object, name))
 
     def _call(self, name: str, arguments: list[Buffer]) -> Any:
+        if (encoded := bundle_format.trailer_of(arguments[0])) is None:
+            return self._call_method(name, arguments)
+        bundle = importer.decode(encoded)
+        with contextlib.closing(importer.Use(bundle, events.notify_sender)):
+            if bundle.digest not in self._releases:
+                self._releases[bundle.digest] = importer.retain()
+            return self._call_method(name, arguments)
+
+    def _call_method(self, name: str, arguments: list[Buffer]) -> Any:
         args, kwargs = serialization.loads(arguments)
         return getattr(self._object, name)(*args, **kwargs)
 

@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from starling import _os
-from starling._core import thread_context
-from starling._protocol import event_format
+from starling._core import task_context, thread_context
+from starling._protocol import bundle_format, event_format
 
 _TIMEOUT_MS: Final = 10_000
 """How long to block while the cluster is not accepting events."""
@@ -58,6 +58,11 @@ class EventSocket:
         os.set_inheritable(descriptor, False)
         self._socket = socket.socket(fileno=descriptor)
         self._socket.setblocking(False)
+
+    def duplicate(self) -> int:
+        """A new descriptor of the socket, for a child process."""
+        assert self._socket is not None
+        return os.dup(self._socket.fileno())
 
     def close(self) -> None:
         """Delivers what was sent. Later messages are dropped."""
@@ -145,6 +150,12 @@ def current(worker_id: str | None = None) -> EventSocket:
     """The event socket of the given worker, or by default of the current one."""
     worker = thread_context.worker.get() if worker_id is None else thread_context.workers.get(worker_id)
     return to_node if worker is None else worker.events
+
+
+def notify_sender(bundle: bundle_format.Bundle, topic: str, text: str) -> None:
+    """Makes the client that sent a bundle warn that this worker does what `text` says, once for each topic."""
+    text = event_format.shorten(f"the worker {task_context.get_worker().name} {text}", _LINE_CHARACTERS_MAX)
+    current().log_event(bundle_format.NOTICE_TOPIC, [bundle.sender, topic, text])
 
 
 def capture_worker_logs(enabled: bool) -> None:

@@ -22,15 +22,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from starling import errors
+from starling._code import importer
 from starling._core import open_clients, task_context, thread_context
 from starling._core.session import Session
 from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
-from starling._protocol import call_format, pinned_results, task_keys, wire
+from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import heap, job_signals, lifeline, profiler, stack_history
 from starling._worker.actor_host import ActorHost
-from starling._worker.events import to_node
+from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
 from starling._worker.prefetch import Call, PrefetchBuffer
 from starling._worker.shared_arrays import shared_arrays
@@ -40,6 +41,7 @@ from starling.plugins import _host as plugin_host
 from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
+    from starling._worker.environment_processes import EnvironmentProcesses
     from starling.client import Client
 _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
@@ -72,6 +74,11 @@ class Slot:
         self._prefetch_memory = -1
         self._poller = select.poll()
         self._profiles: socket.socket | None = None
+        # The modules that the running tasks use, by thread id.
+        self._uses: dict[int, list[importer.Use]] = {}
+        self._hello: dict[str, Any] = {}
+        self._preload_variables: dict[str, str] = {}
+        self._environments: EnvironmentProcesses | None = None
         self.worker = Worker({})
         self.invoke: Callable[[Frame], None] | None = None
         """In an actor's process: handles its calls."""
@@ -95,6 +102,7 @@ class Slot:
         if (preload := Preload.take_from_environment()).scripts:
             while not to_node.is_open and (frames := self._connection.receive()):
                 self._handle_frames(frames)
+            self._preload_variables = preload.environment()
             preload.run(self.worker)
 
     def _wait_for_prefetched(self, prefetch: PrefetchBuffer) -> bool:
@@ -132,6 +140,8 @@ class Slot:
 
     def _handle_frame(self, frame: Frame) -> Call | None:
         """Handles a frame from the node. Returns a call once it has arrived with all its inputs."""
+        if self._environments is not None and self._environments.take(frame):
+            return None
         if frame.kind in (wire.INPUT, wire.INPUTS):
             self._inputs += wire.inputs_of(frame)
             if len(self._inputs) > _OPEN_INPUTS_MAX and isinstance(last := self._inputs[-1], Value):
@@ -140,7 +150,9 @@ class Slot:
             inputs, self._inputs = self._inputs, []
             return frame.number, Value(frame.body, frame.descriptor), inputs
         elif frame.kind == wire.HELLO:
-            self.worker = Worker(json.loads(frame.body))
+            self._hello = json.loads(frame.body)
+            self.worker = Worker(self._hello)
+            plugin_host.node_process = self._hello.get("node_process", plugin_host.node_process)
             heap.keep_freed_memory(self.worker.memory_limit, self.worker.nthreads)
         elif frame.kind == wire.INVOKE and self.invoke is not None:
             self.invoke(frame)
@@ -187,20 +199,57 @@ class Slot:
         if job_signals.received and len(self._running) == 1:
             job_signals.received.clear()
         try:
+            if (inputs or type(call) is not bytes) and (attachment := call_bundles.attachment_of(call, inputs)):
+                bundle = importer.decode(attachment.encoded)
+                if bundle.environment is not None and "first_number" not in self._hello:
+                    return self._environment_processes().run(bundle, attachment.sets_up, number, call, inputs)
+                self._uses[thread] = [importer.Use(bundle, notify_sender, attachment.sets_up)]
+            elif importer.has_unused:
+                importer.hide_unused()
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
                     return _run(number, call, inputs, thread)
             return _run(number, call, inputs, thread)
         except BaseException as error:
             job_signals.end_process_if_received()
+            if thread in self._uses:
+                self._uses[thread][-1].explain(error)
             name = call_format.name_of(functions_by_thread[thread])
             return raised_frame(number, error, name, reschedule_request(error, whole_call)), -1
         finally:
             del self._running[thread], functions_by_thread[thread], task_keys.calls_by_thread[thread]
+            if self._uses:
+                for use in reversed(self._uses.pop(thread, ())):
+                    use.close()
             if shared_arrays.is_allocating:
                 shared_arrays.release()
             if to_node.needs_flush:
                 to_node.flush()
+
+    def add_modules(self, bundle: bundle_format.Bundle) -> None:
+        """Gives the task on this thread, if any, those modules of a bundle that it has in no version."""
+        if (thread := threading.get_ident()) in self._running:
+            own = bundle_format.running.get() or bundle_format.Bundle(bundle.sender, {}, None)
+            if not bundle.sources.keys() <= own.sources.keys():
+                merged = bundle_format.Bundle(own.sender, {**bundle.sources, **own.sources}, own.environment)
+                self._uses.setdefault(thread, []).append(importer.Use(merged, notify_sender))
+
+    def _environment_processes(self) -> EnvironmentProcesses:
+        if thread_context.slot.get() is not None:
+            raise errors.StarlingError("a worker with processes=False cannot run tasks in the environment of a client")
+        from starling._worker.environment_processes import EnvironmentProcesses
+
+        with self._lock:
+            if self._environments is None:
+                self._environments = EnvironmentProcesses(self._hello, self._preload_variables, self._relay)
+            return self._environments
+
+    def _relay(self, frame: Frame) -> None:
+        """Passes on a frame of a child process that is a client, for which this process must be one too."""
+        self.client()
+        if frame.kind == wire.WAITS:
+            self._prepare_for_next_task(frame.flags)
+        self._connection.send(wire.encode_frame(frame), frame.descriptor)
 
     def forked(self) -> None:
         """In a child forked by a task: closes its copies of the sockets, which belong to the parent."""
@@ -218,7 +267,8 @@ class Slot:
             if self._client is None:
                 if not self._running:
                     raise ValueError("no task runs in this process: use the client only while one does")
-                session = Session(self._connection)
+                session = Session(self._connection, self._hello.get("first_number", 1))
+                session.code.is_in_task = True
                 session.before_waiting = self._report_blocked
                 self._calls = queue.SimpleQueue()
                 # Prefetching stops here. The first client frame signals that to the node.
@@ -247,7 +297,12 @@ class Slot:
                 for frame in frames:
                     if frame.kind in _SLOT_FRAME_KINDS and (call := self._handle_frame(frame)):
                         calls.put(call)
-                session.handle([frame for frame in frames if frame.kind not in _SLOT_FRAME_KINDS])
+                replies = [frame for frame in frames if frame.kind not in _SLOT_FRAME_KINDS]
+                if self._environments is not None:
+                    self._environments.pass_replies(replies)
+                session.handle(replies)
+                # They may hold large values.
+                del replies
         finally:
             calls.put(None)
             session.lose("the node of this task has exited")
@@ -260,9 +315,7 @@ class Slot:
         task = running.get(on_behalf_of.get(threading.get_ident())) or max(running.values(), default=None)
         if task is None:
             return None
-        if not self._idle_threads and not flags & wire.KEEPS_PROCESS:
-            arguments = (self._calls, False)
-            threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
+        self._prepare_for_next_task(flags)
         self._connection.put(wire.WAITS, task, flags=flags)
         self._connection.wake()
 
@@ -271,6 +324,12 @@ class Slot:
             self._connection.wake()
 
         return resume
+
+    def _prepare_for_next_task(self, flags: int) -> None:
+        """Starts a thread for the task that the node may send after a WAITS with these flags."""
+        if not self._idle_threads and not flags & wire.KEEPS_PROCESS:
+            arguments = (self._calls, False)
+            threading.Thread(target=self._serve_calls, args=arguments, name="starling-task", daemon=True).start()
 
 
 def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
@@ -287,7 +346,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
     try:
         function, (args, kwargs) = call_format.load_call(call, inputs)
     except ModuleNotFoundError as error:
-        advice = "install the module where the workers run, or define the function in the program itself"
+        advice = importer.MISSING_MODULE_ADVICE
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None
     except AttributeError as error:
         if "__main__" not in str(error):

@@ -16,6 +16,7 @@ import types
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from starling._code import importer
 from starling._core import event_loop, thread_context
 from starling._protocol import serialization
 from starling._protocol.task_keys import TaskKeys
@@ -26,6 +27,8 @@ _logger: Final = logging.getLogger("starling.worker")
 
 observers: Final[list[Any]] = []
 """The plugins in this process that have a `transition`."""
+node_process = os.getppid()
+"""The process id that all processes of this worker know. In a client's environment, it is that of the grandparent."""
 
 
 @dataclasses.dataclass
@@ -35,6 +38,7 @@ class _Registration:
     worker: Any
     pieces: Sequence[Buffer]
     """The pickled plugin, until it is set up."""
+    release_modules: Callable[[], None]
     error: Exception | None = None
     numbered_steps: int = 0
 
@@ -70,7 +74,7 @@ def install(name: str, id: str, pieces: Sequence[Buffer], dask_worker: Any) -> N
     if (state := state_of()) is _process_state:
         atexit.unregister(tear_all_down)
         atexit.register(tear_all_down)
-    state.registrations[id] = _Registration(name, id, dask_worker, pieces)
+    state.registrations[id] = _Registration(name, id, dask_worker, pieces, importer.retain())
     has_succeeded = _set_up(state.registrations[id])
     while has_succeeded:
         has_succeeded = any(_set_up(it) for it in state.registrations.values() if isinstance(it.error, ImportError))
@@ -80,8 +84,10 @@ def uninstall(id: str) -> None:
     """Tears a plugin down, if it was set up."""
     state = state_of()
     registration = state.current = state.registrations.pop(id, None)
-    if registration is None or registration.name not in state.plugins:
+    if registration is None:
         return
+    if registration.name not in state.plugins:
+        return registration.release_modules()
     plugin = state.plugins.pop(registration.name)
     _update_observers()
     try:
@@ -89,6 +95,7 @@ def uninstall(id: str) -> None:
     except Exception as error:
         registration.error = error
         _logger.exception("the teardown of the plugin %r has failed", registration.name)
+    registration.release_modules()
 
 
 def check(id: str) -> bool:
@@ -173,7 +180,7 @@ def once_per_worker(step: str, action: Callable[[], Any]) -> Any:
     if (current := state_of().current) is None:
         return action()
     # A restarted node may reuse the same directory.
-    folder = os.path.join(current.worker.local_directory, ".plugins", f"{os.getppid()}-{current.id}")
+    folder = os.path.join(current.worker.local_directory, ".plugins", f"{node_process}-{current.id}")
     os.makedirs(folder, exist_ok=True)
     with open(os.path.join(folder, step), "a+") as file:
         fcntl.lockf(file, fcntl.LOCK_EX)

@@ -208,8 +208,10 @@ class PluginMethods(ClientBase):
         """Adds a plugin to the registry. Returns the `id` now registered under its name, and the `workers` count."""
         # `install` loads the plugin itself, so that it can report a missing module.
         pieces = list(map(pickle.PickleBuffer, serialization.dumps(plugin)))
-        setup, _ = everywhere.pickle_call(_host.install, (name, id, pieces), {})
-        teardown, _ = everywhere.pickle_call(_host.uninstall, (id,), {})
+        code = self._session.code
+        # A plugin retains its modules itself, but not the process of its environment.
+        setup = code.embed(everywhere.pickle_call(_host.install, (name, id, pieces), {}), code.environment is not None)
+        teardown = code.embed(everywhere.pickle_call(_host.uninstall, (id,), {}), sets_up=False)
         options = {
             "name": name,
             "id": id,

@@ -11,6 +11,7 @@ from typing import Any, Final
 from starling._core.client_base import ClientBase
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
 from starling._protocol import call_format, serialization, wire
+from starling._protocol.call_bundles import function_pickle
 from starling.actor import submit_actor
 from starling.future import Future
 
@@ -82,7 +83,7 @@ class SubmitMethods(ClientBase):
         >>> client.submit(str, power).result()
         '1024'
         """
-        function = call_format.pickle_function(func)
+        function = self._pickle_function(func)
         if kwargs or task_cores is not None:
             resources = with_cores(resources, pop_cores(func, kwargs, task_cores))
         limit = _timeout_ms(task_timeout)
@@ -92,6 +93,14 @@ class SubmitMethods(ClientBase):
         if actor or actors:
             return submit_actor(self, func, args, kwargs, options, key)
         return self._submit(function, args, kwargs, key, pure, options)
+
+    def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
+        """Pickles a function, whose calls get new keys after a module has been reloaded."""
+        function, code = call_format.pickle_function(func), self._session.code
+        code.is_needed()
+        if code.version:
+            function.vary_keys(code.version)
+        return function
 
     def _submit(
         self, function: call_format.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
@@ -162,7 +171,7 @@ class SubmitMethods(ClientBase):
         >>> client.gather(client.map(pow, [2, 3, 4], [3, 2, 1]))
         [8, 9, 4]
         """
-        function = call_format.pickle_function(func)
+        function = self._pickle_function(func)
         if isinstance(key, str):
             function.name = key
         workers = [workers] if isinstance(workers, str) else list(workers or ())
@@ -203,8 +212,12 @@ class SubmitMethods(ClientBase):
         futures: list[Future] = []
         if len(head) >= _SHARED_FUNCTION_BYTES_MIN:
             return futures
+        if needs_code := session.code.is_needed():
+            (head,), inputs = session.code.attach(session, ([head], inputs))
         submit = functools.partial(session.submit_all, head, inputs, options)
         for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
+            if needs_code and session.code.may_refer(pickles):
+                break
             if pure:
                 keys = function.keys(pickles)
                 by_key = session.find_all(keys)
@@ -233,6 +246,8 @@ class SubmitMethods(ClientBase):
         call = call_format.pickle_call(call_format.pickle_function(bytes), (function.head,), {})
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
+        if self._session.code.is_needed():
+            function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
 
 
 def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:

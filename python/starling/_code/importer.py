@@ -1,0 +1,400 @@
+"""Provides sent modules on a worker, from memory.
+
+A *namespace* holds imported modules, in one version each. Bundles that agree share a namespace, and so their modules'
+state. `sys.modules` has only the modules of the bundles that are in use. While calls with different versions of a
+module overlap in one process, its entry is a dispatcher that forwards to the caller's version.
+"""
+
+from __future__ import annotations
+
+import collections
+import errno
+import functools
+import gc
+import importlib.util
+import linecache
+import os
+import pathlib
+import sys
+import threading
+import time
+import types
+import weakref
+from collections.abc import Callable, Iterable, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from typing import Any, Final, cast
+
+from starling._protocol import bundle_format, call_format
+from starling._protocol.bundle_format import Bundle, Source
+from starling._protocol.wire import Buffer
+
+MISSING_MODULE_ADVICE: Final = (
+    "install the module where the workers run. A client sends only Python source that it has imported from below the "
+    "folder of its script or notebook, up to 4 MiB, and no compiled extensions"
+)
+IDLE_SECONDS = 5.0
+"""Modules are dropped when no call has used them for this long, or at most twice as long."""
+_SETUP_BUNDLES_MAX: Final = 16
+
+Notify = Callable[[Bundle, str, str], None]
+"""Sends a warning to the sender of a bundle, which shows one for each topic. It gets the topic and the text."""
+
+
+class _Namespace:
+    """Its modules refer to it through their loaders. So it outlives its bundles only if something else uses these
+    modules, such as a library's registry, and then they are not imported a second time."""
+
+    def __init__(self) -> None:
+        self.sources: dict[str, Source] = {}
+        self.modules: dict[str, Any] = {}
+        self.senders: set[str] = set()
+        self.created_at = time.monotonic()
+        self._importing = threading.RLock()
+
+    def spec(self, name: str) -> ModuleSpec:
+        path, _, is_package = self.sources[name]
+        spec = ModuleSpec(name, cast(Any, Loader(self, name)), origin=path or None, is_package=is_package)
+        spec.has_location = bool(path)
+        return spec
+
+    def load(self, name: str) -> Any:
+        """Imports a module whose entry in `sys.modules` is a dispatcher."""
+        parent_name, _, child = name.rpartition(".")
+        with self._importing:
+            parent = self.load(parent_name) if name not in self.modules and parent_name in self.sources else None
+            if name not in self.modules:
+                module = importlib.util.module_from_spec(self.spec(name))
+                Loader(self, name).exec_module(module)
+                if parent is not None:
+                    setattr(parent, child, module)
+            return self.modules[name]
+
+
+class Loader:
+    """The loader of a sent module. `__file__` is the client's path, so tracebacks show source lines on both sides."""
+
+    def __init__(self, namespace: _Namespace, name: str) -> None:
+        self._namespace, self._name, self._source = namespace, name, namespace.sources[name]
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: types.ModuleType) -> None:
+        name, modules, variables = self._name, self._namespace.modules, vars(module)
+        with _lock:
+            modules[name] = module
+            if sys.modules.get(name) is module:
+                _installed[name] = module
+            _cache_lines(self._source)
+        try:
+            exec(compile(self._source.text, self._source.path, "exec", dont_inherit=True), variables)
+        except BaseException:
+            modules.pop(name, None)
+            raise
+        with _lock:
+            if _installed.get(name) is module and name in sys.modules:
+                # The module may have replaced itself.
+                _installed[name] = modules[name] = sys.modules[name]
+        # Threads that a task starts have no context, from which a dispatcher could tell the version.
+        variables.update({key: _resolve(value) for key, value in list(variables.items()) if type(value) is _Dispatcher})
+
+    def get_source(self, name: str) -> str:
+        return self._source.text
+
+    def get_data(self, path: str) -> bytes:
+        return pathlib.Path(path).read_bytes()
+
+    def get_resource_reader(self, name: str) -> Any:
+        return types.SimpleNamespace(files=lambda: pathlib.Path(self._source.path).parent)
+
+
+def _cache_lines(source: Source) -> None:
+    """Makes `traceback` and `inspect` show this version. Without a time, the entry is not compared with a file."""
+    if source.path:
+        linecache.cache[source.path] = len(source.text), None, source.text.splitlines(keepends=True), source.path
+
+
+class _Dispatcher(types.ModuleType):
+    """Stands for a module of which several versions are in use."""
+
+    def __getattribute__(self, attribute: str) -> Any:
+        if attribute == "__reduce_ex__":
+            return lambda protocol: (importlib.import_module, (variables_of(self)["__name__"],))
+        return getattr(_resolve(self), attribute)
+
+    def __setattr__(self, attribute: str, value: Any) -> None:
+        setattr(_resolve(self), attribute, _resolve(value) if type(value) is _Dispatcher else value)
+
+    def __delattr__(self, attribute: str) -> None:
+        delattr(_resolve(self), attribute)
+
+
+def _resolve(dispatcher: _Dispatcher) -> Any:
+    name = variables_of(dispatcher)["__name__"]
+    if (namespace := _namespace_of(name)) is None:
+        raise AttributeError(f"the module {name} was sent for tasks that have ended")
+    return namespace.load(name)
+
+
+class _Finder:
+    """The first of `sys.meta_path`. It knows only modules of which the worker has no copy."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        namespace = _namespace_of(name)
+        return None if namespace is None else namespace.spec(name)
+
+    def invalidate_caches(self) -> None:
+        """An upload or an installation may have given the worker its own copies."""
+        PathFinder.invalidate_caches()
+        with _lock:
+            for loaded in _loaded.values():
+                loaded.names -= _find_copies(loaded.bundle).keys()
+            _show(list(visible))
+            call_format.forget_functions()
+
+
+class LoadedBundle:
+    """A bundle in a worker's process."""
+
+    def __init__(self, bundle: Bundle, names: frozenset[str]) -> None:
+        self.bundle = bundle
+        self.names = names
+        """The modules that the worker lacks."""
+        self.namespace = _choose_namespace(bundle.sender, {name: bundle.sources[name] for name in names})
+        self.users = 0
+        self.was_used = True
+
+    def acquire(self) -> None:
+        """Makes the modules importable until :meth:`release`."""
+        with _lock:
+            self.users += 1
+            if len(visible) != 1 or visible[0] is not self:
+                _show([*(other for other in visible if other.users and other is not self), self])
+
+    def release(self) -> None:
+        global has_unused
+        with _lock:
+            self.users -= 1
+            self.was_used = True
+            has_unused |= not self.users
+
+
+class Use:
+    """Gives the current context the modules of a bundle, until :meth:`close`."""
+
+    __slots__ = ("_loaded", "_token")
+
+    def __init__(self, bundle: Bundle, notify: Notify, sets_up: bool = False) -> None:
+        with _lock:
+            self._loaded = _loaded.get(bundle.digest) or _load(bundle, notify)
+            self._loaded.acquire()
+            if sets_up and self._loaded.namespace not in _set_up:
+                _set_up.append(self._loaded.namespace)
+        self._token = bundle_format.running.set(bundle)
+
+    def close(self) -> None:
+        bundle_format.running.reset(self._token)
+        self._loaded.release()
+
+    def explain(self, error: BaseException) -> None:
+        """Adds advice to an error about a module or a file that was not sent."""
+        if isinstance(error, ImportError) and MISSING_MODULE_ADVICE not in str(error):
+            # `from package import name` does not say whether it has looked for a submodule.
+            is_member = error.name in self._loaded.names and self._loaded.bundle.sources[error.name].is_package
+            if is_member or isinstance(error, ModuleNotFoundError):
+                error.msg = f"{error.msg}: {'if that is a module, ' * is_member}{MISSING_MODULE_ADVICE}"
+                error.args = (error.msg,)
+        elif isinstance(error, FileNotFoundError):
+            paths = (self._loaded.bundle.sources[name].path for name in self._loaded.names)
+            if any(os.path.join(os.path.dirname(path), "") in str(error) for path in paths if path):
+                text = f"{error.strerror or error} ({_DATA_ADVICE})"
+                error.args = (error.errno or errno.ENOENT, text) if error.strerror else (text,)
+                error.strerror = error.strerror and text
+
+
+_DATA_ADVICE: Final = "data files are not sent with modules: put them on shared storage, or use client.upload_file"
+
+visible: Final[list[LoadedBundle]] = []
+"""The bundles whose modules are importable, with the most recently entered one last."""
+has_unused = False
+"""True if some of them may be unused. They stay until another call starts, which is likely to need the same."""
+
+_lock: Final = threading.RLock()
+_finder: Final = _Finder()
+_loaded: Final[dict[bytes, LoadedBundle]] = {}
+_namespaces: Final[weakref.WeakSet[_Namespace]] = weakref.WeakSet()
+_set_up: Final[collections.deque[_Namespace]] = collections.deque(maxlen=_SETUP_BUNDLES_MAX)
+"""The namespaces in which `Client.run` may have left state for later tasks."""
+_installed: Final[dict[str, Any]] = {}
+"""The entries that this module has made in `sys.modules`."""
+_copy_hashes: Final[dict[str, int]] = {}
+"""The hashes of the sources of the worker's own modules, from before their import."""
+
+
+def decode(encoded: Buffer) -> Bundle:
+    """Decodes a bundle, unless it is loaded."""
+    loaded = _loaded.get(bytes(encoded[: bundle_format.DIGEST_BYTES]))
+    return Bundle.decode(encoded) if loaded is None else loaded.bundle
+
+
+def active_bundle() -> Bundle | None:
+    """The bundle of the running call, or in a thread that a task has started, the one that was entered last."""
+    return bundle_format.running.get() or next((it.bundle for it in visible[::-1] if it.users), None)
+
+
+def retain() -> Callable[[], None]:
+    """Keeps the modules of the running call, for an actor or a plugin. Returns the function that releases them."""
+    if (bundle := bundle_format.running.get()) is None or (loaded := _loaded.get(bundle.digest)) is None:
+        return lambda: None
+    loaded.acquire()
+    return loaded.release
+
+
+def hide_unused() -> None:
+    """Removes the modules of finished calls from `sys.modules`."""
+    global has_unused
+    with _lock:
+        has_unused = False
+        _show([loaded for loaded in visible if loaded.users])
+
+
+def variables_of(module: object) -> dict[str, Any]:
+    """A module's dict. `vars` would import a lazy module."""
+    try:
+        variables = object.__getattribute__(module, "__dict__")
+    except AttributeError:
+        return {}
+    return variables if type(variables) is dict else {}
+
+
+def _load(bundle: Bundle, notify: Notify) -> LoadedBundle:
+    if _finder not in sys.meta_path:
+        sys.meta_path.insert(0, _finder)
+    copies = _find_copies(bundle)
+    for name, path in copies.items():
+        source = bundle.sources[name]
+        if source.path and _hash_of_copy(name, path) not in (None, hash(source.text)):
+            advice = "update or remove it, and call client.restart()"
+            notify(
+                bundle, f"module {name}", f"uses its own {name} ({path}), which differs from this client's: {advice}"
+            )
+    if not _loaded:
+        threading.Thread(target=_drop_idle, name="starling-modules", daemon=True).start()
+    loaded = _loaded[bundle.digest] = LoadedBundle(bundle, frozenset(bundle.sources.keys() - copies.keys()))
+    return loaded
+
+
+def _find_copies(bundle: Bundle) -> dict[str, str]:
+    """The files of the modules that the worker has itself."""
+
+    @functools.cache
+    def find(name: str) -> ModuleSpec | None:
+        parent, _, child = name.rpartition(".")
+        if (module := sys.modules.get(name)) is not None and module is not _installed.get(name):
+            return variables_of(module).get("__spec__") or ModuleSpec(name, None, origin="<in memory>")
+        if parent:
+            # For a dotted name, the finder would expect the parent to be imported.
+            locations = (package := find(parent)) and package.submodule_search_locations
+            spec = PathFinder.find_spec(child, list(locations)) if locations else None
+        else:
+            finders = (it for it in sys.meta_path if it is not _finder and hasattr(it, "find_spec"))
+            spec = next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
+        # Any folder of that name passes for a namespace package.
+        is_folder = spec is not None and spec.origin is None
+        return None if is_folder and name in bundle.sources and bundle.sources[name].path else spec
+
+    return {name: spec.origin or "" for name in bundle.sources if (spec := find(name))}
+
+
+def _hash_of_copy(name: str, path: str) -> int | None:
+    """`None` if the source is not available."""
+    if name not in sys.modules or name not in _copy_hashes:
+        try:
+            _copy_hashes[name] = hash(importlib.util.decode_source(pathlib.Path(path).read_bytes()))
+        except (OSError, SyntaxError, ValueError):
+            return None
+    return _copy_hashes[name]
+
+
+def _choose_namespace(sender: str, sources: dict[str, Source]) -> _Namespace:
+    """The namespace that has most of these modules, and none of them in another version."""
+
+    def rank(namespace: _Namespace) -> tuple[int, bool, float]:
+        return len(namespace.sources.keys() & sources.keys()), sender in namespace.senders, namespace.created_at
+
+    agreeing = (it for it in _namespaces if all(it.sources.get(name, new) == new for name, new in sources.items()))
+    namespace = max((it for it in agreeing if any(rank(it)[:2])), key=rank, default=None) or _Namespace()
+    namespace.sources |= sources
+    namespace.senders.add(sender)
+    _namespaces.add(namespace)
+    return namespace
+
+
+def _namespace_of(name: str) -> _Namespace | None:
+    """The namespace that provides a module to the caller."""
+    candidates: Iterable[LoadedBundle] = visible[::-1]
+    if (bundle := bundle_format.running.get()) is not None and (loaded := _loaded.get(bundle.digest)) is not None:
+        candidates = [loaded, *candidates]
+    return next((loaded.namespace for loaded in candidates if name in loaded.names), None)
+
+
+def _show(bundles: Sequence[LoadedBundle]) -> None:
+    """Makes the modules of exactly these bundles importable."""
+    providers: dict[str, set[_Namespace]] = {}
+    for loaded in bundles:
+        for name in loaded.names:
+            providers.setdefault(name, set()).add(loaded.namespace)
+    visible[:] = bundles
+    for name in sorted(providers.keys() | _installed.keys()):
+        old, namespaces = _installed.pop(name, None), providers.get(name, set())
+        if sys.modules.get(name, old) is not old:
+            continue
+        if len(namespaces) > 1:
+            new: Any = old if type(old) is _Dispatcher else _Dispatcher(name)
+        else:
+            new = next((namespace.modules.get(name) for namespace in namespaces), None)
+        _replace(name, old, new)
+
+
+def _replace(name: str, old: Any, new: Any) -> None:
+    """Replaces an entry of `sys.modules`. `None` stands for no entry."""
+    if new is None:
+        sys.modules.pop(name, None)
+    else:
+        sys.modules[name] = _installed[name] = new
+    if new is old:
+        return
+    if isinstance(loader := variables_of(old).get("__loader__"), Loader):
+        linecache.cache.pop(loader._source.path, None)
+    if isinstance(loader := variables_of(new).get("__loader__"), Loader):
+        _cache_lines(loader._source)
+    parent, _, child = name.rpartition(".")
+    # A package of the worker's own is shared by all namespaces.
+    if parent in sys.modules and parent not in _installed and (members := variables_of(sys.modules[parent])):
+        if members.get(child) is old:
+            members.pop(child, None)
+        if new is not None:
+            members.setdefault(child, new)
+
+
+def _drop_idle() -> None:
+    """Runs on a thread while any bundle is loaded."""
+    is_last = False
+    while not is_last:
+        time.sleep(IDLE_SECONDS)
+        with _lock:
+            has_dropped, is_last = _drop_unused(), not _loaded
+        if has_dropped:
+            gc.collect()
+
+
+def _drop_unused() -> bool:
+    idle = [digest for digest, loaded in _loaded.items() if not loaded.users and not loaded.was_used]
+    for digest in idle:
+        del _loaded[digest]
+    for loaded in _loaded.values():
+        loaded.was_used = False
+    if idle:
+        _show([loaded for loaded in visible if loaded.bundle.digest in _loaded])
+        call_format.forget_functions()
+    return bool(idle)

@@ -1,0 +1,138 @@
+"""Finds the modules that pickles and code objects refer to, without running any of their code."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import io
+import itertools
+import pickle
+import re
+import types
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from starling._protocol.wire import Buffer
+
+DYNAMIC: Final = "<dynamic>"
+"""Among references: the code imports modules by computed names."""
+_IMPORT_FUNCTIONS: Final = ("import_module", "__import__")
+_IMPORT_NAME: Final = dis.opmap["IMPORT_NAME"]
+_PICKLE_START: Final = b"\x80\x05"
+
+
+class Scanner:
+    """Searches pickles for some top-level modules and their submodules.
+
+    A reference is the name of a module, or of a member of one, or `package.*`, or a string that a dynamic import may
+    use, which starts with a quote.
+    """
+
+    def __init__(self, top_level_names: Iterable[str]) -> None:
+        names = b"|".join(re.escape(name.encode()) for name in sorted({*top_level_names, *_IMPORT_FUNCTIONS}))
+        # A short string is the opcode 0x8c, its length and its UTF-8. 0x94 memoizes it, and 0x93 makes a global.
+        string = rb"\x8c.((?:%b)(?:\.[\w.\x80-\xff]+?)?)\x94" % names
+        self._string = re.compile(string, re.DOTALL)
+        self._global = re.compile(string + rb"\x8c.[\w.]+\x94\x93", re.DOTALL)
+
+    def may_refer(self, pickled: Buffer) -> bool:
+        """False if the pickle certainly has no reference. This is quick."""
+        return self._string.search(pickled) is not None
+
+    def scan(self, pieces: Iterable[Buffer]) -> set[str]:
+        """The references of a serialized value, including those of buffers that are pickles themselves."""
+        found: set[str] = set()
+        for piece in pieces:
+            if piece[:2] == _PICKLE_START and (strings := self._string.findall(piece)):
+                names = {name.decode(errors="replace") for name in set(strings)}
+                found |= {f"'{name}" for name in names}
+                try:
+                    _Recorder(piece, found).load()
+                except Exception:
+                    # The buffer only starts as a pickle does.
+                    continue
+                # This also finds those of pickles that are nested as bytes.
+                found.update(name.decode(errors="replace") for name in self._global.findall(piece))
+        return found
+
+
+class _StubType(type):
+    """Accepts whatever a pickle may do with a class, a function or an instance."""
+
+    def __call__(cls, *args: Any, **kwargs: Any) -> Any:
+        return cls
+
+    __setitem__ = __setstate__ = append = extend = add = __call__
+
+
+class _Stub(metaclass=_StubType):
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        return cls
+
+
+class _Recorder(pickle.Unpickler):
+    """Loads a pickle with stubs for all its objects, except for code. A string that merely equals the name of a module
+    is no reference."""
+
+    def __init__(self, pickled: Buffer, found: set[str]) -> None:
+        super().__init__(io.BytesIO(pickled), buffers=itertools.repeat(b""))
+        self._found = found
+
+    def find_class(self, module: str, name: str) -> Any:
+        self._found.add(DYNAMIC if name in _IMPORT_FUNCTIONS else module)
+        if not module.startswith(("cloudpickle.", "starling._pickles")):
+            return _Stub
+        if name == "_builtin_type":
+            return lambda kind: types.CodeType if kind == "CodeType" else _Stub
+        if name == "_code":
+            return lambda make, args, filename: make(*args)
+        if name == "_make_function":
+            return functools.partial(_record_function, self._found)
+        return functools.partial(_record_module, self._found) if name == "subimport" else _Stub
+
+
+def _record_function(found: set[str], code: types.CodeType, variables: dict[str, Any], *_: Any) -> Any:
+    found |= _function_imports(code, variables.get("__package__") or "")
+    return _Stub
+
+
+def _record_module(found: set[str], name: str) -> Any:
+    found.add(name)
+    return _Stub
+
+
+def imports_of(code: types.CodeType, package: str) -> frozenset[str]:
+    """The references of the imports in this code, at any depth. Relative imports start at `package`."""
+    found: set[str] = set()
+    for each in nested_code(code):
+        if _IMPORT_NAME in each.co_code[::2]:
+            found.update(_import_statements(each, package))
+        if any(name in each.co_names for name in _IMPORT_FUNCTIONS):
+            found.add(DYNAMIC)
+    if DYNAMIC in found:
+        constants = (constant for each in nested_code(code) for constant in each.co_consts)
+        items = (item for it in constants for item in (it if isinstance(it, tuple | frozenset) else [it]))
+        found.update(f"'{text}" for text in items if isinstance(text, str))
+        # The name is often made from `__name__`.
+        found.add(f"{package}.*")
+    return frozenset(found)
+
+
+_function_imports: Final = functools.lru_cache(256)(imports_of)
+
+
+def _import_statements(code: types.CodeType, package: str) -> Iterator[str]:
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
+        if step.opcode == _IMPORT_NAME:
+            base = package.rsplit(".", level.argval - 1)[0] if level.argval else ""
+            yield (name := ".".join(filter(None, (base, step.argval))))
+            yield from (f"{name}.{member}" for member in members.argval or ())
+
+
+def nested_code(code: types.CodeType) -> Iterator[types.CodeType]:
+    """The code, and that of the functions and classes in it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from nested_code(constant)

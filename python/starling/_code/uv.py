@@ -1,0 +1,164 @@
+"""Builds environments with uv on a worker, in a cache that processes and workers may share.
+
+An entry is complete once it has its record. A file lock lets one process build it while the others wait.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import json
+import os
+import platform
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import cloudpickle
+
+from starling._code.requirements import DISTRIBUTION, redact
+from starling._protocol.bundle_format import Environment
+
+_CACHE_VARIABLE: Final = "STARLING_ENVIRONMENTS"
+_PACKAGES: Final = (Path(__file__).parent.parent, Path(cloudpickle.__file__).parent)
+"""The worker's `starling`, and its one dependency."""
+_FILE_NAMES: Final = ("installed.txt", "optional.txt", "requirements.txt", "pylock.toml", "uv.lock", "pyproject.toml")
+_RECORD: Final = "starling.json"
+_COMMAND_SECONDS_MAX: Final = 3600
+_RETRY_SECONDS: Final = 60
+"""For this long, a client's further tasks get the error of its failed build, instead of repeating the build."""
+_OUTPUT_CHARACTERS_MAX: Final = 2000
+_UV_VARIABLES: Final = {"NO_COLOR": "1", "UV_NO_PROGRESS": "1", "UV_PYTHON_DOWNLOADS": "never"}
+
+
+class BuildError(Exception):
+    """The message has no credentials."""
+
+
+class Installation(NamedTuple):
+    """A complete environment."""
+
+    folder: Path
+    unavailable: list[str]
+    """The optional requirements that could not be installed."""
+
+
+def install(environment: Environment, sender: str) -> Installation:
+    """Builds an environment, unless the cache has it."""
+    interpreter = [os.path.realpath(sys.executable), sys.version, platform.machine(), *map(str, _PACKAGES)]
+    name = hashlib.blake2b(json.dumps([environment, interpreter]).encode(), digest_size=16).hexdigest()
+    default = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "starling", "environments")
+    folder = Path(os.environ.get(_CACHE_VARIABLE) or default).absolute() / name
+    try:
+        if not (folder / _RECORD).exists():
+            _build_once(environment, folder, sender)
+        return Installation(folder, json.loads((folder / _RECORD).read_text()))
+    except OSError as error:
+        raise BuildError(f"{error}: name a writable folder that supports locks in {_CACHE_VARIABLE}") from None
+
+
+def _build_once(environment: Environment, folder: Path, sender: str) -> None:
+    folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # The lock file also holds the last failure.
+    with open(folder.with_suffix(".lock"), "a+") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if (folder / _RECORD).exists():
+            return
+        lock.seek(0)
+        with contextlib.suppress(ValueError):
+            failed_for, failed_at, message = json.load(lock)
+            if failed_for == sender and time.time() - failed_at < _RETRY_SECONDS:
+                raise BuildError(message)
+        lock.truncate(0)
+        shutil.rmtree(folder, ignore_errors=True)
+        try:
+            unavailable = _build(dict(environment.files), folder)
+        except BuildError as error:
+            shutil.rmtree(folder, ignore_errors=True)
+            json.dump([sender, time.time(), str(error)], lock)
+            raise
+        (folder / "record.partial").write_text(json.dumps(unavailable))
+        (folder / "record.partial").replace(folder / _RECORD)
+
+
+def _build(files: dict[str, str], folder: Path) -> list[str]:
+    search_path = [os.path.dirname(sys.executable), sysconfig.get_path("scripts"), os.environ.get("PATH", os.defpath)]
+    if (program := shutil.which("uv", path=os.pathsep.join(search_path))) is None:
+        raise BuildError(
+            "uv is not installed there: run `pip install uv` for the worker's Python, or put uv in its PATH"
+        )
+    # The files may hold credentials, so they stay out of the cache and of command lines.
+    with tempfile.TemporaryDirectory(prefix="starling-uv-") as project:
+
+        def uv(*arguments: str) -> None:
+            _run([program, *arguments], project, folder)
+
+        def install_lines(lines: Sequence[str]) -> None:
+            Path(project, "selection.txt").write_text("\n".join(lines), encoding="utf-8")
+            uv("pip", "install", "--python", str(folder), "--no-deps", "-r", "selection.txt")
+
+        for name in files.keys() & _FILE_NAMES:
+            Path(project, name).write_text(files[name], encoding="utf-8")
+        uv("venv", "--no-project", "--python", sys.executable, str(folder))
+        if "uv.lock" in files:
+            uv(
+                "sync",
+                "--frozen",
+                "--python",
+                sys.executable,
+                "--no-install-local",
+                "--no-install-package",
+                DISTRIBUTION,
+            )
+        for name in ("requirements.txt", "pylock.toml"):
+            if files.get(name):
+                uv("pip", "install", "--python", str(folder), "-r", name)
+        if files.get("installed.txt"):
+            install_lines(files["installed.txt"].splitlines())
+        unavailable = _install_available(files.get("optional.txt", "").splitlines(), install_lines)
+    _link_packages(folder)
+    return unavailable
+
+
+def _install_available(lines: list[str], install_lines: Callable[[Sequence[str]], None]) -> list[str]:
+    """Installs as many requirements as possible, by bisection. Returns the others."""
+    try:
+        if lines:
+            install_lines(lines)
+    except BuildError:
+        if len(lines) == 1:
+            return lines
+        halves = lines[: len(lines) // 2], lines[len(lines) // 2 :]
+        return [line for half in halves for line in _install_available(half, install_lines)]
+    return []
+
+
+def _run(command: list[str], project: str, folder: Path) -> None:
+    variables = {name: value for name, value in os.environ.items() if name not in ("VIRTUAL_ENV", "PYTHONPATH")}
+    variables |= {**_UV_VARIABLES, "UV_PROJECT_ENVIRONMENT": str(folder)}
+    try:
+        process = subprocess.run(
+            command, cwd=project, env=variables, capture_output=True, timeout=_COMMAND_SECONDS_MAX, check=False
+        )
+    except subprocess.TimeoutExpired:
+        raise BuildError(f"uv has not finished after {_COMMAND_SECONDS_MAX} s") from None
+    if process.returncode:
+        output = redact(process.stderr.decode(errors="replace")).strip()
+        raise BuildError(f"uv has failed:\n{output[-_OUTPUT_CHARACTERS_MAX:]}")
+
+
+def _link_packages(folder: Path) -> None:
+    """Adds the worker's `starling`, and its cloudpickle unless the environment has one."""
+    site_packages = next(folder.glob("lib/*/site-packages"))
+    shutil.rmtree(site_packages / "starling", ignore_errors=True)
+    for package in _PACKAGES:
+        if not (site_packages / package.name).exists():
+            for path in (package, *package.parent.glob(f"{package.name}-*.dist-info")):
+                (site_packages / path.name).symlink_to(path)

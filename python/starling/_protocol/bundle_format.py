@@ -1,0 +1,79 @@
+"""A bundle: the user's modules that a call needs, and the environment in which it runs."""
+
+from __future__ import annotations
+
+import contextvars
+import functools
+import hashlib
+import json
+import struct
+import zlib
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from starling._protocol.wire import Buffer
+
+NOTICE_TOPIC: Final = "starling.python.code"
+"""The internal topic in which workers tell the sender of a bundle what they use instead of its contents."""
+DIGEST_BYTES: Final = 16
+_TRAILER_END: Final = struct.Struct("<I6s")
+_MARK: Final = b"bundle"
+
+
+class Source(NamedTuple):
+    """One version of a module."""
+
+    path: str
+    """The file on the client, or an empty string for a namespace package."""
+    text: str
+    is_package: bool
+
+
+class Environment(NamedTuple):
+    """The files from which uv builds an environment, as pairs of a name and a text."""
+
+    files: tuple[tuple[str, str], ...]
+
+
+class Bundle:
+    """It is immutable. Its encoding is a hash, followed by compressed JSON."""
+
+    def __init__(self, sender: str, sources: Mapping[str, Source], environment: Environment | None) -> None:
+        self.sender = sender
+        """Identifies the client in notices."""
+        self.sources, self.environment = sources, environment
+
+    @functools.cached_property
+    def encoded(self) -> bytes:
+        files = self.environment and self.environment.files
+        text = json.dumps([self.sender, self.sources, files], sort_keys=True).encode()
+        return hashlib.blake2b(text, digest_size=DIGEST_BYTES).digest() + zlib.compress(text)
+
+    @functools.cached_property
+    def digest(self) -> bytes:
+        return self.encoded[:DIGEST_BYTES]
+
+    @classmethod
+    def decode(cls, encoded: Buffer) -> Bundle:
+        sender, sources, files = json.loads(zlib.decompress(encoded[DIGEST_BYTES:]))
+        environment = None if files is None else Environment(tuple((name, text) for name, text in files))
+        bundle = cls(sender, {name: Source(*source) for name, source in sources.items()}, environment)
+        bundle.encoded = bytes(encoded)
+        return bundle
+
+
+running: Final[contextvars.ContextVar[Bundle | None]] = contextvars.ContextVar("running_bundle", default=None)
+"""On a worker: the bundle of the call that is running."""
+
+
+def with_trailer(pickled: Buffer, content: bytes) -> bytes:
+    """Appends bytes to a pickle. Pickle ignores what follows its STOP opcode, and so do earlier releases."""
+    return b"".join((pickled, content, _TRAILER_END.pack(len(content), _MARK)))
+
+
+def trailer_of(piece: Buffer) -> Buffer | None:
+    """What :func:`with_trailer` has appended, if anything."""
+    if piece[-len(_MARK) :] != _MARK:
+        return None
+    end = len(piece) - _TRAILER_END.size
+    return piece[end - _TRAILER_END.unpack_from(piece, end)[0] : end]
