@@ -4,8 +4,8 @@
 #     sbatch --nodes 4 deploy/slurm/starling.sbatch ./my-program ARGUMENTS...
 #
 # The program finds the cluster at the address in STARLING_ADDRESS, and commands such as `node sql` by `--scheduler-file
-# "$STARLING_SCHEDULER_FILE"`. STARLING_NODE is the program that the nodes run, by default `node`. STARLING_SHARED is a
-# directory that all nodes of the job see, by default the working directory.
+# "$STARLING_SCHEDULER_FILE"`. STARLING_NODE is the program that the nodes run, by default `starling` if that is in
+# PATH, and else `node`. STARLING_SHARED is a directory that all nodes of the job see, by default the working directory.
 #SBATCH --job-name=starling
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=1
@@ -18,7 +18,8 @@ if [ $# = 0 ]; then
     echo "error: no program: sbatch starling.sbatch PROGRAM ARGUMENTS..." >&2
     exit 2
 fi
-node=${STARLING_NODE:-node}
+# A command `node` is more often Node.js, so pip's name for the program comes first.
+node=${STARLING_NODE:-$(command -v starling || echo node)}
 export STARLING_SCHEDULER_FILE=${STARLING_SHARED:-$PWD}/starling-$SLURM_JOB_ID.json
 # Only this job knows its secret, which srun passes on with the environment.
 STARLING_SECRET=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')

@@ -65,7 +65,7 @@ _pickle_names.install()
 
 # Workers import this package, and need none of these.
 _IMPORTED_ON_USE = {
-    **dict.fromkeys(("LSFCluster", "PBSCluster", "SGECluster", "SLURMCluster"), "starling.batch"),
+    **{f"{name}Cluster": "starling.batch" for name in ("HTCondor", "LSF", "Moab", "OAR", "PBS", "SGE", "SLURM")},
     "Nanny": "starling._servers.nanny",
     "SSHCluster": "starling.ssh_cluster",
     **dict.fromkeys(("SpecCluster", "SubprocessCluster"), "starling.spec"),
@@ -73,7 +73,15 @@ _IMPORTED_ON_USE = {
 
 if TYPE_CHECKING:
     from starling._servers.nanny import Nanny
-    from starling.batch import LSFCluster, PBSCluster, SGECluster, SLURMCluster
+    from starling.batch import (
+        HTCondorCluster,
+        LSFCluster,
+        MoabCluster,
+        OARCluster,
+        PBSCluster,
+        SGECluster,
+        SLURMCluster,
+    )
     from starling.spec import SpecCluster, SubprocessCluster
     from starling.ssh_cluster import SSHCluster
 else:
@@ -102,16 +110,19 @@ __all__ = [
     "Event",
     "Future",
     "FutureCancelledError",
+    "HTCondorCluster",
     "InstallPlugin",
     "KilledWorker",
     "LSFCluster",
     "LocalCluster",
     "Lock",
+    "MoabCluster",
     "MultiLock",
     "Nanny",
     "NannyPlugin",
     "NativeError",
     "NativeWarning",
+    "OARCluster",
     "PBSCluster",
     "PipInstall",
     "ProcessEnded",

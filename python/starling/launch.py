@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from starling import errors
-from starling._deploy import command_line
+from starling._deploy import command_line, job_files
 from starling._deploy.command_line import CommandLine, NodeOptions
 from starling._deploy.companion import find_binary
 from starling._deploy.program import LOCAL_DIRECTORY
@@ -32,7 +32,7 @@ def run() -> None:
     """Like :func:`main`, with the arguments of this process. An error ends it with a message."""
     nodes.print_warnings_plainly()
     try:
-        main(sys.argv[1:])
+        main(job_files.load(sys.argv[1:]))
     except (OSError, ValueError, errors.StarlingError) as error:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(2 if isinstance(error, ValueError) else 1)

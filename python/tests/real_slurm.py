@@ -41,14 +41,15 @@ def slurm(**options: Any) -> SLURMCluster:
 def nothing_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("STARLING_NODE", program)
+    Path("starling").symlink_to(program)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     yield
     until(lambda: not jobs() and not list(tmp_path.rglob("*.secret")))
 
 
 @pytest.mark.parametrize(("ending", "code"), [("exit 3", 3), ("scancel -b -s TERM $SLURM_JOB_ID; exec sleep 600", 143)])
 def test_the_batch_script_shuts_its_nodes_down_in_order(ending: str, code: int) -> None:
-    program = f'"$STARLING_NODE" status --join "$STARLING_ADDRESS" > status; {ending}'
+    program = f'starling status --join "$STARLING_ADDRESS" > status; {ending}'
     job = run("sbatch", "--parsable", BATCH_SCRIPT, "sh", "-c", program)
     until(lambda: not jobs())
     assert f"ExitCode={code}:0" in run("scontrol", "show", "job", job), log_of(job)

@@ -23,6 +23,7 @@ PACKAGE = Path(__file__).parent.parent
 EXPORTED = {name: getattr(starling, name) for name in starling.__all__}
 PUBLIC = {**EXPORTED, "print": starling.print, "JobQueueCluster": JobQueueCluster}
 NOT_CONSTRUCTED_BY_USERS = {"Actor", "ActorFuture", "Query", "Scheduler", "Worker"}
+BATCH_SYSTEMS = ("slurm", "pbs", "sge", "lsf", "htcondor", "oar", "moab")
 LOCAL_SSH = '#!/bin/sh\n[ "$1" != -G ] || exit\nfor command; do :; done\nexec sh -c "$command"\n'
 
 
@@ -107,7 +108,7 @@ def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[starling.Client
         patch.setenv("PATH", str(folder), prepend=os.pathsep)
         patch.setenv("PYTHONPATH", str(PACKAGE))
         with (
-            dask.config.set(jobqueue=dict.fromkeys(("slurm", "pbs", "sge", "lsf"), batch)),
+            dask.config.set(jobqueue={name: dict(batch) for name in BATCH_SYSTEMS}),
             starling.Client(n_workers=2, threads_per_worker=1) as client,
         ):
             yield client

@@ -18,6 +18,7 @@ from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
 from starling._distributed.refused import REFUSED
 from starling._protocol.call_format import StandIn
+from starling._settings import jobqueue
 
 _PACKAGES: Final = {name.partition(".")[0] for name in NAMES}
 
@@ -49,6 +50,7 @@ def as_distributed() -> None:
     StandIn.is_used, StandIn.switch = True, None
     if present is None:
         _install()
+        jobqueue.install_defaults()
 
 
 _inactive_modules: dict[str, types.ModuleType] = {}

@@ -6,14 +6,10 @@ from typing import Final
 _NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `run` or `run_on_scheduler`"
 _NO_NANNY: Final = "each node watches its own Python processes: use Nanny, or start `starling worker`"
 _NO_TLS: Final = "connections are always encrypted: give nodes and clients the cluster's secret file"
-_OTHER_BATCH_SYSTEM: Final = "submit jobs that run `starling --join ADDRESS`, or subclass starling.Cluster"
 _PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `dask_serialize`"
 _RECORD: Final = "use `starling explain`, or start the scheduler with `--record` and use `starling replay`"
 
 REFUSED: Final = {
-    "dask_jobqueue.HTCondorCluster": _OTHER_BATCH_SYSTEM,
-    "dask_jobqueue.MoabCluster": _OTHER_BATCH_SYSTEM,
-    "dask_jobqueue.OARCluster": _OTHER_BATCH_SYSTEM,
     "distributed.Security": _NO_TLS,
     "distributed.connect": _NO_COMMS,
     "distributed.get_task_metadata": "use `get_task_stream`",

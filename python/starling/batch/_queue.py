@@ -1,46 +1,41 @@
-"""Submits, lists and cancels jobs through the batch system's command line tools."""
+"""Submits, lists and cancels the jobs of one cluster."""
 
 from __future__ import annotations
 
 import contextlib
 import getpass
-import logging
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any
 
-from starling.batch import _watchdog
-from starling.batch._settings import Settings
-from starling.batch._systems import BatchSystem
-
-logger = logging.getLogger("starling.batch")
+from starling._core import event_loop
+from starling.batch import _commands, _watchdog
+from starling.batch._job import Job, logger, settle
 
 LIST_INTERVAL_SECONDS = 30.0
 """The minimum time between job listings. Sites ask their users not to poll the batch system often."""
-_TIMEOUT_SECONDS: Final = 120
 
 
 class JobQueue:
-    """The jobs of one cluster. A watchdog process cancels them and deletes `secret_file` if this program is killed."""
+    """The jobs of one cluster. A watchdog process cancels them and deletes their files if this program is killed."""
 
-    def __init__(self, system: BatchSystem, settings: Settings, secret_file: str) -> None:
-        self._system = system
-        self._submit_command = shlex.split(settings["submit_command"])
-        self._cancel_command = shlex.split(settings["cancel_command"])
-        self._uses_stdin = settings.get("use_stdin", False)
-        self.ids: dict[str, str] = {}
-        """The batch system's id of each job, by its name."""
+    def __init__(self) -> None:
+        self.jobs: dict[str, Job] = {}
+        """The jobs that were submitted and not cancelled, by name."""
         self._listed_at = time.monotonic()
         self._missing: set[str] = set()
         """The jobs that the last listing did not have."""
+        self._is_visible: dict[tuple[str, ...], bool] = {}
+        """For each list command: whether it is known to show this cluster's jobs. A site's class or wrapper may submit
+        them elsewhere, and then their absence means nothing."""
         self._watchdog = subprocess.Popen(
-            [sys.executable, "-I", _watchdog.__file__, secret_file, *self._cancel_command],
+            [sys.executable, "-I", _watchdog.__file__],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -48,89 +43,109 @@ class JobQueue:
             start_new_session=True,
         )
 
-    def submit(self, name: str, script: str) -> None:
+    def delete_on_close(self, path: str) -> None:
+        """Has a file deleted when the queue is closed, or this program ends."""
+        self._notify_watchdog("file", os.path.abspath(path))
+
+    def submit(self, name: str, job: Job) -> None:
         """Submits a job. Raises `RuntimeError` with the batch system's message if that refuses."""
-        if self._uses_stdin:
-            output = _run(self._submit_command, script)
-        else:
-            with tempfile.NamedTemporaryFile("w", prefix="starling-", suffix=".sh") as file:
-                file.write(script)
-                file.flush()
-                output = _run([*self._submit_command, file.name])
-        # Sites print notices around the usual line, or have wrappers with a line of their own.
-        found = re.search(self._system.job_id_pattern, output, re.MULTILINE) or re.search(r"(\d+)", output)
-        if found is None:
-            raise RuntimeError(f"{self._submit_command[0]} has printed no job id: {output!r}")
-        self.ids[name] = found[1]
-        self._notify_watchdog(f"+{found[1]}")
+        run_coroutine(lambda: settle(job.start()))
+        if job.job_id is None and job.status != "running":
+            raise RuntimeError(f"{type(job).__name__}.start has returned without a job: its log may have the reason")
+        self.jobs[name] = job
+        if not job._overrides("close", "_close_job", "_call"):
+            self._guard(name, job)
+        if (command := _list_command(job)) is None:
+            return
+        if command not in self._is_visible:
+            self._is_visible[command] = _has_standard_submission(job)
+            if not self._is_visible[command]:
+                self._list(command)
+        # If the usual listing has the job, then the usual command cancels it.
+        if self._is_visible[command]:
+            self._guard(name, job)
 
     def cancel(self, name: str) -> None:
         """Cancels a job, which may have ended."""
-        if (job := self.ids.pop(name, None)) is None:
+        if (job := self.jobs.pop(name, None)) is None:
             return
-        try:
-            _run([*self._cancel_command, job])
-        except RuntimeError as error:
-            # Most systems fail for a job that has ended. If there was another cause, the watchdog tries again.
-            logger.debug("job %s was not cancelled: %s", job, error)
-        else:
-            self._notify_watchdog(f"-{job}")
+        run_coroutine(lambda: settle(job.close()))
+        if not job._is_cancel_pending:
+            self._notify_watchdog("job", name, None)
 
-    def poll_ended(self) -> set[str]:
-        """The names of the jobs that two listings in a row have missed. Empty if no listing is due, or it fails."""
+    def poll_ended(self) -> dict[str, str]:
+        """The jobs that two listings in a row have missed, each with the reason if it is known.
+
+        The batch system is asked only if a listing is due.
+        """
+        exited = {name: "" for name, job in self.jobs.items() if job._has_exited()}
         if time.monotonic() < self._listed_at + LIST_INTERVAL_SECONDS:
-            return set()
-        try:
-            output = _run(self._system.list_command(getpass.getuser()))
-        except RuntimeError as error:
-            logger.debug("the jobs were not listed: %s", error)
-            return set()
-        finally:
-            self._listed_at = time.monotonic()
-        rows = (line.split() for line in output.splitlines())
-        listed = {_job_number(row[0]) for row in rows if row and not self._system.is_over(row)}
-        before, self._missing = (
-            self._missing,
-            {name for name, job in self.ids.items() if _job_number(job) not in listed},
-        )
-        return before & self._missing
+            return exited
+        missing: dict[str, str] = {}
+        for command in {command for job in self.jobs.values() if (command := _list_command(job))}:
+            missing |= self._list(command)
+        self._listed_at = time.monotonic()
+        before, self._missing = self._missing, set(missing)
+        return exited | {name: reason for name, reason in missing.items() if name in before}
 
     def close(self) -> None:
-        """Cancels the jobs that are left, and deletes the secret."""
+        """Cancels the jobs that are left, and deletes the files."""
         # Forks of this program may keep the pipe open.
         if self._watchdog.returncode is None:
             self._watchdog.communicate(b"\n")
 
-    def _notify_watchdog(self, line: str) -> None:
+    def _list(self, command: tuple[str, ...]) -> dict[str, str]:
+        """Runs a list command, and returns those of its jobs that are not active. Empty if it fails."""
+        try:
+            output = run_coroutine(lambda: _commands.run(command))
+        except RuntimeError as error:
+            logger.debug("the jobs were not listed: %s", error)
+            return {}
+        jobs = {name: job for name, job in self.jobs.items() if _list_command(job) == command}
+        reasons = _end_reasons(next(iter(jobs.values())), output.splitlines())
+        numbers = {name: _job_number(str(job.job_id)) for name, job in jobs.items()}
+        self._is_visible[command] |= any(number in reasons for number in numbers.values())
+        if not self._is_visible[command]:
+            return {}
+        return {name: reason for name, number in numbers.items() if (reason := reasons.get(number, "")) is not None}
+
+    def _guard(self, name: str, job: Job) -> None:
+        if job.cancel_command and job.job_id is not None:
+            self._notify_watchdog("job", name, [*shlex.split(job.cancel_command), str(job.job_id)])
+
+    def _notify_watchdog(self, *message: object) -> None:
         assert self._watchdog.stdin is not None
         # Even without the watchdog, workers exit some time after losing their scheduler.
         with contextlib.suppress(BrokenPipeError):
-            self._watchdog.stdin.write(f"{line}\n".encode())
+            self._watchdog.stdin.write(f"{json.dumps(message)}\n".encode())
 
 
-def _job_number(job: str) -> str:
-    """The numeric part of a job id, without the server and array index, which listings may add or truncate."""
-    return re.split(r"\D", job)[0]
+def run_coroutine(call: Callable[[], Awaitable[Any]]) -> Any:
+    """Runs a coroutine on the loop that all jobs share, and waits for it."""
+    return event_loop.run_on(event_loop.shared_loop(), call)
 
 
-def _run(command: Sequence[str], stdin: str = "") -> str:
-    """The output of a command. Raises `RuntimeError` if it fails."""
-    # A user's filters would hide jobs, and Slurm would store the secret of another cluster with the job.
-    environment = {name: value for name, value in os.environ.items() if not re.match("SQUEUE_|STARLING_SECRET$", name)}
-    try:
-        done = subprocess.run(
-            command,
-            input=stdin,
-            capture_output=True,
-            errors="replace",
-            env=environment,
-            timeout=_TIMEOUT_SECONDS,
-            start_new_session=True,
-        )
-    except OSError as error:
-        raise RuntimeError(f"{command[0]} cannot be run ({error.strerror}): use a machine that submits jobs") from error
-    except subprocess.TimeoutExpired as error:
-        raise RuntimeError(f"{command[0]} has not answered after {_TIMEOUT_SECONDS} s") from error
-    if done.returncode != 0:
-        raise RuntimeError(f"{command[0]} has failed: {(done.stderr or done.stdout).strip()}")
-    return done.stdout
+def _list_command(job: Job) -> tuple[str, ...] | None:
+    command = None if job.job_id is None else job._system.list_command(getpass.getuser())
+    return None if command is None else (command[0], *job._list_options, *command[1:])
+
+
+def _has_standard_submission(job: Job) -> bool:
+    if job._overrides("start", "_submit_job", "_call", "_job_id_from_submit_output"):
+        return False
+    return shlex.split(job.submit_command)[0] == job._system.submit_program
+
+
+def _end_reasons(job: Job, lines: Iterable[str]) -> dict[str, str | None]:
+    """The state of each job in a listing, by its number. An array is active while any of its rows is."""
+    reasons: dict[str, str | None] = {}
+    for columns in filter(None, map(str.split, lines)):
+        if (number := _job_number(columns[0])) and reasons.get(number, "") is not None:
+            reasons[number] = job._system.end_reason(columns)
+    return reasons
+
+
+def _job_number(job_id: str) -> str:
+    """The first number of a job id, without the server and array index, which listings may add or truncate."""
+    found = re.search(r"\d+", job_id)
+    return found[0] if found else ""

@@ -1,81 +1,75 @@
-"""Resolves a batch cluster's settings from its arguments, then Dask's `jobqueue` configuration, then the defaults."""
+"""Resolves a job's settings from its arguments, then Dask's `jobqueue` configuration, then the defaults."""
 
 from __future__ import annotations
 
 import difflib
 import importlib.util
+import inspect
 import warnings
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NoReturn
 
-Settings = dict[str, Any]
-
-COMMON_DEFAULTS: Final[Settings] = {
-    "cores": None,
-    "memory": None,
-    "processes": None,
-    "queue": None,
-    "walltime": "00:30:00",
-    "job_name": "dask-worker",
-    "log_directory": None,
-    "job_extra_directives": (),
-    "job_directives_skip": (),
-    "job_script_prologue": (),
-    "shebang": "#!/usr/bin/env bash",
-    "python": None,
-    "interface": None,
-    "death_timeout": 60,
-    "local_directory": None,
-    "worker_extra_args": (),
-    "worker_command": "distributed.cli.dask_worker",
-    "shared_temp_directory": None,
-    "scheduler_options": {},
-    "submit_command": None,
-    "cancel_command": None,
-}
+from starling._settings import jobqueue
 
 _FORMER_NAMES: Final = {
-    "extra": "worker_extra_args",
-    "job_extra": "job_extra_directives",
-    "env_extra": "job_script_prologue",
-    "header_skip": "job_directives_skip",
-    "project": "account",
+    "worker_extra_args": "extra",
+    "job_extra_directives": "job_extra",
+    "job_script_prologue": "env_extra",
+    "job_directives_skip": "header_skip",
+    "account": "project",
 }
 """Names that dask-jobqueue has deprecated, and that the configurations of many sites still have."""
 
-_IGNORED_OPTIONS: Final = {"loop", "nanny", "protocol", "silence_logs"}
+
+class UsageError(TypeError, ValueError):
+    """An option is unknown or missing. Programs for dask-jobqueue expect a `ValueError`."""
 
 
-def resolve(arguments: Mapping[str, Any], defaults: Settings, config_name: str) -> Settings:
-    """A value for each key of `defaults`. An argument that is `None` counts as not given."""
-    former = {old: new for old, new in _FORMER_NAMES.items() if new in defaults}
-    for name in sorted(arguments.keys() - defaults.keys() - former.keys() - _IGNORED_OPTIONS):
-        raise TypeError(f"this cluster has no option {name}: {_advice(name, defaults)}")
-    settings = dict(defaults)
-    for source in (_configured(config_name), arguments):
-        given = {name: value for name, value in source.items() if value is not None}
-        for old in former.keys() & given.keys():
-            warnings.warn(f"{old} is deprecated: use {former[old]}", FutureWarning, stacklevel=4)
-            given[former[old]] = given.get(former[old]) or given[old]
-        settings |= {name: value for name, value in given.items() if name in defaults}
-    for name, default in defaults.items():
-        if default == () and isinstance(settings[name], str):
-            raise TypeError(f"{name} is a string: give a list, such as [{settings[name]!r}]")
-    return settings
+class Settings:
+    """A section of the configuration. Keys that it lacks have the defaults of the batch system."""
+
+    def __init__(self, config_name: str, system_name: str) -> None:
+        defaults = jobqueue.section(system_name) | _configured(config_name)
+        self._values = {"job_name" if key == "name" else key.replace("-", "_"): item for key, item in defaults.items()}
+
+    def get(self, name: str, argument: Any = None, former_argument: Any = None) -> Any:
+        """The argument, or the configured value if that is `None`. The deprecated option applies if both are empty."""
+        value = self._values.get(name) if argument is None else argument
+        if name in _FORMER_NAMES and (former := self.get(_FORMER_NAMES[name], former_argument)) is not None:
+            warnings.warn(f"{_FORMER_NAMES[name]} is deprecated: use {name}", FutureWarning, stacklevel=3)
+            return value if argument or (value and former_argument is None) else former
+        return value
+
+    def get_list(self, name: str, argument: Any = None, former_argument: Any = None) -> Any:
+        """Like :meth:`get` for a list or a dict, which is copied."""
+        value = self.get(name, argument, former_argument) or ()
+        if isinstance(value, str):
+            raise TypeError(f"{name} is a string: give a list, such as [{value!r}]")
+        return dict(value) if isinstance(value, Mapping) else list(value)
 
 
-def _advice(unknown: str, defaults: Settings) -> str:
+def refuse_unknown(options: Iterable[str], job_class: type) -> NoReturn:
+    """Raises the error for options that have reached the base class of `job_class`."""
+    unknown = min(options)
+    constructors = [vars(base)["__init__"] for base in job_class.__mro__[:-1] if "__init__" in vars(base)]
+    parameters = [parameter for init in constructors for parameter in inspect.signature(init).parameters.values()]
+    known = {parameter.name for parameter in parameters if parameter.default is not parameter.empty}
+    known -= {unknown, "scheduler", *_FORMER_NAMES.values()} - {"project"}
     if unknown in ("host", "port", "dashboard_address"):
-        return f"give scheduler_options={{{unknown!r}: ...}}"
-    similar = difflib.get_close_matches(unknown, defaults, 1)
-    return f"did you mean {similar[0]}?" if similar else f"it takes {', '.join(defaults)}"
+        advice = f"give it through 'scheduler_options', as {{{unknown!r}: ...}}"
+    elif similar := difflib.get_close_matches(unknown, known, 1):
+        advice = f"did you mean {similar[0]}?"
+    else:
+        advice = f"it takes {', '.join(sorted(known))}"
+    raise UsageError(f"this cluster has no option {unknown}: {advice}")
 
 
-def _configured(config_name: str) -> Settings:
-    """The section of Dask's configuration, with keys renamed to match the arguments. Empty without Dask."""
+def _configured(config_name: str) -> dict[str, Any]:
     if importlib.util.find_spec("dask") is None:
         return {}
     import dask.config
 
+    # Sites' subclasses read keys without a default of their own.
+    jobqueue.add_defaults(dask)
     section = dask.config.get(f"jobqueue.{config_name}", None) or {}
-    return {"job_name" if name == "name" else name.replace("-", "_"): value for name, value in section.items()}
+    return {key.replace("_", "-"): value for key, value in section.items()}

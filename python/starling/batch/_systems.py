@@ -1,78 +1,82 @@
-"""What differs between batch systems: their directives, units and commands. Nothing here runs a command."""
+"""How to read each batch system: its wall times, job ids and listings. Nothing here runs a command."""
 
 from __future__ import annotations
 
-import abc
-import math
+import itertools
 import os
 import re
-from collections.abc import Iterator, Sequence
-from pathlib import Path
-from typing import Any, ClassVar
-
-from starling.batch._settings import Settings
-
-Directives = Iterator[tuple[str, Any]]
-"""`(template, value)` pairs, where the value fills the `{}`. Pairs whose value is `None` are omitted."""
+from collections.abc import Sequence
+from typing import ClassVar, Final
 
 
-class BatchSystem(abc.ABC):
-    """The dialect of a batch system."""
+class BatchSystem:
+    """The dialect of a batch system. This base class stands for an unknown one."""
 
-    config_name: ClassVar[str]
-    defaults: ClassVar[Settings]
-    """The settings that not all systems have."""
-    prefix: ClassVar[str]
-    walltime_pattern: ClassVar[str]
+    name: ClassVar[str] = ""
+    """The section of the configuration that has its defaults."""
+    prefix: ClassVar[str] = ""
+    """What its directives start with."""
+    submit_program: ClassVar[str | None] = None
+    """The command whose jobs the listing is known to have."""
+    walltime_pattern: ClassVar[str | None] = None
     """Finds the wall time in a directive."""
-    job_id_pattern: ClassVar[str]
-    """Finds the id in the output of the submit command."""
+    walltime_example: ClassVar[str] = "00:30:00"
+    job_id_pattern: ClassVar[str | None] = None
+    """Finds the id in the output of the submit command, among a site's notices."""
 
-    @abc.abstractmethod
-    def directives(self, settings: Settings, name: str) -> Directives:
-        """The directives of the job with this name. `memory` is in bytes."""
-
-    @abc.abstractmethod
-    def list_command(self, user: str) -> list[str]:
+    def list_command(self, user: str) -> list[str] | None:
         """The command that lists a user's jobs, one per line, with the job id first."""
+        return None
 
-    def is_over(self, columns: Sequence[str]) -> bool:
-        """True if this row of the listing is a job that has finished, or will never run."""
-        return False
+    def end_reason(self, columns: Sequence[str]) -> str | None:
+        """Why the job in this row of the listing will not run: empty if it has finished, `None` if it is active."""
+        return None
 
-    def walltime_seconds(self, text: str) -> float:
-        """The length of a wall time. 0 stands for no limit."""
+    def walltime(self, script: str) -> float:
+        """The seconds of the last wall time among a script's directives. 0 stands for no limit."""
+        found = re.findall(self.walltime_pattern, self.directives(script)) if self.walltime_pattern else []
+        return self.parse_walltime(found[-1].strip("'\"")) if found else 0
+
+    def parse_walltime(self, text: str) -> float:
+        """The seconds of a wall time. Raises `ValueError` with advice."""
+        try:
+            return self._seconds(text)
+        except ValueError:
+            raise ValueError(f"{text!r} is not a wall time: write 30 minutes as {self.walltime_example!r}") from None
+
+    def directives(self, script: str) -> str:
+        """The directives of a script, which end at its first command."""
+        comments = itertools.takewhile(lambda line: line.lstrip()[:1] in ("", "#"), script.splitlines())
+        return "\n".join(line for line in comments if line.startswith(self.prefix))
+
+    def _seconds(self, text: str) -> float:
         return _sexagesimal(text)
 
 
 class Slurm(BatchSystem):
-    config_name = "slurm"
-    defaults: ClassVar = {
-        "submit_command": "sbatch",
-        "cancel_command": "scancel",
-        "account": None,
-        "job_cpu": None,
-        "job_mem": None,
-    }
+    name = "slurm"
     prefix = "#SBATCH"
+    submit_program = "sbatch"
     walltime_pattern = r"\s(?:-t\s*|--time[=\s]+)(\S+)"
     job_id_pattern = r"(?:Submitted batch job |^(?=\d+(?:;\S+)?$))(\d+)"
-
-    def directives(self, settings: Settings, name: str) -> Directives:
-        yield "-J {}", settings["job_name"]
-        yield from _log_files(settings["log_directory"], settings["job_name"])
-        yield "-p {}", settings["queue"]
-        yield "-A {}", settings["account"]
-        yield "-n {}", 1
-        yield "--cpus-per-task={}", settings["job_cpu"] or settings["cores"]
-        memory = _round_up(settings["memory"], {"G": 2**30, "M": 2**20, "K": 2**10}, count_min=1)
-        yield "--mem={}", memory if settings["job_mem"] is None else settings["job_mem"]
-        yield "-t {}", settings["walltime"]
 
     def list_command(self, user: str) -> list[str]:
         return ["squeue", "--all", "--noheader", "--format=%i", f"--user={user}"]
 
-    def walltime_seconds(self, text: str) -> float:
+    def cluster_name(self, output: str, submit_command: str, script: str) -> str | None:
+        """The cluster that has a job, if it was submitted with `--clusters`."""
+        if found := re.search(r"^(?:Submitted batch job \d+ on cluster |\d+;)(\S+)$", output, re.MULTILINE):
+            return found[1]
+        # A site's wrapper may print only the id. These are in the order of Slurm's precedence.
+        option = r"""\s(?:-M\s*|--clusters?[=\s]+)["']?([\w.,-]+)"""
+        names = [
+            *re.findall(option, submit_command)[-1:],
+            *map(os.environ.get, ("SBATCH_CLUSTERS", "SLURM_CLUSTERS")),
+            *re.findall(option, self.directives(script))[-1:],
+        ]
+        return next(filter(None, names), None)
+
+    def _seconds(self, text: str) -> float:
         if text.upper() in ("UNLIMITED", "INFINITE", "-1"):
             return 0
         days, _, clock = text.rpartition("-")
@@ -82,122 +86,111 @@ class Slurm(BatchSystem):
 
 
 class Pbs(BatchSystem):
-    config_name = "pbs"
-    defaults: ClassVar = {"submit_command": "qsub", "cancel_command": "qdel", "account": None, "resource_spec": None}
+    name = "pbs"
     prefix = "#PBS"
+    submit_program: ClassVar[str | None] = "qsub"
     walltime_pattern = r"(?:\b|-l)walltime=([^\s,]+)"
     job_id_pattern = r"^(\d+(?:\[\])?(?:\.\S+)?)$"
 
-    def directives(self, settings: Settings, name: str) -> Directives:
-        yield "-N {}", settings["job_name"]
-        yield "-q {}", settings["queue"]
-        yield "-A {}", settings["account"] or os.environ.get("PBS_ACCOUNT")
-        memory = _round_up(settings["memory"], {"GB": 2**30, "MB": 2**20, "kB": 2**10, "B": 1}, count_min=10)
-        yield "-l {}", settings["resource_spec"] or f"select=1:ncpus={settings['cores']}:mem={memory}"
-        yield "-l walltime={}", settings["walltime"]
-        yield from _log_folder(settings["log_directory"])
-
     def list_command(self, user: str) -> list[str]:
         return ["qstat", "-u", user]
 
-    def is_over(self, columns: Sequence[str]) -> bool:
+    def end_reason(self, columns: Sequence[str]) -> str | None:
         # Torque lists completed jobs for some minutes.
-        return "C" in columns[-2:-1]
+        return "" if "C" in columns[-2:-1] else None
+
+
+class Moab(Pbs):
+    name = "moab"
+    # Depending on the site, the listing has Moab's ids or those of the resource manager.
+    submit_program = None
+    job_id_pattern = r"^((?:\w+\.)?\d+(?:\.\S+)?)$"
+
+    def list_command(self, user: str) -> list[str]:
+        return ["showq", "-w", f"user={user}"]
+
+    def end_reason(self, columns: Sequence[str]) -> str | None:
+        # Summaries, such as "2 active jobs", start with a number too.
+        return "" if columns[2:3] in (["job"], ["jobs"]) or columns[1:2] == ["of"] else None
+
+    def _seconds(self, text: str) -> float:
+        days, _, clock = text.partition(":")
+        return int(days) * 86_400 + _sexagesimal(clock) if text.count(":") == 3 else _sexagesimal(text)
 
 
 class GridEngine(BatchSystem):
-    config_name = "sge"
-    defaults: ClassVar = {"submit_command": "qsub", "cancel_command": "qdel", "project": None, "resource_spec": None}
+    name = "sge"
     prefix = "#$"
+    submit_program = "qsub"
     walltime_pattern = r"\bh_rt=([^\s,]+)"
     job_id_pattern = r"Your job(?:-array)? (\d+)"
-
-    def directives(self, settings: Settings, name: str) -> Directives:
-        yield "-N {}", settings["job_name"]
-        yield "-q {}", settings["queue"]
-        yield "-P {}", settings["project"]
-        yield "-l {}", settings["resource_spec"]
-        yield "-l h_rt={}", settings["walltime"]
-        yield from _log_folder(settings["log_directory"])
-        yield "{}", "-cwd"
-        yield "-j {}", "y"
 
     def list_command(self, user: str) -> list[str]:
         return ["qstat", "-u", user]
 
-    def is_over(self, columns: Sequence[str]) -> bool:
-        return "Eqw" in columns[4:5]
+    def end_reason(self, columns: Sequence[str]) -> str | None:
+        return "it is in the error state" if "Eqw" in columns[4:5] else None
 
-    def walltime_seconds(self, text: str) -> float:
+    def _seconds(self, text: str) -> float:
         return 0 if text.upper() == "INFINITY" else _sexagesimal(text)
 
 
 class Lsf(BatchSystem):
-    config_name = "lsf"
-    defaults: ClassVar = {
-        "submit_command": "bsub",
-        "cancel_command": "bkill",
-        "walltime": "00:30",
-        "project": None,
-        "ncpus": None,
-        "mem": None,
-        "lsf_units": None,
-        "use_stdin": True,
-    }
+    name = "lsf"
     prefix = "#BSUB"
+    submit_program = "bsub"
     walltime_pattern = r"\s-W(?!e)\s*([^\s/]+)"
+    walltime_example = "00:30"
     job_id_pattern = r"Job <(\d+)>"
-
-    def directives(self, settings: Settings, name: str) -> Directives:
-        yield "-J {}", settings["job_name"]
-        yield from _log_files(settings["log_directory"], name)
-        yield "-q {}", settings["queue"]
-        yield '-P "{}"', settings["project"]
-        cpus = settings["ncpus"] or settings["cores"]
-        yield "-n {}", cpus
-        yield '-R "{}"', "span[hosts=1]" if cpus > 1 else None
-        unit = settings["lsf_units"] or self._site_memory_unit()
-        if (power := "kmgtpez".find(unit[0].lower()) + 1) == 0:
-            raise ValueError(f"lsf_units is {unit!r}: give a unit such as 'kb', 'mb' or 'gb'")
-        yield "-M {}", math.ceil((settings["mem"] or settings["memory"]) / 1000**power)
-        yield "-W {}", settings["walltime"]
-
-    def _site_memory_unit(self) -> str:
-        folder = os.environ.get("LSF_ENVDIR") or os.environ.get("LSF_CONFDIR") or "/etc"
-        try:
-            text = Path(folder, "lsf.conf").read_text(errors="replace")
-        except OSError:
-            text = ""
-        units: list[str] = re.findall(r'^\s*LSF_UNIT_FOR_LIMITS\s*=\s*"?(\w+)', text, re.MULTILINE)
-        return units[-1] if units else "kb"
 
     def list_command(self, user: str) -> list[str]:
         return ["bjobs", "-w", "-u", user]
 
-    def walltime_seconds(self, text: str) -> float:
+    def _seconds(self, text: str) -> float:
         return _sexagesimal(f"{text}:0")
 
 
-def _log_files(folder: str | None, name: str) -> Directives:
-    if folder is not None:
-        yield "-e {}", _quote_spaces(f"{folder}/{name}-%J.err")
-        yield "-o {}", _quote_spaces(f"{folder}/{name}-%J.out")
+class Oar(BatchSystem):
+    name = "oar"
+    prefix = "#OAR"
+    walltime_pattern = r"""\bwalltime=([^\s,"']+)"""
+
+    def list_command(self, user: str) -> list[str]:
+        return ["oarstat", "-u", user]
+
+    def _seconds(self, text: str) -> float:
+        # The first number is always the hours.
+        return _sexagesimal(text + ":0" * (2 - text.count(":")))
 
 
-def _log_folder(folder: str | None) -> Directives:
-    if folder is not None:
-        yield "-e {}", _quote_spaces(f"{folder}/")
-        yield "-o {}", _quote_spaces(f"{folder}/")
+class HTCondor(BatchSystem):
+    name = "htcondor"
+    submit_program = "condor_submit"
+
+    _TIME_LIMIT: Final = r"(?:allowed_(?:job|execute)_duration|(?:\+|MY\.)(?:MaxRuntime|RequestRuntime))"
+    """HTCondor's own limits, and the attributes by which large sites set theirs."""
+    _REMOVED, _COMPLETED, _HELD = "3", "4", "5"
+    _SPOOLING_HOLD_CODE: Final = "16"
+
+    def list_command(self, user: str) -> list[str]:
+        # Without a user, this lists the jobs of whoever the submit command has authenticated as.
+        return ["condor_q", "-af:j", "JobStatus", "HoldReasonCode", "HoldReason"]
+
+    def end_reason(self, columns: Sequence[str]) -> str | None:
+        _, status, hold_code, *reason = [*columns, "", ""]
+        if status == self._HELD and hold_code != self._SPOOLING_HOLD_CODE:
+            return f"it is on hold: {' '.join(reason).strip()}"
+        return "" if status in (self._REMOVED, self._COMPLETED) else None
+
+    def walltime(self, script: str) -> float:
+        limits = re.findall(rf"^\s*{self._TIME_LIMIT}\s*=\s*(\d+)\s*$", script, re.MULTILINE | re.IGNORECASE)
+        return min(map(int, limits), default=0)
 
 
-def _quote_spaces(path: str) -> str:
-    return f'"{path}"' if " " in path else path
-
-
-def _round_up(nbytes: int, units: dict[str, int], count_min: int) -> str:
-    """Formats a size in the first unit that gives at least `count_min`, or else in the last unit."""
-    name = next((name for name, size in units.items() if nbytes >= count_min * size), list(units)[-1])
-    return f"{math.ceil(nbytes / units[name])}{name}"
+def detect(script: str) -> BatchSystem:
+    """The system whose directives a script has, for a site's class that derives directly from `Job`."""
+    systems = (Slurm(), Pbs(), GridEngine(), Lsf(), Oar())
+    return next((system for system in systems if system.directives(script)), BatchSystem())
 
 
 def _sexagesimal(text: str) -> float:
