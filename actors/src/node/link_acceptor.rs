@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use starling_client::{NodeClient, PythonHandler};
+use starling_client::{NodeClient, PythonHandler, SecretRef};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, Role};
 use starling_runtime::task::Tasks;
@@ -126,6 +126,7 @@ impl LinkAcceptor {
             (Ok(Hello::Access), _) => return question::answer(link, async { self.mesh.access_report() }).await,
             (Ok(Hello::Vitals), _) => return self.vitals.answer(link).await,
             (Ok(Hello::Python), _) => return PythonHandler::serve(link, &self.node_client).await,
+            (Ok(Hello::Secret { id }), _) => return SecretRef::serve(link, id).await,
             (Ok(Hello::Log { lines_max }), _) => {
                 return question::answer(link, async { NodeLog::last_lines(lines_max) }).await;
             }

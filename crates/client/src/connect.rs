@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::client_secrets::SecretRef;
 use super::cluster_error::ClusterError;
 use super::job::{Connection, EmbeddedNodes, JobClient, NO_JOB};
 use starling_link::background::spawn;
@@ -307,15 +308,15 @@ async fn wait_for_job_opened(
     }
 }
 
-/// Handles the events of a client-owned mesh: closes incoming links and tracks the leader.
+/// Handles the events of a client-owned mesh: tracks the leader, and serves the client's secrets.
 async fn handle_mesh_events(mesh: Mesh, mut events: mpsc::Receiver<MeshEvent>, leaders: Leaders) {
     while let Some(event) = events.recv().await {
         match event {
             MeshEvent::Link { link, hello } => {
-                if let Ok(hello @ Hello::Leads { term }) = postcard::from_bytes(&hello)
-                    && hello.check_opener(&link).is_ok()
-                {
-                    leaders.observe_claim(&mesh, term, link.peer);
+                match postcard::from_bytes::<Hello>(&hello).ok().filter(|hello| hello.check_opener(&link).is_ok()) {
+                    Some(Hello::Leads { term }) => leaders.observe_claim(&mesh, term, link.peer),
+                    Some(Hello::Secret { id }) => drop(spawn(SecretRef::serve(link, id))),
+                    _ => {}
                 }
             }
             MeshEvent::MemberUp(member) => leaders.on_member_up(&member),

@@ -13,6 +13,7 @@
 mod access;
 mod allocations;
 pub mod blocking;
+mod client_secrets;
 mod cluster;
 mod cluster_error;
 mod connect;
@@ -34,6 +35,8 @@ mod visit;
 pub use access::{AccessControl, AccessError, Confirmation, MemberProblem, RotateOptions, Rotation};
 #[doc(hidden)]
 pub use allocations::TaskAllocations;
+#[doc(hidden)]
+pub use client_secrets::SecretRef;
 pub use cluster::{
     Cluster, ConnectOptions, Detached, ProfileError, ScatterOptions, SchedulerInfo, Scope, TaskRecording, TaskStream,
     WeakCluster,
@@ -49,7 +52,7 @@ pub use node_error::{DataError, NodeError};
 #[doc(hidden)]
 pub use pinning::OutputPin;
 #[doc(hidden)]
-pub use python_handler::PythonHandler;
+pub use python_handler::{PYTHON_INTERPRETER, PythonHandler};
 #[doc(hidden)]
 pub use query_handler::{PartitionLayout, QueryHandler, QueryRows, StoredRows};
 #[doc(hidden)]

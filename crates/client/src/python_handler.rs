@@ -1,6 +1,7 @@
 //! Direct requests from Python clients to a worker's Python host. They need neither the scheduler nor a slot.
 
-use std::sync::Weak;
+use std::path::PathBuf;
+use std::sync::{OnceLock, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -10,6 +11,9 @@ use starling_link::question::{receive_long, send_long};
 use starling_runtime::mesh::{Link, Mesh, MeshError};
 
 use crate::node_client::{CurrentNode, NodeClient};
+
+/// The interpreter of this process's Python tasks, or of the program that it serves as a client.
+pub static PYTHON_INTERPRETER: OnceLock<PathBuf> = OnceLock::new();
 
 /// The handler of requests to a node's Python processes. Requests and replies are opaque outside `starling-pyhost`.
 #[derive(Debug)]

@@ -1,5 +1,7 @@
 //! Paths, patterns and URLs of files.
 
+use starling_client::SecretRef;
+
 /// One or several files: paths, patterns with `*`, `?`, `[..]` or `**`, and URLs.
 ///
 /// Each worker must have the files under these paths. A relative path starts from the client's working directory.
@@ -13,7 +15,7 @@ pub struct Paths(#[doc(hidden)] pub Vec<String>);
 
 impl Paths {
     fn of<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> Paths {
-        let name = |name: S| if is_url(name.as_ref()) { name.as_ref().to_owned() } else { absolute(name.as_ref()) };
+        let name = |name: S| if is_url(name.as_ref()) { canonical_url(name.as_ref()) } else { absolute(name.as_ref()) };
         Paths(names.into_iter().map(name).collect())
     }
 }
@@ -75,7 +77,34 @@ pub fn shown_url(url: &str) -> String {
     let is_http = matches!(scheme, "http" | "https");
     let rest = if is_http { rest.split(['?', '#']).next().unwrap_or_default() } else { rest };
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    format!("{scheme}://{}{path}", without_user(scheme, host))
+    format!("{}://{}{path}", split_scheme(scheme).0, without_user(scheme, host))
+}
+
+/// Splits a scheme such as `s3+REFERENCE` into the store's scheme and the reference to a client's settings.
+pub fn split_scheme(scheme: &str) -> (&str, Option<SecretRef>) {
+    let split = scheme.split_once('+').and_then(|(base, rest)| Some((base, Some(SecretRef::parse(rest)?))));
+    split.unwrap_or((scheme, None))
+}
+
+/// Removes the references to clients' settings from the URLs in a text, since they mean nothing to a reader.
+pub fn without_references(text: &str) -> String {
+    let strip = |part| match str::rsplit_once(part, '+') {
+        Some((before, reference)) if SecretRef::parse(reference).is_some() => before,
+        _ => part,
+    };
+    text.split("://").map(strip).collect::<Vec<_>>().join("://")
+}
+
+/// Rewrites adlfs's `abfs://ACCOUNT.dfs.core.windows.net/CONTAINER/PATH`, so that the authority identifies the store.
+/// Other locations stay as they are.
+pub fn canonical_url(location: &str) -> String {
+    let rewrite = || {
+        let (scheme, rest) = location.split_once("://").filter(|(scheme, _)| is_azure(scheme))?;
+        let (host, rest) = rest.split_once('/').filter(|(host, _)| host.contains(".dfs.") && !host.contains('@'))?;
+        let (container, path) = rest.split_once('/').unwrap_or((rest, ""));
+        Some(format!("{scheme}://{container}@{host}/{path}"))
+    };
+    rewrite().unwrap_or_else(|| location.to_owned())
 }
 
 /// The part of a URL's authority that identifies the store. Azure has the container in the place of a user, so it
@@ -88,12 +117,19 @@ pub fn without_user<'a>(scheme: &str, authority: &'a str) -> &'a str {
 }
 
 pub(crate) fn is_azure(scheme: &str) -> bool {
-    matches!(scheme, "az" | "abfs" | "abfss")
+    matches!(split_scheme(scheme).0, "az" | "abfs" | "abfss")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn references_to_settings_are_not_shown() {
+        let url = format!("abfs+{}://data@firm/a+b", "0f".repeat(SecretRef::DIGITS / 2));
+        assert_eq!(shown_url(&url), "abfs://data@firm/a+b");
+        assert_eq!(without_references(&format!("{url} and git+ssh://c")), "abfs://data@firm/a+b and git+ssh://c");
+    }
 
     #[test]
     fn url_secrets_are_redacted() {

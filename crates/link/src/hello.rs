@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use starling_core::coordination::SessionId;
 use starling_core::ids::{Attempt, ClientId, NodeId, TaskId, Term, WorkerId};
+use starling_core::protocol::V11;
 use starling_core::wire::{KindInfo, WorkerInfo};
 use starling_remote::Actors;
 use starling_runtime::mesh::{Access, Link, LinkTerms, Mesh, MeshError};
@@ -55,6 +56,9 @@ pub enum Hello {
     /// To any node but a client: requests the state of its secret and revocations. The answer is an
     /// [`AccessReport`](starling_runtime::mesh::AccessReport).
     Access,
+    /// From a worker to a client's node: requests a secret that the client's tasks need. The answer is an optional
+    /// string.
+    Secret { id: u64 },
 }
 
 impl Hello {
@@ -72,6 +76,7 @@ impl Hello {
             Hello::Actors => Actors::TERMS,
             Hello::Python => LinkTerms::new("running Python code", Client, Worker),
             Hello::Access => LinkTerms::new("tickets", Viewer, Worker),
+            Hello::Secret { .. } => LinkTerms::new("a client's credentials", Worker, Client).since(V11),
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }

@@ -31,6 +31,7 @@ static HOST: OnceLock<PythonHost> = OnceLock::new();
 /// Enables Python tasks on the nodes of this process, until the returned guard is dropped. `slots` is the number of
 /// tasks that they run concurrently. Later calls have no effect.
 pub fn host(interpreter: Interpreter, slots: usize) -> PythonPoolGuard {
+    starling_client::PYTHON_INTERPRETER.get_or_init(|| interpreter.path.clone());
     let (processes, is_closed) = (Mutex::default(), AtomicBool::new(false));
     if HOST.set(PythonHost { interpreter, slots: slots.into(), processes, is_closed }).is_err() {
         tracing::warn!("Python is already set up in this process; keeping the first interpreter");

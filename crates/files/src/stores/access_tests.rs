@@ -28,7 +28,9 @@ impl AwsMachine {
         let config = "[profile work] # mine\r\nregion = here\naws_access_key_id = overridden\n\
                       [profile direct]\nendpoint_url = https://127.0.0.1:1\nsts =\n  endpoint_url = wrong\n\
                       [profile \"by service\"]\nservices = own\n[services own]\ns3 =\n  endpoint_url = https://127.0.0.1:2\n\
-                      [profile sso]\nsso_session = firm\n[profile admin]\nrole_arn = arn\nsource_profile = work\n\
+                      [profile circle]\nrole_arn = arn\nsource_profile = circle\n\
+                      [profile admin]\nrole_arn = arn\nsource_profile = work\nmfa_serial = 1\n\
+                      [profile half]\naws_secret_access_key = hidden\n\
                       [profile bare]\nregion = here\n";
         let keys = |name: &str, id: &str| {
             format!("[{name}]\nAWS_ACCESS_KEY_ID={id}\n; aws_access_key_id = old\naws_secret_access_key = hidden=\n")
@@ -53,15 +55,15 @@ impl AwsMachine {
 }
 
 #[tokio::test]
-async fn profile_never_falls_back_to_the_instance_role() {
+async fn a_broken_profile_never_falls_back_to_the_instance_role() {
     let machine = AwsMachine::new();
     machine.read(&[("AWS_PROFILE", "work")]).await.unwrap();
     for (profile, expected) in [
         ("guest", "403"),
         ("typo", ".aws/credentials has this profile"),
-        ("sso", "has sso_session, which is not supported"),
-        ("admin", "has role_arn, which is not supported"),
-        ("bare", "lacks aws_access_key_id"),
+        ("circle", "its source profiles form a cycle"),
+        ("admin", "it has mfa_serial"),
+        ("half", "lacks aws_access_key_id"),
     ] {
         let error = machine.read(&[("AWS_PROFILE", profile)]).await.unwrap_err();
         assert!([expected, profile, "AWS_PROFILE"].iter().all(|part| error.contains(part)), "{error}");

@@ -1,34 +1,39 @@
-//! Reads a profile from `~/.aws/config` and `~/.aws/credentials`. It starts no program and sends no request, so
-//! profiles that need one for their keys are errors.
+//! Reads a profile from `~/.aws/config` and `~/.aws/credentials`.
 
 use std::collections::HashMap;
 use std::{fs, io};
 
 use super::variables::Variables;
 
-/// The settings of a profile. There is no `Debug`, since some are secret.
-pub(super) struct Profile(HashMap<String, String>);
+/// The variables that name a profile.
+pub(super) const PROFILE: &[&str] = &["AWS_PROFILE", "AWS_DEFAULT_PROFILE"];
 
-/// The reason why a profile cannot be used.
+/// The settings of a profile. There is no `Debug`, since some are secret.
+pub(super) struct Profile {
+    pub(super) name: String,
+    settings: HashMap<String, String>,
+    /// Such keys take precedence over `credential_process`, and those in the other file do not.
+    pub(super) has_keys_in_credentials_file: bool,
+}
+
+/// The reason why a profile cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProfileError {
     #[error("neither {config} nor {credentials} has this profile: correct the name, or copy the files to every node")]
     Missing { config: String, credentials: String },
     #[error("{path} cannot be read: {source}")]
     Unreadable { path: String, source: io::Error },
-    #[error(
-        "the profile has {0}, which is not supported: set the variables that `aws configure export-credentials \
-         --format env` prints"
-    )]
-    Unsupported(&'static str),
-    #[error(
-        "the profile lacks aws_access_key_id or aws_secret_access_key: add them, or unset the variable to use the \
-         machine's role"
-    )]
-    NoKeys,
 }
 
 impl Profile {
+    /// The profile that a variable names, which must exist, or else the default one, if there is any.
+    pub(super) fn selected(variables: &Variables) -> Result<Option<Profile>, String> {
+        let Some((variable, name)) = variables.first_of(PROFILE) else {
+            return Ok(Profile::read("default", variables).ok());
+        };
+        Profile::read(name, variables).map(Some).map_err(|error| format!("{variable} is {name}, but {error}"))
+    }
+
     pub(super) fn read(name: &str, variables: &Variables) -> Result<Profile, ProfileError> {
         let path = |variable: &str, default: &str| {
             let path = variables.get(variable).unwrap_or(default);
@@ -47,44 +52,20 @@ impl Profile {
         if sections.iter().all(Option::is_none) {
             return Err(ProfileError::Missing { config, credentials });
         }
-        let mut profile = Profile(sections.into_iter().flatten().flatten().collect());
-        let services =
-            profile.get("services").and_then(|name| parse_section(&config_text, &format!("services {name}")));
-        let endpoint = services.and_then(|mut services| services.remove("s3.endpoint_url"));
-        if let Some(endpoint) = endpoint.or_else(|| profile.0.remove("s3.endpoint_url")) {
-            profile.0.insert("endpoint_url".to_owned(), endpoint);
-        }
-        Ok(profile)
+        let has_keys_in_credentials_file = sections[2].as_ref().is_some_and(|it| it.contains_key("aws_access_key_id"));
+        let mut settings: HashMap<_, _> = sections.into_iter().flatten().flatten().collect();
+        let services = settings.get("services").and_then(|it| parse_section(&config_text, &format!("services {it}")));
+        settings.extend(services.unwrap_or_default());
+        Ok(Profile { name: name.to_owned(), settings, has_keys_in_credentials_file })
     }
 
     pub(super) fn get(&self, setting: &str) -> Option<&str> {
-        self.0.get(setting).map(String::as_str)
+        self.settings.get(setting).map(String::as_str)
     }
 
-    /// The environment variables that are equivalent to the profile's credentials; empty if it has none.
-    pub(super) fn credentials(&self) -> Result<Vec<(&'static str, Option<&str>)>, ProfileError> {
-        let has = |setting: &str| self.get(setting).is_some();
-        if has("role_arn") && has("web_identity_token_file") {
-            return Ok(vec![
-                ("AWS_ROLE_ARN", self.get("role_arn")),
-                ("AWS_WEB_IDENTITY_TOKEN_FILE", self.get("web_identity_token_file")),
-                ("AWS_ROLE_SESSION_NAME", self.get("role_session_name")),
-            ]);
-        }
-        // Keys beside these settings would be those of another identity.
-        let unsupported = ["role_arn", "sso_session", "sso_start_url", "login_session", "credential_process"];
-        if let Some(setting) = unsupported.into_iter().find(|setting| has(setting)) {
-            return Err(ProfileError::Unsupported(setting));
-        }
-        match (self.get("aws_access_key_id"), self.get("aws_secret_access_key")) {
-            (None, None) => Ok(Vec::new()),
-            (id @ Some(_), secret @ Some(_)) => Ok(vec![
-                ("AWS_ACCESS_KEY_ID", id),
-                ("AWS_SECRET_ACCESS_KEY", secret),
-                ("AWS_SESSION_TOKEN", self.get("aws_session_token")),
-            ]),
-            _ => Err(ProfileError::NoKeys),
-        }
+    /// The endpoint of a service, such as `s3`.
+    pub(super) fn endpoint(&self, service: &str) -> Option<&str> {
+        self.get(&format!("{service}.endpoint_url")).or(self.get("endpoint_url"))
     }
 }
 

@@ -7,12 +7,19 @@
 //!
 //! Each scheme of Azure may have either form. Requests go to the account's blob endpoint.
 
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 use object_store::ClientOptions;
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::azure::{AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
+use serde_json::{Value, json};
 
 use super::connection::{Connector, StoreProtocol, io_runtime};
-use super::factory::{CreateStoreError, Remote, bucket_retries};
+use super::credential_sources::{ask_package, connector};
+use super::credentials::{CredentialError, Credentials, RenewingProvider, is_header_safe};
+use super::factory::{CreateStoreError, Remote, metadata_retries, store_retries};
 use super::ranges::StoreKind;
+use super::storage_options::CREDENTIAL_OBJECT;
 use super::variables::Variables;
 
 // The environment variables of each setting, in order of precedence.
@@ -21,11 +28,16 @@ const KEY: &[&str] =
     &["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_MASTER_KEY", "AZURE_STORAGE_KEY"];
 const SAS: &[&str] = &["AZURE_STORAGE_SAS_TOKEN", "AZURE_STORAGE_SAS_KEY"];
 const ENDPOINT: &[&str] = &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"];
-const CLIENT: &[&str] = &["AZURE_CLIENT_ID", "AZURE_STORAGE_CLIENT_ID"];
+const CLIENT: &[&str] = &["AZURE_STORAGE_CLIENT_ID", "AZURE_CLIENT_ID"];
 const TENANT: &[&str] =
-    &["AZURE_TENANT_ID", "AZURE_STORAGE_TENANT_ID", "AZURE_AUTHORITY_ID", "AZURE_STORAGE_AUTHORITY_ID"];
+    &["AZURE_STORAGE_TENANT_ID", "AZURE_TENANT_ID", "AZURE_AUTHORITY_ID", "AZURE_STORAGE_AUTHORITY_ID"];
 const CLIENT_CREDENTIAL: &[&str] =
-    &["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET"];
+    &["AZURE_STORAGE_CLIENT_SECRET", "AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_SECRET"];
+/// The settings that select an identity which only the package azure-identity can resolve.
+const PACKAGE_CREDENTIAL: &[&str] =
+    &[CREDENTIAL_OBJECT, "AZURE_CLIENT_CERTIFICATE_PATH", "AZURE_USERNAME", "AZURE_TOKEN_CREDENTIALS"];
+const TOKEN: &str = "AZURE_STORAGE_TOKEN";
+const ANON: &str = "AZURE_STORAGE_ANON";
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
 
 /// The domains that a URL may name. With any other, a query could send the node's token to a host of its choice.
@@ -33,15 +45,10 @@ const DOMAINS: [&str; 4] =
     ["core.windows.net", "core.chinacloudapi.cn", "core.usgovcloudapi.net", "fabric.microsoft.com"];
 
 /// `authority` is the part of the URL between the scheme and the path.
-pub(super) fn azure(
-    scheme: &str,
-    authority: &str,
-    environment: &[(String, String)],
-) -> Result<Remote, CreateStoreError> {
+pub(super) fn azure(scheme: &str, authority: &str, mut variables: Variables) -> Result<Remote, CreateStoreError> {
     let address = ContainerAddress::parse(authority).ok_or(CreateStoreError::NoHost(
         "write it as az://CONTAINER/PATH or abfss://CONTAINER@ACCOUNT.dfs.core.windows.net/PATH",
     ))?;
-    let mut variables = Variables::new(environment);
     let credentials = credentials_variable(&variables)?;
     apply_connection_string(&mut variables)?;
     let account = choose_account(address.account, &variables)?;
@@ -53,34 +60,97 @@ pub(super) fn azure(
         None => format!("https://{account}.blob.{}", address.domain),
     };
 
+    if variables.get(TOKEN).is_some_and(|token| !is_header_safe(token)) {
+        return Err(CreateStoreError::Environment(format!(
+            "{TOKEN} has a line break or a character that is not ASCII"
+        )));
+    }
+
+    let mut builder = configure(&variables).with_account(account).with_container_name(address.container);
+    let provider = match credentials {
+        Some("AZURE_SKIP_SIGNATURE" | ANON) => {
+            builder = builder.with_skip_signature(true);
+            None
+        }
+        Some(name) if [&[TOKEN, CONNECTION_STRING], KEY, SAS].concat().contains(&name) => None,
+        _ if variables.is_true("AZURE_STORAGE_USE_EMULATOR") => None,
+        _ => Some(RenewingProvider::new(load_token, variables.clone(), io_runtime()?)),
+    };
+    if let Some(provider) = provider.clone() {
+        builder = builder.with_credentials(provider);
+    }
+    let builder = builder
+        .with_endpoint(endpoint.clone())
+        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Azure(provider) })
+        .with_retry(store_retries());
+    let credentials = match credentials {
+        Some(name) => format!("access is by {name}"),
+        None => "the machine's managed identity or a login is used: set AZURE_STORAGE_ACCOUNT_KEY, \
+                 AZURE_STORAGE_SAS_TOKEN or storage_options, or AZURE_STORAGE_ANON=true for a public container"
+            .to_owned(),
+    };
+    let store = builder.build().map_err(|error| CreateStoreError::Environment(format!("{error}; {credentials}")))?;
+    let (origin, endpoint) = (variables.origin(), crate::paths::shown_url(&endpoint));
+    let remedy =
+        format!("{scheme}://{authority} is accessed with {origin}; here the server is {endpoint}, and {credentials}");
+    Remote::for_bucket(store, StoreKind::Container, "Azure", &remedy)
+}
+
+/// A builder with the settings of these variables. Of several variables for one setting, the first in its list counts.
+fn configure(variables: &Variables) -> MicrosoftAzureBuilder {
     let mut builder = MicrosoftAzureBuilder::new().with_client_options(ClientOptions::new().with_timeout_disabled());
     if let Some(endpoint) = variables.get("IDENTITY_ENDPOINT") {
         builder = builder.with_msi_endpoint(endpoint);
     }
+    // `object_store` would prefer these to a shared access signature, and a token file to a secret.
+    let mut variables = variables.clone();
+    let has_sas = variables.first_of(SAS).is_some();
+    let client_credential = variables.first_of(CLIENT_CREDENTIAL).map(|(name, _)| name).filter(|_| !has_sas);
+    variables.retain(|name| !CLIENT_CREDENTIAL.contains(&name) || Some(name) == client_credential);
     for (key, value) in variables.settings("AZURE_") {
         builder = builder.with_config(key, value);
     }
-    if let Some((_, key)) = variables.first_of(KEY) {
-        builder = builder.with_access_key(key);
+    for (key, names) in
+        [(AzureConfigKey::AccessKey, KEY), (AzureConfigKey::ClientId, CLIENT), (AzureConfigKey::AuthorityId, TENANT)]
+    {
+        if let Some((_, value)) = variables.first_of(names) {
+            builder = builder.with_config(key, value);
+        }
     }
-    let builder = builder
-        .with_account(account)
-        .with_container_name(address.container)
-        .with_endpoint(endpoint.clone())
-        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Azure })
-        .with_retry(bucket_retries(credentials.is_some()));
-    let credentials = match credentials {
-        Some(name) => format!("access is by {name}"),
-        None => "the machine's managed identity is used: set AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN, or \
-                 AZURE_SKIP_SIGNATURE=true for a public container"
-            .to_owned(),
-    };
-    let store = builder.build().map_err(|error| CreateStoreError::Environment(format!("{error}; {credentials}")))?;
-    let remedy = format!(
-        "{scheme}://{authority} is accessed with each node's own environment; here the server is {endpoint}, and \
-         {credentials}"
-    );
-    Remote::for_bucket(store, StoreKind::Container, "Azure", &remedy)
+    builder
+}
+
+/// Gets a token of the identity that the variables select. Without one, it tries the machine's managed identity, then
+/// the logins that azure-identity knows, or without that package the one of `az`.
+fn load_token(variables: Variables) -> BoxFuture<'static, Result<Credentials<AzureCredential>, CredentialError>> {
+    Box::pin(async move {
+        let from_builder = async |builder: MicrosoftAzureBuilder| {
+            let builder = builder.with_account("unused").with_container_name("unused").with_http_connector(connector());
+            let provider = Arc::clone(builder.build()?.credentials());
+            Credentials::of_provider(provider).await
+        };
+        let from_package = async |request: Value| {
+            let response = ask_package("azure-identity", request, &variables).await?;
+            Credentials::of_token(&response, "azure-identity", AzureCredential::BearerToken)
+        };
+        match credentials_variable(&variables).map_err(|error| CredentialError::Settings(error.to_string()))? {
+            Some(CREDENTIAL_OBJECT) => return from_package(json!({"pickle": variables.get(CREDENTIAL_OBJECT)})).await,
+            Some(name) if PACKAGE_CREDENTIAL.contains(&name) => return from_package(json!({})).await,
+            Some(_) => return from_builder(configure(&variables).with_retry(store_retries())).await,
+            None => {}
+        }
+        let machine_error = match from_builder(configure(&variables).with_retry(metadata_retries())).await {
+            Ok(credentials) => return Ok(credentials),
+            Err(error) => error,
+        };
+        let login = match from_package(json!({})).await {
+            Err(CredentialError::NotInstalled(_)) => from_builder(configure(&variables).with_use_azure_cli(true)).await,
+            login => login,
+        };
+        login.map_err(|error| {
+            CredentialError::Settings(format!("no managed identity ({machine_error}), and no login ({error})"))
+        })
+    })
 }
 
 /// Removes a shared access signature from the URL in an error. `object_store` does so except when it deletes files.
@@ -115,11 +185,16 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
-/// The variable that selects the authentication method; `None` for the machine's managed identity.
+/// The variable that selects the authentication method; `None` if the identity is searched for.
 fn credentials_variable(variables: &Variables) -> Result<Option<&'static str>, CreateStoreError> {
     let flag = |name: &'static str| variables.is_true(name).then_some(name);
-    let names = [&["AZURE_STORAGE_TOKEN", CONNECTION_STRING], KEY, CLIENT_CREDENTIAL, SAS].concat();
-    let name = flag("AZURE_SKIP_SIGNATURE").or(variables.first_of(&names).map(|(name, _)| name));
+    let first_of = |names: &[&[&'static str]]| variables.first_of(&names.concat()).map(|(name, _)| name);
+    // As in adlfs, anonymous access takes the place only of the identities that Azure's own tools would find.
+    let is_anonymous = variables.get(ANON).is_some_and(|it| !matches!(&*it.to_ascii_lowercase(), "false" | "0" | "f"));
+    let name = flag("AZURE_SKIP_SIGNATURE")
+        .or(first_of(&[&[CREDENTIAL_OBJECT, TOKEN, CONNECTION_STRING], KEY, SAS, &CLIENT_CREDENTIAL[..1]]))
+        .or(is_anonymous.then_some(ANON))
+        .or(first_of(&[CLIENT_CREDENTIAL, PACKAGE_CREDENTIAL]));
     // With an incomplete service principal, `object_store` would fall back to the managed identity.
     if let Some(name) = name.filter(|name| CLIENT_CREDENTIAL.contains(name))
         && let Some(missing) = [CLIENT, TENANT].into_iter().find(|names| variables.first_of(names).is_none())
@@ -152,7 +227,8 @@ fn apply_connection_string(variables: &mut Variables) -> Result<(), CreateStoreE
     {
         names.iter().for_each(|name| variables.set(name, value));
     }
-    if field("DefaultEndpointsProtocol") == Some("http") {
+    let has_http_endpoint = field("BlobEndpoint").is_some_and(|url| url.starts_with("http://"));
+    if has_http_endpoint || field("DefaultEndpointsProtocol") == Some("http") {
         variables.set("AZURE_ALLOW_HTTP", Some("true"));
     }
     Ok(())
@@ -163,7 +239,7 @@ fn choose_account<'a>(url_account: Option<&'a str>, variables: &'a Variables) ->
     let problem = match (url_account, variables.first_of(ACCOUNT)) {
         (Some(account), Some((_, other))) if account != other && is_for_one_account => format!(
             "the URL names the account {account}, but the key or endpoint is that of {other}: correct the URL, or use \
-             a service principal (AZURE_CLIENT_ID) for several accounts"
+             a service principal (AZURE_CLIENT_ID) or storage_options for several accounts"
         ),
         (None, Some((name, account))) if !is_name(account) => {
             format!("{name} is not the name of an account: use only the part before .blob.core.windows.net")

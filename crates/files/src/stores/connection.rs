@@ -15,10 +15,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use http_body::{Body, Frame};
+use object_store::azure::AzureCredential;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
     ReqwestConnector,
 };
+use object_store::gcp::GcpCredential;
 use object_store::{ClientOptions, HeaderValue};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -26,7 +28,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::retry::{PermanentError, throttle_backoff};
+use super::authorization::{S3Signer, has_same_authorization, redact_refusal};
+use super::credentials::RenewingProvider;
+use super::retry::{PermanentError, redirect_region, throttle_backoff};
 
 /// A dedicated runtime: connections on a query's own runtime would break when that query finishes.
 static IO_RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
@@ -89,12 +93,10 @@ impl Drop for AbortOnDrop {
 #[derive(Clone, Debug)]
 pub(super) enum StoreProtocol {
     Http,
-    S3 {
-        /// The configured region of the bucket.
-        region: Option<String>,
-    },
-    Gcs,
-    Azure,
+    S3(Arc<S3Signer>),
+    Gcs(Arc<RenewingProvider<GcpCredential>>),
+    /// Without a provider, the credentials never change.
+    Azure(Option<Arc<RenewingProvider<AzureCredential>>>),
 }
 
 /// Creates HTTP clients that run on the I/O runtime.
@@ -163,6 +165,10 @@ fn idle_error(time_limit: Duration) -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, ResponseError::Idle(time_limit))
 }
 
+async fn read_body(body: HttpResponseBody) -> Result<Bytes, HttpError> {
+    timeout(IDLE_TIMEOUT, body.bytes()).await.map_err(|_| idle_error(IDLE_TIMEOUT))?
+}
+
 #[async_trait]
 impl HttpService for ThreadedService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -225,8 +231,48 @@ impl Body for ResponseBody {
 }
 
 impl ServerClient {
-    /// Sends the request, retrying while the server throttles it.
+    /// Sends the request. It is repeated once in the bucket's region if that is another, and once with reloaded
+    /// credentials if the server refuses it.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (mut region, mut is_redirected, mut refused_request) = (self.protocol.region(), false, None);
+        let mut attempt = self.protocol.authorize(request.clone(), region.as_deref(), None).await;
+        loop {
+            let sent = Instant::now();
+            let response = self.send_with_backoff(&attempt).await?;
+            let status = response.status().as_u16();
+            if !self.is_cloud() || !matches!(status, 301 | 307 | 400 | 401 | 403) {
+                return self.check_permanent_error(response).await;
+            }
+            let (head, body) = response.into_parts();
+            let body = String::from_utf8_lossy(&read_body(body).await?).into_owned();
+            let redirect = redirect_region(status, &head.headers, &body).filter(|it| Some(*it) != region.as_deref());
+            let refusal = redact_refusal(&body, &attempt);
+            if let (StoreProtocol::S3(signer), Some(actual)) = (&self.protocol, redirect) {
+                if std::mem::replace(&mut is_redirected, true) {
+                    return Err(HttpError::new(HttpErrorKind::Unknown, PermanentError::Region(actual.to_owned())));
+                }
+                actual.clone_into(&mut signer.region.lock());
+                region = Some(actual.to_owned());
+                attempt = self.protocol.authorize(request.clone(), region.as_deref(), refused_request).await;
+                continue;
+            }
+            if let Some(region) = region.clone().filter(|_| is_redirected && status < 400) {
+                return Err(HttpError::new(HttpErrorKind::Unknown, PermanentError::Region(region)));
+            }
+            // S3 answers with 400 if a token has expired.
+            let is_refused = status > 400 || status == 400 && region.is_some();
+            if is_refused && refused_request.replace(sent).is_none() {
+                let next = self.protocol.authorize(request.clone(), region.as_deref(), refused_request).await;
+                if !has_same_authorization(&std::mem::replace(&mut attempt, next), &attempt) {
+                    continue;
+                }
+            }
+            return Ok(HttpResponse::from_parts(head, refusal.into()));
+        }
+    }
+
+    /// Sends the request, retrying while the server throttles it.
+    async fn send_with_backoff(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let body_bytes = request.body().content_length() as u64;
         let time_limit = IDLE_TIMEOUT + Duration::from_secs(body_bytes / UPLOAD_BYTES_PER_SECOND_MIN);
         let mut total_delay = Duration::ZERO;
@@ -251,7 +297,7 @@ impl ServerClient {
             if response.status().is_success() && !response.headers().contains_key("content-length") {
                 response.headers_mut().insert("content-length", HeaderValue::from(UNKNOWN_SIZE));
             }
-            return self.check_permanent_error(response).await;
+            return Ok(response);
         }
     }
 
@@ -288,25 +334,17 @@ impl ServerClient {
     async fn check_permanent_error(&self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let (code, missing) = match self.protocol {
             StoreProtocol::Http => return Ok(response),
-            StoreProtocol::S3 { .. } => ("NoSuchBucket", PermanentError::Bucket),
-            StoreProtocol::Gcs => ("NoSuchBucket", PermanentError::GcsBucket),
-            StoreProtocol::Azure => ("ContainerNotFound", PermanentError::Container),
+            StoreProtocol::S3(_) => ("NoSuchBucket", PermanentError::Bucket),
+            StoreProtocol::Gcs(_) => ("NoSuchBucket", PermanentError::GcsBucket),
+            StoreProtocol::Azure(_) => ("ContainerNotFound", PermanentError::Container),
         };
-        let permanent = |error| HttpError::new(HttpErrorKind::Unknown, error);
-        let status = response.status().as_u16();
-        if let StoreProtocol::S3 { region } = &self.protocol
-            && let Some(error) = PermanentError::from_s3_response(status, response.headers(), region.as_deref())
-        {
-            return Err(permanent(error));
-        }
-        if status != 404 {
+        if response.status().as_u16() != 404 {
             return Ok(response);
         }
         let (head, body) = response.into_parts();
-        let body =
-            timeout(IDLE_TIMEOUT, body.bytes()).await.map_err(|_| idle_error(IDLE_TIMEOUT)).and_then(|body| body)?;
+        let body = read_body(body).await?;
         match memchr::memmem::find(&body, code.as_bytes()) {
-            Some(_) => Err(permanent(missing)),
+            Some(_) => Err(HttpError::new(HttpErrorKind::Unknown, missing)),
             None => Ok(HttpResponse::from_parts(head, body.into())),
         }
     }

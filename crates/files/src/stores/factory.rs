@@ -1,7 +1,6 @@
-//! Creates the object store for a URL, configured from the node's environment.
+//! Creates the object store for a URL, configured from the node's environment and the settings of a client.
 //!
-//! Credentials and other settings use the variable names of each service's own tools, so no secret is in a plan or
-//! crosses the mesh.
+//! Credentials and other settings use the variable names of each service's own tools.
 
 use std::io;
 use std::sync::Arc;
@@ -12,11 +11,13 @@ use object_store::http::HttpBuilder;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
 use super::azure::azure;
+use super::client_settings::resolve;
+use super::cloud::Cloud;
 use super::connection::{Connector, StoreProtocol, io_runtime};
 use super::gcs::gcs;
 use super::ranges::{RangedStore, StoreKind};
 use super::s3::s3;
-use crate::paths::is_azure;
+use crate::paths::{is_azure, split_scheme};
 
 /// The number of retries if a server does not answer. The last one comes after about ten seconds.
 const RETRIES_MAX: usize = 7;
@@ -69,17 +70,20 @@ pub enum CreateStoreError {
     Threads(#[from] io::Error),
 }
 
-/// Creates the store for URLs that begin with `scheme://host`, from these environment variables. Sends no request.
+/// Creates the store for URLs that begin with `scheme://host`, from these environment variables. Sends no request to
+/// it, but blocks to fetch the settings of a client that the scheme refers to.
 /// For Azure, `host` includes the container before an `@`.
 pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Result<Remote, CreateStoreError> {
+    let (scheme, reference) = split_scheme(scheme);
+    let variables = |cloud| resolve(cloud, reference, environment).map_err(CreateStoreError::Environment);
     match scheme {
         "http" | "https" if host.is_empty() => Err(CreateStoreError::NoHost("write it as http://HOST/PATH")),
         "http" | "https" => http(&format!("{scheme}://{host}")),
         "s3" | "s3a" if host.is_empty() => Err(CreateStoreError::NoHost("write it as s3://BUCKET/PATH")),
-        "s3" | "s3a" => s3(host, environment),
+        "s3" | "s3a" => s3(host, variables(Cloud::S3)?),
         "gs" | "gcs" if host.is_empty() => Err(CreateStoreError::NoHost("write it as gs://BUCKET/PATH")),
-        "gs" | "gcs" => gcs(host, environment),
-        _ if is_azure(scheme) => azure(scheme, host, environment),
+        "gs" | "gcs" => gcs(host, variables(Cloud::Gcs)?),
+        _ if is_azure(scheme) => azure(scheme, host, variables(Cloud::Azure)?),
         "hdfs" if host.is_empty() => Err(CreateStoreError::NoHost("write it as hdfs://NAMENODE:PORT/PATH")),
         "hdfs" => hdfs(&format!("hdfs://{host}")),
         _ => Err(CreateStoreError::UnknownScheme),
@@ -88,7 +92,7 @@ pub fn open(scheme: &str, host: &str, environment: &[(String, String)]) -> Resul
 
 /// Returns true if the stores of this scheme support listing and writing.
 pub fn is_writable(scheme: &str) -> bool {
-    matches!(scheme, "s3" | "s3a" | "gs" | "gcs" | "hdfs") || is_azure(scheme)
+    scheme == "hdfs" || Cloud::of_scheme(split_scheme(scheme).0).is_some()
 }
 
 fn remote(store: impl ObjectStore, service: StoreKind) -> io::Result<Arc<RangedStore>> {
@@ -99,10 +103,13 @@ fn retries(max_retries: usize) -> RetryConfig {
     RetryConfig { max_retries, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() }
 }
 
-/// Without credentials, `object_store` queries the instance metadata service. Most machines have none, so a few
-/// retries are enough.
-pub(super) fn bucket_retries(has_credentials: bool) -> RetryConfig {
-    retries(if has_credentials { RETRIES_MAX } else { 2 })
+pub(super) fn store_retries() -> RetryConfig {
+    retries(RETRIES_MAX)
+}
+
+/// Most machines have no instance metadata service, so a few retries are enough.
+pub(super) fn metadata_retries() -> RetryConfig {
+    retries(2)
 }
 
 /// Creates the store for the web server at `base`, a URL without a path.
@@ -113,7 +120,7 @@ pub(super) fn http(base: &str) -> Result<Remote, CreateStoreError> {
         .with_url(base)
         .with_client_options(options)
         .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::Http })
-        .with_retry(retries(RETRIES_MAX))
+        .with_retry(store_retries())
         .build()?;
     Ok(Remote {
         store: remote(store, StoreKind::Web)?,

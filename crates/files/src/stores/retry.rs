@@ -5,21 +5,20 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use object_store::HeaderMap;
 
+use super::authorization::xml_element;
+use super::s3::is_region;
+
 /// The maximum total backoff of a throttled request, with and without `Retry-After`.
 const RETRY_AFTER_DELAY_MAX: Duration = Duration::from_secs(300);
 const BACKOFF_DELAY_MAX: Duration = Duration::from_secs(60);
-
-/// The region for requests if none is configured.
-const DEFAULT_REGION: &str = "us-east-1";
 
 /// An error that is not retryable.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PermanentError {
     #[error(
-        "the bucket is in region {actual}, and AWS_REGION {}: set it to {actual} on every node",
-        describe_region(.configured.as_deref())
+        "the server says that the bucket is in region {0}, but does not serve it there: set that region's endpoint"
     )]
-    Region { actual: String, configured: Option<String> },
+    Region(String),
     #[error("there is no such bucket: correct its name, or AWS_ENDPOINT_URL, which names the server of the bucket")]
     Bucket,
     #[error("there is no such bucket: correct its name, or create it")]
@@ -28,22 +27,10 @@ pub(super) enum PermanentError {
     Container,
 }
 
-fn describe_region(configured: Option<&str>) -> String {
-    configured.map_or("is not set".to_owned(), |region| format!("is {region}"))
-}
-
-impl PermanentError {
-    /// Finds an error in the status and headers of an S3 response. `configured` is the region that the user set.
-    pub(super) fn from_s3_response(
-        status: u16,
-        headers: &HeaderMap,
-        configured: Option<&str>,
-    ) -> Option<PermanentError> {
-        let actual = headers.get("x-amz-bucket-region")?.to_str().ok()?;
-        let is_wrong_region = matches!(status, 301 | 307 | 400) && configured.unwrap_or(DEFAULT_REGION) != actual;
-        is_wrong_region
-            .then(|| PermanentError::Region { actual: actual.to_owned(), configured: configured.map(str::to_owned) })
-    }
+/// The region to which a response of S3 redirects, from its header or its body.
+pub(super) fn redirect_region<'a>(status: u16, headers: &'a HeaderMap, body: &'a str) -> Option<&'a str> {
+    let in_header = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
+    in_header.or(xml_element(body, "Region")).filter(|region| matches!(status, 301 | 307 | 400) && is_region(region))
 }
 
 /// The backoff before retrying a throttled request. Returns `None` if the response is not throttling, or if the total
@@ -89,17 +76,13 @@ mod tests {
     }
 
     #[test]
-    fn wrong_region_is_reported_only_if_it_differs() {
-        let headers: HeaderMap =
-            [("x-amz-bucket-region".parse().unwrap(), "us-east-1".parse().unwrap())].into_iter().collect();
-        for (configured_region, is_elsewhere) in [(None, false), (Some("us-east-1"), false), (Some("eu-west-1"), true)]
-        {
-            assert_eq!(
-                PermanentError::from_s3_response(400, &headers, configured_region).is_some(),
-                is_elsewhere,
-                "{configured_region:?}"
-            );
-        }
+    fn a_redirect_names_a_region_and_never_another_host() {
+        let header =
+            |region: &str| [("x-amz-bucket-region".parse().unwrap(), region.parse().unwrap())].into_iter().collect();
+        assert_eq!(redirect_region(301, &header("eu-west-1"), ""), Some("eu-west-1"));
+        assert_eq!(redirect_region(400, &headers(None), "<Error><Region>here</Region></Error>"), Some("here"));
+        assert_eq!(redirect_region(403, &header("eu-west-1"), ""), None);
+        assert_eq!(redirect_region(301, &header("other.example/"), ""), None);
     }
 
     #[test]

@@ -1,117 +1,99 @@
 //! Configures the object store for a bucket in S3 or an S3-compatible service.
-//!
-//! Credentials come from the first of: keys in variables, the profile that `AWS_PROFILE` names, a web identity, the
-//! container's role, the machine's role.
+
+use std::sync::Arc;
 
 use object_store::aws::AmazonS3Builder;
 use object_store::{Certificate, ClientOptions};
 
-use super::aws_profile::{Profile, ProfileError};
+use super::authorization::S3Signer;
+use super::aws_credentials::{self, CREDENTIALS_HINT, KEY_ID, Source};
+use super::aws_profile::{PROFILE, Profile};
 use super::connection::{Connector, StoreProtocol, io_runtime};
-use super::factory::{CreateStoreError, Remote, bucket_retries};
+use super::credentials::RenewingProvider;
+use super::factory::{CreateStoreError, Remote, store_retries};
 use super::ranges::StoreKind;
+use super::storage_options::S3_VIRTUAL_HOST;
 use super::variables::Variables;
 
 const ENDPOINT: &[&str] = &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 const REGION: &[&str] = &["AWS_REGION", "AWS_DEFAULT_REGION"];
-const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
-const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 
-const CREDENTIALS_HINT: &str =
-    "set it and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or AWS_SKIP_SIGNATURE=true for a public bucket";
-
-pub(super) fn s3(bucket: &str, environment: &[(String, String)]) -> Result<Remote, CreateStoreError> {
-    let mut variables = Variables::new(environment);
-    for (one, other) in [(KEY_ID, SECRET_KEY), (SECRET_KEY, KEY_ID)] {
-        if variables.has(one) && !variables.has(other) {
-            return Err(CreateStoreError::Environment(format!("{one} is set, and {other} is not")));
-        }
+pub(super) fn s3(bucket: &str, mut variables: Variables) -> Result<Remote, CreateStoreError> {
+    let is_anonymous = variables.is_true("AWS_SKIP_SIGNATURE");
+    let source =
+        (!is_anonymous).then(|| Source::find(&variables)).transpose().map_err(CreateStoreError::Environment)?;
+    // Keys that were exported from a profile also work on machines without its files.
+    if let Ok(Some(profile)) = Profile::selected(&variables) {
+        apply_profile(&profile, &mut variables);
     }
-    let mut origin = String::new();
-    if let Some((variable, name)) = variables.first_of(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]) {
-        let name = name.to_owned();
-        apply_profile(&name, &mut variables)
-            .map_err(|error| CreateStoreError::Environment(format!("{variable} is {name}, but {error}")))?;
-        origin = format!(" and its profile {name} ({variable})");
+    if !is_region(region(&variables)) {
+        let problem = format!("the region is {:?}: set AWS_REGION to one such as eu-west-1", region(&variables));
+        return Err(CreateStoreError::Environment(problem));
+    }
+    // A signed request does not reveal the secret key, so an endpoint without TLS needs no second setting.
+    if !variables.has("AWS_ALLOW_HTTP") {
+        variables.set("AWS_ALLOW_HTTP", Some("true"));
     }
     if let Some((name, endpoint)) = variables.first_of(ENDPOINT) {
         variables.check_endpoint(name, endpoint, "AWS_ALLOW_HTTP")?;
     }
-    let has_credentials = has_credentials(&variables);
-    if !has_credentials {
-        check_machine_role(&variables)?;
+    let remedy = format!("s3://{bucket} is accessed with {}", describe(&variables, source.as_ref()));
+    if variables.is_true(S3_VIRTUAL_HOST) {
+        let endpoint = variables.first_of(ENDPOINT).map(|(_, url)| url.replacen("://", &format!("://{bucket}."), 1));
+        variables.set(ENDPOINT[0], endpoint.as_deref().map(|url| url.trim_end_matches('/')));
+        variables.set("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", Some("true"));
     }
 
-    let mut builder = AmazonS3Builder::new().with_client_options(client_options(&variables)?);
-    if let Some(endpoint) = variables.get("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
-        builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
-    }
+    let options = client_options(&variables).map_err(CreateStoreError::Environment)?;
+    let mut builder = AmazonS3Builder::new().with_client_options(options);
     for (key, value) in variables.settings("AWS_") {
         builder = builder.with_config(key, value);
     }
-    let region = variables.first_of(REGION).map(|(_, region)| region.to_owned());
+    let region = region(&variables).to_owned();
+    let credentials = RenewingProvider::new(aws_credentials::load, variables, io_runtime()?);
+    let signer = S3Signer {
+        credentials: Arc::clone(&credentials),
+        configured_region: region.clone(),
+        region: region.clone().into(),
+    };
     let store = builder
         .with_bucket_name(bucket)
-        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::S3 { region } })
-        .with_retry(bucket_retries(has_credentials))
+        .with_region(region)
+        .with_credentials(credentials)
+        .with_http_connector(Connector { runtime: io_runtime()?, protocol: StoreProtocol::S3(Arc::new(signer)) })
+        .with_retry(store_retries())
         .build()?;
-    let remedy =
-        format!("s3://{bucket} is accessed with each node's own environment{origin}; {}", describe(&variables));
     Remote::for_bucket(store, StoreKind::Bucket, "S3", &remedy)
 }
 
 /// Fills in unset variables from a profile.
-fn apply_profile(name: &str, variables: &mut Variables) -> Result<(), ProfileError> {
-    let needs_keys = !variables.has(KEY_ID) && !variables.is_true("AWS_SKIP_SIGNATURE");
-    let profile = match Profile::read(name, variables) {
-        // Keys that were exported from a profile also work on machines without its files.
-        Err(_) if !needs_keys => return Ok(()),
-        profile => profile?,
-    };
-    for (names, setting) in [(REGION, "region"), (ENDPOINT, "endpoint_url"), (&["AWS_CA_BUNDLE"], "ca_bundle")] {
+fn apply_profile(profile: &Profile, variables: &mut Variables) {
+    for (names, value) in [
+        (REGION, profile.get("region")),
+        (ENDPOINT, profile.endpoint("s3")),
+        (&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"], profile.endpoint("sts")),
+        (&["AWS_CA_BUNDLE"], profile.get("ca_bundle")),
+    ] {
         if variables.first_of(names).is_none() {
-            variables.set(names[0], profile.get(setting));
+            variables.set(names[0], value);
         }
     }
-    if needs_keys {
-        for (name, value) in profile.credentials()? {
-            variables.set(name, value);
-        }
-    }
-    if has_credentials(variables) { Ok(()) } else { Err(ProfileError::NoKeys) }
 }
 
-/// False if `object_store` would ask the instance metadata service for the machine's role.
-fn has_credentials(variables: &Variables) -> bool {
-    let sources: [&[&str]; 4] = [
-        &[KEY_ID],
-        &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
-        &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
-        &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
-    ];
-    variables.is_true("AWS_SKIP_SIGNATURE") || sources.iter().any(|names| names.iter().all(|name| variables.has(name)))
+/// The region of the first request. The server names the right one if it is wrong.
+pub(super) fn region(variables: &Variables) -> &str {
+    variables.first_of(REGION).map_or("us-east-1", |(_, region)| region)
 }
 
-/// Fails if the machine's role is forbidden, and warns if the user probably expects another identity.
-fn check_machine_role(variables: &Variables) -> Result<(), CreateStoreError> {
-    if variables.is_true("AWS_EC2_METADATA_DISABLED") {
-        return Err(CreateStoreError::Environment(format!(
-            "AWS_EC2_METADATA_DISABLED forbids the machine's role, and {KEY_ID} is not set: {CREDENTIALS_HINT}"
-        )));
-    }
-    let has_identity = |profile: Profile| !profile.credentials().is_ok_and(|found| found.is_empty());
-    if Profile::read("default", variables).is_ok_and(has_identity) {
-        tracing::warn!("S3 is accessed with the machine's role; set AWS_PROFILE=default to use your default profile");
-    }
-    Ok(())
+/// True if this may be part of a host name.
+pub(super) fn is_region(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
-fn client_options(variables: &Variables) -> Result<ClientOptions, CreateStoreError> {
+pub(super) fn client_options(variables: &Variables) -> Result<ClientOptions, String> {
     let options = ClientOptions::new().with_timeout_disabled();
     let Some(path) = variables.get("AWS_CA_BUNDLE") else { return Ok(options) };
-    let read_error = |error: &dyn std::fmt::Display| {
-        CreateStoreError::Environment(format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}"))
-    };
+    let read_error = |error: &dyn std::fmt::Display| format!("AWS_CA_BUNDLE is {path}, which cannot be read: {error}");
     let pem = std::fs::read(path).map_err(|error| read_error(&error))?;
     let certificates = Certificate::from_pem_bundle(&pem).map_err(|error| read_error(&error))?;
     if certificates.is_empty() {
@@ -120,13 +102,21 @@ fn client_options(variables: &Variables) -> Result<ClientOptions, CreateStoreErr
     Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
-/// The settings for error messages, without secrets.
-fn describe(variables: &Variables) -> String {
+/// The settings for error messages, without secrets. `source` is `None` for anonymous access.
+fn describe(variables: &Variables, source: Option<&Source>) -> String {
     let is_set = |name: &str| format!("{name} is {}", if variables.has(name) { "set" } else { "not set" });
+    let profile = variables.first_of(PROFILE).map(|(variable, name)| format!(" and the profile {name} ({variable})"));
     let endpoint = match variables.first_of(ENDPOINT) {
-        Some((name, endpoint)) => format!("{name} is {endpoint}"),
+        Some((name, endpoint)) => format!("{name} is {}", crate::paths::shown_url(endpoint)),
         None => "AWS_ENDPOINT_URL is not set, so the server is Amazon's".to_owned(),
     };
-    let remedy = if has_credentials(variables) { String::new() } else { format!(": {CREDENTIALS_HINT}") };
-    format!("here {endpoint}, {}, {}{remedy}", is_set("AWS_REGION"), is_set(KEY_ID))
+    let credentials = match source {
+        None => "requests have no credentials".to_owned(),
+        Some(Source::Machine) => format!("{}: {CREDENTIALS_HINT}", is_set(KEY_ID)),
+        Some(Source::Keys(_)) if variables.has(KEY_ID) => is_set(KEY_ID),
+        Some(Source::Keys(_)) => "the keys are those of the profile".to_owned(),
+        Some(source) => format!("the credentials come from {}", source.describe()),
+    };
+    let (origin, profile) = (variables.origin(), profile.unwrap_or_default());
+    format!("{origin}{profile}; here {endpoint}, {}, {credentials}", is_set("AWS_REGION"))
 }

@@ -10,7 +10,6 @@ use object_store::{Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, Put
 
 use super::factory::http;
 use super::ranges::{RANGE_BYTES, RangedStore};
-use super::s3::s3;
 use super::server::{KEY, Server, ServerBehavior, Tags, made};
 use super::{CreateStoreError, open};
 
@@ -29,7 +28,7 @@ fn environment(server: &Server) -> Vec<(String, String)> {
 }
 
 fn bucket(server: &Server) -> Arc<RangedStore> {
-    s3("bucket", &environment(server)).unwrap().store
+    open("s3", "bucket", &environment(server)).unwrap().store
 }
 
 fn web(server: &Server) -> Arc<RangedStore> {
@@ -274,12 +273,12 @@ async fn configured_private_ca_is_trusted() {
     std::fs::write(file.path(), certificate).unwrap();
     let mut environment = environment(&server);
     environment.push(("AWS_CA_BUNDLE".into(), file.path().to_str().unwrap().into()));
-    let store = s3("bucket", &environment).unwrap().store;
+    let store = open("s3", "bucket", &environment).unwrap().store;
     assert!(read(&store, "file", None).await.unwrap() == made(0, 3 * MIB));
 
     environment.pop();
     environment.push(("AWS_CA_BUNDLE".into(), "/none.pem".into()));
-    let error = s3("bucket", &environment).unwrap_err().to_string();
+    let error = open("s3", "bucket", &environment).unwrap_err().to_string();
     assert!(error.contains("AWS_CA_BUNDLE is /none.pem, which cannot be read"), "{error}");
 }
 
@@ -287,10 +286,10 @@ async fn configured_private_ca_is_trusted() {
 async fn inaccessible_bucket_error_has_advice() {
     let server = Server::s3();
     for (bucket, expected) in [
-        ("elsewhere", "the bucket is in region far-away, and AWS_REGION is here: set it to far-away"),
+        ("elsewhere", "the bucket is in region far-away, but does not serve it there"),
         ("nowhere", "there is no such bucket: correct its name"),
     ] {
-        let store = s3(bucket, &environment(&server)).unwrap().store;
+        let store = open("s3", bucket, &environment(&server)).unwrap().store;
         let file = Path::from("file");
         let listed = store.list(None).next().await.unwrap().map(drop);
         let put = store.put(&file, "text".into()).await.map(drop);

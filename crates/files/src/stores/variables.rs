@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use super::cloud::Cloud;
 use super::factory::CreateStoreError;
 
 /// The variables of the environment that stores need.
@@ -9,14 +10,21 @@ pub fn environment() -> Vec<(String, String)> {
     let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         Some((name.into_string().ok()?, value.into_string().ok()?))
     };
-    let is_needed = |name: &str| {
-        ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|prefix| name.starts_with(prefix))
-            || matches!(name, "HOME" | "IDENTITY_ENDPOINT" | "STORAGE_EMULATOR_HOST")
-    };
-    std::env::vars_os().filter_map(text).filter(|(name, _)| is_needed(name)).collect()
+    std::env::vars_os().filter_map(text).filter(|(name, _)| is_store_variable(name)).collect()
 }
 
+pub(super) fn is_store_variable(name: &str) -> bool {
+    name.starts_with("FSSPEC_") || Cloud::ALL.iter().any(|cloud| cloud.reads_variable(name))
+}
+
+/// Set if a client's settings have overridden those of the node.
+pub(super) const CLIENT_SETTINGS: &str = "the client's settings";
+
+/// The prefix under which [`Variables::remove_identity`] keeps the variables that it removes.
+const REMOVED: &str = "removed ";
+
 /// Variables by name. An empty one counts as not set. There is no `Debug`, since the values are secret.
+#[derive(Clone)]
 pub(super) struct Variables(Vec<(String, String)>);
 
 impl Variables {
@@ -26,6 +34,15 @@ impl Variables {
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> + Clone {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Completes "the store is accessed with".
+    pub(super) fn origin(&self) -> &'static str {
+        if self.has(CLIENT_SETTINGS) { CLIENT_SETTINGS } else { "each node's own environment" }
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
@@ -46,6 +63,25 @@ impl Variables {
     pub(super) fn set(&mut self, name: &str, value: Option<&str>) {
         self.0.retain(|(other, _)| other != name);
         self.0.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        self.0.retain(|(name, _)| keep(name));
+    }
+
+    /// Removes the variables of the current identity, before those of another are set. Those that say where files and
+    /// services are stay, since a profile may need them.
+    pub(super) fn remove_identity(&mut self, cloud: Cloud) {
+        let is_location = |name: &str| name == "AWS_SHARED_CREDENTIALS_FILE" || name.starts_with("AWS_CONTAINER_");
+        for (name, _) in self.0.iter_mut().filter(|(name, _)| cloud.is_identity_variable(name) && !is_location(name)) {
+            name.insert_str(0, REMOVED);
+        }
+    }
+
+    /// The variables that [`Variables::remove_identity`] has removed, the latest first.
+    pub(super) fn removed(&self) -> Variables {
+        let removed = self.0.iter().rev().filter_map(|(name, value)| Some((name.strip_prefix(REMOVED)?, value)));
+        Variables(removed.map(|(name, value)| (name.to_owned(), value.clone())).collect())
     }
 
     /// The variables with this prefix that are settings of `object_store`. The others belong to other tools.

@@ -24,7 +24,7 @@ pub enum StoreError {
         problem: &'static str,
     },
     /// An environment variable is missing or wrong.
-    #[error("{store} cannot be reached with this node's environment variables: {problem}")]
+    #[error("{store} cannot be reached with the settings on this node: {problem}")]
     Environment {
         /// The store.
         store: String,

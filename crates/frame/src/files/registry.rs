@@ -13,9 +13,12 @@ use url::Url;
 use super::error::StoreError;
 use super::local::LocalStore;
 use super::remote::AdvisingStore;
-use starling_files::paths::without_user;
+use starling_files::paths::{split_scheme, without_user};
 pub(super) use starling_files::stores::environment;
 use starling_files::stores::{self, CreateStoreError, Remote};
+
+/// At this number of stores with the settings of clients, those that are not in use are dropped with their secrets.
+const CLIENT_STORES_MAX: usize = 64;
 
 /// The stores for a worker node, or for a session that reads its own disk. One `RuntimeEnv` holds them for all queries.
 ///
@@ -25,9 +28,8 @@ use starling_files::stores::{self, CreateStoreError, Remote};
 ///   signed URLs cannot be read. `SSL_CERT_FILE` names the trusted certificates, instead of the system's.
 /// - `s3://BUCKET`, `s3a://BUCKET`: Amazon S3, or with `AWS_ENDPOINT_URL` any service with the same protocol. Further
 ///   variables are `AWS_REGION`, `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`,
-///   `AWS_ALLOW_HTTP=true` for a service without TLS, `AWS_SKIP_SIGNATURE=true` for a public bucket, and
-///   `AWS_CA_BUNDLE` for the certificate of a private authority. Without keys and without `AWS_PROFILE` the machine's
-///   own role is used.
+///   `AWS_SKIP_SIGNATURE=true` for a public bucket, and `AWS_CA_BUNDLE` for the certificate of a private authority.
+///   Without keys, the profile's credentials are used, or else the role of the container or machine.
 /// - `gs://BUCKET`: Google Cloud Storage, with `GOOGLE_APPLICATION_CREDENTIALS` or the machine's service account.
 /// - `az://CONTAINER`, `abfss://CONTAINER@ACCOUNT.dfs.core.windows.net`: Azure, with
 ///   `AZURE_STORAGE_CONNECTION_STRING`, other `AZURE_*` variables, or the machine's managed identity.
@@ -147,6 +149,16 @@ impl ObjectStoreRegistry for StoreRegistry {
         }
         // Two threads may create the same store concurrently. The first insertion wins.
         let store = self.create_store(url)?;
-        Ok(Arc::clone(self.lock().entry(key).or_insert(store)))
+        let mut stores = self.lock();
+        if has_client_settings(&key)
+            && stores.keys().filter(|key| has_client_settings(key)).count() >= CLIENT_STORES_MAX
+        {
+            stores.retain(|key, store| !has_client_settings(key) || Arc::strong_count(store) > 1);
+        }
+        Ok(Arc::clone(stores.entry(key).or_insert(store)))
     }
+}
+
+fn has_client_settings(key: &str) -> bool {
+    key.split_once("://").is_some_and(|(scheme, _)| split_scheme(scheme).1.is_some())
 }

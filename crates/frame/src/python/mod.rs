@@ -16,6 +16,7 @@ mod partition_file;
 mod ranges;
 mod request;
 mod stability;
+mod storage;
 
 use std::sync::Arc;
 
@@ -23,9 +24,10 @@ use bytes::Bytes;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::LogicalPlan;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use starling_client::{Cluster, QueryHandler, QueryRows};
+use starling_files::paths::without_references;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 use tokio::runtime::Handle;
@@ -52,7 +54,7 @@ fn answer_query(
     query: Bytes,
     inputs: Vec<Future<Value>>,
 ) -> BoxFuture<'static, Result<QueryRows, String>> {
-    Box::pin(async move {
+    let answering = Box::pin(async move {
         let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
         let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
@@ -84,7 +86,8 @@ fn answer_query(
             return Ok(QueryRows::Fetched(Bytes::new()));
         }
         with_deep_stack(run_plan(cluster, state, plan, destination, partition_column).boxed()).await
-    })
+    });
+    answering.map_err(|message| without_references(&message)).boxed()
 }
 
 /// True if the plan has a join, or a subquery that may become one.
@@ -122,7 +125,7 @@ async fn with_deep_stack<T>(work: BoxFuture<'_, Result<T>>) -> Result<T, String>
 
 /// The message of the exception that the client raises.
 fn error_message(error: DataFusionError) -> String {
-    error.strip_backtrace()
+    without_references(&error.strip_backtrace())
 }
 
 #[cfg(test)]

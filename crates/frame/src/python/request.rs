@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::SchemaRef;
@@ -14,11 +15,13 @@ use datafusion::prelude::DataFrame;
 use futures::FutureExt;
 use futures::future::try_join_all;
 use serde::Deserialize;
+use starling_client::PYTHON_INTERPRETER;
 use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
 use super::input_table::InputTable;
 use super::partition_file::PartitionFile;
+use super::storage::StorageRequest;
 use crate::read::csv::CsvTable;
 use crate::read::tables::{WorkingDirectory, find_exact, open_parquet, with_temporary_tables};
 use crate::settings::SessionSettings;
@@ -38,6 +41,10 @@ pub(super) struct QueryRequest {
     /// The options of those tables that have some.
     #[serde(default)]
     options: BTreeMap<String, BTreeMap<String, String>>,
+    /// Set if the query has URLs.
+    storage: Option<StorageRequest>,
+    /// The client's interpreter, whose packages resolve some kinds of credentials.
+    python: Option<PathBuf>,
     /// The tables that only this query sees.
     #[serde(default)]
     temporary: BTreeMap<String, TemporaryTable>,
@@ -85,8 +92,19 @@ enum TemporaryTable {
 impl QueryRequest {
     /// Opens the tables, and makes the logical plan.
     pub(super) async fn plan(&self, frames: &Frames, inputs: &[Future<Value>]) -> Result<DataFrame, String> {
+        if let Some(python) = &self.python {
+            PYTHON_INTERPRETER.get_or_init(|| python.clone());
+        }
+        let storage = match &self.storage {
+            Some(request) => request.for_cluster(frames.cluster()).await?,
+            None => None,
+        };
         for (name, locations) in &self.tables {
-            let source = source_of(locations, self.options.get(name).unwrap_or(&BTreeMap::new()));
+            let locations = match self.storage.as_ref().zip(storage.as_ref()) {
+                Some((request, storage)) => request.attach(storage, name, locations),
+                None => Ok(locations.clone()),
+            };
+            let source = locations.and_then(|it| source_of(&it, self.options.get(name).unwrap_or(&BTreeMap::new())));
             let source = source.map_err(|error| table_error(name, &error.into()))?;
             frames.register(name, source).await.map_err(|error| table_error(name, &error))?;
         }
@@ -101,6 +119,9 @@ impl QueryRequest {
         with_temporary_tables(&mut state, tables).await.map_err(super::error_message)?;
         if let Some(directory) = self.directory.as_deref().and_then(WorkingDirectory::new) {
             state.config_mut().set_extension(Arc::new(directory));
+        }
+        if let Some(storage) = storage {
+            state.config_mut().set_extension(Arc::new(storage));
         }
         let frame = plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await;
         let frame = frame.map_err(|error| frame_error_message(&error.into()))?;

@@ -17,7 +17,7 @@ use datafusion::sql::parser::Statement;
 
 use self::parameters::Parameters;
 use crate::plan::labels::with_query_title;
-use crate::read::tables::WorkingDirectory;
+use crate::read::tables::{WorkingDirectory, resolve_store_locations};
 use crate::session::Frames;
 use crate::write::formulas;
 use crate::{recursion, semantics, settings};
@@ -66,6 +66,7 @@ async fn plan_statement(
     if let Some(directory) = state.config().get_extension::<WorkingDirectory>() {
         directory.resolve_statement(&mut statement);
     }
+    resolve_store_locations(state, &mut statement)?;
     // This comes after all other rewrites, so that none of them can turn a value into text or a name.
     if let Some(parameters) = parameters {
         parameters.bind(&mut statement)?;

@@ -161,7 +161,7 @@ async fn s3_that_is_not_set_up_says_what_to_set() {
     };
     let all = s3_environment(&server);
     let without = |name: &str| all.iter().copied().filter(|(other, _)| *other != name).collect::<Vec<_>>();
-    let text = error(&without("AWS_ALLOW_HTTP")).await;
+    let text = error(&[without("AWS_ALLOW_HTTP"), vec![("AWS_ALLOW_HTTP", "false")]].concat()).await;
     assert!(text.contains("set AWS_ALLOW_HTTP=true"), "{text}");
     let text = error(&without("AWS_SECRET_ACCESS_KEY")).await;
     assert!(text.contains("AWS_SECRET_ACCESS_KEY is not"), "{text}");

@@ -38,7 +38,9 @@ impl FileLocation {
     pub(super) fn name(&self) -> String {
         match self {
             FileLocation::Local(stamp) => stamp.path.clone(),
-            FileLocation::Remote(object) => format!("{}{}", object.store, object.path),
+            FileLocation::Remote(object) => {
+                format!("{}{}", starling_files::paths::without_references(&object.store), object.path)
+            }
         }
     }
 

@@ -264,7 +264,7 @@ impl CsvTable {
         let local = path.strip_prefix("file://").unwrap_or(path);
         let is_file = |location: &FileLocation| match location {
             FileLocation::Local(stamp) => stamp.path == absolute(local),
-            FileLocation::Remote(_) => location.name() == *path,
+            FileLocation::Remote(_) => location.name() == starling_files::paths::without_references(path),
         };
         match self.spec().files.iter().any(|file| is_file(&file.location)) {
             true => ListingTableUrl::parse(path),

@@ -4,6 +4,7 @@ use std::path::Component;
 
 use datafusion::datasource::listing::ListingTableUrl;
 use object_store::path::Path;
+use starling_files::paths::without_references;
 use url::Url;
 
 use super::{TableError, is_hidden};
@@ -135,7 +136,7 @@ pub(super) fn exists_locally(url: &ListingTableUrl) -> bool {
 /// The path or URL of a file, for errors.
 pub(super) fn display_location(url: &ListingTableUrl, path: &Path) -> String {
     let store = if url.scheme() == "file" { "/".to_owned() } else { url.object_store().to_string() };
-    format!("{store}{path}")
+    format!("{}{path}", without_references(&store))
 }
 
 /// The URL with a slash at its end.

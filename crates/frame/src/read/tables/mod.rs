@@ -20,6 +20,7 @@ mod schema_inference;
 mod schema_merge;
 mod statement;
 mod statistics;
+mod store_locations;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::TableReference;
 use datafusion::prelude::DataFrame;
 use starling_client::Cluster;
+use starling_files::paths::canonical_url;
 
 use self::discovery::ResolvedSource;
 pub(crate) use self::file_kind::FileKind;
@@ -46,6 +48,7 @@ pub(crate) use self::quoted_paths::QuotedPaths;
 pub(crate) use self::statement::{
     ExternalTableFactory, as_declared, create_file_table, declared_columns, is_unbounded, string_columns,
 };
+pub(crate) use self::store_locations::{ClientStorage, resolve_store_locations};
 pub(crate) use self::temporary::with_temporary_tables;
 pub(crate) use self::working_directory::WorkingDirectory;
 use super::csv::{CsvTable, OnBadRow};
@@ -102,7 +105,7 @@ impl TableSource {
 
     /// Takes the files at several locations.
     pub fn of(locations: impl IntoIterator<Item = impl Into<String>>) -> TableSource {
-        let locations = locations.into_iter().map(Into::into).collect();
+        let locations = locations.into_iter().map(|location| canonical_url(&location.into())).collect();
         TableSource { locations, format: None, options: TableOptions::default(), settings: FormatOptions::new() }
     }
 

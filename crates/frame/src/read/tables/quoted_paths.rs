@@ -13,6 +13,7 @@ use datafusion::sql::sqlparser::ast::{self, ObjectName, Query, TableFactor};
 use starling_frame_common::FrameError;
 
 use super::error::into_query_error;
+use super::store_locations::store_location;
 use super::{TableSource, WorkingDirectory, open_table};
 use crate::exec::mesh_exec::MeshSession;
 use crate::sql::syntax_tree::Rewriter;
@@ -74,6 +75,7 @@ impl QuotedPaths {
                 continue;
             }
             let location = directory.as_ref().map_or_else(|| path.clone(), |directory| directory.resolve(&path));
+            let location = store_location(state, &location)?;
             let table =
                 Box::pin(open_table(state, &cluster, &TableSource::new(&location))).await.map_err(
                     |error| match error {
