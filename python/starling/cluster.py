@@ -103,6 +103,8 @@ class Cluster:
     """False if jobs end only on request. Ended jobs are then not replaced once the target size is reached."""
     _runs_in_threads = False
     """True if the tasks run in threads of this program."""
+    _started: float | None = None
+    """The Unix time at which the scheduler started, if that is known."""
 
     def __init__(
         self,
