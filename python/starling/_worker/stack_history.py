@@ -8,6 +8,7 @@ nearly nothing.
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import linecache
 import re
 import sys
@@ -61,7 +62,9 @@ def start() -> None:
     is_sampling = True
     # Without a thread there is no profile, but the tasks run.
     with contextlib.suppress(RuntimeError):
-        threading.Thread(target=_sample_until_idle, name="starling-stacks", daemon=True).start()
+        # With `processes=False`, a thread that starts in a task's context would keep that task's cluster alive.
+        thread = threading.Thread(target=_sample_until_idle, name="starling-stacks", daemon=True)
+        contextvars.Context().run(thread.start)
 
 
 def _sample_until_idle() -> None:
