@@ -298,6 +298,7 @@ def submit_actor(
         return Future(known, client)
     name = name or f"{str(key or call_format.name_of(make))[:_LABEL_MAX]}-{uuid.uuid4().hex}"
     call = call_format.pickle_call(call_format.pickle_function(_start), (name, make, args, kwargs, kept_as), {})
+    session.code.refresh()
     call = session.prepare_call(name, call)
     options = json.dumps({**json.loads(options or b"{}"), "actor": name}).encode()
     task = session.submit(name if key is None else key, call, options, is_listed=is_owned)

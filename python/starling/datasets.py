@@ -123,7 +123,7 @@ def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Bu
 
     pieces, tasks = serialization.dumps_with_futures(value, reduce_future), list(numbers)
     # The cluster keeps no tasks for a value of a queue or variable that has no futures.
-    if (first or tasks) and session.code.is_needed() and (holder := session.code.holder_for(session, pieces, tasks)):
+    if (first or tasks) and (holder := session.code.holder_for(session, pieces, tasks)):
         return [bundle_format.with_trailer(pieces[0], b""), *pieces[1:]], [*tasks, holder]
     return pieces, tasks
 

@@ -78,10 +78,13 @@ class CodeSender:
             self._is_enabled = is_enabled or self._is_enabled
             self._update(warns=False)
 
-    def is_needed(self) -> bool:
-        """False if no call can need a bundle now. Each task pays for this check."""
+    def refresh(self) -> None:
+        """Notices new and reloaded modules. Call this before submitting the user's code."""
         if self._catalog is not None and self._catalog.is_outdated():
             self._update(warns=True)
+
+    def is_needed(self) -> bool:
+        """False if no call can need a bundle."""
         return self._is_active or bool(importer.visible)
 
     def note_restart(self) -> None:
@@ -114,11 +117,13 @@ class CodeSender:
 
     def embed(self, call: PickledCall, sets_up: bool) -> list[Buffer]:
         """The buffers of a call that bypasses the scheduler, with its bundle."""
+        self.refresh()
         bundle = self._bundle_of_call(call) if self.is_needed() else None
         return call[0] if bundle is None else call_bundles.attach_trailer(call[0], bundle, sets_up)
 
     def embed_in_arguments(self, pieces: list[Buffer], actor: Task | None) -> list[Buffer]:
         """Adds the modules that an actor lacks to the arguments of a method."""
+        self.refresh()
         if not self.is_needed():
             return pieces
         bundle = self._bundle(self._scan(pieces), [])
@@ -129,7 +134,8 @@ class CodeSender:
 
     def holder_for(self, session: Session, pieces: Sequence[Buffer], inputs: Iterable[Task] = ()) -> Task | None:
         """The holder of the modules that a serialized value and these tasks need, if any."""
-        bundle = self._bundle(self._scan(pieces), inputs)
+        self.refresh()
+        bundle = self._bundle(self._scan(pieces), inputs) if self.is_needed() else None
         return self._holder(session, bundle) if bundle is not None and bundle.sources else None
 
     def holder_among(self, inputs: Sequence[Any]) -> Task | None:
@@ -202,7 +208,7 @@ class CodeSender:
             holder = self._holders.get(bundle.digest)
             # A restart cancels all tasks.
             if holder is None or holder.failure is not None:
-                holder = session.store(f"modules-{bundle.digest.hex()}", [bundle.encoded], _DURABLE)
+                holder = session.store(f"modules-{bundle.digest[-16:].hex()}", [bundle.encoded], _DURABLE)
                 self._holders[bundle.digest], self._contents[holder] = holder, bundle
                 self.has_holders = self._is_active = True
             if self._recent is None:

@@ -489,8 +489,7 @@ class Session:
     def scatter(self, key: Any, pieces: Sequence[Buffer], options: bytes = b"", is_listed: bool = True) -> Task:
         """Puts a serialized value on workers without waiting."""
         task = self.store(key, pieces, options)
-        if self.code.is_needed():
-            task.code = self.code.holder_for(self, pieces)
+        task.code = self.code.holder_for(self, pieces)
         if is_listed:
             self.name(key, task)
         return task

@@ -30,6 +30,7 @@ def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dic
 def _send_steps(graph: TaskGraph, target: Target, steps: Iterable[Step], submitted: dict[Any, Any]) -> dict[Key, Task]:
     """Returns the task of each wanted key. `submitted` gets the task of each step's output."""
     session = target.session
+    session.code.refresh()
     scattered: list[Output] = []
     for step in steps:
         if isinstance(step, SubmitCall):

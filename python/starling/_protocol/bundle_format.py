@@ -15,7 +15,9 @@ from starling._protocol.wire import Buffer
 
 NOTICE_TOPIC: Final = "starling.python.code"
 """The internal topic in which workers tell the sender of a bundle what they use instead of its contents."""
-DIGEST_BYTES: Final = 16
+_MAGIC: Final = b"\0bundle\0"
+_HASH_BYTES: Final = 16
+DIGEST_BYTES: Final = len(_MAGIC) + _HASH_BYTES
 _TRAILER_END: Final = struct.Struct("<I6s")
 _MARK: Final = b"bundle"
 
@@ -36,7 +38,7 @@ class Environment(NamedTuple):
 
 
 class Bundle:
-    """It is immutable. Its encoding is a hash, followed by compressed JSON."""
+    """It is immutable. Its encoding is a header with a hash, which is its `digest`, and then compressed JSON."""
 
     def __init__(self, sender: str, sources: Mapping[str, Source], environment: Environment | None) -> None:
         self.sender = sender
@@ -47,7 +49,7 @@ class Bundle:
     def encoded(self) -> bytes:
         files = self.environment and self.environment.files
         text = json.dumps([self.sender, self.sources, files], sort_keys=True).encode()
-        return hashlib.blake2b(text, digest_size=DIGEST_BYTES).digest() + zlib.compress(text)
+        return _MAGIC + hashlib.blake2b(text, digest_size=_HASH_BYTES).digest() + zlib.compress(text)
 
     @functools.cached_property
     def digest(self) -> bytes:

@@ -25,6 +25,8 @@ class Attachment(NamedTuple):
     """An encoded bundle that came with a call."""
 
     encoded: Buffer
+    """The node may have sent only the header of one that is an input."""
+    input_index: int | None
     sets_up: bool
     """True if later tasks may rely on the state that the call leaves in its process."""
 
@@ -65,8 +67,9 @@ def attachment_of(call: Received, inputs: list[Received]) -> Attachment | None:
         return None
     first = wire.pieces_of(call)[0]
     if flags & _AS_TRAILER:
-        return Attachment(bundle_format.trailer_of(first) or b"", bool(flags & _SETS_UP))
-    return Attachment(wire.pieces_of(inputs[end - 1 - _has_shared_function(first)])[0], False)
+        return Attachment(bundle_format.trailer_of(first) or b"", None, bool(flags & _SETS_UP))
+    index = end - 1 - _has_shared_function(first)
+    return Attachment(wire.pieces_of(inputs[index])[0], index, False)
 
 
 def split_head(piece: Buffer) -> tuple[bytes, memoryview]:

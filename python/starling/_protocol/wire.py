@@ -526,11 +526,11 @@ class Value:
 
     def peek(self, index: int) -> int | None:
         """One byte of the first buffer, usually without a copy. `None` if there are no buffers."""
-        (count,) = struct.unpack_from("<I", self._body)
-        if not count:
-            return None
-        is_in_body = self._descriptor < 0 and self._attached is None
-        return self._body[4 + 8 * count + index] if is_in_body else self.pieces()[0][index]
+        if self._descriptor >= 0 or self._attached is not None:
+            return self.pieces()[0][index]
+        body = self._body
+        count = 1 if body.startswith(b"\1\0\0\0") else int.from_bytes(body[:4], "little")
+        return body[4 + 8 * count + index] if count else None
 
     def block(self) -> tuple[bytes, int]:
         """The encoded value, for forwarding in another frame. The caller owns the returned descriptor."""

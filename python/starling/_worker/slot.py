@@ -29,7 +29,7 @@ from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
 from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import heap, job_signals, lifeline, profiler, stack_history
+from starling._worker import heap, job_signals, lifeline, profiler, received_bundles, stack_history
 from starling._worker.actor_host import ActorHost
 from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
@@ -191,6 +191,7 @@ class Slot:
         """Runs a task on this thread. Returns the completion frame and its descriptor."""
         thread = threading.get_ident()
         self._running[thread] = number
+        received_bundles.tasks_started += 1
         # Until the function is known, the profiler attributes the time to deserialization.
         functions_by_thread[thread] = call_format.load_call
         whole_call = task_keys.calls_by_thread[thread] = task_keys.whole_call(call, inputs) if inputs else call
@@ -200,8 +201,10 @@ class Slot:
             job_signals.received.clear()
         try:
             if (inputs or type(call) is not bytes) and (attachment := call_bundles.attachment_of(call, inputs)):
-                bundle = importer.decode(attachment.encoded)
+                bundle = received_bundles.resolve(attachment.encoded)
                 if bundle.environment is not None and "first_number" not in self._hello:
+                    if attachment.input_index is not None:
+                        inputs[attachment.input_index] = bundle.encoded
                     return self._environment_processes().run(bundle, attachment.sets_up, number, call, inputs)
                 self._uses[thread] = [importer.Use(bundle, notify_sender, attachment.sets_up)]
             elif importer.has_unused:

@@ -97,7 +97,7 @@ class SubmitMethods(ClientBase):
     def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
         """Pickles a function, whose calls get new keys after a module has been reloaded."""
         function, code = call_format.pickle_function(func), self._session.code
-        code.is_needed()
+        code.refresh()
         if code.version:
             function.vary_keys(code.version)
         return function
@@ -246,8 +246,7 @@ class SubmitMethods(ClientBase):
         call = call_format.pickle_call(call_format.pickle_function(bytes), (function.head,), {})
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
-        if self._session.code.is_needed():
-            function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
+        function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
 
 
 def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
