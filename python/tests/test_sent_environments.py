@@ -231,6 +231,17 @@ def test_late_workers_share_one_build(
     until(lambda: marker.exists() and marker.read_text() == "2.0")
 
 
+@pytest.mark.full_program
+def test_a_local_cluster_builds_an_environment_unless_it_has_threads(site: Site, tmp_path: Path) -> None:
+    write_files(tmp_path, {"requirements.txt": "gauge==2.0"})
+    with Client(n_workers=1, threads_per_worker=1, environment=tmp_path / "requirements.txt") as client:
+        assert version(client) == "2.0"
+        with pytest.raises(ValueError, match="has a different environment"):
+            Client(client.cluster)
+    with pytest.raises(ValueError, match="with processes=False"):
+        Client(processes=False, environment=tmp_path / "requirements.txt")
+
+
 def test_a_worker_that_does_not_know_environments_refuses_the_call() -> None:
     pieces, _ = call_format.pickle_call(call_format.pickle_function(int), (), {})
     (first,) = call_bundles.attach_trailer(pieces, Bundle("", {}, Environment(())), sets_up=False)

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import importlib.machinery
+import os
+import random
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -138,7 +142,7 @@ def test_functions_of_the_script_bring_their_modules(user: UserProgram) -> None:
 def test_maps_of_every_form(user: UserProgram) -> None:
     assert user.run("sum(client.gather(client.map(model.double, range(100))))") == 9900
     assert user.run("sum(client.gather(client.map(lambda p: p.x, [model.Point(x) for x in range(50)])))") == 1225
-    user.run("table = list(range(2000))\ndef large(x):\n    import units\n    return table[x] * units.FACTOR")
+    user.run("numbers = list(range(2000))\ndef large(x):\n    import units\n    return numbers[x] * units.FACTOR")
     assert user.run("sum(client.gather(client.map(large, range(40))))") == 780_000
     assert user.run("client.submit(lambda data: len(model.double(data)), bytes(2 << 20)).result()") == 4 << 20
 
@@ -166,6 +170,11 @@ def test_actors(user: UserProgram) -> None:
     assert user.run("counter.add(model.Point(2)).result() == model.Point(2)")
     assert user.run("counter.add(other_kind.Weight()).result() == model.Point(7)")
     user.run("del counter")
+
+
+def test_pickles_among_the_arguments(user: UserProgram) -> None:
+    user.run("import cloudpickle; pickled = cloudpickle.dumps(lambda: other_kind.Weight.grams)")
+    assert user.run("client.submit(lambda data: cloudpickle.loads(data)(), pickled).result()") == 5
 
 
 def test_plugins_and_run_share_the_state_of_modules_with_tasks(user: UserProgram) -> None:
@@ -251,6 +260,32 @@ def test_workers_run_what_the_client_has_imported(user: UserProgram) -> None:
     assert "early.py was edited after its import" in user.run("warned.pop()")
 
 
+def test_an_upload_replaces_a_sent_module(user: UserProgram, tmp_path: Path) -> None:
+    write_files(user.folder, {"uploaded.py": "def origin(): return 'sent'"})
+    write_files(tmp_path, {"uploaded.py": "def origin(): return 'upload'"})
+    user.run("importlib.invalidate_caches(); import uploaded")
+    assert user.run("client.submit(uploaded.origin, pure=False).result()") == "sent"
+    user.run(f"client.upload_file({str(tmp_path / 'uploaded.py')!r}, load=False)")
+    assert user.run("client.submit(uploaded.origin, pure=False).result()") == "upload"
+
+
+def test_many_tasks_share_a_large_module(user: UserProgram) -> None:
+    write_files(user.folder, {"table.py": f"def get(x): return x\n# {random.Random(0).randbytes(300_000).hex()}"})
+    user.run("importlib.invalidate_caches(); import table")
+    assert user.run("sum(client.gather(client.map(table.get, range(500))))") == 124_750
+
+
+def test_the_package_of_a_module_that_runs_as_the_script(cluster: Nodes, tmp_path: Path) -> None:
+    script = "import sys, starling\nfrom ..rates import rate\nc = starling.Client(sys.argv[1], secret_file=sys.argv[2])"
+    files = {"job/rates.py": "def rate(): return 5", "job/steps/run.py": f"{script}\nprint(c.submit(rate).result())"}
+    write_files(tmp_path, files)
+    command = [sys.executable, "-m", "job.steps.run", cluster.address, str(cluster.secret)]
+    environment = {**os.environ, "PYTHONPATH": str(TESTS.parent)}
+    process = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert process.stdout == "5\n"
+    assert "starling: sending modules to workers that lack them: job.rates\n" in process.stderr
+
+
 def test_two_clients_run_their_own_versions_in_one_process(cluster: Nodes, tmp_path: Path) -> None:
     with (
         user_program(tmp_path / "one", cluster, versioned(1)) as one,
@@ -284,6 +319,7 @@ def check_overlapping_tasks(one: UserProgram, two: UserProgram) -> None:
     assert (first, second) == ([1, 1, True, first[3]], [2, 2, True, first[3]])
 
 
+@pytest.mark.full_program
 def test_two_clients_run_their_own_versions_in_threads(cluster: Nodes, tmp_path: Path) -> None:
     with user_program(tmp_path / "host", None, {}, HOME=str(tmp_path)) as host:
         address = host.run(

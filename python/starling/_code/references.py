@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import functools
 import io
@@ -19,6 +20,8 @@ DYNAMIC: Final = "<dynamic>"
 _IMPORT_FUNCTIONS: Final = ("import_module", "__import__")
 _IMPORT_NAME: Final = dis.opmap["IMPORT_NAME"]
 _PICKLE_START: Final = b"\x80\x05"
+_NESTED_PICKLE: Final = re.compile(rb"\x80[\x04\x05]\x95.{4}\0{4}", re.DOTALL)
+"""Matches the protocol and the first frame header of a pickle that is a bytes object in another."""
 
 
 class Scanner:
@@ -30,29 +33,26 @@ class Scanner:
 
     def __init__(self, top_level_names: Iterable[str]) -> None:
         names = b"|".join(re.escape(name.encode()) for name in sorted({*top_level_names, *_IMPORT_FUNCTIONS}))
-        # A short string is the opcode 0x8c, its length and its UTF-8. 0x94 memoizes it, and 0x93 makes a global.
-        string = rb"\x8c.((?:%b)(?:\.[\w.\x80-\xff]+?)?)\x94" % names
-        self._string = re.compile(string, re.DOTALL)
-        self._global = re.compile(string + rb"\x8c.[\w.]+\x94\x93", re.DOTALL)
+        # A short string is the opcode 0x8c, its length and its UTF-8. 0x94 memoizes it.
+        self._string = re.compile(rb"\x8c.((?:%b)(?:\.[\w.\x80-\xff]+?)?)\x94" % names, re.DOTALL)
 
     def may_refer(self, pickled: Buffer) -> bool:
         """False if the pickle certainly has no reference. This is quick."""
         return self._string.search(pickled) is not None
 
     def scan(self, pieces: Iterable[Buffer]) -> set[str]:
-        """The references of a serialized value, including those of buffers that are pickles themselves."""
+        """The references of a serialized value, including those of the pickles in it."""
         found: set[str] = set()
         for piece in pieces:
             if piece[:2] == _PICKLE_START and (strings := self._string.findall(piece)):
                 names = {name.decode(errors="replace") for name in set(strings)}
                 found |= {f"'{name}" for name in names}
-                try:
-                    _Recorder(piece, found).load()
-                except Exception:
-                    # The buffer only starts as a pickle does.
-                    continue
-                # This also finds those of pickles that are nested as bytes.
-                found.update(name.decode(errors="replace") for name in self._global.findall(piece))
+                file = io.BytesIO(piece)
+                for start in [0, *(nested.start() for nested in _NESTED_PICKLE.finditer(piece, 1))]:
+                    file.seek(start)
+                    # The bytes may only start as a pickle does.
+                    with contextlib.suppress(Exception):
+                        _Recorder(file, found).load()
         return found
 
 
@@ -74,8 +74,8 @@ class _Recorder(pickle.Unpickler):
     """Loads a pickle with stubs for all its objects, except for code. A string that merely equals the name of a module
     is no reference."""
 
-    def __init__(self, pickled: Buffer, found: set[str]) -> None:
-        super().__init__(io.BytesIO(pickled), buffers=itertools.repeat(b""))
+    def __init__(self, file: io.BytesIO, found: set[str]) -> None:
+        super().__init__(file, buffers=itertools.repeat(b""))
         self._found = found
 
     def find_class(self, module: str, name: str) -> Any:
