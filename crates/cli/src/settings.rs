@@ -115,7 +115,7 @@ fn node_settings(
     let command = NodeOptions::augment_args(Command::new("node"));
     let is_given = |id: &str| arg_matches.value_source(id) == Some(ValueSource::CommandLine);
     let mut settings = Vec::new();
-    for arg in command.get_arguments() {
+    for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
         let (id, Some(name)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
         let is_replaced = OVERRIDDEN_OPTIONS.iter().any(|(replaced, by)| *replaced == name && is_given(by));
         let file_value = in_file.values.get(name).filter(|_| !is_replaced);
