@@ -14,7 +14,7 @@ import dask
 import pytest
 from waiting import TIMEOUT_SECONDS, until
 
-from starling import Client
+from starling import Client, get_devices
 from starling.batch import Job, JobQueueCluster, LocalCluster, SLURMJob
 
 SUBMIT = """#!/bin/bash
@@ -130,6 +130,12 @@ def test_local_jobs_are_replaced_and_end_with_the_cluster(options: dict[str, Any
         [job_id] = cluster.job_ids.values()
     assert "has ended before a worker joined" in caplog.text
     assert not is_running(job_id)
+
+
+def test_a_job_declares_the_devices_that_it_is_granted(options: dict[str, Any]) -> None:
+    grant = ["export CUDA_VISIBLE_DEVICES=6"]
+    with LocalCluster(1, devices="auto", job_script_prologue=grant, **options) as cluster, Client(cluster) as client:
+        assert client.submit(get_devices, resources={"GPU": 1}).result(TIMEOUT_SECONDS) == ["6"]
 
 
 def test_scale_down_removes_the_named_job(options: dict[str, Any]) -> None:

@@ -49,6 +49,9 @@ class JobQueueCluster(SpecMembers):
         The script's first line, and commands to run before the workers.
     python
         The command that starts Python in the job; by default `sys.executable`.
+    devices
+        The GPUs that a job's workers divide among themselves: `"auto"` for those that the batch system grants, or a
+        list of indices or UUIDs. Request them with `job_extra_directives`.
     worker_extra_args
         Additional options of `dask worker` or `starling`, as shell words.
     local_directory

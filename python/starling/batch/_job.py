@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from starling._core.durations import seconds
 from starling._core.sizes import parse_bytes
+from starling._deploy.devices import Devices, device_arguments
 from starling._deploy.remote_clusters import refuse_certificates
 from starling._spec.process import ProcessInterface
 from starling.batch import _commands, _shell, _systems
@@ -115,6 +116,7 @@ class Job(ProcessInterface, abc.ABC):
         *,
         submit_command: str | None = None,
         cancel_command: str | None = None,
+        devices: Devices = None,
         **unknown: Any,
     ) -> None:
         if unknown:
@@ -150,6 +152,7 @@ class Job(ProcessInterface, abc.ABC):
         words = [self._python_command, "-m", LAUNCHER, *self._worker_options(settings.get("interface", interface))]
         if folder := settings.get("local_directory", local_directory):
             words += ["--local-directory", _shell.expandable_word(str(folder))]
+        words += map(shlex.quote, device_arguments(settings.get("devices", devices)))
         words += settings.get_list("worker_extra_args", worker_extra_args, extra)
         self._command_template = " ".join(map(str, words))
 
