@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import time
 import traceback
 from collections.abc import Iterator
@@ -118,3 +119,15 @@ def test_a_restarted_worker_reruns_its_task_and_keeps_its_results(client: Client
     assert (client.nthreads(), kept.result()) == (workers, b"kept")
     with pytest.raises(KeyError, match="no worker 'nobody'"):
         client.restart_workers(["nobody"])
+
+
+@pytest.mark.parametrize("is_enabled", [False, True])
+def test_the_sampler_follows_its_setting_without_importing_dask(is_enabled: bool) -> None:
+    def pause() -> tuple[bool, bool]:
+        time.sleep(0.2)
+        while is_enabled and not sys.modules["starling._worker.stack_history"]._history:
+            time.sleep(0.01)
+        return "dask" in sys.modules, bool(sys.modules["starling._worker.stack_history"]._history)
+
+    with dask.config.set({"distributed.worker.profile.enabled": is_enabled}), Client(n_workers=1) as client:
+        assert client.submit(pause).result() == (False, is_enabled)

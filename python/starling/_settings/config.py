@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import base64
 import functools
 import importlib.util
 import json
+import operator
 import os
 import re
 import site
@@ -78,6 +80,26 @@ def user_setting(key: str) -> Any:
         config = _dask_config(is_needed=True)
     value = config and config.get(key, None)
     return None if value == SETTINGS[key].default else value
+
+
+def setting_without_import(key: str) -> Any:
+    """The value of a key without hyphens, or `None`, for a background thread. If that imported Dask while a task does,
+    both imports could fail. Until Dask is there, this sees only the environment."""
+    # The module may be halfway through its import.
+    if get := getattr(sys.modules.get("dask.config"), "get", None):
+        return get(key, None)
+    return _setting_of_environment(key)
+
+
+@functools.cache
+def _setting_of_environment(key: str) -> Any:
+    try:
+        if text := os.environ.get(f"DASK_{key.upper().replace('.', '__')}"):
+            return json.loads(text.lower())
+        inherited = json.loads(base64.urlsafe_b64decode(os.environ[INHERITED_CONFIG_VARIABLE]))
+        return functools.reduce(operator.getitem, key.split("."), inherited)
+    except (LookupError, TypeError, ValueError):
+        return None
 
 
 def _without(tree: Mapping[Any, Any], defaults: Mapping[Any, Any]) -> dict[Any, Any]:

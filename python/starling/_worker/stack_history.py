@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core.task_context import functions_by_thread
 from starling._protocol import call_format, task_keys
-from starling._settings.config import user_setting
+from starling._settings.config import setting_without_import
 
 _TICK_SECONDS: Final = 0.01
 """The time that one count stands for."""
@@ -77,7 +77,7 @@ def _sample_until_idle() -> None:
             samples += 1
             if functions_by_thread:
                 busy_at = time.monotonic()
-                if user_setting("distributed.worker.profile.enabled") is not False:
+                if setting_without_import("distributed.worker.profile.enabled") is not False:
                     _record(ticks)
     finally:
         is_sampling = False
