@@ -57,6 +57,8 @@ class _Ownership(NamedTuple):
     client: ClientBase
     inputs: list[call_format.Input]
     """The constructor's inputs. A restart needs them again, and they may include other actors that this one uses."""
+    attributes: list[str]
+    """The public attributes of the actor's class."""
 
 
 _tasks: weakref.WeakValueDictionary[str, Task] = weakref.WeakValueDictionary()
@@ -167,7 +169,8 @@ class Actor:
         return "starling.Actor", self._info.name
 
     def __dir__(self) -> list[str]:
-        return sorted({*dir(Actor), *self._info.methods})
+        task = _tasks.get(self._info.name)
+        return sorted({*dir(Actor), *self._info.methods, *(_owners[task].attributes if task else ())})
 
     def __repr__(self) -> str:
         return f"<Actor: {self._info.type_name}, key={self.key}>"
@@ -304,7 +307,7 @@ def submit_actor(
     task = session.submit(name if key is None else key, call, options, is_listed=is_owned)
     if key is not None:
         client._key_scope.add(task)
-    _owners[task] = _Ownership(client, call[1])
+    _owners[task] = _Ownership(client, call[1], [each for each in dir(make) if not each.startswith("_")])
     if is_owned:
         _tasks[name] = task
     return Future(task, client)

@@ -470,7 +470,9 @@ def _notify_when_done(futures: list[Future], count: int, callback: Callable[[], 
 
 
 def _pending_error(futures: list[Future], timeout: float | str | None) -> TimeoutError:
-    return TimeoutError(f"after {timeout} s, {sum(not future.done() for future in futures)} futures are pending")
+    return TimeoutError(
+        f"after {seconds(timeout)} s, {sum(not future.done() for future in futures)} futures are pending"
+    )
 
 
 def _partition_done(futures: list[Future]) -> DoneAndNotDoneFutures:
@@ -634,7 +636,7 @@ class as_completed:  # noqa: N801 - the name that Dask and the standard library 
         return future
 
     def _timeout_error(self) -> TimeoutError:
-        return TimeoutError(f"after {self._timeout} s, {self.count()} futures are pending")
+        return TimeoutError(f"after {seconds(self._timeout)} s, {self.count()} futures are pending")
 
     def _result_of(self, future: Future) -> Any:
         if not self.with_results:

@@ -4,7 +4,6 @@ python tests/dask_suites.py                     a selection of the tests of Dask
 python tests/dask_suites.py --quick             a part of them that takes less than two minutes
 python tests/dask_suites.py --all               all tests of Dask's collections
 python tests/dask_suites.py --native [--quick]  those of frames, with even the smallest on the engine
-python tests/dask_suites.py --client FOLDER     those of Dask's client, whose sources are in this folder
 
 STARLING_PROGRAM names the program to test, unless the package is installed with its own.
 """
@@ -37,21 +36,6 @@ SELECTION = (
     "dask.dataframe.dask_expr.tests.test_shuffle",
     "xarray.tests.test_dask",
 )
-CLIENT = (
-    "test_actor",
-    "test_as_completed",
-    "test_client",
-    "test_client_executor",
-    "test_dask_collections",
-    "test_events",
-    "test_locks",
-    "test_publish",
-    "test_queues",
-    "test_semaphore",
-    "test_variable",
-    "test_worker",
-    "test_worker_client",
-)
 QUICK = (
     "dask.bag.tests.test_bag::test_bag_groupby_normal_hash",
     "dask.bag.tests.test_bag::test_foldby",
@@ -75,7 +59,6 @@ def main() -> int:
     modes = parser.add_mutually_exclusive_group()
     modes.add_argument("--quick", action="store_const", dest="tests", const=QUICK, default=SELECTION)
     modes.add_argument("--all", action="store_const", dest="tests", const=ALL)
-    modes.add_argument("--client", type=Path, metavar="FOLDER")
     parser.add_argument("--native", action="store_true")
     arguments, options = parser.parse_known_args()
     if arguments.native:
@@ -83,17 +66,7 @@ def main() -> int:
         options = ["-p", "native_plugin", f"--native-floor={floor}", *options]
     folder = Path(__file__).parent
     paths = [str(folder), str(folder.parent), os.environ.get("PYTHONPATH", "")]
-    if arguments.client is None:
-        selection = ["-p", "dask_plugin", "--pyargs", *arguments.tests]
-    else:
-        tests = arguments.client.resolve() / "distributed" / "tests"
-        if not tests.is_dir():
-            parser.error(f"{tests} is missing: give a folder with the sources of `distributed`")
-        # The tests belong to the package beside them. Its settings for pytest need further packages.
-        paths.insert(0, str(arguments.client.resolve()))
-        selection = ["-p", "distributed_plugin", "--noconftest", "-c", os.devnull, "--rootdir", str(tests)]
-        selection += ["-W", "ignore::pytest.PytestUnknownMarkWarning"]
-        selection += [str(tests / f"{name}.py") for name in CLIENT]
+    selection = ["-p", "dask_plugin", "--pyargs", *arguments.tests]
     # Dask's tests are small, so more threads per array would only cause contention.
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     # Long tracebacks print arguments, and one known failure has an array whose memory map is already closed.

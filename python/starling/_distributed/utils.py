@@ -116,6 +116,10 @@ def span(*tags: str) -> Iterator[str]:
     yield str(uuid.uuid4())
 
 
+def check_dtype_support(meta_input: object) -> None:
+    """Dask calls this for a `p2p` shuffle that is defined before a client exists. It runs as tasks, on any dtype."""
+
+
 def import_term(name: str) -> Any:
     """The module, or member of a module, with this dotted name."""
     module, _, member = name.rpartition(".")

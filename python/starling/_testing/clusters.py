@@ -81,6 +81,9 @@ def cluster(
     with _configured(config):
         scheduler, *workers = event_loop.run_on(loop, lambda: stack.enter_async_context(nodes))
     try:
+        if workers:
+            # In Dask, a worker that has joined is ready for tasks.
+            workers[0]._node.rpc("start_processes")
         with clean():
             yield {"address": scheduler.address}, [{"address": worker.worker_address} for worker in workers]
     finally:

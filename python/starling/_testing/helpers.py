@@ -14,6 +14,7 @@ import sysconfig
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
+from unittest import mock
 
 
 def _poll(predicate: Callable[[], object], timeout: float, fail_func: Callable[[], object] | None) -> Iterator[None]:
@@ -91,6 +92,11 @@ def save_sys_modules() -> Iterator[None]:
         for name in sys.modules.keys() - modules:
             if str(getattr(sys.modules[name], "__file__", "")).startswith(added):
                 del sys.modules[name]
+
+
+def nodebug(func: Callable[..., Any]) -> Callable[..., Any]:
+    """A decorator for a test that is too slow in asyncio's debug mode."""
+    return mock.patch.dict(os.environ, PYTHONASYNCIODEBUG="")(func)  # type: ignore[no-any-return]
 
 
 @contextlib.contextmanager

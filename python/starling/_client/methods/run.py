@@ -56,7 +56,7 @@ class RunMethods(ClientBase):
         {'tcp://...': 1, 'tcp://...': 1}
         """
         if on_error not in ("raise", "return", "ignore"):
-            raise ValueError(f"on_error is {on_error!r}: give 'raise', 'return' or 'ignore'")
+            raise ValueError(f"on_error must be 'raise', 'return' or 'ignore', not {on_error!r}")
         if nanny:
             warnings.warn("workers have no nannies: the call runs in the processes of their tasks", stacklevel=3)
         tasks = everywhere.start(self._session, everywhere.pickle_call(function, args, kwargs), workers, sets_up=True)
