@@ -62,7 +62,7 @@ def main() -> int:
             download_debian_tests()
         if arguments.clone and not (arguments.clone / "distributed" / "tests").is_dir():
             parser.error(f"{arguments.clone} has no distributed/tests: give a clone of dask/distributed")
-        paths.append(copy_tests(arguments.clone) if arguments.clone else DEBIAN_TESTS)
+        paths.insert(0, copy_tests(arguments.clone) if arguments.clone else DEBIAN_TESTS)
         options += [] if arguments.clone else ["--debian-tests"]
         modules += [f"test_{subject}" for subject in DISTRIBUTED]
     with tempfile.TemporaryDirectory(prefix="upstream-") as home:

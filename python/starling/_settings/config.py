@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import copy
-import base64
 import functools
 import importlib.util
 import json
