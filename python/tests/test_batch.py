@@ -216,6 +216,24 @@ def test_only_a_plain_last_command_replaces_the_shell(commands: str, prologue: s
     assert _shell.with_exec(commands, "node", prologue) == (expected or commands)
 
 
+@pytest.mark.parametrize(
+    ("kind", "submit", "expected"),
+    [
+        (LSFCluster, "cat > received; echo 'Job <42> is submitted'", "#BSUB -n 2\n"),
+        (OARCluster, "printf '[%s]' \"$@\" > received; echo OAR_JOB_ID=42", "[-p][memcore>=1908][\n\nexec env "),
+    ],
+)
+def test_a_script_is_submitted_without_its_path(
+    kind: Kind, submit: str, expected: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("submit").write_text(submit)
+    job = job_of(kind, submit_command="sh submit")
+    _queue.run_coroutine(job.start)
+    assert job.job_id == "42"
+    assert expected in Path("received").read_text()
+
+
 def test_a_missing_command_is_raised(tmp_path: Path) -> None:
     options = {"submit_command": str(tmp_path / "sbatch"), "shared_temp_directory": tmp_path}
     with SLURMCluster(1, **SIZE, scheduler_options=LOOPBACK, **options) as cluster:  # noqa: SIM117
