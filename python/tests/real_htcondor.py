@@ -95,7 +95,7 @@ def test_a_sites_job_without_a_shell_is_spooled() -> None:
             return f'{header}\nexecutable = {self.executable}\narguments = "{arguments}"\nqueue\n'
 
     Path("input").write_text("sent")
-    with htcondor(job_cls=SiteJob) as cluster, Client(cluster) as client:
+    with htcondor({"+MaxRuntime": 3600}, job_cls=SiteJob) as cluster, Client(cluster) as client:
         assert client.submit(Path("input").read_text).result(TIMEOUT_SECONDS) == "sent"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import ipaddress
+import os
 import re
 import subprocess
 import warnings
@@ -71,9 +72,14 @@ def _parser(role: str) -> argparse.ArgumentParser:
         parser.add_argument("--port", dest="--worker-port", help=argparse.SUPPRESS)
         # A lifetime in seconds, which counts from the start of the process of a batch job's script.
         parser.add_argument("--job-lifetime", dest="--job-lifetime", type=float, help=argparse.SUPPRESS)
-        parser.add_argument("--job-pid", dest="--job-pid", type=int, help=argparse.SUPPRESS)
+        parser.add_argument("--job-pid", dest="--job-pid", type=_job_pid, help=argparse.SUPPRESS)
     parser.add_argument("--python", dest="--python", metavar="PATH", help="The interpreter with the package starling.")
     return parser
+
+
+def _job_pid(text: str) -> int:
+    # A site's class may run the command without a shell, and then this process is the job's.
+    return os.getpid() if text == "$$" else int(text)
 
 
 def _node_options(program: str) -> dict[str, bool]:
