@@ -48,11 +48,13 @@ _cache: dict[types.CodeType, _CacheEntry] = {}
 
 def dumps(function: Callable[..., Any]) -> tuple[bytes, bool]:
     """Returns a function's pickle, and whether the function is constant, meaning that no call can mutate its state."""
-    components = _Components()
     if serialization.has_modules_by_value():
         return _dumps(function), False
     if type(function) is not types.FunctionType:
         return _dumps(function), _is_imported(function)
+    if _is_imported(function):
+        return _dumps_reference(function.__module__, function.__qualname__), True
+    components = _Components()
     if not components.add(function):
         return _dumps(function), False
     entry = _cache.get(function.__code__)
@@ -75,6 +77,12 @@ def _dumps(function: Callable[..., Any]) -> bytes:
     pieces = serialization.dumps(function)
     # The call format has no out-of-band buffers for the function.
     return bytes(pieces[0]) if len(pieces) == 1 else serialization.dumps_by_value(function)
+
+
+@functools.lru_cache(_CACHE_ENTRIES_MAX)
+def _dumps_reference(module: str, name: str) -> bytes:
+    """The pickle of an imported function, which depends only on these names."""
+    return _dumps(getattr(sys.modules[module], name))
 
 
 def compress(pickled: bytes) -> bytes:
