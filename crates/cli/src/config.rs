@@ -7,7 +7,8 @@ use serde::Deserialize;
 use starling_core::spec::Resources;
 use starling_runtime::secret::{Exposure, Ticket, exposure};
 
-use super::parse::{parse_memory_limit, parse_record_limit, parse_resources, parse_size};
+use super::dask_settings::DaskSettings;
+use super::parse::{MemoryLimit, parse_memory_limit, parse_record_limit, parse_resources, parse_size};
 use super::serve::RoleOption;
 
 /// The content of a configuration file. Each field has the meaning of the option of the same name.
@@ -47,6 +48,9 @@ pub(super) struct ConfigFile {
     pub(super) dashboard_address: Option<String>,
     pub(super) no_dashboard: bool,
     pub(super) otlp_endpoint: Option<String>,
+    /// Not part of the file: the defaults below it, which a node loads when it starts.
+    #[serde(skip)]
+    pub(super) dask: DaskSettings,
 }
 
 /// A configuration file that cannot be used.
@@ -63,6 +67,8 @@ pub(super) enum ConfigError {
     Exposed { path: PathBuf },
     #[error("{option} in the configuration file: {problem}")]
     Value { option: &'static str, problem: String },
+    #[error("Dask's settings are not valid: {0}")]
+    DaskSettings(String),
 }
 
 impl ConfigFile {
@@ -124,7 +130,7 @@ impl ConfigFile {
     }
 
     pub(super) fn memory_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {
-        parse_field("memory-limit", self.memory_limit.as_deref(), parse_memory_limit)
+        Ok(parse_field("memory-limit", self.memory_limit.as_deref(), parse_memory_limit)?.and_then(MemoryLimit::bytes))
     }
 
     pub(super) fn spill_limit_bytes(&self) -> Result<Option<u64>, ConfigError> {

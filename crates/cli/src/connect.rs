@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use starling_actors::{Cluster, ConnectOptions};
 use starling_core::ids::TaskId;
+use starling_runtime::secret::SecretError;
 
 use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::parse::{parse_addrs, parse_task};
@@ -72,7 +73,14 @@ pub(super) async fn resolve_connection(
 ) -> Result<(Vec<String>, ConnectOptions), CliError> {
     let file = options.config_file()?;
     let target = options.join_target(&file)?.ok_or(CliError::NoCluster)?;
-    let secret = secret(options, &file, false)?;
+    let secret = match (secret(options, &file, false), &target) {
+        // A user's first scheduler creates the secret, and then writes the file.
+        (Err(CliError::Secret(SecretError::Missing { .. })), JoinTarget::SchedulerFile(path)) => {
+            scheduler_file::wait_until_written(path, file_timeout).await;
+            secret(options, &file, false)?
+        }
+        (found, _) => found?,
+    };
     let connect_options = ConnectOptions { insecure: secret.is_none(), secret, ..ConnectOptions::default() };
     let addrs = match target {
         JoinTarget::Addresses(addrs) => addrs,

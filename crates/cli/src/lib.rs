@@ -29,6 +29,8 @@ mod connect;
 mod connection;
 #[cfg_attr(not(feature = "dashboard"), path = "no_dashboard.rs")]
 mod dashboard;
+mod dask_command;
+mod dask_settings;
 mod data;
 mod devices;
 mod doctor;
@@ -104,6 +106,10 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum NodeCommand {
+    /// Run a scheduler, with the options of `dask scheduler`. A Python client's `shutdown()` ends it. Needs Python.
+    Scheduler(dask_command::DaskArguments),
+    /// Run workers, with the options of `dask worker`. They end with their scheduler. Needs Python.
+    Worker(dask_command::DaskArguments),
     /// Show a task's state and the reason for it: what it waits for, where it runs, or how it failed.
     Explain(connect::ExplainOptions),
     /// Retire workers gracefully, once their tasks have finished and other workers hold all of their outputs.
@@ -440,6 +446,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     log::init(cli.command.as_ref().map_or(NODE_LOG_FILTER, NodeCommand::log), cli.launch.log_format);
     let outcome = match cli.command {
         None => launch::launch(&cli.launch, &cli.node, &matches, &args),
+        Some(NodeCommand::Scheduler(options)) => dask_command::launch("scheduler", &options),
+        Some(NodeCommand::Worker(options)) => dask_command::launch("worker", &options),
         Some(NodeCommand::Explain(options)) => connect::explain(&options),
         Some(NodeCommand::Retire(options)) => connect::retire(&options),
         Some(NodeCommand::Autoscale(options)) => autoscale::autoscale(&options),

@@ -9,17 +9,18 @@ use starling_runtime::store::MemoryConfig;
 
 use super::CliError;
 use super::config::ConfigFile;
-use super::parse::{parse_memory_limit, parse_size};
+use super::parse::{MemoryLimit, parse_memory_limit, parse_size};
 use super::units;
 
 /// The options for a worker's memory. The four thresholds are those of Dask, `distributed.worker.memory.*`.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
 pub(super) struct MemoryOptions {
-    /// The memory that the worker may use, such as 4GiB; 0 or none for no limit. Outputs that do not fit go to disk.
+    /// The memory that the worker may use, such as 4GiB, 4e9, or 0.5 for half of the system's limit; 0 or none for no
+    /// limit, and auto for the default. Outputs that do not fit go to disk.
     /// The default is the least of the machine's memory, the cgroup's limit and what ulimit allows; a worker
     /// with fewer --threads than cores takes its share of the first two. The node prints the limit when it starts.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_limit)]
-    memory_limit: Option<u64>,
+    memory_limit: Option<MemoryLimit>,
 
     /// The fraction of the limit above which outputs in memory go to disk, the least recently used first; 0 to turn
     /// this off. The default is 0.6.
@@ -37,7 +38,7 @@ pub(super) struct MemoryOptions {
     memory_pause: Option<f64>,
 
     /// The fraction of the limit above which new outputs go straight to disk, and are refused if the disk cannot take
-    /// them. The default is 0.95.
+    /// them; inf to let the worker exceed its limit. The default is 0.95.
     #[arg(long, value_name = "FRACTION")]
     memory_refuse: Option<f64>,
 
@@ -87,8 +88,8 @@ impl MemoryOptions {
         nthreads: u32,
         system: &SystemLimits,
     ) -> Result<WorkerMemory, CliError> {
-        let defaults = MemoryConfig::default();
-        let configured = self.memory_limit.or(file.memory_limit_bytes()?);
+        let defaults = file.dask.memory_config(MemoryConfig::default());
+        let configured = self.memory_limit.map_or(file.memory_limit_bytes()?, MemoryLimit::bytes);
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let system = match configured {
             None => system.of_worker(nthreads, cores),
@@ -100,8 +101,12 @@ impl MemoryOptions {
             spill: self.memory_spill.or(file.memory_spill).unwrap_or(defaults.spill),
             pause: self.memory_pause.or(file.memory_pause).unwrap_or(defaults.pause),
             refuse: self.memory_refuse.or(file.memory_refuse).unwrap_or(defaults.refuse),
-            spill_directory: self.spill_directory.clone().or_else(|| file.spill_directory.clone()),
-            spill_limit: self.spill_limit.or(file.spill_limit_bytes()?),
+            spill_directory: self
+                .spill_directory
+                .clone()
+                .or_else(|| file.spill_directory.clone())
+                .or(defaults.spill_directory),
+            spill_limit: self.spill_limit.or(file.spill_limit_bytes()?).or(defaults.spill_limit),
             // No other node runs in the process of this command.
             counts_process: true,
         };
@@ -133,7 +138,7 @@ mod tests {
         let limit =
             |options: MemoryOptions| options.memory(&ConfigFile::default(), u32::MAX, &system).unwrap().config.limit;
         assert_eq!(limit(MemoryOptions::default()), 3 << 30);
-        assert_eq!(limit(MemoryOptions { memory_limit: Some(0), ..MemoryOptions::default() }), 0);
-        assert_eq!(limit(MemoryOptions { memory_limit: Some(5), ..MemoryOptions::default() }), 5);
+        assert_eq!(limit(MemoryOptions { memory_limit: Some(MemoryLimit::Bytes(0)), ..MemoryOptions::default() }), 0);
+        assert_eq!(limit(MemoryOptions { memory_limit: Some(MemoryLimit::Bytes(5)), ..MemoryOptions::default() }), 5);
     }
 }

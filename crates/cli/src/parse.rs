@@ -9,6 +9,7 @@ use starling_core::spec::{Amount, NAME_BYTES_MAX, REQUIREMENTS_MAX, Resources};
 use starling_files::Targets;
 use starling_runtime::command::command_name;
 use starling_runtime::mesh::{Multiaddr, parse_addr};
+use starling_runtime::store::MemoryConfig;
 
 use super::CliError;
 
@@ -16,8 +17,11 @@ pub(super) fn parse_addrs(texts: &[impl AsRef<str>]) -> Result<Vec<Multiaddr>, C
     Ok(texts.iter().map(|text| parse_addr(text.as_ref())).collect::<Result<Vec<_>, _>>()?)
 }
 
-/// Parses a number of bytes such as `512MiB`, `1.5GB` or `1000000`.
+/// Parses a number of bytes such as `512MiB`, `1.5GB`, `1000000` or `4e9`.
 pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+    if let Some(nbytes) = parse_scientific(text).filter(|nbytes| (1.0..u64::MAX as f64).contains(nbytes)) {
+        return Ok(nbytes as u64);
+    }
     let (number, unit) = split_unit(text);
     // To Dask, a bare 0.5 is half of the memory. It must not become 0 bytes, which means no limit.
     let is_fraction = unit.is_empty() && number.contains('.');
@@ -57,9 +61,52 @@ fn split_unit(text: &str) -> (&str, &str) {
     (number, unit.trim())
 }
 
-/// Parses a size as [`parse_size`] does. `none` means no limit, as 0 does.
-pub(super) fn parse_memory_limit(text: &str) -> Result<u64, String> {
-    if text.trim().eq_ignore_ascii_case("none") { Ok(0) } else { parse_size(text) }
+/// Parses a number with an exponent, such as `4e9`.
+fn parse_scientific(text: &str) -> Option<f64> {
+    text.trim().parse().ok().filter(|_| text.contains(['e', 'E']))
+}
+
+/// The value of `--memory-limit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemoryLimit {
+    /// The worker's share of the system's limit.
+    Auto,
+    /// 0 for no limit.
+    Bytes(u64),
+}
+
+impl MemoryLimit {
+    pub(super) fn bytes(self) -> Option<u64> {
+        match self {
+            MemoryLimit::Auto => None,
+            MemoryLimit::Bytes(nbytes) => Some(nbytes),
+        }
+    }
+}
+
+/// Parses a size as [`parse_size`] does, `auto`, or a fraction of the system's limit such as `0.2`. `none` means no
+/// limit, as 0 does.
+pub(super) fn parse_memory_limit(text: &str) -> Result<MemoryLimit, String> {
+    let word = text.trim().to_ascii_lowercase();
+    let fraction = word.parse::<f64>().ok().filter(|number| word.contains(['.', 'e']) && (0.0..=1.0).contains(number));
+    Ok(match (word.as_str(), fraction) {
+        ("auto", _) => MemoryLimit::Auto,
+        ("none", _) => MemoryLimit::Bytes(0),
+        (_, Some(fraction)) => MemoryLimit::Bytes((MemoryConfig::of_each(1).limit as f64 * fraction).ceil() as u64),
+        (_, None) => MemoryLimit::Bytes(parse_size(text)?),
+    })
+}
+
+/// Parses a number of workers for this many cores. As in Dask, -1 is one for each core, and `auto` is about the square
+/// root of more than 4 cores.
+pub(super) fn parse_nworkers(text: &str, cores: u32) -> Result<u32, String> {
+    let count = match text.parse::<i64>() {
+        _ if text == "auto" && cores <= 4 => Some(cores),
+        _ if text == "auto" => (1..=cores).find(|count| cores.is_multiple_of(*count) && count * count >= cores),
+        Ok(count @ ..0) => u32::try_from(i64::from(cores) + 1 + count).ok(),
+        parsed => parsed.ok().and_then(|count| u32::try_from(count).ok()),
+    };
+    count.filter(|count| (1..=1024).contains(count)).ok_or_else(|| "give 1 to 1024 workers, or auto".to_owned())
 }
 
 /// Parses the size limit of a scheduler's record, as [`parse_size`] does.
@@ -81,7 +128,8 @@ pub(super) fn parse_resources(text: &str) -> Result<Resources, String> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(format!("{name:?} is not a valid name of a resource: names have 1 to {NAME_BYTES_MAX} bytes"));
         }
-        let amount = Amount::parse(amount).ok_or_else(|| {
+        let decimal = parse_scientific(amount).map(|number| number.to_string());
+        let amount = Amount::parse(decimal.as_deref().unwrap_or(amount)).ok_or_else(|| {
             format!(
                 "{amount:?} is not an amount of {name}: write a number with at most three decimals, such as {name}=0.5"
             )
@@ -158,6 +206,25 @@ mod tests {
         for text in ["", "many", "-1", "0.5", "1 000", "99999999999GiB"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn amounts_are_read_as_dask_spells_them() {
+        let half = MemoryLimit::Bytes(MemoryConfig::of_each(1).limit.div_ceil(2));
+        let limits = [MemoryLimit::Auto, half, MemoryLimit::Bytes(4_000_000_000), MemoryLimit::Bytes(1)];
+        assert_eq!(["auto", "0.5", "4e9", "1"].map(parse_memory_limit), limits.map(Ok));
+        assert_eq!(parse_resources("MEMORY=100e9").unwrap()["MEMORY"], Amount::whole(100_000_000_000));
+        for text in ["1.5", "-4e9", "1e30", "nan", "inf"] {
+            assert!(parse_memory_limit(text).is_err(), "{text}");
+        }
+        let counts = [("auto", 4), ("auto", 32), ("-1", 8), ("3", 8)].map(|(text, cores)| parse_nworkers(text, cores));
+        assert_eq!(counts, [4, 8, 8, 3].map(Ok));
+        assert!(["0", "-9", "many"].iter().all(|text| parse_nworkers(text, 8).is_err()));
+    }
+
+    #[test]
+    fn an_address_may_have_dasks_scheme() {
+        assert_eq!(parse_addrs(&["tcp://a:1", "tls://[::1]:2"]).unwrap(), parse_addrs(&["a:1", "[::1]:2"]).unwrap());
     }
 
     #[test]

@@ -15,8 +15,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::dashboard::DashboardPlan;
+use super::dask_command::wait_for_end;
+use super::launch::ports::{PortRange, start_node};
 use super::parse::parse_addrs;
-use super::scheduler_file::{self, SchedulerFileGuard, find_cluster};
+use super::scheduler_file::{self, SchedulerFileGuard, dask_address, find_cluster};
 use super::service_manager::ServiceManager;
 use super::signals::{StopSignal, StopSignals, force_stop_hint, forces_stop};
 use super::ssh::touch_cached_copy;
@@ -25,7 +27,7 @@ use super::watchdog::StdinWatchdog;
 use super::{CliError, eprint_line, resume_message};
 
 /// How long a stopping worker waits for the scheduler to move its outputs and retire it.
-const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time between two checks for a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,6 +65,18 @@ pub(super) struct TimeLimits {
     pub(super) scheduler_timeout: Option<Duration>,
 }
 
+/// How a node starts and ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RunOptions {
+    /// True if the node exits when it loses its standard input.
+    pub(super) is_attached: bool,
+    /// True for a node of `node scheduler` or `node worker`, which ends with its cluster.
+    pub(super) is_dask_command: bool,
+    /// The time without tasks after which such a cluster ends.
+    pub(super) idle_timeout: Option<Duration>,
+    pub(super) ports: Option<PortRange>,
+}
+
 /// The event that triggers a node's shutdown.
 enum ShutdownTrigger {
     /// It has stopped by itself.
@@ -75,6 +89,8 @@ enum ShutdownTrigger {
     InputClosed,
     /// It has had no scheduler for too long.
     Leaderless,
+    /// The whole cluster ends, for this reason.
+    ClusterEnded(&'static str),
 }
 
 /// Why a node exited without an error.
@@ -86,15 +102,16 @@ pub(super) enum ExitReason {
     Requested,
 }
 
-/// Runs a node until it stops, is interrupted, reaches a time limit, or, if `is_attached`, loses its standard input.
+/// Runs a node until it stops, is interrupted, reaches a time limit, or ends as `run` says.
 pub(super) async fn serve_until_stopped(
     config: NodeConfig,
     mesh: MeshOptions,
     scheduler_file: Option<SchedulerFileUse>,
     dashboard: DashboardPlan,
-    is_attached: bool,
+    run: RunOptions,
     limits: TimeLimits,
 ) -> Result<ExitReason, CliError> {
+    let is_attached = run.is_attached;
     let mut lifetime = pin!(async {
         match limits.lifetime {
             Some(lifetime) => sleep(lifetime).await,
@@ -109,7 +126,7 @@ pub(super) async fn serve_until_stopped(
     let manager = ServiceManager::of_process();
     let listens = !config.listen.is_empty();
     let node = tokio::select! {
-        node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout) => node?,
+        node = start(config, mesh, scheduler_file.as_ref(), limits.death_timeout, run.ports) => node?,
         () = stop_signals.next() => return Ok(ExitReason::Requested),
         () = lifetime.as_mut() => {
             eprint_line(format_args!("{LIFETIME_EXPIRED}"));
@@ -120,6 +137,10 @@ pub(super) async fn serve_until_stopped(
     let addrs = node.listen_addrs();
     for addr in &addrs {
         eprint_line(format_args!("{LISTENING}{addr}"));
+    }
+    if let Some(address) = dask_address(advertised_addrs(&addrs)).filter(|_| run.is_dask_command) {
+        // Job scripts search the log for Dask's words.
+        eprint_line(format_args!("{} at: {address}", if node.role().runs_tasks() { "Worker" } else { "Scheduler" }));
     }
     // The file is removed when this function returns.
     let written = match &scheduler_file {
@@ -158,6 +179,7 @@ pub(super) async fn serve_until_stopped(
         () = lifetime => ShutdownTrigger::LifetimeExpired,
         () = watchdog.expired() => ShutdownTrigger::InputClosed,
         () = wait_until_leaderless(&node, limits.scheduler_timeout) => ShutdownTrigger::Leaderless,
+        reason = wait_for_end(&node, run.idle_timeout), if run.is_dask_command => ShutdownTrigger::ClusterEnded(reason),
         never = report_resumed_later(&node), if !has_leader => match never {},
     };
     manager.notify_stopping();
@@ -169,6 +191,7 @@ pub(super) async fn serve_until_stopped(
         ShutdownTrigger::Stopped(_)
         | ShutdownTrigger::LifetimeExpired
         | ShutdownTrigger::InputClosed
+        | ShutdownTrigger::ClusterEnded(_)
         | ShutdownTrigger::Leaderless => None,
     });
     // For an attached node, Ctrl-C goes to the parent command instead.
@@ -185,6 +208,10 @@ pub(super) async fn serve_until_stopped(
                 eprint_line(format_args!("there was no scheduler within --scheduler-timeout: leaving"));
                 node.shutdown().await;
                 return Err(CliError::NoLeader);
+            }
+            ShutdownTrigger::ClusterEnded(reason) => {
+                eprint_line(format_args!("{reason}: leaving"));
+                node.shutdown().await;
             }
             // The whole cluster is shutting down, so no other worker needs this one's outputs.
             ShutdownTrigger::InputClosed => {
@@ -267,6 +294,7 @@ async fn start(
     mut mesh: MeshOptions,
     scheduler_file: Option<&SchedulerFileUse>,
     death_timeout: Option<Duration>,
+    ports: Option<PortRange>,
 ) -> Result<Node, CliError> {
     let started_at = Instant::now();
     if let Some(SchedulerFileUse::Join(path)) = scheduler_file {
@@ -276,8 +304,8 @@ async fn start(
         config.join = parse_addrs(&find_cluster(path, &connect_options, file_timeout).await?)?;
         mesh = mesh.joined_by_file(path.clone(), scheduler_file::is_written_by_member);
     }
-    let Some(timeout) = death_timeout else { return Ok(Node::start_with(config, mesh).await?) };
-    let node = Node::start_with(config, mesh.death_timeout(timeout.saturating_sub(started_at.elapsed()))).await?;
+    let Some(timeout) = death_timeout else { return Ok(start_node(config, mesh, ports).await?) };
+    let node = start_node(config, mesh.death_timeout(timeout.saturating_sub(started_at.elapsed())), ports).await?;
     // A worker has registered by now. A node that may lead starts without a leader, too.
     while node.role().may_lead() && !node.has_leader() {
         if started_at.elapsed() >= timeout {

@@ -29,6 +29,8 @@ const FILE_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Debug, Deserialize, Serialize)]
 struct FileContent {
+    /// For scripts that read Dask's file. Nodes ignore it.
+    address: Option<String>,
     addresses: Vec<String>,
     /// The id of the scheduler. Earlier releases and clients write none.
     node: Option<String>,
@@ -48,8 +50,9 @@ impl SchedulerFileGuard {
         node: NodeId,
         addrs: impl IntoIterator<Item = &'a Multiaddr>,
     ) -> Result<SchedulerFileGuard, CliError> {
-        let content =
-            FileContent { addresses: addrs.into_iter().map(ToString::to_string).collect(), node: Some(node.hex()) };
+        let addrs: Vec<&Multiaddr> = addrs.into_iter().collect();
+        let addresses = addrs.iter().map(ToString::to_string).collect();
+        let content = FileContent { address: dask_address(addrs), addresses, node: Some(node.hex()) };
         let write_error = |source| CliError::WriteSchedulerFile { path: path.to_owned(), source };
         let text = serde_json::to_string(&content).map_err(|error| write_error(error.into()))? + "\n";
         whole_file::write(path, text.as_bytes()).map_err(write_error)?;
@@ -66,6 +69,11 @@ impl Drop for SchedulerFileGuard {
     }
 }
 
+/// One of these addresses as Dask writes it, `tcp://HOST:PORT`.
+pub(super) fn dask_address(addrs: Vec<&Multiaddr>) -> Option<String> {
+    starling_pyhost::contact_address(&addrs.into_iter().cloned().collect::<Vec<_>>())
+}
+
 /// A file name component that identifies the cluster of this scheduler file, which need not exist yet. All paths to the
 /// same file give the same label.
 pub(super) fn cluster_label(path: &Path) -> String {
@@ -78,6 +86,14 @@ pub(super) fn cluster_label(path: &Path) -> String {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let name: String = stem.chars().filter(char::is_ascii_alphanumeric).take(32).collect();
     format!("{name}-{hash}")
+}
+
+/// Waits until the file exists, or for this long.
+pub(super) async fn wait_until_written(path: &Path, time_limit: Duration) {
+    let deadline = Instant::now() + time_limit;
+    while !path.exists() && Instant::now() < deadline {
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Waits until a node answers at one of the file's addresses, and returns the addresses with that one first. Prints one
@@ -208,7 +224,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("scheduler.json");
         let _written = SchedulerFileGuard::write(&path, NodeId::default(), [&addr(8786)]).unwrap();
-        let expected = format!("{{\"addresses\":[\"/ip4/127.0.0.1/tcp/8786\"],\"node\":\"{}\"}}\n", "00".repeat(32));
+        let addresses = r#""address":"tcp://127.0.0.1:8786","addresses":["/ip4/127.0.0.1/tcp/8786"]"#;
+        let expected = format!("{{{addresses},\"node\":\"{}\"}}\n", "00".repeat(32));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), expected);
     }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use starling_actors::{DataDir, MeshOptions, NodeConfig, NodeRole, RecordConfig};
+use starling_actors::{DataDir, NodeConfig, NodeRole, RecordConfig};
 use starling_core::spec::Resources;
 use starling_pyhost::{Interpreter, PythonPoolGuard};
 use starling_runtime::memory::SystemLimits;
@@ -14,10 +14,13 @@ use starling_runtime::mesh::{Multiaddr, Protocol};
 use super::config::ConfigFile;
 use super::connection::{ConnectionOptions, JoinTarget, secret};
 use super::dashboard::DashboardOptions;
+use super::dask_command::wait_for_secret;
+use super::dask_settings::DaskSettings;
 use super::devices::{self, DeviceOptions};
+use super::launch::ports::PortRange;
 use super::memory::MemoryOptions;
 use super::parse::{parse_addrs, parse_record_limit, parse_resources};
-use super::run_loop::{ExitReason, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
+use super::run_loop::{ExitReason, RunOptions, SchedulerFileUse, TimeLimits, is_loopback, serve_until_stopped};
 use super::scheduler_file::cluster_label;
 use super::ticket_text::addresses;
 use super::traces::TraceOptions;
@@ -117,6 +120,14 @@ pub(super) struct NodeOptions {
     #[arg(long)]
     attached: bool,
 
+    /// Listen on the first free port of this range.
+    #[arg(long, hide = true, value_parser = PortRange::parse)]
+    ports: Option<PortRange>,
+
+    /// Start and end as a node of `node scheduler` or `node worker`.
+    #[arg(long, hide = true)]
+    dask_command: bool,
+
     #[command(flatten)]
     dashboard: DashboardOptions,
 
@@ -134,10 +145,15 @@ pub(super) enum RoleOption {
 
 /// Runs a node with these options until it stops, is interrupted, or has reached one of its time limits.
 pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitReason, CliError> {
-    let file = ConfigFile::load(options.connection.config.as_deref())?;
+    let mut file = ConfigFile::load(options.connection.config.as_deref())?;
+    let interpreter = options.python.clone().or_else(|| file.python.clone()).or_else(starling_pyhost::beside_program);
+    file.dask = DaskSettings::load(interpreter.as_deref())?;
+    if let Some(timeout) = limits.death_timeout.filter(|_| options.dask_command) {
+        wait_for_secret(&options.connection, &file, timeout);
+    }
     let mut config = node_config(options, &file)?;
     let scheduler_file = scheduler_file(options, &file, &config)?;
-    let mut mesh = MeshOptions::default();
+    let mut mesh = file.dask.mesh_options();
     // An explicit directory may be on a volume that moves between machines. The default directory is specific to this
     // machine and to one cluster.
     if options.data_dir.is_none() && file.data_dir.is_none() {
@@ -149,12 +165,18 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
     }
     let python = python(options, &file, &config)?.filter(|_| config.role.runs_tasks());
     let preload = if options.preload.is_empty() { &file.preload } else { &options.preload };
-    let _hosting = python.and_then(|python| host_python(python, preload, &mut config));
+    let _hosting = python.and_then(|python| host_python(python, preload, &file.dask, &mut config));
     let dashboard = options.dashboard.plan(&file, &config)?;
     let traces = options.traces.plan(&file)?;
+    let run = RunOptions {
+        is_attached: options.attached,
+        is_dask_command: options.dask_command,
+        idle_timeout: file.dask.idle_timeout(),
+        ports: options.ports,
+    };
     block_on(async {
         let export = traces.start(&config.name);
-        let serving = serve_until_stopped(config, mesh, scheduler_file, dashboard, options.attached, limits);
+        let serving = serve_until_stopped(config, mesh, scheduler_file, dashboard, run, limits);
         let served = Box::pin(serving).await;
         export.finish().await;
         served
@@ -162,9 +184,15 @@ pub(super) fn serve(options: &NodeOptions, limits: TimeLimits) -> Result<ExitRea
 }
 
 /// Lets the node run Python tasks, if this interpreter can. Otherwise it runs only other tasks.
-fn host_python(python: PathBuf, preload: &[String], config: &mut NodeConfig) -> Option<PythonPoolGuard> {
+fn host_python(
+    python: PathBuf,
+    preload: &[String],
+    dask: &DaskSettings,
+    config: &mut NodeConfig,
+) -> Option<PythonPoolGuard> {
     let warn = |error: &_| eprint_line(format_args!("warning: this node runs no Python tasks: {error}"));
     let interpreter = Interpreter::probe(python).inspect_err(warn).ok()?.with_preload(preload.to_vec());
+    let interpreter = interpreter.with_environment(dask.environment.clone().into_iter().collect());
     interpreter.add_to(&mut config.resources);
     Some(starling_pyhost::host(interpreter, config.nthreads as usize))
 }
@@ -228,7 +256,7 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
             (false, true, NodeRole::Auto) if is_first_node => parse_addrs(&[DEFAULT_LISTEN])?,
             (false, true, _) => parse_addrs(&["/ip4/0.0.0.0/tcp/0"])?,
         };
-    let defaults = NodeConfig::new(role);
+    let defaults = file.dask.node_config(NodeConfig::new(role));
     let nthreads = options.threads.or(file.threads).unwrap_or(defaults.nthreads);
     if nthreads == 0 {
         return Err(CliError::NoThreads);
@@ -239,7 +267,7 @@ fn node_config(options: &NodeOptions, file: &ConfigFile) -> Result<NodeConfig, C
     if runs_tasks {
         eprint_line(format_args!("{memory}"));
     }
-    let mut resources = options.resources.clone().or(file.resources()?).unwrap_or_default();
+    let mut resources = options.resources.clone().or(file.resources()?).unwrap_or_else(|| defaults.resources.clone());
     if runs_tasks {
         devices::declare(&mut resources, &options.devices.resolve(file.devices.as_deref())?)?;
     }

@@ -57,8 +57,12 @@ pub(crate) async fn worker_addresses(cluster: &Cluster, mut nodes: Vec<NodeId>) 
 pub(crate) async fn scheduler_address(cluster: &Cluster) -> Option<String> {
     let leader = cluster.leader()?;
     await_gossip(cluster.mesh(), &[leader]).await;
-    let addrs = addrs_of(cluster.mesh(), leader);
-    contact_addr(&addrs, default_route_ip).and_then(endpoint).map(|endpoint| format!("tcp://{endpoint}"))
+    contact_address(&addrs_of(cluster.mesh(), leader))
+}
+
+/// The address of a node that others most likely reach, as Dask writes it: `tcp://HOST:PORT`.
+pub fn contact_address(addrs: &[Multiaddr]) -> Option<String> {
+    contact_addr(addrs, default_route_ip).and_then(endpoint).map(|endpoint| format!("tcp://{endpoint}"))
 }
 
 /// A dashboard of the cluster, at an address that other machines reach.

@@ -39,6 +39,8 @@ pub struct Interpreter {
     pub(crate) version: String,
     /// The scripts and modules that each process runs at its start.
     preload: Vec<String>,
+    /// Further environment variables of each process.
+    environment: Vec<(String, String)>,
     /// The program whose threads run the tasks instead of processes.
     pub(crate) threads: Option<Arc<ThreadHost>>,
 }
@@ -53,7 +55,7 @@ pub fn beside_program() -> Option<PathBuf> {
 impl Interpreter {
     /// An interpreter of which the version is known, such as `3.11.7`.
     pub fn of_version(path: PathBuf, version: String) -> Interpreter {
-        Interpreter { path, version, preload: Vec::new(), threads: None }
+        Interpreter { path, version, preload: Vec::new(), environment: Vec::new(), threads: None }
     }
 
     /// Starts the interpreter once, and asks the package for the versions.
@@ -88,6 +90,12 @@ impl Interpreter {
         Interpreter { preload, ..self }
     }
 
+    /// Sets environment variables for each process. They replace the defaults.
+    #[must_use]
+    pub fn with_environment(self, environment: Vec<(String, String)>) -> Interpreter {
+        Interpreter { environment, ..self }
+    }
+
     /// Runs tasks in threads of the parent program, which listens on the socket with this file descriptor.
     ///
     /// # Errors
@@ -115,6 +123,7 @@ impl Interpreter {
         command.envs(
             ENVIRONMENT.into_iter().filter(|(name, _)| std::env::var_os(name).is_none_or(|value| value.is_empty())),
         );
+        command.envs(self.environment.iter().cloned());
         command
     }
 }

@@ -5,6 +5,7 @@
 //! `docs/internals/python.md` describes. No interpreter is loaded into this process, and nothing here reads a pickle.
 
 mod address;
+pub mod cluster_shutdown;
 mod allocation;
 mod cancellation;
 pub mod companion;
@@ -43,6 +44,7 @@ mod worker;
 #[cfg(test)]
 use starling_actors as _;
 
+pub use address::contact_address;
 pub use error::HostError;
 pub use interpreter::{Interpreter, beside_program, python_of};
 pub use plugins::registry::stored_plugin_names;

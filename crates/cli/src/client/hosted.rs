@@ -12,9 +12,11 @@ use starling_runtime::secret::ClusterSecret;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
+use super::local_worker::LocalWorker;
 use crate::CliError;
 use crate::config::ConfigFile;
 use crate::dashboard::DashboardOptions;
+use crate::dask_settings::{DaskSettings, Lifetime};
 use crate::devices;
 use crate::local_secret::PublishedSecret;
 
@@ -30,6 +32,7 @@ pub(super) struct HostedCluster {
     scheduler: Mutex<Option<(Node, Box<dyn Any + Send>)>>,
     /// The configuration shared by all workers, except for name and secret.
     worker: NodeConfig,
+    lifetime: Option<Lifetime>,
     /// The shares of the devices that no worker has. A worker that finds none has no devices.
     device_shares: Arc<Mutex<VecDeque<Vec<String>>>>,
     /// A task for each worker, which owns its node.
@@ -48,8 +51,10 @@ impl HostedCluster {
         link_in_memory();
         let name = "scheduler".to_owned();
         let config = NodeConfig { name, listen, secret: Some(secret.clone()), ..NodeConfig::new(NodeRole::Scheduler) };
+        let settings = DaskSettings::load(None)?;
+        let config = settings.node_config(config);
         let dashboard = dashboard.plan(&ConfigFile::default(), &config)?;
-        let scheduler = Node::start(config).await?;
+        let scheduler = Node::start_with(config, settings.mesh_options()).await?;
         let dashboard: Box<dyn Any + Send> = Box::new(dashboard.start_private(&scheduler).await);
         let addrs = scheduler.listen_addrs();
         let published_secret = PublishedSecret::publish(&secret, &addrs)
@@ -60,6 +65,7 @@ impl HostedCluster {
         }
         Ok(HostedCluster {
             worker: NodeConfig { join: addrs.clone(), ..worker },
+            lifetime: settings.lifetime,
             addrs,
             published_secret,
             mesh,
@@ -83,28 +89,17 @@ impl HostedCluster {
 
     /// Starts a worker, and waits until it has registered.
     pub(super) async fn start_worker(&self, name: String) -> Result<(), CliError> {
-        let slots = starling_pyhost::AddedSlots::new(self.worker.nthreads as usize);
-        let mut config = NodeConfig { name, secret: self.mesh.secret(), ..self.worker.clone() };
+        let mut config = NodeConfig { name, ..self.worker.clone() };
         let device_shares = Arc::clone(&self.device_shares);
         let mut free_shares = device_shares.lock().await;
         devices::declare(&mut config.resources, free_shares.front().map_or(&[], Vec::as_slice))?;
-        let node = Node::start(config).await?;
+        let worker = LocalWorker::start(config, self.mesh.clone()).await?;
         let share = free_shares.pop_front();
         drop(free_shares);
-        let mut is_closing = self.is_closing.subscribe();
+        let free_devices = async move { device_shares.lock().await.extend(share) };
         let mut workers = self.workers.lock().await;
         while workers.try_join_next().is_some() {}
-        workers.spawn(async move {
-            tokio::select! {
-                _ = node.stopped() => {}
-                _ = is_closing.wait_for(|is_closing| *is_closing) => {}
-            }
-            device_shares.lock().await.extend(share);
-            // This blocks while a process starts, and must not delay the other nodes' gossip.
-            let id = node.id();
-            let _ = tokio::task::spawn_blocking(move || slots.end_processes_of(id)).await;
-            node.shutdown().await;
-        });
+        workers.spawn(worker.run(self.lifetime, self.is_closing.subscribe(), free_devices));
         Ok(())
     }
 

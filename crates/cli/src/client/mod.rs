@@ -2,6 +2,7 @@
 //! `starling.Client`.
 
 mod hosted;
+mod local_worker;
 mod worker;
 
 use std::net::{IpAddr, SocketAddr};
@@ -20,9 +21,10 @@ use starling_runtime::store::MemoryConfig;
 use self::hosted::HostedCluster;
 use super::connection::ConnectionOptions;
 use super::dashboard::DashboardOptions;
+use super::dask_settings::DaskSettings;
 use super::devices::{self, DeviceOptions};
 use super::launch::interface;
-use super::parse::{parse_addrs, parse_memory_limit, parse_resources};
+use super::parse::{MemoryLimit, parse_addrs, parse_memory_limit, parse_resources};
 use super::run_loop::is_loopback;
 use super::ticket_text::redact_tickets;
 use super::{CliError, connect, io_threads, start_runtime};
@@ -76,7 +78,7 @@ pub(super) struct ClientOptions {
 
     /// The memory that each of these workers may use.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory_limit)]
-    memory_limit: Option<u64>,
+    memory_limit: Option<MemoryLimit>,
 
     /// The same as a fraction of the memory that this process may use.
     #[arg(long, value_name = "FRACTION", conflicts_with = "memory_limit")]
@@ -194,13 +196,15 @@ impl ClientOptions {
         let default_workers = (LocalOptions::new(1).nthreads / self.threads.max(1)).max(1) as usize;
         let share = LocalOptions::new(if workers == 0 { default_workers } else { workers });
         let fraction_bytes = |fraction: f64| (MemoryConfig::of_each(1).limit as f64 * fraction) as u64;
-        let limit = self.memory_limit.or(self.memory_fraction.map(fraction_bytes));
+        let limit = self.memory_limit.and_then(MemoryLimit::bytes).or(self.memory_fraction.map(fraction_bytes));
+        let memory = limit.map_or(share.memory, MemoryConfig::limited);
+        let defaults =
+            DaskSettings::load(None)?.node_config(NodeConfig { memory, ..NodeConfig::new(NodeRole::Worker) });
         Ok(NodeConfig {
             listen: self.listen_addrs(0)?,
             nthreads: if self.threads == 0 { share.nthreads } else { self.threads },
-            memory: limit.map_or(share.memory, MemoryConfig::limited),
-            resources: self.resources.clone().unwrap_or_default(),
-            ..NodeConfig::new(NodeRole::Worker)
+            resources: self.resources.clone().unwrap_or_else(|| defaults.resources.clone()),
+            ..defaults
         })
     }
 }

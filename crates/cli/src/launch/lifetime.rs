@@ -12,7 +12,7 @@ use super::super::ticket_text::extract_ticket;
 use super::LaunchError;
 
 /// Adds a jitter of up to `stagger`, in either direction, to a lifetime. `random` is a random number from 0 to 1.
-pub(super) fn add_jitter(lifetime: Duration, stagger: Duration, random: f64) -> Duration {
+pub(crate) fn add_jitter(lifetime: Duration, stagger: Duration, random: f64) -> Duration {
     lifetime.saturating_add(stagger.mul_f64(2.0 * random)).saturating_sub(stagger)
 }
 

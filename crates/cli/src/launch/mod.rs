@@ -7,30 +7,32 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, FromArgMatches};
-use starling_runtime::mesh::{DEFAULT_PORT, Multiaddr, Protocol};
+use starling_runtime::mesh::DEFAULT_PORT;
 use starling_runtime::secret::in_environment;
 
 use self::pid_file::PidFile;
+use self::ports::{PortRange, with_port};
 use super::config::ConfigFile;
 use super::connection::ConnectionOptions;
 use super::log::LogFormat;
-use super::parse::{parse_addrs, parse_duration};
+use super::parse::{parse_addrs, parse_duration, parse_nworkers};
 use super::run_loop::{ExitReason, TimeLimits};
 use super::serve::{self, NodeOptions, RoleOption};
 use super::ticket_text::extract_ticket;
 use super::{CliError, parse_args};
 
 pub(super) mod interface;
-mod lifetime;
+pub(super) mod lifetime;
 mod pid_file;
+pub(super) mod ports;
 mod workers;
 
 /// The options for the process of a node.
 #[derive(Debug, Args)]
 pub(super) struct LaunchOptions {
     /// Run N workers, each in its own process, until all have exited. They are named NAME-1, NAME-2 and so on, and
-    /// share the cores, unless --threads sets the number for each.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    /// share the cores, unless --threads sets the number for each. -1 runs one for each core, and auto chooses a number.
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = |text: &str| parse_nworkers(text, cores()))]
     #[arg(conflicts_with_all = ["data_dir", "attached"])]
     nworkers: Option<u32>,
 
@@ -75,6 +77,10 @@ pub(super) enum LaunchError {
     ConflictingListenOptions,
     #[error("the workers of --nworkers cannot share a port: give --listen the port 0")]
     SharedPort,
+    #[error("there are fewer ports than workers: give a range of at least {0}")]
+    TooFewPorts(u32),
+    #[error("this command needs Python, and {} cannot be started: {source}; give --python PATH", .python.display())]
+    Python { python: PathBuf, source: std::io::Error },
     #[error("there is no interface {name} with an address: this machine has {known}")]
     NoInterface { name: String, known: String },
     #[error("the network interfaces could not be listed: {0}; give an address by --listen")]
@@ -98,6 +104,7 @@ impl LaunchError {
             self,
             LaunchError::ConflictingListenOptions
                 | LaunchError::SharedPort
+                | LaunchError::TooFewPorts(_)
                 | LaunchError::NoInterface { .. }
                 | LaunchError::MissingNworkersArg
         )
@@ -115,7 +122,7 @@ pub(super) fn launch(
     let _pid_file = options.pid_file.as_deref().map(PidFile::write).transpose()?;
     if let Some(count) = options.nworkers {
         let listen: Vec<String> = matches.get_many::<String>("listen").into_iter().flatten().cloned().collect();
-        if parse_addrs(&listen)?.iter().any(|addr| *addr != with_ephemeral_port(addr)) {
+        if parse_addrs(&listen)?.iter().any(|addr| *addr != with_port(addr, 0)) {
             return Err(LaunchError::SharedPort.into());
         }
         let placement = NodePlacement::of(matches)?;
@@ -167,6 +174,9 @@ struct NodePlacement {
     /// True if the command line sets the listen address, overriding the configuration file.
     has_listen_arg: bool,
     no_data_dir: bool,
+    ports: Option<PortRange>,
+    /// The suffix of the first worker's name. Dask counts from 0.
+    first_suffix: u32,
 }
 
 impl NodePlacement {
@@ -179,7 +189,8 @@ impl NodePlacement {
         let has_listen_arg =
             matches.get_flag("no_listen") || matches.contains_id("interface") || matches.contains_id("listen");
         let no_data_dir = matches.get_flag("no_data_dir");
-        Ok(NodePlacement { connection, file, role, threads, name, has_listen_arg, no_data_dir })
+        let (ports, first_suffix) = (matches.get_one("ports").copied(), u32::from(!matches.get_flag("dask_command")));
+        Ok(NodePlacement { connection, file, role, threads, name, has_listen_arg, no_data_dir, ports, first_suffix })
     }
 
     /// True if no option names a cluster.
@@ -203,10 +214,14 @@ impl NodePlacement {
         }
         let host = starling_runtime::os::host_name;
         let name = self.name.clone().or_else(|| self.file.name.clone()).unwrap_or_else(host);
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u32;
-        let threads_each = self.threads.or(self.file.threads).is_none().then(|| (cores / count).max(1));
+        let threads_each = self.threads.or(self.file.threads).is_none().then(|| (cores() / count).max(1));
         let worker_args = |number: u32| -> Result<Vec<OsString>, CliError> {
-            let mut overrides = vec!["--attached".to_owned(), "--name".to_owned(), format!("{name}-{number}")];
+            let suffix = self.first_suffix + number - 1;
+            let mut overrides = vec!["--attached".to_owned(), "--name".to_owned(), format!("{name}-{suffix}")];
+            if let Some(ports) = self.ports {
+                let share = ports.share(number - 1, count).ok_or(LaunchError::TooFewPorts(count))?;
+                overrides.push(format!("--ports={share}"));
+            }
             overrides
                 .extend(threads_each.into_iter().flat_map(|threads| ["--threads".to_owned(), threads.to_string()]));
             overrides.extend(self.per_worker_options(number)?);
@@ -222,7 +237,7 @@ impl NodePlacement {
         let mut overrides = Vec::new();
         if number > 1 && !self.has_listen_arg && !self.file.no_listen {
             for addr in parse_addrs(&self.file.listen)? {
-                overrides.extend(["--listen".to_owned(), with_ephemeral_port(&addr).to_string()]);
+                overrides.extend(["--listen".to_owned(), with_port(&addr, 0).to_string()]);
             }
         }
         // A node that never leads ignores the directory in the file.
@@ -234,9 +249,8 @@ impl NodePlacement {
     }
 }
 
-/// Replaces the address's port with 0, so that the system chooses one.
-fn with_ephemeral_port(addr: &Multiaddr) -> Multiaddr {
-    addr.iter().map(|part| if let Protocol::Tcp(_) = part { Protocol::Tcp(0) } else { part }).collect()
+fn cores() -> u32 {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u32
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const SIGNAL_QUEUE_CAPACITY: usize = 4;
 
 /// The options that apply to the supervisor, and are not passed on to workers.
-const SUPERVISOR_OPTIONS: [&str; 3] = ["--nworkers", "--name", "--pid-file"];
+const SUPERVISOR_OPTIONS: [&str; 4] = ["--nworkers", "--name", "--pid-file", "--ports"];
 
 /// A stop request for all workers. It is never sent as SIGINT: a worker may already have received one along with its
 /// whole batch job, and would treat another as a second Ctrl-C.

@@ -7,14 +7,16 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use starling_client::PartitionLayout;
+use starling_client::coordination::LEASE_DEFAULT;
 use starling_runtime::task::Future;
 
 use super::coordination::SharedRequest;
 use super::logs::{self, TopicRequest};
-use super::scaling::ScaleRequest;
+use super::scaling::{self, ScaleRequest};
 use super::shared_futures::ShareRequest;
 use super::{Session, debugging, metrics, plugins};
 use crate::address;
+use crate::cluster_shutdown;
 use crate::requests::Request;
 use crate::value::PyValue;
 
@@ -45,6 +47,7 @@ pub(super) enum JsonRequest {
     Rebalance,
     SetWeight { weight: u32 },
     Scale { request: ScaleRequest },
+    Demand { target_ms: u64 },
     StartWorker { name: String },
     Dashboard,
     Publish { name: String, tasks: Vec<u64> },
@@ -56,12 +59,14 @@ pub(super) enum JsonRequest {
     ReplaceVariable { name: String, value: Option<String> },
     BeginReport { path: PathBuf },
     EndReport { token: u64 },
-    Acquire { name: String, wait: Option<f64>, leases: Option<u32> },
+    Acquire { name: String, wait: Option<f64>, leases: Option<u32>, lease_ms: Option<u64> },
     Release { token: u64 },
     Holders { name: String, leases: Option<u32> },
     Shared { request: SharedRequest },
     Stalls { tasks: Vec<u64> },
     IsIdle,
+    WaitUntilIdle { timeout_ms: u64 },
+    ShutDownCluster,
     Services,
     Metrics { workers: Option<Vec<String>> },
     Inspect { workers: Vec<String>, query: Value },
@@ -116,6 +121,13 @@ impl Session {
             JsonRequest::Recreate { task, of_cause, collector, call } => {
                 Ok(self.recreate(task, of_cause, collector, call).await?.into())
             }
+            JsonRequest::WaitUntilIdle { timeout_ms } => {
+                cluster_shutdown::wait_until_idle(&cluster, Duration::from_millis(timeout_ms)).await;
+                Ok(Value::Null)
+            }
+            JsonRequest::ShutDownCluster => {
+                Ok(json!(cluster_shutdown::request(&cluster).await.map_err(|error| error.to_string())?))
+            }
             JsonRequest::Scheduler => Ok(self.describe_scheduler().await),
             JsonRequest::GetMetadata { path } => {
                 let value = cluster.metadata().get::<Value>(path).await.map_err(|error| error.to_string())?;
@@ -159,6 +171,7 @@ impl Session {
                 Ok(cluster.set_weight(weight).map_err(|error| error.to_string())?.into())
             }
             JsonRequest::Scale { request } => request.answer(&cluster).await,
+            JsonRequest::Demand { target_ms } => scaling::demand(&cluster, target_ms).await,
             JsonRequest::StartWorker { name } => {
                 let starting = cluster.embedded().and_then(|nodes| nodes.start_worker(name));
                 Ok(starting.ok_or("only a local cluster starts workers itself")?.await?.into())
@@ -179,13 +192,16 @@ impl Session {
                 Ok(number.into())
             }
             JsonRequest::EndReport { token } => Ok(self.end_report(token).await?.into()),
-            JsonRequest::Acquire { name, wait, leases } => {
+            JsonRequest::Acquire { name, wait, leases, lease_ms } => {
+                let lease = lease_ms.map_or(LEASE_DEFAULT, Duration::from_millis);
                 let wait = wait.map(Duration::try_from_secs_f64).transpose().map_err(|error| error.to_string())?;
                 let guard = match (leases, wait) {
-                    (None, None) => cluster.lock(name).acquire().await.map(Some),
-                    (None, Some(wait)) => cluster.lock(name).acquire_timeout(wait).await,
-                    (Some(leases), None) => cluster.semaphore(name, leases).acquire().await.map(Some),
-                    (Some(leases), Some(wait)) => cluster.semaphore(name, leases).acquire_timeout(wait).await,
+                    (None, None) => cluster.lock(name).lease(lease).acquire().await.map(Some),
+                    (None, Some(wait)) => cluster.lock(name).lease(lease).acquire_timeout(wait).await,
+                    (Some(leases), None) => cluster.semaphore(name, leases).lease(lease).acquire().await.map(Some),
+                    (Some(leases), Some(wait)) => {
+                        cluster.semaphore(name, leases).lease(lease).acquire_timeout(wait).await
+                    }
                 };
                 let Some(guard) = guard.map_err(|error| error.to_string())? else { return Ok(Value::Null) };
                 self.locks.lock().insert(number, guard);
@@ -230,6 +246,9 @@ mod tests {
     fn a_lock_may_be_awaited_forever() {
         let json_request: JsonRequest =
             serde_json::from_str(r#"{"ask": "acquire", "name": "a", "wait": null}"#).unwrap();
-        assert_eq!(json_request, JsonRequest::Acquire { name: "a".to_owned(), wait: None, leases: None });
+        assert_eq!(
+            json_request,
+            JsonRequest::Acquire { name: "a".to_owned(), wait: None, leases: None, lease_ms: None }
+        );
     }
 }
