@@ -64,6 +64,7 @@ nav:
       - python-state.md
       - python-setup.md
       - gpus.md
+      - dask-settings.md
       - python-logs.md
       - python-debugging.md
   - Problems:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import dask
 import pytest
 from waiting import TIMEOUT_SECONDS, until
 
@@ -85,6 +86,20 @@ def test_a_cluster_computes_shrinks_and_grows(options: Options) -> None:
             cluster.scale(3)
     until(lambda: not remote_commands(options))
     assert not os.path.exists(cluster.secret_file)
+
+
+@pytest.mark.full_program
+def test_the_settings_of_the_program_reach_the_nodes(options: Options) -> None:
+    workers = {"host": HOST, "nthreads": 1, "env": {"REGION": "it's north"}}
+    options = options | {"worker_options": workers}
+    options["scheduler_options"] = options["scheduler_options"] | {"allowed_failures": 0}
+    with (
+        dask.config.set({"distributed.worker.resources.LICENCE": 2}),
+        SSHCluster([HOST] * 2, **options) as cluster,
+        Client(cluster, set_as_default=False) as client,
+    ):
+        assert client.submit(os.getenv, "REGION", resources={"LICENCE": 2}).result(TIMEOUT_SECONDS) == "it's north"
+        assert "DASK_" not in remote_commands(options)
 
 
 def test_a_killed_program_leaves_no_node(options: Options, tmp_path: Path) -> None:

@@ -53,8 +53,13 @@ class CommandLine(NamedTuple):
         return cls(dask, node, [argument for argument in rest if argument != "--"])
 
 
+class _Parser(argparse.ArgumentParser):
+    def format_help(self) -> str:
+        return super().format_help().replace("usage:", "Usage:", 1)
+
+
 def _parser(role: str) -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+    parser = _Parser(
         prog=f"starling {role}",
         usage=f"%(prog)s {'[SCHEDULER] ' * (role == 'worker')}[OPTION ...] [PRELOAD_ARGUMENT ...]",
         epilog="The options of a node, such as --secret-file, are accepted too: `starling --help` lists them.",
