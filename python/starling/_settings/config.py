@@ -47,7 +47,17 @@ def _add_defaults(dask: types.ModuleType) -> None:
         config.rename(RENAMED)
         config.deprecations.update(RENAMED)
     # The end of a `dask.config.set` block removes the sections that it has created, with the defaults in them.
-    config.update(config.config, copy.deepcopy(_defaults()), priority="old")
+    _fill(config, config.config, _defaults())
+
+
+def _fill(config: Any, tree: dict[str, Any], defaults: Mapping[str, Any]) -> None:
+    """Adds the missing keys. Unlike `dask.config.update`, it keeps a value that is wrongly in a section's place."""
+    for key, default in defaults.items():
+        name = config.canonical_name(key, tree)
+        if name not in tree or (tree[name] is None and isinstance(default, Mapping)):
+            tree[name] = copy.deepcopy(default)
+        elif isinstance(default, Mapping) and isinstance(tree[name], dict):
+            _fill(config, tree[name], default)
 
 
 @functools.cache

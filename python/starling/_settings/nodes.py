@@ -37,8 +37,8 @@ def scheduler_environment(settings: Mapping[str, Any]) -> dict[str, str]:
 def worker_environment(settings: Mapping[str, Any]) -> dict[str, str]:
     """The environment variables of a node that may run tasks. Its processes inherit them."""
     variables = {
-        **settings.get("distributed.nanny.pre-spawn-environ", {}),
-        **settings.get("distributed.nanny.environ", {}),
+        **(_read(settings, "distributed.nanny.pre-spawn-environ", dict) or {}),
+        **(_read(settings, "distributed.nanny.environ", dict) or {}),
     }
     variables = {name: value for name, value in variables.items() if name not in os.environ}
     values = _scheduler_values(settings) | _memory_values(settings)
