@@ -36,7 +36,7 @@ from starling._deploy import connecting
 from starling._deploy.companion import Companion
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
-from starling._distributed.refused import UNSUPPORTED_CLIENT_ATTRIBUTES, no_attribute
+from starling._distributed.refused import no_attribute
 from starling._settings.config import user_settings
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
@@ -410,7 +410,7 @@ class Client(
             self.close()
 
     def __getattr__(self, name: str) -> Any:
-        raise no_attribute("Client", name, UNSUPPORTED_CLIENT_ATTRIBUTES)
+        raise no_attribute("Client", name, self)
 
     def __reduce__(self) -> Any:
         raise TypeError("a client cannot be sent to another process: call starling.get_client in the task")

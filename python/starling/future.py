@@ -266,13 +266,15 @@ class Future:
         """
         self._task = Released(self._task)
 
-    def add_done_callback(self, function: Callable[[Future], Any]) -> None:
+    def add_done_callback(self, function: Callable[[Future], Any] | None = None, *, fn: Callable[[Future], Any] | None = None) -> None:
         """Calls a function when the task is done. The task is kept alive until then, even without any futures.
 
         Parameters
         ----------
         function
             Called with this future, on the callback thread. Its exceptions are printed.
+        fn
+            Dask's name for `function`.
 
         Examples
         --------
@@ -282,6 +284,8 @@ class Future:
         >>> ended.get().result()
         3
         """
+        if (function := fn if function is None else function) is None:
+            raise TypeError("add_done_callback needs a function")
         call_when_done(self._task, functools.partial(function, self))
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -324,7 +328,7 @@ def _find_by_key(key: Any, client: ClientBase | None) -> tuple[Task, ClientBase,
     return task, client, key
 
 
-def futures_of(collections: Any, client: Client | None = None) -> list[Future]:
+def futures_of(collections: Any = None, client: Client | None = None, *, o: Any = None) -> list[Future]:
     """Returns a list of the futures contained in a value.
 
     Parameters
@@ -333,6 +337,8 @@ def futures_of(collections: Any, client: Client | None = None) -> list[Future]:
         Futures and persisted Dask collections, possibly nested in lists, tuples, sets and dicts.
     client
         Accepted for compatibility with Dask, and ignored.
+    o
+        Dask's name for `collections`.
 
     Examples
     --------
@@ -341,7 +347,7 @@ def futures_of(collections: Any, client: Client | None = None) -> list[Future]:
     3
     """
     found: list[Future] = []
-    collect(collections, found, in_graphs=True)
+    collect(o if collections is None else collections, found, in_graphs=True)
     return found
 
 

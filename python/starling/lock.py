@@ -158,6 +158,8 @@ class Lock(_Leased):
         The cluster-wide name. By default a unique name is generated.
     client
         The client to use; by default the one from :func:`starling.get_client`.
+    scheduler_rpc, loop
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -173,7 +175,7 @@ class Lock(_Leased):
     >>> lock.close()
     """
 
-    def __init__(self, name: str | None = None, client: Client | None = None) -> None:
+    def __init__(self, name: str | None = None, client: Client | None = None, *, scheduler_rpc: object = None, loop: object = None) -> None:
         super().__init__(name, client)
 
     def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> bool:
@@ -227,6 +229,8 @@ class Semaphore(_Leased):
         The cluster-wide name. By default a unique name is generated.
     client
         The client to use; by default the one from :func:`starling.get_client`.
+    scheduler_rpc, loop
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -239,7 +243,7 @@ class Semaphore(_Leased):
     >>> database.close()
     """
 
-    def __init__(self, max_leases: int = 1, name: str | None = None, client: Client | None = None) -> None:
+    def __init__(self, max_leases: int = 1, name: str | None = None, client: Client | None = None, *, scheduler_rpc: object = None, loop: object = None) -> None:
         if max_leases < 1:
             raise ValueError(f"max_leases is {max_leases}: give at least 1")
         super().__init__(name, client)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling import errors
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._diagnostics.observer import Observer
+from starling._distributed.refused import no_attribute
 from starling._protocol import serialization
 from starling._server import Server
 from starling.scheduler_plugin import hooks_of, name_of
@@ -107,10 +108,16 @@ class Scheduler(Server):
                 await self._notify_plugins()
             await self._close()
 
-    def identity(self) -> dict[str, Any]:
-        """Like :meth:`Client.scheduler_info`."""
+    def identity(self, n_workers: int = -1) -> dict[str, Any]:
+        """Describes the scheduler and its workers.
+
+        Parameters
+        ----------
+        n_workers
+            As for :meth:`Client.scheduler_info`.
+        """
         with event_loop.blocking():
-            return self._client.scheduler_info()
+            return self._client.scheduler_info(n_workers)
 
     @property
     def address(self) -> str:
@@ -227,8 +234,7 @@ class Scheduler(Server):
     def __getattr__(self, name: str) -> Any:
         if name in ("_client", "_observer"):
             raise RuntimeError("this Scheduler has not been started: await it")
-        advice = "this object only emulates Dask's scheduler, so use the client to inspect tasks and workers"
-        raise AttributeError(f"there is no Scheduler.{name}: {advice}")
+        raise no_attribute("Scheduler", name, self)
 
     # Methods that clients call by name, so they cannot be renamed.
 

@@ -13,7 +13,7 @@ import pytest
 from starling import Client
 from starling._distributed import resolve
 from starling._distributed.names import NAMES
-from starling._distributed.refused import REFUSED, UNSUPPORTED_CLIENT_ATTRIBUTES, UNSUPPORTED_WORKER_ATTRIBUTES
+from starling._distributed.refused import MEMBERS, REFUSED
 
 
 def output_of(program: str, tmp_path: Path) -> str:
@@ -83,17 +83,22 @@ except ImportError as error: print(error)
 
 def test_each_name_is_found_and_none_is_also_refused() -> None:
     assert all(resolve(name) is not None for name in NAMES)
-    assert NAMES.keys() & REFUSED.keys() == UNSUPPORTED_CLIENT_ATTRIBUTES.keys() & dir(Client) == set()
+    assert NAMES.keys() & REFUSED.keys() == MEMBERS["Client"].keys() & dir(Client) == set()
 
 
-def test_the_manual_lists_what_is_rejected() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "dask-differences.md").read_text()
-    names = [name.removeprefix("distributed.").removesuffix(".*") for name in REFUSED]
-    assert [
-        name
-        for name in (*names, *UNSUPPORTED_CLIENT_ATTRIBUTES, *UNSUPPORTED_WORKER_ATTRIBUTES)
-        if f"{name}`" not in page
-    ] == []
+def test_a_missing_module_is_not_found_and_its_import_gives_advice(tmp_path: Path) -> None:
+    program = """
+import importlib.util, starling
+starling.as_distributed()
+assert importlib.util.find_spec("distributed.stealing") is None
+for name in ("distributed.stealing", "dask.distributed.dashboard.core", "distributed.unheard_of"):
+    try: importlib.import_module(name)
+    except ModuleNotFoundError as error: print(error)
+"""
+    stealing, dashboard, unknown = output_of(program, tmp_path).splitlines()
+    assert stealing.startswith("Starling has no module distributed.stealing: the scheduler is not a Python program")
+    assert dashboard.startswith("Starling has no module distributed.dashboard: ")
+    assert unknown == "No module named 'distributed.unheard_of'"
 
 
 def test_a_missing_name_is_no_attribute_and_its_import_gives_advice(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn
 
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
-from starling._distributed.refused import REFUSED
+from starling._distributed.refused import REFUSED, advice_for
 from starling._protocol.call_format import StandIn
 from starling._settings import jobqueue
 
@@ -123,9 +123,7 @@ def resolve(name: str) -> Any:
 
 def missing(module: str, member: str) -> NoReturn:
     """Raises the error for a name that a module does not have, with advice if there is some."""
-    advice = REFUSED.get(f"{module}.{member}") or REFUSED.get(f"distributed.{member}")
-    if advice is None and not member.startswith("__"):
-        advice = REFUSED.get(f"{module}.*")
+    advice = advice_for(module, member)
     if advice is None:
         raise AttributeError(f"module {module!r} has no attribute {member!r}")
     # `hasattr` needs an `AttributeError`, but `from ... import` would replace its message.

@@ -8,6 +8,8 @@ import types
 from importlib.machinery import ModuleSpec
 from typing import Any, Final
 
+from starling._distributed.refused import advice_for
+
 _CLASSES: Final = {
     "distributed.client": ("starling.client:Client", "starling.asynchronous:AsyncClient", "starling.future:Future"),
     "distributed.deploy.local": ("starling.local_cluster:LocalCluster",),
@@ -41,13 +43,19 @@ def claim_modules(is_claimed: bool) -> None:
 
 
 class SubmoduleFinder:
-    """Imports `dask.distributed.NAME` as the shim's module `distributed.NAME`."""
+    """Imports `dask.distributed.NAME` as the shim's module `distributed.NAME`, and explains the modules that the shim
+    lacks."""
 
     @classmethod
     def find_spec(cls, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if name.startswith(_ALIAS_PREFIX) and hasattr(sys.modules.get(name.removeprefix("dask.")), "__starling__"):
             loader: Any = cls
             return ModuleSpec(name, loader, is_package=True)
+        module = name.removeprefix("dask.")
+        advice = hasattr(sys.modules.get("distributed"), "__starling__") and advice_for(module, "*")
+        # Only an import raises. A probe by `importlib.util.find_spec` gets `None`.
+        if advice and sys._getframe(2).f_code.co_name == "_find_and_load_unlocked":
+            raise ModuleNotFoundError(f"Starling has no module {module}: {advice}", name=name)
         return None
 
     @staticmethod

@@ -66,6 +66,13 @@ class Status(str, enum.Enum):
     closing = "closing"
     closed = "closed"
     failed = "failed"
+    # Only Dask's own servers have these states, but libraries compare with them.
+    closing_gracefully = "closing_gracefully"
+    dont_reply = "dont_reply"
+    init = "init"
+    stopped = "stopped"
+    stopping = "stopping"
+    undefined = "undefined"
 
 
 def log_errors(func: Callable[..., Any] | None = None, /, *, pdb: bool = False, unroll_stack: int = 0) -> Any:

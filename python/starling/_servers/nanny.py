@@ -8,6 +8,7 @@ from collections.abc import Collection
 from typing import Any
 
 from starling._core import addresses, event_loop
+from starling._distributed.refused import no_attribute
 from starling._server import Server
 from starling._servers.worker import WorkerNode
 from starling._worker.worker_info import Worker
@@ -107,6 +108,9 @@ class Nanny(Server):
         """
         await event_loop.in_thread(self._node.retire)
         await self.close()
+
+    def __getattr__(self, name: str) -> Any:
+        raise no_attribute("Nanny", name, self)
 
     def __repr__(self) -> str:
         return f"<Nanny: {self.worker_address}, threads: {self.nthreads}>"

@@ -125,7 +125,7 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
         helper.join()
 
 
-def fire_and_forget(futures: Any) -> None:
+def fire_and_forget(futures: Any = None, *, obj: Any = None) -> None:
     """Runs tasks to completion, even if no futures refer to them any more.
 
     The tasks continue after the client closes or its process is killed, and their inputs are kept until they finish. A
@@ -135,6 +135,8 @@ def fire_and_forget(futures: Any) -> None:
     ----------
     futures
         Futures or persisted collections, possibly nested in lists and dicts.
+    obj
+        Dask's name for `futures`.
 
     Examples
     --------
@@ -143,7 +145,7 @@ def fire_and_forget(futures: Any) -> None:
     True
     """
     by_session: dict[Session, list[Task]] = {}
-    for future in futures_of(futures):
+    for future in futures_of(futures, o=obj):
         by_session.setdefault(future._task._session, []).append(future._task)
     for session, tasks in by_session.items():
         session.fire_and_forget(tasks)

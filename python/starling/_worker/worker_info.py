@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._core import addresses, event_loop, open_clients, thread_context
 from starling._deploy.program import LOCAL_DIRECTORY
-from starling._distributed.refused import UNSUPPORTED_WORKER_ATTRIBUTES, no_attribute
+from starling._distributed.refused import no_attribute
 from starling._protocol import task_keys
 from starling._server import Server
 from starling._worker import events
@@ -175,7 +175,7 @@ class Worker(Server):
         await self.close()
 
     def __getattr__(self, name: str) -> Any:
-        raise no_attribute("Worker", name, UNSUPPORTED_WORKER_ATTRIBUTES)
+        raise no_attribute("Worker", name, self)
 
     def __repr__(self) -> str:
         return f"<Worker {self.name!r}>"

@@ -168,7 +168,7 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def retire_workers(
-        self, workers: Iterable[str] | None = None, close_workers: bool = True
+        self, workers: Iterable[str] | None = None, close_workers: bool = True, *, names: Iterable[Any] | None = None, remove: bool = True
     ) -> dict[str, dict[str, Any]]:
         """Gracefully shuts down workers after moving their data, and returns their :meth:`scheduler_info` entries.
 
@@ -176,8 +176,10 @@ class ClusterMethods(ClientBase):
         ----------
         workers
             Worker names, hosts or addresses. The default is all workers.
-        close_workers
+        close_workers, remove
             Must be true.
+        names
+            The workers by their names, in place of `workers`.
 
         Examples
         --------
@@ -186,8 +188,9 @@ class ClusterMethods(ClientBase):
         ...     list(client.retire_workers([first])) == [first]
         True
         """
-        if not close_workers:
-            raise ValueError("retired workers always shut down: omit close_workers")
+        if not (close_workers and remove):
+            raise ValueError("retired workers always shut down: omit close_workers and remove")
+        workers = workers if names is None else [str(name) for name in names]
         all_workers = self._select_workers(None)
         named = [workers] if isinstance(workers, str) else workers
         named = [worker["address"] for worker in all_workers] if named is None else list(named)
