@@ -1,62 +1,63 @@
-"""Compares Starling's `distributed` shim with the real package: each public name exists, or is refused with advice."""
+"""Compares Starling's stand-in with the real `distributed` and `dask_jobqueue`: each entry of their interface works,
+cannot matter for a stated reason, or warns or is refused with advice."""
 
 from __future__ import annotations
 
-import inspect
-import pkgutil
-from typing import Any
-
 import distributed
 import pytest
+from inventory import classify, dask_api, page, table
 
 from starling._distributed import resolve
-from starling._distributed.names import NAMES
-from starling._distributed.refused import REFUSED, UNSUPPORTED_CLIENT_ATTRIBUTES
-
-CLASSES = ["Client", "Event", "Future", "Lock", "MultiLock", "Queue", "Semaphore", "Variable", "as_completed"]
-INTERNAL_MEMBERS = {"asynchronous", "bind_client", "condition", "executor", "loop", "register", "scheduler", "sync"}
-"""Members by which the classes other than `Client` reach Dask's scheduler."""
+from starling._settings import jobqueue, options
+from starling._settings.support import Status
+from starling._settings.table import SETTINGS
 
 
-def public_names(cls: type) -> set[str]:
-    return {name for name in dir(cls) if not name.startswith("_")}
+def test_each_name_member_and_parameter_is_classified():
+    assert [entry.name for entry in classify.entries() if entry.support is None] == []
+    names = {entry.name for entry in classify.entries()}
+    assert {"distributed.wait", "Client.map", "Client.map(key=)", "dask_jobqueue.SLURMJob(account=)"} <= names
 
 
-def test_each_name_is_there_or_refused() -> None:
-    assert {f"distributed.{name}" for name in distributed.__all__} - NAMES.keys() - REFUSED.keys() == set()
+def test_each_row_of_the_table_applies():
+    assert table.ROWS.keys() - {entry.row for entry in classify.entries()} == set()
 
 
-def test_a_name_is_also_in_the_module_that_defines_it() -> None:
-    members = [getattr(distributed, name) for name in distributed.__all__ if f"distributed.{name}" in NAMES]
-    defining_paths = {f"{member.__module__}.{member.__name__}" for member in members if callable(member)}
-    assert {path for path in defining_paths if path.startswith("distributed.")} - NAMES.keys() == set()
-
-
-@pytest.mark.parametrize("name", CLASSES)
-def test_each_method_is_there_or_refused(name: str) -> None:
-    missing = public_names(getattr(distributed, name)) - public_names(resolve(f"distributed.{name}"))
-    assert missing - (UNSUPPORTED_CLIENT_ATTRIBUTES.keys() if name == "Client" else INTERNAL_MEMBERS) == set()
-
-
-def unknown_parameters(theirs: Any, ours: Any) -> list[str]:
-    if not inspect.isroutine(theirs) or ours is None:
-        return []
-    accepted = inspect.signature(ours).parameters
-    if any(parameter.kind is parameter.VAR_KEYWORD for parameter in accepted.values()):
-        return []
-    optional = [
-        param.name for param in inspect.signature(theirs).parameters.values() if param.default is not param.empty
+def test_what_does_not_work_has_a_reason_or_advice():
+    supports = [entry.support for entry in classify.entries() if entry.support] + [
+        it.support for it in SETTINGS.values()
     ]
-    return [f"{theirs.__qualname__}({name}=)" for name in optional if name not in accepted]
+    assert all(support.text for support in supports if support.status is not Status.WORKS)
 
 
-def test_each_optional_parameter_is_known() -> None:
-    names = [f"distributed.{name}" for name in distributed.__all__]
-    pairs = [(pkgutil.resolve_name(name.replace(".", ":")), resolve(name)) for name in names if name in NAMES]
-    for name in CLASSES:
-        theirs, ours = getattr(distributed, name), resolve(f"distributed.{name}")
-        pairs += [(getattr(theirs, method), getattr(ours, method, None)) for method in public_names(theirs)]
-    assert [parameter for pair in pairs for parameter in unknown_parameters(*pair)] == []
+def test_a_parameter_that_is_missing_or_never_read_is_unclassified():
+    def theirs(used, unread, absent): ...
+
+    assert [entry.support is None for entry in classify._parameters("f", theirs, resolve("distributed.wait"))] == [
+        True
+    ] * 3
+    assert classify._is_used(resolve("distributed.get_client"), "address")
+    assert not classify._is_used(resolve("distributed.get_client"), "resolve_address")
+
+
+def test_each_setting_is_classified_and_has_its_default():
+    assert {key: setting.default for key, setting in SETTINGS.items()} == dask_api.settings_of("distributed")
+
+
+def test_each_setting_of_jobqueue_has_its_default():
+    theirs = dask_api.settings_of("dask_jobqueue")
+    assert {key: jobqueue.section(key.split(".")[1]).get(key.split(".")[2], "missing") for key in theirs} == theirs
+
+
+@pytest.mark.parametrize(
+    ("command", "known"), [("scheduler", options.SCHEDULER_OPTIONS), ("worker", options.WORKER_OPTIONS)]
+)
+def test_each_option_is_classified(command, known):
+    assert dask_api.options_of(command) == known.keys()
+
+
+def test_the_page_of_differences_is_current():
+    assert page.PAGE.read_text() == page.text(), "run `python/libraries/check --page`"
 
 
 @pytest.mark.parametrize("address", ["tcp://127.0.0.1:8786", "127.0.0.1:1", "tls://[::1]:9", "tcp://localhost:80"])

@@ -1,4 +1,4 @@
-"""The base class of cluster managers, with manual and adaptive scaling.
+"""The base class of cluster managers, which start and stop workers.
 
 The scheduler, or the connection to it, lives in the companion: a `starling client` subprocess.
 """
@@ -21,14 +21,16 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from starling import errors
+from starling._adaptive import Adaptive as Adaptive
 from starling._core import event_loop, open_clients, thread_context
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.session import RpcRequest
 from starling._core.sizes import parse_bytes as parse_bytes
 from starling._deploy.companion import Companion
-from starling._deploy.scaler import Policy, Scaler
+from starling._deploy.scaler import UNBOUNDED, Policy, Scaler
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
+from starling._distributed.refused import no_attribute
 from starling._settings import config, nodes
 
 if TYPE_CHECKING:
@@ -36,7 +38,6 @@ if TYPE_CHECKING:
 
 _Cluster = TypeVar("_Cluster", bound="Cluster")
 
-_UNBOUNDED: Final = 2**31
 _POLL_SECONDS: Final = 0.1
 
 
@@ -85,6 +86,8 @@ class Cluster:
         How long to wait for the scheduler.
     asynchronous
         True if :meth:`close` and :meth:`wait_for_workers` are awaited.
+    loop, quiet, scheduler_sync_interval
+        Accepted for compatibility with Dask, and ignored.
 
     Examples
     --------
@@ -97,7 +100,7 @@ class Cluster:
     >>> cluster.close()
     """
 
-    _jobs_max = _UNBOUNDED
+    _jobs_max = UNBOUNDED
     """The maximum number of jobs, including those that are retiring."""
     _replaces_jobs = True
     """False if jobs end only on request. Ended jobs are then not replaced once the target size is reached."""
@@ -121,6 +124,9 @@ class Cluster:
         join: str | None = None,
         timeout: float | str | None = 60,
         asynchronous: bool = False,
+        loop: object = None,
+        quiet: bool = False,
+        scheduler_sync_interval: object = None,
         settings: Mapping[str, Any] | None = None,
     ) -> None:
         self._dask_settings = config.user_settings(settings)
@@ -210,13 +216,27 @@ class Cluster:
         self._scaler.set_policy(Policy(count, count))
         return _ScaleResult()
 
+    def scale_up(self, n: int | None = None, memory: str | int | None = None, cores: int | None = None) -> Any:
+        """Another name for :meth:`scale`.
+
+        Parameters
+        ----------
+        n, memory, cores
+            As for :meth:`scale`.
+
+        Examples
+        --------
+        >>> _ = cluster.scale_up(2)
+        """
+        return self.scale(n, memory=memory, cores=cores)
+
     def adapt(self, minimum: int | None = None, maximum: float | None = None, **options: Any) -> Adaptive:
         """Turns on adaptive scaling, so that the number of workers follows the load.
 
         Parameters
         ----------
         minimum, maximum, **options
-            As for :class:`Adaptive`.
+            As for :class:`Adaptive`. The option `Adaptive` names a subclass to use.
 
         Examples
         --------
@@ -224,7 +244,8 @@ class Cluster:
         ...     cluster.adapt(minimum=0, maximum=8)
         <Adaptive: 0 to 8 workers>
         """
-        return Adaptive(self, minimum=minimum, maximum=maximum, **options)
+        kind: type[Adaptive] = options.pop("Adaptive", Adaptive)
+        return kind(self, minimum=minimum, maximum=maximum, **options)
 
     def _to_job_counts(
         self,
@@ -250,7 +271,7 @@ class Cluster:
                 raise ValueError(f"the size in {unit} is {size}: give at least 0")
             if not per_worker:
                 raise ValueError(f"this cluster does not know the {unit} of a worker: give a number of workers")
-            counts.append(rounded(min(size / (per_worker * self._workers_per_job), _UNBOUNDED)))
+            counts.append(rounded(min(size / (per_worker * self._workers_per_job), UNBOUNDED)))
         return counts
 
     def _worker_size(self) -> tuple[int | None, int | None]:
@@ -265,7 +286,7 @@ class Cluster:
         return max(self._scaler.policy.minimum, self._scaler.size) * self._workers_per_job
 
     def _check_capacity(self, jobs: int) -> None:
-        if jobs >= _UNBOUNDED:
+        if jobs >= UNBOUNDED:
             raise ValueError("this size is too large: give a finite one")
         if jobs > self._jobs_max:
             raise ValueError(f"this cluster has room for {self._jobs_max * self._workers_per_job} workers: give fewer")
@@ -342,6 +363,25 @@ class Cluster:
             for job in list(self._scaler.jobs)
         }
 
+    @property
+    def plan(self) -> set[Any]:
+        """The names of the workers that the cluster is to have, as far as their jobs have been started."""
+        return self.requested
+
+    @property
+    def requested(self) -> set[Any]:
+        """The names of the workers whose jobs have been started."""
+        return self._worker_names(list(self._scaler.jobs))
+
+    @property
+    def observed(self) -> set[Any]:
+        """The names of the workers that have joined."""
+        return {worker["name"] for worker in self._joined()}
+
+    def _worker_names(self, jobs: Iterable[str]) -> set[str]:
+        suffixes = [f"-{number + 1}" for number in range(self._workers_per_job)] if self._workers_per_job > 1 else [""]
+        return {job + suffix for job in jobs for suffix in suffixes}
+
     @awaitable
     def get_logs(
         self, cluster: bool = True, scheduler: bool = True, workers: bool | Iterable[str] = True
@@ -384,9 +424,44 @@ class Cluster:
         """True if methods return awaitables here."""
         return self._is_async and not event_loop.this_thread.is_blocking
 
+    @property
+    def loop(self) -> Any:
+        """The event loop of this cluster's coroutines."""
+        return event_loop.shared_loop()
+
+    def sync(
+        self,
+        func: Callable[..., Any],
+        *args: Any,
+        asynchronous: bool | None = None,
+        callback_timeout: float | str | None = None,
+        **kwargs: Any,
+    ) -> Any:
+        """Runs a coroutine function on :attr:`loop`.
+
+        Parameters
+        ----------
+        func, *args, asynchronous, callback_timeout, **kwargs
+            As for :meth:`Client.sync`.
+
+        Examples
+        --------
+        >>> import asyncio
+        >>> cluster.sync(asyncio.sleep, 0, "done")
+        'done'
+        """
+        call = functools.partial(func, *args, **kwargs)
+        limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))
+        if self.asynchronous if asynchronous is None else asynchronous:
+            return call() if callback_timeout is None else limited()
+        return event_loop.run_on(self.loop, limited)
+
     def get_client(self) -> Client:
         """A client of this cluster."""
         return open_clients.client_class(self, asynchronous=self._is_async)
+
+    def __getattr__(self, name: str) -> Any:
+        raise no_attribute("Cluster", name, self)
 
     def _repr_html_(self) -> str:
         title = f"{type(self).__name__} {self.name}"
@@ -449,87 +524,6 @@ def _close_all() -> None:
         thread_context.stop_threads()
 
 
-class Adaptive:
-    """Scales a cluster with its load, until :meth:`stop`, `scale` or another `adapt` is called.
-
-    Dask's settings below `distributed.adaptive` replace the defaults.
-
-    Parameters
-    ----------
-    cluster
-        The cluster.
-    interval
-        The time between scaling decisions; 1 s by default.
-    minimum, maximum
-        The bounds on the number of workers. By default a local cluster grows to one thread per core, and other clusters
-        are unbounded.
-    wait_count
-        The number of intervals for which the load must stay low before workers are retired; 3 by default.
-    target_duration
-        The desired time to finish the known tasks; 5 s by default. A shorter duration requests more workers.
-    minimum_jobs, maximum_jobs, minimum_cores, maximum_cores, minimum_memory, maximum_memory
-        The bounds in other units. The tightest bounds apply.
-    worker_key
-        Accepted for compatibility with Dask, and ignored: the workers of a job always leave together.
-
-    Examples
-    --------
-    >>> with LocalCluster(n_workers=0) as cluster, Client(cluster) as client:
-    ...     adaptive = Adaptive(cluster, maximum=2, interval="100 ms")
-    ...     client.submit(sum, [1, 2]).result()  # a worker starts for this
-    ...     adaptive.stop()
-    3
-    """
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        interval: float | str | None = None,
-        minimum: int | None = None,
-        maximum: float | None = None,
-        wait_count: int | None = None,
-        target_duration: float | str | None = None,
-        worker_key: object = None,
-        *,
-        minimum_jobs: int | None = None,
-        maximum_jobs: int | None = None,
-        minimum_cores: int | None = None,
-        maximum_cores: int | None = None,
-        minimum_memory: str | int | None = None,
-        maximum_memory: str | int | None = None,
-    ) -> None:
-        if (minimum, minimum_jobs, minimum_cores, minimum_memory) == (None,) * 4:
-            minimum = config.user_setting("distributed.adaptive.minimum")
-        if (maximum, maximum_jobs, maximum_cores, maximum_memory) == (None,) * 4:
-            maximum = config.user_setting("distributed.adaptive.maximum")
-        min_jobs = max(
-            cluster._to_job_counts(math.ceil, minimum, minimum_jobs, minimum_cores, minimum_memory), default=0
-        )
-        bounds = cluster._to_job_counts(_round_maximum, maximum, maximum_jobs, maximum_cores, maximum_memory)
-        max_jobs = min(bounds, default=max(min_jobs, cluster._default_maximum()))
-        cluster._check_capacity(min_jobs)
-        if min_jobs > max_jobs:
-            raise ValueError(f"the minimum needs {min_jobs} jobs and the maximum allows {max_jobs}: raise the maximum")
-        max_jobs = min(max_jobs, cluster._jobs_max)
-        self.cluster = cluster
-        self.minimum = min_jobs * cluster._workers_per_job
-        self.maximum = math.inf if max_jobs == _UNBOUNDED else max_jobs * cluster._workers_per_job
-        self.interval = _setting("interval", interval, 1)
-        self.wait_count = _setting("wait_count", wait_count, 3)
-        self.target_duration = _setting("target_duration", target_duration, 5)
-        self._policy = Policy(min_jobs, max_jobs, self.interval, self.interval * self.wait_count, self.target_duration)
-        cluster._scaler.set_policy(self._policy)
-
-    def stop(self) -> None:
-        """Stops adaptive scaling, and keeps the current size. Retiring workers are not replaced."""
-        scaler = self.cluster._scaler
-        if scaler.policy is self._policy and self.cluster.status == "running":
-            self.cluster._stop_adapting(min(max(scaler.size, self._policy.minimum), self._policy.maximum))
-
-    def __repr__(self) -> str:
-        return f"<Adaptive: {self.minimum} to {self.maximum} workers>"
-
-
 class _ScaleResult:
     """The return value of `scale`: awaitable for asynchronous programs, and not displayed in notebooks."""
 
@@ -538,20 +532,6 @@ class _ScaleResult:
 
     def _ipython_display_(self) -> None:
         pass
-
-
-def _round_maximum(jobs: float) -> int:
-    """Rounds a maximum down to whole jobs, but a positive one to at least 1, or nothing could run."""
-    return max(math.floor(jobs), int(jobs > 0))
-
-
-def _setting(name: str, given: float | str | None, default: float) -> float:
-    if given is None:
-        given = config.user_setting(f"distributed.adaptive.{name.replace('_', '-')}")
-    value = default if given is None else seconds(given)
-    if value is None or not 0 < value < _UNBOUNDED:
-        raise ValueError(f"{name} is {given!r}: give a finite value above 0")
-    return value
 
 
 def _listen_options(host: str | None, interface: str | None, port: int, dashboard: str | int | None) -> list[str]:

@@ -25,6 +25,13 @@ class KilledWorker(StarlingError):
     task: Any = None
     """The key of that task. A future that depends on it has the same exception."""
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            if name in ("allowed_failures", "last_worker"):
+                raise AttributeError(f"Starling has no KilledWorker.{name}: the message describes the attempts")
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+
 
 class Reschedule(Exception):
     """Raise this in a task to have it run again, on another worker if possible. That is not a failure or a retry."""

@@ -266,7 +266,9 @@ class Future:
         """
         self._task = Released(self._task)
 
-    def add_done_callback(self, function: Callable[[Future], Any] | None = None, *, fn: Callable[[Future], Any] | None = None) -> None:
+    def add_done_callback(
+        self, function: Callable[[Future], Any] | None = None, *, fn: Callable[[Future], Any] | None = None
+    ) -> None:
         """Calls a function when the task is done. The task is kept alive until then, even without any futures.
 
         Parameters

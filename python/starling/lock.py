@@ -175,7 +175,14 @@ class Lock(_Leased):
     >>> lock.close()
     """
 
-    def __init__(self, name: str | None = None, client: Client | None = None, *, scheduler_rpc: object = None, loop: object = None) -> None:
+    def __init__(
+        self,
+        name: str | None = None,
+        client: Client | None = None,
+        *,
+        scheduler_rpc: object = None,
+        loop: object = None,
+    ) -> None:
         super().__init__(name, client)
 
     def acquire(self, blocking: bool = True, timeout: float | str | None = None) -> bool:
@@ -243,7 +250,15 @@ class Semaphore(_Leased):
     >>> database.close()
     """
 
-    def __init__(self, max_leases: int = 1, name: str | None = None, client: Client | None = None, *, scheduler_rpc: object = None, loop: object = None) -> None:
+    def __init__(
+        self,
+        max_leases: int = 1,
+        name: str | None = None,
+        client: Client | None = None,
+        *,
+        scheduler_rpc: object = None,
+        loop: object = None,
+    ) -> None:
         if max_leases < 1:
             raise ValueError(f"max_leases is {max_leases}: give at least 1")
         super().__init__(name, client)

@@ -21,7 +21,7 @@ import pytest
 from nodes import TESTS, Nodes
 from waiting import TIMEOUT_SECONDS, is_running, until
 
-from starling import Client, Cluster, ClusterLost, Environ, LocalCluster, wait
+from starling import Adaptive, Client, Cluster, ClusterLost, Environ, LocalCluster, wait
 
 QUICK: dict[str, Any] = {"interval": "50 ms", "target_duration": "100 ms"}
 
@@ -80,6 +80,29 @@ def test_an_adaptive_cluster_follows_the_load(cluster: LocalCluster, tmp_path: P
         del futures
         until(lambda: not cluster.workers)
         assert client.scatter(7, timeout=TIMEOUT_SECONDS).result() == 7
+
+
+@pytest.mark.full_program
+def test_a_subclass_of_adaptive_sets_the_size(caplog: pytest.LogCaptureFixture) -> None:
+    class WithSpares(Adaptive):
+        spares: Any = 1
+
+        async def target(self) -> int:
+            return await super().target() + self.spares
+
+        async def workers_to_close(self, target: int) -> None: ...
+
+    with LocalCluster(n_workers=0, dashboard_address=None) as cluster, Client(cluster, set_as_default=False) as client:
+        with pytest.warns(UserWarning, match="workers_to_close will not be called"):
+            adaptive: Any = cluster.adapt(Adaptive=WithSpares, maximum=3, interval=0.05)
+        until(lambda: len(cluster.observed) == 1)
+        result = client.submit(abs, -1)
+        until(lambda: len(cluster.observed) == 2 and cluster.observed == cluster.requested == adaptive.plan)
+        adaptive.spares = None
+        until(lambda: "WithSpares.target has failed" in caplog.text)
+        adaptive.spares = 0
+        until(lambda: len(cluster.observed) == 1)
+        assert result.result(TIMEOUT_SECONDS) == 1
 
 
 def test_workers_with_state_stay(cluster: LocalCluster) -> None:

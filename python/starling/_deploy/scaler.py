@@ -15,6 +15,8 @@ from starling.errors import StarlingError
 if TYPE_CHECKING:
     from starling.cluster import Cluster
 
+UNBOUNDED: Final = 2**31
+"""The number of jobs that stands for no limit."""
 _WARNINGS_MAX: Final = 1000
 
 

@@ -27,7 +27,7 @@ REFUSED: Final = {
 _BY_MODULE: Final = {
     _NO_COMMS: "batched comm utils_comm",
     _PICKLES: "protocol sizeof",
-    "the dashboard is not a Bokeh application: use it, or its `/metrics`": "bokeh dashboard http widgets",
+    "the dashboard is not a Bokeh application: use it, or its `/metrics`": "bokeh dashboard http",
     "the scheduler is not a Python program: use a Client or a SchedulerPlugin": "active_memory_manager broker chaos "
     "event multi_lock publish queues recreate_tasks scheduler semaphore shuffle spans stealing variable",
     "a worker's node is not a Python program: use `get_worker`, `Client.run` or a WorkerPlugin": "diskutils gc node "
@@ -59,6 +59,7 @@ MEMBERS: Final = {
     "Cluster": {
         "from_name": "connect a Client to the scheduler's address",
         "new_worker_spec": "subclass SpecCluster",
+        "scale_down": "use `scale`, or the client's `retire_workers`",
         "start_worker": "use `scale`",
     },
     "Nanny": {"*": _NODE},

@@ -33,6 +33,7 @@ WORKER_KEYWORDS: Final[dict[str, Support]] = {
 """The arguments of `Worker` and `Nanny` besides their own, and those that `LocalCluster` passes on to workers."""
 SCHEDULER_KEYWORDS: Final[dict[str, Support]] = {
     **_COMMON,
+    "contact_address": warns("The scheduler announces the address on which it listens: give workers the other one."),
     "local_directory": no_effect("The scheduler writes no files."),
 }
 """The same for `Scheduler`."""

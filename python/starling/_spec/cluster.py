@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import functools
 import inspect
 import math
 import sys
@@ -149,27 +148,6 @@ class SpecCluster(Cluster):
         """True if methods return awaitables here."""
         thread = event_loop.this_thread
         return (self._is_async or thread.runs_loop) and not thread.is_blocking
-
-    def sync(
-        self,
-        func: Callable[..., Any],
-        *args: Any,
-        asynchronous: bool | None = None,
-        callback_timeout: float | str | None = None,
-        **kwargs: Any,
-    ) -> Any:
-        """Runs a coroutine function on the cluster's event loop.
-
-        Parameters
-        ----------
-        func, *args, asynchronous, callback_timeout, **kwargs
-            As for :meth:`Client.sync`.
-        """
-        call = functools.partial(func, *args, **kwargs)
-        limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))
-        if self.asynchronous if asynchronous is None else asynchronous:
-            return call() if callback_timeout is None else limited()
-        return event_loop.run_on(self.loop, limited)
 
     # Starting. Subclasses extend `_start`, `_correct_state` and `_close`, as in Dask.
 

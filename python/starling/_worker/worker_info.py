@@ -162,14 +162,18 @@ class Worker(Server):
             with event_loop.blocking():
                 self._node.client.log_event(topic, msg)
 
-    async def close_gracefully(self, reason: str = "") -> None:
+    async def close_gracefully(self, reason: str = "", *, restart: bool | None = None) -> None:
         """Closes the worker after it has finished its tasks, and handed its results to other workers.
 
         Parameters
         ----------
         reason
             Accepted for compatibility with Dask, and ignored.
+        restart
+            Must not be true.
         """
+        if restart:
+            raise ValueError("a Worker cannot restart itself: start a new one, or use a Nanny's `restart`")
         node: Any = self._require_node()
         await event_loop.in_thread(node.retire)
         await self.close()

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import functools
 import warnings
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
-from starling._core import event_loop
-from starling._core.durations import seconds
 from starling._deploy.scaler import Policy
 from starling.cluster import Cluster, _ScaleResult
 
@@ -40,22 +37,6 @@ class SpecMembers(Cluster):
         """The names of the workers in :attr:`worker_spec`."""
         return self._worker_names(self.worker_spec)
 
-    @property
-    def requested(self) -> set[str]:
-        """The names of the workers whose jobs are submitted."""
-        return self._worker_names(list(self._scaler.jobs))
-
-    @property
-    def observed(self) -> set[str]:
-        """The names of the workers that have joined."""
-        return {worker["name"] for worker in self._joined()}
-
-    def _worker_names(self, jobs: Iterable[str]) -> set[str]:
-        suffixes = [f"-{number + 1}" for number in range(self._workers_per_job)] if self._workers_per_job > 1 else [""]
-        return {job + suffix for job in jobs for suffix in suffixes}
-
-    scale_up = Cluster.scale
-
     def scale_down(self, workers: Iterable[str]) -> _ScaleResult:
         """Retires the jobs of some workers, and lowers a fixed size accordingly. Does not wait.
 
@@ -75,35 +56,3 @@ class SpecMembers(Cluster):
         self._unwanted_jobs = jobs | self._unwanted_jobs.intersection(self._scaler.jobs)
         self._scaler.set_policy(Policy(count, count) if policy.minimum == policy.maximum else policy)
         return _ScaleResult()
-
-    @property
-    def loop(self) -> Any:
-        """The event loop on which the jobs' coroutines run."""
-        return event_loop.shared_loop()
-
-    def sync(
-        self,
-        func: Callable[..., Any],
-        *args: Any,
-        asynchronous: bool | None = None,
-        callback_timeout: float | str | None = None,
-        **kwargs: Any,
-    ) -> Any:
-        """Runs a coroutine function on :attr:`loop`.
-
-        Parameters
-        ----------
-        func, *args, asynchronous, callback_timeout, **kwargs
-            As for :meth:`Client.sync`.
-
-        Examples
-        --------
-        >>> import asyncio
-        >>> with SLURMCluster(cores=8, memory="32 GB") as batch:
-        ...     batch.sync(asyncio.sleep, 0, "done")
-        'done'
-        """
-        call = functools.partial(func, *args, **kwargs)
-        limited = functools.partial(event_loop.call_within, call, seconds(callback_timeout))
-        is_awaited = self.asynchronous if asynchronous is None else asynchronous
-        return limited() if is_awaited else event_loop.run_on(self.loop, limited)

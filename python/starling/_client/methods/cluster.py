@@ -168,7 +168,12 @@ class ClusterMethods(ClientBase):
 
     @awaitable
     def retire_workers(
-        self, workers: Iterable[str] | None = None, close_workers: bool = True, *, names: Iterable[Any] | None = None, remove: bool = True
+        self,
+        workers: Iterable[str] | None = None,
+        close_workers: bool = True,
+        *,
+        names: Iterable[Any] | None = None,
+        remove: bool = True,
     ) -> dict[str, dict[str, Any]]:
         """Gracefully shuts down workers after moving their data, and returns their :meth:`scheduler_info` entries.
 
