@@ -7,7 +7,7 @@ import functools
 import os
 import uuid
 import warnings
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, ClassVar
 
@@ -247,7 +247,15 @@ class Client(
         with open_clients.as_current(self):
             yield
 
-    def sql(self, query: str, parameters: Parameters | None = None, /, **tables: Files | Table | Frame) -> Query:
+    def sql(
+        self,
+        query: str,
+        parameters: Parameters | None = None,
+        /,
+        *,
+        storage_options: Mapping[str, Any] | None = None,
+        **tables: Files | Table | Frame,
+    ) -> Query:
         """Starts a SQL query over files and data frames, and returns a :class:`Query` from which to get the result.
 
         Parameters
@@ -257,6 +265,10 @@ class Client(
         parameters
             A list of values for the placeholders `?` or `$1`, `$2`, ..., or a dict for `$name`. Values are never
             interpreted as SQL.
+        storage_options
+            The options of s3fs, gcsfs or adlfs for the URLs in the statement, and for those of the tables that have no
+            options of their own. For several clouds, give a dict for each protocol: `{"s3": {...}, "gs": {...}}`. A
+            path, data frame or :class:`Table` here is a table of this name.
         **tables
             The tables, by name. A path, glob, URL, list of these, or :class:`Table` with options stays registered for
             this client's later queries. A pandas, Polars, Arrow or Dask data frame is visible only to this query, and
@@ -276,7 +288,9 @@ class Client(
            id  score
         0   2     20
         """
-        return Query(self, query, tables, parameters)
+        if storage_options is not None and not isinstance(storage_options, Mapping):
+            return Query(self, query, {**tables, "storage_options": storage_options}, parameters)
+        return Query(self, query, tables, parameters, storage_options)
 
     def get_executor(self, **options: Any) -> ClientExecutor:
         """Returns a `concurrent.futures.Executor` that runs its calls on the cluster.

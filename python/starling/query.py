@@ -23,6 +23,7 @@ from starling._sql.file_tables import Table as Table
 from starling._sql.file_tables import locations_of
 from starling._sql.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
 from starling._sql.parameters import Parameters, encode_parameters
+from starling._sql.storage_options import describe_storage, encode_storage_options
 
 if TYPE_CHECKING:
     import dask.dataframe
@@ -59,6 +60,7 @@ class Query:
         sql: str,
         tables: Mapping[str, Files | Table | Frame],
         parameters: Parameters | None = None,
+        storage_options: Mapping[str, Any] | None = None,
     ) -> None:
         if not isinstance(sql, str):
             raise TypeError(f"the query is a {type(sql).__qualname__}: give a string")
@@ -68,6 +70,10 @@ class Query:
             request["directory"] = directory
         if options := {name: given.options for name, given in tables.items() if isinstance(given, Table)}:
             request["options"] = options
+        common_options = {} if storage_options is None else encode_storage_options(storage_options)
+        if "://" in sql or any("://" in location for locations in files.values() for location in locations):
+            by_table = {name: getattr(tables[name], "_storage_options", {}) for name in files}
+            request |= describe_storage(common_options, {name: it for name, it in by_table.items() if it})
         if parameters is not None:
             request["parameters"] = encode_parameters(parameters)
         frames = {name: frame_to_table(client, name, given) for name, given in tables.items() if name not in files}

@@ -7,7 +7,9 @@ import glob
 import numbers
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TypeAlias
+from typing import Any, TypeAlias
+
+from starling._sql.storage_options import encode_storage_options
 
 Files: TypeAlias = "str | os.PathLike[str] | Iterable[str | os.PathLike[str]]"
 """A path, a glob or a URL, or several of them."""
@@ -20,6 +22,8 @@ class Table:
     ----------
     files
         A path, a glob or a URL, or a list of these.
+    storage_options
+        The options of s3fs, gcsfs or adlfs for this table's URLs, such as credentials and an endpoint.
     **options
         The options of `starling sql --option`, and `format` if the file extension does not imply it. Values are
         strings, numbers, booleans, dates or datetimes; a list for `nulls`; a dict for `types`. `None` keeps the
@@ -36,13 +40,15 @@ class Table:
     Table('prices.txt', format='csv', has_header='false', nulls='N/A,-')
     """
 
-    def __init__(self, files: Files, /, **options: object) -> None:
+    def __init__(self, files: Files, /, *, storage_options: Mapping[str, Any] | None = None, **options: object) -> None:
         self.files = list(files) if isinstance(files, Iterator) else files
         self.options = {name: _option_string(name, value) for name, value in options.items() if value is not None}
+        self._storage_options = {} if storage_options is None else encode_storage_options(storage_options)
 
     def __repr__(self) -> str:
         options = "".join(f", {name}={value!r}" for name, value in self.options.items())
-        return f"Table({self.files!r}{options})"
+        storage = ", storage_options=..." if self._storage_options else ""
+        return f"Table({self.files!r}{storage}{options})"
 
 
 def _option_string(name: str, value: object) -> str:
