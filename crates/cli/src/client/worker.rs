@@ -1,5 +1,5 @@
 //! `starling client --worker`: the companion of Python's `Worker` or `Nanny`. It is both a worker and a client of a
-//! running cluster, and exits when the worker stops or the program disconnects.
+//! running cluster, and exits when the worker stops, the scheduler leaves for good, or the program disconnects.
 
 use starling_actors::{Cluster, Node, NodeConfig};
 use starling_pyhost::companion::{Companion, HostedInfo};
@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::ClientOptions;
 use crate::connect::resolve_connection;
+use crate::dask_command::wait_for_end;
 use crate::parse::parse_addrs;
 use crate::ticket_text::redact_tickets;
 use crate::{CliError, devices, scheduler_file};
@@ -44,6 +45,7 @@ pub(super) fn serve(
         tokio::select! {
             served = served_rx => served.unwrap_or(Ok(())),
             _ = node.stopped() => Ok(()),
+            _ = wait_for_end(&node, None) => Ok(()),
         }
     });
     // The worker leaves first, or the scheduler would blame its tasks for the end of their processes.

@@ -19,6 +19,7 @@ pub(super) enum SharedRequest {
     Put { name: String, value: String, maxsize: u64, wait_ms: Option<u64> },
     Get { name: String, wait_ms: Option<u64> },
     Length { name: String },
+    AwaitShutdown,
 }
 
 impl SharedRequest {
@@ -51,6 +52,10 @@ impl SharedRequest {
                 queue(name).get_timeout(Duration::from_millis(wait_ms)).await?.into()
             }
             SharedRequest::Length { name } => queue(name).len().await?.into(),
+            SharedRequest::AwaitShutdown => {
+                crate::cluster_shutdown::wait_for_request(cluster).await;
+                true.into()
+            }
         })
     }
 }
