@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import importlib
 import os
-from collections.abc import Generator
+from collections.abc import Awaitable, Generator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starling._core import event_loop
@@ -25,6 +25,7 @@ class Server:
     """`created`, `starting`, `running`, `closing`, `closed` or `failed`."""
     _node: Node | None = None
     """`None` in an object that a task or plugin gets, which only describes a node."""
+    _startup: Awaitable[Any] | None = None
 
     def _create_node(self, module: str, options: dict[str, Any]) -> None:
         # The nodes need the client, which imports this module. The processes of tasks never need them.
@@ -50,14 +51,32 @@ class Server:
         >>> asyncio.run(main())
         True
         """
-        if (node := self._node) is not None and not node.has_started:
-            node.loop = node.loop or event_loop.running_loop()
-            try:
-                await event_loop.in_thread(node.start)
-            except BaseException:
-                node.close_soon()
-                raise
+        import asyncio
+
+        # An object that only describes a node must stay picklable.
+        if self._node is not None or type(self).start_unsafe is not Server.start_unsafe:
+            self._startup = self._startup or asyncio.ensure_future(self.start_unsafe())
+            await self._startup
+        return self
+
+    async def start_unsafe(self: _Server) -> _Server:
+        """The part of :meth:`start` that runs once. Subclasses extend it.
+
+        Examples
+        --------
+        >>> class AnnouncedWorker(Worker):
+        ...     async def start_unsafe(self):
+        ...         await super().start_unsafe()
+        ...         print(self.address)
+        """
+        node = self._require_node()
+        node.loop = event_loop.running_loop()
+        try:
+            await event_loop.in_thread(node.start)
             await self._after_start()
+        except BaseException:
+            node.close_soon()
+            raise
         return self
 
     async def _after_start(self) -> None:
@@ -105,8 +124,7 @@ class Server:
         return self.__aenter__().__await__()
 
     async def __aenter__(self: _Server) -> _Server:
-        if self._node is not None and not self._node.has_started:
-            await self.start()
+        await (self.start() if self._startup is None else self._startup)
         return self
 
     async def __aexit__(self, *error: object) -> None:

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from starling._distributed import as_distributed
-from starling._spec.cluster import SpecCluster
+from starling._spec.cluster import SpecCluster, close_clusters
 from starling._spec.local import SubprocessCluster
 from starling._spec.process import ProcessInterface
 from starling._spec.specs import init_spec, run_spec
 
-__all__ = ["ProcessInterface", "SpecCluster", "SubprocessCluster", "init_spec", "main", "run_spec"]
+__all__ = ["ProcessInterface", "SpecCluster", "SubprocessCluster", "close_clusters", "init_spec", "main", "run_spec"]
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -139,3 +139,17 @@ time.sleep(600)
         program.kill()
     assert len(before) == 2
     until(lambda: not jobs())
+
+
+def test_a_runner_ends_all_tasks_with_the_exit_code_of_its_script() -> None:
+    script = """
+from dask.distributed import Client, get_worker
+from dask_jobqueue.slurm import SLURMRunner
+with SLURMRunner() as runner, Client(runner) as client:
+    client.wait_for_workers(runner.n_workers)
+    print(sorted(client.run(lambda: get_worker().name).values()))
+    raise SystemExit(3)
+"""
+    command = ["srun", "--nodes=2", "--ntasks=4", sys.executable, "-m", "starling", "-c", script]
+    job = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_SECONDS)
+    assert (job.returncode, job.stdout, list(Path().glob("*.json"))) == (3, "[2, 3]\n", [])

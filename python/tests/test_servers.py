@@ -81,6 +81,7 @@ def test_a_worker_runs_tasks_in_threads_of_this_program() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.full_program
 def test_a_nanny_runs_processes_and_restarts_when_it_is_killed() -> None:
     def report() -> tuple[Any, ...]:
         import dask.config

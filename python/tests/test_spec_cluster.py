@@ -106,6 +106,7 @@ def test_a_worker_that_cannot_start_closes_the_others() -> None:
     assert [worker.status for worker in started] == ["closed"]
 
 
+@pytest.mark.full_program
 def test_a_subclass_of_local_cluster_gives_each_worker_its_own_options() -> None:
     class DeviceCluster(LocalCluster):
         def __init__(self, devices: list[str], **options: Any) -> None:
@@ -125,6 +126,7 @@ def test_a_subclass_of_local_cluster_gives_each_worker_its_own_options() -> None
         assert (isinstance(cluster, DeviceCluster), type(cluster.workers["x"])) == (True, Nanny)
 
 
+@pytest.mark.full_program
 def test_the_command_runs_a_scheduler_for_a_process_interface(tmp_path: Path) -> None:
     file = tmp_path / "scheduler.json"
 
@@ -157,6 +159,7 @@ with SLURMRunner(scheduler_options={"host": "127.0.0.1"}) as runner, Client(runn
 """
 
 
+@pytest.mark.full_program
 def test_the_tasks_of_a_runner_end_with_the_client(tmp_path: Path) -> None:
     """`real_slurm.py` runs a runner under the real `srun`."""
     job = {**os.environ, "PYTHONPATH": str(PACKAGE), "SLURM_NTASKS": "3", "SLURM_JOB_ID": "17"}

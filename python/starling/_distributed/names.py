@@ -165,6 +165,7 @@ NAMES: Final = {
     "distributed.deploy.SubprocessCluster": "starling:SubprocessCluster",
     "distributed.deploy.spec.ProcessInterface": "starling.spec:ProcessInterface",
     "distributed.deploy.spec.SpecCluster": "starling.spec:SpecCluster",
+    "distributed.deploy.spec.close_clusters": "starling.spec:close_clusters",
     "distributed.deploy.spec.init_spec": "starling.spec:init_spec",
     "distributed.deploy.spec.run_spec": "starling.spec:run_spec",
     "distributed.deploy.subprocess.SubprocessCluster": "starling:SubprocessCluster",

@@ -25,8 +25,8 @@ class Nanny(Server):
     worker_port
         The port of the worker, as `port` of a :class:`Worker`. A nanny needs no port of its own.
     **options
-        Those of :class:`Worker`. Also `env`, a dict of environment variables for the processes, and `config`, a dict of
-        Dask's settings for them.
+        Those of :class:`Worker`. Also `env`, a dict of environment variables for the processes, `config`, a dict of
+        Dask's settings for them, and `devices` as for :class:`LocalCluster`.
 
     Examples
     --------

@@ -44,7 +44,7 @@ class Node:
         self.closing = threading.Event()
         self.finished: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._lock = threading.RLock()
-        self._failure: BaseException | None = None
+        self._has_failed = False
         owner.status = Status.created
 
     def _start(self) -> None:
@@ -60,20 +60,16 @@ class Node:
         raise NotImplementedError
 
     def start(self) -> None:
-        """Starts the node, unless it has been started."""
+        """Starts the node. Call it once."""
         with self._lock:
-            if self.has_started:
-                return
-            if self._failure is not None:
-                raise self._failure
             if self.closing.is_set():
                 raise RuntimeError(f"this {type(self.owner).__name__} is closed: create a new one")
             self.owner.status = Status.starting
             running_nodes.add(self)
             try:
                 self._start()
-            except BaseException as error:
-                self._failure = error
+            except BaseException:
+                self._has_failed = True
                 self.close()
                 raise
             self.has_started, self.owner.status = True, Status.running
@@ -98,7 +94,7 @@ class Node:
             try:
                 self._stop()
             finally:
-                self.owner.status = Status.closed if self._failure is None else Status.failed
+                self.owner.status = Status.failed if self._has_failed else Status.closed
                 running_nodes.discard(self)
                 self.finished.set_result(None)
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._core import addresses, event_loop
+from starling._core.session import RpcRequest
 from starling._deploy.companion import Companion
 from starling._distributed.utils import Status
 from starling._servers import options as server_options
@@ -23,6 +24,8 @@ from starling.cluster import Cluster, _listen_options
 from starling.plugins._preload import Preload
 from starling.scheduler import Scheduler
 
+_SHUTDOWN_VARIABLE: Final = "starling.shutdown.scheduler"
+"""`wait_for_request` in `crates/pyhost/src/cluster_shutdown.rs` sets it."""
 _START_SECONDS: Final = 60.0
 _WORKERS_EXIT_SECONDS: Final = 2.0
 """How long a closing scheduler waits for its workers to leave."""
@@ -87,9 +90,19 @@ class SchedulerNode(Node):
             self.companion = Companion([*self._arguments, *secret], _START_SECONDS, self._environment)
         self.owner._address = self.rpc("scheduler")["address"]
         self.owner._attach(self.client, self.loop)
+        self._accept_shutdown()
         self._preload.run(self.owner)
         if self._scheduler_file is not None:
             self._write_file(self._scheduler_file)
+
+    def _accept_shutdown(self) -> None:
+        """Returns once clients can shut the scheduler down, since they may do that as soon as they have its address."""
+        self._shutdown = RpcRequest(self.session, "shared", {"request": {"await_shutdown": None}})
+        self._shutdown.send()
+        announcement = {"get_variable": {"name": _SHUTDOWN_VARIABLE, "wait_ms": 100}}
+        while self.rpc("shared", request=announcement) is None:
+            if self._shutdown.arrived.is_set():
+                self._shutdown.result()
 
     def _is_private(self) -> bool:
         """True if all others find this scheduler by its address on this machine, and thereby its secret too."""
@@ -108,11 +121,7 @@ class SchedulerNode(Node):
     def _supervise(self) -> None:
         if self._idle_timeout_ms:
             threading.Thread(target=self._close_when_idle, name="starling-idle", daemon=True).start()
-        while not self.session.is_over:
-            with contextlib.suppress(errors.StarlingError):
-                self.rpc("wait_for_shutdown_request")
-                return
-            self.closing.wait(1)
+        self._shutdown.arrived.wait()
 
     def _close_when_idle(self) -> None:
         with contextlib.suppress(errors.StarlingError):

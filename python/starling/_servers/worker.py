@@ -23,6 +23,7 @@ from starling._core.durations import deadline, seconds
 from starling._dask_hooks import dask_config
 from starling._deploy import connecting, program
 from starling._deploy.companion import Companion
+from starling._deploy.devices import Devices, device_arguments
 from starling._deploy.program import LOCAL_DIRECTORY, Program
 from starling._distributed.utils import Status
 from starling._servers import options as server_options
@@ -65,6 +66,7 @@ class WorkerNode(Node):
         nthreads: int | None = None,
         memory_limit: str | float | None = "auto",
         resources: Mapping[str, float] | None = None,
+        devices: Devices = None,
         local_directory: str | os.PathLike[str] | None = None,
         host: str | None = None,
         port: int | str | Collection[int] | None = None,
@@ -106,6 +108,7 @@ class WorkerNode(Node):
         if resources:
             self._arguments += ["--resources", ",".join(f"{key}={amount}" for key, amount in resources.items())]
         self._arguments += ["--secret-file", os.fspath(secret_file)] if secret_file else []
+        self._arguments += device_arguments(devices, not self._has_threads)
         self._host, self._port, self._interface = host, port, interface
         self._death_timeout = seconds(death_timeout) or _JOIN_SECONDS
         self._lifetime = nodes.lifetime_of(settings)

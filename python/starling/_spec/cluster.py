@@ -14,7 +14,7 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Generator, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
 from starling import cluster as clusters
 from starling import errors
@@ -85,6 +85,7 @@ class SpecCluster(Cluster):
     <Adaptive: 0 to 4 workers>
     """
 
+    _instances: ClassVar[weakref.WeakSet[SpecCluster]] = weakref.WeakSet()
     status: Any = Status.created
     scheduler: Any = None
     workers: Any = None
@@ -124,7 +125,8 @@ class SpecCluster(Cluster):
         self._lock, self._start_lock, self._close_lock = asyncio.Lock(), asyncio.Lock(), asyncio.Lock()
         self._failed: set[Any] = set()
         """The entries of `worker_spec` whose last start has failed."""
-        self._i = 0
+        self._i, self._started = 0, time.time()
+        self._instances.add(self)
         self._watcher: asyncio.Task[None] | None = None
         self._correction: asyncio.Task[None] | None = None
         """A correction that has not begun yet, which further requests share."""
@@ -291,12 +293,15 @@ class SpecCluster(Cluster):
         """Closes the entries whose workers have been gone for a while. The next correction replaces them."""
         last_seen: dict[Any, tuple[Any, float]] = {}
         while not self._companion.session.is_over:
-            await asyncio.sleep(self._sync_interval)
+            await asyncio.sleep(max(min(self._sync_interval, _lost_worker_timeout()), 0.05))
             with contextlib.suppress(errors.StarlingError):
                 joined = {worker["name"] for worker in await event_loop.in_thread(self._joined)}
                 now, current = time.monotonic(), self.workers
                 last_seen = {name: seen for name, seen in last_seen.items() if current.get(name) is seen[0]}
                 last_seen |= {name: (worker, now) for name, worker in current.items() if self._has_joined(name, joined)}
+                for name, worker in current.items():
+                    if getattr(worker, "status", None) == Status.closed:
+                        last_seen.setdefault(name, (worker, now))
                 for name, (worker, seen_at) in last_seen.items():
                     if now - seen_at > _lost_worker_timeout():
                         await self._remove_lost_worker(name, worker)
@@ -426,6 +431,11 @@ class SpecCluster(Cluster):
         """The address for `Client`."""
         return "<Not Connected>" if self._connection is None else self._address
 
+    @property
+    def scheduler_info(self) -> dict[str, Any]:
+        """As :meth:`Client.scheduler_info`."""
+        return {"workers": {}} if self._connection is None else super().scheduler_info
+
     def _joined(self) -> list[dict[str, Any]]:
         return [] if self._connection is None else super()._joined()
 
@@ -481,6 +491,13 @@ class SpecCluster(Cluster):
         finally:
             self.status = Status.closed
             clusters._open.discard(self)
+
+
+def close_clusters() -> None:
+    """Closes the blocking clusters that have `shutdown_on_close`, as the end of the program does."""
+    for cluster in list(SpecCluster._instances):
+        if cluster in clusters._open:
+            cluster.__exit__()
 
 
 async def _gather_all(coroutines: Iterable[Any]) -> None:
