@@ -7,6 +7,7 @@
 mod address;
 pub mod cluster_shutdown;
 mod allocation;
+mod bundles;
 mod cancellation;
 pub mod companion;
 mod error;

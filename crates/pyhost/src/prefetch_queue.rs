@@ -180,6 +180,7 @@ impl TaskPipeline for PrefetchQueue {
             return false;
         }
         let number = process.next_task_number();
+        let inputs = process.bundles.abbreviate(&call, &inputs);
         let Some(mut message) = encode_task(number, &call, &inputs) else { return false };
         let mut state = self.state();
         let is_quiet = state.tasks.len() >= BATCH_READ_MIN as usize;

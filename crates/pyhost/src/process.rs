@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use starling_core::allocation::Allocation;
 use starling_runtime::processes::tree_bytes;
 
+use crate::bundles::SentBundles;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
@@ -49,6 +50,7 @@ pub(crate) struct Process {
     pub(crate) setup: Arc<SetupProgress>,
     pub(crate) memory: ProcessMemory,
     pub(crate) loans: Arc<Loans>,
+    pub(crate) bundles: SentBundles,
     /// The unpicklable results, which are lost when this process exits.
     pub(crate) results: Arc<PinnedResults>,
     profiles: Option<Mutex<ProfileSocket>>,
@@ -111,6 +113,7 @@ impl Process {
             is_running_call: AtomicBool::new(false),
             memory: ProcessMemory::default(),
             loans: Arc::default(),
+            bundles: SentBundles::default(),
             results: Arc::default(),
             profiles: None,
             lifeline: Mutex::new(None),

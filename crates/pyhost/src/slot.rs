@@ -339,7 +339,8 @@ impl Slot {
                 let priority = current_task().map_or(0, |current| current.user_priority.saturating_add(1));
                 writer.frame(Kind::Priority, task, &priority.to_le_bytes(), None)?;
             }
-            task_frames(call, inputs, |kind, body, value| writer.frame(kind, task, body, value))
+            let inputs = self.process.bundles.send(call, inputs);
+            task_frames(call, &inputs, |kind, body, value| writer.frame(kind, task, body, value))
         });
         if sent.is_err() {
             return Err(self.exit_error()?);
