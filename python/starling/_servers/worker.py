@@ -137,9 +137,6 @@ class WorkerNode(Node):
                 return
             if time_left() == 0 or self.closing.wait(_RETRY_SECONDS):
                 raise TimeoutError(f"{self.name} has not joined a scheduler in {self._death_timeout:g} s: {problem}")
-        self._describe()
-        if preload.scripts or (self._program is not None and self._program.script is not None):
-            self.rpc("start_processes")
 
     def _join(self, preload: Preload) -> Exception | None:
         """Starts the companion. Returns the error if a later attempt may succeed."""
@@ -157,6 +154,14 @@ class WorkerNode(Node):
             self._start_companion(arguments, environment, ticket, preload)
         except errors.ClusterLost as error:
             if not _is_transient(error, has_port_range=not isinstance(self._port, (int, type(None)))):
+                raise
+            return error
+        try:
+            self._describe()
+            if preload.scripts or (self._program is not None and self._program.script is not None):
+                self.rpc("start_processes")
+        except errors.StarlingError as error:
+            if not self._follows_mpi_scheduler:
                 raise
             return error
         return None

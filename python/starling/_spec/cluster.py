@@ -340,8 +340,6 @@ class SpecCluster(Cluster):
             self.loop.add_callback(self._correct_state_or_warn)
         return _ScaleResult()
 
-    scale_up = scale
-
     async def scale_down(self, workers: Iterable[Any]) -> None:
         """Removes entries from `worker_spec`, and waits until their workers have retired.
 

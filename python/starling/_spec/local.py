@@ -75,7 +75,7 @@ class SpecLocalCluster(SpecCluster, LocalCluster):
     def _default_maximum(self) -> int:
         return max(_os.cpu_count() // (self._spec_size("threads") or 1), len(self.worker_spec), 1)
 
-    def _directory_of(self, worker_id: str) -> None:
+    def _directory_of(self, worker_id: str) -> Any:
         return None
 
     def _import_script(self) -> None:
