@@ -170,8 +170,11 @@ class Client(
             self._session, set_as_default = task_client._session, False
             self._key_scope = PrivateKeyScope(self._session)
         else:
-            name, timeout = name or settings.get("client-name"), client_settings.connect_seconds(timeout, settings)
-            self._owned = connecting.join(address, scheduler_file, name and str(name), secret_file, insecure, timeout)
+            name = name or settings.get("client-name")
+            join = functools.partial(
+                connecting.join, address, scheduler_file, name and str(name), secret_file, insecure
+            )
+            self._owned = client_settings.connect(join, timeout, settings)
             self._session, self._address = self._owned.session, address
         self._start(set_as_default)
         # The client of a task would print on its worker, and a viewer may not read topics.

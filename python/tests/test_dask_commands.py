@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 import re
+import secrets
 import shlex
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
@@ -148,7 +150,7 @@ def test_a_job_script_computes_and_ends_only_for_the_holder_of_the_secret(job: J
         address = json.loads(job.file.read_text())["address"]
         issue = [program, "ticket", "--role", "client", "--join", address]
         guest = Client(re.findall(r"starling://\S+", subprocess.check_output(issue, text=True))[0])
-        # The scheduler itself checks a request, whatever the client sends.
+        # The scheduler itself checks a request.
         request = {"name": "starling.shutdown.requests", "value": "0" * 64, "maxsize": 16, "wait_ms": None}
         guest._session.rpc("shared", request={"put": request})
         with pytest.warns(UserWarning, match="needs its secret"):
@@ -158,6 +160,16 @@ def test_a_job_script_computes_and_ends_only_for_the_holder_of_the_secret(job: J
         client.shutdown()
     assert job.exit_codes() == [0, 0]
     assert not job.file.exists()
+
+
+@pytest.mark.full_program
+def test_a_client_waits_for_a_scheduler_that_starts_later(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STARLING_SECRET", secrets.token_hex(32))
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        address = f"tcp://127.0.0.1:{probe.getsockname()[1]}"
+    threading.Timer(1, job.start, [f"scheduler --host {address} --no-dashboard"]).start()
+    with dask.config.set({"distributed.comm.timeouts.connect": TIMEOUT_SECONDS}), Client(address) as client:
+        assert client.scheduler.address == address
 
 
 @pytest.mark.full_program

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from starling._core.durations import seconds
+from starling import errors
+from starling._core.durations import deadline, seconds
+from starling._deploy.companion import Companion
+from starling._protocol.call_format import StandIn
 from starling._settings import config, loggers
+from starling._settings.table import SETTINGS
 from starling.plugins._preload import Preload
+
+_CONNECT_TIMEOUT: Final = "distributed.comm.timeouts.connect"
+_SECRET_SECONDS: Final = 5
+_RETRY_SECONDS: Final = 0.25
 
 
 class _Default(int):
@@ -17,10 +26,27 @@ class _Default(int):
 DEFAULT_TIMEOUT: Final = _Default(60)
 
 
-def connect_seconds(timeout: float | str | None, settings: Mapping[str, Any]) -> float | None:
-    """The time for which a client tries to join a running cluster."""
+def connect(
+    join: Callable[[float | None], Companion], timeout: float | str | None, settings: Mapping[str, Any]
+) -> Companion:
+    """Calls `join` with the timeout in seconds.
+
+    A job script may start its client together with its scheduler. So a program written for Dask tries again while
+    nobody listens, as there, and briefly while the scheduler has not yet created the user's secret.
+    """
     is_default = timeout is DEFAULT_TIMEOUT
-    return seconds(settings.get("distributed.comm.timeouts.connect", timeout) if is_default else timeout)
+    limit = seconds(settings.get(_CONNECT_TIMEOUT, timeout) if is_default else timeout)
+    retry_seconds = seconds(settings.get(_CONNECT_TIMEOUT, SETTINGS[_CONNECT_TIMEOUT].default)) if is_default else limit
+    time_left, time_left_for_secret = deadline(retry_seconds), deadline(_SECRET_SECONDS)
+    while True:
+        try:
+            return join(limit)
+        except errors.ClusterLost as error:
+            lacks_secret = str(error).startswith("no cluster secret was found (") and time_left_for_secret() != 0
+            is_early = lacks_secret or str(error).startswith("nobody listens")
+            if not (is_early and (StandIn.is_used or _CONNECT_TIMEOUT in settings)) or time_left() == 0:
+                raise
+        time.sleep(_RETRY_SECONDS)
 
 
 def apply(client: object, settings: Mapping[str, Any]) -> list[Callable[[], object]]:
