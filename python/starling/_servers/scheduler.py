@@ -6,6 +6,7 @@ import contextlib
 import ipaddress
 import json
 import os
+import sys
 import tempfile
 import threading
 import uuid
@@ -14,6 +15,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._core import addresses, event_loop
+from starling._core.durations import deadline
 from starling._core.session import RpcRequest
 from starling._deploy.companion import Companion
 from starling._distributed.utils import Status
@@ -26,6 +28,8 @@ from starling.scheduler import Scheduler
 
 _SHUTDOWN_VARIABLE: Final = "starling.shutdown.scheduler"
 """`wait_for_request` in `crates/pyhost/src/cluster_shutdown.rs` sets it."""
+_LATE_RANKS_SECONDS: Final = 20.0
+"""For this time after its start, a scheduler of dask-mpi waits for all workers before it shuts down."""
 _START_SECONDS: Final = 60.0
 _WORKERS_EXIT_SECONDS: Final = 2.0
 """How long a closing scheduler waits for its workers to leave."""
@@ -121,7 +125,12 @@ class SchedulerNode(Node):
     def _supervise(self) -> None:
         if self._idle_timeout_ms:
             threading.Thread(target=self._close_when_idle, name="starling-idle", daemon=True).start()
+        time_left = deadline(_LATE_RANKS_SECONDS)
         self._shutdown.arrived.wait()
+        # A worker needs long to give up on a scheduler that leaves while it joins.
+        if "dask_mpi" in sys.modules and (mpi := sys.modules.get("mpi4py.MPI")) and (seconds := time_left()):
+            with contextlib.suppress(errors.StarlingError, TimeoutError):
+                self.rpc("wait_for_workers", seconds, count=max(1, mpi.COMM_WORLD.Get_size() - 2))
 
     def _close_when_idle(self) -> None:
         with contextlib.suppress(errors.StarlingError):

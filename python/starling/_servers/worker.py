@@ -156,6 +156,8 @@ class WorkerNode(Node):
             if not _is_transient(error, has_port_range=not isinstance(self._port, (int, type(None)))):
                 raise
             return error
+        except TimeoutError as error:
+            return error
         try:
             self._describe()
             if preload.scripts or (self._program is not None and self._program.script is not None):
