@@ -127,6 +127,8 @@ class SchedulerNode(Node):
             threading.Thread(target=self._close_when_idle, name="starling-idle", daemon=True).start()
         time_left = deadline(_LATE_RANKS_SECONDS)
         self._shutdown.arrived.wait()
+        if self.closing.is_set():
+            return
         # A worker needs long to give up on a scheduler that leaves while it joins.
         if "dask_mpi" in sys.modules and (mpi := sys.modules.get("mpi4py.MPI")) and (seconds := time_left()):
             with contextlib.suppress(errors.StarlingError, TimeoutError):
