@@ -56,12 +56,13 @@ class Site:
             AZURE_STORAGE_ACCOUNT_NAME="firm",
             AZURE_STORAGE_ENDPOINT=self.azure.url,
             AZURE_AUTHORITY_HOST=self.azure.url,
+            AZURE_POD_IDENTITY_AUTHORITY_HOST=self.azure.url,
             AZURE_ALLOW_HTTP="true",
             IDENTITY_ENDPOINT=f"{self.azure.url}/identity",
         )
 
     def start_scheduler(self) -> None:
-        self.nodes.start_scheduler("--record", str(self.home / "recording"), "--dashboard", "127.0.0.1:8787")
+        self.nodes.start_scheduler("--record", str(self.home / "recording"), "--dashboard-address", "127.0.0.1:8787")
 
     def connect(self) -> Client:
         """A client whose process logs into a file."""
@@ -210,6 +211,7 @@ def test_s3_credentials_are_found(site: Site, source: str) -> None:
 @pytest.mark.parametrize("source", AWS_SOURCES)
 def test_s3fs_finds_the_same_with_packages(site: Site, source: str) -> None:
     AWS_SOURCES[source](site)
+    os.environ["AWS_DEFAULT_REGION"] = "us-east-1"
     assert fsspec.filesystem("s3", skip_instance_cache=True).cat_file(site.url("s3")) == b"x\n1\n2\n"
 
 
@@ -282,9 +284,8 @@ def test_a_delta_table_is_read_with_options(site: Site, tmp_path: Path) -> None:
 
 def test_wrong_settings_are_explained(site: Site) -> None:
     url = site.url("s3")
-    assert "storage_options has client_kwargs.typo, session," in site.error(
-        url, {"session": object(), "client_kwargs": {"typo": site.s3.new_secret()}}
-    )
+    assert "storage_options has session," in site.error(url, {"session": object()})
+    assert "has client_kwargs.typo," in site.error(url, {"client_kwargs": {"typo": site.s3.new_secret()}})
     assert "only for S3, GCS and Azure" in site.error(f"{site.s3.url}/t.csv", {"headers": {}})
     assert "line break" in site.error(url, site.key_options() | {"token": f"a\n{site.s3.new_secret()}"})
     error = site.error(url.replace("t.csv", ""), site.key_options() | {"secret": site.s3.new_secret()})
@@ -324,22 +325,21 @@ def test_keys_are_renewed_before_they_expire(site: Site) -> None:
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
 def test_refused_keys_are_reloaded_in_the_middle_of_a_query(site: Site, method: str) -> None:
-    """The keys are revoked after each read, or between the start of an upload and its parts."""
+    """The keys are revoked after the first range of each read, or between the start of an upload and its parts."""
 
     def rotate(request: Request | None = None) -> None:
-        if request is None or (request.command == method and not revoked.intersection([request.path])):
-            revoked.add(request and request.path)
+        if request is None or (request.command == method and request.headers.get("Range", "bytes=0-")[6] == "0"):
             previous = list(site.s3.keys)
             os.replace(site.write(".aws/new", f"[default]\n{site.key_lines()}"), site.home / ".aws/credentials")
             for name in previous:
                 site.s3.keys[name] = site.s3.keys[name][0], 0
 
-    revoked: set[str | None] = set()
     url, refusals = site.url("s3"), site.s3.refusals
     rotate()
     site.s3.after_request = rotate
     if method == "GET":
-        assert site.total(url) == 3
+        site.s3.objects[url.removeprefix("s3://")] = b"x,padding\n" + (b"1," + b"p" * 1000 + b"\n") * 1500
+        assert site.total(url) == 1500
     else:
         rows = "SELECT repeat('x', 1000) || value AS x FROM generate_series(1, 11000)"
         assert scalar(site.client, f"COPY ({rows}) TO '{url}'") == 11000
@@ -421,6 +421,7 @@ def test_azure_credentials_are_found(site: Site) -> None:
 
 
 def test_the_login_of_az_is_found(site: Site) -> None:
+    os.environ["AZURE_AUTHORITY_HOST"] = site.azure.url.replace("http:", "https:")
     expiry = {"expiresOn": "2099-01-01 00:00:00.000000", "expires_on": 4070908800}
     output = json.dumps({"accessToken": site.azure.new_token(), "tokenType": "Bearer", **expiry})
     site.write("bin/az", f"#!/bin/sh\n[ \"$1 $2\" = 'account get-access-token' ] && echo '{output}'\n")
@@ -456,11 +457,12 @@ def test_no_secret_is_logged_shown_or_stored(site: Site) -> None:
     rows = site.client.sql("SELECT * FROM t, generate_series(1, 200000)").to_dask()
     site.client.publish_dataset(large=rows)
     del site.s3.keys[options["key"]]
-    failed = site.client.sql(f"COPY (SELECT * FROM generate_series(1, 9)) TO '{url}.csv'", storage_options=options)
+    failed = site.client.sql(f"COPY (SELECT * FROM generate_series(1, 9)) TO '{url}.parquet'", storage_options=options)
     with pytest.raises(StarlingError, match="InvalidAccessKeyId") as caught:
         failed.to_arrow()
     texts = {"messages": "\n".join([*site.messages, str(caught.value)]).encode()}
-    for route in ["overview", "tasks", "outputs", "outputs/largest", "logs", "actors", "scaling", "../../metrics"]:
+    tasks = [f"tasks?state={state}" for state in ("memory", "erred")]
+    for route in ["overview", *tasks, "outputs", "outputs/largest", "logs", "actors", "scaling", "../../metrics"]:
         with urllib.request.urlopen(urllib.parse.urljoin("http://127.0.0.1:8787/api/v1/", route)) as response:
             texts[route] = response.read()
     texts |= {str(path.relative_to(site.home)): path.read_bytes() for path in site.home.rglob("*") if path.is_file()}
