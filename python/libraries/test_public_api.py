@@ -3,6 +3,8 @@ cannot matter for a stated reason, or warns or is refused with advice."""
 
 from __future__ import annotations
 
+import pkgutil
+
 import distributed
 import pytest
 from inventory import classify, dask_api, page, table
@@ -66,3 +68,20 @@ def test_the_page_of_differences_is_current():
 )
 def test_addresses_are_read_as_dask_reads_them(function: str, address: str) -> None:
     assert resolve(f"distributed.comm.{function}")(address) == getattr(distributed.comm, function)(address)
+
+
+@pytest.mark.parametrize(
+    ("name", "calls"),
+    [
+        ("deploy.utils.nprocesses_nthreads", [(cores,) for cores in range(1, 200)]),
+        ("utils.format_dashboard_link", [("host", 8787)]),
+        ("utils.get_ip_interface", [("lo",)]),
+        ("utils.nbytes", [(b"abc",), (memoryview(b"abcd").cast("H"),)]),
+        ("utils.parse_ports", [(None,), (80,), ("80",), ("80:82",), ([1, 3],)]),
+        ("worker_memory.parse_memory_limit", [(limit, 1) for limit in (None, 0, "0", 1e6, "1e6", "2 MiB")]),
+    ],
+)
+def test_helpers_answer_as_dasks_do(name: str, calls: list[tuple[object, ...]]) -> None:
+    ours, theirs = resolve(f"distributed.{name}"), pkgutil.resolve_name(f"distributed.{name}")
+    options = {"logger": None} if name.endswith("memory_limit") else {}
+    assert [ours(*call, **options) for call in calls] == [theirs(*call, **options) for call in calls]

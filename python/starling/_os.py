@@ -77,21 +77,38 @@ def cpu_count() -> int:
 def _cpu_quotas() -> list[int]:
     """The quotas of this process's cgroup and of its ancestors, rounded up to whole cores."""
     quotas = []
+    for folder, is_legacy in _cgroup_folders("cpu"):
+        names = ["cpu.cfs_quota_us", "cpu.cfs_period_us"] if is_legacy else ["cpu.max"]
+        # A cgroup without a quota has `max` or -1.
+        with contextlib.suppress(OSError, ValueError):
+            quota, period = map(int, " ".join(read_kernel_file(f"{folder}/{name}") for name in names).split())
+            quotas += [-(-quota // period)] if quota > 0 else []
+    return quotas
+
+
+def memory_limit() -> int:
+    """The bytes of memory that this process may use: the machine's, or the limit of one of its cgroups."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    for folder, is_legacy in _cgroup_folders("memory"):
+        for name in ["memory.limit_in_bytes"] if is_legacy else ["memory.max", "memory.high"]:
+            with contextlib.suppress(OSError, ValueError):
+                limits.append(int(read_kernel_file(f"{folder}/{name}")))
+    return min(limits)
+
+
+def _cgroup_folders(controller: str) -> list[tuple[str, bool]]:
+    """The folders of this process's cgroup and of its ancestors, each with true if it is of cgroup v1."""
+    folders = []
     with contextlib.suppress(OSError):
         for line in read_kernel_file("/proc/self/cgroup").splitlines():
             _, controllers, path = line.split(":", 2)
-            if controllers and "cpu" not in controllers.split(","):
+            if controllers and controller not in controllers.split(","):
                 continue
-            names = ["cpu.cfs_quota_us", "cpu.cfs_period_us"] if controllers else ["cpu.max"]
+            root = f"/sys/fs/cgroup/{controller}" if controllers else "/sys/fs/cgroup"
             # A container may see its own cgroup as the root, and not under this path.
             parts = path.rstrip("/").split("/")
-            for depth in range(1, len(parts) + 1):
-                folder = f"/sys/fs/cgroup{'/cpu' if controllers else ''}{'/'.join(parts[:depth])}"
-                # A cgroup without a quota has `max` or -1.
-                with contextlib.suppress(OSError, ValueError):
-                    quota, period = map(int, " ".join(read_kernel_file(f"{folder}/{name}") for name in names).split())
-                    quotas += [-(-quota // period)] if quota > 0 else []
-    return quotas
+            folders += [(root + "/".join(parts[:depth]), bool(controllers)) for depth in range(1, len(parts) + 1)]
+    return folders
 
 
 def process_age(pid: int | None) -> float:

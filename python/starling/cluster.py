@@ -31,6 +31,7 @@ from starling._deploy.companion import Companion
 from starling._deploy.scaler import UNBOUNDED, Policy, Scaler
 from starling._diagnostics import dashboard, displays, node_logs, scheduler_info, stalls
 from starling._distributed.refused import no_attribute
+from starling._distributed.utils import Log, Logs
 from starling._settings import config, nodes
 
 if TYPE_CHECKING:
@@ -335,6 +336,11 @@ class Cluster:
         # That module needs the client, which imports this one.
         return importlib.import_module("starling._servers.scheduler").of_cluster(self)
 
+    @functools.cached_property
+    def scheduler_comm(self) -> Any:
+        """The same as :attr:`Client.scheduler`."""
+        return importlib.import_module("starling._servers.node").internal_client(self._companion.session).scheduler
+
     @property
     def dashboard_link(self) -> str | None:
         """The link to the dashboard; `None` without one."""
@@ -408,7 +414,8 @@ class Cluster:
         if workers:
             logs |= node_logs.of_workers(session, None if workers is True else workers)
         cluster_log = {"Cluster": "\n".join(self._scaler.warnings)} if cluster else {}
-        return cluster_log | {name: "\n".join(text for _, text in reversed(log)) for name, log in logs.items()}
+        texts = cluster_log | {name: "\n".join(text for _, text in reversed(log)) for name, log in logs.items()}
+        return Logs({name: Log(text) for name, text in texts.items()})
 
     def _joined(self) -> list[dict[str, Any]]:
         session = self._companion.session

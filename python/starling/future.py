@@ -142,6 +142,10 @@ class Future:
             raise self._task.failure.exception()
         return self._load(time_left())
 
+    async def _result(self) -> Any:
+        """Libraries await this method of Dask's future on the loop of a blocking client."""
+        return await self._result_async(None)
+
     async def _result_async(self, timeout: float | str | None) -> Any:
         result = await self._when_done_async(lambda limit: self._task.failure or self._load(limit), timeout)
         if isinstance(result, Failure):

@@ -260,6 +260,30 @@ class LocalCluster(Cluster):
         jobs = (Job(worker["name"], (worker["address"],)) for worker in self._joined())
         return {int(found[1]): job for job in jobs if (found := re.fullmatch(rf"{_PREFIX}-(\d+)", job.name))}
 
+    @awaitable
+    def scale_down(self, workers: Iterable[int | str]) -> None:
+        """Retires some workers, and lowers a fixed size accordingly.
+
+        Parameters
+        ----------
+        workers
+            Their keys in :attr:`workers`, their names or their addresses. Unknown ones are skipped.
+
+        Examples
+        --------
+        >>> with LocalCluster(n_workers=2) as cluster:
+        ...     cluster.scale_down([0])
+        ...     len(cluster.observed)
+        1
+        """
+        names, policy = set(workers), self._scaler.policy
+        jobs = [job for key, job in self.workers.items() if job.addresses and names & {key, job.name, job.address}]
+        if not jobs:
+            return
+        self._companion.session.rpc("retire_workers", workers=[job.address for job in jobs])
+        if policy.minimum == policy.maximum:
+            self.scale(max(0, policy.minimum - len(jobs)))
+
     def _import_script(self) -> None:
         """Makes the processes import the script now, since its top level may clear a directory that tasks will fill."""
         if (self._program is not None and self._program.script is not None) or self._preload.scripts:

@@ -72,6 +72,8 @@ ROWS: Final[dict[str, Support]] = {
     "{ProcessInterface(*=),MultiProgressWidget(minimum=),MultiProgressWidget.make_widget}": _PLUMBING,
     "{secede(adjust=),log_errors({pdb,unroll_stack}=)}": _PLUMBING,
     "Client.{submit,map,compute,persist,get}(fifo_timeout=)": no_effect("Earlier calls always come first."),
+    "LoopRunner.stop(timeout=)": no_effect("The loop is shared, and keeps running."),
+    "All(quiet_exceptions=)": no_effect("No exception after the first is logged."),
     "Client.map(batch_size=)": no_effect("Tasks are always sent in batches."),
     "Client.{scatter,gather,get}(direct=)": _TRANSFERS,
     "Client(direct_to_workers=)": _TRANSFERS,
@@ -98,7 +100,10 @@ ROWS: Final[dict[str, Support]] = {
     # These warn, or raise an error with advice.
     "Client({serializers,deserializers}=)": _PICKLES,
     "Client(extensions=)": warns("The client does not create them."),
-    "{Client,*Cluster}(security=)": warns("`True` is accepted. Give the cluster's secret in place of certificates."),
+    "{Client,*Cluster}(security=)": warns(
+        "`True` and `Security.temporary()` are accepted. Give the cluster's secret in place of certificates."
+    ),
+    "Security.{tls_*,require_encryption,extra_conn_args}": warns("A certificate or key is refused when it is used."),
     "Worker.close_gracefully(restart=)": warns("Start a new worker, or use a `Nanny`."),
     "Client.current(allow_global=)": warns("Outside `as_current`, the default client is returned."),
     "Client.{run,get_worker_logs}(nanny=)": _NO_NANNIES,

@@ -13,6 +13,7 @@ from starling._deploy.companion import Companion
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
 from starling._settings.config import user_settings
+from starling._settings.security import has_certificates
 
 _IGNORED_CLIENT_OPTIONS: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
 """Options of Dask's client that have no effect. Connections are always encrypted."""
@@ -22,7 +23,7 @@ _PICKLE_COMPATIBLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
 
 def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
     """Filters a client's keyword arguments down to the options for its cluster."""
-    if options.get("security") not in (None, False, True):
+    if has_certificates(options.get("security")):
         raise TypeError(
             "Starling does not use TLS certificates: leave out security, and give the cluster's secret_file"
         )

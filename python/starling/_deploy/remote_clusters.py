@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from starling._settings import config, keywords
+from starling._settings.security import has_certificates
 
 
 class SchedulerOptions(NamedTuple):
@@ -49,7 +50,7 @@ def write_secret(folder: str | None) -> str:
 
 def refuse_certificates(security: object) -> None:
     """Raises `TypeError` for Dask's `security` with certificates, which would not be checked."""
-    if security not in (None, False, True):
+    if has_certificates(security):
         raise TypeError(
             "clusters do not use TLS certificates: omit `security`, since a secret protects all connections"
         )

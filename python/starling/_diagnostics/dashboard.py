@@ -16,13 +16,18 @@ def link(session: Session) -> str | None:
     if found is None:
         return None
     host, _, port = found["addr"].rpartition(":")
-    template = _template()
-    try:
-        url = template.format_map({**os.environ, "scheme": "http", "host": host, "port": port})
-    except KeyError as error:
-        raise ValueError(f"distributed.dashboard.link is {template!r}: set the environment variable {error}") from None
+    url = format_link(host, port)
     # The token goes into the fragment, which browsers never send.
     return url if found["token"] is None else f"{url}#token={found['token']}"
+
+
+def format_link(host: str, port: int | str) -> str:
+    """The link to a dashboard at this address, without its token."""
+    template = _template()
+    try:
+        return template.format_map({**os.environ, "scheme": "http", "host": host, "port": port})
+    except KeyError as error:
+        raise ValueError(f"distributed.dashboard.link is {template!r}: set the environment variable {error}") from None
 
 
 def _template() -> str:

@@ -16,6 +16,7 @@ from typing import Any, Final, NoReturn
 
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
+from starling._distributed.placeholders import placeholder, stops_a_library
 from starling._distributed.refused import REFUSED, advice_for
 from starling._protocol.call_format import StandIn
 from starling._settings import jobqueue
@@ -84,6 +85,7 @@ def _install() -> None:
             module.__all__.append(member)
     sys.modules.update(modules)
     if SubmoduleFinder not in sys.meta_path:
+        SubmoduleFinder.new_module = _new_module
         sys.meta_path.append(SubmoduleFinder)
     claim_modules(True)
 
@@ -91,15 +93,7 @@ def _install() -> None:
 def _add_module(modules: dict[str, types.ModuleType], name: str) -> types.ModuleType:
     """Returns the shim module with this name, creating it and its parents if necessary."""
     if name not in modules:
-        module = modules[name] = types.ModuleType(name, "A part of Starling under the name that Dask gives it.")
-        vars(module).update(
-            __all__=[],
-            __dir__=lambda: {*vars(module), *module.__all__},
-            __getattr__=functools.partial(_load_member, module),
-            __path__=[],
-            __spec__=ModuleSpec(name, None, is_package=True),
-            __starling__=True,
-        )
+        module = modules[name] = _new_module(name)
         parent, _, member = name.rpartition(".")
         # `distributed.worker_client` is a module for imports, and a function as an attribute.
         if parent and name not in NAMES:
@@ -107,9 +101,24 @@ def _add_module(modules: dict[str, types.ModuleType], name: str) -> types.Module
     return modules[name]
 
 
+def _new_module(name: str) -> types.ModuleType:
+    module = types.ModuleType(name, "A part of Starling under the name that Dask gives it.")
+    vars(module).update(
+        __all__=[],
+        __dir__=lambda: {*vars(module), *module.__all__},
+        __getattr__=functools.partial(_load_member, module),
+        __path__=[],
+        __spec__=ModuleSpec(name, None, is_package=True),
+        __starling__=True,
+    )
+    return module
+
+
 def _load_member(module: types.ModuleType, member: str) -> Any:
     name = f"{module.__name__}.{member}"
     if name not in NAMES:
+        if (advice := advice_for(module.__name__, member)) and _is_import_statement() and stops_a_library(_caller()):
+            return placeholder(module.__name__, member, f"Starling has no {member}: {advice}")
         missing(module.__name__, member)
     return vars(module).setdefault(member, resolve(name))
 
@@ -132,7 +141,13 @@ def missing(module: str, member: str) -> NoReturn:
 
 def _is_import_statement() -> bool:
     """True if the attribute lookup comes from a `from ... import` statement."""
+    frame = _caller()
+    return frame.f_code.co_code[frame.f_lasti] == opcode.opmap["IMPORT_FROM"]
+
+
+def _caller() -> types.FrameType:
+    """The frame that has asked for an attribute of a module."""
     frame = sys._getframe()
     while frame.f_back and frame.f_globals.get("__name__") in (__name__, "starling", "dask.distributed"):
         frame = frame.f_back
-    return frame.f_code.co_code[frame.f_lasti] == opcode.opmap["IMPORT_FROM"]
+    return frame

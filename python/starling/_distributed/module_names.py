@@ -5,9 +5,11 @@ from __future__ import annotations
 import importlib
 import sys
 import types
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
+from starling._distributed.placeholders import stops_a_library
 from starling._distributed.refused import advice_for
 
 _CLASSES: Final = {
@@ -44,17 +46,21 @@ def claim_modules(is_claimed: bool) -> None:
 
 class SubmoduleFinder:
     """Imports `dask.distributed.NAME` as the shim's module `distributed.NAME`, and explains the modules that the shim
-    lacks."""
+    lacks. A library that cannot load without such a module gets an empty one."""
+
+    new_module: ClassVar[Callable[[str], types.ModuleType]]
 
     @classmethod
     def find_spec(cls, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        loader: Any = cls
         if name.startswith(_ALIAS_PREFIX) and hasattr(sys.modules.get(name.removeprefix("dask.")), "__starling__"):
-            loader: Any = cls
             return ModuleSpec(name, loader, is_package=True)
         module = name.removeprefix("dask.")
         advice = hasattr(sys.modules.get("distributed"), "__starling__") and advice_for(module, "*")
         # Only an import raises. A probe by `importlib.util.find_spec` gets `None`.
         if advice and sys._getframe(2).f_code.co_name == "_find_and_load_unlocked":
+            if stops_a_library(_importer_of_module()):
+                return ModuleSpec(name, loader, is_package=True)
             raise ModuleNotFoundError(f"Starling has no module {module}: {advice}", name=name)
         return None
 
@@ -62,6 +68,17 @@ class SubmoduleFinder:
     def create_module(spec: ModuleSpec) -> None:
         return None
 
-    @staticmethod
-    def exec_module(module: types.ModuleType) -> None:
-        sys.modules[module.__name__] = sys.modules[module.__name__.removeprefix("dask.")]
+    @classmethod
+    def exec_module(cls, module: types.ModuleType) -> None:
+        name = module.__name__.removeprefix("dask.")
+        if not hasattr(sys.modules.get(name), "__starling__"):
+            sys.modules[name] = cls.new_module(name)
+        sys.modules[module.__name__] = sys.modules[name]
+
+
+def _importer_of_module() -> types.FrameType | None:
+    """The frame of the import that has called the finder. `None` if it only tries whether a member is a module."""
+    frame: types.FrameType | None = sys._getframe(2)
+    while frame is not None and frame.f_code.co_filename.startswith("<frozen importlib"):
+        frame = None if frame.f_code.co_name == "_handle_fromlist" else frame.f_back
+    return frame

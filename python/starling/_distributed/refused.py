@@ -4,23 +4,21 @@ from typing import Final
 
 _NO_COMMS: Final = "nodes do not speak Dask's protocol: use a Client, and its `run` or `run_on_scheduler`"
 _NO_NANNY: Final = "each node watches its own Python processes: use Nanny, or start `starling worker`"
-_NO_TLS: Final = "connections are always encrypted: give nodes and clients the cluster's secret file"
 _PICKLES: Final = "all values are pickled: give the class a `__reduce_ex__`, or use `dask_serialize`"
 _RECORD: Final = "use `starling explain`, or start the scheduler with `--record` and use `starling replay`"
 
 REFUSED: Final = {
-    "distributed.Security": _NO_TLS,
     "distributed.connect": _NO_COMMS,
     "distributed.get_task_metadata": "use `get_task_stream`",
     "distributed.rpc": _NO_COMMS,
     "distributed.utils_test.*": "this helper depends on the internals of Dask's scheduler, workers or connections",
     "distributed.widgets": "clients, clusters and futures show themselves in a notebook",
+    "distributed.client.AsCompleted": "use `as_completed`",
     "distributed.comm.*": _NO_COMMS,
     "distributed.comm.tcp.*": _NO_COMMS,
     "distributed.core.*": _NO_COMMS,
     "distributed.nanny.*": _NO_NANNY,
     "distributed.protocol.*": _PICKLES,
-    "distributed.security.*": _NO_TLS,
 }
 """By dotted name. A `*` stands for all names of a module that `names.py` does not have."""
 
@@ -36,8 +34,8 @@ _BY_MODULE: Final = {
     "use the dashboard, `Client.profile`, `get_task_stream` or a plugin": "diagnostics profile versions",
     _RECORD: "cluster_dump",
     "use the cluster classes, or subclass SpecCluster": "cli deploy exceptions",
-    "it is a helper of Dask's own implementation, so copy what you need of it": "actor client collections config "
-    "compatibility counter itertools metrics objects pytest_resourceleaks utils",
+    "it is a helper of Dask's own implementation, so copy what you need of it": "_signals actor client collections "
+    "compatibility config counter itertools metrics objects pytest_resourceleaks security utils",
 }
 INTERNAL_MODULES: Final = {
     f"distributed.{module}": advice for advice, modules in _BY_MODULE.items() for module in modules.split()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import html
 import importlib
 import inspect
 import logging
@@ -13,7 +14,9 @@ import socket
 import sys
 import tempfile
 import threading
+import time
 import uuid
+import warnings
 from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, Final
@@ -172,3 +175,60 @@ def open_port(host: str = "") -> int:
     with socket.socket() as probe:
         probe.bind((host, 0))
         return int(probe.getsockname()[1])
+
+
+def clean_exception(
+    exception: BaseException | str | None, traceback: object = None, **kwargs: Any
+) -> tuple[type, BaseException | None, TracebackType | None]:
+    """The type, exception and traceback of a failure, such as the one that a progress bar is given."""
+    error = Exception(exception) if isinstance(exception, str) else exception
+    return type(error), error, traceback if isinstance(traceback, TracebackType) else None
+
+
+def is_kernel() -> bool:
+    """True in a Jupyter kernel."""
+    shell = sys.modules["IPython"].get_ipython() if "IPython" in sys.modules else None
+    return getattr(shell, "kernel", None) is not None
+
+
+def nbytes(frame: Any) -> int:
+    """The size of a buffer or an array."""
+    return int(frame.nbytes) if hasattr(frame, "nbytes") else len(frame)
+
+
+def safe_sizeof(obj: object, default_size: float = 1e6) -> int:
+    """Dask's estimate of an object's size in bytes, or `default_size` if that fails."""
+    sizeof = importlib.import_module("dask.sizeof").sizeof
+    try:
+        return int(sizeof(obj))
+    except Exception:
+        logging.getLogger("distributed.sizeof").warning("the size of a %s is unknown", type(obj), exc_info=True)
+        return int(default_size)
+
+
+@contextlib.contextmanager
+def warn_on_duration(duration: Any, msg: str) -> Iterator[None]:
+    """Warns if the block takes longer than `duration`. `{duration}` in the message stands for its seconds."""
+    limit, start = seconds(duration) or 0, time.monotonic()
+    yield
+    if (elapsed := time.monotonic() - start) > limit:
+        warnings.warn(msg.format(duration=elapsed), stacklevel=3)
+
+
+class Log(str):
+    """The lines of a log, which a notebook shows as preformatted text."""
+
+    __slots__ = ()
+
+    def _repr_html_(self) -> str:
+        return f"<pre>{html.escape(self)}</pre>"
+
+
+class Logs(dict[str, str]):
+    """Logs by name, which a notebook shows as folded sections."""
+
+    def _repr_html_(self) -> str:
+        return "".join(
+            f"<details><summary>{html.escape(str(name))}</summary>{Log(log)._repr_html_()}</details>"
+            for name, log in self.items()
+        )

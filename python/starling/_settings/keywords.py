@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from starling._settings import config, options, table
+from starling._settings.security import has_certificates
 from starling._settings.support import Status, Support, no_effect, warns, works
 
 _WORKER_KEYS: Final = {
@@ -77,7 +78,7 @@ SCHEDULER_KEYWORDS: Final[dict[str, Support]] = {
 }
 """The keys of `scheduler_kwargs` and `scheduler_options`, except for addresses."""
 
-_HARMLESS_VALUES: Final = {"http_prefix": ("/",), "protocol": ("tcp", "tls", "tcp://", "tls://"), "security": (True,)}
+_HARMLESS_VALUES: Final = {"http_prefix": ("/",), "protocol": ("tcp", "tls", "tcp://", "tls://")}
 
 
 def worker_settings(arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -106,6 +107,8 @@ def _settings_of(arguments: Mapping[str, Any], known: Mapping[str, Support], key
 
 
 def _is_harmless(name: str, value: object) -> bool:
+    if name == "security":
+        return not has_certificates(value)
     return is_plain_worker_class(value) if name == "worker_class" else value in _HARMLESS_VALUES.get(name, ())
 
 

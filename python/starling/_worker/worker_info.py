@@ -100,6 +100,11 @@ class Worker(Server):
         return addresses.get_address_host(self.address)
 
     @property
+    def host(self) -> str:
+        """The same as :attr:`ip`."""
+        return self.ip
+
+    @property
     def client(self) -> Client:
         """The client of :func:`starling.get_client`."""
         return open_clients.get()
