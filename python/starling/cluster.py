@@ -188,6 +188,10 @@ class Cluster:
         """The number of jobs to which :meth:`adapt` grows if it is given no maximum."""
         return self._jobs_max
 
+    def _declares_devices(self) -> bool | None:
+        """True if the workers that this cluster starts declare devices; `None` if that is unknown."""
+        return None
+
     def _import_script(self) -> None:
         """Makes new worker processes import the main script, if they are on this machine."""
 

@@ -100,6 +100,9 @@ class LocalCluster(Cluster):
     _checked_policy: object = None
     _threads: ThreadHost | None = None
 
+    _has_devices: bool | None = None
+    """`None` if the workers are started from specifications."""
+
     def __new__(cls, *args: Any, worker_class: Any = None, **options: Any) -> LocalCluster:
         """With a custom `worker_class`, or for a subclass that has `new_worker_spec`, also a :class:`SpecCluster`."""
         if hasattr(cls, "new_worker_spec") or not (
@@ -165,7 +168,9 @@ class LocalCluster(Cluster):
         env = {name: str(value) for name, value in (env or {}).items()}
         self.processes = processes is None or bool(processes)
         self._runs_in_threads = not self.processes
-        arguments += device_arguments(devices, self.processes)
+        device_options = device_arguments(devices, self.processes)
+        arguments += device_options
+        self._has_devices = bool(device_options)
         self._preload = Preload.of(preload, preload_argv)
         self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
         environment = self._preload.environment() | dask_config.worker_environment(settings)
@@ -239,6 +244,9 @@ class LocalCluster(Cluster):
 
     def _default_maximum(self) -> int:
         return max(_os.cpu_count() // (self._threads_per_worker or 1), self._first_workers, 1)
+
+    def _declares_devices(self) -> bool | None:
+        return self._has_devices
 
     def _start_job(self, name: str) -> None:
         self._companion.session.rpc("start_worker", name=name)

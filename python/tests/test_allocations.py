@@ -48,7 +48,9 @@ def test_a_task_sees_exactly_its_devices(client: Client) -> None:
     def seen(resources: dict[str, int] | None) -> Any:
         return client.submit(variables, resources=resources, pure=False).result()
 
-    assert [seen(GPU), seen({"GPU": 2}), seen(None)] == [["3", "3", "0"], ["3,5", "3,5", "0,1"], ["", "", ""]]
+    is_amd = os.path.exists("/dev/kfd") and not os.path.exists("/proc/driver/nvidia")
+    for resources, ids, positions in [(GPU, "3", "0"), ({"GPU": 2}, "3,5", "0,1"), (None, "", "")]:
+        assert seen(resources) == [positions if is_amd else ids, ids, positions]
     assert list(client.run(get_devices).values()) == [[]]
     (worker,) = client.scheduler_info()["workers"].values()
     assert (worker["devices"], worker["resources"]) == (["3", "5"], {"GPU": 2})
@@ -89,6 +91,14 @@ def test_a_device_is_free_after_a_cancellation_a_crash_and_a_retry(client: Clien
     (device,) = waiting.result()
     (tmp_path / "b").unlink()
     assert {device, holder.result()} == {"3", "5"}
+
+
+def test_three_thirds_share_a_device(client: Client, tmp_path: Path) -> None:
+    futures = [client.submit(occupy, tmp_path, name, resources={"GPU": 1 / 3}) for name in "abc"]
+    until(lambda: len(list(tmp_path.iterdir())) == 3)
+    for name in "abc":
+        (tmp_path / name).unlink()
+    assert len(set(client.gather(futures))) == 1
 
 
 def test_a_waiting_task_keeps_its_device_and_releases_its_cores(client: Client) -> None:
@@ -156,6 +166,28 @@ def test_annotations_survive_fusion(client: Client) -> None:
     assert persisted.sum().compute() == 12
 
 
+def annotated_bag() -> Any:
+    import dask
+    import dask.bag as db
+
+    bag = db.from_sequence([0])
+    with dask.annotate(resources=GPU):
+        return bag.map(lambda _: len(get_devices()))
+
+
+@pytest.mark.parametrize("devices", [[], [0]])
+def test_an_annotation_does_not_wait_for_devices_that_no_worker_will_declare(devices: list[int]) -> None:
+    with LocalCluster(0, 1, devices=devices, dashboard_address=None) as cluster, cluster.get_client() as client:
+        future = client.compute(annotated_bag().sum())
+        cluster.scale(1)
+        assert future.result() == len(devices)
+
+
+def test_an_annotation_warns_before_unknown_workers_join(nodes: Nodes) -> None:
+    with nodes.client() as client, client.as_current(), pytest.warns(UserWarning, match="wait_for_workers"):
+        client.compute(annotated_bag().sum())
+
+
 def test_local_workers_divide_the_devices() -> None:
     def devices() -> list[list[str]]:
         return sorted(worker["devices"] for worker in client.scheduler_info()["workers"].values())
@@ -181,7 +213,7 @@ def test_invalid_devices_are_refused(options: dict[str, Any], message: str) -> N
 
 
 def test_preloads_see_the_device_and_other_workers_only_count(nodes: Nodes, tmp_path: Path) -> None:
-    (script := tmp_path / "early.py").write_text("import os\nos.environ['EARLY'] = os.environ['CUDA_VISIBLE_DEVICES']")
+    (script := tmp_path / "early.py").write_text("import os\nos.environ['EARLY'] = os.environ['ROCR_VISIBLE_DEVICES']")
     python = ["--python", sys.executable]
     nodes.start_worker("declares", options=[*python, "--devices", "GPU-1a2b", "--preload", str(script)])
     nodes.start_worker("counts", options=[*python, "--resources", "GPU=1"])

@@ -76,7 +76,7 @@ def _options(
         raise ValueError(f"priority is {priority!r}: give an integer")
     options = {
         "workers": worker_names,
-        "resources": dict(resources or {}),
+        "resources": _round_device_share(resources or {}),
         "retries": retries and int(retries),
         "priority": priority and int(priority),
         "allow_other_workers": allow_other_workers,
@@ -86,6 +86,14 @@ def _options(
     if not non_defaults:
         return _label_only(label) if label else b""
     return json.dumps({**non_defaults, "label": label}).encode()
+
+
+def _round_device_share(resources: Mapping[str, float]) -> dict[str, float]:
+    """Rounds a fraction of a GPU down to the cluster's three decimals, so that three thirds fit on one device."""
+    share = resources.get("GPU")
+    if isinstance(share, float) and 0.001 < share < 1:
+        return {**resources, "GPU": math.floor(round(share * 1000, 6)) / 1000}
+    return dict(resources)
 
 
 @functools.lru_cache

@@ -6,6 +6,7 @@ A task that lost its request would see no device. Starling fuses the other tasks
 from __future__ import annotations
 
 import functools
+import warnings
 from collections.abc import Callable
 from typing import Any
 
@@ -33,7 +34,7 @@ def _optimize(optimize: Callable[..., Any], /, dsk: Any, keys: Any, *args: Any, 
 
 
 def _has_requests(graph: Any) -> bool:
-    """True if a layer requests cores, or devices from a cluster that may have some."""
+    """True if a layer requests cores, or devices from a cluster that has some."""
     annotations = [layer.annotations for layer in getattr(graph, "layers", {}).values() if layer.annotations]
     if not annotations or (client := open_clients.find()) is None:
         return False
@@ -43,5 +44,14 @@ def _has_requests(graph: Any) -> bool:
     if not any(callable(each) or "GPU" in each for each in resources):
         return False
     # Elsewhere the request is dropped as in Dask, since a program may depend on that to run at all.
+    declares_devices = None if client.cluster is None else client.cluster._declares_devices()
+    if declares_devices:
+        return True
     workers = RpcRequest(client._session, "workers", {}).send_and_wait(flags=None)
-    return not workers or any(worker["devices"] for worker in workers)
+    if not workers and declares_devices is None:
+        warnings.warn(
+            "no worker has joined yet, so Dask may drop the annotation that requests a GPU: if the workers declare "
+            "devices, call client.wait_for_workers(1) first",
+            stacklevel=2,
+        )
+    return any(worker["devices"] for worker in workers)

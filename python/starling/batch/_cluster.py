@@ -250,6 +250,9 @@ class JobQueueCluster(SpecMembers):
         job._cluster = weakref.ref(self)
         return job, _lifetime.renewal_age(walltime, job._command_template)
 
+    def _declares_devices(self) -> bool:
+        return "--devices" in self.job_script()
+
     def _start_job(self, name: str) -> None:
         job, renewal_age = self._create_job(name)
         self._queue.submit(name, job)
