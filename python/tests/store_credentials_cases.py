@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import itertools
 import json
@@ -14,6 +15,8 @@ import os
 import re
 import socket
 import subprocess
+import sys
+import threading
 import time
 import types
 import urllib.parse
@@ -26,6 +29,7 @@ import fsspec
 import pytest
 from mock_clouds import S3, Azure, Gcs, Request, Store
 from nodes import Nodes
+from test_tickets import issue
 from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, Table
@@ -224,6 +228,12 @@ def test_fsspec_configuration_applies(site: Site) -> None:
     assert site.total(site.url("s3")) == 3
 
 
+def test_an_unusable_configuration_of_another_cloud_does_not_fail_a_query(site: Site) -> None:
+    fsspec.config.conf.update(abfs={"credential": threading.Lock()}, s3=site.key_options())
+    with pytest.warns(UserWarning, match="ignores fsspec's configuration of abfs"):
+        assert site.total(site.url("s3")) == 3
+
+
 def test_the_command_line_finds_credentials(site: Site) -> None:
     site.write(".config/fsspec/s3.ini", "[s3]\nprofile = last\n")
     with_role_chain(site)
@@ -375,6 +385,28 @@ def test_gcs_credentials_are_found(site: Site) -> None:
     assert site.total(site.url("gs")) == 3
 
 
+def test_the_key_of_a_service_account_signs_its_tokens(site: Site) -> None:
+    key_file = site.write("key.pem", subprocess.check_output(["openssl", "genrsa", "2048"], text=True))
+
+    class SignedTokens(set[str]):
+        def __contains__(self, token: object) -> bool:
+            message, _, signature = str(token).rpartition(".")
+            expected = subprocess.check_output(
+                ["openssl", "dgst", "-sha256", "-sign", key_file], input=message.encode()
+            )
+            return base64.urlsafe_b64encode(expected).rstrip(b"=") == signature.encode()
+
+    key = Path(key_file).read_text()
+    info = {"type": "service_account", "client_email": "reader@firm.example", "private_key_id": "1", "private_key": key}
+    tokens, site.gcs.tokens = site.gcs.tokens, SignedTokens()
+    try:
+        assert site.total(site.url("gs"), {"token": info}) == 3
+        os.environ["GOOGLE_APPLICATION_CREDENTIALS"] = site.write("account.json", json.dumps(info))
+        assert site.total(site.url("gs")) == 3
+    finally:
+        site.gcs.tokens = tokens
+
+
 def test_google_auth_resolves_other_kinds_with_packages(site: Site) -> None:
     from google.oauth2.credentials import Credentials
 
@@ -442,12 +474,20 @@ def test_a_later_worker_gets_the_options_under_a_new_leader(site: Site) -> None:
     site.nodes.kill("scheduler")
     (site.home / "scheduler.log").rename(site.home / "previous.log")
     site.start_scheduler()
-    site.nodes.start_worker("second")
+    ticket = site.write("ticket", issue(site.nodes, "worker"))
+    os.chmod(ticket, 0o600)
+    options = ["--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1", "--python", sys.executable]
+    site.nodes.start("second", options, secret=Path(ticket))
     until(lambda: [worker["name"] for worker in site.client.scheduler_info()["workers"].values()] == ["second"])
     reads = []
     site.s3.after_request = reads.append
     assert scalar(site.client, "SELECT sum(x) FROM t") == 3
     assert reads
+    with Client(issue(site.nodes, "client"), timeout=TIMEOUT_SECONDS) as guest:
+        url = site.url("s3")
+        assert (
+            scalar(guest, f"COPY (SELECT * FROM '{url}') TO '{url}.parquet'", storage_options=site.key_options()) == 2
+        )
 
 
 def test_no_secret_is_logged_shown_or_stored(site: Site) -> None:

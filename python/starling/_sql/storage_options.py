@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -50,7 +51,13 @@ def describe_storage(options: dict[str, Any], table_options: dict[str, dict[str,
     variables = {name: value for name, value in os.environ.items() if _is_utf8(name + value)}
     # The engine reads the files and variables of fsspec's configuration, but cannot see what the program has changed.
     config = getattr(sys.modules.get("fsspec.config"), "conf", {})
-    fsspec = {protocol: encode_storage_options(config[protocol]) for protocol in _PROTOCOLS if protocol in config}
+    fsspec = {}
+    for protocol in filter(config.__contains__, _PROTOCOLS):
+        try:
+            fsspec[protocol] = encode_storage_options(config[protocol])
+        except TypeError as error:
+            # The query may not use this cloud at all.
+            warnings.warn(f"the engine ignores fsspec's configuration of {protocol}: {error}", stacklevel=4)
     environment = {"variables": variables, "fsspec": fsspec}
     python = sys.executable if sys.executable and _is_utf8(sys.executable) else None
     return {"storage": {"environment": environment, "options": options, "tables": table_options}, "python": python}
