@@ -45,6 +45,7 @@ _IGNORED_OPTIONS: Final = {
 }
 """Options of Dask that every client accepts, since no result depends on them."""
 _PREFIX: Final = "worker"
+_WORKER_NAME: Final = rf"{_PREFIX}-(\d+)"
 
 
 class LocalCluster(Cluster):
@@ -99,6 +100,8 @@ class LocalCluster(Cluster):
     _replaces_jobs = False
     _checked_policy: object = None
     _threads: ThreadHost | None = None
+    _expects_other_workers = False
+    """True if the options suggest that the user starts workers, which may lack this program's modules."""
 
     _has_devices: bool | None = None
     """`None` if the workers are started from specifications."""
@@ -186,6 +189,9 @@ class LocalCluster(Cluster):
         self._folder = os.path.join(parent, f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
         self._first_workers, self._arguments, self._environment = workers, arguments, environment
+        is_loopback = scheduler["host"] in (None, "127.0.0.1", "localhost") and not scheduler["interface"]
+        is_published = bool(scheduler["port"] or scheduler["scheduler_file"])
+        self._expects_other_workers = not is_loopback or is_published or workers == 0
         super().__init__(
             name=name,
             host=scheduler["host"],
@@ -266,7 +272,7 @@ class LocalCluster(Cluster):
     def workers(self) -> Mapping[int, Job]:
         """The workers by their numbers."""
         jobs = (Job(worker["name"], (worker["address"],)) for worker in self._joined())
-        return {int(found[1]): job for job in jobs if (found := re.fullmatch(rf"{_PREFIX}-(\d+)", job.name))}
+        return {int(found[1]): job for job in jobs if (found := re.fullmatch(_WORKER_NAME, job.name))}
 
     @awaitable
     def scale_down(self, workers: Iterable[int | str]) -> None:
@@ -291,6 +297,10 @@ class LocalCluster(Cluster):
         self._companion.session.rpc("retire_workers", workers=[job.address for job in jobs])
         if policy.minimum == policy.maximum:
             self.scale(max(0, policy.minimum - len(jobs)))
+
+    def _may_have_other_workers(self) -> bool:
+        """True if a worker that this cluster has not started has joined, or is expected."""
+        return self._expects_other_workers or any(not re.fullmatch(_WORKER_NAME, it["name"]) for it in self._joined())
 
     def _import_script(self) -> None:
         """Makes the processes import the script now, since its top level may clear a directory that tasks will fill."""

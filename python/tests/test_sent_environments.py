@@ -7,6 +7,7 @@ import functools
 import http.server
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -24,6 +25,7 @@ from waiting import TIMEOUT_SECONDS, until
 import starling
 from starling import Client, StarlingError
 from starling._code import requirements
+from starling._code.uv import BuildError, install
 from starling._protocol import call_bundles, call_format
 from starling._protocol.bundle_format import Bundle, Environment
 
@@ -189,15 +191,46 @@ def test_the_lock_files_of_uv(site: Site, tmp_path: Path) -> None:
 def test_a_failed_build_is_one_error_without_credentials(site: Site, tmp_path: Path) -> None:
     url = site.index.replace("://", "://someone:hunter2@")
     lines = f"--index-url {url}\nabsent @ {url}absent-1-py3-none-any.whl?token=hunter3"
-    with pytest.raises(
-        StarlingError, match=r"(?s)the worker first cannot build this client's environment.*absent"
-    ) as caught:
+    with (
+        pytest.warns(UserWarning, match="credentials in a URL, which the cluster stores"),
+        pytest.raises(StarlingError, match=r"(?s)first cannot build this client's environment.*absent") as caught,
+    ):
         site.client(tmp_path, lines)
     with site.nodes.client() as client:
         logs = str(client.get_worker_logs()) + (site.nodes.folder / "first.log").read_text()
     assert "cannot build" in logs
     records = "".join(path.read_text() for path in site.cache.glob("*.lock"))
     assert "hunter" not in str(caught.value) + logs + records
+
+
+def test_an_outage_of_the_index_is_not_cached(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    environment = Environment((("optional.txt", "gauge==1.0\n"),))
+    with socket.socket() as closed, monkeypatch.context() as patch:
+        closed.bind(("127.0.0.1", 0))
+        patch.setenv("UV_DEFAULT_INDEX", f"http://127.0.0.1:{closed.getsockname()[1]}/")
+        patch.setenv("UV_HTTP_RETRIES", "0")
+        with pytest.raises(BuildError, match="Failed to fetch"):
+            install(environment, "one")
+    installation = install(environment, "two")
+    installation.record.close()
+    assert list(installation.folder.glob("lib/*/site-packages/gauge.py"))
+
+
+def test_old_environments_are_evicted_unless_in_use(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("STARLING_ENVIRONMENTS", str(tmp_path))
+    in_use = install(Environment(()), "")
+    with in_use.record:
+        os.utime(in_use.folder / "starling.json", (0, 0))
+        names = [f"{number:032x}" for number in range(20)]
+        for number, name in enumerate(names):
+            write_files(tmp_path / name, {"starling.json": "[]"})
+            os.utime(tmp_path / name / "starling.json", (number + 1,) * 2)
+        newest = install(Environment((("requirements.txt", ""),)), "")
+        newest.record.close()
+    remaining = {path.name for path in tmp_path.iterdir() if path.is_dir()}
+    assert remaining == {in_use.folder.name, newest.folder.name, *names[5:]}
 
 
 @pytest.mark.full_program

@@ -100,6 +100,7 @@ def cluster(program: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     write_files(
         nodes.folder / "own", {"same.py": "VALUE = 1", "differing.py": "VALUE = 'worker'", "units/data.txt": ""}
     )
+    write_files(nodes.folder / "own", {"binding.py": "from helper import NUMBER"})
     try:
         nodes.start_scheduler()
         nodes.start_worker("first", nodes.folder / "own")
@@ -137,6 +138,21 @@ def test_functions_of_the_script_bring_their_modules(user: UserProgram) -> None:
     assert user.run("client.submit(inner).result()") == [0, 0]
     assert user.run("client.submit(lambda: units.FACTOR).result()") == 1000
     assert user.run("client.submit(loading.value_of, 'by_name').result()") == 9
+
+
+def test_a_package_that_lists_its_submodules(user: UserProgram) -> None:
+    listing = """
+        import importlib, pkgutil
+        found = [importlib.import_module(it.name).NAME for it in pkgutil.iter_modules(__path__, "formats.")]
+    """
+    files = {
+        "formats/__init__.py": listing,
+        "formats/csv.py": "NAME = 'csv'",
+        "formats/xml/__init__.py": "NAME = 'xml'",
+    }
+    write_files(user.folder, files)
+    user.run("importlib.invalidate_caches(); import formats")
+    assert user.run("client.submit(lambda: formats.found).result()") == ["csv", "xml"]
 
 
 def test_maps_of_every_form(user: UserProgram) -> None:
@@ -206,6 +222,18 @@ def test_a_worker_keeps_its_own_copy_and_the_client_warns_once(cluster: Nodes, t
         assert user.run("client.submit(lambda: (differing.VALUE, extra.VALUE)).result()") == ["worker", 2]
         (warning,) = user.run("client.close(); warned")
     assert "the worker first uses its own differing (" in warning
+
+
+def test_a_warning_if_a_workers_own_module_has_bound_another_version(cluster: Nodes, tmp_path: Path) -> None:
+    files = {"binding.py": "from helper import NUMBER", "helper.py": "NUMBER = 1", "same.py": "VALUE = 1"}
+    with user_program(tmp_path, cluster, files) as user:
+        user.run("import binding, helper, same; client = connect()")
+        submit = "client.submit(lambda: (binding.NUMBER, same.VALUE)).result()"
+        assert user.run(submit) == [1, 1]
+        write_files(tmp_path, {"helper.py": "NUMBER = 222"})
+        user.run(f"importlib.reload(helper); importlib.reload(binding); {submit}")
+        (warning,) = user.run("client.close(); warned")
+    assert "has imported its own binding with another version of helper" in warning
 
 
 def test_what_is_not_the_users_source_is_not_sent(cluster: Nodes, tmp_path: Path) -> None:
@@ -344,6 +372,23 @@ def test_a_local_cluster_gets_only_modules_that_it_cannot_find(tmp_path: Path) -
         assert user.run("client.restart(); client.submit(versioned.number).result()") == 222
         user.run(f"sys.path.append({str(tmp_path / 'src')!r}); import late")
         assert user.run("client.submit(lambda: late.VALUE).result(), warned") == [4, []]
+
+
+@pytest.mark.full_program
+@pytest.mark.parametrize("workers", [0, 1])
+def test_a_worker_that_joins_a_local_cluster(program: str, tmp_path: Path, workers: int) -> None:
+    nodes = Nodes(program, tmp_path)
+    with user_program(tmp_path / "project", None, versioned(1), HOME=str(tmp_path)) as user:
+        user.run(f"options = dict(n_workers={workers}, threads_per_worker=1, secret_file={str(nodes.secret)!r})")
+        user.run("import helper, versioned; client = Client(starling.LocalCluster(**options))")
+        nodes.address = user.run("client.cluster.scheduler_address")
+        nodes.start_worker("other")
+        try:
+            if workers:
+                user.run("client.wait_for_workers(2)")
+            assert user.run("client.submit(versioned.number, workers=['other']).result()") == 1
+        finally:
+            nodes.kill("other")
 
 
 @pytest.mark.full_program

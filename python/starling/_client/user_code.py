@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from starling._client import everywhere
 from starling._code import requirements
@@ -67,8 +67,16 @@ class CodeOptions(NamedTuple):
         is_enabled = _sends_modules if self.follows_setting else lambda: True
         local_path = program.path if program is not None and environment is None else None
         session.code.configure(is_enabled if self.sends_modules else None, environment, local_path)
+        check_workers(client)
         if environment is not None:
             _build_on_workers(client)
+
+
+def check_workers(client: ClientBase) -> None:
+    """Makes the client of a local cluster send its modules, if workers from elsewhere may need them."""
+    code, cluster = client._session.code, cast(Any, client.cluster)
+    if code.local_path is not None and hasattr(cluster, "_program") and cluster._may_have_other_workers():
+        code.forget_local_path()
 
 
 def _build_on_workers(client: ClientBase) -> None:

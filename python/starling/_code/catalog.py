@@ -183,7 +183,7 @@ class Catalog:
 def is_importable(name: str, path: Sequence[str]) -> bool:
     """True if a process of this interpreter with this `sys.path` finds a top-level module."""
     finders = (finder for finder in sys.meta_path if hasattr(finder, "find_spec"))
-    return any(finder.find_spec(name, path if finder is PathFinder else None) for finder in finders)
+    return any(finder.find_spec(name, path if finder is PathFinder else None, None) for finder in finders)
 
 
 def _program_folder() -> str:

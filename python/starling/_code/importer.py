@@ -20,10 +20,11 @@ import threading
 import time
 import types
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any, Final, cast
 
+from starling._code import references
 from starling._protocol import bundle_format, call_format
 from starling._protocol.bundle_format import Bundle, Source
 from starling._protocol.wire import Buffer
@@ -55,6 +56,12 @@ class _Namespace:
         path, _, is_package = self.sources[name]
         spec = ModuleSpec(name, cast(Any, Loader(self, name)), origin=path or None, is_package=is_package)
         spec.has_location = bool(path)
+        if is_package and path:
+            # This spelling of the folder has our finder even if the worker sees the client's files.
+            folder = os.path.dirname(path)
+            spec.submodule_search_locations = [entry := os.path.join(folder, os.curdir)]
+            for key in [entry] if os.path.isdir(folder) else [entry, folder]:
+                sys.path_importer_cache[key] = _PackageLister(name)
         return spec
 
     def load(self, name: str) -> Any:
@@ -106,6 +113,23 @@ class Loader:
 
     def get_resource_reader(self, name: str) -> Any:
         return types.SimpleNamespace(files=lambda: pathlib.Path(self._source.path).parent)
+
+
+class _PackageLister:
+    """Lists the submodules of a sent package for `pkgutil`. `_Finder` imports them."""
+
+    def __init__(self, package: str) -> None:
+        self._package = package
+
+    def find_spec(self, name: str, target: object = None) -> None:
+        return None
+
+    def iter_modules(self, prefix: str = "") -> Iterator[tuple[str, bool]]:
+        namespace = _namespace_of(self._package)
+        for name, source in sorted(namespace.sources.items() if namespace else ()):
+            parent, _, child = name.rpartition(".")
+            if parent == self._package and source.path and _namespace_of(name) is namespace:
+                yield prefix + child, source.is_package
 
 
 def _cache_lines(source: Source) -> None:
@@ -229,6 +253,8 @@ _installed: Final[dict[str, Any]] = {}
 """The entries that this module has made in `sys.modules`."""
 _copy_hashes: Final[dict[str, int]] = {}
 """The hashes of the sources of the worker's own modules, from before their import."""
+_sent_at_import: Final[dict[str, dict[str, int]]] = {}
+"""For each of the worker's own modules, the hashes of the sent modules that it may have imported."""
 
 
 def decode(encoded: Buffer) -> Bundle:
@@ -271,8 +297,12 @@ def _load(bundle: Bundle, notify: Notify) -> LoadedBundle:
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)
     copies = _find_copies(bundle)
+    sent = {name: hash(source.text) for name, source in bundle.sources.items() if name not in copies}
     for name, path in copies.items():
         source = bundle.sources[name]
+        if stale := _stale_imports(name, source, sent):
+            text = f"has imported its own {name} with another version of {', '.join(stale)}: call client.restart()"
+            notify(bundle, f"imports of {name}", text)
         if source.path and _hash_of_copy(name, path) not in (None, hash(source.text)):
             advice = "update or remove it, and call client.restart()"
             notify(
@@ -280,7 +310,7 @@ def _load(bundle: Bundle, notify: Notify) -> LoadedBundle:
             )
     if not _loaded:
         threading.Thread(target=_drop_idle, name="starling-modules", daemon=True).start()
-    loaded = _loaded[bundle.digest] = LoadedBundle(bundle, frozenset(bundle.sources.keys() - copies.keys()))
+    loaded = _loaded[bundle.digest] = LoadedBundle(bundle, frozenset(sent))
     return loaded
 
 
@@ -298,7 +328,7 @@ def _find_copies(bundle: Bundle) -> dict[str, str]:
             spec = PathFinder.find_spec(child, list(locations)) if locations else None
         else:
             finders = (it for it in sys.meta_path if it is not _finder and hasattr(it, "find_spec"))
-            spec = next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
+            spec = next(filter(None, (finder.find_spec(name, None, None) for finder in finders)), None)
         # Any folder of that name passes for a namespace package.
         is_folder = spec is not None and spec.origin is None
         return None if is_folder and name in bundle.sources and bundle.sources[name].path else spec
@@ -314,6 +344,20 @@ def _hash_of_copy(name: str, path: str) -> int | None:
         except (OSError, SyntaxError, ValueError):
             return None
     return _copy_hashes[name]
+
+
+def _stale_imports(name: str, source: Source, sent: dict[str, int]) -> list[str]:
+    """The sent modules of which one of the worker's own may have bound another version. It is imported only once."""
+    if name not in sys.modules or name not in _sent_at_import:
+        _sent_at_import[name] = sent
+    if not (changed := sorted(it for it, old in _sent_at_import[name].items() if sent.get(it, old) != old)):
+        return []
+    try:
+        code = compile(source.text, source.path, "exec", dont_inherit=True)
+    except (SyntaxError, ValueError):
+        return []
+    imports = references.import_statements(code, name if source.is_package else name.rpartition(".")[0])
+    return changed if any(it in sent for it in imports) else []
 
 
 def _choose_namespace(sender: str, sources: dict[str, Source]) -> _Namespace:

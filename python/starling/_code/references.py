@@ -106,7 +106,7 @@ def imports_of(code: types.CodeType, package: str) -> frozenset[str]:
     found: set[str] = set()
     for each in nested_code(code):
         if _IMPORT_NAME in each.co_code[::2]:
-            found.update(_import_statements(each, package))
+            found.update(import_statements(each, package))
         if any(name in each.co_names for name in _IMPORT_FUNCTIONS):
             found.add(DYNAMIC)
     if DYNAMIC in found:
@@ -121,7 +121,8 @@ def imports_of(code: types.CodeType, package: str) -> frozenset[str]:
 _function_imports: Final = functools.lru_cache(256)(imports_of)
 
 
-def _import_statements(code: types.CodeType, package: str) -> Iterator[str]:
+def import_statements(code: types.CodeType, package: str) -> Iterator[str]:
+    """The references of the imports in this code, without those in its functions and classes."""
     steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
     for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
         if step.opcode == _IMPORT_NAME:

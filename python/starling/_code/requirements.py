@@ -21,6 +21,7 @@ _LOCAL_REQUIREMENT: Final = re.compile(
     r"-e|--editable|[./~]|file:|[^;]*@\s*(\w+\+)?file:|[^\s:=]+(/|\.whl$|\.tar\.gz$)"
 )
 _CREDENTIALS: Final = re.compile(r"(?<=://)[^/\s]+(?=@)|(?<=\?)[\w%.-]+=[^\s`'\")]*")
+_USER_INFO: Final = re.compile(r"(?<!ssh)://([^/\s\"']+)@")
 
 
 def describe(source: str | os.PathLike[str]) -> Environment:
@@ -44,6 +45,12 @@ def describe(source: str | os.PathLike[str]) -> Environment:
         warnings.warn(
             f"workers do not install these local or editable packages: {redact(', '.join(sorted(local)))}. They get "
             "only those of their modules that lie below the folder of the script or notebook",
+            stacklevel=4,
+        )
+    if any("${" not in user for text in files.values() for user in _USER_INFO.findall(text)):
+        warnings.warn(
+            "the environment has credentials in a URL, which the cluster stores with tasks and data sets: write "
+            "${TOKEN} in requirements.txt, or configure the index on the workers",
             stacklevel=4,
         )
     return Environment(tuple(sorted(files.items())))

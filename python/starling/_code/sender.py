@@ -50,9 +50,10 @@ class CodeSender:
         """Changes with each reload and environment, so that calls of different code get different keys."""
         self.has_holders = False
         """True once a task may have a holder."""
+        self.local_path: Sequence[str] | None = None
+        """The `sys.path` of the workers, if all belong to a local cluster."""
         self._lock = threading.RLock()
         self._catalog: Catalog | None = None
-        self._local_path: Sequence[str] | None = None
         self._is_enabled: Callable[[], bool] = lambda: True
         # `None` while there is no module that a worker could lack.
         self._scanner: Scanner | None = None
@@ -68,15 +69,20 @@ class CodeSender:
     def configure(
         self, is_enabled: Callable[[], bool] | None, environment: Environment | None, local_path: Sequence[str] | None
     ) -> None:
-        """Sends modules whenever `is_enabled` returns true. `local_path` is the `sys.path` of a local cluster."""
+        """Sends modules whenever `is_enabled` returns true."""
         with self._lock:
             if environment != self.environment:
                 self.environment, self.version = environment, os.urandom(8)
-            self._local_path = local_path
+            self.local_path = local_path
             self._is_active |= environment is not None
             self._catalog = (self._catalog or Catalog()) if is_enabled else None
             self._is_enabled = is_enabled or self._is_enabled
             self._update(warns=False)
+
+    def forget_local_path(self) -> None:
+        """From now on, any worker may lack any module."""
+        self.local_path = None
+        self._update(warns=False)
 
     def refresh(self) -> None:
         """Notices new and reloaded modules. Call this before submitting the user's code."""
@@ -96,7 +102,7 @@ class CodeSender:
         with self._lock:
             changed = self._catalog.update() if self._catalog else []
             names = {name.partition(".")[0] for name in self._catalog.modules} if self._catalog else set()
-            path = self._local_path
+            path = self.local_path
             shared = set() if path is None else {name for name in names if is_importable(name, path)}
             self._scanner = Scanner(names) if names - shared else None
             self._is_active |= self._scanner is not None

@@ -1,6 +1,7 @@
 """Builds environments with uv on a worker, in a cache that processes and workers may share.
 
-An entry is complete once it has its record. A file lock lets one process build it while the others wait.
+An entry is complete once it has its record. A file lock lets one process build it while the others wait. A shared lock
+on the record keeps it from being evicted.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import hashlib
 import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -19,7 +21,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 import cloudpickle
 
@@ -35,6 +37,10 @@ _COMMAND_SECONDS_MAX: Final = 3600
 _RETRY_SECONDS: Final = 60
 """For this long, a client's further tasks get the error of its failed build, instead of repeating the build."""
 _OUTPUT_CHARACTERS_MAX: Final = 2000
+_ENTRIES_KEPT: Final = 16
+_KEPT_SECONDS: Final = 24 * 3600
+"""An entry stays for this long after a process has started in it, since locks may not reach other machines."""
+_NETWORK_ERROR: Final = re.compile(r"error sending request|HTTP status server error")
 _UV_VARIABLES: Final = {"NO_COLOR": "1", "UV_NO_PROGRESS": "1", "UV_PYTHON_DOWNLOADS": "never"}
 
 
@@ -48,6 +54,8 @@ class Installation(NamedTuple):
     folder: Path
     unavailable: list[str]
     """The optional requirements that could not be installed."""
+    record: BinaryIO
+    """The entry is not evicted while this is open."""
 
 
 def install(environment: Environment, sender: str) -> Installation:
@@ -57,11 +65,47 @@ def install(environment: Environment, sender: str) -> Installation:
     default = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "starling", "environments")
     folder = Path(os.environ.get(_CACHE_VARIABLE) or default).absolute() / name
     try:
-        if not (folder / _RECORD).exists():
+        while (record := _lock_record(folder)) is None:
             _build_once(environment, folder, sender)
-        return Installation(folder, json.loads((folder / _RECORD).read_text()))
+            _evict(folder.parent)
+        return Installation(folder, json.load(record), record)
     except OSError as error:
         raise BuildError(f"{error}: name a writable folder that supports locks in {_CACHE_VARIABLE}") from None
+
+
+def _lock_record(folder: Path) -> BinaryIO | None:
+    """Marks an entry as used. `None` if it is incomplete."""
+    try:
+        record = (folder / _RECORD).open("rb")
+    except FileNotFoundError:
+        return None
+    # The cache may be read-only.
+    with contextlib.suppress(OSError):
+        fcntl.flock(record, fcntl.LOCK_SH)
+        os.utime(folder / _RECORD)
+    if (folder / _RECORD).exists():
+        return record
+    record.close()
+    return None
+
+
+def _evict(cache: Path) -> None:
+    """Deletes the least recently used entries beyond the limit, unless they are in use."""
+    used_at: dict[Path, float] = {}
+    for path in cache.glob(f"{'[0-9a-f]' * 32}/{_RECORD}"):
+        with contextlib.suppress(OSError):
+            used_at[path] = path.stat().st_mtime
+    for path in sorted(used_at, key=used_at.__getitem__)[:-_ENTRIES_KEPT]:
+        with (
+            contextlib.suppress(OSError),
+            open(path.parent.with_suffix(".lock"), "a") as lock,
+            open(path, "r+") as record,
+        ):
+            for file in (lock, record):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if time.time() - path.stat().st_mtime > _KEPT_SECONDS:
+                path.unlink()
+                shutil.rmtree(path.parent, ignore_errors=True)
 
 
 def _build_once(environment: Environment, folder: Path, sender: str) -> None:
@@ -132,7 +176,10 @@ def _install_available(lines: list[str], install_lines: Callable[[Sequence[str]]
     try:
         if lines:
             install_lines(lines)
-    except BuildError:
+    except BuildError as error:
+        # The cache must not keep the result of an outage.
+        if _NETWORK_ERROR.search(str(error)):
+            raise
         if len(lines) == 1:
             return lines
         halves = lines[: len(lines) // 2], lines[len(lines) // 2 :]

@@ -188,6 +188,7 @@ class _Child:
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
+        self.installation.record.close()
 
 
 def _spawn(

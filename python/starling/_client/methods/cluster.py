@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from starling._client import everywhere
+from starling._client import everywhere, user_code
 from starling._core import addresses
 from starling._core.assignable import assignable_property
 from starling._core.client_base import ClientBase
@@ -124,6 +124,7 @@ class ClusterMethods(ClientBase):
         except BaseException:
             request.cancel()
             raise
+        user_code.check_workers(self)
 
     @awaitable
     def get_versions(self, check: bool = False, packages: Iterable[str] | None = ()) -> dict[str, Any]:
