@@ -11,12 +11,14 @@ with `is ready`.
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
 from collections.abc import Sequence
 from typing import Final
 
 from starling import errors
+from starling._core.addresses import DEFAULT_PORT, is_ticket
 from starling._deploy import command_line, job_files
 from starling._deploy.command_line import CommandLine, NodeOptions
 from starling._deploy.companion import find_binary
@@ -68,12 +70,17 @@ def _prepare_scheduler(line: CommandLine, is_dask_command: bool) -> tuple[NodeOp
     config.warn_of_unsupported(settings)
     os.environ.update(nodes.scheduler_environment(settings))
     # As in Dask, the next job starts with an empty scheduler.
-    options = {"--no-data-dir": is_dask_command and "--data-dir" not in line.node}
-    return options | command_line.scheduler_options(line.dask), [] if line.dask["--preload"] else line.rest
+    options: NodeOptions = {"--no-data-dir": is_dask_command and "--data-dir" not in line.node}
+    options |= command_line.scheduler_options(line.dask, DEFAULT_PORT if is_dask_command else 0)
+    # The node has the same default, unless its configuration file has an address.
+    if not line.dask["--host"] and not line.dask["--port"]:
+        options |= {"--listen": None, "--ports": None}
+    return options, [] if line.dask["--preload"] else line.rest
 
 
 def _prepare_worker(line: CommandLine, is_dask_command: bool) -> tuple[NodeOptions, list[str]]:
     """Like :func:`_prepare_scheduler`."""
+    os.environ.update(json.loads(os.environ.pop(command_line.WORKER_ENVIRONMENT, "{}")))
     folder = nodes.absolute_path(line.dask["--local-directory"])
     if folder:
         os.makedirs(folder, exist_ok=True)
@@ -83,17 +90,28 @@ def _prepare_worker(line: CommandLine, is_dask_command: bool) -> tuple[NodeOptio
     os.environ.update(nodes.worker_environment(settings))
     options = command_line.worker_options(line.dask, settings)
     rest = list(line.rest)
-    address = rest.pop(0) if rest and not rest[0].startswith("-") else settings.get("scheduler-address")
+    has_address = bool(rest) and not rest[0].startswith("-")
+    address = rest.pop(0) if has_address else settings.get("scheduler-address")
     if address and not options["--scheduler-file"] and "--join" not in line.node:
-        options["--join"] = command_line.join_address(address)
+        if is_ticket(address) and not has_address:
+            # Other users can read a command line.
+            os.environ["STARLING_SECRET"] = address
+        else:
+            options["--join"] = command_line.join_address(address)
+    # The node hides its own variable from tasks.
+    if is_ticket(os.environ.get("DASK_SCHEDULER_ADDRESS")):
+        del os.environ["DASK_SCHEDULER_ADDRESS"]
     if is_dask_command:
         options |= {name: options.get(name) or default for name, default in _WORKER_DEFAULTS.items()}
         if options.get("--join") and not options["--interface"] and not options["--listen"]:
             options["--listen"] = command_line.loopback_address_for(options["--join"])
     preload = Preload.of(line.dask["--preload"], rest or None)
     os.environ.update(preload.environment())
-    options |= {"--python": line.dask["--python"] or sys.executable, "--preload": preload.scripts}
-    return options, [] if preload.scripts else rest
+    options["--python"] = line.dask["--python"] or sys.executable
+    # The option makes the node start its processes at once. Source code from the settings may hold credentials.
+    if line.dask["--preload"] or not preload.has_source_code:
+        options["--preload"] = preload.scripts
+    return options, [] if line.dask["--preload"] else rest
 
 
 def _format(options: NodeOptions) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
+import json
 import shlex
 import socket
 import sys
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable, blocking
+from starling._deploy.command_line import WORKER_ENVIRONMENT
 from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._deploy.ssh import Host, RemoteNode, logger
 from starling._settings import export, keywords
@@ -101,12 +103,12 @@ class SSHCluster(Cluster):
             raise ValueError(f"n_workers is {count!r}: give an integer of at least 1")
         # The arguments that no option stands for travel as settings, which other users cannot read.
         overrides = keywords.worker_settings({name: workers.pop(name) for name in _SETTINGS & workers.keys()})
-        overrides |= {
-            f"distributed.nanny.environ.{name}": value for name, value in (workers.pop("env", None) or {}).items()
-        }
+        env = {name: str(value) for name, value in (workers.pop("env", None) or {}).items()}
         if argv := workers.pop("preload_argv", None):
             overrides["distributed.worker.preload-argv"] = list(argv)
         self._worker_arguments, self._worker_environment = _arguments(workers), export(overrides)
+        if env:
+            self._worker_environment[WORKER_ENVIRONMENT] = json.dumps(env)
         limit = workers.get("memory_limit")
         with contextlib.ExitStack() as undo:
             self.secret_file = write_secret(None)

@@ -42,7 +42,8 @@ def translate(line: str) -> set[str]:
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("scheduler", "--listen=/ip4/0.0.0.0/tcp/8786 --no-data-dir --dask-command"),
+        ("scheduler --host 0.0.0.0", "--listen=/ip4/0.0.0.0/tcp/8786 --no-data-dir --dask-command"),
+        ("--role scheduler --host 127.0.0.1", "--listen=/ip4/127.0.0.1/tcp/0"),
         ("scheduler --host tcp://127.0.0.1:9 --dashboard-address :0", "--listen=/ip4/127.0.0.1/tcp/9"),
         ("scheduler --port 1,2 --protocol tcp,tls", "--listen=/ip4/0.0.0.0/tcp/1 --listen=/ip4/0.0.0.0/tcp/2"),
         ("scheduler --interface ib0 --port 9 --no-dashboard --no-show", "--interface=ib0 --ports=9 --no-dashboard"),
@@ -80,6 +81,27 @@ def test_options_override_settings() -> None:
         assert {"--join=other:8786", "--lifetime=5000ms", "--lifetime-stagger=1000ms"} <= arguments
         assert "--lifetime-restart" not in arguments
         assert "--lifetime-restart" not in translate("--job-lifetime 60")
+
+
+def test_a_scheduler_listens_where_its_configuration_file_says() -> None:
+    assert translate("scheduler --config a") == {"--role=scheduler", "--config=a", "--dask-command", "--no-data-dir"}
+
+
+def test_credentials_in_the_settings_stay_out_of_the_command_line() -> None:
+    ticket, source = "starling://hidden@head:1", "import os; os.environ['TOKEN'] = 'hidden'"
+    with (
+        dask.config.set({"scheduler-address": ticket, "distributed.worker.preload": [source]}),
+        mock.patch.dict(os.environ, DASK_SCHEDULER_ADDRESS=ticket),
+        mock.patch("os.execvp") as execute,
+    ):
+        launch.main(["worker"])
+        assert {name for name in os.environ if "hidden" in os.environ[name]} == {"STARLING_SECRET", "STARLING_PRELOAD"}
+    assert "hidden" not in str(execute.call_args)
+
+
+def test_a_preload_of_the_settings_does_not_hide_an_unknown_option() -> None:
+    with dask.config.set({"distributed.worker.preload": ["json"]}):
+        assert {"--preload=json", "--memory-limt=1GB"} <= translate("worker head --memory-limt=1GB")
 
 
 @pytest.mark.parametrize("option", ["--tls-cert a.pem", "--protocol ucx", "--worker-class dask_cuda.CUDAWorker"])

@@ -59,6 +59,7 @@ def test_memory_fractions_rise(fractions: dict[str, Any], expected: list[float],
         (f"{MEMORY}.target", 60),
         (f"{MEMORY}.max-spill", "much"),
         ("distributed.worker.resources", "GPU=1"),
+        ("distributed.worker.resources", {"GPU": math.inf}),
         ("distributed.worker.lifetime.duration", "soon"),
         ("distributed.scheduler.allowed-failures", -1),
         ("distributed.scheduler.worker-saturation", math.nan),
@@ -151,6 +152,23 @@ def test_files_and_variables_apply_before_dask_is_imported(tmp_path: Path) -> No
     environment["PYTHONPATH"] = str(Path(__file__).parent.parent)
     output = subprocess.check_output([sys.executable, "-c", script], env=environment, text=True)
     assert output == "[('distributed.scheduler.allowed-failures', 9), ('distributed.worker.resources', {'GPU': 1})]\n"
+
+
+def test_a_file_that_dask_cannot_parse_only_warns(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text("a: [b")
+    script = "from starling._settings import config; print(config.user_settings())"
+    environment = os.environ | {"DASK_CONFIG": str(tmp_path), "PYTHONPATH": str(Path(__file__).parent.parent)}
+    done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True)
+    assert done.stdout == "{}\n" and "a.yaml" in done.stderr
+
+
+def test_a_plain_node_skips_a_directory_that_it_cannot_use(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nodes, "print_warnings_plainly", lambda: None)
+    with dask.config.set({"temporary-directory": f"{os.devnull}/a"}), pytest.warns(UserWarning, match="cannot write"):
+        nodes.print_settings()
+    assert os.devnull not in capsys.readouterr().out
 
 
 def test_an_idle_cluster_shuts_down_but_not_during_a_task() -> None:

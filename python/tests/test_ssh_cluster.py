@@ -90,7 +90,7 @@ def test_a_cluster_computes_shrinks_and_grows(options: Options) -> None:
 
 @pytest.mark.full_program
 def test_the_settings_of_the_program_reach_the_nodes(options: Options) -> None:
-    workers = {"host": HOST, "nthreads": 1, "env": {"REGION": "it's north"}}
+    workers = {"host": HOST, "nthreads": 1, "env": {"REGION": "it's north", "SHELL": "replaced"}}
     options = options | {"worker_options": workers}
     options["scheduler_options"] = options["scheduler_options"] | {"allowed_failures": 0}
     with (
@@ -99,6 +99,7 @@ def test_the_settings_of_the_program_reach_the_nodes(options: Options) -> None:
         Client(cluster, set_as_default=False) as client,
     ):
         assert client.submit(os.getenv, "REGION", resources={"LICENCE": 2}).result(TIMEOUT_SECONDS) == "it's north"
+        assert client.submit(os.getenv, "SHELL").result(TIMEOUT_SECONDS) == "replaced"
         assert "DASK_" not in remote_commands(options)
 
 

@@ -21,6 +21,9 @@ from starling._settings.support import Status
 NodeOptions = dict[str, Any]
 """Options by name. A list repeats its option, `True` is a flag, and `None` and `False` leave it out."""
 
+WORKER_ENVIRONMENT: Final = "STARLING_WORKER_ENVIRONMENT"
+"""The environment variable with variables, as JSON, that replace those with which the launcher was started."""
+
 _REPEATABLE: Final = ("--preload", "--preload-nanny", "--join", "--listen")
 _ANY_HOST: Final = "0.0.0.0"
 
@@ -107,10 +110,10 @@ def _check_protocol(protocol: str) -> None:
         config.warn(f"The protocol {protocol}", table.PROTOCOL)
 
 
-def scheduler_options(values: Mapping[str, Any]) -> NodeOptions:
+def scheduler_options(values: Mapping[str, Any], default_port: int) -> NodeOptions:
     """The node's options for those of `dask scheduler`."""
     host, host_port = _split_address(values["--host"] or "")
-    ports = [_port(port) for port in (values["--port"] or host_port or str(addresses.DEFAULT_PORT)).split(",")]
+    ports = [_port(port) for port in (values["--port"] or host_port or str(default_port)).split(",")]
     options: NodeOptions = {name: values[name] or None for name in ("--scheduler-file", "--pid-file")}
     if interface := _interface(values, host):
         options |= {"--interface": interface, "--ports": ports[0]}

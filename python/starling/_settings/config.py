@@ -217,8 +217,14 @@ def _dask_config(is_needed: bool = False) -> Any:
     """The module `dask.config`. `None` if Dask is missing, or is not imported and would find no settings."""
     if "dask.config" not in sys.modules and not ((is_needed or may_be_configured()) and _has_dask()):
         return None
-    import dask.config
-
+    try:
+        import dask.config
+    except Exception as error:
+        if is_needed:
+            raise
+        # A file that Dask cannot parse must not stop a program that does not use Dask.
+        warnings.warn(f"Dask's settings are ignored, since Dask cannot be imported: {error}", stacklevel=1)
+        return None
     _add_defaults(dask)
     return dask.config
 

@@ -48,8 +48,7 @@ def worker_environment(settings: Mapping[str, Any]) -> dict[str, str]:
         values["lifetime"] = lifetime
     if directory := _read(settings, "temporary-directory", absolute_path):
         # The node reports a directory that it cannot use.
-        with contextlib.suppress(OSError):
-            os.makedirs(directory, exist_ok=True)
+        _make_directory(directory)
         values["spill_directory"] = directory
         if LOCAL_DIRECTORY not in os.environ:
             variables[LOCAL_DIRECTORY] = directory
@@ -59,11 +58,22 @@ def worker_environment(settings: Mapping[str, Any]) -> dict[str, str]:
     return environment | {_VARIABLE: json.dumps(values, default=str)}
 
 
+def _make_directory(path: str) -> bool:
+    """Creates a directory if it is missing. True if it is writable."""
+    with contextlib.suppress(OSError):
+        os.makedirs(path, exist_ok=True)
+    return os.path.isdir(path) and os.access(path, os.W_OK | os.X_OK)
+
+
 def print_settings() -> None:
     """Prints the settings for a node that Python has not started. It runs this function."""
     print_warnings_plainly()
     try:
         settings = config.user_settings()
+        directory = _read(settings, "temporary-directory", absolute_path)
+        if directory and not _make_directory(directory):
+            warnings.warn(f"this node ignores Dask's temporary-directory: it cannot write to {directory}", stacklevel=1)
+            del settings["temporary-directory"]
         environment = worker_environment(settings)
     except ValueError as error:
         sys.exit(f"warning: this node ignores Dask's settings: {error}")
@@ -176,7 +186,12 @@ def format_resources(resources: Any) -> str:
     """Formats a mapping of amounts for `--resources`."""
     if not isinstance(resources, Mapping):
         raise TypeError("give a mapping, such as {'GPU': 1}")
-    return ",".join(f"{name}={float(amount):.3f}" for name, amount in resources.items() if amount is not None)
+    amounts = {str(name): float(amount) for name, amount in resources.items() if amount is not None}
+    if not all(0 <= amount < math.inf for amount in amounts.values()):
+        raise ValueError("give finite amounts of at least 0")
+    if not all(name.strip() and "," not in name and "=" not in name for name in amounts):
+        raise ValueError("give each resource a name without a comma or an equals sign")
+    return ",".join(f"{name}={amount:.3f}" for name, amount in amounts.items())
 
 
 def absolute_path(path: str | os.PathLike[str]) -> str:

@@ -49,6 +49,11 @@ class Preload(NamedTuple):
         given = json.loads(os.environ.pop(_VARIABLE, "{}"))
         return cls.of(given.get("scripts"), json.loads(os.environ.pop(_ARGV_VARIABLE, "null")))
 
+    @property
+    def has_source_code(self) -> bool:
+        """True if a script is neither a file nor a module."""
+        return not all(_path_of(script) or _is_module_name(script) for script in self.scripts)
+
     def environment(self) -> dict[str, str]:
         """The variables for the processes of a worker."""
         scripts = [_path_of(script) or script for script in self.scripts]
@@ -93,13 +98,17 @@ def _path_of(script: str) -> str | None:
     return path
 
 
+def _is_module_name(script: str) -> bool:
+    return all(part.isidentifier() for part in script.split("."))
+
+
 def _import(script: str, name: str) -> types.ModuleType:
     path, source = _path_of(script), script.encode()
     if path is not None:
         name = os.path.basename(path).removesuffix(".py")
         with open(path, "rb") as file:
             source = file.read()
-    elif all(part.isidentifier() for part in script.split(".")):
+    elif _is_module_name(script):
         return importlib.import_module(script)
     if path is not None and getattr(sys.modules.get(name), "__file__", None) == path:
         return sys.modules[name]
