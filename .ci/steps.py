@@ -91,6 +91,7 @@ maintainer_checks = Step(
     ../shared/compat/check-python target/debug/node target/python/bin/python
     {AS_USER} CARGO_TARGET_DIR="$PWD/target/released" ../shared/compat/check""",
 )
+upstream = Step("upstream", "cluster tests of Dask, xarray, joblib and distributed", "python/upstream/check --quick")
 libraries = Step("libraries", "programs of libraries that use Dask", "python/libraries/check --quick")
 oldest_versions, engine_versions, newest_versions = (
     Step(f"{name}-versions", f"Python's tests with {versions}", f"python/versions/check {name}")
@@ -185,6 +186,18 @@ platforms = Step(
     f"{AS_USER} integration-tests/platforms/check; {AS_USER} integration-tests/platforms/arm",
     (),
 )
+htcondor = Step(
+    "htcondor",
+    "jobs on a real HTCondor",
+    "deploy/check/htcondor target/debug/node",
+    ("deploy/check/htcondor", "python/starling/batch"),
+)
+mpi = Step(
+    "mpi",
+    "dask-mpi under a real mpirun",
+    "deploy/check/mpi target/debug/node",
+    ("deploy/check/mpi", "python/starling/_servers"),
+)
 slurm = Step("slurm", "jobs on a real Slurm", f"{AS_ROOT} deploy/check/slurm target/debug/node", ())
 
 REST: list[Stage] = [
@@ -195,6 +208,6 @@ REST: list[Stage] = [
     [[rust_docs, promises, maintainer_checks], [python_full, libraries], [python_leaving]],
     [[bench, large_data], [oldest_versions, engine_versions, newest_versions]],
     # The hosts of the rehearsal often wait, and leave a core free.
-    [[outside, upgrade, installs], [rehearsal, image]],
+    [[outside, upgrade, installs], [upstream, htcondor, mpi, rehearsal, image]],
     [[python_again, all_libraries, slurm, platforms]],
 ]

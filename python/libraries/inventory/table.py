@@ -31,6 +31,22 @@ ROWS: Final[dict[str, Support]] = {
     "Client.get_versions": works("The scheduler's versions are `None`, since it runs no Python."),
     "Client.retry": works("It resets only the given futures, and not their failed dependencies or dependents."),
     "Client.{replicate,rebalance}(workers=)": warns("The scheduler chooses the workers: leave it out."),
+    "Client.shutdown": works(
+        "It leaves a cluster of `--role scheduler` running, and so a `LocalCluster` that was passed in. It needs the "
+        "secret, and warns with a ticket."
+    ),
+    "Client.scheduler_info": works("Names are strings, and `metrics` has only CPU time, memory and counts of tasks."),
+    "Client.restart_workers": works("It replaces the Python processes. The worker keeps its address and results."),
+    "Client.profile": works("`plot` gives a flame graph in HTML. The samples of a process end with it."),
+    "Client.profile({server,scheduler}=)": warns("Nodes run no Python: use `starling profile`."),
+    "Client.call_stack": works("It has only the task's own frames, and omits a process that holds the GIL for 3 s."),
+    "distributed.Reschedule": works(
+        "The task waits on its first worker while others try it. With `resources` or `cores` it runs again there."
+    ),
+    "distributed.Scheduler": works("`run_on_scheduler` reaches another instance than the one that you have started."),
+    "distributed.Nanny": works("It has its worker's address, and `kill` closes it."),
+    "LocalCluster.workers": works("They are descriptions, and not `Nanny` objects."),
+    "dask_jobqueue.JobQueueCluster.scale": works("Its second positional argument is `memory`: write `jobs=`."),
     "Future.type": works("It runs a task if the result exceeds 16 KiB."),
     "Lock.locked": works("It tells whether this object holds the lock. `get_value` asks the cluster."),
     "progress({multi,complete,group_by}=)": works("There is one bar, for the given futures."),
