@@ -74,6 +74,13 @@ def test_all_ranks_end_with_the_exit_code_of_the_script(body: str, code: int) ->
     assert ("Traceback" in result.stderr) == (code == 1), result.stderr
 
 
+def test_a_client_that_cannot_shut_the_scheduler_down_aborts_the_job() -> None:
+    result = run(
+        SCRIPT.format(options="", body=f"os.environ['STARLING_SECRET'] = {secrets.token_hex(32)!r}"), *AS_OTHER_MACHINE
+    )
+    assert (result.returncode, "may still be running" in result.stderr) == (1, True), result.stderr
+
+
 def test_ranks_return_after_the_close_signal() -> None:
     script = """
 from dask_mpi import initialize, send_close_signal

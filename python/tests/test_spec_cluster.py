@@ -15,7 +15,7 @@ import dask
 import pytest
 from test_servers import HERE, private_home, until  # noqa: F401
 
-from starling import Client, LocalCluster, Nanny, Scheduler, SpecCluster, Worker, get_worker
+from starling import Adaptive, Client, LocalCluster, Nanny, Scheduler, SpecCluster, Worker, get_worker
 from starling.spec import ProcessInterface
 
 PACKAGE = Path(__file__).parent.parent
@@ -72,6 +72,23 @@ def test_groups_adapt_to_the_load() -> None:
             assert len(cluster.observed) == 2
             await cluster.scale_down([min(cluster.observed)])
             assert cluster.plan == cluster.observed == set()
+
+    asyncio.run(main())
+
+
+def test_a_subclass_of_adaptive_sets_the_size() -> None:
+    class WithSpares(Adaptive):
+        spares = 5
+
+        async def target(self) -> int:
+            return await super().target() + self.spares
+
+    async def main() -> None:
+        async with SpecCluster(None, SCHEDULER, WORKER, asynchronous=True) as cluster:
+            adaptive = cluster.adapt(WithSpares, maximum=2, interval="20 ms")
+            await until(lambda: len(cluster.observed) == 2)
+            adaptive.spares = 1
+            await until(lambda: len(cluster.workers) == len(cluster.observed) == len(cluster.plan) == 1)
 
     asyncio.run(main())
 

@@ -104,7 +104,14 @@ async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any)
     if this_thread.thread_limit is None or this_thread.thread_limit[0] is not loop:
         this_thread.thread_limit = loop, asyncio.Semaphore(_THREADS_MAX)
     async with this_thread.thread_limit[1]:
-        threading.Thread(target=contextvars.copy_context().run, args=(run,), name="starling-call", daemon=True).start()
+        thread = threading.Thread(target=contextvars.copy_context().run, args=(run,), name="starling-call", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:
+            if threading.main_thread().is_alive():
+                raise
+            # Python 3.12 starts no threads in `atexit` handlers, which close clusters.
+            run()
         return _unpack(*await asyncio.wrap_future(outcome))
 
 

@@ -294,6 +294,9 @@ PATCHES: Final[dict[str, Patch]] = {
         "its caller's bytecode to choose the exception",
         applied_by="_distributed",
     ),
+    "mpi_close_signal": Patch(
+        "sys:modules", "has a `send_close_signal` in `dask_mpi` that repeats its request", applied_by="_distributed"
+    ),
     "pickle_names": Patch("sys:modules", "has the module names that pickles use", applied_by="_pickle_names"),
     "main_module": Patch("sys:modules", "has the program's script as `__main__` in workers", applied_by="_worker"),
     "exit_handlers": Patch(

@@ -14,6 +14,7 @@ import types
 from importlib.machinery import ModuleSpec
 from typing import Any, Final, NoReturn
 
+from starling._dask_compat import import_hooks
 from starling._distributed.module_names import SubmoduleFinder, claim_modules
 from starling._distributed.names import NAMES
 from starling._distributed.placeholders import placeholder, stops_a_library
@@ -52,6 +53,14 @@ def as_distributed() -> None:
     if present is None:
         _install()
         jobqueue.install_defaults()
+        import_hooks.after_import("dask_mpi", _replace_close_signal)
+
+
+def _replace_close_signal(package: types.ModuleType) -> None:
+    replacement = importlib.import_module("starling._servers.shutdown").send_close_signal
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] == package.__name__ and "send_close_signal" in vars(module):
+            vars(module)["send_close_signal"] = replacement
 
 
 _inactive_modules: dict[str, types.ModuleType] = {}

@@ -26,7 +26,7 @@ from starling.cluster import Cluster, _listen_options
 from starling.plugins._preload import Preload
 from starling.scheduler import Scheduler
 
-_SHUTDOWN_VARIABLE: Final = "starling.shutdown.scheduler"
+SHUTDOWN_VARIABLE: Final = "starling.shutdown.scheduler"
 """`wait_for_request` in `crates/pyhost/src/cluster_shutdown.rs` sets it."""
 _LATE_RANKS_SECONDS: Final = 20.0
 """For this time after its start, a scheduler of dask-mpi waits for all workers before it shuts down."""
@@ -103,7 +103,7 @@ class SchedulerNode(Node):
         """Returns once clients can shut the scheduler down, since they may do that as soon as they have its address."""
         self._shutdown = RpcRequest(self.session, "shared", {"request": {"await_shutdown": None}})
         self._shutdown.send()
-        announcement = {"get_variable": {"name": _SHUTDOWN_VARIABLE, "wait_ms": 100}}
+        announcement = {"get_variable": {"name": SHUTDOWN_VARIABLE, "wait_ms": 100}}
         while self.rpc("shared", request=announcement) is None:
             if self._shutdown.arrived.is_set():
                 self._shutdown.result()

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 _JOIN_SECONDS: Final = 60.0
 """The default of `death_timeout`, and the timeout of one attempt."""
 _RETRY_SECONDS: Final = 0.2
+_MPI_TIMEOUTS_MAX: Final = 3
 
 
 def create(owner: Worker | Nanny, options: dict[str, Any]) -> WorkerNode:
@@ -130,9 +131,16 @@ class WorkerNode(Node):
         os.mkdir(self.folder, 0o700)
         preload = worker_plugins.add_to(self._preload, self._plugins, None if self._has_threads else self.folder)
         time_left = deadline(self._death_timeout)
+        timeouts = 0
         while (problem := self._join(preload)) is not None:
             if self._follows_mpi_scheduler:
-                logger.warning("the worker %s stops, since the scheduler has ended: %s", self.name, problem)
+                # The scheduler may only be slow. If it has ended, the next attempt fails at once.
+                timeouts += 1
+                if isinstance(problem, TimeoutError) and timeouts < _MPI_TIMEOUTS_MAX and not self.closing.is_set():
+                    continue
+                logger.warning(
+                    "the worker %s stops, since its scheduler is gone or unreachable: %s", self.name, problem
+                )
                 self.closing.set()
                 return
             if time_left() == 0 or self.closing.wait(_RETRY_SECONDS):

@@ -4,27 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import contextlib
 import enum
 import functools
 import os
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
-from starling import errors
 from starling._core import event_loop
-from starling._deploy import connecting
 from starling._distributed.utils import Status
-from starling._servers.node import internal_client
+from starling._servers.shutdown import shut_down
 from starling._spec.specs import class_of
 from starling._worker.worker_info import Worker
 from starling.scheduler import Scheduler
 
 _Runner = TypeVar("_Runner", bound="BaseRunner")
-
-_CONNECT_SECONDS: Final = 60.0
-_LATE_WORKERS_SECONDS: Final = 20.0
-"""How long a closing runner waits for workers that have not joined yet. They would fail to find the scheduler."""
 
 
 class Role(enum.Enum):
@@ -160,17 +153,8 @@ class BaseRunner:
         self.status = Status.closed
         atexit.unregister(self._shut_down)
         secret_file = self.scheduler_options.get("secret_file")
-        # The client may have shut the cluster down already.
-        with contextlib.suppress(errors.StarlingError), event_loop.blocking():
-            companion = connecting.join(
-                self.scheduler_address, None, None, secret_file, False, _CONNECT_SECONDS, is_watched=False
-            )
-            with contextlib.closing(companion):
-                client = internal_client(companion.session)
-                with contextlib.suppress(TimeoutError):
-                    if count := getattr(self, "n_workers", 0):
-                        client.wait_for_workers(count, _LATE_WORKERS_SECONDS)
-                client._request_shutdown()
+        if self.scheduler_address:
+            shut_down(self.scheduler_address, secret_file and os.fspath(secret_file), getattr(self, "n_workers", 0))
 
     # The event loop.
 
