@@ -107,7 +107,8 @@ class Adaptive:
         ...     adaptive = cluster.adapt(Adaptive=WithSpare, maximum=4, interval="100 ms")
         ...     cluster.wait_for_workers(1)
         """
-        return await event_loop.in_thread(self._workers_needed)
+        needed: int = await event_loop.in_thread(self._workers_needed)
+        return needed
 
     async def safe_target(self) -> int:
         """:meth:`target`, limited to the minimum and the maximum.

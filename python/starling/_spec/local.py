@@ -26,7 +26,7 @@ _CLUSTER_OPTIONS = (
 )
 
 
-class SpecLocalCluster(SpecCluster, LocalCluster):
+class SpecLocalCluster(SpecCluster, LocalCluster):  # type: ignore[misc]
     """A `LocalCluster` that has a `worker_class`, or whose subclass overrides `new_worker_spec`. Each worker has a
     node process of its own."""
 

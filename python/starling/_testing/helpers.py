@@ -96,7 +96,7 @@ def save_sys_modules() -> Iterator[None]:
 
 def nodebug(func: Callable[..., Any]) -> Callable[..., Any]:
     """A decorator for a test that is too slow in asyncio's debug mode."""
-    return mock.patch.dict(os.environ, PYTHONASYNCIODEBUG="")(func)  # type: ignore[no-any-return]
+    return mock.patch.dict(os.environ, PYTHONASYNCIODEBUG="")(func)
 
 
 @contextlib.contextmanager
@@ -128,7 +128,7 @@ def popen(
     process, and what the test has not read is printed at the end.
     """
     command = [os.path.join(sysconfig.get_path("scripts"), args[0]), *args[1:]]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT} if capture_output else {}
+    pipes: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT} if capture_output else {}
     with subprocess.Popen(command, **kwargs | pipes) as process:
         try:
             yield process
