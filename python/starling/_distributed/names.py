@@ -112,6 +112,7 @@ NAMES: Final = {
     "distributed.client.ALL_COMPLETED": "concurrent.futures:ALL_COMPLETED",
     "distributed.client.CancelledError": "concurrent.futures:CancelledError",
     "distributed.client.Client": "starling:Client",
+    "distributed.client.ClosedClientError": "starling:ClusterLost",
     "distributed.client.CompatibleExecutor": "starling:Client",
     "distributed.client.DoneAndNotDoneFutures": "starling:DoneAndNotDoneFutures",
     "distributed.client.FIRST_COMPLETED": "concurrent.futures:FIRST_COMPLETED",
