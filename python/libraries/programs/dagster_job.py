@@ -24,5 +24,7 @@ def cubes():
 if __name__ == "__main__":
     config = {"execution": {"config": {"cluster": {"local": {"n_workers": 1, "threads_per_worker": 1}}}}}
     instance = dagster.DagsterInstance.local_temp(os.getcwd(), overrides={"telemetry": {"enabled": False}})
-    with dagster.execute_job(dagster.reconstructable(cubes), instance, run_config=config, raise_on_error=True) as result:
+    with dagster.execute_job(
+        dagster.reconstructable(cubes), instance, run_config=config, raise_on_error=True
+    ) as result:
         assert result.output_for_node("cube") == 8
