@@ -45,7 +45,7 @@ ROWS: Final[dict[str, Support]] = {
     ),
     "distributed.Scheduler": works("`run_on_scheduler` reaches another instance than the one that you have started."),
     "distributed.Nanny": works("It has its worker's address, and `kill` closes it."),
-    "LocalCluster.workers": works("They are descriptions, and not `Nanny` objects."),
+    "distributed.LocalCluster": works("Its `workers` are descriptions, and not `Nanny` objects."),
     "dask_jobqueue.JobQueueCluster.scale": works("Its second positional argument is `memory`: write `jobs=`."),
     "Future.type": works("It runs a task if the result exceeds 16 KiB."),
     "Lock.locked": works("It tells whether this object holds the lock. `get_value` asks the cluster."),
