@@ -11,7 +11,7 @@ from typing import Any
 
 import dask
 import pytest
-from waiting import TIMEOUT_SECONDS
+from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, get_worker
 from starling.batch import (
@@ -232,6 +232,30 @@ def test_a_script_is_submitted_without_its_path(
     _queue.run_coroutine(job.start)
     assert job.job_id == "42"
     assert expected in Path("received").read_text()
+
+
+def test_later_jobs_have_the_settings_that_the_cluster_was_created_with(tmp_path: Path) -> None:
+    directives = ["--qos=high"]
+    with dask.config.set({"jobqueue.slurm": SIZE | {"queue": "long", "scheduler-options": LOOPBACK}}):
+        cluster = SLURMCluster(job_extra_directives=directives, shared_temp_directory=tmp_path)
+        script = cluster.job_script()
+    with cluster:
+        directives.append("--gpus=1")
+        assert cluster.job_script() == script
+
+
+def test_a_cluster_submits_and_closes_while_its_loop_is_busy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    commands = fake_commands(monkeypatch, "42", "")
+    monkeypatch.setattr(_queue, "LIST_INTERVAL_SECONDS", math.inf)
+
+    async def run_one_job() -> None:
+        cluster.scale(1)
+        until(lambda: cluster.job_ids)
+        cluster.close()
+
+    with SLURMCluster(**SIZE, scheduler_options=LOOPBACK, shared_temp_directory=tmp_path) as cluster:
+        cluster.sync(run_one_job)
+    assert commands[1:] == ["scancel 42"]
 
 
 def test_a_missing_command_is_raised(tmp_path: Path) -> None:

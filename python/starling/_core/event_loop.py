@@ -191,21 +191,21 @@ def running_loop() -> Any:
     return IOLoop.current()
 
 
-_shared: concurrent.futures.Future[Any] | None = None
+_shared: dict[str, concurrent.futures.Future[Any]] = {}
 _shared_lock = threading.Lock()
 
 
-def shared_loop() -> Any:
-    """The loop shared by all blocking clients."""
-    global _shared
+def shared_loop(thread_name: str = "starling-loop") -> Any:
+    """The loop shared by all blocking clients, or with a name another one."""
     import asyncio
 
     with _shared_lock:
-        if _shared is None:
-            _shared = concurrent.futures.Future()
-            arguments = (asyncio.new_event_loop(), _shared)
-            threading.Thread(target=_serve, args=arguments, name="starling-loop", daemon=True).start()
-    return _shared.result()
+        if thread_name not in _shared:
+            started: concurrent.futures.Future[Any] = concurrent.futures.Future()
+            arguments = (asyncio.new_event_loop(), started)
+            threading.Thread(target=_serve, args=arguments, name=thread_name, daemon=True).start()
+            _shared[thread_name] = started
+    return _shared[thread_name].result()
 
 
 def _serve(loop: asyncio.AbstractEventLoop, started: concurrent.futures.Future[Any]) -> None:
@@ -219,7 +219,7 @@ def _serve(loop: asyncio.AbstractEventLoop, started: concurrent.futures.Future[A
 
 def _after_fork() -> None:
     global _shared, _shared_lock
-    _shared, _shared_lock, this_thread.runs_loop = None, threading.Lock(), False
+    _shared, _shared_lock, this_thread.runs_loop = {}, threading.Lock(), False
 
 
 os.register_at_fork(after_in_child=_after_fork)

@@ -9,13 +9,14 @@ import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from starling._core import event_loop
 from starling._core.event_loop import awaitable
 from starling._deploy import job_files
 from starling._deploy.remote_clusters import SchedulerOptions, refuse_certificates, write_secret
 from starling._settings import export
 from starling.batch import _lifetime
 from starling.batch._job import Job, JobContext, logger, make_folder, settle
-from starling.batch._queue import JobQueue, run_coroutine
+from starling.batch._queue import JobQueue
 from starling.batch._settings import Settings, UsageError, refuse_unknown
 from starling.batch._spec_members import SpecMembers
 from starling.cluster import Job as JobState
@@ -124,14 +125,15 @@ class JobQueueCluster(SpecMembers):
         if scheduler_cls is not None and not scheduler_cls.__module__.startswith("starling."):
             warnings.warn("scheduler_cls has no effect: extend the scheduler with a SchedulerPlugin", stacklevel=2)
         config_name = config_name or self.job_cls.default_config_name()
-        settings = Settings(config_name, self.job_cls._system.name)
+        self._job_context = JobContext(sections={})
+        settings = Settings(config_name, self.job_cls._system.name, self._job_context.sections)
         interface = settings.get("interface", interface)
         self.shared_temp_directory = settings.get("shared_temp_directory", shared_temp_directory)
         self._job_kwargs = {"config_name": config_name, "interface": interface, "protocol": protocol, "security": None}
-        self._job_kwargs |= options
+        # The program may change its lists for another cluster, before this one writes its last script.
+        self._job_kwargs |= {key: item.copy() if type(item) in (dict, list) else item for key, item in options.items()}
         self._set_spec({"cls": self.job_cls, "options": self._job_kwargs})
         self._scheduler_contact = _EXAMPLE_ADDRESS
-        self._job_context = JobContext()
         self._joined_at: dict[str, float] = {}
         self._renewal_ages: dict[str, float] = {}
         job = self._dummy_job
@@ -183,7 +185,11 @@ class JobQueueCluster(SpecMembers):
         if environment_file := job_files.write_environment(folder, export()):
             self._queue.delete_on_close(environment_file)
         self._scheduler_contact = f"tcp://{address}"
-        self._job_context = JobContext(fallbacks[:_FALLBACK_ADDRESSES_MAX], credential, environment_file)
+        self._job_context = self._job_context._replace(
+            fallback_addresses=fallbacks[:_FALLBACK_ADDRESSES_MAX],
+            secret_file=credential,
+            environment_file=environment_file,
+        )
 
     @property
     def job_header(self) -> str:
@@ -232,7 +238,7 @@ class JobQueueCluster(SpecMembers):
 
     def _run_hook(self, name: str) -> None:
         if getattr(type(self), name) is not getattr(JobQueueCluster, name):
-            run_coroutine(lambda: settle(getattr(self, name)()))
+            event_loop.run_on(self.loop, lambda: settle(getattr(self, name)()))
 
     # Jobs.
 

@@ -44,6 +44,8 @@ class JobContext(NamedTuple):
     """A file with the variables that carry the user's Dask settings."""
     lifetime: float | None = None
     """The seconds from the start of the job until its workers retire."""
+    sections: dict[str, Any] | None = None
+    """The sections of the configuration as they were when the cluster was created."""
 
 
 _context: Final[contextvars.ContextVar[JobContext | None]] = contextvars.ContextVar("job_context", default=None)
@@ -128,7 +130,8 @@ class Job(ProcessInterface, abc.ABC):
 
         default_config_name = self.default_config_name()
         self.config_name = config_name or default_config_name
-        settings = self._job_settings = Settings(self.config_name, self._system.name)
+        self._job_context = _context.get() or JobContext()
+        settings = self._job_settings = Settings(self.config_name, self._system.name, self._job_context.sections)
         self.submit_command = settings.get("submit_command", submit_command) or self.submit_command
         self.cancel_command = settings.get("cancel_command", cancel_command) or self.cancel_command
         self._set_size(
@@ -146,7 +149,6 @@ class Job(ProcessInterface, abc.ABC):
 
         if settings.get("worker_command", worker_command) not in (None, _DASK_WORKER, LAUNCHER):
             raise ValueError("worker_command cannot be changed: set workers up with a WorkerPlugin or --preload")
-        self._job_context = _context.get() or JobContext()
         self._python_command = settings.get("python", python) or shlex.quote(sys.executable)
         self._death_timeout = seconds(settings.get("death_timeout", death_timeout)) or None
         words = [self._python_command, "-m", LAUNCHER, *self._worker_options(settings.get("interface", interface))]

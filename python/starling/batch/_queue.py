@@ -121,8 +121,9 @@ class JobQueue:
 
 
 def run_coroutine(call: Callable[[], Awaitable[Any]]) -> Any:
-    """Runs a coroutine on the loop that all jobs share, and waits for it."""
-    return event_loop.run_on(event_loop.shared_loop(), call)
+    """Runs a coroutine on the loop that all jobs share, and waits for it. That is not the cluster's loop, on which the
+    program may block, or close the cluster."""
+    return event_loop.run_on(event_loop.shared_loop("starling-jobs"), call)
 
 
 def _list_command(job: Job) -> tuple[str, ...] | None:

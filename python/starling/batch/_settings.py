@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import difflib
 import importlib.util
 import inspect
@@ -26,10 +27,16 @@ class UsageError(TypeError, ValueError):
 
 
 class Settings:
-    """A section of the configuration. Keys that it lacks have the defaults of the batch system."""
+    """A section of the configuration. Keys that it lacks have the defaults of the batch system.
 
-    def __init__(self, config_name: str, system_name: str) -> None:
-        defaults = jobqueue.section(system_name) | _configured(config_name)
+    `sections` keeps each section as it was first read, so that all jobs of a cluster are alike.
+    """
+
+    def __init__(self, config_name: str, system_name: str, sections: dict[str, Any] | None = None) -> None:
+        sections = {} if sections is None else sections
+        if config_name not in sections:
+            sections[config_name] = copy.deepcopy(_configured(config_name))
+        defaults = jobqueue.section(system_name) | sections[config_name]
         self._values = {"job_name" if key == "name" else key.replace("-", "_"): item for key, item in defaults.items()}
 
     def get(self, name: str, argument: Any = None, former_argument: Any = None) -> Any:
