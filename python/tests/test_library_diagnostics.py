@@ -6,6 +6,7 @@ import asyncio
 import json
 import subprocess
 import sys
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,8 @@ from dask.base import tokenize
 from waiting import until
 
 from starling import Client, Event, Lock, Queue, Variable, wait
+from starling._core.session import RpcRequest
+from starling._diagnostics import scheduler_info
 from starling._distributed.memory_sampler import MemorySampler
 from starling._distributed.progressbar import MultiProgressBar, TextProgressBar
 
@@ -31,6 +34,23 @@ def test_scheduler_info_has_services_and_metrics(client: Client) -> None:
     assert (worker["type"], worker["status"]) == ("Worker", "running")
     assert worker["local_directory"] == client.run(lambda dask_worker: dask_worker.local_directory)[address]
     assert client.cluster.scheduler_info.keys() == info.keys()
+
+
+def test_slow_metrics_are_not_requested_at_each_call(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    subjects: list[str] = []
+
+    def request(session: Any, subject: str, details: Any) -> RpcRequest:
+        subjects.append(subject)
+        return RpcRequest(session, subject, details)
+
+    monkeypatch.setattr(scheduler_info, "RpcRequest", request)
+    monkeypatch.setattr(scheduler_info, "_slow_reports", weakref.WeakKeyDictionary())
+    monkeypatch.setattr(scheduler_info, "_SLOW_SECONDS", 0)
+    assert [len(client.scheduler_info(count)["workers"]) for count in (1, 2, 2, 1)] == [1, 2, 2, 1]
+    assert subjects.count("metrics") == 2
+    monkeypatch.setattr(scheduler_info, "_REUSE_SECONDS", 0)
+    client.scheduler_info()
+    assert subjects.count("metrics") == 3
 
 
 def test_a_memory_sampler_sees_results(client: Client) -> None:
@@ -76,6 +96,20 @@ def test_a_scattered_value_has_the_key_that_dask_gives_it(client: Client) -> Non
     assert [list(each.result()) for each in (in_order, reversed_order)] == [["a", "b"], ["b", "a"]]
     elsewhere = client.scatter(array, workers="worker-1")
     assert client.who_has(elsewhere)[elsewhere.key] == tuple(client.nthreads(["worker-1"]))
+
+
+class Model:
+    def __init__(self) -> None:
+        self.weights = np.zeros(100_000)
+
+    def __dask_tokenize__(self) -> str:
+        return "model"
+
+
+def test_a_changed_value_with_the_same_token_is_scattered_again(client: Client) -> None:
+    first = client.scatter(model := Model())
+    model.weights += 1
+    assert [future.result().weights[0] for future in (first, client.scatter(model))] == [0, 1]
 
 
 @pytest.mark.parametrize("name", [Path("folder/a.nc"), ("write", Path("a.nc"))])

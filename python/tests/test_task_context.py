@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import os
 import time
 from pathlib import Path
@@ -33,6 +34,29 @@ def test_a_task_knows_its_key(client: Client) -> None:
     assert client.compute(dask.delayed(own_key)(dask_key_name="named")).result() == "named"
     assert not hasattr(thread_state, "key")
     assert not any(client.run(lambda: hasattr(thread_state, "key")).values())
+
+
+def test_a_key_arrives_without_its_classes(client: Client) -> None:
+    class Name(str):
+        pass
+
+    keys = [Name("local"), collections.namedtuple("Key", "name index")("fields", 1), ("numpy", np.int64(1))]
+    found = client.gather([client.submit(own_key, key=key) for key in keys])
+    assert repr(found) == "['local', ('fields', 1), ('numpy', 1)]"
+
+
+def test_a_call_is_decoded_once_for_all_samples(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(task_keys.calls_by_thread, 0, task_keys.with_key([b"pickle."], "a", b"", is_observed=False))
+    assert task_keys.running_keys(0) == ("a", "a")
+    monkeypatch.setattr(task_keys, "key_and_options", None)
+    assert task_keys.running_keys(0) == ("a", "a")
+
+
+def test_an_exception_without_a_module_does_not_end_the_process(client: Client) -> None:
+    def fail() -> None:
+        raise type("Generated", (ValueError,), {"__module__": None})("no module")
+
+    assert "no module" in str(client.submit(fail).exception())
 
 
 def test_each_step_of_a_fused_task_has_its_own_key(client: Client) -> None:

@@ -40,7 +40,7 @@ def find(client: Client) -> Actor | None:
 def _start(client: Client) -> Actor | None:
     # Libraries open ports in this process, and point workers at the host of the scheduler's address.
     with event_loop.blocking():
-        host = urllib.parse.urlsplit(client.scheduler_info().get("address", "")).hostname
+        host = urllib.parse.urlsplit(client._describe_scheduler()["address"]).hostname
     options = _options(host, None, None, _PRIORITY_MAX, True, "scheduler")
     return named_actors.start(client, named_actors.SCHEDULER, Scheduler, (), {}, options)
 

@@ -3,37 +3,53 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+import weakref
+from typing import TYPE_CHECKING, Any, Final
 
 from starling._core.session import RpcRequest, Session
 
 if TYPE_CHECKING:
     from starling.cluster import Cluster
 
+_SLOW_SECONDS: Final = 2.0
+"""The time after which `crates/pyhost/src/session/metrics.rs` gives up on a node."""
+_REUSE_SECONDS: Final = 30.0
+_slow_reports: Final[weakref.WeakKeyDictionary[Session, tuple[float, Any, Any]]] = weakref.WeakKeyDictionary()
+"""The time, the services and the metrics of a session's last report, if it has waited for a node in vain."""
+
 
 def describe(session: Session, cluster: Cluster | None, n_workers: int = -1) -> dict[str, Any]:
     """Describes the first `n_workers` workers, or all for -1. `cluster` is the one that this program has started."""
     workers = session.rpc("workers")
     listed = workers[: None if n_workers < 0 else n_workers]
-    requests = [
-        RpcRequest(session, "scheduler", {}).send(),
-        RpcRequest(session, "services", {}).send(),
-        RpcRequest(session, "metrics", {"workers": [worker["id"] for worker in listed]}).send(),
-    ]
-    for request in requests:
-        session.wait_for(request.arrived, None, None)
-    scheduler, services, metrics = (request.result() for request in requests)
+    scheduler = RpcRequest(session, "scheduler", {}).send_and_wait(flags=None)
+    services, metrics = _services_and_metrics(session, [worker["id"] for worker in listed])
     return {
         "type": "Scheduler",
         "id": scheduler["id"],
         "address": scheduler["address"],
-        "services": services,
+        "services": dict(services),
         "started": None if cluster is None else cluster._started,
         "n_workers": len(workers),
         "total_threads": sum(worker["nthreads"] for worker in workers),
         "total_memory": sum(worker["memory_limit"] for worker in workers),
         "workers": {it["address"]: _describe_worker(it, metrics.get(it["id"], {}), cluster) for it in listed},
     }
+
+
+def _services_and_metrics(session: Session, ids: list[str]) -> tuple[Any, Any]:
+    """Asks the nodes. Libraries poll `scheduler_info`, so a node that does not answer must not delay every call."""
+    began = time.monotonic()
+    if (report := _slow_reports.get(session)) and began < report[0] + _REUSE_SECONDS and report[2].keys() >= set(ids):
+        return report[1:]
+    requests = [RpcRequest(session, "services", {}).send(), RpcRequest(session, "metrics", {"workers": ids}).send()]
+    for request in requests:
+        session.wait_for(request.arrived, None, None)
+    services, metrics = (request.result() for request in requests)
+    _slow_reports.pop(session, None)
+    if (now := time.monotonic()) - began >= _SLOW_SECONDS:
+        _slow_reports[session] = now, services, metrics
+    return services, metrics
 
 
 def _describe_worker(worker: dict[str, Any], metrics: dict[str, Any], cluster: Cluster | None) -> dict[str, Any]:

@@ -14,6 +14,7 @@ the trailer only on demand.
 
 from __future__ import annotations
 
+import numbers
 import pickle
 import re
 import struct
@@ -34,8 +35,8 @@ _APPENDED_BYTES_MAX: Final = 64 * 1024
 """Appending copies the buffer. A call that is larger, or has several buffers, gets another one for its trailer."""
 _BUFFER_PREFIX: Final = b"starling.trailer"
 
-calls_by_thread: Final[dict[int, Received]] = {}
-"""The call of each running task."""
+calls_by_thread: Final[dict[int, list[Any]]] = {}
+"""The call of each running task, followed by its key once that is decoded, which copies the call."""
 steps_by_thread: Final[dict[int, Any]] = {}
 """The key of the current step of each running fused task."""
 
@@ -54,11 +55,11 @@ class TaskKeys:
 def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) -> list[Buffer]:
     """Adds the trailer to the buffers of a call."""
     if _RESTRICTIONS.search(options):
-        body, marker = pickle.dumps((key, options), 5), b"t" if b'"timeout_ms":' in options else b"p"
+        body, marker = _dumps(key, options), b"t" if b'"timeout_ms":' in options else b"p"
     elif type(key) is str and key.isascii():
         body, marker = key.encode(), b"s"
     else:
-        body, marker = pickle.dumps((key, b""), 5), b"p"
+        body, marker = _dumps(key, b""), b"p"
     trailer = body + _END.pack(len(body), marker)
     if is_observed:
         body = pickle.dumps(None if key is HIDDEN else key, 5) + trailer
@@ -66,6 +67,29 @@ def with_key(pieces: list[Buffer], key: Any, options: bytes, is_observed: bool) 
     if len(pieces) == 1 and len(pieces[0]) <= _APPENDED_BYTES_MAX:
         return [b"".join((pieces[0], trailer))]
     return [*pieces, _BUFFER_PREFIX + trailer]
+
+
+def _dumps(key: Any, options: bytes) -> bytes:
+    """A pickle that names no class. A worker may not have it, and the sampling thread must import nothing."""
+    try:
+        if pickle.STACK_GLOBAL not in (body := pickle.dumps((key, options), 5)):
+            return body
+    except Exception:
+        pass
+    return pickle.dumps((_builtin_key(key), options), 5)
+
+
+def _builtin_key(key: Any) -> Any:
+    """An equal key of built-in types, such as `("x", 1)` for one with an integer of NumPy; or else its `repr`."""
+    if isinstance(key, tuple):
+        return tuple(map(_builtin_key, key))
+    if isinstance(key, str):
+        return str.__str__(key)
+    if key is None or type(key) in (bool, bytes):
+        return key
+    if isinstance(key, numbers.Integral):
+        return int(key)
+    return float(key) if isinstance(key, numbers.Real) else repr(key)
 
 
 def with_keys(tails: Iterable[bytes], keys: list[str], options: bytes, is_observed: bool) -> list[Buffer]:
@@ -111,6 +135,8 @@ def _split_trailer(piece: Buffer) -> tuple[bytes, bytes]:
 
 def running_keys(thread: int) -> tuple[Any, Any]:
     """The key of the task that runs on a thread, and that of its current step if it is fused. `None` if unknown."""
-    call = calls_by_thread.get(thread)
-    key = None if call is None else key_and_options(call)[0]
+    entry = calls_by_thread.get(thread, [None, None])
+    if len(entry) == 1:
+        entry.append(key_and_options(entry[0])[0])
+    key = entry[1]
     return key, steps_by_thread.get(thread, key)

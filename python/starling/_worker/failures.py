@@ -27,7 +27,7 @@ def raised_frame(number: int, error: BaseException, name: str = "a call", resche
 def reschedule_request(error: BaseException, call: Received) -> bytes:
     """For `Reschedule`, what tells `crates/pyhost/src/reschedule.rs` where the task may run. Otherwise empty."""
     # The task may have raised the class of the real `distributed`.
-    classes = ((cls.__module__.partition(".")[0], cls.__name__) for cls in type(error).__mro__)
+    classes = ((str(cls.__module__).partition(".")[0], cls.__name__) for cls in type(error).__mro__)
     if not isinstance(error, errors.Reschedule) and ("distributed", "Reschedule") not in classes:
         return b""
     key, encoded = task_keys.key_and_options(call)

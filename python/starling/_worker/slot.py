@@ -194,7 +194,8 @@ class Slot:
         received_bundles.tasks_started += 1
         # Until the function is known, the profiler attributes the time to deserialization.
         functions_by_thread[thread] = call_format.load_call
-        whole_call = task_keys.calls_by_thread[thread] = task_keys.whole_call(call, inputs) if inputs else call
+        whole_call = task_keys.whole_call(call, inputs) if inputs else call
+        task_keys.calls_by_thread[thread] = [whole_call]
         if not stack_history.is_sampling:
             stack_history.start()
         if job_signals.received and len(self._running) == 1:

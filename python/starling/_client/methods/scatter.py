@@ -22,7 +22,7 @@ from starling.future import Future, futures_of, wait_for
 _TOKENIZED_BYTES_MAX: Final = 1024 * 1024
 """Dask's token of a value with a larger pickle, not counting its arrays, takes many times as long as sending it."""
 _fingerprints: Final[weakref.WeakKeyDictionary[Task, str]] = weakref.WeakKeyDictionary()
-"""For the scattered values that have Dask's key, a hash of what that may ignore: the options, and the pickle."""
+"""For the scattered values that have Dask's key, a hash of what that may ignore: the options, and the value."""
 
 
 class ScatterMethods(SubmitMethods):
@@ -117,7 +117,9 @@ class ScatterMethods(SubmitMethods):
             key = f"{type(value).__name__}-{tokenize(value)}"
         except Exception:
             return None
-        fingerprint = call_format.PickledFunction("", options, False).key(pieces[:1])
+        # Only the token of a plain array is known to cover its data. A class may define one that does not.
+        is_array = type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.dtype.hasobject
+        fingerprint = call_format.PickledFunction("", options, False).key(pieces[:1] if is_array else pieces)
         if found := self._session.usable(self._session.find_all([key])):
             return found[key] if _fingerprints.get(found[key]) == fingerprint else None
         task = self._session.scatter(key, pieces, options)
