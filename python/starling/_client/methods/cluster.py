@@ -45,8 +45,8 @@ class ClusterMethods(ClientBase):
             `total_threads` and `total_memory`, and the `workers` by address. Each worker has `id`, `name`, `host`,
             `nthreads`, `memory_limit`, `resources`, `devices`, `status`, and `python`, which is a version such as
             `"3.11"`, or `None`. Its `metrics` are `cpu`, `memory`, `managed_bytes`, `spilled_bytes` and `task_counts`.
-            `started` and a worker's `local_directory` are `None` unless this program has started the cluster. While a node does not
-            answer, the `metrics` may be 30 s old.
+            `started` and a worker's `local_directory` are `None` unless this program has started the cluster.
+            While a node does not answer, the `metrics` may be 30 s old.
 
         Examples
         --------
