@@ -6,12 +6,16 @@
 use std::collections::BTreeMap;
 
 use crate::allocation::{DeviceRequest, WHOLE_DEVICE, device_ids};
+use crate::ids::TaskId;
 use crate::protocol::Outputs;
 use crate::spec::Resources;
 
 use super::cluster_state::ClusterState;
 use super::pool::{LoadLevel, PoolSlot, PoolWorker};
 use super::record::ProcessingPhase;
+
+/// The maximum number of a worker's pinned outputs that are examined when a task is placed.
+const PINS_MAX: usize = 64;
 
 /// The requests for devices that are assigned to one worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +65,15 @@ impl DeviceLoad {
         (request.count as u64).saturating_mul(request.share) <= self.free()
     }
 
-    /// True if the worker may be assigned this request. One task of each size is assigned although it does not fit:
+    /// True if the request cannot start before a suspended task has ended, which may be waiting for it.
+    fn is_blocked(&self, request: DeviceRequest) -> bool {
+        let kept = self.requests.iter().map(|(other, count)| (other.count * count.suspended) as u64 * other.share);
+        (request.count as u64).saturating_mul(request.share)
+            > (self.device_count as u64 * WHOLE_DEVICE).saturating_sub(kept.sum())
+    }
+
+    /// True if the worker may be assigned this request. Unless it is blocked, one task of each size is assigned
+    /// although it does not fit:
     ///
     /// - if something is free, since smaller tasks would otherwise take it each time, and starve this one;
     /// - if a task is suspended, since it may wait for this one while a larger task waits for its device.
@@ -69,7 +81,8 @@ impl DeviceLoad {
         let same_size = self.requests.get(&request).copied().unwrap_or_default();
         let may_wait = || self.free() > 0 || self.requests.values().any(|count| count.suspended > 0);
         same_size.tasks < request.capacity(self.device_count)
-            && (self.fits(request) || (same_size.tasks == same_size.suspended && may_wait()))
+            && (self.fits(request)
+                || (same_size.tasks == same_size.suspended && may_wait() && !self.is_blocked(request)))
     }
 
     /// The number of devices that the tasks would use if none shared one.
@@ -88,6 +101,17 @@ impl DeviceLoad {
 }
 
 impl ClusterState {
+    /// The number of pinned outputs, such as actors, for each device of this worker; 0 if the task needs none of them.
+    /// Their processes go on using their devices.
+    pub(super) fn pins_per_device(&self, slot: PoolSlot, worker: &PoolWorker, needs: &Resources) -> usize {
+        let Some((load, _)) = worker.device_request(needs) else { return 0 };
+        let has_devices = |task: &TaskId| {
+            let class = self.jobs.get(*task).and_then(|record| self.classes.get(record.class));
+            class.is_some_and(|class| DeviceRequest::of(&class.requirements.resources).is_some())
+        };
+        self.pins.tasks_at(slot).take(PINS_MAX).filter(has_devices).count() / load.device_count
+    }
+
     /// Asks for one task that may be waiting for a device, for each worker with unused devices. Called on each tick.
     pub(super) fn steal_device_tasks(&mut self, effects: &mut Outputs) {
         if self.classes.is_empty() || !self.stealing.is_enabled {

@@ -27,6 +27,11 @@ impl PinTable {
     fn get(&self, slot: PoolSlot, task: TaskId) -> Option<PinKind> {
         self.by_worker.get(&slot)?.get(&task).copied()
     }
+
+    /// The tasks whose outputs this worker has reported as pinned.
+    pub(super) fn tasks_at(&self, slot: PoolSlot) -> impl Iterator<Item = TaskId> {
+        self.by_worker.get(&slot).into_iter().flat_map(BTreeMap::keys).copied()
+    }
 }
 
 impl Scheduler {
@@ -58,8 +63,7 @@ impl ClusterState {
 
     /// The number of outputs that are pinned to this worker, and lose their state if it leaves.
     pub(super) fn pinned_at(&self, slot: PoolSlot) -> usize {
-        let tasks = self.pins.by_worker.get(&slot).into_iter().flat_map(BTreeMap::keys);
-        tasks.filter(|task| self.pin_of(**task).is_some_and(|(holder, _)| holder == slot)).count()
+        self.pins.tasks_at(slot).filter(|task| self.pin_of(*task).is_some_and(|(holder, _)| holder == slot)).count()
     }
 
     /// The worker on which a task has to run because of an input. `None` also if its requirements forbid that worker:

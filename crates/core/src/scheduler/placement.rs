@@ -187,7 +187,13 @@ impl ClusterState {
             .filter(|(_, worker)| worker.load_level() != LoadLevel::Full && worker.has_free_resources(needs))
             .min_by_key(|(slot, worker)| {
                 let is_delayed = worker.delays_allocation(&class.requirements);
-                (is_delayed, u64::MAX - bytes_by_worker(*slot), worker.wait_us(), *slot)
+                (
+                    is_delayed,
+                    self.pins_per_device(*slot, worker, needs),
+                    u64::MAX - bytes_by_worker(*slot),
+                    worker.wait_us(),
+                    *slot,
+                )
             })
             .map(|found| found.0)
     }

@@ -186,6 +186,10 @@ impl Scheduler {
         if matches!(record.state, StateData::Processing { phase: ProcessingPhase::Suspended, .. }) {
             let expected_us = self.cluster.slot_time_us(task);
             self.cluster.change_phase(task, ProcessingPhase::Started, expected_us);
+            // The task no longer blocks requests for its devices.
+            if self.cluster.pool.get(slot).is_some_and(|worker| worker.devices.is_some()) {
+                self.cluster.pending.with_capacity.push(slot);
+            }
         }
     }
 

@@ -4,6 +4,7 @@ mod admission;
 mod allocations;
 mod cancel_and_explain;
 mod capabilities;
+mod devices;
 mod env;
 mod failures;
 mod fair_share;
