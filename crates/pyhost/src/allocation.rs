@@ -3,6 +3,8 @@
 //! Libraries read these variables once, so a process keeps its [`Allocation`] for life, and runs only tasks that have
 //! an equal one.
 
+use std::path::Path;
+
 use starling_core::allocation::Allocation;
 
 /// The variables that limit the threads of OpenMP and BLAS.
@@ -20,19 +22,41 @@ pub(crate) fn environment(allocation: &Allocation, worker_devices: &[String]) ->
         variables.extend(THREAD_VARIABLES.map(|name| (name, cores.to_string())));
     }
     if !worker_devices.is_empty() {
-        let ids = allocated_ids(allocation, worker_devices);
-        // HIP numbers the devices that ROCr shows it, and would otherwise look up CUDA's variable among these.
-        let positions: Vec<String> = (0..ids.len()).map(|position| position.to_string()).collect();
-        variables.extend([
-            ("CUDA_VISIBLE_DEVICES", ids.join(",")),
-            ("ROCR_VISIBLE_DEVICES", ids.join(",")),
-            ("HIP_VISIBLE_DEVICES", positions.join(",")),
-        ]);
+        variables.extend(device_variables(&allocated_ids(allocation, worker_devices), has_only_amd_driver()));
     }
     variables
+}
+
+/// The variables that show a process these devices.
+fn device_variables(ids: &[&str], is_amd: bool) -> [(&'static str, String); 3] {
+    // HIP numbers the devices that ROCr shows it. It takes CUDA's variable as another name of its own, and libraries
+    // such as vLLM refuse to load there if the two differ.
+    let positions = (0..ids.len()).map(|position| position.to_string()).collect::<Vec<_>>().join(",");
+    [
+        ("CUDA_VISIBLE_DEVICES", if is_amd { positions.clone() } else { ids.join(",") }),
+        ("ROCR_VISIBLE_DEVICES", ids.join(",")),
+        ("HIP_VISIBLE_DEVICES", positions),
+    ]
+}
+
+fn has_only_amd_driver() -> bool {
+    Path::new("/dev/kfd").exists()
+        && !["/dev/nvidiactl", "/proc/driver/nvidia"].iter().any(|path| Path::new(path).exists())
 }
 
 /// True if two allocations have a device in common, but not all.
 pub(crate) fn overlap_partly(first: &Allocation, second: &Allocation) -> bool {
     first.devices != second.devices && first.devices.iter().any(|device| second.devices.contains(device))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_variables_of_hip_and_cuda_agree_on_amd() {
+        let values = |is_amd| device_variables(&["3", "5"], is_amd).map(|(_, value)| value);
+        assert_eq!(values(false), ["3,5", "3,5", "0,1"]);
+        assert_eq!(values(true), ["0,1", "3,5", "0,1"]);
+    }
 }
