@@ -139,7 +139,7 @@ class Client(
     ) -> None:
         self.cluster: Cluster | None = None
         self._owned: Companion | Cluster | None = None
-        if not isinstance(address, Cluster):
+        if not isinstance(address, (Cluster, type)):
             # Runners and other libraries' cluster managers have this attribute.
             address = getattr(address, "scheduler_address", address)
         if address is not None and not isinstance(address, (str, Cluster)):

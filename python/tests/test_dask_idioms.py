@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import pickle
 import traceback
+from pathlib import Path
 
 import dask
 import dask.array as da
 import pytest
+from waiting import until
 
 from starling import Client, Event, Lock, Queue, Semaphore, Variable, default_client, futures_of
 from starling._core import shared_names
@@ -101,3 +103,17 @@ def test_a_normalized_collection_keeps_the_results_that_exist(client: Client) ->
     del persisted
     assert len(futures_of(total)) == 2
     assert client.compute(total).result() == 55
+
+
+def test_a_task_is_cancelled_with_an_input_that_had_finished(client: Client) -> None:
+    future = client.submit(abs, -1, pure=False)
+    future.result()
+    future.cancel()
+    assert client.submit(abs, future).cancelled()
+
+
+def test_a_client_joins_a_local_cluster_by_its_file_and_closes_its_socket(client: Client, tmp_path: Path) -> None:
+    client.write_scheduler_file(tmp_path / "scheduler.json")
+    with Client(scheduler_file=tmp_path / "scheduler.json") as other:
+        assert other.nthreads() == client.nthreads()
+    until(lambda: other._session._connection.fileno() == -1)

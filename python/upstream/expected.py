@@ -1,6 +1,113 @@
 """The upstream tests that do not pass, by reason. A name without parameters stands for all of the test's cases."""
 
-FAILURES: dict[str, tuple[str, ...]] = {}
+FAILURES: dict[str, tuple[str, ...]] = {
+    "expects an error when futures of two clients are gathered, which works": (
+        "test_client::test_gather_mismatched_client",
+    ),
+    "expects an error when a `with` block ends in another thread or task, which works": (
+        "test_client::test_context_manager_used_from_different_tasks",
+        "test_client::test_context_manager_used_from_different_threads",
+    ),
+    "expects an error when an asynchronous client is created outside a loop, which works": (
+        "test_client::test_client_async_before_loop_starts",
+    ),
+    "expects an error from `restart_workers` without a nanny, which works": (
+        "test_client::test_restart_workers_no_nanny_raises",
+    ),
+    "expects an error for `blocking=False` with a timeout, which returns at once": (
+        "test_locks::test_acquires_blocking",
+    ),
+    "expects an error when a client writes its scheduler file twice": ("test_client::test_write_scheduler_file",),
+    "expects xarray to refuse the engine `scipy`, which works": (
+        "xarray.test_distributed::test_dask_distributed_netcdf_roundtrip[False-scipy-NETCDF3_64BIT]",
+        "xarray.test_distributed::test_dask_distributed_netcdf_roundtrip[True-scipy-NETCDF3_64BIT]",
+    ),
+    "expects a warning about large arguments, which are scattered instead": (
+        "test_client::test_warn_when_submitting_large_values",
+        "test_client::test_warn_when_submitting_large_values_memoryview",
+    ),
+    "expects scattered values to be lost with their worker, but the client sends them again": (
+        "test_client::test_gather_lost",
+        "test_client::test_get_foo_lost_keys",
+        "test_client::test_scatter_compute_store_lose_processing",
+    ),
+    "expects an actor to be lost with its worker, but it is constructed again": (
+        "test_actor::test_actor_worker_host_leaves_gracefully",
+    ),
+    "expects the plans or the limits of the method `p2p`, which `tasks` replaces": (
+        "dask.dask_expr.test_distributed::test_shuffle_consistency_checks",
+        "dask.dask_expr.test_distributed::test_shuffle_partition_reduction",
+        "test_client::test_default_get",
+    ),
+    "compares a whole sentence of Dask's messages": (
+        "test_client::test_config_scheduler_address",
+        "test_client::test_current",
+        "test_client::test_current_nested",
+        "test_client::test_current_nested_async",
+        "test_client::test_informative_error_on_cluster_type",
+        "test_publish::test_publish_bad_syntax",
+    ),
+    "looks for Dask's labels in the client's HTML": ("test_client::test_repr[func2]",),
+    "looks for Dask's file or logger names in stacks and logs": (
+        "test_client::test_call_stack",
+        "test_client::test_logs",
+    ),
+    "expects ids that begin with `worker` and `scheduler`": ("test_client::test_identity",),
+    "uses the client's table `refcount`": (
+        "test_client::test_Client_clears_references_after_restart",
+        "test_client::test_garbage_collection",
+        "test_client::test_get_releases_data",
+    ),
+    "uses the client's connection `scheduler_comm`": ("test_client::test_set_as_default",),
+    "uses the module `distributed.profile` of Dask's profiler": (
+        "test_client::test_no_future_references",
+        "test_client::test_profile_keys",
+    ),
+    "stops a worker's server by `Worker.stop`, which is missing": (
+        "test_client::test_get_versions_rpc_error",
+        "test_client::test_run_rpc_error",
+    ),
+    "reads uploads in the scheduler's `local_directory`, but only workers get them": (
+        "test_client::test_upload_file",
+        "test_client::test_upload_file_load",
+    ),
+    "expects two futures of one task to differ, but they are equal": (
+        "test_as_completed::test_as_completed_cancel",
+        "test_client::test_tokenize_on_futures",
+    ),
+    "expects equal calls of two clients to share one task": (
+        "test_client::test_two_consecutive_clients_share_results",
+    ),
+    "expects a future to show that its result was lost, but it stays `finished`": (
+        "test_client::test_receive_lost_key",
+    ),
+    "expects the client to close soon after its scheduler, but it waits for a new one": (
+        "test_client::test_reconnect_timeout",
+    ),
+    "expects `submit` of a closed client to raise, but its future does": (
+        "test_client::test_closed_client_send_message",
+    ),
+    "connects before the scheduler has created the cluster's secret": ("test_client::test_client_timeout",),
+    "expects `nbytes` to be `sizeof`, but it is the pickled size": ("test_client::test_diagnostic_nbytes_sync",),
+    "expects `started` from a scheduler that the client has only joined": ("test_client::test_scheduler_info",),
+    "expects `scheduler_info` of an asynchronous client to list no workers": (
+        "test_client::test_scheduler_info_async",
+    ),
+    "expects a task to get the test's own asynchronous client": ("test_client::test_get_client",),
+    "expects two actors to share a thread, so that a call needs no time": (
+        "test_actor::test_one_thread_deadlock_timeout",
+    ),
+    "expects workers to keep the results that an executor has already fetched": ("test_client_executor::test_workers",),
+    "expects a waiting `MultiLock` to reserve the locks that it has not reached yet": (
+        "test_multi_locks::test_timeout_wake_waiter",
+    ),
+    "expects `client.datasets[name]` to be awaited, but it blocks": ("test_publish::test_datasets_async",),
+    "uses the futures of a dataset after unpublishing it, which releases their results": (
+        "test_publish::test_publish_multiple_names",
+        "test_publish::test_publish_non_string_names",
+    ),
+    "turns off pickle by `serializers`, which only warns": ("test_publish::test_pickle_safe",),
+}
 """If one of these passes, the run fails."""
 
 FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {}
@@ -9,5 +116,45 @@ FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {}
 RACES: dict[str, tuple[str, ...]] = {}
 """These pass only sometimes, and always count as failed."""
 
-TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {}
+TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
+    "has a time limit of a second or less": (
+        "test_actor::test_timeout",
+        "test_as_completed::test_as_completed_timeout_async",
+        "test_as_completed::test_as_completed_timeout_sync",
+        "test_as_completed::test_str",
+        "test_client::test_as_completed_next_batch",
+        "test_client::test_bad_address",
+        "test_client::test_client_timeout_2",
+        "test_client::test_get_stops_work_after_error",
+        "test_client::test_run_coroutine_sync",
+        "test_client::test_thread",
+        "test_client::test_wait_for_workers",
+        "test_client::test_wait_sync",
+        "test_client::test_wait_timeout",
+        "test_client_executor::test_cancellation",
+        "test_client_executor::test_cancellation_as_completed",
+        "test_client_executor::test_cancellation_wait",
+        "test_client_executor::test_shutdown_nowait",
+        "test_events::test_event_sync",
+        "test_locks::test_timeout",
+        "test_queues::test_timeout",
+        "test_semaphore::test_semaphore_trivial",
+        "test_variable::test_timeout",
+        "test_variable::test_timeout_sync",
+    ),
+    "depends on the order in which tasks end, or on where they run": (
+        "joblib.test_dask::test_dask_backend_uses_autobatching",
+        "joblib.test_dask::test_deadlock_with_generator_and_dask",
+        "joblib.test_dask::test_nested_backend_context_manager",
+        "joblib.test_dask::test_parallel_unordered_generator_returns_fastest_first_with_dask",
+        "test_as_completed::test_as_completed_with_results",
+        "test_as_completed::test_as_completed_with_results_no_raise",
+        "test_client::test_cancel_sync",
+        "test_client::test_wait_first_completed",
+        "test_client_executor::test_pure",
+        "test_client_executor::test_retries",
+        "test_client_executor::test_wait",
+        "test_worker_client::test_secede_does_not_claim_worker",
+    ),
+}
 """These pass unless the machine is overloaded, so CI leaves them out."""

@@ -24,8 +24,8 @@ starling.as_distributed()
 # The projects' `conftest.py` files, which their packages lack, provide these fixtures to all tests.
 from distributed.utils_test import *  # noqa: E402, F403
 
-QUICK_SHARE = 4
-"""CI runs one in this many tests of `distributed`."""
+QUICK_SHARES = {"dask": 3, "distributed": 4, "joblib": 2, "xarray": 3}
+"""CI runs one in this many tests of each suite."""
 OUTCOMES = ("passed", "failed", "excluded", "skipped")
 _counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
 
@@ -104,7 +104,7 @@ def _reason(item: pytest.Item, table: dict[str, tuple[str, ...]]) -> str | None:
 def _is_quick(item: Any) -> bool:
     if _reason(item, FAILURES | FAILURES_OF_DEBIAN_TESTS | RACES | TIMING_DEPENDENT) or item.get_closest_marker("slow"):
         return False
-    return _suite(item) != "distributed" or zlib.crc32(_names(item)[0].encode()) % QUICK_SHARE == 0
+    return zlib.crc32(_names(item)[0].encode()) % QUICK_SHARES[_suite(item)] == 0
 
 
 @pytest.hookimpl(trylast=True)

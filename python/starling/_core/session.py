@@ -393,6 +393,7 @@ class Session:
         self._awaited: dict[int, threading.Event | _Latch] = {}
         # Tasks with a lower number were created before the last cancellation.
         self._last_cancellation = 0
+        self._cancelled_results: weakref.WeakSet[Task] = weakref.WeakSet()
         self.failures = 0
         """The number of times that a task has failed or was cancelled."""
         self._failure_waiters: set[threading.Event] = set()
@@ -548,6 +549,16 @@ class Session:
             task._set_done(ERROR, None, failure)
         return task
 
+    def cancelled_by(self, key: Any, inputs: Sequence[Any]) -> Task | None:
+        """A cancelled placeholder for a task, if one of its inputs was cancelled after it had finished. The cluster
+        would run that task, since it still has the input."""
+        for task in inputs if self._cancelled_results else ():
+            if task.status == CANCELLED and task in self._cancelled_results:
+                placeholder = Released(Task(self, next(self._numbers), key))
+                placeholder.failure = task.failure
+                return placeholder
+        return None
+
     def name(self, key: Any, task: Task) -> None:
         """Registers the task under this key for :meth:`find`."""
         with self._lock:
@@ -604,6 +615,8 @@ class Session:
             for task in tasks:
                 self._connection.put(wire.CANCEL, task.number)
                 task._has_stale_completion |= task.status == PENDING
+                if task.status == FINISHED:
+                    self._cancelled_results.add(task)
                 if task.status != LOST:
                     callbacks += task._set_done(CANCELLED, None, Failure(errors.CANCELLED, f"{task.key} was cancelled"))
         self._connection.wake()

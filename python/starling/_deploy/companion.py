@@ -109,7 +109,15 @@ class Companion:
         self.session.no_sql_reason = self.hello.get("no_sql_reason")
         self.is_viewer = bool(self.hello.get("is_viewer"))
         """True if the companion has only a viewer ticket."""
-        threading.Thread(target=self.session.read, name="starling-reader", daemon=True).start()
+        threading.Thread(target=self._read, name="starling-reader", daemon=True).start()
+
+    def _read(self) -> None:
+        try:
+            self.session.read()
+        finally:
+            # Futures may refer to the session for much longer.
+            self.connection.close()
+            self.connection.forget_after_write()
 
     def _handshake(self, parent_socket: socket.socket, timeout: float | None) -> dict[str, Any]:
         hello = {"protocol": wire.PROTOCOL, "python": platform.python_version(), "executable": sys.executable}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import socket
 import sys
 import threading
 import warnings
@@ -49,6 +51,25 @@ def is_refusal(error: Exception) -> bool:
     return any(word in str(error) for word in ("secret", "ticket", "exit code"))
 
 
+def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:
+    """The address in the file, if it is the only one and on loopback. The secret of a local cluster is found only by
+    its address."""
+    try:
+        with open(scheduler_file) as file:
+            content = json.load(file)
+        address: str = content["address"]
+        is_only = len(content.get("addresses", ())) <= 1
+        return address if is_only and address.startswith("tcp://127.0.0.1:") and _is_listening(address) else None
+    except (AttributeError, LookupError, OSError, TypeError, ValueError):
+        return None
+
+
+def _is_listening(address: str) -> bool:
+    """False if the file is stale, so that a new scheduler may still replace it."""
+    with socket.socket() as probe:
+        return probe.connect_ex(addresses.get_address_host_port(address)) == 0
+
+
 def join(
     address: str | None,
     scheduler_file: str | os.PathLike[str] | None,
@@ -63,6 +84,8 @@ def join(
     ticket = address if addresses.is_ticket(address) else None
     if ticket and (secret_file or insecure):
         raise ValueError("a ticket replaces the secret: leave out secret_file and insecure")
+    if address is None and scheduler_file is not None:
+        address = _loopback_address_in(scheduler_file)
     if address is None:
         arguments = ["--scheduler-file", str(scheduler_file)]
     else:

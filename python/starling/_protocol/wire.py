@@ -327,6 +327,11 @@ class Connection:
         """Closes only this process's copy of the socket."""
         self._socket.close()
 
+    def forget_after_write(self) -> None:
+        """Like :meth:`forget`, after :meth:`close`, while other threads may still be writing."""
+        with self._writing:
+            self.forget()
+
     def fileno(self) -> int:
         return self._socket.fileno()
 

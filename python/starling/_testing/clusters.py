@@ -49,8 +49,7 @@ async def _start_nodes(
     scheduler_options: Mapping[str, Any], worker_class: Any, worker_options: Sequence[Mapping[str, Any]]
 ) -> AsyncIterator[list[Any]]:
     """Yields the scheduler, followed by the workers."""
-    defaults = {"host": _LOOPBACK, "port": 0, "dashboard": False, "dashboard_address": f"{_LOOPBACK}:0"}
-    async with resolve("distributed.Scheduler")(**{**defaults, **scheduler_options}) as scheduler:
+    async with resolve("distributed.Scheduler")(**{"host": _LOOPBACK, **scheduler_options}) as scheduler:
         workers = [worker_class(scheduler.address, **options) for options in worker_options]
         try:
             # If one fails, the others must have started before they are closed.

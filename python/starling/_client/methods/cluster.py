@@ -16,6 +16,7 @@ from starling._core.durations import deadline, seconds
 from starling._core.event_loop import awaitable
 from starling._core.session import FINISHED, PENDING, RpcRequest, Task
 from starling._diagnostics import dashboard, scheduler_info, stalls, versions
+from starling._protocol import task_keys
 from starling.errors import VersionMismatch
 from starling.future import futures_of, wait
 
@@ -268,7 +269,7 @@ class ClusterMethods(ClientBase):
         keys = _keys_by_number(tasks, PENDING)
         assigned = self._session.rpc("processing", tasks=list(keys))
         return {
-            address: tuple(keys.get(task, task) for task in assigned.get(address, ()))
+            address: tuple(keys.get(task, task) for task in assigned.get(address, ()) if not _is_hidden(task))
             for address in self.nthreads(workers)
         }
 
@@ -415,6 +416,10 @@ class ClusterMethods(ClientBase):
 
 def _keys_by_number(tasks: dict[Any, Task], status: str) -> dict[int, Any]:
     return {task.number: key for key, task in tasks.items() if task.status == status}
+
+
+def _is_hidden(task: int | str) -> bool:
+    return str(task).startswith(f"{task_keys.HIDDEN}-")
 
 
 def _path(keys: str | Iterable[str]) -> list[str]:

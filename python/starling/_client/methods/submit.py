@@ -124,6 +124,8 @@ class SubmitMethods(ClientBase):
             and any(dependency.number > task.number for dependency in arguments[1])
         ):
             task = None
+        if task is None and arguments[1]:
+            task = session.cancelled_by(key, arguments[1])
         if task is None:
             task = session.submit(key, function.call(arguments), options)
             if is_named:
