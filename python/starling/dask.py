@@ -27,7 +27,7 @@ from starling._graph.pipeline import submit_graph
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
 from starling.errors import ClusterLost, FutureCancelledError
-from starling.future import Future
+from starling.future import Future, futures_of
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
@@ -54,10 +54,12 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
         return futures
     try:
         return client.gather(futures, asynchronous=False)
-    except (ClusterLost, FutureCancelledError):
-        raise
-    except Exception:
-        versions.wait_for_first_comparison(client._session)
+    except BaseException as error:
+        # The traceback refers to the futures, which would keep the rest of the graph running.
+        for future in futures_of(futures):
+            future.release()
+        if isinstance(error, Exception) and not isinstance(error, (ClusterLost, FutureCancelledError)):
+            versions.wait_for_first_comparison(client._session)
         raise
 
 

@@ -117,3 +117,10 @@ def test_a_client_joins_a_local_cluster_by_its_file_and_closes_its_socket(client
     with Client(scheduler_file=tmp_path / "scheduler.json") as other:
         assert other.nthreads() == client.nthreads()
     until(lambda: other._session._connection.fileno() == -1)
+
+
+def test_a_failure_stops_the_rest_of_a_graph(client: Client) -> None:
+    with pytest.raises(ZeroDivisionError) as raised:
+        client.get({"x": (divmod, 1, 0), "y": (Event.wait, Event())}, ["x", "y"])
+    until(lambda: not any(client.processing().values()))
+    assert raised.tb is not None

@@ -45,6 +45,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_current_nested",
         "test_client::test_current_nested_async",
         "test_client::test_informative_error_on_cluster_type",
+        "test_client::test_shutdown_is_quiet_with_cluster",
         "test_publish::test_publish_bad_syntax",
     ),
     "looks for Dask's labels in the client's HTML": ("test_client::test_repr[func2]",),
@@ -106,14 +107,78 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_publish::test_publish_multiple_names",
         "test_publish::test_publish_non_string_names",
     ),
-    "turns off pickle by `serializers`, which only warns": ("test_publish::test_pickle_safe",),
+    "turns off pickle by `serializers`, which only warns": (
+        "test_client::test_de_serialization",
+        "test_client::test_de_serialization_none",
+        "test_client::test_turn_off_pickle",
+        "test_publish::test_pickle_safe",
+    ),
+    "calls `benchmark_hardware` or `dump_cluster_state`, which are refused with advice": (
+        "test_client::test_benchmark_hardware_no_workers",
+        "test_client::test_dump_cluster_state_json",
+        "test_client::test_dump_cluster_state_write_from_scheduler",
+    ),
+    "expects a result that the client has received to be lost with the scheduler": (
+        "test_client::test_client_disconnect_exception_on_cancelled_futures",
+    ),
+    "counts the pickling of a script's class, which is tried by name first": (
+        "test_client::test_count_serialization[False]",
+    ),
+    "reads the attribute `direct_to_workers`, an option without effect": (
+        "test_client::test_direct_async",
+        "test_client::test_direct_sync",
+    ),
+    "passes a future to another client, which raises `ValueError`": (
+        "test_client::test_mixing_clients_different_scheduler",
+        "test_client::test_mixing_clients_same_scheduler",
+    ),
+    "expects a `TypeError` in the log for a malformed event, which is shown as it is": (
+        "test_client::test_print_manual",
+        "test_client::test_print_manual_bad_args",
+        "test_client::test_warn_manual",
+    ),
+    "expects `shutdown` to close a `LocalCluster` that the client did not start": (
+        "test_client::test_shutdown_localcluster",
+    ),
+    "expects an error for a key that holds an object, which works": ("test_client::test_tuple_keys",),
+    "expects an error when a cancelled future is shared, which works": (
+        "test_queues::test_set_cancelled_future",
+        "test_variable::test_set_cancelled_future",
+    ),
+    "uses the objects through which Dask's semaphore refreshes its leases": (
+        "test_semaphore::test_release_semaphore_after_timeout",
+        "test_semaphore::test_threadpoolworkers_pick_correct_ioloop",
+        "test_semaphore::test_unpickle_without_client",
+    ),
+    "expects the dashboard link of a `Scheduler` object in a client that has joined by address": (
+        "test_client::test_dashboard_link",
+    ),
+    "expects a warning about the old name `local_client`": ("test_worker_client::test_local_client_warning",),
+    "expects `worker_client(timeout=0)` to fail, but it needs no time to connect": (
+        "test_worker_client::test_timeout",
+    ),
+    "expects joblib to warn that a task cannot start processes, but it can": (
+        "joblib.test_dask::test_joblib_warning_inside_dask_daemonic_worker",
+    ),
 }
 """If one of these passes, the run fails."""
 
-FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {}
+FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {
+    "calls `persist` on the loop of an asynchronous client, which Dask now refuses": (
+        "test_client::test_serialize_collections_of_futures",
+    ),
+}
 """Further failures in Debian's release of the tests of `distributed`, which is older than the installed Dask."""
 
-RACES: dict[str, tuple[str, ...]] = {}
+RACES: dict[str, tuple[str, ...]] = {
+    "expects a task's events to be handled before its result arrives, but another thread handles them": (
+        "test_client::test_forward_logging",
+        "test_client::test_print_non_msgpack_serializable",
+        "test_client::test_print_remote",
+        "test_client::test_warn_remote",
+    ),
+    "expects the `Scheduler` object to be closed as soon as `shutdown` returns": ("test_client::test_shutdown",),
+}
 """These pass only sometimes, and always count as failed."""
 
 TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {

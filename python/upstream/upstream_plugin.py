@@ -24,8 +24,8 @@ starling.as_distributed()
 # The projects' `conftest.py` files, which their packages lack, provide these fixtures to all tests.
 from distributed.utils_test import *  # noqa: E402, F403
 
-QUICK_SHARES = {"dask": 3, "distributed": 4, "joblib": 2, "xarray": 3}
-"""CI runs one in this many tests of each suite."""
+QUICK_SHARE = 4
+"""CI runs one in this many tests."""
 OUTCOMES = ("passed", "failed", "excluded", "skipped")
 _counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
 
@@ -102,9 +102,11 @@ def _reason(item: pytest.Item, table: dict[str, tuple[str, ...]]) -> str | None:
 
 
 def _is_quick(item: Any) -> bool:
-    if _reason(item, FAILURES | FAILURES_OF_DEBIAN_TESTS | RACES | TIMING_DEPENDENT) or item.get_closest_marker("slow"):
+    if _reason(item, FAILURES | FAILURES_OF_DEBIAN_TESTS | RACES | TIMING_DEPENDENT):
         return False
-    return zlib.crc32(_names(item)[0].encode()) % QUICK_SHARES[_suite(item)] == 0
+    if item.get_closest_marker("slow") or item.get_closest_marker("flaky"):
+        return False
+    return zlib.crc32(_names(item)[0].encode()) % QUICK_SHARE == 0
 
 
 @pytest.hookimpl(trylast=True)

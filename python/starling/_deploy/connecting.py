@@ -7,16 +7,20 @@ import os
 import socket
 import sys
 import threading
+import time
 import warnings
 from typing import Any, Final
 
 from starling._core import addresses
+from starling._core.durations import deadline
 from starling._deploy.companion import Companion
 from starling._diagnostics import stalls, versions
 from starling._protocol.call_format import StandIn
 from starling._settings.config import user_settings
 from starling._settings.security import has_certificates
+from starling.errors import ClusterLost
 
+_RETRY_SECONDS: Final = 0.2
 _IGNORED_CLIENT_OPTIONS: Final = {"connection_limit", "deserializers", "extensions", "security", "serializers"}
 """Options of Dask's client that have no effect. Connections are always encrypted."""
 _PICKLE_COMPATIBLE: Final = {"cuda", "dask", "error", "msgpack", "pickle"}
@@ -59,15 +63,19 @@ def _loopback_address_in(scheduler_file: str | os.PathLike[str]) -> str | None:
             content = json.load(file)
         address: str = content["address"]
         is_only = len(content.get("addresses", ())) <= 1
-        return address if is_only and address.startswith("tcp://127.0.0.1:") and _is_listening(address) else None
+        # A new scheduler may still replace a stale file.
+        return address if is_only and address.startswith("tcp://127.0.0.1:") and not _is_refused(address) else None
     except (AttributeError, LookupError, OSError, TypeError, ValueError):
         return None
 
 
-def _is_listening(address: str) -> bool:
-    """False if the file is stale, so that a new scheduler may still replace it."""
-    with socket.socket() as probe:
-        return probe.connect_ex(addresses.get_address_host_port(address)) == 0
+def _is_refused(address: str) -> bool:
+    """True if the host answers that nobody listens at this address."""
+    try:
+        socket.create_connection(addresses.get_address_host_port(address), _RETRY_SECONDS).close()
+    except (OSError, ValueError) as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
 
 
 def join(
@@ -93,7 +101,18 @@ def join(
     arguments += ["--name", name] if name else []
     arguments += ["--secret-file", secret_file] if secret_file else []
     arguments += ["--insecure"] if insecure else []
-    companion = Companion(arguments, timeout, {}, ticket)
+    time_left = deadline(timeout)
+    try:
+        companion = Companion(arguments, timeout, {}, ticket)
+    except ClusterLost:
+        # Dask programs may start together with their scheduler.
+        if not StandIn.is_used or address is None or ticket:
+            raise
+        while _is_refused(address) and time_left() != 0:
+            time.sleep(_RETRY_SECONDS)
+        if time_left() == 0:
+            raise
+        companion = Companion(arguments, timeout, {}, ticket)
     # The version check runs tasks, which a viewer may not do.
     if is_watched and not companion.is_viewer:
         threading.Thread(

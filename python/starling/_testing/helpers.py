@@ -124,10 +124,17 @@ def popen(
 ) -> Iterator[subprocess.Popen[Any]]:
     """Runs a program during the block, then interrupts it, and kills it if it does not exit.
 
-    A relative name means a script of this Python environment. With `capture_output`, both streams go to `stdout` of the
-    process, and what the test has not read is printed at the end.
+    A relative name means a script of this Python environment. `dask scheduler`, `dask worker` and Python programs run
+    on Starling too. With `capture_output`, both streams go to `stdout` of the process, and what the test has not read
+    is printed at the end.
     """
-    command = [os.path.join(sysconfig.get_path("scripts"), args[0]), *args[1:]]
+    match [os.fspath(argument) for argument in args]:
+        case ["dask", "scheduler" | "worker" as role, *rest] | [_, "-m", "dask", "scheduler" | "worker" as role, *rest]:
+            command = [sys.executable, "-m", "starling", role, *rest]
+        case [sys.executable, first, *rest] if first in ("-c", "-m") or not first.startswith("-"):
+            command = [sys.executable, "-m", "starling", first, *rest]
+        case _:
+            command = [os.path.join(sysconfig.get_path("scripts"), args[0]), *args[1:]]
     pipes: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT} if capture_output else {}
     with subprocess.Popen(command, **kwargs | pipes) as process:
         try:

@@ -156,6 +156,8 @@ class UploadDirectory(_Upload):
     ) -> None:
         import zipfile
 
+        if mode not in ("all", "scheduler", "workers"):
+            raise ValueError(f"mode is {mode!r}: give 'all', 'scheduler' or 'workers'")
         path, data = os.path.expanduser(path), io.BytesIO()
         with zipfile.ZipFile(data, "w", zipfile.ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
             for file in _files_in(path, {*skip_words, "__pycache__"}):

@@ -114,8 +114,8 @@ class ClusterMethods(ClientBase):
         --------
         >>> client.wait_for_workers(2, timeout="5 minutes")
         """
-        if n_workers is None or n_workers < 1:
-            raise ValueError(f"n_workers is {n_workers}: give at least 1")
+        if not isinstance(n_workers, int) or n_workers < 1:
+            raise ValueError(f"n_workers is {n_workers}: give at least 1, as an integer")
         request = stalls.workers_request(self._session, n_workers, timeout)
         try:
             request.send_and_wait(deadline(timeout)())
