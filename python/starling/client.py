@@ -403,14 +403,17 @@ class Client(
             self.cluster.close()
 
     def _request_shutdown(self) -> None:
-        problem = "that needs its secret, and this client has only a ticket"
+        problems = {
+            "needs_secret": "that needs its secret, and this client has only a ticket",
+            "no_answer": "its scheduler does not answer, so try again",
+        }
         try:
             is_viewer = isinstance(self._owned, Companion) and self._owned.is_viewer
-            if not is_viewer and self._session.rpc("shut_down_cluster") != "needs_secret":
-                return
+            problem = problems.get("needs_secret" if is_viewer else self._session.rpc("shut_down_cluster"))
         except StarlingError as error:
             problem = str(error)
-        warnings.warn(f"the cluster was not shut down: {problem}", stacklevel=4)
+        if problem:
+            warnings.warn(f"the cluster was not shut down: {problem}", stacklevel=4)
 
     @property
     def status(self) -> str:
