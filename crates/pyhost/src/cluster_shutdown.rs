@@ -29,15 +29,15 @@ pub(crate) enum RequestOutcome {
     NotAccepted,
     /// The client has only a ticket.
     NeedsSecret,
+    /// No scheduler has answered in time.
+    NoAnswer,
 }
 
 /// Asks the scheduler to end the cluster.
 pub(crate) async fn request(cluster: &Cluster) -> Result<RequestOutcome, CoordinationError> {
     let variable = cluster.variable::<String>(SCHEDULER_VARIABLE);
-    // A cluster that has no scheduler has none to end.
-    let Some(scheduler) = timeout(REQUEST_TIMEOUT, variable.try_get()).await.unwrap_or(Ok(None))? else {
-        return Ok(RequestOutcome::NotAccepted);
-    };
+    let Ok(announced) = timeout(REQUEST_TIMEOUT, variable.try_get()).await else { return Ok(RequestOutcome::NoAnswer) };
+    let Some(scheduler) = announced? else { return Ok(RequestOutcome::NotAccepted) };
     if cluster.mesh().secret().is_some_and(|secret| secret.ticket().is_some()) {
         return Ok(RequestOutcome::NeedsSecret);
     }
