@@ -178,6 +178,10 @@ RACES: dict[str, tuple[str, ...]] = {
         "test_client::test_warn_remote",
     ),
     "expects the `Scheduler` object to be closed as soon as `shutdown` returns": ("test_client::test_shutdown",),
+    "expects a shared future to know its status at once, but that follows in another message": (
+        "test_queues::test_Future_knows_status_immediately",
+        "test_variable::test_Future_knows_status_immediately",
+    ),
 }
 """These pass only sometimes, and always count as failed."""
 
