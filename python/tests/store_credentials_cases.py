@@ -310,6 +310,18 @@ def test_wrong_settings_are_explained(site: Site) -> None:
     assert "403" in site.error(site.url("az"), {"sas_token": f"sv=1&sig={site.azure.new_secret()}"})
 
 
+def test_options_apply_to_a_scheme_in_capitals(site: Site) -> None:
+    url = site.url("s3").replace("s3:", "S3:")
+    assert scalar(site.client, f"SELECT sum(x) FROM '{url}'", storage_options=site.key_options()) == 3
+
+
+@pytest.mark.parametrize("extension", ["csv", "json"])
+def test_a_refused_write_reports_the_refusal(site: Site, extension: str) -> None:
+    sql = f"COPY (SELECT * FROM generate_series(1, 9)) TO '{site.url('s3')}.{extension}'"
+    with pytest.raises(StarlingError, match="InvalidAccessKeyId"):
+        scalar(site.client, sql, storage_options=site.key_options() | {"key": "unknown"})
+
+
 def test_the_region_of_a_bucket_is_followed(site: Site) -> None:
     url, options = site.url("s3"), site.key_options()
     site.s3.regions[url.split("/")[2]] = "eu-north-1"

@@ -87,6 +87,29 @@ fn a_profile_names_the_region_and_the_endpoint() {
     }
 }
 
+#[test]
+fn only_amazons_regions_must_fit_into_a_host_name() {
+    let variables =
+        [("AWS_SKIP_SIGNATURE", "true"), ("AWS_REGION", "zone.a"), ("AWS_ENDPOINT_URL", "https://127.0.0.1:1")];
+    open_with("s3://bucket", &variables).unwrap();
+    assert!(open_with("s3://bucket", &variables[..2]).unwrap_err().contains("set AWS_REGION"));
+}
+
+#[tokio::test]
+async fn a_web_identity_is_not_sent_without_tls_if_that_is_forbidden() {
+    let (sts, token) = (Server::http(), tempfile::NamedTempFile::new().unwrap());
+    let variables = [
+        ("AWS_ALLOW_HTTP", "false"),
+        ("AWS_ENDPOINT_URL_S3", "https://127.0.0.1:1"),
+        ("AWS_ENDPOINT_URL_STS", &*sts.url),
+        ("AWS_ROLE_ARN", "arn"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),
+    ];
+    let store = open_with("s3://bucket", &variables).unwrap().store;
+    let error = store.get(&"file".into()).await.unwrap_err().to_string();
+    assert!(error.contains("has no TLS") && sts.log().is_empty(), "{error}");
+}
+
 #[tokio::test]
 async fn the_metadata_service_is_asked_unless_it_is_disabled() {
     let machine = AwsMachine::new();
@@ -116,6 +139,11 @@ fn the_server_of_a_container_comes_from_the_url_or_the_environment() {
         ("abfss://data@firm.dfs.core.windows.net", &[key][..], "firm.blob.core.windows.net"),
         ("abfs://data@firm.dfs.core.chinacloudapi.cn", &[key], "firm.blob.core.chinacloudapi.cn"),
         ("az://data", &[key, ("AZURE_STORAGE_ACCOUNT", "firm")], "firm.blob.core.windows.net"),
+        (
+            "az://data@other",
+            &[key, ("AZURE_STORAGE_ACCOUNT", "firm"), ("FSSPEC_ABFS_ACCOUNT_KEY", "b3du")],
+            "other.blob.core.windows.net",
+        ),
         ("az://data", &[(string, "AccountName=firm;AccountKey=aw==;EndpointSuffix=example")], "firm.blob.example"),
         (
             "az://data@firm",

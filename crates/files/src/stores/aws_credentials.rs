@@ -258,7 +258,11 @@ async fn ask_sts(
 ) -> Result<Value, CredentialError> {
     let region = region(variables);
     let url = match variables.first_of(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"]) {
-        Some((_, url)) => url.to_owned(),
+        Some((name, url)) => {
+            let checked = variables.check_endpoint(name, url, "AWS_ALLOW_HTTP");
+            checked.map_err(|error| CredentialError::Settings(error.to_string()))?;
+            url.to_owned()
+        }
         None => format!("https://sts.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" }),
     };
     let mut fields = vec![("Action", action), ("Version", "2011-06-15")];

@@ -19,7 +19,7 @@ use super::credential_sources::{ask_package, connector};
 use super::credentials::{CredentialError, Credentials, RenewingProvider, is_header_safe};
 use super::factory::{CreateStoreError, Remote, metadata_retries, store_retries};
 use super::ranges::StoreKind;
-use super::storage_options::CREDENTIAL_OBJECT;
+use super::storage_options::{AZURE_ANY_ACCOUNT, CREDENTIAL_OBJECT};
 use super::variables::Variables;
 
 // The environment variables of each setting, in order of precedence.
@@ -235,7 +235,8 @@ fn apply_connection_string(variables: &mut Variables) -> Result<(), CreateStoreE
 }
 
 fn choose_account<'a>(url_account: Option<&'a str>, variables: &'a Variables) -> Result<&'a str, CreateStoreError> {
-    let is_for_one_account = variables.first_of(&[KEY, SAS, ENDPOINT].concat()).is_some();
+    let has_account_key = variables.first_of(&[KEY, SAS].concat()).is_some() && !variables.has(AZURE_ANY_ACCOUNT);
+    let is_for_one_account = has_account_key || variables.first_of(ENDPOINT).is_some();
     let problem = match (url_account, variables.first_of(ACCOUNT)) {
         (Some(account), Some((_, other))) if account != other && is_for_one_account => format!(
             "the URL names the account {account}, but the key or endpoint is that of {other}: correct the URL, or use \

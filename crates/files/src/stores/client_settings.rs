@@ -52,8 +52,10 @@ impl ClientEnvironment {
     /// # Errors
     /// An option is not supported.
     pub fn attach(&self, cluster: &Cluster, location: &str, options: &StorageOptions) -> Result<String, String> {
-        let cloud_url = location.split_once("://").and_then(|(it, rest)| Some((Cloud::of_scheme(it)?, it, rest)));
-        let Some((cloud, scheme, rest)) = cloud_url else { return Ok(location.to_owned()) };
+        let (scheme, rest) = location.split_once("://").unwrap_or_default();
+        // The parser of URLs accepts these spellings too.
+        let scheme = scheme.trim_start().to_ascii_lowercase();
+        let Some(cloud) = Cloud::of_scheme(&scheme) else { return Ok(location.to_owned()) };
         let overrides = self.overrides(cloud, options, &Variables::new(&environment()));
         let unsupported = apply(cloud, &overrides.options, &mut Variables::new(&[]));
         if !unsupported.is_empty() {

@@ -9,7 +9,7 @@ use super::authorization::S3Signer;
 use super::aws_credentials::{self, CREDENTIALS_HINT, KEY_ID, Source};
 use super::aws_profile::{PROFILE, Profile};
 use super::connection::{Connector, StoreProtocol, io_runtime};
-use super::credentials::RenewingProvider;
+use super::credentials::{RenewingProvider, is_header_safe};
 use super::factory::{CreateStoreError, Remote, store_retries};
 use super::ranges::StoreKind;
 use super::storage_options::S3_VIRTUAL_HOST;
@@ -26,7 +26,9 @@ pub(super) fn s3(bucket: &str, mut variables: Variables) -> Result<Remote, Creat
     if let Ok(Some(profile)) = Profile::selected(&variables) {
         apply_profile(&profile, &mut variables);
     }
-    if !is_region(region(&variables)) {
+    // Only Amazon's host names contain the region. Other services have names such as `zone.a`.
+    let is_valid_region = if variables.first_of(ENDPOINT).is_some() { is_header_safe } else { is_region };
+    if !is_valid_region(region(&variables)) {
         let problem = format!("the region is {:?}: set AWS_REGION to one such as eu-west-1", region(&variables));
         return Err(CreateStoreError::Environment(problem));
     }

@@ -5,23 +5,26 @@ The input is JSON with `package`, and optionally an AWS `profile`, the `info` of
 or `error`.
 """
 
+# ruff: noqa: E402
+
 import sys
 
 # `python -c` searches the working directory first.
 sys.path[:] = filter(None, sys.path)
 
-import asyncio  # noqa: E402
-import calendar  # noqa: E402
-import inspect  # noqa: E402
-import json  # noqa: E402
-import pickle  # noqa: E402
-import time  # noqa: E402
+import asyncio
+import calendar
+import inspect
+import json
+import pickle
+import time
+from typing import Any
 
 # botocore does not reveal when credentials expire, but renews those that have less than 10 minutes left.
 AWS_LIFETIME_SECONDS = 600
 
 
-def from_botocore(request):
+def from_botocore(request: dict[str, Any]) -> dict[str, Any]:
     import botocore.session
 
     keys = botocore.session.Session(profile=request["profile"]).get_credentials().get_frozen_credentials()
@@ -33,7 +36,7 @@ def from_botocore(request):
     }
 
 
-def from_google_auth(request):
+def from_google_auth(request: dict[str, Any]) -> dict[str, Any]:
     import google.auth
     import google.auth.credentials
     import google.auth.exceptions
@@ -55,7 +58,7 @@ def from_google_auth(request):
     return {"access_token": credentials.token, "expires_in": expires and int(expires - time.time())}
 
 
-def from_azure_identity(request):
+def from_azure_identity(request: dict[str, Any]) -> dict[str, Any]:
     if "pickle" in request:
         credential = pickle.loads(bytes.fromhex(request["pickle"]))
     else:
@@ -68,7 +71,7 @@ def from_azure_identity(request):
     return {"access_token": token.token, "expires_in": int(token.expires_on - time.time())}
 
 
-def main():
+def main() -> None:
     request = json.load(sys.stdin)
     sources = {"botocore": from_botocore, "google-auth": from_google_auth, "azure-identity": from_azure_identity}
     try:

@@ -20,6 +20,7 @@ pub(super) const CREDENTIAL_OBJECT: &str = "the credential object in storage_opt
 pub(super) const GCS_TOKEN: &str = "the token in storage_options";
 pub(super) const GCS_INFO: &str = "the dict in storage_options";
 pub(super) const GCS_MACHINE: &str = "the machine's service account";
+pub(super) const AZURE_ANY_ACCOUNT: &str = "the key in storage_options is for any account";
 pub(super) const S3_VIRTUAL_HOST: &str = "addressing_style";
 
 /// The options that hold further options.
@@ -65,6 +66,9 @@ pub(super) fn apply(cloud: Cloud, options: &StorageOptions, variables: &mut Vari
     } else if sets("AZURE_STORAGE_CLIENT_SECRET") {
         // The options may give only a part of the service principal.
         variables.retain(|name| !cloud.is_identity_variable(name) || name.ends_with("_ID"));
+    }
+    if (sets(AZURE_KEY) || sets(AZURE_SAS)) && !sets("AZURE_STORAGE_ACCOUNT_NAME") {
+        variables.set(AZURE_ANY_ACCOUNT, Some("true"));
     }
     for (name, value) in &settings {
         variables.set(name, Some(value));

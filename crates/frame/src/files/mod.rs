@@ -39,3 +39,4 @@ pub use error::StoreError;
 pub use mesh::MeshFiles;
 pub(crate) use placement::group_by_placement;
 pub use registry::{registry, runtime_env};
+pub(crate) use remote::take_put_error;

@@ -48,7 +48,7 @@ use url::Url;
 
 use self::partitioned::DirectoryStreams;
 use crate::exec::node;
-use crate::files::MeshFiles;
+use crate::files::{MeshFiles, take_put_error};
 use crate::plan::node_macros::unary_node_methods;
 use crate::read::json::{JsonRowsSink, as_json_sink};
 use crate::read::parquet_adapter::with_writable_intervals;
@@ -405,7 +405,13 @@ impl TaskFiles {
             rows.schema(),
             rows.map(move |batch| if running.is_over() { Err(write_error(WriteError::Over)) } else { batch }),
         );
-        let count = sink.write_all(Box::pin(rows), &self.context).await?;
+        // All work of a task runs on its thread, where an earlier task may have left an error.
+        take_put_error();
+        let written = sink.write_all(Box::pin(rows), &self.context).await;
+        let count = written.map_err(|error| match (error, take_put_error()) {
+            (DataFusionError::Internal(_), Some(cause)) => DataFusionError::Execution(cause),
+            (error, _) => error,
+        })?;
         Ok(RecordBatch::try_new(
             written_schema(),
             vec![

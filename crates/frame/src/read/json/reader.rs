@@ -41,7 +41,7 @@ pub(super) struct JsonFile {
 
 /// The prefix of the paths or URLs of files in the store with this URL.
 pub(super) fn path_prefix(store: &str) -> String {
-    if store.starts_with("file:") { "/".to_owned() } else { store.to_owned() }
+    if store.starts_with("file:") { "/".to_owned() } else { starling_files::paths::without_references(store) }
 }
 
 impl JsonFile {
