@@ -7,7 +7,7 @@ use starling_client::embed::TASKS_MAX;
 use starling_core::spec::Resources;
 use starling_runtime::mesh::{Mesh, MeshLimits, Multiaddr};
 use starling_runtime::secret::{ClusterSecret, Ticket};
-use starling_runtime::store::MemoryConfig;
+use starling_runtime::store::{MemoryConfig, SharedLimit};
 
 use crate::data_dir::{ClusterLabel, DataDir};
 use starling_link::LinkRefusal;
@@ -92,6 +92,8 @@ pub struct MeshOptions {
     pub(crate) cluster: Option<ClusterLabel>,
     pub(crate) joined_by_file: Option<JoinedByFile>,
     pub(crate) is_stealing_disabled: bool,
+    /// The limit, and the worker's share of it in bytes.
+    pub(crate) shared_limit: Option<(SharedLimit, u64)>,
 }
 
 /// The scheduler file by which a worker has joined.
@@ -132,6 +134,15 @@ impl MeshOptions {
     #[must_use]
     pub fn work_stealing(mut self, is_enabled: bool) -> MeshOptions {
         self.is_stealing_disabled = !is_enabled;
+        self
+    }
+
+    /// Makes a worker share the limit of [`NodeConfig::memory`] with others in its process. It may use all of it, but
+    /// announces only `share_bytes`, so that the workers' limits add up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_limit(mut self, limit: SharedLimit, share_bytes: u64) -> MeshOptions {
+        self.shared_limit = Some((limit, share_bytes));
         self
     }
 

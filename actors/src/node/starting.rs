@@ -73,7 +73,11 @@ impl Node {
         }
         limits::raise_open_files();
         starling_runtime::os::signals::survive_file_size_limit();
-        let store = if config.role.runs_tasks() { Store::start(&config.memory)? } else { Store::unlimited() };
+        let store = match &options.shared_limit {
+            _ if !config.role.runs_tasks() => Store::unlimited(),
+            Some((limit, _)) => limit.new_store(),
+            None => Store::start(&config.memory)?,
+        };
         let claimed = match config.data_dir.as_ref().filter(|_| config.role.may_lead()) {
             Some(directory) => Some(Box::pin(default_directory::claim(directory, &config, &options)).await?),
             None => None,
@@ -348,7 +352,7 @@ impl Startup {
             inbox,
             registered,
             retired,
-            info: worker_info(&self.config, &self.mesh),
+            info: worker_info(&self.config, &self.options, &self.mesh),
             mesh: self.mesh.clone(),
             leaders: self.leaders.clone(),
             join: self.config.join.clone(),
@@ -426,12 +430,12 @@ fn node_info(config: &NodeConfig) -> NodeInfo {
 }
 
 /// The data that the worker announces about itself to the scheduler.
-fn worker_info(config: &NodeConfig, mesh: &Mesh) -> WorkerInfo {
+fn worker_info(config: &NodeConfig, options: &MeshOptions, mesh: &Mesh) -> WorkerInfo {
     WorkerInfo {
         node: mesh.node(),
         name: config.name.clone(),
         nthreads: config.nthreads.clamp(1, NTHREADS_MAX),
-        memory_limit: config.memory.limit,
+        memory_limit: options.shared_limit.as_ref().map_or(config.memory.limit, |(_, share_bytes)| *share_bytes),
         host: starling_runtime::os::host_name(),
         resources: config.resources.clone(),
     }

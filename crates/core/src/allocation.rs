@@ -14,6 +14,9 @@ pub const GPU: &str = "GPU";
 /// The prefix of a capability that declares one device. The device's id follows.
 const DEVICE_PREFIX: &str = "starling::device:";
 
+/// The prefix of a capability by which a worker shares cores with others in its process. Their number follows.
+const SHARED_CORES_PREFIX: &str = "starling::shared-cores:";
+
 /// The amount of [`GPU`] that one device has.
 pub(crate) const WHOLE_DEVICE: u64 = Amount::whole(1).0;
 
@@ -45,6 +48,17 @@ pub fn device_ids(resources: &Resources) -> Vec<&str> {
     let mut ids: Vec<&str> = resources.keys().filter_map(|name| device_id(name)).collect();
     ids.sort_by_key(|id| (id.len(), *id));
     ids
+}
+
+/// Lets a worker accept tasks with up to this many cores. Such a task takes all its slots, and the process that hosts
+/// the worker has to keep the other cores free.
+pub fn declare_shared_cores(resources: &mut Resources, cores: u32) {
+    resources.insert(format!("{SHARED_CORES_PREFIX}{cores}"), Amount(0));
+}
+
+/// The number of cores that this resource of a worker declares as shared, if any.
+pub fn shared_cores(resource: &str) -> Option<u32> {
+    resource.strip_prefix(SHARED_CORES_PREFIX)?.parse().ok()
 }
 
 /// A task's request for devices: a fraction of one, or several whole ones.

@@ -5,10 +5,10 @@
 //! `docs/internals/python.md` describes. No interpreter is loaded into this process, and nothing here reads a pickle.
 
 mod address;
-pub mod cluster_shutdown;
 mod allocation;
 mod bundles;
 mod cancellation;
+pub mod cluster_shutdown;
 pub mod companion;
 mod error;
 mod events;
@@ -31,6 +31,7 @@ mod router;
 mod seceded;
 mod session;
 mod setup;
+mod shared_cores;
 mod shutdown;
 mod slot;
 mod socket;

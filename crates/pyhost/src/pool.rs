@@ -13,8 +13,10 @@ use starling_runtime::executor::preparing;
 use crate::allocation::overlap_partly;
 use crate::error::HostError;
 use crate::interpreter::Interpreter;
+use crate::memory::WorkerMemory;
 use crate::plugins::sync::sync_blocking;
 use crate::process::Process;
+use crate::shared_cores::SharedCores;
 use crate::slot::Slot;
 use crate::threads::ThreadHost;
 use crate::worker::PythonWorker;
@@ -189,7 +191,7 @@ impl PythonHost {
                     } else {
                         memory.typical_bytes()
                     };
-                    let has_capacity = || memory.has_capacity(&self.processes_on(worker.node), nbytes);
+                    let has_capacity = || memory.has_capacity(&self.processes_within(memory), nbytes);
                     acquire_idle().map(Ok).or_else(|| has_capacity().then(|| self.spawn(&worker, &allocation, nbytes)))
                 })??,
             };
@@ -206,9 +208,11 @@ impl PythonHost {
     pub(crate) fn acquire_unprepared(&self, node: &CurrentNode, slots: usize) -> Result<Vec<Slot>, HostError> {
         let worker = PythonWorker::of(node);
         sync_blocking(self, node, &worker)?;
-        let mut live = self.processes_on(worker.node);
+        let mut live =
+            worker.memory.as_ref().map_or_else(|| self.live_processes(), |memory| self.processes_within(memory));
         live.retain(|process| !process.is_retired() && !process.has_allocation());
         let capacity = worker.memory.as_ref().map_or(usize::MAX, |memory| memory.spare_process_capacity(&live));
+        live.retain(|process| process.worker.node == worker.node);
         let spawned = (live.len()..slots).take(capacity).map(|_| self.spawn(&worker, &Allocation::default(), 0));
         let mut acquired = spawned.collect::<Result<Vec<Slot>, HostError>>()?;
         let needs_setup = |slot: &mut Slot| {
@@ -258,6 +262,13 @@ impl PythonHost {
     /// As [`PythonHost::live_processes`], but only those of this node.
     pub(crate) fn processes_on(&self, node: NodeId) -> Vec<Arc<Process>> {
         self.live_processes().into_iter().filter(|process| process.worker.node == node).collect()
+    }
+
+    /// As [`PythonHost::live_processes`], but only those that count toward this memory limit.
+    pub(crate) fn processes_within(&self, memory: &Arc<WorkerMemory>) -> Vec<Arc<Process>> {
+        let mut processes = self.live_processes();
+        processes.retain(|process| process.worker.memory.as_ref().is_some_and(|other| Arc::ptr_eq(other, memory)));
+        processes
     }
 
     /// True if this process has no task at all.
@@ -327,6 +338,7 @@ impl PythonHost {
         drop(processes);
         drop(dropped);
         worker.memory.iter().for_each(|memory| memory.wake_queue());
+        worker.shared_cores().into_iter().for_each(SharedCores::wake_queue);
     }
 
     /// Removes the idle slots of this slot's process from the pool, because its suspended task has resumed.

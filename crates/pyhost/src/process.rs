@@ -234,6 +234,7 @@ impl Process {
         let has_queue = self.worker.memory.as_ref().is_some_and(|memory| memory.has_queue());
         !self.is_retired()
             && !has_queue
+            && !self.worker.shared_cores().is_some_and(|cores| cores.is_contended())
             && self.worker.plugins.is_current()
             && self.worker.setup.is_caught_up(&self.setup)
     }

@@ -174,7 +174,7 @@ impl Slot {
         // Only a worker monitors its memory and frees spare segments.
         if node.worker_info().is_some() && !os::is_portable() && !self.process.is_thread() {
             let segment_bytes_max =
-                self.process.worker.memory.as_ref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
+                self.process.worker.memory.as_deref().map_or(u64::MAX, WorkerMemory::segment_bytes_max);
             files.extend(self.process.loans.start(Arc::clone(node.store().segments()), segment_bytes_max)?);
         }
         files.push((Kind::Events, crate::events::open(node, self.process.id)?));
@@ -437,7 +437,7 @@ impl Slot {
     }
 
     /// Sets the task's state, and updates the process's counters.
-    fn set_state(&mut self, state: TaskState) {
+    pub(crate) fn set_state(&mut self, state: TaskState) {
         self.process.record_transition(std::mem::replace(&mut self.state, state), state);
     }
 

@@ -184,10 +184,17 @@ fn run_in_slot(
             host.return_slot(slot);
             return Err(error);
         }
-        match slot
-            .run_setup_calls()
-            .and_then(|()| slot.run(call, inputs, Some(host).filter(|_| requirement != ProcessRequirement::Isolated)))
-        {
+        let (set_up, worker) = (slot.run_setup_calls(), Arc::clone(&slot.process().worker));
+        let cores = worker.shared_cores().filter(|_| set_up.is_ok());
+        let _cores = match cores.map(|cores| cores.acquire(&mut slot, host)).transpose() {
+            Ok(task) => task,
+            Err(error) => {
+                host.return_slot(slot);
+                return Err(error);
+            }
+        };
+        let sharing_host = Some(host).filter(|_| requirement != ProcessRequirement::Isolated);
+        match set_up.and_then(|()| slot.run(call, inputs, sharing_host)) {
             Ok(outcome) => return Ok(finish(outcome, slot, host)),
             Err(error) if reruns < RERUNS_MAX && pinned.is_none() => requirement = rerun_requirement(error, &slot)?,
             Err(error) => return Err(error),

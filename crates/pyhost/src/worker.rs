@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 use starling_client::{CurrentNode, TaskAllocations};
-use starling_core::allocation::{Allocation, device_id, device_ids};
+use starling_core::allocation::{Allocation, device_id, device_ids, shared_cores};
 use starling_core::ids::NodeId;
 use starling_core::spec::Amount;
 use starling_core::wire::WorkerInfo;
@@ -18,6 +18,7 @@ use crate::memory::WorkerMemory;
 use crate::plugins::sync::PluginSync;
 use crate::pool::PythonHost;
 use crate::setup::{SetupLog, SetupProgress};
+use crate::shared_cores::SharedCores;
 
 /// The maximum number of concurrent out-of-band calls on a worker. Further calls wait.
 const CALLS_MAX: usize = 8;
@@ -31,7 +32,8 @@ pub(crate) struct PythonWorker {
     pub(crate) plugins: PluginSync,
     pub(crate) log: WorkerLog,
     /// `None` without a memory limit, or without processes.
-    pub(crate) memory: Option<WorkerMemory>,
+    pub(crate) memory: Option<Arc<WorkerMemory>>,
+    shared_cores: OnceLock<Option<Arc<SharedCores>>>,
     /// Limits the calls that need no slot.
     pub(crate) calls: Semaphore,
     devices: OnceLock<Vec<String>>,
@@ -39,8 +41,7 @@ pub(crate) struct PythonWorker {
 }
 
 impl PythonWorker {
-    pub(crate) fn new(node: NodeId, memory: Option<TaskProcessMemory>) -> PythonWorker {
-        let (memory, calls) = (memory.map(WorkerMemory::new), Semaphore::new(CALLS_MAX));
+    pub(crate) fn new(node: NodeId, memory: Option<Arc<WorkerMemory>>) -> PythonWorker {
         PythonWorker {
             node,
             setup: SetupLog::default(),
@@ -48,7 +49,8 @@ impl PythonWorker {
             plugins: PluginSync::default(),
             log: WorkerLog::default(),
             memory,
-            calls,
+            shared_cores: OnceLock::new(),
+            calls: Semaphore::new(CALLS_MAX),
             devices: OnceLock::new(),
             allocations: Arc::default(),
         }
@@ -63,16 +65,26 @@ impl PythonWorker {
     pub(crate) fn of(node: &CurrentNode) -> Arc<PythonWorker> {
         let worker = node.extension(|| {
             let memory = PythonHost::threads().is_none().then(|| TaskProcessMemory::of(node.store(), node.memory()));
+            let memory = memory.flatten().map(|memory| node.store().extension(|| WorkerMemory::new(memory)));
             PythonWorker {
                 allocations: node.extension(TaskAllocations::default),
-                ..PythonWorker::new(node.node(), memory.flatten())
+                ..PythonWorker::new(node.node(), memory)
             }
         });
         // A request may arrive before the node has described its worker.
         if let Some(info) = node.worker_info() {
             worker.devices.get_or_init(|| device_ids(&info.resources).into_iter().map(str::to_owned).collect());
+            worker.shared_cores.get_or_init(|| {
+                let total = info.resources.keys().find_map(|name| shared_cores(name))?;
+                Some(node.store().extension(|| SharedCores::new(total)))
+            });
         }
         worker
+    }
+
+    /// The cores that the worker shares with others, if it does.
+    pub(crate) fn shared_cores(&self) -> Option<&SharedCores> {
+        self.shared_cores.get()?.as_deref()
     }
 
     /// The ids of the devices that the worker declares.
@@ -85,6 +97,7 @@ impl PythonWorker {
 pub(crate) fn describe(worker: &WorkerInfo, address: &str) -> Value {
     let user_resources =
         worker.resources.iter().filter(|resource| version_of(*resource).or(device_id(resource.0)).is_none());
+    let user_resources = user_resources.filter(|(name, _)| shared_cores(name).is_none());
     let resources: serde_json::Map<String, Value> =
         user_resources.map(|(name, Amount(amount))| (name.clone(), json!(*amount as f64 / 1000.0))).collect();
     json!({

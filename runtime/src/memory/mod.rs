@@ -150,17 +150,17 @@ pub async fn watch(store: Arc<Store>, counts_process: bool, report: impl Fn(Work
         let mut period = SAMPLE_INTERVAL;
         let at = Instant::now();
         store.segments().expire(at);
-        let managed = store.nbytes();
+        let managed = store.managed_bytes();
         let mut status = WorkerStatus {
             paused: false,
-            memory_bytes: managed,
+            memory_bytes: store.nbytes(),
             spilled_bytes: store.spilled_bytes(),
             // The worker machine counts these.
             threads_abandoned: 0,
         };
         if let Some(pressure) = &mut pressure {
             let process_bytes = if counts_process { resident_bytes() } else { None };
-            let subprocess_bytes = store.task_process_bytes.load(Ordering::Relaxed);
+            let subprocess_bytes = store.root().task_process_bytes.load(Ordering::Relaxed);
             let process = if subprocess_bytes > 0 {
                 Some(process_bytes.unwrap_or(managed) + subprocess_bytes)
             } else {

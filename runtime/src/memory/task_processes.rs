@@ -27,8 +27,9 @@ pub struct WorkerUse {
 }
 
 impl TaskProcessMemory {
-    /// `None` if the worker has no limit.
+    /// `None` if the worker has no limit. If it shares one, the handle is for the processes of all those workers.
     pub fn of(store: &Arc<Store>, config: &MemoryConfig) -> Option<TaskProcessMemory> {
+        let store = store.shared_root().unwrap_or(store);
         let thresholds = store.thresholds()?;
         Some(TaskProcessMemory { store: Arc::downgrade(store), counts_process: config.counts_process, thresholds })
     }
@@ -47,7 +48,7 @@ impl TaskProcessMemory {
     pub fn report(&self, nbytes: u64) -> WorkerUse {
         let Some(store) = self.store.upgrade() else { return WorkerUse::default() };
         store.task_process_bytes.store(nbytes, Ordering::Relaxed);
-        let outputs = store.nbytes();
+        let outputs = store.managed_bytes();
         let total = nbytes + self.counts_process.then(resident_bytes).flatten().unwrap_or(outputs);
         store.set_unmanaged_bytes(total.saturating_sub(outputs));
         // The worker's own poll comes too late for a task that allocates fast.

@@ -23,6 +23,7 @@
 //!
 //! `config` has the thresholds, `spill` the eviction policy, and `disk` the file format. `split_file` keeps files
 //! within `ulimit -f`, `read_failures` counts failed reads, and `scratch` provides temporary files for tasks.
+//! `shared_limit` puts several stores under one limit.
 
 mod config;
 mod disk;
@@ -30,6 +31,7 @@ mod disk;
 mod fuzzing;
 mod read_failures;
 mod scratch;
+mod shared_limit;
 mod spill;
 mod split_file;
 
@@ -52,10 +54,14 @@ pub use self::config::{MemoryConfig, MemoryConfigError};
 use self::disk::{DiskLocation, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
 use self::read_failures::ReadFailures;
 pub use self::scratch::{ScratchBlock, ScratchFile};
+#[doc(hidden)]
+pub use self::shared_limit::SharedLimit;
+use self::shared_limit::Sharing;
 use self::spill::{SPILL_BYTES_MIN, SpillManager};
 use crate::deep;
 use crate::memory::AddressSpace;
 use crate::parts::encode_part;
+use crate::slots::Slots;
 use crate::value::shared::SegmentPool;
 use crate::value::{CodecError, Encoded, Sizes, Value};
 
@@ -83,6 +89,8 @@ pub struct Store {
     spill: Option<Arc<SpillManager>>,
     segments: Arc<SegmentPool>,
     read_failures: Mutex<ReadFailures>,
+    sharing: Sharing,
+    extensions: Slots,
 }
 
 struct StoredValue {
@@ -231,6 +239,10 @@ impl Store {
     /// Starts a store with the limits of `config`. With a memory limit, creates a spill directory and removes stale
     /// ones left by dead nodes.
     pub fn start(config: &MemoryConfig) -> Result<Arc<Store>, StoreStartError> {
+        Store::start_with(config, Sharing::None)
+    }
+
+    fn start_with(config: &MemoryConfig, sharing: Sharing) -> Result<Arc<Store>, StoreStartError> {
         config.check()?;
         if config.limit == 0 {
             return Ok(Store::unlimited());
@@ -252,7 +264,7 @@ impl Store {
             }
         };
         let spill = Arc::new(SpillManager::new(config.thresholds(), disk));
-        let store = Arc::new(Store::with(Some(Arc::clone(&spill)), segments));
+        let store = Arc::new(Store::with(Some(Arc::clone(&spill)), segments, sharing));
         if let Some(disk) = &spill.disk {
             let weak_spill = Arc::downgrade(&spill);
             disk.on_trash(move || {
@@ -272,10 +284,10 @@ impl Store {
 
     /// A store without a limit, which never spills.
     pub fn unlimited() -> Arc<Store> {
-        Arc::new(Store::with(None, SegmentPool::new(DEFAULT_SPARE_BYTES)))
+        Arc::new(Store::with(None, SegmentPool::new(DEFAULT_SPARE_BYTES), Sharing::None))
     }
 
-    fn with(spill: Option<Arc<SpillManager>>, segments: Arc<SegmentPool>) -> Store {
+    fn with(spill: Option<Arc<SpillManager>>, segments: Arc<SegmentPool>, sharing: Sharing) -> Store {
         let [nbytes, spilled, task_process_bytes] = [0; 3].map(AtomicU64::new);
         Store {
             values: DashMap::default(),
@@ -285,6 +297,8 @@ impl Store {
             spill,
             segments,
             read_failures: Mutex::default(),
+            sharing,
+            extensions: Slots::default(),
         }
     }
 
@@ -318,6 +332,7 @@ impl Store {
     /// Reserves memory for `value` without blocking. Returns the value if it does not fit.
     pub fn admit_now(self: &Arc<Store>, value: Value) -> Result<Result<Admitted, Value>, StoreError> {
         let sizes = value.sizes()?;
+        self.mark_replica(&value);
         if !self.reserve(sizes.in_memory) {
             return Ok(Err(value));
         }
@@ -514,9 +529,16 @@ impl Store {
         self.values.is_empty()
     }
 
-    /// Deletes the spill files at shutdown. Threads that are waiting for memory get an error.
+    /// Deletes the spill files at shutdown. Threads that are waiting for memory get an error. A store that shares its
+    /// limit only drops its values.
     pub fn close(&self) {
-        if let Some(spill) = &self.spill {
+        if self.shared_root().is_some() {
+            let remove = |_: &TaskId, stored: &mut StoredValue| {
+                self.subtract_sizes(stored);
+                false
+            };
+            deep::on_deep_stack(self.nbytes(), || self.values.retain(remove));
+        } else if let Some(spill) = &self.spill {
             spill.close();
             if let Some(disk) = &spill.disk {
                 disk.close();
@@ -560,19 +582,18 @@ impl Store {
         if let Some(spill) = &self.spill {
             spill.unmanaged_bytes.store(nbytes, Ordering::Relaxed);
             let max = spill.thresholds.pause.min(spill.thresholds.refuse);
-            self.segments.set_spare_limit(max.saturating_sub(nbytes).saturating_sub(self.nbytes()));
+            self.segments.set_spare_limit(max.saturating_sub(nbytes).saturating_sub(self.managed_bytes()));
         }
     }
 
     /// Reserves memory for a value, if it fits.
     fn reserve(&self, nbytes: u64) -> bool {
-        let previous = self.nbytes.fetch_add(nbytes, Ordering::Relaxed);
+        let total = self.add_bytes(nbytes);
         let Some(spill) = &self.spill else { return true };
         // Large outputs can exhaust the address space between two samples of the memory monitor.
         if nbytes >= ADDRESS_SPACE_CHECK_BYTES && spill.address_space.is_some_and(|space| space.is_memory_low()) {
             spill.is_memory_low.store(true, Ordering::Relaxed);
         }
-        let total = previous.saturating_add(nbytes);
         if total <= spill.thresholds.target.min(spill.refuse_above()) && !spill.is_memory_low.load(Ordering::Relaxed) {
             return true;
         }
@@ -580,17 +601,23 @@ impl Store {
         if total <= spill.admission_limit(nbytes) {
             return true;
         }
-        self.nbytes.fetch_sub(nbytes, Ordering::Relaxed);
+        self.subtract_bytes(nbytes);
         false
     }
 
     /// Atomically reserves memory for a value, if the total stays within `max`.
     fn reserve_below(&self, nbytes: u64, max: u64) -> bool {
+        let max = max.saturating_add(self.duplicate_bytes());
         let add = |used: u64| used.checked_add(nbytes).filter(|used| *used <= max);
-        self.nbytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        let is_reserved = self.root().nbytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        if is_reserved {
+            self.add_member_bytes(nbytes);
+        }
+        is_reserved
     }
 
     fn allocate(&self, value: Value, nbytes: u64) -> Result<Reservation, StoreError> {
+        self.mark_replica(&value);
         if self.reserve(nbytes) {
             return Ok(Reservation::Memory(value));
         }
@@ -606,7 +633,7 @@ impl Store {
         if nbytes <= max && spill.wait_for_memory(nbytes, || self.reserve_below(nbytes, max)) {
             return Ok(Reservation::Memory(value));
         }
-        let held = self.nbytes().saturating_add(spill.unmanaged_bytes.load(Ordering::Relaxed));
+        let held = self.managed_bytes().saturating_add(spill.unmanaged_bytes.load(Ordering::Relaxed));
         let limit = spill.thresholds.limit;
         let full = StoreError::Full { nbytes, held, limit };
         let Some(disk) = spill.disk.as_ref().filter(|_| nbytes >= SPILL_BYTES_MIN) else {
@@ -651,7 +678,7 @@ impl Store {
         if nbytes <= SMALL_VALUE_BYTES_MAX && self.reserve_below(nbytes, refuse / 2) {
             return true;
         }
-        let fits = || self.nbytes().saturating_add(nbytes) <= refuse;
+        let fits = || self.managed_bytes().saturating_add(nbytes) <= refuse;
         spill.wait_for_unmanaged(nbytes, fits, || self.reserve_below(nbytes, spill.admission_limit(nbytes)))
     }
 
@@ -673,12 +700,12 @@ impl Store {
             is_same
         });
         if !is_cached {
-            self.nbytes.fetch_sub(nbytes, Ordering::Relaxed);
+            self.subtract_bytes(nbytes);
             return;
         }
         self.spilled.fetch_sub(nbytes, Ordering::Relaxed);
         self.enqueue(task, nbytes, serial, spill.clock.load(Ordering::Relaxed));
-        if self.nbytes() > target {
+        if self.managed_bytes() > target {
             spill.request_round();
         }
     }
@@ -693,13 +720,13 @@ impl Store {
     /// Counts a value that has left memory for the disk. Returns the number of freed bytes.
     fn count_spilled(&self, stored: &mut StoredValue) -> u64 {
         let freed = std::mem::take(&mut stored.in_memory);
-        self.nbytes.fetch_sub(freed, Ordering::Relaxed);
+        self.subtract_bytes(freed);
         self.spilled.fetch_add(freed, Ordering::Relaxed);
         freed
     }
 
     fn subtract_sizes(&self, old: &StoredValue) {
-        self.nbytes.fetch_sub(old.in_memory, Ordering::Relaxed);
+        self.subtract_bytes(old.in_memory);
         if old.in_memory < old.nbytes {
             self.spilled.fetch_sub(old.nbytes - old.in_memory, Ordering::Relaxed);
         }
@@ -709,8 +736,11 @@ impl Store {
     /// there were any.
     fn drop_disk_copies(&self) -> bool {
         let mut has_dropped = false;
-        for mut stored in self.values.iter_mut() {
-            has_dropped |= stored.memory.is_some() && stored.disk.take().is_some();
+        let (root, members) = (self.root(), self.root().members());
+        for store in members.iter().map(Arc::as_ref).chain([root]) {
+            for mut stored in store.values.iter_mut() {
+                has_dropped |= stored.memory.is_some() && stored.disk.take().is_some();
+            }
         }
         if let Some(disk) = self.spill.as_ref().and_then(|spill| spill.disk.as_ref()).filter(|_| has_dropped) {
             disk.empty_trash();
@@ -718,8 +748,9 @@ impl Store {
         has_dropped
     }
 
-    fn mark_unspillable(&self, task: TaskId, serial: u64) {
-        if let Some(mut stored) = self.values.get_mut(&task).filter(|stored| stored.serial == serial) {
+    fn mark_unspillable(self: &Arc<Store>, task: TaskId, serial: u64) {
+        let Some(store) = self.owner_of(task, serial) else { return };
+        if let Some(mut stored) = store.values.get_mut(&task).filter(|stored| stored.serial == serial) {
             stored.is_unspillable = true;
         }
     }
@@ -736,7 +767,7 @@ impl Drop for Store {
 impl Drop for Admitted {
     fn drop(&mut self) {
         if let Some(Reservation::Memory(_)) = &self.reservation {
-            self.store.nbytes.fetch_sub(self.sizes.in_memory, Ordering::Relaxed);
+            self.store.subtract_bytes(self.sizes.in_memory);
         }
     }
 }

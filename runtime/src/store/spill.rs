@@ -297,7 +297,7 @@ impl SpillManager {
             let Some(store) = store.upgrade() else { return };
             self.compact(&store);
             let (target, refuse) = (self.thresholds.target, self.refuse_above());
-            let managed = store.nbytes();
+            let managed = store.managed_bytes();
             let mut floor = refuse.saturating_sub(waiting).min(managed.saturating_sub(excess));
             if managed > target {
                 floor = floor.min(target - target / SLACK_DIVISOR);
@@ -308,7 +308,7 @@ impl SpillManager {
             if let Some(disk) = &self.disk {
                 disk.empty_trash();
             }
-            let is_above_floor = store.nbytes() > floor;
+            let is_above_floor = store.managed_bytes() > floor;
             drop(store);
 
             let mut state = self.state();
@@ -324,13 +324,13 @@ impl SpillManager {
     }
 
     /// Deletes the entries of removed values, once the queue has doubled since the last time.
-    fn compact(&self, store: &Store) {
+    fn compact(&self, store: &Arc<Store>) {
         let mut queue = self.queue();
         while queue.entries.len() >= queue.compact_at {
             // The queue is not locked during the search.
             let mut old = std::mem::take(&mut queue.entries);
             drop(queue);
-            old.retain(|entry| store.values.get(&entry.task).is_some_and(|stored| stored.serial == entry.serial));
+            old.retain(|entry| store.owner_of(entry.task, entry.serial).is_some());
             queue = self.queue();
             // Values that were queued meanwhile may be gone as well: if there were many, the search goes on at once.
             queue.compact_at = COMPACTION_LEN_MIN.max(2 * old.len());
@@ -340,12 +340,12 @@ impl SpillManager {
     }
 
     /// Spills until at most `floor` bytes are managed, or every queue entry has been visited.
-    fn spill_round(&self, store: &Store, floor: u64) {
+    fn spill_round(&self, store: &Arc<Store>, floor: u64) {
         let Some(disk) = &self.disk else { return };
         let mut unvisited = self.queue().entries.len();
         let mut is_out_of_entries = false;
-        while !is_out_of_entries && store.nbytes() > floor {
-            let needed = store.nbytes() - floor;
+        while !is_out_of_entries && store.managed_bytes() > floor {
+            let needed = store.managed_bytes().saturating_sub(floor);
             let mut victims: Vec<Victim> = Vec::new();
             let mut selected_bytes = 0;
             while selected_bytes < needed.min(SHARED_FILE_BYTES) {
@@ -383,8 +383,9 @@ impl SpillManager {
     }
 
     /// Takes the entry at the front of the queue.
-    fn next(&self, store: &Store) -> QueueFront {
+    fn next(&self, store: &Arc<Store>) -> QueueFront {
         let Some(entry) = self.queue().entries.pop_front() else { return QueueFront::Empty };
+        let Some(store) = store.owner_of(entry.task, entry.serial) else { return QueueFront::Skipped };
         let Some(mut stored) = store.values.get_mut(&entry.task) else { return QueueFront::Skipped };
         let StoredValue { in_memory: nbytes, serial, .. } = *stored;
         let Some(value) = stored.memory.as_ref().filter(|_| serial == entry.serial && !stored.is_unspillable) else {
@@ -413,7 +414,7 @@ impl SpillManager {
     }
 
     /// Writes victims into one file, and drops them from memory. An error leaves all of them in memory.
-    fn spill(&self, store: &Store, disk: &Arc<SpillDirectory>, victims: Vec<Victim>) -> std::io::Result<()> {
+    fn spill(&self, store: &Arc<Store>, disk: &Arc<SpillDirectory>, victims: Vec<Victim>) -> std::io::Result<()> {
         let mut written = write(disk, &victims);
         if written.is_err() && store.drop_disk_copies() {
             written = write(disk, &victims);
@@ -436,11 +437,12 @@ impl SpillManager {
     }
 
     /// Records that a value is on disk, and drops it from memory unless it was accessed meanwhile.
-    fn publish(&self, store: &Store, victim: Victim, location: DiskLocation) {
+    fn publish(&self, store: &Arc<Store>, victim: Victim, location: DiskLocation) {
         let Victim { entry, value, .. } = victim;
         // This is the last copy of a value that was removed meanwhile.
         drop_catching_panic(Some(value));
         // If the value was removed or replaced meanwhile, returning drops the location and deletes the file.
+        let Some(store) = store.owner_of(entry.task, entry.serial) else { return };
         let Some(mut stored) = store.values.get_mut(&entry.task).filter(|stored| stored.serial == entry.serial) else {
             return;
         };

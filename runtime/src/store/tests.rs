@@ -834,3 +834,44 @@ fn use_by_many_threads(store: &SpillingStore, may_be_full: bool) {
     eventually("zero counters", || (store.nbytes(), store.spilled_bytes(), store.disk_bytes()) == (0, 0, 0));
     assert!(store.is_empty() && store.files().is_empty());
 }
+
+fn sharing_a_limit(limit: u64) -> ([Arc<Store>; 2], TempDir) {
+    let parent = tempfile::tempdir().unwrap();
+    let config = MemoryConfig { spill_directory: Some(parent.path().to_owned()), ..MemoryConfig::limited(limit) };
+    let limit = SharedLimit::start(&config).unwrap();
+    ([limit.new_store(), limit.new_store()], parent)
+}
+
+#[test]
+fn a_store_may_use_all_of_a_shared_limit_and_spills_the_older_values_of_others() {
+    let ([first, second], _parent) = sharing_a_limit(100_000_000);
+    first.insert(task(0), Value::live(text(55_000_000, 1))).unwrap();
+    assert_eq!((first.nbytes(), second.nbytes()), (55_000_000, 0));
+    second.insert(task(0), Value::live(text(50_000_000, 2))).unwrap();
+    eventually("the spill", || first.spilled_bytes() == 55_000_000);
+    assert_eq!((first.nbytes(), second.nbytes()), (0, 50_000_000));
+
+    second.close();
+    assert_eq!(first.root().nbytes(), 0);
+    assert!(*first.get(task(0)).unwrap().unwrap().get::<String>().unwrap() == text(55_000_000, 1));
+    assert_eq!(first.root().nbytes(), 55_000_000);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_replica_in_shared_memory_counts_once_toward_a_shared_limit() {
+    use crate::value::shared::{SharedWriter, open};
+
+    let (stores, _parent) = sharing_a_limit(100_000);
+    let mut writer = SharedWriter::create().unwrap();
+    writer.append(&vec![1; 50_000]).unwrap();
+    let file = writer.seal().unwrap();
+    for store in &stores {
+        let buffers = vec![open(file.try_clone().unwrap(), u64::MAX).unwrap()];
+        store.insert(task(0), Value::Encoded(Encoded { head: bytes::Bytes::new(), buffers })).unwrap();
+    }
+    let [first, second] = stores;
+    assert_eq!((first.nbytes(), second.nbytes(), first.managed_bytes()), (50_000, 50_000, 50_000));
+    drop(first);
+    assert_eq!(second.managed_bytes(), 50_000);
+}

@@ -13,6 +13,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 use super::local_worker::LocalWorker;
+use super::shared_machine::SharedMachine;
 use crate::CliError;
 use crate::config::ConfigFile;
 use crate::dashboard::DashboardOptions;
@@ -32,6 +33,8 @@ pub(super) struct HostedCluster {
     scheduler: Mutex<Option<(Node, Box<dyn Any + Send>)>>,
     /// The configuration shared by all workers, except for name and secret.
     worker: NodeConfig,
+    /// `None` if each worker has a memory limit and cores of its own.
+    machine: Option<SharedMachine>,
     lifetime: Option<Lifetime>,
     /// The shares of the devices that no worker has. A worker that finds none has no devices.
     device_shares: Arc<Mutex<VecDeque<Vec<String>>>>,
@@ -47,6 +50,7 @@ impl HostedCluster {
         secret: ClusterSecret,
         dashboard: &DashboardOptions,
         worker: NodeConfig,
+        machine: Option<SharedMachine>,
     ) -> Result<HostedCluster, CliError> {
         link_in_memory();
         let name = "scheduler".to_owned();
@@ -65,6 +69,7 @@ impl HostedCluster {
         }
         Ok(HostedCluster {
             worker: NodeConfig { join: addrs.clone(), ..worker },
+            machine,
             lifetime: settings.lifetime,
             addrs,
             published_secret,
@@ -87,13 +92,23 @@ impl HostedCluster {
         Ok(Cluster::connect_to(&self.addrs, self.mesh.secret(), "local".into(), Some(nodes), RECONNECT_TIMEOUT).await?)
     }
 
+    /// Starts the initial workers.
+    pub(super) async fn start_workers(&self, workers: usize) -> Result<(), CliError> {
+        for number in 0..workers {
+            let nthreads = self.machine.as_ref().map_or(self.worker.nthreads, |machine| machine.threads_of(number));
+            self.start_worker(format!("worker-{number}"), nthreads).await?;
+        }
+        Ok(())
+    }
+
     /// Starts a worker, and waits until it has registered.
-    pub(super) async fn start_worker(&self, name: String) -> Result<(), CliError> {
-        let mut config = NodeConfig { name, ..self.worker.clone() };
+    async fn start_worker(&self, name: String, nthreads: u32) -> Result<(), CliError> {
+        let mut config = NodeConfig { name, nthreads, ..self.worker.clone() };
+        let options = self.machine.as_ref().map(|machine| machine.mesh_options(nthreads)).unwrap_or_default();
         let device_shares = Arc::clone(&self.device_shares);
         let mut free_shares = device_shares.lock().await;
         devices::declare(&mut config.resources, free_shares.front().map_or(&[], Vec::as_slice))?;
-        let worker = LocalWorker::start(config, self.mesh.clone()).await?;
+        let worker = LocalWorker::start(config, options, self.mesh.clone()).await?;
         let share = free_shares.pop_front();
         drop(free_shares);
         let free_devices = async move { device_shares.lock().await.extend(share) };
@@ -108,6 +123,9 @@ impl HostedCluster {
         // The workers leave first, so that they do not look for another scheduler.
         self.is_closing.send_replace(true);
         while self.workers.lock().await.join_next().await.is_some() {}
+        if let Some(machine) = &self.machine {
+            machine.close().await;
+        }
         if let Some((scheduler, _dashboard)) = self.scheduler.lock().await.take() {
             scheduler.shutdown().await;
         }
@@ -122,6 +140,7 @@ impl EmbeddedNodes for Embedded {
     }
 
     fn start_worker(&self, name: String) -> Option<BoxFuture<'_, Result<(), String>>> {
-        Some(Box::pin(async move { self.0.start_worker(name).await.map_err(|error| error.to_string()) }))
+        let nthreads = self.0.worker.nthreads;
+        Some(Box::pin(async move { self.0.start_worker(name, nthreads).await.map_err(|error| error.to_string()) }))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_actors::{Node, NodeConfig};
+use starling_actors::{MeshOptions, Node, NodeConfig};
 use starling_pyhost::{AddedSlots, has_seceded_work};
 use starling_runtime::mesh::Mesh;
 use tokio::sync::watch;
@@ -18,16 +18,22 @@ pub(super) struct LocalWorker {
     node: Node,
     slots: AddedSlots,
     config: NodeConfig,
+    options: MeshOptions,
     /// The scheduler's mesh, which has the current secret.
     scheduler: Mesh,
 }
 
 impl LocalWorker {
     /// Starts a worker, and waits until it has registered.
-    pub(super) async fn start(config: NodeConfig, scheduler: Mesh) -> Result<LocalWorker, CliError> {
+    pub(super) async fn start(
+        config: NodeConfig,
+        options: MeshOptions,
+        scheduler: Mesh,
+    ) -> Result<LocalWorker, CliError> {
         let slots = AddedSlots::new(config.nthreads as usize);
-        let node = Node::start(NodeConfig { secret: scheduler.secret(), ..config.clone() }).await?;
-        Ok(LocalWorker { node, slots, config, scheduler })
+        let node =
+            Node::start_with(NodeConfig { secret: scheduler.secret(), ..config.clone() }, options.clone()).await?;
+        Ok(LocalWorker { node, slots, config, options, scheduler })
     }
 
     /// Returns once the worker and its successors have stopped. `on_last_stop` runs before the last node has left.
@@ -72,7 +78,7 @@ impl LocalWorker {
     }
 
     async fn start_successor(&self) -> Option<LocalWorker> {
-        let started = LocalWorker::start(self.config.clone(), self.scheduler.clone()).await;
+        let started = LocalWorker::start(self.config.clone(), self.options.clone(), self.scheduler.clone()).await;
         started.inspect_err(|error| tracing::error!(%error, "a worker could not be restarted")).ok()
     }
 

@@ -3,6 +3,7 @@
 
 mod hosted;
 mod local_worker;
+mod shared_machine;
 mod worker;
 
 use std::net::{IpAddr, SocketAddr};
@@ -19,6 +20,7 @@ use starling_runtime::secret::ClusterSecret;
 use starling_runtime::store::MemoryConfig;
 
 use self::hosted::HostedCluster;
+use self::shared_machine::SharedMachine;
 use super::connection::ConnectionOptions;
 use super::dashboard::DashboardOptions;
 use super::dask_settings::DaskSettings;
@@ -50,6 +52,10 @@ pub(super) struct ClientOptions {
     /// Start a cluster with this number of workers in this process, and use that.
     #[arg(long, value_name = "N", conflicts_with = "join")]
     workers: Option<usize>,
+
+    /// Let these workers divide the threads of a single one, and share its memory limit.
+    #[arg(long, requires = "workers")]
+    shared: bool,
 
     /// Run one worker of this name in this process, which joins the running cluster. The process exits with it.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["workers", "insecure"])]
@@ -132,21 +138,22 @@ async fn cluster(options: &ClientOptions) -> Result<(Cluster, Option<HostedInfo>
     let Some(workers) = options.workers else {
         return Ok((connect::connect_as(&options.connection()?, options.name.clone()).await?, None, None));
     };
-    let mut worker_config = options.worker_config(workers)?;
+    let mut worker_config = options.worker_config(if options.shared { 1 } else { workers })?;
     let hosting = options.host_python(&mut worker_config)?;
     let secret = match &options.connection.secret_file {
         Some(path) => ClusterSecret::create(path)?.0,
         None => ClusterSecret::generate(),
     };
     let dashboard = DashboardOptions::at(options.dashboard_address.as_deref())?;
-    let (threads, memory_limit) = (worker_config.nthreads, worker_config.memory.limit);
+    let machine = options.shared.then(|| SharedMachine::divide(&mut worker_config, workers)).transpose()?;
+    let threads = worker_config.nthreads;
+    let memory_limit = machine.as_ref().map_or(worker_config.memory.limit, |machine| machine.share_bytes(threads));
     let device_shares = devices::divide(&options.devices.resolve(None)?, workers);
     device_shares.iter().try_for_each(|ids| devices::declare(&mut worker_config.resources.clone(), ids))?;
-    let hosted = HostedCluster::start(options.listen_addrs(options.port)?, secret, &dashboard, worker_config).await?;
+    let listen = options.listen_addrs(options.port)?;
+    let hosted = HostedCluster::start(listen, secret, &dashboard, worker_config, machine).await?;
     let hosted = Arc::new(hosted.with_devices(device_shares));
-    for number in 0..workers {
-        hosted.start_worker(format!("worker-{number}")).await?;
-    }
+    hosted.start_workers(workers).await?;
     let cluster = hosted.connect().await?;
     cluster.wait_for_workers(workers).await?;
     let info = HostedInfo {

@@ -279,7 +279,7 @@ impl ClusterState {
         for task in &worker.processing {
             let Some(class) = self.jobs.get(*task).and_then(|record| self.classes.get(record.class)) else { continue };
             let is_suspended = self.phase_of(*task) == Some(ProcessingPhase::Suspended);
-            extra_slots += if is_suspended { 0 } else { class.requirements.slots() as usize - 1 };
+            extra_slots += if is_suspended { 0 } else { worker.slots_of(&class.requirements) - 1 };
             if let Some((load, request)) = devices.as_mut().zip(DeviceRequest::of(&class.requirements.resources)) {
                 load.add(request, is_suspended);
             }

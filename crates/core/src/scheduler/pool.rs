@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use smallvec::SmallVec;
 
-use crate::allocation::{CORES, DeviceRequest, GPU};
+use crate::allocation::{CORES, DeviceRequest, GPU, shared_cores};
 use crate::ids::{TaskId, Time, WorkerId};
 use crate::protocol::V11;
 use crate::spec::{Amount, Requirements, Resources};
@@ -241,10 +241,11 @@ impl PoolWorker {
         !self.status.paused && !self.is_retiring
     }
 
-    /// The worker's total amount of a resource. Its cores are its threads.
+    /// The worker's total amount of a resource. Its cores are its threads, or those that it shares with others.
     pub(super) fn total_amount(&self, resource: &str) -> Option<Amount> {
         if resource == CORES && self.protocol >= V11 {
-            return Some(Amount::whole(self.nthreads.into()));
+            let shared = self.info.resources.keys().find_map(|name| shared_cores(name));
+            return Some(Amount::whole(self.nthreads.max(shared.unwrap_or(0)).into()));
         }
         self.info.resources.get(resource).copied()
     }
@@ -273,16 +274,21 @@ impl PoolWorker {
         Some((self.devices.as_ref()?, DeviceRequest::of(needs)?))
     }
 
+    /// The number of slots that a task with these requirements occupies here.
+    pub(super) fn slots_of(&self, requirements: &Requirements) -> usize {
+        requirements.slots().min(self.nthreads).max(1) as usize
+    }
+
     /// True if a task would have to wait here for its cores or devices.
     pub(super) fn delays_allocation(&self, requirements: &Requirements) -> bool {
-        requirements.cores().is_some_and(|cores| cores as usize > self.free_slots())
+        (requirements.cores().is_some() && self.slots_of(requirements) > self.free_slots())
             || self.device_request(&requirements.resources).is_some_and(|(load, request)| !load.fits(request))
     }
 
     /// Counts the resources, cores and devices of a task that enters this phase.
     pub(super) fn acquire_resources(&mut self, requirements: &Requirements, phase: ProcessingPhase) {
         let is_suspended = phase == ProcessingPhase::Suspended;
-        self.extra_slots += if is_suspended { 0 } else { requirements.slots() as usize - 1 };
+        self.extra_slots += if is_suspended { 0 } else { self.slots_of(requirements) - 1 };
         if let Some((load, request)) = self.devices.as_mut().zip(DeviceRequest::of(&requirements.resources)) {
             load.add(request, is_suspended);
         }
@@ -294,7 +300,7 @@ impl PoolWorker {
     /// Frees the resources, cores and devices of a task that leaves this phase.
     pub(super) fn release_resources(&mut self, requirements: &Requirements, phase: ProcessingPhase) {
         let is_suspended = phase == ProcessingPhase::Suspended;
-        self.extra_slots -= if is_suspended { 0 } else { requirements.slots() as usize - 1 };
+        self.extra_slots -= if is_suspended { 0 } else { self.slots_of(requirements) - 1 };
         if let Some((load, request)) = self.devices.as_mut().zip(DeviceRequest::of(&requirements.resources)) {
             load.remove(request, is_suspended);
         }

@@ -66,7 +66,8 @@ pub(crate) fn operators_bytes(memory: &MemoryConfig) -> Option<usize> {
 fn runtime_env(memory: &MemoryConfig, store: &Arc<Store>) -> Result<Arc<RuntimeEnv>> {
     let mut builder = files::runtime_env(files::registry());
     if let Some(bytes) = operators_bytes(memory) {
-        builder = builder.with_memory_pool(Arc::new(OperatorPool::new(bytes)));
+        // Workers that share a memory limit share the pool.
+        builder = builder.with_memory_pool(store.extension(|| OperatorPool::new(bytes)));
     }
     // Without a memory limit nothing has to be spilled.
     let mode = match store.spill_directory() {

@@ -6,13 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use starling_core::ids::NodeId;
 use starling_runtime::memory::WorkerUse;
 
 use super::{OverLimit, WorkerMemory};
 use crate::pool::PythonHost;
 use crate::process::Process;
-use crate::worker::PythonWorker;
 
 /// The shortest and the longest time between two polls.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
@@ -26,22 +24,21 @@ const BLAMED_ABOVE_PERCENT: u64 = 25;
 
 /// Watches the processes of all workers, as long as the host is open.
 pub(crate) fn guard(host: &PythonHost) {
-    let mut guards: BTreeMap<NodeId, WorkerGuard> = BTreeMap::new();
+    let mut guards: BTreeMap<*const WorkerMemory, WorkerGuard> = BTreeMap::new();
     while !host.is_closed() {
-        for process in host.live_processes() {
-            let worker = &process.worker;
+        for memory in host.live_processes().iter().filter_map(|process| process.worker.memory.as_ref()) {
             guards
-                .entry(worker.node)
-                .or_insert_with(|| WorkerGuard { worker: Arc::clone(worker), pause_state: PauseState::Running });
+                .entry(Arc::as_ptr(memory))
+                .or_insert_with(|| WorkerGuard { memory: Arc::clone(memory), pause_state: PauseState::Running });
         }
-        let interval = guards.values_mut().filter_map(|guard| guard.check_memory(host)).min();
+        let interval = guards.values_mut().map(|guard| guard.check_memory(host)).min();
         host.drop_retired();
         std::thread::sleep(interval.unwrap_or(POLL_INTERVAL_MAX));
     }
 }
 
 struct WorkerGuard {
-    worker: Arc<PythonWorker>,
+    memory: Arc<WorkerMemory>,
     pause_state: PauseState,
 }
 
@@ -87,9 +84,9 @@ impl PauseState {
 
 impl WorkerGuard {
     /// Measures the worker's processes and acts. Returns the time until the next poll.
-    fn check_memory(&mut self, host: &PythonHost) -> Option<Duration> {
-        let memory = self.worker.memory.as_ref()?;
-        let processes = host.processes_on(self.worker.node);
+    fn check_memory(&mut self, host: &PythonHost) -> Duration {
+        let memory = &self.memory;
+        let processes = host.processes_within(memory);
         for process in &processes {
             process.memory.nbytes.store(process.measure_bytes(), Ordering::Relaxed);
         }
@@ -112,7 +109,7 @@ impl WorkerGuard {
         // An idle process may get a task at any moment, but one near the limit must not keep this thread awake.
         let is_busy = excess > 0 || processes.iter().any(|process| process.is_running());
         let interval_min = if is_busy { POLL_INTERVAL_MIN } else { 10 * POLL_INTERVAL_MIN };
-        Some(Duration::from_micros(headroom / growth).clamp(interval_min, POLL_INTERVAL_MAX))
+        Duration::from_micros(headroom / growth).clamp(interval_min, POLL_INTERVAL_MAX)
     }
 }
 

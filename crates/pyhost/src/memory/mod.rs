@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use starling_runtime::memory::TaskProcessMemory;
 
 pub(crate) use self::guard::guard;
-use self::queue::AdmissionQueue;
+pub(crate) use self::queue::AdmissionQueue;
 use crate::process::Process;
 
 /// The percentage of the limit above which processes that have grown are replaced.
@@ -32,7 +32,7 @@ const SEGMENT_DIVISOR: u64 = 8;
 /// The bytes that Python may have under any limit. An interpreter with NumPy, pandas and Dask needs about as many.
 const ALWAYS_ALLOWED_BYTES: u64 = 128 * 1024 * 1024;
 
-/// Memory accounting for the processes of a worker that has a limit.
+/// Memory accounting for the processes of a worker that has a limit, or of all workers that share one.
 pub(crate) struct WorkerMemory {
     worker: TaskProcessMemory,
     /// The bytes of all processes at the last poll.

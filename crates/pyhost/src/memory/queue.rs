@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PROCESS_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 #[derive(Default)]
-pub(super) struct AdmissionQueue {
+pub(crate) struct AdmissionQueue {
     tickets: Mutex<VecDeque<u64>>,
     next_ticket: AtomicU64,
     /// True if there are tickets.
@@ -30,6 +30,31 @@ pub(super) struct AdmissionQueue {
 struct Ticket<'a>(&'a AdmissionQueue, u64);
 
 impl AdmissionQueue {
+    /// Waits until this task is at the head of the queue, and then calls `try_acquire` until it returns a value.
+    pub(crate) fn wait<T>(&self, mut try_acquire: impl FnMut() -> Option<T>) -> Result<T, HostError> {
+        let Ticket(queue, number) = &self.join();
+        loop {
+            let is_first = queue.tickets.lock().front() == Some(number);
+            if let Some(acquired) = is_first.then(&mut try_acquire).flatten() {
+                return Ok(acquired);
+            }
+            if is_cancelled() {
+                return Err(HostError::Cancelled);
+            }
+            let mut tickets = queue.tickets.lock();
+            if is_first || tickets.front() != Some(number) {
+                queue.changed.wait_for(&mut tickets, POLL_INTERVAL);
+            }
+        }
+    }
+
+    /// Wakes the head of the queue.
+    pub(crate) fn wake(&self) {
+        if self.has_waiters.load(Ordering::Relaxed) {
+            self.changed.notify_all();
+        }
+    }
+
     fn join(&self) -> Ticket<'_> {
         let mut tickets = self.tickets.lock();
         let number = self.next_ticket.fetch_add(1, Ordering::Relaxed);
@@ -56,9 +81,7 @@ impl WorkerMemory {
 
     /// Wakes the head of the queue, because a process has become free.
     pub(crate) fn wake_queue(&self) {
-        if self.has_queue() {
-            self.queue.changed.notify_all();
-        }
+        self.queue.wake();
     }
 
     /// The size that a new process is expected to reach.
@@ -88,21 +111,8 @@ impl WorkerMemory {
         usize::try_from(headroom / process_bytes).unwrap_or(usize::MAX)
     }
 
-    /// Waits until this task is at the head of the queue, and then calls `take` until it returns a value.
-    pub(crate) fn wait_in_queue<T>(&self, mut try_acquire: impl FnMut() -> Option<T>) -> Result<T, HostError> {
-        let Ticket(queue, number) = &self.queue.join();
-        loop {
-            let is_first = queue.tickets.lock().front() == Some(number);
-            if let Some(acquired) = is_first.then(&mut try_acquire).flatten() {
-                return Ok(acquired);
-            }
-            if is_cancelled() {
-                return Err(HostError::Cancelled);
-            }
-            let mut tickets = queue.tickets.lock();
-            if is_first || tickets.front() != Some(number) {
-                queue.changed.wait_for(&mut tickets, POLL_INTERVAL);
-            }
-        }
+    /// See [`AdmissionQueue::wait`].
+    pub(crate) fn wait_in_queue<T>(&self, try_acquire: impl FnMut() -> Option<T>) -> Result<T, HostError> {
+        self.queue.wait(try_acquire)
     }
 }

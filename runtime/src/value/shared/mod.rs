@@ -5,6 +5,7 @@
 //! reusable segments. Other systems than Linux have no seals: there a region is a temporary file that readers copy.
 
 mod pool;
+mod replicas;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,6 +18,8 @@ use memmap2::Mmap;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::pool::{Segment, SegmentPool};
+use self::replicas::MappingCount;
+pub(crate) use self::replicas::duplicate_bytes;
 use crate::os::proc::ProcFs;
 use crate::os::shared_file;
 
@@ -40,6 +43,7 @@ struct MappedRegion {
     nbytes: usize,
     /// The mapping, with a strong reference for each of its users.
     mapping: Weak<Mapping>,
+    count: MappingCount,
 }
 
 fn mapped() -> MutexGuard<'static, BTreeMap<usize, MappedRegion>> {
@@ -102,6 +106,15 @@ pub fn shared_location(bytes: &Bytes) -> Option<SharedLocation> {
     Some(SharedLocation { file: Arc::clone(&region.file), offset: offset as u64, memory_nbytes: region.nbytes as u64 })
 }
 
+/// Records that a store counts `bytes` as a replica, if they are in shared memory. See [`duplicate_bytes`].
+pub(crate) fn mark_replica(bytes: &Bytes) {
+    let mut mapped = mapped();
+    let start = find_region(&mapped, bytes).map(|(_, offset)| bytes.as_ptr() as usize - offset);
+    if let Some(region) = start.and_then(|start| mapped.get_mut(&start)) {
+        region.count.add_replica_bytes(bytes.len() as u64, region.nbytes as u64);
+    }
+}
+
 /// Clones `bytes` for another user. For shared memory, [`has_other_users`] then detects the clone.
 pub(crate) fn clone_tracked(bytes: &Bytes) -> Bytes {
     // `Bytes::is_unique` is always false for shared memory.
@@ -142,9 +155,10 @@ fn map_or_copy(file: Arc<File>, nbytes: u64, segment: Option<Segment>) -> io::Re
         Err(error) if error.kind() != io::ErrorKind::InvalidData => return copy(&file, nbytes),
         mapped => mapped?,
     };
+    let count = MappingCount::new(file.metadata()?.ino());
     let mapping = Arc::new(Mapping { memory, _segment: segment });
     let (nbytes, weak) = (mapping.memory.len(), Arc::downgrade(&mapping));
-    mapped().insert(mapping.start(), MappedRegion { file, nbytes, mapping: weak });
+    mapped().insert(mapping.start(), MappedRegion { file, nbytes, mapping: weak, count });
     Ok(Bytes::from_owner(MappingUser(mapping)))
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::env::{Env, spec, task};
-use crate::allocation::{CORES, GPU, declare_devices};
+use crate::allocation::{CORES, GPU, declare_devices, declare_shared_cores};
 use crate::ids::{Attempt, NodeId, WorkerId};
 use crate::protocol::{Input, V11};
 use crate::scheduler::TaskState;
@@ -134,4 +134,14 @@ fn random_requests_all_finish() {
 /// Sends a message from each worker. The scheduler ignores all but the one that has the task.
 fn from_all(env: &mut Env, message: &FromWorker) {
     (1..4).for_each(|worker| env.worker(worker, message.clone()));
+}
+
+#[test]
+fn a_worker_that_shares_cores_accepts_a_task_with_more_cores_than_it_has_threads() {
+    let mut env = Env::with(&[], |_| {});
+    let mut info = WorkerInfo { node: NodeId([1; 32]), nthreads: 2, ..WorkerInfo::default() };
+    declare_shared_cores(&mut info.resources, 4);
+    env.input(Input::WorkerJoined { worker: WorkerId(1), info, protocol: V11 });
+    env.submit(vec![request(0, 5, 0), request(1, 4, 0)]);
+    assert_eq!(computes(&mut env), ["w1 < compute 1#1"]);
 }
