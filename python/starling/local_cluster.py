@@ -24,7 +24,7 @@ from starling._deploy.companion import Companion
 from starling._deploy.devices import Devices, device_arguments
 from starling._deploy.program import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling._deploy.program import Program
-from starling._settings import keywords
+from starling._settings import config, keywords
 from starling._worker.threads import ThreadHost
 from starling.cluster import Cluster, Job
 from starling.plugins._preload import Preload, Scripts
@@ -46,6 +46,8 @@ _IGNORED_OPTIONS: Final = {
 """Options of Dask that every client accepts, since no result depends on them."""
 _PREFIX: Final = "worker"
 _WORKER_NAME: Final = rf"{_PREFIX}-(\d+)"
+_DEFAULT_WORKERS_MAX: Final = 8
+"""More workers would exchange more data, and run no more tasks."""
 
 
 class LocalCluster(Cluster):
@@ -54,7 +56,10 @@ class LocalCluster(Cluster):
     Parameters
     ----------
     n_workers
-        The initial number of workers; 1 by default. With 0, call :meth:`scale` or :meth:`adapt`.
+        The initial number of workers. With 0, call :meth:`scale` or :meth:`adapt`. By default there are as many as in
+        Dask, but at most 8, and they share the machine: one task may use all of its memory, and ask for all of its
+        `cores`. With `threads_per_worker`, `memory_limit`, `resources`, `devices` or `processes=False` the default
+        is 1.
     threads_per_worker
         The number of tasks that each worker runs concurrently, each in its own process. By default the initial workers
         divide the available cores among themselves. With `n_workers=0` the default is 1.
@@ -63,7 +68,7 @@ class LocalCluster(Cluster):
         or a cancellation cannot stop a task, a crash in a task kills the program, and `memory_limit` covers only
         results.
     memory_limit
-        The memory limit of each worker, including its processes. By default memory is divided like the cores.
+        The memory limit of each worker, including its processes. By default `n_workers` divide memory equally.
     resources
         The abstract resources of each worker, such as `{"gpu": 1}`.
     devices
@@ -162,7 +167,7 @@ class LocalCluster(Cluster):
             raise ValueError(f"n_workers is {n_workers}: give at least 0")
         if threads_per_worker is not None and threads_per_worker < 1:
             raise ValueError(f"threads_per_worker is {threads_per_worker}: a worker needs at least one")
-        arguments = ["--workers", str(workers), "--threads", str(threads_per_worker or 0)]
+        arguments = ["--threads", str(threads_per_worker or 0)]
         arguments += ["--python", sys.executable, "--python-version", platform.python_version()]
         if memory_limit != "auto":
             arguments += _memory_option(memory_limit)
@@ -172,8 +177,13 @@ class LocalCluster(Cluster):
         self.processes = processes is None or bool(processes)
         self._runs_in_threads = not self.processes
         device_options = device_arguments(devices, self.processes)
-        arguments += device_options
         self._has_devices = bool(device_options)
+        describes_worker = threads_per_worker or memory_limit != "auto" or device_options or not self.processes
+        has_resources = resources or config.user_settings(settings).get("distributed.worker.resources")
+        if n_workers is None and not describes_worker and not has_resources:
+            workers = _default_workers(_os.cpu_count())
+            arguments.append("--shared")
+        arguments += ["--workers", str(workers), *device_options]
         self._preload = Preload.of(preload, preload_argv)
         self._program = Program.of_this_process(env.get("PYTHONPATH", "")) if self.processes else None
         environment = self._preload.environment() | dask_config.worker_environment(settings)
@@ -322,6 +332,12 @@ class LocalCluster(Cluster):
         if self._threads is not None:
             self._threads.close()
         shutil.rmtree(self._folder, ignore_errors=True)
+
+
+def _default_workers(cores: int) -> int:
+    """One for each of up to 4 cores, and else the smallest divisor that gives no more threads than workers."""
+    divisors = (count for count in range(1, cores + 1) if cores % count == 0 and count * count >= cores)
+    return min(cores if cores <= 4 else next(divisors), _DEFAULT_WORKERS_MAX)
 
 
 def _check_options(others: dict[str, Any], scheduler_options: Iterable[str]) -> None:
