@@ -1,24 +1,28 @@
 """Encodes the values of queues and variables as strings, which the cluster stores without running Python.
 
 A string consists of the pickle's buffers in Base64, separated by spaces. If the value contains futures, it starts with
-their count and, before that, the name of the *share* that keeps them alive:
-`crates/pyhost/src/session/shared_futures.rs`.
+their count and, before that, the name of the *share* that keeps them alive.
 """
 
 from __future__ import annotations
 
 import base64
 import contextlib
-import uuid
 from typing import Any
 
 from starling import datasets, errors
+from starling._core import shares
 from starling._core.client_base import ClientBase
-from starling._core.session import RpcRequest, Session
+from starling._core.session import CANCELLED, RpcRequest, Session
+from starling._protocol.call_format import StandIn
 
 
 class Replaced(errors.StarlingError):
     """The value was removed from its queue or variable, so its futures may have been released."""
+
+
+class _CancelledFutureError(errors.FutureCancelledError, TimeoutError):
+    """A Dask program has shared a cancelled future. Dask waits for that future until its timeout."""
 
 
 def dump(value: object, session: Session) -> str:
@@ -27,13 +31,9 @@ def dump(value: object, session: Session) -> str:
     text = " ".join(base64.b64encode(piece).decode() for piece in pieces)
     if not tasks:
         return text
-    name = datasets.SHARE_PREFIX + uuid.uuid4().hex
-    try:
-        _rpc(session, "create", name=name, tasks=[task.number for task in tasks])
-    except BaseException:
-        unlink(name, session)
-        raise
-    return f"{name} {len(tasks)} {text}"
+    if StandIn.is_used and (cancelled := next((task for task in tasks if task.status == CANCELLED), None)):
+        raise _CancelledFutureError(f"{cancelled.key} was cancelled, so it cannot be shared: submit it again")
+    return f"{shares.create(session, tasks)} {len(tasks)} {text}"
 
 
 def load(text: str, client: ClientBase) -> Any:
@@ -41,16 +41,16 @@ def load(text: str, client: ClientBase) -> Any:
     session, words, tasks = client._session, text.split(" "), []
     if has_futures(text):
         name, count, *words = words
-        tasks = [session.new_task(name) for _ in range(int(count))]
-        if not _rpc(session, "open", name=name, tasks=[task.number for task in tasks]):
+        if (opened := shares.open_tasks(session, name, int(count))) is None:
             raise Replaced("the futures of this value were released: share them again")
+        tasks = opened
     return datasets.load_with_futures([base64.b64decode(word) for word in words], tasks, client)
 
 
 def unlink(text: str, session: Session) -> None:
     """Notifies the cluster that no queue or variable holds this value any more."""
     if has_futures(text):
-        _rpc(session, "unlink", name=text.partition(" ")[0])
+        shares.unlink(session, text.partition(" ")[0])
 
 
 def unlink_later(text: str, session: Session) -> None:
@@ -62,8 +62,4 @@ def unlink_later(text: str, session: Session) -> None:
 
 def has_futures(text: str) -> bool:
     """True if the cluster keeps results for this value."""
-    return text.startswith(datasets.SHARE_PREFIX)
-
-
-def _rpc(session: Session, operation: str, **details: Any) -> Any:
-    return RpcRequest(session, "share", {"request": {operation: details}}).send_and_wait(flags=None)
+    return text.startswith(shares.PREFIX)

@@ -131,8 +131,9 @@ class Actor:
         return value if self.client.asynchronous else value.result()
 
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
-        # An option of Dask. Methods that are not coroutines always run on the actor's own thread.
-        kwargs.pop("separate_thread", None)
+        if call_format.StandIn.is_used:
+            # An option of Dask. Methods that are not coroutines always run on the actor's own thread.
+            kwargs.pop("separate_thread", None)
         if (key := hosted_key(self._info.name)) not in hosted:
             task = None if self._future is None else self._future._task
             pieces = self.client._session.code.embed_in_arguments(serialization.dumps((args, kwargs)), task)

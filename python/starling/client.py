@@ -37,6 +37,7 @@ from starling._deploy.companion import Companion
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute
+from starling._protocol.call_format import StandIn
 from starling._settings.config import user_settings
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
@@ -479,8 +480,8 @@ def _is_at(client: Client, address: str) -> bool:
 
 
 def default_client(c: Client | None = None) -> Client:
-    """Returns the client of the enclosing :meth:`Client.as_current`, or else the most recently created open client with
-    `set_as_default=True`.
+    """Returns the most recently created open client with `set_as_default=True`. Under `python -m starling`, the
+    client of an enclosing :meth:`Client.as_current` takes precedence, as in Dask.
 
     Parameters
     ----------
@@ -497,7 +498,8 @@ def default_client(c: Client | None = None) -> Client:
     >>> default_client() is client
     True
     """
-    return open_clients.required(c or open_clients.current.get() or open_clients.default())
+    current = open_clients.current.get() if StandIn.is_used else None
+    return open_clients.required(c or current or open_clients.default())
 
 
 def get_client(address: str | None = None, timeout: float | None = None, resolve_address: bool = True) -> Client:

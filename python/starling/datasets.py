@@ -9,18 +9,21 @@ from __future__ import annotations
 import sys
 import threading
 import uuid
+import warnings
 from collections.abc import AsyncIterator, Iterator, MutableMapping, Sequence
 from typing import Any, Final
 
-from starling._core import event_loop, shared_names, task_context
+from starling._core import event_loop, shared_names, shares, task_context
 from starling._core.client_base import ClientBase
+from starling._core.rpc import is_awaited
 from starling._core.session import Session, Task, has_token, with_suffix
 from starling._protocol import bundle_format, serialization
+from starling._protocol.call_format import StandIn
 from starling._protocol.wire import Buffer
 from starling.future import Future
 
 ACTOR_PREFIX: Final = "starling.actor/"
-SHARE_PREFIX: Final = "starling.share/"
+SHARE_PREFIX: Final = shares.PREFIX
 _RESERVED: Final = (ACTOR_PREFIX, SHARE_PREFIX)
 """The name prefixes of the internal datasets that keep named actors, and the futures in queues and variables, alive."""
 _DURABLE: Final = b'{"durable": true}'
@@ -46,6 +49,7 @@ class Datasets(MutableMapping[str, Any]):
         self._client, self._session = client, client._session
 
     def __setitem__(self, name: str, value: Any) -> None:
+        self._check_may_block("await client.publish_dataset(value, name=name)")
         self.publish(name, value, override=False)
 
     def publish(self, name: str, value: Any, override: bool) -> None:
@@ -67,20 +71,43 @@ class Datasets(MutableMapping[str, Any]):
         if name in self:
             if not override:
                 raise KeyError(f"the data set {name!r} exists already: give override=True, or another name")
-            del self[name]
+            self._unpublish(name)
         tasks = [self._session.scatter(f"dataset-{name}", pieces, _DURABLE, is_listed=False), *outputs]
         self._session.rpc("publish", name=encoded, tasks=[task.number for task in tasks])
 
     def __getitem__(self, name: str) -> Any:
+        return event_loop.in_thread(self._load, name) if self._is_awaited() else self._load(name)
+
+    def _load(self, name: str) -> Any:
         tasks: list[Task] = []
         # The first response gives the number of outputs, each of which needs a task.
         while (count := self._rpc("data_set", name, tasks=[task.number for task in tasks])) != len(tasks):
             tasks = [self._session.new_task(f"dataset-{name}") for _ in range(count)]
+        encoded = shared_names.encode(name)
+        for task in tasks[1:]:
+            task.dataset = encoded
         tasks[0].wait()
         return load_with_futures(tasks[0].fetch().pieces(self._session), tasks, self._client)
 
     def __delitem__(self, name: str) -> None:
+        self._check_may_block("await client.unpublish_dataset(name)")
+        self._unpublish(name)
+
+    def _unpublish(self, name: str) -> None:
+        tasks = self._session.tasks_from(shared_names.encode(name))
+        is_retained = not tasks or name not in self or shares.retain(self._session, tasks)
         self._rpc("unpublish", name)
+        if not is_retained:
+            advice = "wait for them and for a free worker before you unpublish it"
+            warnings.warn(f"futures from the data set {name!r} may lose their results: {advice}", stacklevel=3)
+
+    def _is_awaited(self) -> bool:
+        """True in the asynchronous code of a Dask program. In Starling's own programs, the mapping always blocks."""
+        return StandIn.is_used and is_awaited(self._client)
+
+    def _check_may_block(self, alternative: str) -> None:
+        if self._is_awaited():
+            raise TypeError(f"the client of the datasets is asynchronous: write `{alternative}`")
 
     def _rpc(self, method: str, name: str, **details: Any) -> Any:
         response = self._session.rpc(method, name=shared_names.encode(name), **details)
@@ -92,6 +119,7 @@ class Datasets(MutableMapping[str, Any]):
         return name in self._names()
 
     def __iter__(self) -> Iterator[str]:
+        self._check_may_block("async for")
         return iter(self._names())
 
     def __aiter__(self) -> AsyncIterator[str]:
@@ -104,6 +132,7 @@ class Datasets(MutableMapping[str, Any]):
             yield name
 
     def __len__(self) -> int:
+        self._check_may_block("len(await client.list_datasets())")
         return len(self._names())
 
     def _names(self) -> list[Any]:

@@ -18,6 +18,7 @@ from starling._core.lazy_exports import lazy_exports
 from starling._core.rpc import ask, is_awaited
 from starling._core.session import RpcRequest
 from starling._protocol import wire
+from starling._protocol.call_format import StandIn
 from starling._settings.nodes import lease_ms
 
 if TYPE_CHECKING:
@@ -202,7 +203,8 @@ class Lock(_Leased):
     def locked(self) -> bool:
         """True if this object holds the lock. :meth:`get_value` also counts other holders."""
         is_held = bool(self._tokens)
-        return cast(bool, _AwaitableBool(is_held)) if self._client and is_awaited(self._client) else is_held
+        may_be_awaited = StandIn.is_used and self._client and is_awaited(self._client)
+        return cast(bool, _AwaitableBool(is_held)) if may_be_awaited else is_held
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Lock, (self.name,)

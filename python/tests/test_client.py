@@ -377,7 +377,7 @@ def test_a_closed_client_raises() -> None:
     with Client(n_workers=1, threads_per_worker=1, set_as_default=False) as client:
         pass
     with pytest.raises(starling.ClusterLost, match="was closed"):
-        client.submit(double, 1).result()
+        client.submit(double, 1)
 
 
 def test_the_newest_client_is_the_default() -> None:

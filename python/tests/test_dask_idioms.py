@@ -12,7 +12,7 @@ import dask.array as da
 import pytest
 from waiting import until
 
-from starling import Client, Event, Lock, Queue, Semaphore, Variable, default_client, futures_of
+from starling import Client, Event, Lock, Queue, Semaphore, Variable, futures_of
 from starling._core import shared_names
 
 NAMES = [0, 9.5, b"bytes", ("a", 1), ("a", ("b", None))]
@@ -56,12 +56,10 @@ def test_a_primitive_without_a_client_says_so() -> None:
 def test_calls_of_an_asynchronous_client(client: Client) -> None:
     async def main() -> None:
         async with Client(client.cluster, asynchronous=True) as c:
-            assert await c.get({"x": (abs, -1)}, "x", sync=False) == 1
-            assert await c.gather(c.get({"y": (abs, -2)}, ["y"], sync=False)) == [2]
+            assert await (await c.get({"x": (abs, -1)}, "x", sync=False)).result() == 1
             assert await c.gather(await c.get({"z": (abs, -3)}, ["z"], sync=False)) == [3]
             async with Lock() as lock:
-                assert lock.locked()
-                assert await lock.locked() is True
+                assert lock.locked() is True
             assert not lock.locked()
             semaphore = Semaphore()
             assert (await semaphore.acquire(), await semaphore.release()) == (True, True)
@@ -71,6 +69,7 @@ def test_calls_of_an_asynchronous_client(client: Client) -> None:
             with pytest.raises(TimeoutError):
                 await variable.get(timeout=0)
             await variable.delete()
+            await asyncio.create_task(variable.delete())
             with pytest.raises(ZeroDivisionError) as raised:
                 await c.submit(lambda: 1 / 0)
             assert len(traceback.extract_tb(raised.tb)) == 3
@@ -80,7 +79,7 @@ def test_calls_of_an_asynchronous_client(client: Client) -> None:
 
 def test_libraries_find_the_current_client(client: Client) -> None:
     with client.as_current():
-        assert (default_client(), dask.base.get_scheduler()) == (client, client.get)
+        assert (Client.current(), dask.base.get_scheduler()) == (client, client.get)
 
 
 def test_a_future_shows_the_type_of_a_result_that_it_has_loaded(client: Client) -> None:

@@ -13,7 +13,7 @@ import functools
 import inspect
 import os
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from starling._dask_compat.private_members import running_asyncio_loop
@@ -78,11 +78,20 @@ def awaitable_eagerly(method: _Method) -> _Method:
     return cast(_Method, call)
 
 
-class Done:
+class Done(Coroutine[Any, Any, None]):
     """The return value of a call that has already taken effect, so that awaiting it is optional."""
 
-    def __await__(self) -> Iterator[None]:
+    def __await__(self) -> Generator[Any, None, None]:
         yield from ()
+
+    def send(self, value: Any) -> Any:
+        raise StopIteration
+
+    def throw(self, *error: Any) -> Any:
+        return self.__await__().throw(*error)
+
+    def close(self) -> None:
+        """There is nothing to stop."""
 
 
 async def in_thread(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:

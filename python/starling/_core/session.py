@@ -129,6 +129,7 @@ class Task:
         "_successor",
         "_value",
         "code",
+        "dataset",
         "failure",
         "is_named",
         "key",
@@ -139,6 +140,8 @@ class Task:
 
     sources: object
     """For queries and their partitions: keeps alive the scattered tables that are needed to recompute them."""
+    dataset: str
+    """For an output that was read from a dataset or share: its name on the cluster."""
     _successor: Task
     """The newer task with the same key, if any. Graphs that contain a future of this task resolve to the successor."""
 
@@ -556,6 +559,7 @@ class Session:
             if task.status == CANCELLED and task in self._cancelled_results:
                 placeholder = Released(Task(self, next(self._numbers), key))
                 placeholder.failure = task.failure
+                self._cancelled_results.add(placeholder)
                 return placeholder
         return None
 
@@ -606,6 +610,12 @@ class Session:
         with self._lock:
             keys = list(self._by_key)
         return self.find_all(keys)
+
+    def tasks_from(self, dataset: str) -> list[Task]:
+        """The tasks that were read from this dataset."""
+        with self._lock:
+            tasks = self._tasks()
+        return [task for task in tasks if getattr(task, "dataset", None) == dataset]
 
     def cancel(self, tasks: Sequence[Task]) -> None:
         """Cancels tasks and their dependents, without waiting."""

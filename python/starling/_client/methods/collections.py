@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from starling._client.methods.results import ResultMethods
 from starling._core import event_loop
+from starling._protocol.call_format import StandIn
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -34,7 +35,8 @@ class CollectionMethods(ResultMethods):
         keys
             A key, or nested lists of keys. The results have the same structure.
         sync
-            False to return futures, immediately also for an asynchronous client.
+            False to return futures. An asynchronous client returns an awaitable of them, except under
+            `python -m starling`, where it returns them immediately, as Dask does.
         asynchronous
             True to return an awaitable of the results. The default is `client.asynchronous`.
         **options
@@ -49,7 +51,7 @@ class CollectionMethods(ResultMethods):
 
         get = functools.partial(dask.get, cast("Client", self), dsk, keys, sync=sync, **options)
         is_async = self.asynchronous if asynchronous is None else asynchronous
-        if is_async and sync:
+        if is_async and (sync or not StandIn.is_used):
             return event_loop.in_thread(get)
         with event_loop.blocking():
             result = get()

@@ -93,6 +93,9 @@ class DatasetMethods(ClientBase):
     def unpublish_dataset(self, name: str | list[str]) -> None:
         """Removes a dataset.
 
+        The futures that this client got from it keep their results, which are copied first. If they are pending, this
+        waits up to 10 seconds, and then warns. Those of other clients lose their results.
+
         Parameters
         ----------
         name

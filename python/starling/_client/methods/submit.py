@@ -8,11 +8,14 @@ import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from starling._client import foreign_futures
+from starling._core import open_clients
 from starling._core.client_base import ClientBase
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
 from starling._protocol import call_format, serialization, wire
 from starling._protocol.call_bundles import function_pickle
 from starling.actor import submit_actor
+from starling.errors import ClusterLost
 from starling.future import Future
 
 _SHARED_FUNCTION_BYTES_MIN: Final = 1024
@@ -95,7 +98,10 @@ class SubmitMethods(ClientBase):
         return self._submit(function, args, kwargs, key, pure, options)
 
     def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
-        """Pickles a function, whose calls get new keys after a module has been reloaded."""
+        """Pickles a function, whose calls get new keys after a module has been reloaded. Raises `ClusterLost` if the
+        client is closed."""
+        if self._session.is_over and self not in open_clients.all_open():
+            raise ClusterLost("the client was closed: create a new Client")
         function, code = call_format.pickle_function(func), self._session.code
         code.refresh()
         if code.version:
@@ -110,6 +116,10 @@ class SubmitMethods(ClientBase):
         if list in map(type, args):
             args = tuple(map(_compact_futures, args))
         arguments = call_format.pickle_arguments(args, kwargs)
+        for dependency in arguments[1]:
+            if dependency._session is not session:
+                arguments = arguments[0], foreign_futures.adopt(self, arguments[1])
+                break
         is_named = key is not None
         if is_named:
             key = self._key_scope.resolve(key)
@@ -200,6 +210,8 @@ class SubmitMethods(ClientBase):
             kwargs = {name: self._share_argument(value, pure, options_of("argument")) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
         futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
+        # One transfer for all calls is much faster than one for each.
+        foreign_futures.adopt(self, [it._task for args in calls[len(futures) :] for it in args if type(it) is Future])
         for index in range(len(futures), len(calls)):
             futures.append(self._submit(function, calls[index], kwargs, keys[index], pure, options))
         return futures

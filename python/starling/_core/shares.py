@@ -1,0 +1,89 @@
+"""Shares: internal datasets that the cluster keeps while they are linked, or while a client has futures of them.
+
+`crates/pyhost/src/session/shared_futures.rs` implements them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import uuid
+from collections.abc import Sequence
+from typing import Any, Final
+
+from starling._core.durations import deadline
+from starling._core.session import FINISHED, PENDING, RpcRequest, Session, Task
+
+PREFIX: Final = "starling.share/"
+_DONE_SUFFIX: Final = ".done"
+"""Ends the name of a share whose tasks were all done when it was created."""
+_STATUS_SECONDS: Final = 1.0
+"""The longest wait for the status of such tasks. They may be running again, if their results were lost."""
+_RETAIN_SECONDS: Final = 10.0
+"""The longest wait of :func:`retain` for pending tasks, and again for the copies."""
+
+
+def create(session: Session, tasks: Sequence[Task]) -> str:
+    """Creates a linked share of these tasks, and returns its name."""
+    # The output of a dataset is copied by a new task.
+    is_done = all(task.status != PENDING and not hasattr(task, "dataset") for task in tasks)
+    name = PREFIX + uuid.uuid4().hex + _DONE_SUFFIX * is_done
+    try:
+        _rpc(session, "create", name=name, tasks=[task.number for task in tasks])
+    except BaseException:
+        unlink(session, name)
+        raise
+    return name
+
+
+def open_tasks(session: Session, name: str, count: int) -> list[Task] | None:
+    """New tasks for the outputs of a share, or `None` if it is not linked."""
+    tasks = [session.new_task(name) for _ in range(count)]
+    if not _bind(session, name, tasks):
+        return None
+    if name.endswith(_DONE_SUFFIX):
+        _wait(tasks, _STATUS_SECONDS, flags=None)
+    return tasks
+
+
+def unlink(session: Session, name: str) -> None:
+    """Lets the cluster drop the share once no client has futures of it."""
+    _rpc(session, "unlink", name=name)
+
+
+def retain(session: Session, tasks: Sequence[Task]) -> bool:
+    """Makes tasks from a dataset refer to copies of their outputs, which outlive it. Returns false if any was not
+    ready in time."""
+    is_complete = _wait(tasks, _RETAIN_SECONDS)
+    if not (finished := [task for task in tasks if task.status == FINISHED]):
+        return is_complete
+    name = create(session, finished)
+    try:
+        copies = open_tasks(session, name, len(finished)) or []
+        _wait(copies, _RETAIN_SECONDS)
+        if not copies or any(copy.status != FINISHED for copy in copies):
+            return False
+        for task in finished:
+            task._has_stale_completion = True
+        return _bind(session, name, finished) and is_complete
+    finally:
+        unlink(session, name)
+
+
+def _bind(session: Session, name: str, tasks: Sequence[Task]) -> bool:
+    """Makes the tasks refer to the share's outputs. The cluster then reports their completion."""
+    for task in tasks:
+        task.dataset = name
+    return bool(_rpc(session, "open", name=name, tasks=[task.number for task in tasks]))
+
+
+def _wait(tasks: Sequence[Task], timeout: float, flags: int | None = 0) -> bool:
+    time_left = deadline(timeout)
+    with contextlib.suppress(TimeoutError):
+        for task in tasks:
+            task.wait(time_left(), flags)
+        return True
+    return False
+
+
+def _rpc(session: Session, operation: str, **details: Any) -> Any:
+    return RpcRequest(session, "share", {"request": {operation: details}}).send_and_wait(flags=None)
