@@ -40,6 +40,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_default_get",
     ),
     "compares a whole sentence of Dask's messages": (
+        "test_client::test_closed_client_send_message",
         "test_client::test_config_scheduler_address",
         "test_client::test_current",
         "test_client::test_current_nested",
@@ -47,6 +48,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_informative_error_on_cluster_type",
         "test_client::test_shutdown_is_quiet_with_cluster",
         "test_publish::test_publish_bad_syntax",
+        "test_queues::test_set_cancelled_future",
     ),
     "looks for Dask's labels in the client's HTML": ("test_client::test_repr[func2]",),
     "looks for Dask's file or logger names in stacks and logs": (
@@ -85,9 +87,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "expects the client to close soon after its scheduler, but it waits for a new one": (
         "test_client::test_reconnect_timeout",
     ),
-    "expects `submit` of a closed client to raise, but its future does": (
-        "test_client::test_closed_client_send_message",
-    ),
     "connects before the scheduler has created the cluster's secret": ("test_client::test_client_timeout",),
     "expects `nbytes` to be `sizeof`, but it is the pickled size": ("test_client::test_diagnostic_nbytes_sync",),
     "expects `started` from a scheduler that the client has only joined": ("test_client::test_scheduler_info",),
@@ -101,11 +100,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "expects workers to keep the results that an executor has already fetched": ("test_client_executor::test_workers",),
     "expects a waiting `MultiLock` to reserve the locks that it has not reached yet": (
         "test_multi_locks::test_timeout_wake_waiter",
-    ),
-    "expects `client.datasets[name]` to be awaited, but it blocks": ("test_publish::test_datasets_async",),
-    "uses the futures of a dataset after unpublishing it, which releases their results": (
-        "test_publish::test_publish_multiple_names",
-        "test_publish::test_publish_non_string_names",
     ),
     "turns off pickle by `serializers`, which only warns": (
         "test_client::test_de_serialization",
@@ -128,10 +122,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_direct_async",
         "test_client::test_direct_sync",
     ),
-    "passes a future to another client, which raises `ValueError`": (
-        "test_client::test_mixing_clients_different_scheduler",
-        "test_client::test_mixing_clients_same_scheduler",
-    ),
     "expects a `TypeError` in the log for a malformed event, which is shown as it is": (
         "test_client::test_print_manual",
         "test_client::test_print_manual_bad_args",
@@ -141,10 +131,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_shutdown_localcluster",
     ),
     "expects an error for a key that holds an object, which works": ("test_client::test_tuple_keys",),
-    "expects an error when a cancelled future is shared, which works": (
-        "test_queues::test_set_cancelled_future",
-        "test_variable::test_set_cancelled_future",
-    ),
     "uses the objects through which Dask's semaphore refreshes its leases": (
         "test_semaphore::test_release_semaphore_after_timeout",
         "test_semaphore::test_threadpoolworkers_pick_correct_ioloop",
@@ -178,10 +164,6 @@ RACES: dict[str, tuple[str, ...]] = {
         "test_client::test_warn_remote",
     ),
     "expects the `Scheduler` object to be closed as soon as `shutdown` returns": ("test_client::test_shutdown",),
-    "expects a shared future to know its status at once, but that follows in another message": (
-        "test_queues::test_Future_knows_status_immediately",
-        "test_variable::test_Future_knows_status_immediately",
-    ),
 }
 """These pass only sometimes, and always count as failed."""
 
