@@ -159,7 +159,8 @@ def test_a_file_that_dask_cannot_parse_only_warns(tmp_path: Path) -> None:
     script = "from starling._settings import config; print(config.user_settings())"
     environment = os.environ | {"DASK_CONFIG": str(tmp_path), "PYTHONPATH": str(Path(__file__).parent.parent)}
     done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True)
-    assert done.stdout == "{}\n" and "a.yaml" in done.stderr
+    assert done.stdout == "{}\n"
+    assert "a.yaml" in done.stderr
 
 
 def test_a_plain_node_skips_a_directory_that_it_cannot_use(
