@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import contextlib
 import functools
 import os
@@ -9,7 +10,7 @@ import uuid
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import TracebackType
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 from starling._client import settings as client_settings
 from starling._client.everywhere import _with_worker as _with_worker
@@ -38,6 +39,7 @@ from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute
 from starling._protocol.call_format import StandIn
+from starling._server import running_nodes
 from starling._settings.config import user_settings
 from starling._sql.parameters import Parameters
 from starling.cluster import Cluster
@@ -52,6 +54,9 @@ from starling.local_cluster import _IGNORED_OPTIONS
 from starling.local_cluster import LOCAL_DIRECTORY as LOCAL_DIRECTORY
 from starling.local_cluster import LocalCluster as LocalCluster
 from starling.query import Files, Frame, Query, Table
+
+_SHUTDOWN_SECONDS: Final = 30.0
+"""How long `shutdown` waits for a `Scheduler` object of this program to close."""
 
 
 class Client(
@@ -109,6 +114,8 @@ class Client(
     6
     """
 
+    direct_to_workers: bool | None = None
+    """The option or Dask's setting of this name, which has no effect. True for the client of a worker process."""
     _address: str | None = None
     """The address with which this client connected."""
     _teardowns: Sequence[Callable[[], object]] = ()
@@ -148,6 +155,8 @@ class Client(
         options = connecting.cluster_options(options)
         # The worker has applied the settings of a task, and reading them could import Dask.
         settings = {} if task_context.current_slot() else user_settings()
+        direct = options.get("direct_to_workers")
+        self.direct_to_workers = settings.get("distributed.client.direct-to-workers") if direct is None else direct
         code_options = CodeOptions.of(send_modules, environment)
         for_new_cluster = options.keys() - _IGNORED_OPTIONS - {"processes"}
         if address is None and scheduler_file is None and not for_new_cluster:
@@ -193,6 +202,7 @@ class Client(
     def _of_session(cls, session: Session) -> Client:
         """Creates the client shared by the tasks of a worker process."""
         client = open_clients.slot_client = cls._without_subscriptions(session, None)
+        client.direct_to_workers = True
         stalls.watch_for_tasks(session)
         return client
 
@@ -381,7 +391,7 @@ class Client(
     def shutdown(self, timeout: float | str | None = None) -> None:
         """Like :meth:`close`, but also shuts down a batch or SSH cluster passed to this client, or a cluster of
         `starling scheduler` and `starling worker`. The latter needs the secret: with a ticket, this warns. Other
-        clusters keep running.
+        clusters keep running. After :func:`as_distributed`, it also closes a :class:`LocalCluster`, as in Dask.
 
         Parameters
         ----------
@@ -400,7 +410,7 @@ class Client(
                 self._request_shutdown()
         finally:
             self.close(timeout)
-        if self.cluster is not None and not isinstance(self.cluster, LocalCluster):
+        if self.cluster is not None and (StandIn.is_used or not isinstance(self.cluster, LocalCluster)):
             self.cluster.close()
 
     def _request_shutdown(self) -> None:
@@ -408,13 +418,19 @@ class Client(
             "needs_secret": "that needs its secret, and this client has only a ticket",
             "no_answer": "its scheduler does not answer, so try again",
         }
+        schedulers = []
         try:
             is_viewer = isinstance(self._owned, Companion) and self._owned.is_viewer
+            if running_nodes:
+                address = self._describe_scheduler()["address"]
+                schedulers = [node for node in list(running_nodes) if node.is_scheduler_at(address)]
             problem = problems.get("needs_secret" if is_viewer else self._session.rpc("shut_down_cluster"))
         except StarlingError as error:
             problem = str(error)
         if problem:
             warnings.warn(f"the cluster was not shut down: {problem}", stacklevel=4)
+        else:
+            concurrent.futures.wait([node.finished for node in schedulers], _SHUTDOWN_SECONDS)
 
     @property
     def status(self) -> str:

@@ -137,6 +137,8 @@ class Future:
             return self._result_async(timeout)
         time_left = deadline(timeout)
         self._task.wait(time_left())
+        if self._task._session.output_handlers:
+            self._task._session.show_output()
         if self._task.failure is not None:
             # Raised here, since every helper call would add a frame to the traceback before the task's own.
             raise self._task.failure.exception()
@@ -177,6 +179,8 @@ class Future:
             raise TimeoutError(
                 f"{self.key} has not finished in time: it is still running, and can be awaited again"
             ) from None
+        if self._task._session.output_handlers:
+            await event_loop.in_thread(self._task._session.show_output)
         if self._task._value is not None or self._task.failure is not None:
             return get_value(time_left())
         return await event_loop.in_thread(get_value, time_left())

@@ -196,6 +196,8 @@ class Lock(_Leased):
         timeout
             How long to wait, in seconds or as a string like `"10s"`. `None` waits forever.
         """
+        if StandIn.is_used and not blocking and timeout is not None:
+            raise ValueError("a call with blocking=False does not wait: leave out the timeout")
         if self._tokens and self._thread == threading.get_ident() and not is_awaited(self._resolved_client()):
             raise RuntimeError(f"the lock {self.name} is held already: release it first")
         return self._acquire(seconds(timeout) if blocking else 0.0)

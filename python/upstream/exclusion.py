@@ -3,6 +3,7 @@
 A test is excluded if it, its decorators, or a function or class of its module that it names:
 
 - uses an attribute of a scheduler or a worker, other than those that identify, start or stop it;
+- uses the tables, connection or timers with which a client or a semaphore keeps in touch with Dask's scheduler;
 - reads the log of a scheduler or a worker in the test's process;
 - imports a private name or a part of the implementation from `distributed`;
 - is a test of `distributed`, and uses a private attribute. In other suites those belong to the package under test.
@@ -24,6 +25,8 @@ PUBLIC_ATTRIBUTES = {
     *("close", "finished", "get_current_task", "local_directory", "log_event", "start", "status", "stop"),
 }
 """The attributes of a scheduler or a worker that a test may use."""
+_CLIENT_INTERNALS = {"futures", "generation", "refcount", "refresh_callback", "refresh_leases", "scheduler_comm"}
+"""Attributes without an underscore that Dask's API reference does not list."""
 _SERVER_FACTORIES = {"Nanny", "Scheduler", "Worker", "get_worker"}
 _SERVER_PARAMETERS = {"dask_scheduler", "dask_worker"}
 _PLUGIN_PARAMETERS = {"nanny", "scheduler", "worker"}
@@ -90,6 +93,8 @@ def _find_internals(definition: ast.AST, imports: dict[str, str], is_of_distribu
                 current = {name for name in servers if node.lineno <= reassigned.get(name, node.lineno)}
                 if _is_server(owner, current) and attribute not in PUBLIC_ATTRIBUTES:
                     yield f"scheduler or worker: {ast.unparse(node)}"
+                elif is_of_distributed and attribute in _CLIENT_INTERNALS and ast.unparse(owner) != "concurrent":
+                    yield f"client: {ast.unparse(node)}"
                 elif is_of_distributed and _is_private(attribute) and ast.unparse(owner) not in sys.stdlib_module_names:
                     yield f"private attribute: {ast.unparse(node)}"
             case ast.Name(id=name) if _IMPLEMENTATION.match(imports.get(name, "")):

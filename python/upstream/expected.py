@@ -14,9 +14,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "expects an error from `restart_workers` without a nanny, which works": (
         "test_client::test_restart_workers_no_nanny_raises",
     ),
-    "expects an error for `blocking=False` with a timeout, which returns at once": (
-        "test_locks::test_acquires_blocking",
-    ),
     "expects an error when a client writes its scheduler file twice": ("test_client::test_write_scheduler_file",),
     "expects xarray to refuse the engine `scipy`, which works": (
         "xarray.test_distributed::test_dask_distributed_netcdf_roundtrip[False-scipy-NETCDF3_64BIT]",
@@ -56,16 +53,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_logs",
     ),
     "expects ids that begin with `worker` and `scheduler`": ("test_client::test_identity",),
-    "uses the client's table `refcount`": (
-        "test_client::test_Client_clears_references_after_restart",
-        "test_client::test_garbage_collection",
-        "test_client::test_get_releases_data",
-    ),
-    "uses the client's connection `scheduler_comm`": ("test_client::test_set_as_default",),
-    "uses the module `distributed.profile` of Dask's profiler": (
-        "test_client::test_no_future_references",
-        "test_client::test_profile_keys",
-    ),
     "stops a worker's server by `Worker.stop`, which is missing": (
         "test_client::test_get_versions_rpc_error",
         "test_client::test_run_rpc_error",
@@ -76,7 +63,6 @@ FAILURES: dict[str, tuple[str, ...]] = {
     ),
     "expects two futures of one task to differ, but they are equal": (
         "test_as_completed::test_as_completed_cancel",
-        "test_client::test_tokenize_on_futures",
     ),
     "expects equal calls of two clients to share one task": (
         "test_client::test_two_consecutive_clients_share_results",
@@ -87,7 +73,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "expects the client to close soon after its scheduler, but it waits for a new one": (
         "test_client::test_reconnect_timeout",
     ),
-    "connects before the scheduler has created the cluster's secret": ("test_client::test_client_timeout",),
+    "calls `run_on_scheduler` without a worker, which it needs": ("test_client::test_client_timeout",),
     "expects `nbytes` to be `sizeof`, but it is the pickled size": ("test_client::test_diagnostic_nbytes_sync",),
     "expects `started` from a scheduler that the client has only joined": ("test_client::test_scheduler_info",),
     "expects `scheduler_info` of an asynchronous client to list no workers": (
@@ -118,28 +104,10 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "counts the pickling of a script's class, which is tried by name first": (
         "test_client::test_count_serialization[False]",
     ),
-    "reads the attribute `direct_to_workers`, an option without effect": (
-        "test_client::test_direct_async",
-        "test_client::test_direct_sync",
-    ),
-    "expects a `TypeError` in the log for a malformed event, which is shown as it is": (
-        "test_client::test_print_manual",
-        "test_client::test_print_manual_bad_args",
-        "test_client::test_warn_manual",
-    ),
-    "expects `shutdown` to close a `LocalCluster` that the client did not start": (
-        "test_client::test_shutdown_localcluster",
-    ),
     "expects an error for a key that holds an object, which works": ("test_client::test_tuple_keys",),
-    "uses the objects through which Dask's semaphore refreshes its leases": (
-        "test_semaphore::test_release_semaphore_after_timeout",
-        "test_semaphore::test_threadpoolworkers_pick_correct_ioloop",
-        "test_semaphore::test_unpickle_without_client",
-    ),
-    "expects the dashboard link of a `Scheduler` object in a client that has joined by address": (
+    "expects a link without a token to a dashboard on all interfaces": (
         "test_client::test_dashboard_link",
     ),
-    "expects a warning about the old name `local_client`": ("test_worker_client::test_local_client_warning",),
     "expects `worker_client(timeout=0)` to fail, but it needs no time to connect": (
         "test_worker_client::test_timeout",
     ),
@@ -155,17 +123,6 @@ FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {
     ),
 }
 """Further failures in Debian's release of the tests of `distributed`, which is older than the installed Dask."""
-
-RACES: dict[str, tuple[str, ...]] = {
-    "expects a task's events to be handled before its result arrives, but another thread handles them": (
-        "test_client::test_forward_logging",
-        "test_client::test_print_non_msgpack_serializable",
-        "test_client::test_print_remote",
-        "test_client::test_warn_remote",
-    ),
-    "expects the `Scheduler` object to be closed as soon as `shutdown` returns": ("test_client::test_shutdown",),
-}
-"""These pass only sometimes, and always count as failed."""
 
 TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
     "has a time limit of a second or less": (
@@ -192,6 +149,15 @@ TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
         "test_semaphore::test_semaphore_trivial",
         "test_variable::test_timeout",
         "test_variable::test_timeout_sync",
+    ),
+    "expects a task's first event to reach the client before its result, which is sent just after it": (
+        "test_client::test_forward_logging",
+        "test_client::test_print_manual",
+        "test_client::test_print_manual_bad_args",
+        "test_client::test_print_non_msgpack_serializable",
+        "test_client::test_print_remote",
+        "test_client::test_warn_manual",
+        "test_client::test_warn_remote",
     ),
     "depends on the order in which tasks end, or on where they run": (
         "joblib.test_dask::test_dask_backend_uses_autobatching",

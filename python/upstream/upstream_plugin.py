@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 import pytest
 from exclusion import why_excluded
-from expected import FAILURES, FAILURES_OF_DEBIAN_TESTS, RACES, TIMING_DEPENDENT
+from expected import FAILURES, FAILURES_OF_DEBIAN_TESTS, TIMING_DEPENDENT
 
 import starling
 
@@ -102,7 +102,7 @@ def _reason(item: pytest.Item, table: dict[str, tuple[str, ...]]) -> str | None:
 
 
 def _is_quick(item: Any) -> bool:
-    if _reason(item, FAILURES | FAILURES_OF_DEBIAN_TESTS | RACES | TIMING_DEPENDENT):
+    if _reason(item, FAILURES | FAILURES_OF_DEBIAN_TESTS | TIMING_DEPENDENT):
         return False
     if item.get_closest_marker("slow") or item.get_closest_marker("flaky"):
         return False
@@ -127,9 +127,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[Any]) -> No
 
 
 def _mark_expected_failure(item: pytest.Item, is_debian: bool) -> None:
-    failure = _reason(item, FAILURES) or (is_debian and _reason(item, FAILURES_OF_DEBIAN_TESTS))
-    if reason := failure or _reason(item, RACES):
-        item.add_marker(pytest.mark.xfail(reason=reason, strict=bool(failure)), append=False)
+    if reason := _reason(item, FAILURES) or (is_debian and _reason(item, FAILURES_OF_DEBIAN_TESTS)):
+        item.add_marker(pytest.mark.xfail(reason=reason, strict=True), append=False)
         item.add_marker("expected_failure")
 
 

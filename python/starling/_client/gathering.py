@@ -27,6 +27,13 @@ def tasks_of(futures: Any) -> list[Task]:
 def gather(futures: Any, skip_errors: bool) -> Any:
     """Waits for the results. Returns the `Failure` of the first task to fail, unless `skip_errors` is set."""
     tasks = tasks_of(futures)
+    gathered = _gather(futures, tasks, skip_errors)
+    if tasks:
+        tasks[0]._session.show_output()
+    return gathered
+
+
+def _gather(futures: Any, tasks: list[Task], skip_errors: bool) -> Any:
     results: dict[Task, Any] = {}
     fetches: deque[tuple[Task, Fetch]] = deque()
     # The session's failure count when these tasks were last scanned for failures.

@@ -417,6 +417,8 @@ class Session:
         # A task that is about to fail, the number of the dependency that has killed its workers, and its key.
         self._cause: tuple[int, int, Any] = (0, 0, None)
         self.code = CodeSender()
+        self.output_handlers: set[Callable[[], None]] = set()
+        """One call for each topic on which tasks have printed, warned or logged since the last :meth:`show_output`."""
         connection.start_writer()
         _sessions.add(self)
 
@@ -690,6 +692,12 @@ class Session:
             finally:
                 self._awaited.pop(thread, None)
                 self._connection.has_waited = True
+
+    def show_output(self) -> None:
+        """Handles what tasks have printed, warned and logged so far. It blocks only if there was such output."""
+        for handle in self.output_handlers.copy():
+            self.output_handlers.discard(handle)
+            handle()
 
     def interrupt(self, thread: int) -> None:
         """Wakes a blocked thread, so that it notices a pending asynchronous exception."""

@@ -52,9 +52,25 @@ def _has_prefix(name: str, prefix: str) -> bool:
     return name == prefix or name.startswith(f"{prefix}-")
 
 
+def create() -> dict[str, Any]:
+    """A profile without samples."""
+    return _node("root", "", "", 0, "")
+
+
+def merge(*trees: dict[str, Any]) -> dict[str, Any]:
+    """The sum of profiles, such as those of several workers."""
+    if not trees:
+        return create()
+    if len(identifiers := {tree["identifier"] for tree in trees}) > 1:
+        raise ValueError(f"these profiles begin at different functions: {sorted(identifiers)}")
+    names = dict.fromkeys(name for tree in trees for name in tree["children"])
+    children = {name: merge(*(it["children"][name] for it in trees if name in it["children"])) for name in names}
+    return {**trees[0], "count": sum(tree["count"] for tree in trees), "children": children}
+
+
 def tree_of(rows: Iterable[Any]) -> dict[str, Any]:
     """Merges counted stacks into a tree of functions."""
-    root = _node("root", "", "", 0, "")
+    root = create()
     for _, count, stack in rows:
         node = root
         node["count"] += count

@@ -98,6 +98,10 @@ class Node:
                 running_nodes.discard(self)
                 self.finished.set_result(None)
 
+    def is_scheduler_at(self, address: str) -> bool:
+        """True if this node is the scheduler with this address."""
+        return False
+
     def close_soon(self) -> None:
         """Like :meth:`close`, without waiting."""
         threading.Thread(target=self.close, name="starling-server", daemon=True).start()

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._core import addresses, event_loop
+from starling._core.assignable import assignable_property
 from starling._core.durations import deadline
 from starling._core.session import RpcRequest
 from starling._deploy.companion import Companion
@@ -40,11 +41,20 @@ def create(owner: Scheduler, options: dict[str, Any]) -> SchedulerNode:
     return SchedulerNode(owner, **options)
 
 
+class _ClusterScheduler(Scheduler):
+    """A scheduler that ends with its cluster manager."""
+
+    @assignable_property
+    def status(self) -> str:  # type: ignore[override]
+        return Status.closed if self._client._session.is_over else Status.running
+
+
 def of_cluster(cluster: Cluster) -> Scheduler:
     """The `scheduler` of a cluster manager that has started its own."""
-    scheduler = Scheduler.__new__(Scheduler)
+    scheduler = _ClusterScheduler.__new__(_ClusterScheduler)
     Scheduler.__init__(scheduler, host="127.0.0.1")
-    scheduler._node, scheduler._address, scheduler.status = None, cluster.scheduler_address, Status.running
+    scheduler._node, scheduler._address = None, cluster.scheduler_address
+    del scheduler.status
     scheduler._attach(internal_client(cluster._companion.session), event_loop.shared_loop())
     return scheduler
 
@@ -107,6 +117,9 @@ class SchedulerNode(Node):
         while self.rpc("shared", request=announcement) is None:
             if self._shutdown.arrived.is_set():
                 self._shutdown.result()
+
+    def is_scheduler_at(self, address: str) -> bool:
+        return self.owner._address == address
 
     def _is_private(self) -> bool:
         """True if all others find this scheduler by its address on this machine, and thereby its secret too."""

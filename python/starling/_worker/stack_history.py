@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import linecache
+import os
 import re
 import sys
 import threading
@@ -52,8 +53,19 @@ _history: Final[deque[_Sample]] = deque(maxlen=_SAMPLES_MAX)
 _stacks: Final[dict[_Stack, _Stack]] = {}
 """Lets equal samples share their stack."""
 
+sampling_lock: Final = threading.Lock()
+"""Dask's `profile.lock`. While a program holds it, the sampling thread refers to no frame."""
+
 is_sampling = False
 """While this is false, a slot calls :func:`start` before each task."""
+
+
+def _release_in_child() -> None:
+    with contextlib.suppress(RuntimeError):
+        sampling_lock.release()
+
+
+os.register_at_fork(after_in_child=_release_in_child)
 
 
 def start() -> None:
@@ -78,7 +90,8 @@ def _sample_until_idle() -> None:
             if functions_by_thread:
                 busy_at = time.monotonic()
                 if setting_without_import("distributed.worker.profile.enabled") is not False:
-                    _record(ticks)
+                    with sampling_lock:
+                        _record(ticks)
     finally:
         is_sampling = False
 

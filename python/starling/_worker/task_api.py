@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import threading
+import warnings
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
@@ -123,6 +124,12 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     finally:
         block_exited.set()
         helper.join()
+
+
+def local_client(*args: Any, **kwargs: Any) -> contextlib.AbstractContextManager[Client]:
+    """Dask's deprecated name of :func:`worker_client`."""
+    warnings.warn("local_client has moved to worker_client: use that name", stacklevel=2)
+    return worker_client(*args, **kwargs)
 
 
 def fire_and_forget(futures: Any = None, *, obj: Any = None) -> None:

@@ -124,7 +124,7 @@ class LogMethods(PluginMethods):
         >>> client.submit(lambda: logging.getLogger("etl").warning("Monday has gaps")).result()
         """
         plugin = ForwardLogging(logger_name, level)
-        self._subscriptions.add(plugin.name, handle_record)
+        self._subscriptions.add(plugin.name, handle_record, is_output=True)
         return self.register_plugin(plugin)
 
     @awaitable
