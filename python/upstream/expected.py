@@ -61,9 +61,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_upload_file",
         "test_client::test_upload_file_load",
     ),
-    "expects two futures of one task to differ, but they are equal": (
-        "test_as_completed::test_as_completed_cancel",
-    ),
+    "expects two futures of one task to differ, but they are equal": ("test_as_completed::test_as_completed_cancel",),
     "expects equal calls of two clients to share one task": (
         "test_client::test_two_consecutive_clients_share_results",
     ),
@@ -105,9 +103,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_count_serialization[False]",
     ),
     "expects an error for a key that holds an object, which works": ("test_client::test_tuple_keys",),
-    "expects a link without a token to a dashboard on all interfaces": (
-        "test_client::test_dashboard_link",
-    ),
+    "expects a link without a token to a dashboard on all interfaces": ("test_client::test_dashboard_link",),
     "expects `worker_client(timeout=0)` to fail, but it needs no time to connect": (
         "test_worker_client::test_timeout",
     ),

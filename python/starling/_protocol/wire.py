@@ -138,6 +138,8 @@ class Connection:
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
+        # `close` leaves the descriptor to other threads. Collecting an open socket would issue a `ResourceWarning`.
+        weakref.finalize(self, sock.close).atexit = False
         self._chunk = memoryview(bytearray(_READ_BYTES))
         self._received = bytearray()
         self._descriptors: deque[int] = deque()
