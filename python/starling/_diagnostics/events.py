@@ -95,6 +95,8 @@ class _Subscription:
     request: RpcRequest = dataclasses.field(init=False)
     polled_after: int = 0
     """The value of `after` when `request` was sent."""
+    shown_after: int = 0
+    """The value of `after` at the end of the last :meth:`show_output`."""
     lock: threading.Lock = dataclasses.field(default_factory=threading.Lock)
     """Held while events are handled."""
     thread: int | None = None
@@ -126,6 +128,10 @@ class _Subscription:
         with contextlib.suppress(errors.StarlingError, TimeoutError), self.handling(_OUTPUT_SECONDS):
             if self.is_output:
                 self.catch_up(_OUTPUT_SECONDS)
+                # The next poll may not be waiting yet, so the next result checks again.
+                if self.shown_after != self.after:
+                    self.shown_after = self.after
+                    self.session.output_handlers.add(self.show_output)
 
 
 class Subscriptions:
