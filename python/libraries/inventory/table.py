@@ -13,7 +13,7 @@ from typing import Final
 from starling._settings.support import Support, no_effect, warns, works
 
 _AS_IN_DASK: Final = works("")
-_LOOP: Final = no_effect("Connections need no event loop, and coroutines run on the caller's or on a shared one.")
+_LOOP: Final = no_effect("Connections need no event loop, and coroutines run on the caller's or on Starling's own.")
 _TRANSFERS: Final = no_effect("A client connects to workers where it can, and else uses a relay.")
 _REASON: Final = no_effect("It only labels a line in Dask's log.")
 _CLOSING: Final = no_effect("Closing does not wait for tasks, and has a deadline of its own.")
