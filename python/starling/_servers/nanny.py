@@ -89,7 +89,7 @@ class Nanny(Server):
         await event_loop.in_thread(self._node.restart)
 
     async def kill(self, timeout: float | None = None, reason: str = "") -> None:
-        """The same as :meth:`close`.
+        """The same as `close`.
 
         Parameters
         ----------

@@ -37,7 +37,7 @@ class JobQueueCluster(SpecMembers):
     n_workers
         The initial number of workers. :meth:`scale` and :meth:`adapt` change it.
     job_cls
-        The subclass of :class:`Job` that writes, submits and cancels jobs; by default the class attribute of that name.
+        The subclass of `Job` that writes, submits and cancels jobs; by default the class attribute of that name.
     cores, memory
         The size of a job, such as `8` and `"32 GB"`. Both are required.
     processes
@@ -207,7 +207,7 @@ class JobQueueCluster(SpecMembers):
 
     @property
     def workers(self) -> Mapping[Any, JobState]:
-        """The jobs that are pending or running, by name. Each also has the attributes of its :class:`Job`."""
+        """The jobs that are pending or running, by name. Each also has the attributes of its `Job`."""
         jobs = self._queue.jobs.copy()
         return {name: _SubmittedJob.of(state, jobs[name]) for name, state in super().workers.items() if name in jobs}
 
@@ -286,7 +286,7 @@ class JobQueueCluster(SpecMembers):
 
 
 class _SubmittedJob(JobState):
-    """A job's workers, with the attributes of its :class:`Job`, such as `job_id`."""
+    """A job's workers, with the attributes of its `Job`, such as `job_id`."""
 
     _job: Job
 
