@@ -238,6 +238,6 @@ def test_nworkers_divides_the_devices_and_unmet_requests_are_explained(nodes: No
         messages = ("has 2 of the resource GPU, and the task takes 3", "has 1 threads, and the task takes 5 cores")
         until(lambda: all(map(explanations().__contains__, messages)))
         client.cancel(futures)
-        # The supervisor stops its workers.
-        nodes.processes["host"].terminate()
-        nodes.processes["host"].wait()
+    # The supervisor stops its workers, which have no results to hand over once the client has left.
+    nodes.processes["host"].terminate()
+    nodes.processes["host"].wait()

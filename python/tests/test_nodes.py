@@ -133,8 +133,8 @@ def test_the_data_of_a_call_or_graph_survives_a_worker(
         monkeypatch.setenv("STARLING_CLIENT_KEEPS_BYTES", "0")
     with nodes.client() as client:
         client.wait_for_workers(2)
-        sent, send = [], client._session.send_ahead
-        monkeypatch.setattr(client._session, "send_ahead", lambda *given: sent.append(send(*given)) or sent[-1])
+        sent, send = [], client._session.store
+        monkeypatch.setattr(client._session, "store", lambda *given: sent.append(send(*given)) or sent[-1])
         if is_graph:
             blocks = da.from_array(ones, chunks=250_000).map_blocks(np.copy)
             future = client.compute(blocks.map_blocks(block_until_go, tmp_path, meta=ones[:0]), optimize_graph=False)
