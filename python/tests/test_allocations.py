@@ -17,6 +17,8 @@ from waiting import is_running, until
 
 from starling import Client, LocalCluster, StarlingError, get_client, get_devices, wait
 
+pytestmark = pytest.mark.full_program
+
 GPU = {"GPU": 1}
 HALF = {"GPU": 0.5}
 VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES")

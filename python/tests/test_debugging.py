@@ -18,6 +18,8 @@ from waiting import is_running, until
 from starling import Client, StarlingError, wait
 from starling._diagnostics.profiles import FlameGraph, tree_of
 
+pytestmark = pytest.mark.full_program
+
 
 def wait_for_file(folder: Path) -> int:
     (folder / f"started-{os.getpid()}").touch()

@@ -17,6 +17,8 @@ from waiting import is_running, until
 from starling import Client, LocalCluster, _os, get_client, local_cluster, wait
 from starling._deploy.companion import Companion
 
+pytestmark = pytest.mark.full_program
+
 MIB = 1 << 20
 LIMIT = 750 * MIB
 
