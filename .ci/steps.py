@@ -205,7 +205,7 @@ REST: list[Stage] = [
     [[full_build], [lints, runner, manual, page, deploy_lints]],
     [[rust_full, portable, page_on_nodes]],
     # The third lane mostly waits for the workers' timeouts.
-    [[rust_docs, promises, maintainer_checks], [python_full, libraries], [python_leaving]],
+    [[rust_docs, promises, maintainer_checks, libraries], [python_full], [python_leaving]],
     [[bench, large_data], [oldest_versions, engine_versions, newest_versions]],
     # The hosts of the rehearsal often wait, and leave a core free.
     [[outside, upgrade, installs], [upstream, htcondor, mpi, rehearsal, image]],

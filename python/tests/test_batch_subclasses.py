@@ -17,6 +17,8 @@ from waiting import TIMEOUT_SECONDS, until
 from starling import Client, get_devices
 from starling.batch import Job, JobQueueCluster, LocalCluster, SLURMJob
 
+pytestmark = pytest.mark.full_program
+
 SUBMIT = """#!/bin/bash
 set -m
 cp "$1" "$0.$$"

@@ -22,6 +22,8 @@ from waiting import TIMEOUT_SECONDS, until
 
 from starling import Client, get_worker, launch
 
+pytestmark = pytest.mark.full_program
+
 PRELOAD = """
 import click, os
 
@@ -184,7 +186,6 @@ def test_a_job_script_computes_and_ends_only_for_the_holder_of_the_secret(job: J
     assert not job.file.exists()
 
 
-@pytest.mark.full_program
 def test_a_client_waits_for_a_scheduler_that_starts_later(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("STARLING_SECRET", secrets.token_hex(32))
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -194,7 +195,6 @@ def test_a_client_waits_for_a_scheduler_that_starts_later(job: Job, monkeypatch:
         assert client.scheduler.address == address
 
 
-@pytest.mark.full_program
 def test_an_idle_scheduler_ends(job: Job) -> None:
     job.start("scheduler --host 127.0.0.1 --port 0 --no-dashboard --idle-timeout 1s")
     assert job.exit_codes() == [0]

@@ -30,6 +30,7 @@ from starling._protocol import call_bundles, call_format
 from starling._protocol.bundle_format import Bundle, Environment
 
 pytestmark = [
+    pytest.mark.full_program,
     pytest.mark.timeout(2 * TIMEOUT_SECONDS),
     pytest.mark.filterwarnings("ignore:.*has other packages than this client"),
 ]
@@ -123,7 +124,6 @@ def test_each_client_gets_its_own_environment(site: Site, tmp_path: Path) -> Non
         assert one.submit(lambda: sys.prefix).result().startswith(str(site.cache))
 
 
-@pytest.mark.full_program
 def test_the_features_of_tasks_work_in_an_environment(site: Site, tmp_path: Path) -> None:
     def nested(depth: int) -> str:
         client = starling.get_client()
@@ -233,7 +233,6 @@ def test_old_environments_are_evicted_unless_in_use(
     assert remaining == {in_use.folder.name, newest.folder.name, *names[5:]}
 
 
-@pytest.mark.full_program
 def test_late_workers_share_one_build(
     site: Site, nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -264,7 +263,6 @@ def test_late_workers_share_one_build(
     until(lambda: marker.exists() and marker.read_text() == "2.0")
 
 
-@pytest.mark.full_program
 def test_a_local_cluster_builds_an_environment_unless_it_has_threads(site: Site, tmp_path: Path) -> None:
     write_files(tmp_path, {"requirements.txt": "gauge==2.0"})
     with Client(n_workers=1, threads_per_worker=1, environment=tmp_path / "requirements.txt") as client:

@@ -23,6 +23,8 @@ from starling import Client, ClusterLost, KilledWorker, LocalCluster, Lock, Work
 from starling._settings import config, export, nodes
 from starling._settings.table import SETTINGS
 
+pytestmark = pytest.mark.full_program
+
 MEMORY = "distributed.worker.memory"
 ONE_SLOT: dict[str, Any] = {"n_workers": 1, "threads_per_worker": 1, "dashboard_address": None}
 
@@ -180,7 +182,6 @@ def test_an_idle_cluster_shuts_down_but_not_during_a_task() -> None:
             client.submit(abs, -1).result()
 
 
-@pytest.mark.full_program
 def test_a_worker_is_replaced_after_its_lifetime_and_hands_over_its_results() -> None:
     with Client(**ONE_SLOT, lifetime="3s", lifetime_restart=True) as client:
         future = client.submit(lambda: get_worker().id)
@@ -189,7 +190,6 @@ def test_a_worker_is_replaced_after_its_lifetime_and_hands_over_its_results() ->
         assert client.submit(str.upper, future).result(TIMEOUT_SECONDS) == first.upper()
 
 
-@pytest.mark.full_program
 def test_a_worker_exceeds_its_limit_if_the_thresholds_are_off(tmp_path: Path) -> None:
     off = {f"{MEMORY}.{name}": False for name in ("target", "spill", "pause", "terminate")}
     with dask.config.set(off), Client(**ONE_SLOT, memory_limit="200 MB", local_directory=tmp_path) as client:
@@ -206,7 +206,6 @@ def hold(gate: Path, _: int) -> str:
     return get_worker().name
 
 
-@pytest.mark.full_program
 @pytest.mark.parametrize("steals", [True, False])
 def test_work_stealing_moves_tasks_that_were_sent_in_advance(tmp_path: Path, steals: bool) -> None:
     settings = {"distributed.scheduler.worker-saturation": math.inf, "distributed.scheduler.work-stealing": steals}

@@ -18,6 +18,8 @@ from starling import Client, KilledWorker, Reschedule, get_worker, wait
 from starling._distributed.utils import thread_state
 from starling._protocol import task_keys
 
+pytestmark = pytest.mark.full_program
+
 
 def own_key(*args: Any) -> Any:
     assert thread_state.key == get_worker().get_current_task()
