@@ -34,6 +34,8 @@ class Worker(Server):
 
     Parameters
     ----------
+    hello
+        The first positional argument: as `scheduler_ip`. A dict describes a worker that is running, and starts none.
     scheduler_ip, scheduler_port
         The scheduler's address, or its host and port, or a worker ticket. The default is Dask's `scheduler-address`.
     **options
@@ -62,11 +64,14 @@ class Worker(Server):
     """Non-empty in a process that runs tasks. fsspec and other libraries check this to detect a worker."""
     _node: WorkerNode | None
 
-    def __init__(self, scheduler_ip: Any = None, scheduler_port: int | None = None, **options: Any) -> None:
-        if isinstance(scheduler_ip, dict):
+    def __init__(
+        self, hello: Any = None, scheduler_port: int | None = None, *, scheduler_ip: Any = None, **options: Any
+    ) -> None:
+        if isinstance(hello, dict):
             # A slot describes its worker with the node's handshake.
-            self._describe(scheduler_ip)
+            self._describe(hello)
             return
+        scheduler_ip = hello if scheduler_ip is None else scheduler_ip
         self._create_node("worker", {"scheduler_ip": scheduler_ip, "scheduler_port": scheduler_port, **options})
         assert self._node is not None
         self._describe({"nthreads": self._node.nthreads, "resources": dict(options.get("resources") or {})})
