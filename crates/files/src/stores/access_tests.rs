@@ -165,7 +165,7 @@ fn wrong_settings_of_azure_and_gcs_are_named() {
         ("abfss://data@firm.dfs.example", &[key], "write it as az://CONTAINER/PATH"),
         ("abfss://data@other", &[account, key], "the key or endpoint is that of firm"),
         ("az://data", &[account, ("AZURE_STORAGE_KEY", "hidden!")], "access is by AZURE_STORAGE_KEY"),
-        ("az://data", &[account, ("AZURE_CLIENT_SECRET", "hidden")], "AZURE_CLIENT_ID is not"),
+        ("az://data", &[account, ("AZURE_CLIENT_SECRET", "hidden")], "AZURE_STORAGE_CLIENT_ID is not"),
         ("az://data", &[("AZURE_STORAGE_CONNECTION_STRING", "AccountKey=hidden")], "it needs AccountName"),
         ("az://data", &[account, key, ("AZURE_ENDPOINT", "http://127.0.0.1:1")], "set AZURE_ALLOW_HTTP=true"),
         ("gs://", &[], "write it as gs://BUCKET/PATH"),

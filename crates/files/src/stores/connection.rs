@@ -245,7 +245,8 @@ impl ServerClient {
             }
             let (head, body) = response.into_parts();
             let body = String::from_utf8_lossy(&read_body(body).await?).into_owned();
-            let redirect = redirect_region(status, &head.headers, &body).filter(|it| Some(*it) != region.as_deref());
+            let named_region = redirect_region(status, &head.headers, &body);
+            let redirect = named_region.filter(|it| Some(*it) != region.as_deref());
             let refusal = redact_refusal(&body, &attempt);
             if let (StoreProtocol::S3(signer), Some(actual)) = (&self.protocol, redirect) {
                 if std::mem::replace(&mut is_redirected, true) {
@@ -256,7 +257,7 @@ impl ServerClient {
                 attempt = self.protocol.authorize(request.clone(), region.as_deref(), refused_request).await;
                 continue;
             }
-            if let Some(region) = region.clone().filter(|_| is_redirected && status < 400) {
+            if let Some(region) = region.clone().filter(|_| (is_redirected || named_region.is_some()) && status < 400) {
                 return Err(HttpError::new(HttpErrorKind::Unknown, PermanentError::Region(region)));
             }
             // S3 answers with 400 if a token has expired.
