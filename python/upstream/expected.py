@@ -121,13 +121,15 @@ FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {
 """Further failures in Debian's release of the tests of `distributed`, which is older than the installed Dask."""
 
 TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
+    "expects a failure to connect, but the secret is missing first unless an earlier test has created one": (
+        "test_client::test_bad_address",
+    ),
     "has a time limit of a second or less": (
         "test_actor::test_timeout",
         "test_as_completed::test_as_completed_timeout_async",
         "test_as_completed::test_as_completed_timeout_sync",
         "test_as_completed::test_str",
         "test_client::test_as_completed_next_batch",
-        "test_client::test_bad_address",
         "test_client::test_client_timeout_2",
         "test_client::test_get_stops_work_after_error",
         "test_client::test_run_coroutine_sync",
@@ -170,4 +172,4 @@ TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
         "test_worker_client::test_secede_does_not_claim_worker",
     ),
 }
-"""These pass unless the machine is overloaded, so CI leaves them out."""
+"""These depend on the load of the machine or on earlier tests, so CI leaves them out."""
