@@ -111,6 +111,7 @@ nav:
       - internals/architecture.md
       - internals/recovery.md
       - internals/mesh.md
+      - internals/exchange.md
       - internals/queries.md
       - internals/arrays.md
       - internals/python.md

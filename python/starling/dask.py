@@ -162,7 +162,7 @@ def _run(node: Any, values: Mapping[Any, Any]) -> Any:
     return node(values)
 
 
-def _split(node: Any, items: list[Item], values: Mapping[Any, Any]) -> call_format.Parts:
+def _split(node: Any, items: Iterable[Item], values: Mapping[Any, Any]) -> call_format.Parts:
     """Runs a task, and splits its result into the items that its dependents select."""
     result = node(values)
     indices = (item if isinstance(item, int) else tuple(slice(*axis) for axis in item) for item in items)

@@ -39,7 +39,8 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
         return
     tasks = (key for key in graph.order if key in nodes and not isinstance(nodes[key], Alias))
     inputs = {key: set(map(resolve, nodes[key].dependencies)) for key in tasks}
-    parts = {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in graph.splits}
+    with_parts = graph.splits.keys() | graph.exchanges.keys()
+    parts = {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
     with_options = graph.actors.union(*(graph.annotations.get(name) or () for name in TASK_OPTIONS))
     fusible = blocks - parts - set(map(resolve, with_options))
     graph.groups = find_groups(inputs, fusible, graph.outputs, functools.cache(target.expected_threads))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core.session import Task
 from starling._dask_compat.graphs import Alias, GraphNode
@@ -24,6 +24,14 @@ TASK_OPTIONS: Final = (
     "task_cores",
 )
 """The options that a call sets for all tasks, and an annotation for some."""
+
+
+class Exchange(NamedTuple):
+    """The tasks of `_dask_compat/exchange.py` that share one list of cuts."""
+
+    cuts: list[Key]
+    parts: dict[Item, int]
+    """The part number of each bundle that is needed."""
 
 
 @dataclasses.dataclass(slots=True)
@@ -53,6 +61,8 @@ class TaskGraph:
     """The tasks that construct actors. Set by `cull_tasks`."""
     splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
+    exchanges: dict[Key, Exchange] = dataclasses.field(default_factory=dict)
+    """The exchanges, by the key of the task that collects their cuts. Set by `find_exchanges` with `splits`."""
     order: list[Key] = dataclasses.field(default_factory=list)
     """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from starling._dask_compat.exchange import bundle_of
 from starling._dask_compat.graphs import Alias, DataNode, GraphNode
-from starling._graph.graph import Key, TaskGraph
+from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.options import OptionEncoder
 from starling._graph.splitting import selection_of
 from starling._graph.steps import Argument, Output, ReturnResults, ScatterData, Source, StartActor, Step, SubmitCall
 from starling._protocol import call_format, serialization
-from starling._protocol.call_format import PickledFunction
+from starling._protocol.call_format import FutureList, PickledFunction
 from starling._protocol.fused_steps import FusedSteps
 
 _INLINE_BYTES_MAX: Final = 16 * 1024
@@ -30,9 +31,9 @@ class Runners(NamedTuple):
 
 
 class _Part(NamedTuple):
-    """A part of a split output."""
+    """A part of a split output, or the list of that part of all cuts of an exchange."""
 
-    source: Source
+    source: Source | list[Source]
     number: int
     total: int
 
@@ -52,7 +53,7 @@ class _Pickler:
     def __init__(self, graph: TaskGraph, runners: Runners) -> None:
         self._graph, self._options = graph, OptionEncoder(graph)
         self._run, self._split, self._take = (PickledFunction("dask", pickled, True) for pickled in runners)
-        # A `Source`, `_Part` or `_Inline` for each key processed so far.
+        # A `Source`, `_Part` or `_Inline` for each key processed so far, and the sources of each exchange.
         self._values: dict[Key, Any] = dict(graph.existing)
 
     def steps(self) -> Iterator[Step]:
@@ -66,6 +67,8 @@ class _Pickler:
                 yield from self._pickle_group(graph.groups[key])
             elif key in graph.actors:
                 yield from self._start_actor(key, node)
+            elif key in graph.exchanges:
+                values[key] = [values[cut] for cut in graph.exchanges[key].cuts]
             elif isinstance(node, Alias):
                 values[key] = values[node.target]
             elif isinstance(node, DataNode) and key not in graph.outputs:
@@ -91,7 +94,7 @@ class _Pickler:
         if splits and len({(it.number, it.total) for it in inputs.values() if type(it) is _Part}) > 1:
             yield from self._fetch_parts(inputs)
         if key in splits:
-            yield self._pickle_call(key, self._split, (node, list(splits[key])), inputs)
+            yield self._pickle_call(key, self._split, (node, _items_of(splits[key])), inputs)
         else:
             yield self._pickle_call(key, self._run, (node,), inputs)
 
@@ -120,6 +123,8 @@ class _Pickler:
         yield StartActor(output, node, arguments, self._options.encode(key))
 
     def _part_selected_by(self, node: GraphNode) -> _Part | None:
+        if (bundle := bundle_of(node)) is not None and (exchange := self._graph.exchanges.get(bundle[0])):
+            return _Part(self._values[bundle[0]], exchange.parts[bundle[1]], len(exchange.parts))
         if (selection := selection_of(node)) is None:
             return None
         source = self._graph.resolve(selection[0])
@@ -141,7 +146,7 @@ class _Pickler:
     ) -> SubmitCall:
         """The parts among the inputs all have the same number. Their tasks become the first inputs of the call."""
         parts = [value for value in inputs.values() if type(value) is _Part] if self._graph.splits else ()
-        split: Any = dict.fromkeys([part.source for part in parts]) if parts else ()
+        split: Any = dict.fromkeys([source for part in parts for source in _sources_of(part)]) if parts else ()
         arguments = {name: Argument(it) if type(it) is Output else _as_argument(it) for name, it in inputs.items()}
         call: Any = call_format.pickle_call(function, (*args, arguments), {}, split)
         options = self._options.encode(key, [parts[0].number, parts[0].total, len(split)] if parts else None)
@@ -152,4 +157,15 @@ class _Pickler:
 def _as_argument(value: Any) -> Any:
     if type(value) is _Inline:
         return value.value
-    return Argument(value.source if type(value) is _Part else value)
+    source: Any = value.source if type(value) is _Part else value
+    return FutureList(source) if type(source) is list else Argument(source)
+
+
+def _sources_of(part: _Part) -> list[Source]:
+    return part.source if isinstance(part.source, list) else [part.source]
+
+
+def _items_of(parts: dict[Item, int]) -> Sequence[Item]:
+    """The items in the order of their parts. Distinct sorted numbers from 0 to their count are a range."""
+    is_range = next(iter(parts)) == 0 and next(reversed(parts)) == len(parts) - 1
+    return range(len(parts)) if is_range else list(parts)

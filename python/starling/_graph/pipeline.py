@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 
 from starling._dask_hooks import p2p
 from starling._graph.culling import cull_tasks
+from starling._graph.exchanges import find_exchanges
 from starling._graph.fusion import fuse_tasks
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.lookup import bind_inputs, look_up_futures
@@ -32,6 +33,7 @@ PASSES: Final[tuple[Pass, ...]] = (
     cull_tasks,
     warn_of_disk_shuffles,
     split_outputs,
+    find_exchanges,
     order_tasks,
     bind_inputs,
     fuse_tasks,

@@ -1,0 +1,54 @@
+"""An all-to-all exchange as Dask tasks, whose number grows with sources plus targets.
+
+Each source is a *cut*: a task that returns a list with one piece for each *bundle* of targets. One task collects all
+cuts, and one for each bundle selects its pieces. That is correct on any scheduler. On a cluster neither task runs:
+`_graph/exchanges.py` gives the cuts' outputs parts, and a task that takes a bundle fetches only its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from starling._dask_compat.graphs import GraphNode, Task, TaskRef
+
+
+class _UnfusedTask(Task):
+    """A task that Dask's optimizers leave as it is, so that it can be recognized later."""
+
+    __slots__ = ()
+
+    @property
+    def block_fusion(self) -> bool:
+        return True
+
+
+def exchange_tasks(name: str, sources: Sequence[Any], bundle_count: int) -> tuple[dict[Any, Task], list[Any]]:
+    """The tasks of an exchange between the cuts `sources`, and the key of each bundle. The value of a bundle is the
+    list of its pieces, in the order of the sources. `name` must have a token."""
+    keys = [(f"bundle-{name}", number) for number in range(bundle_count)]
+    tasks: list[Task] = [_UnfusedTask(name, collect_cuts, *map(TaskRef, sources))]
+    tasks += [_UnfusedTask(key, select_bundle, TaskRef(name), key[1]) for key in keys]
+    return {task.key: task for task in tasks}, keys
+
+
+def collect_cuts(*cuts: Sequence[Any]) -> tuple[Sequence[Any], ...]:
+    return cuts
+
+
+def select_bundle(cuts: Sequence[Sequence[Any]], number: int) -> list[Any]:
+    return [cut[number] for cut in cuts]
+
+
+def cuts_of(node: GraphNode | None) -> list[Any] | None:
+    """The keys of the cuts, if the task collects those of an exchange."""
+    if type(node) is not _UnfusedTask or node.func is not collect_cuts:
+        return None
+    return [reference.key for reference in node.args] if all(type(it) is TaskRef for it in node.args) else None
+
+
+def bundle_of(node: GraphNode | None) -> tuple[Any, int] | None:
+    """The key of the exchange and the number of the bundle, if the task selects one."""
+    if type(node) is not _UnfusedTask or node.func is not select_bundle or type(node.args[0]) is not TaskRef:
+        return None
+    return node.args[0].key, node.args[1]

@@ -1,0 +1,39 @@
+"""Finds the exchanges of a graph, and splits the outputs of their cuts into one part for each bundle."""
+
+from __future__ import annotations
+
+from starling._dask_compat.exchange import bundle_of, cuts_of
+from starling._dask_compat.graphs import Alias
+from starling._dask_compat.graphs import Task as DaskTask
+from starling._graph.graph import Exchange, Item, Key, TaskGraph
+from starling._graph.splitting import selection_of
+from starling._graph.target import Target
+
+
+def find_exchanges(graph: TaskGraph, target: Target) -> None:
+    """Sets `graph.exchanges`. One whose cuts are also needed as a whole runs as ordinary tasks."""
+    candidates = {key: cuts for key, node in graph.nodes.items() if (cuts := cuts_of(node)) is not None}
+    if not candidates:
+        return
+    numbers: dict[Key, set[int]] = {key: set() for key in candidates}
+    needed_whole = graph.outputs | graph.actors
+    collected: set[Key] = set()
+    for key, node in graph.nodes.items():
+        if key in candidates:
+            candidates[key] = list(map(graph.resolve, candidates[key]))
+            needed_whole |= collected.intersection(candidates[key])
+            collected.update(candidates[key])
+        elif (bundle := bundle_of(node)) is not None and bundle[0] in candidates:
+            numbers[bundle[0]].add(bundle[1])
+        elif not isinstance(node, Alias):
+            needed_whole.update(map(graph.resolve, node.dependencies))
+    for key, cuts in candidates.items():
+        if key in needed_whole or not all(cut not in needed_whole and _can_split(graph, cut) for cut in cuts):
+            continue
+        parts: dict[Item, int] = {number: part for part, number in enumerate(sorted(numbers[key]))}
+        graph.exchanges[key] = Exchange(cuts, parts)
+        graph.splits.update(dict.fromkeys(cuts, parts))
+
+
+def _can_split(graph: TaskGraph, key: Key) -> bool:
+    return isinstance(node := graph.nodes.get(key), DaskTask) and selection_of(node) is None
