@@ -103,6 +103,9 @@ enum BenchCommand {
     Array(CommonOptions),
     /// Measure Python programs: small tasks, arrays between tasks, and Dask's own collections.
     Python(CommonOptions),
+    /// Measure shuffles, large graphs and shared inputs on workers that are separate hosts, with the bytes they send.
+    #[command(mut_arg("workers", |workers| workers.default_value("4")))]
+    Hosts(CommonOptions),
     /// Measure bags over a gigabyte of text (word count, JSON accounts), against a single-machine baseline.
     Bag(CommonOptions),
     /// Measure queries over a large CSV file of posts.
@@ -324,6 +327,9 @@ fn run(command: BenchCommand) -> anyhow::Result<bool> {
         #[cfg(feature = "arrays")]
         BenchCommand::Array(common) => (common, array::run(&common.plan("array"), &common.peer, report_to)),
         BenchCommand::Python(common) => (common, python::run(&common.plan("python"), &common.peer, report_to)),
+        BenchCommand::Hosts(common) => {
+            (common, python::separate_hosts::run(&common.plan("hosts"), &common.peer, report_to))
+        }
         BenchCommand::Bag(common) => (common, bag::run(&common.plan("bag"), &common.peer, report_to)),
         BenchCommand::Failover(common) => (common, failover::run(&common.plan("failover"), report_to)),
         BenchCommand::Transfer(common) => (common, transfer::run(&common.plan("transfer"), &common.peer, report_to)),

@@ -24,6 +24,8 @@ use crate::processes::{OwnedProcess, current_program, directory_with_secret, nod
 use crate::report::{BenchReport, ResultLine, STARLING, eprint_line};
 use crate::usage::Meter;
 
+mod script;
+pub(crate) mod separate_hosts;
 mod user_workloads;
 
 /// The subcommand's name in the output.
