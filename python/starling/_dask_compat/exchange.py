@@ -7,6 +7,7 @@ cuts, and one for each bundle selects its pieces. That is correct on any schedul
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Sequence
 from typing import Any
 
@@ -23,6 +24,14 @@ class _UnfusedTask(Task):
         return True
 
 
+class _ItemTask(_UnfusedTask):
+    __slots__ = ()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # It may have to run, on a worker that lacks this class.
+        return Task, (self.key, self.func, *self.args)
+
+
 def exchange_tasks(name: str, sources: Sequence[Any], bundle_count: int) -> tuple[dict[Any, Task], list[Any]]:
     """The tasks of an exchange between the cuts `sources`, and the key of each bundle. The value of a bundle is the
     list of its pieces, in the order of the sources. `name` must have a token."""
@@ -30,6 +39,12 @@ def exchange_tasks(name: str, sources: Sequence[Any], bundle_count: int) -> tupl
     tasks: list[Task] = [_UnfusedTask(name, collect_cuts, *map(TaskRef, sources))]
     tasks += [_UnfusedTask(key, select_bundle, TaskRef(name), key[1]) for key in keys]
     return {task.key: task for task in tasks}, keys
+
+
+def item_task(key: Any, join: Any, number: int) -> Task:
+    """The task of a target that shares its bundle. Dask does not fuse it with its dependent, which therefore fetches
+    only this item of the join's list."""
+    return _ItemTask(key, operator.getitem, TaskRef(join), number)
 
 
 def collect_cuts(*cuts: Sequence[Any]) -> tuple[Sequence[Any], ...]:
@@ -42,13 +57,13 @@ def select_bundle(cuts: Sequence[Sequence[Any]], number: int) -> list[Any]:
 
 def cuts_of(node: GraphNode | None) -> list[Any] | None:
     """The keys of the cuts, if the task collects those of an exchange."""
-    if type(node) is not _UnfusedTask or node.func is not collect_cuts:
+    if not isinstance(node, Task) or node.func is not collect_cuts:
         return None
     return [reference.key for reference in node.args] if all(type(it) is TaskRef for it in node.args) else None
 
 
 def bundle_of(node: GraphNode | None) -> tuple[Any, int] | None:
     """The key of the exchange and the number of the bundle, if the task selects one."""
-    if type(node) is not _UnfusedTask or node.func is not select_bundle or type(node.args[0]) is not TaskRef:
+    if not isinstance(node, Task) or node.func is not select_bundle or type(node.args[0]) is not TaskRef:
         return None
     return node.args[0].key, node.args[1]

@@ -27,12 +27,30 @@ def find_exchanges(graph: TaskGraph, target: Target) -> None:
             numbers[bundle[0]].add(bundle[1])
         elif not isinstance(node, Alias):
             needed_whole.update(map(graph.resolve, node.dependencies))
+    _share_numbers(graph, numbers)
     for key, cuts in candidates.items():
         if key in needed_whole or not all(cut not in needed_whole and _can_split(graph, cut) for cut in cuts):
             continue
         parts: dict[Item, int] = {number: part for part, number in enumerate(sorted(numbers[key]))}
         graph.exchanges[key] = Exchange(cuts, parts)
         graph.splits.update(dict.fromkeys(cuts, parts))
+
+
+def _share_numbers(graph: TaskGraph, numbers: dict[Key, set[int]]) -> None:
+    """Gives the same bundles to exchanges that have a join in common, since a task gets the same part of all inputs."""
+    if len(numbers) < 2:
+        return
+    bundles = {key: it[0] for key, node in graph.nodes.items() if (it := bundle_of(node)) and it[0] in numbers}
+    linked = {key: [key] for key in numbers}
+    for node in graph.nodes.values():
+        exchanges = [bundles[name] for name in node.dependencies if name in bundles]
+        for other in exchanges[1:]:
+            smaller, larger = sorted((linked[exchanges[0]], linked[other]), key=len)
+            if smaller is not larger:
+                numbers[larger[0]] |= numbers[smaller[0]]
+                larger += smaller
+                linked.update(dict.fromkeys(smaller, larger))
+    numbers.update({key: numbers[members[0]] for key, members in linked.items()})
 
 
 def _can_split(graph: TaskGraph, key: Key) -> bool:
