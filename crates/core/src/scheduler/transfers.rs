@@ -28,6 +28,9 @@ const TOLERANCE_PERCENT: u64 = 5;
 /// The maximum number of workers that are tried for the copy of one output.
 const RECIPIENTS_MAX: usize = 8;
 
+/// From this size on, the copies that a client requests are fetched from different holders.
+const SPREAD_BYTES_MIN: u64 = 1 << 20;
+
 /// A pending client request.
 #[derive(Debug)]
 struct TransferRequest {
@@ -48,6 +51,8 @@ struct ReplicaTransfer {
     request: Option<u64>,
     /// The recipients that have already failed.
     tried: SmallVec<[PoolSlot; 2]>,
+    /// True if the recipient knows only one of several holders.
+    has_single_source: bool,
 }
 
 /// The transfers in flight, with their requests.
@@ -171,19 +176,35 @@ impl Scheduler {
         let Some(record) = self.cluster.jobs.get(task) else { return false };
         let StateData::Memory { nbytes, holders } = &record.state else { return false };
         let Some(worker) = self.cluster.pool.get(to).map(|worker| worker.id) else { return false };
-        let input = InputAt {
+        let mut input = InputAt {
             task,
             nbytes: *nbytes,
             attempt: record.attempt,
             holders: self.cluster.worker_ids(holders).collect(),
         };
+        // Otherwise all recipients would choose the same holder, and share its link.
+        let has_single_source = request.is_some()
+            && from.is_none()
+            && tried.is_empty()
+            && *nbytes >= SPREAD_BYTES_MIN
+            && input.holders.len() > 1;
+        if has_single_source {
+            let source = input.holders[self.transfers.incoming_replicas(task, |_| false) % input.holders.len()];
+            input.holders.retain(|holder| *holder == source);
+        }
         let incoming = self.transfers.incoming.entry(to).or_default();
         incoming.outputs += 1;
         incoming.nbytes = incoming.nbytes.saturating_add(*nbytes);
         if let Some(request) = request.and_then(|id| self.transfers.requests.get_mut(&id)) {
             request.outstanding += 1;
         }
-        self.transfers.by_task.entry(task).or_default().push(ReplicaTransfer { to, from, request, tried });
+        self.transfers.by_task.entry(task).or_default().push(ReplicaTransfer {
+            to,
+            from,
+            request,
+            tried,
+            has_single_source,
+        });
         effects.send_to_worker(worker, ToWorker::Acquire { inputs: vec![input] });
         true
     }
@@ -236,7 +257,14 @@ impl Scheduler {
     /// Handles a failed transfer. Another recipient is tried if the data must move; otherwise the request fails.
     pub(super) fn on_not_acquired(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         for transfer in self.take_transfers(task, |transfer| transfer.to == slot) {
-            self.retry_transfer(task, transfer, effects);
+            // The second attempt names all holders.
+            if transfer.has_single_source
+                && self.start_transfer(task, slot, None, transfer.request, SmallVec::from_slice(&[slot]), effects)
+            {
+                self.transfers.complete_one(transfer.request, Ok(0), effects);
+            } else {
+                self.retry_transfer(task, transfer, effects);
+            }
         }
     }
 

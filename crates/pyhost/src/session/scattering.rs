@@ -20,6 +20,8 @@ const BUDGET_DIVISOR: u64 = 8;
 const BUDGET_ENV: &str = "STARLING_CLIENT_KEEPS_BYTES";
 /// The maximum size of a value that goes through the scheduler as a task argument.
 const DURABLE_BYTES_MAX: usize = 1024 * 1024;
+/// From this size on, a value is broadcast in rounds, in each of which every holder sends one copy.
+const ROUNDS_BYTES_MIN: usize = 4 * 1024 * 1024;
 /// The interval for polling whether the scheduler knows a holder of a value.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,6 +51,7 @@ impl Session {
             self.register_output(number, Output::of(OutputState::Submitted(future)));
             return Ok(());
         }
+        let is_large = value.nbytes() >= ROUNDS_BYTES_MIN;
         let scattered = options.and_then(|options| {
             let scattered = cluster.scatter_resendable(&value, options.for_scatter());
             Ok((scattered.map_err(|error| Failure::from(&error))?, options))
@@ -71,6 +74,10 @@ impl Session {
             }
             // If replication fails now, the scheduler repairs it later.
             if options.copies_to_all() {
+                let mut copies = 2_u32;
+                while is_large && cluster.replicate([&future], copies).await.is_ok_and(|added| added > 0) {
+                    copies = copies.saturating_mul(2);
+                }
                 let _ = cluster.replicate([&future], u32::MAX).await;
             }
             let _ = replies.send(Reply::Ended { number }).await;

@@ -36,6 +36,19 @@ fn replicate_copies_to_the_emptiest_workers_and_then_replies() {
 }
 
 #[test]
+fn copies_of_a_large_output_come_from_different_holders_until_one_fails() {
+    let mut env = Env::new(&[1, 1, 1, 1]);
+    env.discarding_effects(|env| env.scatter(0, 1 << 20, &[1, 2]));
+    replicate(&mut env, &[0], 4);
+    env.expect(&["w3 < acquire 0@1", "w4 < acquire 0@2"]);
+    not_acquired(&mut env, 4, 0);
+    env.expect(&["w4 < acquire 0@1,2"]);
+    env.replica(3, 0);
+    env.replica(4, 0);
+    env.expect(&["c0 < done: 2 moved"]);
+}
+
+#[test]
 fn failed_transfer_is_reported() {
     let mut env = Env::new(&[1, 1]);
     env.discarding_effects(|env| env.scatter(0, 100, &[1]));
