@@ -84,7 +84,7 @@ pub(crate) enum Kind {
     Events = 32,
     /// An actor method call, both from a client and to the actor's process.
     Invoke = 40,
-    /// Makes a process release unpicklable results.
+    /// Makes a process release unpicklable results, and what it has loaded from inputs.
     Unpin = 41,
     /// A warning that the client shows to its user.
     Warning = 48,

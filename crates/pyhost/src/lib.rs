@@ -13,6 +13,7 @@ pub mod companion;
 mod error;
 mod events;
 mod frame;
+mod inputs;
 mod interpreter;
 #[cfg(test)]
 mod layout_tests;

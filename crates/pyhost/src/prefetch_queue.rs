@@ -14,6 +14,7 @@ use starling_runtime::executor::TaskPipeline;
 use starling_runtime::task::TaskArgs;
 
 use crate::frame::{Frame, Header, Kind, QUIET};
+use crate::inputs::InputIds;
 use crate::prefetch::{PrefetchBuffer, PrefetchFiles, Ticket};
 use crate::process::Process;
 use crate::socket::{append, task_frames};
@@ -181,7 +182,7 @@ impl TaskPipeline for PrefetchQueue {
         }
         let number = process.next_task_number();
         let inputs = process.bundles.abbreviate(&call, &inputs);
-        let Some(mut message) = encode_task(number, &call, &inputs) else { return false };
+        let Some(mut message) = encode_task(number, &call, &inputs, &process.input_ids) else { return false };
         let mut state = self.state();
         let is_quiet = state.tasks.len() >= BATCH_READ_MIN as usize;
         if is_quiet {
@@ -200,13 +201,16 @@ impl TaskPipeline for PrefetchQueue {
 }
 
 /// The frames of a call with its inputs; `None` if they are too large.
-fn encode_task(number: u64, call: &PyValue, inputs: &[Arc<PyValue>]) -> Option<Vec<u8>> {
+fn encode_task(number: u64, call: &PyValue, inputs: &[Arc<PyValue>], ids: &InputIds) -> Option<Vec<u8>> {
     let nbytes = call.nbytes() + inputs.iter().map(|input| input.nbytes()).sum::<usize>();
     if nbytes > VALUES_BYTES_MAX {
         return None;
     }
     let mut message = Vec::with_capacity(nbytes + 256);
-    task_frames(call, inputs, |kind, body, value| append(&mut message, kind, number, body, value).map(drop)).ok()?;
+    task_frames(call, inputs, |kind, body, value| {
+        append(&mut message, kind, ids.frame_number(kind, value, number), body, value).map(drop)
+    })
+    .ok()?;
     (message.len() <= MESSAGE_BYTES_MAX).then_some(message)
 }
 
@@ -287,7 +291,7 @@ mod tests {
         let (_process, queue, files) = with_three_tasks();
         let number = queue.make_current(task(1).0, task(1).1).unwrap();
         take_one(&files);
-        assert_eq!(queue.close().unwrap(), encode_task(number, &PyValue::default(), &[]));
+        assert_eq!(queue.close().unwrap(), encode_task(number, &PyValue::default(), &[], &InputIds::default()));
     }
 
     #[test]

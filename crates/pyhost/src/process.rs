@@ -14,6 +14,7 @@ use starling_core::allocation::Allocation;
 use starling_runtime::processes::tree_bytes;
 
 use crate::bundles::SentBundles;
+use crate::inputs::InputIds;
 use crate::loans::Loans;
 use crate::memory::ProcessMemory;
 use crate::profile::ProfileSocket;
@@ -51,6 +52,7 @@ pub(crate) struct Process {
     pub(crate) memory: ProcessMemory,
     pub(crate) loans: Arc<Loans>,
     pub(crate) bundles: SentBundles,
+    pub(crate) input_ids: InputIds,
     /// The unpicklable results, which are lost when this process exits.
     pub(crate) results: Arc<PinnedResults>,
     profiles: Option<Mutex<ProfileSocket>>,
@@ -114,6 +116,7 @@ impl Process {
             memory: ProcessMemory::default(),
             loans: Arc::default(),
             bundles: SentBundles::default(),
+            input_ids: InputIds::default(),
             results: Arc::default(),
             profiles: None,
             lifeline: Mutex::new(None),

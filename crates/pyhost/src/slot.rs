@@ -113,6 +113,7 @@ impl Slot {
             let child_end = OwnedFd::from(child_end);
             threads.start_thread(&child_end)?;
             let process = Process::from_thread(shutdown_end, Arc::clone(worker)).with_profile_socket(profiles);
+            process.input_ids.release_through(&threads.frame_writer);
             let mut slot = Slot::new(Arc::new(process), frame_writer, incoming);
             slot.files.push((Kind::Profile, child_profiles));
             slot.files_in_flight.extend(os::is_portable().then_some((Kind::Hello, child_end)));
@@ -136,6 +137,7 @@ impl Slot {
                 .with_lifeline(lifeline)
                 .with_allocation(allocation.clone()),
         );
+        process.input_ids.release_through(&frame_writer);
         let (queue, PrefetchFiles { memory, tickets }) = PrefetchQueue::new(&process)?;
         let files = vec![
             (Kind::KeepAlivePipe, child_lifeline),
@@ -340,7 +342,9 @@ impl Slot {
                 writer.frame(Kind::Priority, task, &priority.to_le_bytes(), None)?;
             }
             let inputs = self.process.bundles.send(call, inputs);
-            task_frames(call, &inputs, |kind, body, value| writer.frame(kind, task, body, value))
+            task_frames(call, &inputs, |kind, body, value| {
+                writer.frame(kind, self.process.input_ids.frame_number(kind, value, task), body, value)
+            })
         });
         if sent.is_err() {
             return Err(self.exit_error()?);

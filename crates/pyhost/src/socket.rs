@@ -15,6 +15,7 @@ use starling_runtime::value::Buffer;
 
 use crate::error::HostError;
 use crate::frame::{BODY_BYTES_MAX, Frame, HEADER_BYTES, Header, Kind};
+use crate::inputs::{InputIdentity, UNBATCHED_INPUTS_MAX};
 use crate::value::{BATCH_LEN_MAX, PyValue, write_pieces};
 
 /// The number of bytes that are read or written at a time.
@@ -161,8 +162,11 @@ pub(crate) fn task_frames(
     mut inputs: &[Arc<PyValue>],
     mut emit: impl FnMut(Kind, &[u8], Option<&PyValue>) -> io::Result<()>,
 ) -> io::Result<()> {
+    let (all_inputs, has_few) = (inputs, inputs.len() <= UNBATCHED_INPUTS_MAX);
     while let Some(first) = inputs.first() {
-        let small: Vec<&Buffer> = inputs.iter().take(BATCH_LEN_MAX).map_while(|input| input.as_small()).collect();
+        // A repeated input needs a frame of its own for its id.
+        let batched = inputs.iter().take(BATCH_LEN_MAX).take_while(|input| !(has_few && input.identity.was_sent()));
+        let small: Vec<&Buffer> = batched.map_while(|input| input.as_small()).collect();
         if small.len() > 1 {
             let mut body = Vec::new();
             write_pieces(&small, &mut body);
@@ -172,6 +176,7 @@ pub(crate) fn task_frames(
         }
         inputs = &inputs[small.len().max(1)..];
     }
+    all_inputs.iter().for_each(|input| InputIdentity::mark_sent(input));
     emit(Kind::Run, &[], Some(call))
 }
 

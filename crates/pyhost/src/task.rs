@@ -11,6 +11,7 @@ use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef, i
 use starling_runtime::value::Value;
 
 use crate::error::HostError;
+use crate::inputs::share_received;
 use crate::outcome::Outcome;
 use crate::plugins::sync::sync_blocking;
 use crate::pool::{ProcessRequirement, PythonHost};
@@ -125,6 +126,7 @@ fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
 pub(crate) fn arguments(args: &mut TaskArgs) -> Result<(Arc<PyValue>, Vec<Arc<PyValue>>), FailureCause> {
     let call: Arc<PyValue> = args.shared(0)?;
     let mut inputs = parts(args)?;
+    share_received(args, 1);
     inputs.extend(args.list_shared::<PyValue>(1)?);
     Ok((call, inputs))
 }

@@ -13,9 +13,10 @@ use starling_runtime::value::shared::{self, SharedLocation, SharedWriter};
 
 use crate::error::HostError;
 use crate::frame::{take, take_u32, take_u64};
+use crate::inputs::InputIdentity;
 
 /// From this size on, a value goes through shared memory and not through the socket.
-const SHARED_BYTES_MIN: usize = 256 * 1024;
+pub(crate) const SHARED_BYTES_MIN: usize = 256 * 1024;
 /// The maximum number of bytes sent inline so that the other buffers can be passed in their existing shared memory.
 const INLINE_BYTES_MAX: usize = 1024 * 1024;
 /// The largest size of a value that shares a frame with others.
@@ -29,9 +30,15 @@ const IN_BODY: u64 = u64::MAX;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PyValue {
     pieces: Vec<Buffer>,
+    #[serde(skip)]
+    pub(crate) identity: InputIdentity,
 }
 
 impl PyValue {
+    fn new(pieces: Vec<Buffer>) -> PyValue {
+        PyValue { pieces, identity: InputIdentity::default() }
+    }
+
     /// Reads the value that is the rest of a frame's body.
     pub(crate) fn read(body: Bytes, descriptor: Option<OwnedFd>) -> Result<PyValue, HostError> {
         PyValue::read_from(body, descriptor.map(|descriptor| shared::open(descriptor.into(), u64::MAX)).transpose()?)
@@ -51,12 +58,12 @@ impl PyValue {
                 None => take(&mut body, length)?,
             }));
         }
-        Ok(PyValue { pieces })
+        Ok(PyValue::new(pieces))
     }
 
     /// A value with a single buffer.
     pub(crate) fn of(piece: Bytes) -> PyValue {
-        PyValue { pieces: vec![Buffer(piece)] }
+        PyValue::new(vec![Buffer(piece)])
     }
 
     pub(crate) fn pieces(&self) -> &[Buffer] {
@@ -65,7 +72,7 @@ impl PyValue {
 
     /// Removes the last buffer, and returns it as a value.
     pub(crate) fn split_off_last(&mut self) -> PyValue {
-        PyValue { pieces: self.pieces.pop().into_iter().collect() }
+        PyValue::new(self.pieces.pop().into_iter().collect())
     }
 
     /// The value's only buffer, if it is small enough to be batched with other values in one frame.
@@ -87,7 +94,7 @@ impl PyValue {
             if pieces.len() < count {
                 return Err(HostError::Protocol("a multi-part output with missing buffers".to_owned()));
             }
-            parts.push(PyValue { pieces });
+            parts.push(PyValue::new(pieces));
         }
         Ok(parts)
     }
@@ -95,6 +102,20 @@ impl PyValue {
     /// The total size in bytes.
     pub(crate) fn nbytes(&self) -> usize {
         self.pieces.iter().map(|piece| piece.len()).sum()
+    }
+
+    /// The same value, which [`PyValue::write`] need not copy to shared memory. Unchanged if that cannot be had.
+    pub(crate) fn into_shared(self) -> PyValue {
+        if self.nbytes() < SHARED_BYTES_MIN || self.locate_in_shared().is_some() || !shared::can_map() {
+            return self;
+        }
+        let Ok((file, offsets)) = self.copy_to_shared() else { return self };
+        let Ok(memory) = shared::open(file, u64::MAX) else { return self };
+        let slice = |(piece, offset): (&Buffer, u64)| match offset {
+            IN_BODY => Buffer::default(),
+            _ => Buffer(memory.slice(offset as usize..offset as usize + piece.len())),
+        };
+        PyValue::new(self.pieces.iter().zip(offsets).map(slice).collect())
     }
 
     /// Appends the value to a frame's body. Returns the shared memory that has to go with the frame.
@@ -188,7 +209,7 @@ mod tests {
     use super::*;
 
     fn value(nbytes: usize) -> PyValue {
-        PyValue { pieces: vec![vec![1; 10].into(), vec![2; nbytes].into(), Buffer::default()] }
+        PyValue::new(vec![vec![1; 10].into(), vec![2; nbytes].into(), Buffer::default()])
     }
 
     fn round_trip(value: &PyValue) -> PyValue {
@@ -225,13 +246,20 @@ mod tests {
     #[test]
     fn a_slice_of_shared_memory_is_zero_copy_and_small_buffers_are_inline() {
         let large = round_trip(&value(4 << 20)).pieces[1].0.slice(1 << 20..2 << 20);
-        assert!(is_zero_copy(&PyValue { pieces: vec![vec![3; 100].into(), Buffer(large)] }));
+        assert!(is_zero_copy(&PyValue::new(vec![vec![3; 100].into(), Buffer(large)])));
+    }
+
+    #[test]
+    fn a_value_that_was_moved_to_shared_memory_is_zero_copy() {
+        let moved = value(1 << 20).into_shared();
+        assert_eq!(moved, value(1 << 20));
+        assert!(is_zero_copy(&moved));
     }
 
     #[test]
     fn large_buffers_from_two_regions_are_copied_into_one() {
         let pieces = [2 << 20, 3 << 20].map(|nbytes| round_trip(&value(nbytes)).pieces[1].clone());
-        assert!(!is_zero_copy(&PyValue { pieces: pieces.into() }));
+        assert!(!is_zero_copy(&PyValue::new(pieces.into())));
     }
 
     #[test]
@@ -245,7 +273,7 @@ mod tests {
 
     fn in_parts(counts: [u32; 2]) -> PyValue {
         let counts = counts.map(u32::to_le_bytes).concat();
-        PyValue { pieces: vec![counts.into(), vec![1].into(), vec![2].into(), vec![3].into()] }
+        PyValue::new(vec![counts.into(), vec![1].into(), vec![2].into(), vec![3].into()])
     }
 
     #[test]

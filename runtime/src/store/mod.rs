@@ -370,6 +370,12 @@ impl Store {
         }
     }
 
+    /// The output of `task`, if it is in memory. This does not count as a use.
+    #[doc(hidden)]
+    pub fn get_in_memory(&self, task: TaskId) -> Option<Value> {
+        self.values.get(&task)?.memory.clone()
+    }
+
     /// Replaces the `encoded` output of `task` by the `live` value that was decoded from it. Does nothing if another
     /// output is stored by then, or if this one is not in memory.
     pub fn replace_decoded(&self, task: TaskId, encoded: &Encoded, live: Value) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use starling_core::failure::FailureCause;
+use starling_core::ids::TaskId;
 
 use super::delayed::{Delayed, DelayedNode};
 use super::describe_codec_error;
@@ -249,6 +250,8 @@ pub struct TaskArgs {
     inputs: Vec<Value>,
     /// The inputs that came encoded and were decoded, by number.
     decoded: Vec<DecodedInput>,
+    /// The task of each input, if the inputs are from a store and any came encoded.
+    input_tasks: Vec<TaskId>,
 }
 
 impl TaskArgs {
@@ -256,7 +259,33 @@ impl TaskArgs {
     pub fn new(payload: &[u8], inputs: Vec<Value>) -> Result<TaskArgs, FailureCause> {
         let args: Vec<Arg> = postcard::from_bytes(payload)
             .map_err(|error| FailureCause::Codec { message: format!("the task's payload: {error}") })?;
-        Ok(TaskArgs { args: args.into_iter().map(Some).collect(), inputs, decoded: Vec::new() })
+        Ok(TaskArgs {
+            args: args.into_iter().map(Some).collect(),
+            inputs,
+            decoded: Vec::new(),
+            input_tasks: Vec::new(),
+        })
+    }
+
+    /// Records the tasks whose outputs the inputs are.
+    pub(crate) fn with_input_tasks(mut self, tasks: &[TaskId]) -> TaskArgs {
+        if self.inputs.iter().any(|input| matches!(input, Value::Encoded(_))) {
+            self.input_tasks = tasks.to_vec();
+        }
+        self
+    }
+
+    /// Lets `replace` exchange each encoded element of the list argument `index`, given the task whose output it is.
+    #[doc(hidden)]
+    pub fn for_each_encoded(&mut self, index: usize, mut replace: impl FnMut(TaskId, &mut Value)) {
+        let Some(Some(Arg::Inputs(numbers))) = self.args.get(index) else { return };
+        for number in numbers.iter().map(|number| *number as usize) {
+            if let (Some(task), Some(value @ Value::Encoded(_))) =
+                (self.input_tasks.get(number), self.inputs.get_mut(number))
+            {
+                replace(*task, value);
+            }
+        }
     }
 
     /// The number of arguments.

@@ -46,6 +46,7 @@ pub(crate) fn call(call: PyValue, inputs: Vec<Future<PyValue>>, name: String) ->
 }
 
 fn run(args: &mut TaskArgs) -> Result<Value, FailureCause> {
+    crate::inputs::share_received(args, 1);
     let (call, inputs, name) = (args.shared::<PyValue>(0)?, args.list_shared(1)?, args.owned(2)?);
     let (node, slot, outcome) = construct(&call, &inputs).map_err(HostError::into_cause)?;
     HostedActor::start(node, slot, name, outcome.into_result()?).map_err(HostError::into_cause)

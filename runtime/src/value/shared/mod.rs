@@ -136,6 +136,11 @@ pub(crate) fn has_other_users(bytes: &Bytes) -> Option<bool> {
     find_region(&mapped, bytes).map(|(region, _)| region.mapping.strong_count() > 1)
 }
 
+/// False if [`open`] would copy the next region.
+pub fn can_map() -> bool {
+    !crate::os::is_portable() && mapped().len() < *MAPPED_MAX
+}
+
 /// Maps a sealed region of at most `nbytes_max` bytes. Copies it instead if too many are mapped or `mmap` fails.
 pub fn open(file: File, nbytes_max: u64) -> io::Result<Bytes> {
     let nbytes = file.metadata()?.len();
