@@ -45,6 +45,10 @@ _OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engi
 _DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
 _NO_P2P: Final = "the method `p2p` fails, so use `tasks`"
 _NO_DISK: Final = "the shuffle method `disk` is refused unless the cluster is a LocalCluster"
+_STAGES: Final = "data may move in several stages"
+_PIECE_TASKS: Final = "each piece of a shuffled array is a task"
+_NOTES_ARRAY: Final = "notes the array, whose type decides the size of bundles"
+_SHARES_EXCHANGE: Final = "selects all groups by one exchange"
 _KEEPS_REQUESTS: Final = "keeps the annotations that request cores or devices"
 _LOST_REQUESTS: Final = "Dask drops annotations that request cores or devices, unless `optimize_graph` is false"
 _NO_NETCDF: Final = "writing chunked data to netCDF on a cluster is refused"
@@ -168,7 +172,6 @@ PATCHES: Final[dict[str, Patch]] = {
     "frame_shuffle": Patch(
         f"{_FRAMES}._collection:FrameBase.shuffle", "replaces the method `p2p`", _NO_P2P, "self, ..., shuffle_method"
     ),
-    "rechunk": Patch("dask.array.rechunk:rechunk", "replaces the method `p2p`", _NO_P2P, "x, ..., method"),
     "bag_groupby": Patch(
         "dask.bag.core:groupby_disk",
         "replaces the method `disk`",
@@ -176,6 +179,46 @@ PATCHES: Final[dict[str, Patch]] = {
         "b, grouper, npartitions",
         caller="dask.bag.core:Bag.groupby",
         is_essential=True,
+    ),
+    # Arrays and bags use exchanges.
+    "rechunk": Patch(
+        "dask.array.rechunk:rechunk",
+        "replaces the method `p2p`, and plans a single stage",
+        f"{_STAGES}, and {_NO_P2P}",
+        "x, ..., threshold, method",
+        in_place=True,
+    ),
+    "rechunk_stage": Patch(
+        "dask.array.rechunk:_compute_rechunk",
+        "rechunks by exchanges",
+        _STAGES,
+        "x, chunks",
+        caller="dask.array.rechunk:rechunk",
+    ),
+    "array_getitem": Patch("dask.array.core:Array.__getitem__", _NOTES_ARRAY, _PIECE_TASKS, "self, index"),
+    "array_shuffle": Patch("dask.array._shuffle:shuffle", _NOTES_ARRAY, _PIECE_TASKS, "x, ...", in_place=True),
+    "shuffle_tasks": Patch(
+        "dask.array._shuffle:_shuffle",
+        "shuffles and indexes arrays by exchanges",
+        _PIECE_TASKS,
+        "chunks, indexer, axis, in_name, out_name, token",
+    ),
+    "xarray_groups": Patch("xarray.core.groupby:GroupBy._iter_grouped", _SHARES_EXCHANGE, _PIECE_TASKS, "self"),
+    "xarray_variable_groups": Patch(
+        "xarray.core.groupby:DataArrayGroupByBase._iter_grouped_shortcut", _SHARES_EXCHANGE, _PIECE_TASKS, "self"
+    ),
+    "bag_groupby_tasks": Patch(
+        "dask.bag.core:groupby_tasks",
+        "groups bags by an exchange",
+        _STAGES,
+        "b, grouper, hash, max_branch",
+        caller="dask.bag.core:Bag.groupby",
+    ),
+    "bag_lazify": Patch(
+        "dask.bag.core:lazify",
+        "keeps the tasks of exchanges as they are",
+        "a grouped bag that is optimized twice passes through a single task",
+        "dsk",
     ),
     # Requests for cores and devices survive fusion.
     "optimize_array": Patch(
@@ -278,7 +321,7 @@ PATCHES: Final[dict[str, Patch]] = {
     # Changes that are not wrappers of Dask's or xarray's functions.
     "settings": Patch(
         "dask.config:config",
-        "sets the scheduler, the methods of shuffles and rechunks, the rechunk threshold and the hidden frames",
+        "sets the scheduler, the methods of shuffles and rechunks, and the hidden frames",
         applied_by="dask_config",
     ),
     "task_ref": Patch(

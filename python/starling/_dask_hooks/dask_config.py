@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from starling import errors
 from starling._dask_compat import import_hooks, releases
 from starling._dask_hooks import allocations, entry_points, file_locks, native_hooks, p2p
+from starling._dask_hooks.exchanges import hooks as exchange_hooks
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
 
@@ -21,11 +22,6 @@ if TYPE_CHECKING:
 _TASK_METHODS: Final = {p2p.SHUFFLE_METHOD: "tasks", p2p.RECHUNK_METHOD: "tasks"}
 """Dask's default methods need a shared local disk or Dask's own scheduler. The method is chosen before a client sees
 the graph, so these overrides apply to all clients."""
-_THRESHOLD: Final = "array.rechunk.threshold"
-_DEFAULT_THRESHOLD: Final = 4
-_CLUSTER_THRESHOLD: Final = 16
-"""Dask rechunks in several stages if one would create more pieces per block than this. In Starling pieces are cheap,
-since they are not tasks, while each stage copies the whole array. A threshold set by the user is kept."""
 _HIDDEN_FRAMES_SETTING: Final = "admin.traceback.shorten"
 _STARLING_FRAMES: Final = (
     r"starling[\\/](client|dask|_client[\\/]methods[\\/](collections|results)|_core[\\/](event_loop|open_clients)"
@@ -43,7 +39,7 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
     """Sets Dask's scheduler and shuffle methods for the open clients. Overrides that no longer apply are reverted."""
     with _lock:
         _overrides.clear()
-        _overrides.update({**_TASK_METHODS, _THRESHOLD: _CLUSTER_THRESHOLD} if has_clients else {})
+        _overrides.update(_TASK_METHODS if has_clients else {})
         _overrides.update({} if scheduler is None else {"scheduler": scheduler})
     import_hooks.after_import("dask", _apply_overrides)
     p2p.set_enabled(has_clients)
@@ -51,6 +47,7 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
     if has_clients:
         allocations.install()
         entry_points.install()
+        exchange_hooks.install()
         file_locks.install()
 
 
@@ -76,7 +73,7 @@ def _apply_overrides(_: types.ModuleType) -> None:
         for name, value in _overrides.items():
             applied, previous = _applied.get(name) or (None, dask.config.get(name, None))
             # Keep any value that the user has set since.
-            if applied != value and (name != _THRESHOLD or previous == _DEFAULT_THRESHOLD):
+            if applied != value:
                 dask.config.set({name: value})
                 _applied[name] = value, previous
 

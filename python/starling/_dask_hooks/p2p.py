@@ -35,6 +35,11 @@ def set_enabled(enabled: bool) -> None:
         _install()
 
 
+def is_enabled() -> bool:
+    """True while a client is open."""
+    return _is_enabled
+
+
 def check_disk_shuffles(keys: Iterable[Any]) -> None:
     """Checks for a `disk` shuffle, which is unsafe if workers have different disks. Raises an error if the patch that
     replaces it cannot be applied. Otherwise the graph was built before any client existed, and this warns."""
@@ -58,43 +63,30 @@ def _install() -> None:
     patching.attach("lower_shuffle", _lower_shuffle)
     patching.attach("lower_merge", functools.partial(_lower_by_tasks, "shuffle_method"))
     patching.attach("frame_shuffle", functools.partial(_call_with_tasks, "shuffle_method", SHUFFLE_METHOD))
-    patching.attach("rechunk", functools.partial(_call_with_tasks, "method", RECHUNK_METHOD))
-    patching.attach("bag_groupby", _group_bag_by_tasks)
 
 
-def _is_chosen(name: str, method: object, setting: str) -> bool:
+def is_chosen(name: str, method: object, setting: str) -> bool:
+    """True if a client is open, and the argument `method`, or else the setting, names this method."""
     import dask.config
 
     return _is_enabled and bool((method or dask.config.get(setting, None)) == name)
 
 
 def _lower_shuffle(lower: Callable[..., Any], shuffle: Any, *args: Any, **kwargs: Any) -> Any:
-    if _is_chosen("disk", shuffle.method, SHUFFLE_METHOD):
+    if is_chosen("disk", shuffle.method, SHUFFLE_METHOD):
         # The `disk` method ignores `ignore_index`, and Dask's `meta` reflects that.
         shuffle = shuffle.substitute_parameters({"method": "tasks", "ignore_index": False})
     return _lower_by_tasks("method", lower, shuffle, *args, **kwargs)
 
 
 def _lower_by_tasks(parameter: str, lower: Callable[..., Any], expression: Any, *args: Any, **kwargs: Any) -> Any:
-    if _is_chosen("p2p", getattr(expression, parameter, None), SHUFFLE_METHOD):
+    if is_chosen("p2p", getattr(expression, parameter, None), SHUFFLE_METHOD):
         expression = expression.substitute_parameters({parameter: "tasks"})
     return lower(expression, *args, **kwargs)
 
 
 def _call_with_tasks(parameter: str, setting: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     call = inspect.signature(function).bind(*args, **kwargs)
-    if _is_chosen("p2p", call.arguments.get(parameter), setting):
+    if is_chosen("p2p", call.arguments.get(parameter), setting):
         call.arguments[parameter] = "tasks"
     return function(*call.args, **call.kwargs)
-
-
-def _group_bag_by_tasks(
-    by_disk: Callable[..., Any], bag: Any, grouper: Any, npartitions: int | None = None, **options: Any
-) -> Any:
-    """Emulates the `disk` method, which unlike `tasks` accepts `npartitions`, and an index as the grouper."""
-    from toolz.itertoolz import getter  # type: ignore[import-untyped]
-
-    if not _is_enabled:
-        return by_disk(bag, grouper, npartitions, **options)
-    key_of = grouper if callable(grouper) else getter(grouper)
-    return bag.groupby(key_of, shuffle="tasks").repartition(npartitions or bag.npartitions)
