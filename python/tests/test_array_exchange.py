@@ -24,6 +24,7 @@ from submitted import on_submit
 from test_native_pickles import ReleasedUnpickler
 
 from starling import Client
+from starling._dask_compat import releases
 from starling._dask_compat.exchange import bundle_of, cuts_of
 from starling._dask_compat.graphs import cull, lower
 from starling._dask_hooks import p2p
@@ -32,6 +33,8 @@ from starling._protocol import call_format, serialization
 
 pytestmark = pytest.mark.usefixtures("client")
 SEEDS = 25
+CAN_ADD_AXIS = releases.version_of("dask") >= (2026, 1)
+"""Dask 2025.1 fails on an index that has both a list and None."""
 
 
 @contextlib.contextmanager
@@ -165,10 +168,10 @@ def test_sparse_blocks_stay_sparse(is_bundled: bool, hides_type: bool) -> None:
         lambda: da.arange(36, chunks=6)[list(range(3, 33))],
         lambda: da.arange(12, chunks=3)[list(range(12)) * 10],
         lambda: da.arange(600, chunks=3)[np.random.default_rng(0).permutation(600)],
-        lambda: da.arange(36, chunks=6)[PERMUTATION, None],
+        *([lambda: da.arange(36, chunks=6)[PERMUTATION, None]] if CAN_ADD_AXIS else []),
     ],
 )
-def test_dask_keeps_what_is_local_or_sparse_or_repeats_its_sources_or_adds_an_axis(program: Callable[[], Any]) -> None:
+def test_dask_keeps_what_is_local_or_sparse_or_repeats_its_sources(program: Callable[[], Any]) -> None:
     assert count_exchanges(program()) == 0
 
 

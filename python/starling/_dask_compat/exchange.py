@@ -11,7 +11,7 @@ import operator
 from collections.abc import Sequence
 from typing import Any
 
-from starling._dask_compat.graphs import GraphNode, Task, TaskRef
+from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 
 
 class _UnfusedTask(Task):
@@ -59,11 +59,17 @@ def cuts_of(node: GraphNode | None) -> list[Any] | None:
     """The keys of the cuts, if the task collects those of an exchange."""
     if not isinstance(node, Task) or node.func is not collect_cuts:
         return None
-    return [reference.key for reference in node.args] if all(type(it) is TaskRef for it in node.args) else None
+    keys = list(map(_referenced_key, node.args))
+    return None if None in keys else keys
 
 
 def bundle_of(node: GraphNode | None) -> tuple[Any, int] | None:
     """The key of the exchange and the number of the bundle, if the task selects one."""
-    if not isinstance(node, Task) or node.func is not select_bundle or type(node.args[0]) is not TaskRef:
+    if not isinstance(node, Task) or node.func is not select_bundle or (key := _referenced_key(node.args[0])) is None:
         return None
-    return node.args[0].key, node.args[1]
+    return key, node.args[1]
+
+
+def _referenced_key(argument: Any) -> Any:
+    # Dask 2025.1 turns references into aliases.
+    return argument.key if type(argument) is TaskRef else argument.target if type(argument) is Alias else None
