@@ -43,7 +43,8 @@ function recorded() {
     transfers: [{ from: "beta", to: "<b>alpha</b>", nbytes: 6 * GIB, rate: GIB / 10 }],
   };
   const moves = { 1: [{ from: at_ms - 50_000, to: at_ms - 20_000, fetch_rate: GIB / 5, spill_rate: 0 }], 2: [] };
-  return { overview, by_worker, moves, is_partial: false };
+  const exchanges = [{ task: "7.0", name: "<i>merge</i>", sources: 200, partitions: 100, partitions_loaded: 100, nbytes: 8 * GIB, sent: 6 * GIB, spilled: 2 * GIB, largest: GIB, median: GIB / 16 }];
+  return { overview, by_worker, moves, exchanges, is_partial: false };
 }
 
 export async function report() {

@@ -18,7 +18,22 @@ export interface Recorded {
   /** The sums of each worker's tasks. */
   by_worker: Record<string, TaskFunction>;
   moves: Record<string, Move[]>;
+  exchanges: Exchange[];
   is_partial: boolean;
+}
+
+/** The totals of a shuffle or the like, in bytes. `task` is its first source. */
+export interface Exchange {
+  task: string;
+  name: string;
+  sources: number;
+  partitions: number;
+  partitions_loaded: number;
+  nbytes: number;
+  sent: number;
+  spilled: number;
+  largest: number;
+  median: number;
 }
 
 /** An interval in which a worker fetched or spilled outputs, in Unix milliseconds, with rates in bytes per second. */

@@ -255,6 +255,13 @@ test("a report shows what each worker did", async (context) => {
   assert.equal(await page.getByRole("row", { name: /<b>alpha<\/b>/ }).count(), 1);
 });
 
+test("a report shows each exchange, and marks skew", async (context) => {
+  const { page } = await openReport(context);
+  const row = page.getByRole("row", { name: "<i>merge</i>" });
+  assert.match(await row.innerText(), /\(75%\).*\(25%\)/s);
+  assert.match(await row.locator(".bad").innerText(), /16\.0 × median/);
+});
+
 test("a report has memory, transfers and events, and asks nobody", async (context) => {
   const { page, errors } = await openReport(context);
   const shown = { memory: /3(\.0+)? GiB of 4/, waiting: /beta<b>alpha<\/b>.*6(\.0+)? GiB/, events: /line 90412/ };

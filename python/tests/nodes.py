@@ -43,9 +43,11 @@ class Nodes:
         role = ["--role", "worker", "--join", self.address, "--listen", "/ip4/127.0.0.1/tcp/0", "--threads", "1"]
         self.start(name, [*role, *options], *python_path)
 
-    def start(self, name: str, options: list[str], *python_path: Path, secret: Path | None = None) -> Path:
-        """Returns the node's log."""
-        command = [self.program, "--name", name, "--secret-file", str(secret or self.secret), *options]
+    def start(
+        self, name: str, options: list[str], *python_path: Path, secret: Path | None = None, prefix: Sequence[str] = ()
+    ) -> Path:
+        """Returns the node's log. `prefix` is a command that executes the program."""
+        command = [*prefix, self.program, "--name", name, "--secret-file", str(secret or self.secret), *options]
         paths = os.pathsep.join(map(str, [*python_path, TESTS, TESTS.parent]))
         environment = {**os.environ, "PYTHONPATH": paths, "HOME": str(self.folder), "TMPDIR": str(self.folder)}
         log = self.folder / f"{name}.log"

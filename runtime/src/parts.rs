@@ -1,7 +1,8 @@
 //! Partitioned task outputs for shuffles: one value with numbered parts that other tasks fetch individually.
 //!
 //! A shuffle from M tasks to N tasks creates M of these values instead of M*N separate ones. A task that requests a
-//! part ([`Call::part`](crate::task::Call::part)) receives only that part of remote inputs, and local inputs in full.
+//! part ([`Call::part`](crate::task::Call::part)) receives only that part of remote inputs. It receives local inputs
+//! in full, unless memory is short.
 //!
 //! Each part is encoded separately. A part can therefore be extracted from an encoded value without knowing its type
 //! and without copying, and only the requested part of a live (deserialized) value is ever encoded.
@@ -114,6 +115,12 @@ impl Parts {
         Parts { len: self.len, present: present.into_iter().collect() }
     }
 
+    /// The parts of a value, if it is live and has any.
+    pub(crate) fn of(value: &Value) -> Option<Arc<Parts>> {
+        let Value::Live(live) = value else { return None };
+        Arc::clone(live).into_any().downcast().ok()
+    }
+
     /// The approximate size in bytes of all parts that are present.
     fn nbytes(&self) -> Result<u64, CodecError> {
         self.present.iter().try_fold(0_u64, |sum, (_, part)| Ok(sum.saturating_add(part.nbytes()?)))
@@ -170,9 +177,9 @@ impl<'de> Deserialize<'de> for Parts {
 /// The buffer indices of each part in an encoded [`Parts`], for extracting one part without reading the others.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PartsLayout {
-    len: u32,
+    pub(crate) len: u32,
     /// For each part that is present: its number, and the numbers of the buffers that hold its head and its buffers.
-    entries: Vec<(u32, u32, Vec<u32>)>,
+    pub(crate) entries: Vec<(u32, u32, Vec<u32>)>,
 }
 
 impl PartsLayout {
@@ -186,17 +193,17 @@ impl PartsLayout {
     }
 
     /// The numbers of the buffers that hold a part; empty if the part is absent.
-    pub(crate) fn buffers_of(&self, number: u32) -> Vec<u32> {
+    fn buffers_of(&self, number: u32) -> Vec<u32> {
         let entry = self.entries.iter().find(|entry| entry.0 == number);
         entry.map_or_else(Vec::new, |(_, head, buffers)| [*head].into_iter().chain(buffers.iter().copied()).collect())
     }
+}
 
-    /// The encoding of the value with only this part, made from the buffers that hold the part.
-    pub(crate) fn only(&self, number: u32, buffers: Vec<Bytes>) -> Result<Encoded, CodecError> {
-        let mut buffers = buffers.into_iter();
-        let part = buffers.next().map(|head| (number, Value::Encoded(Encoded { head, buffers: buffers.collect() })));
-        Encoded::of(&Parts { len: self.len, present: part.into_iter().collect() })
-    }
+/// The encoding of a value of `len` parts with only this one, made from the buffers that hold the part.
+pub(crate) fn encode_only(len: u32, number: u32, buffers: Vec<Bytes>) -> Result<Encoded, CodecError> {
+    let mut buffers = buffers.into_iter();
+    let part = buffers.next().map(|head| (number, Value::Encoded(Encoded { head, buffers: buffers.collect() })));
+    Encoded::of(&Parts { len, present: part.into_iter().collect() })
 }
 
 /// Encodes one part of a partitioned value. Any other value is encoded in full, so that a task sees the same input
@@ -213,7 +220,7 @@ pub(crate) fn encode_part(value: &Value, number: u32) -> Result<Encoded, CodecEr
             let buffers: Option<Vec<Bytes>> =
                 buffers.map(|number| encoded.buffers.get(number as usize).cloned()).collect();
             // If a buffer is missing, the whole damaged encoding is passed on, and decoding it fails.
-            buffers.map_or_else(|| Ok(encoded.clone()), |buffers| layout.only(number, buffers))
+            buffers.map_or_else(|| Ok(encoded.clone()), |buffers| encode_only(layout.len, number, buffers))
         }
     }
 }

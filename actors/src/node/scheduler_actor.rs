@@ -601,6 +601,7 @@ fn is_rate_limited(message: &ClientMessage) -> bool {
         message,
         ClientMessage::Shares { .. }
             | ClientMessage::Demand { .. }
+            | ClientMessage::Exchanges { .. }
             | ClientMessage::Base(
                 FromClient::OpenJob { .. }
                     | FromClient::Jobs { .. }

@@ -503,7 +503,7 @@ fn spawn_worker(
         fetch_bytes_max,
         resources: config.resources.clone(),
     };
-    let machine = Worker::new(machine_config).run_ahead(RUN_AHEAD_US).seeking();
+    let machine = Worker::new(machine_config).run_ahead(RUN_AHEAD_US).seeking().with_memory_limit(config.memory.limit);
     let runtime = tokio::runtime::Handle::current();
     // The executor's threads send to this inbox, which exists only after the actor.
     let inbox_slot: Arc<std::sync::OnceLock<Inbox<worker_actor::WorkerInput>>> = Arc::default();

@@ -159,11 +159,24 @@ impl WorkerActor {
         if let Some(spans) = &mut self.spans {
             spans.event(now, &event);
         }
+        if matches!(event, Event::Executed { .. } | Event::Status(_)) {
+            self.report_exchanges();
+        }
         if let Event::Executed { task, attempt, outcome: Outcome::Failed { .. }, .. } = event {
             let is_lost = |input| self.store.should_recompute(input);
             self.machine.give_back_if_inputs_lost(task, attempt, is_lost, &mut self.effects);
         }
         self.machine.apply(now, WorkerEvent::Base(event), &mut self.effects);
+    }
+
+    /// Reports the bytes of exchanges. That must precede a join's completion, after which the scheduler may forget it.
+    fn report_exchanges(&mut self) {
+        let mut events = Vec::new();
+        self.store.take_exchange_events(&mut events);
+        self.machine.take_exchange_events(&mut events);
+        if !events.is_empty() {
+            self.to_scheduler.push(WorkerMessage::ExchangeEvents(events));
+        }
     }
 
     fn drain(&mut self, command: DrainCommand) {

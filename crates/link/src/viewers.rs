@@ -8,7 +8,7 @@ use starling_core::wire::FromClient;
 pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
     match message {
         ClientMessage::Base(message) => base_action(message),
-        ClientMessage::Shares { .. } | ClientMessage::Demand { .. } => None,
+        ClientMessage::Shares { .. } | ClientMessage::Demand { .. } | ClientMessage::Exchanges { .. } => None,
         ClientMessage::Shrink { .. } => Some("retire"),
         ClientMessage::CancelAnyJob { .. } => Some("cancel"),
         ClientMessage::SetWeight { .. } | ClientMessage::OfferResend { .. } | ClientMessage::FireAndForget { .. } => {

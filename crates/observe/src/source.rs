@@ -12,6 +12,7 @@ use starling_actors::{
 };
 use starling_core::explain::Explanation;
 use starling_core::ids::{JobId, NodeId, TaskId};
+use starling_core::protocol::ExchangeStats;
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf};
 use starling_core::scaling::{Demand, TARGET_DURATION};
 use starling_core::share::JobShare;
@@ -54,6 +55,7 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     async fn info(&self) -> Result<SchedulerInfo, SourceError>;
     async fn demand(&self) -> Result<Demand, SourceError>;
     async fn shares(&self) -> Result<Vec<JobShare>, SourceError>;
+    async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError>;
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError>;
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError>;
     /// The outputs of each worker, with their sizes.
@@ -130,6 +132,10 @@ impl DashboardSource for ClusterSource {
 
     async fn shares(&self) -> Result<Vec<JobShare>, SourceError> {
         Ok(self.cluster().await?.shares().await?)
+    }
+
+    async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError> {
+        Ok(self.cluster().await?.exchanges().await?)
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

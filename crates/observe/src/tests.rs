@@ -12,6 +12,7 @@ use starling_actors::{
 };
 use starling_core::explain::{Explanation, Why};
 use starling_core::ids::{Attempt, JobId, KindId, NodeId, TaskId, Term, Time, WorkerId};
+use starling_core::protocol::ExchangeStats;
 use starling_core::query::{FunctionProgress, GraphNode, JobGraph, NbytesOf, WorkerReport};
 use starling_core::scaling::{Demand, WorkerLoad};
 use starling_core::share::JobShare;
@@ -83,6 +84,10 @@ impl DashboardSource for FakeCluster {
         let mut share = JobShare::default();
         (share.job, share.threads) = (JobId(7), 0.96);
         Ok(vec![share])
+    }
+
+    async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError> {
+        Ok(vec![ExchangeStats { job: JobId(7), name: "count".to_owned(), ..ExchangeStats::default() }])
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use starling_core::ids::TaskId;
+use starling_core::protocol::ExchangeStats;
 use starling_core::task_state::TaskState;
 use starling_core::task_stream::{TaskOutcome, TaskRecord};
 
@@ -41,6 +43,8 @@ pub struct Recorded {
     pub by_worker: BTreeMap<u32, FunctionView>,
     /// The intervals in which each worker fetched or spilled outputs, oldest first.
     pub moves: BTreeMap<u32, Vec<Move>>,
+    /// The exchanges that ran during the recording.
+    pub exchanges: Vec<ExchangeView>,
     /// True if tasks are missing that ended before another scheduler took over.
     pub is_partial: bool,
 }
@@ -225,6 +229,48 @@ pub struct Transfer {
     pub nbytes: u64,
     /// The recent rate, in bytes per second.
     pub rate: u64,
+}
+
+/// An exchange, such as a shuffle or a rechunk. [`ExchangeStats`] describes the totals.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct ExchangeView {
+    /// The first source task, which identifies the exchange.
+    pub task: String,
+    /// The function of the tasks that receive the partitions.
+    pub name: String,
+    /// The number of source tasks.
+    pub sources: u32,
+    /// The number of partitions.
+    pub partitions: u32,
+    /// The number of partitions that have been received.
+    pub partitions_loaded: u32,
+    /// The size of these partitions.
+    pub nbytes: u64,
+    /// The bytes that went from one worker to another.
+    pub sent: u64,
+    /// The bytes that were written to disk.
+    pub spilled: u64,
+    /// The size of the largest partition.
+    pub largest: u64,
+    /// The median size of a partition.
+    pub median: u64,
+}
+
+impl From<ExchangeStats> for ExchangeView {
+    fn from(stats: ExchangeStats) -> ExchangeView {
+        ExchangeView {
+            task: TaskId::new(stats.job, stats.first_cut).to_string(),
+            name: stats.name,
+            sources: stats.sources,
+            partitions: stats.partitions,
+            partitions_loaded: stats.partitions_loaded,
+            nbytes: stats.nbytes,
+            sent: stats.sent_bytes,
+            spilled: stats.spilled_bytes,
+            largest: stats.largest_bytes,
+            median: stats.median_bytes,
+        }
+    }
 }
 
 /// The number of tasks in each state.

@@ -8,7 +8,7 @@ use starling_core::failure::FailureCause;
 use starling_runtime::executor::current_task;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::{Call, Entries, Future, Linked, TaskArgs, TaskDef, inventory};
-use starling_runtime::value::Value;
+use starling_runtime::value::{Encoded, Value};
 
 use crate::error::HostError;
 use crate::inputs::share_received;
@@ -115,11 +115,17 @@ fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
             Some(reference) => reference.pin(value, &slot).map_err(HostError::into_cause),
             None => Ok(Value::live(value)),
         },
-        Outcome::Split(parts) => Ok(Value::live(Parts::live(parts))),
+        Outcome::Split(parts) => encode_parts(&parts),
         Outcome::Raised { message, data } => Err(FailureCause::Raised { message, data }),
     };
     host.after_task(slot);
     result
+}
+
+/// An output with these parts. They are encoded, which copies nothing, so that the store sees their shared memory.
+fn encode_parts(parts: &[PyValue]) -> TaskResult {
+    let parts: Result<Vec<Value>, _> = parts.iter().map(|part| Encoded::of(part).map(Value::Encoded)).collect();
+    Ok(Value::live(Parts::new(parts.map_err(|error| FailureCause::Codec { message: error.to_string() })?)))
 }
 
 /// The call of a task, and the inputs in the order in which the call numbers them.

@@ -125,7 +125,10 @@ impl SimNode {
         };
         SimNode {
             number,
-            machine: Worker::new(config.clone()).run_ahead(plan.run_ahead_us).seeking(),
+            machine: Worker::new(config.clone())
+                .run_ahead(plan.run_ahead_us)
+                .seeking()
+                .with_memory_limit(config.fetch_bytes_max.saturating_mul(16)),
             config,
             effects: Vec::new(),
             outbox: Vec::new(),

@@ -1,6 +1,7 @@
 import { useMemo } from "preact/hooks";
 
 import type { Largest, Outputs, Overview, Worker } from "../api";
+import { LiveExchanges } from "../exchanges";
 import { bytes, count, shortName, things } from "../format";
 import { model, workerIds } from "../model";
 import { Card, Chart, useAnswer } from "../parts";
@@ -61,6 +62,7 @@ export function MemoryPage({ data }: { data: Overview }) {
           )}
         />
       </Card>
+      {!isReport && <LiveExchanges />}
       {!isReport && <LargestOutputs />}
       {!isReport && <Holders />}
     </>

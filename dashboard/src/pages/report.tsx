@@ -1,4 +1,5 @@
 import type { Overview, TaskFunction } from "../api";
+import { Exchanges } from "../exchanges";
 import { bytes, count, duration, percent, things } from "../format";
 import { model } from "../model";
 import { Card, Chart } from "../parts";
@@ -51,6 +52,7 @@ export function ReportPage({ data }: { data: Overview }) {
           />
         </Card>
       </div>
+      <Exchanges exchanges={model.report?.exchanges ?? []} />
       <Card title="By worker">
         <div class="scroll">
           <table>

@@ -96,7 +96,9 @@ pub(super) fn load_args(execution: &Execution, store: &Store) -> Result<TaskArgs
     let values = inputs.by_ref().collect::<Result<Vec<Value>, _>>();
     // Keep reading after a failure, so that the store detects all lost inputs and they are recomputed together.
     inputs.for_each(drop);
-    Ok(TaskArgs::new(&execution.payload, values?)?.with_input_tasks(&execution.inputs))
+    let values = values?;
+    store.count_partition(execution, &values);
+    Ok(TaskArgs::new(&execution.payload, values)?.with_input_tasks(&execution.inputs))
 }
 
 /// The encoded value, if it is small enough to inline in the task's completion report.

@@ -44,6 +44,11 @@ impl TaskProcessMemory {
         self.thresholds.refuse
     }
 
+    /// The error of the last attempt to spill, if that was recent and has failed.
+    pub fn spill_error(&self) -> Option<std::io::ErrorKind> {
+        self.store.upgrade()?.spill_error()
+    }
+
     /// Sets the memory use of the subprocesses, and immediately triggers spilling to compensate.
     pub fn report(&self, nbytes: u64) -> WorkerUse {
         let Some(store) = self.store.upgrade() else { return WorkerUse::default() };

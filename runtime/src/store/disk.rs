@@ -7,7 +7,7 @@
 //! CRC-32 of the table and its length, u32
 //! ```
 //!
-//! The table allows one part of a partitioned value to be read and verified on its own.
+//! A value with parts also has an [index](PartIndex) in memory, by which one part is read and verified on its own.
 //!
 //! A large value has a file to itself, small ones share one. A file is deleted when the last of its values is dropped
 //! from disk; until then its dead bytes, at most 1 MiB, count as used. Nothing is read after a restart, so nothing is
@@ -25,8 +25,9 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use parking_lot::Mutex;
 
+use super::part_index::PartIndex;
 use super::split_file::{SplitFile, extent_bytes};
-use crate::parts::PartsLayout;
+use crate::parts::Parts;
 use crate::value::shared::{self, ALIGNMENT, SegmentPool};
 use crate::value::{CodecError, Encoded, Value};
 
@@ -80,6 +81,16 @@ pub(super) struct DiskLocation {
     file: Arc<SpillFile>,
     offset: u64,
     length: u64,
+    index: Option<Arc<PartIndex>>,
+}
+
+/// The reader of a part.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PartReader {
+    /// A task, whose process may map the part.
+    Task,
+    /// Another node, for which the part is only buffered.
+    Peer,
 }
 
 /// Errors of writing a value. Nothing of it is left on disk.
@@ -341,11 +352,11 @@ pub(super) struct SpillWriter {
     error: Option<io::Error>,
 }
 
-/// The offset and length of a block in an unfinished file.
-pub(super) type BlockRange = (u64, u64);
+/// The offset and length of a block in an unfinished file, and the index of its parts.
+pub(super) type BlockRange = (u64, u64, Option<Arc<PartIndex>>);
 
 /// A head or a buffer of a block: length and checksum.
-type BlockSection = (u64, u32);
+pub(super) type BlockSection = (u64, u32);
 
 impl SpillWriter {
     /// The number of bytes written or buffered.
@@ -357,7 +368,7 @@ impl SpillWriter {
     pub(super) fn append(&mut self, value: &Value) -> Result<BlockRange, SpillWriteError> {
         let offset = self.nbytes();
         match self.write_block(value) {
-            Ok(()) => Ok((offset, self.nbytes() - offset)),
+            Ok(index) => Ok((offset, self.nbytes() - offset, index.map(Arc::new))),
             Err(SpillWriteError::Disk(error)) => Err(SpillWriteError::Disk(error)),
             Err(error) => {
                 self.truncate(offset)?;
@@ -372,11 +383,15 @@ impl SpillWriter {
         let file = Arc::new(self.target);
         Ok(locations
             .into_iter()
-            .map(|(offset, length)| DiskLocation { file: Arc::clone(&file), offset, length })
+            .map(|(offset, length, index)| DiskLocation { file: Arc::clone(&file), offset, length, index })
             .collect())
     }
 
-    fn write_block(&mut self, value: &Value) -> Result<(), SpillWriteError> {
+    fn write_block(&mut self, value: &Value) -> Result<Option<PartIndex>, SpillWriteError> {
+        // The index needs the head, which is small, since the parts are buffers.
+        let encode = |_| catch_unwind(AssertUnwindSafe(|| value.encode())).map_err(|_| SpillWriteError::Panicked);
+        let partitioned = Parts::of(value).map(encode).transpose()?.transpose()?.map(Value::Encoded);
+        let value = partitioned.as_ref().unwrap_or(value);
         let start = self.nbytes();
         self.crc = Hasher::new();
         let buffers = match value {
@@ -398,11 +413,13 @@ impl SpillWriter {
             self.add(buffer)?;
             sections.push((buffer.len() as u64, self.take_checksum()));
         }
+        let index = if let Value::Encoded(encoded) = value { PartIndex::new(&encoded.head, &sections) } else { None };
         let sections = postcard::to_stdvec(&sections).map_err(io::Error::other)?;
         self.add(&sections)?;
         self.add(&(sections.len() as u32).to_le_bytes())?;
         let checksum = self.take_checksum();
-        Ok(self.add(&checksum.to_le_bytes())?)
+        self.add(&checksum.to_le_bytes())?;
+        Ok(index)
     }
 
     /// The checksum of the bytes that were written since the last call.
@@ -479,6 +496,11 @@ impl DiskLocation {
         self.file.disk.path(self.file.file_id)
     }
 
+    /// The size of the block in bytes.
+    pub(super) fn nbytes(&self) -> u64 {
+        self.length
+    }
+
     /// Reads the value, and checks it.
     pub(super) fn read(&self) -> Result<Encoded, SpillReadError> {
         let block = self.open()?;
@@ -487,11 +509,21 @@ impl DiskLocation {
     }
 
     /// Reads and verifies one part of a partitioned value. Any other value is read in full.
-    pub(super) fn read_part(&self, number: u32) -> Result<Encoded, SpillReadError> {
-        let block = self.open()?;
-        let Some(layout) = PartsLayout::of(&block.read(0)?) else { return self.read() };
-        let buffers: Vec<usize> = layout.buffers_of(number).into_iter().map(|buffer| buffer as usize + 1).collect();
-        layout.only(number, block.read_buffers(&buffers)?).map_err(|_| SpillReadError::Corrupt)
+    pub(super) fn read_part(&self, number: u32, reader: PartReader) -> Result<Encoded, SpillReadError> {
+        let Some(index) = &self.index else { return self.read() };
+        let (offset, table) = index.locate(number).unwrap_or_default();
+        let mut end = self.offset + offset;
+        let sections = table.into_iter().map(|(length, checksum)| {
+            end += length;
+            (end - length, length, checksum)
+        });
+        let block = BlockReader {
+            file: SplitFile::open(self.path(), self.file.disk.extent_bytes)?,
+            sections: sections.collect(),
+            segments: (self.file.was_shared && reader == PartReader::Task)
+                .then(|| Arc::clone(&self.file.disk.segments)),
+        };
+        index.encode(number, block.read_adjacent()?).map_err(|_| SpillReadError::Corrupt)
     }
 
     fn open(&self) -> Result<BlockReader, SpillReadError> {
@@ -548,6 +580,22 @@ impl BlockReader {
             }
         }
         indices.iter().map(|&index| self.read(index)).collect()
+    }
+
+    /// Reads all sections, which must be adjacent. Small ones take one system call together.
+    fn read_adjacent(&self) -> Result<Vec<Bytes>, SpillReadError> {
+        let nbytes: u64 = self.sections.iter().map(|section| section.1).sum();
+        let Some(&(start, ..)) = self.sections.first().filter(|_| nbytes < CHUNK_BYTES as u64) else {
+            return self.read_buffers(&(0..self.sections.len()).collect::<Vec<_>>());
+        };
+        let mut bytes = vec![0; nbytes as usize];
+        self.file.read_exact_at(&mut bytes, start)?;
+        let verify = |&(position, length, checksum): &(u64, u64, u32)| {
+            let section = &bytes[(position - start) as usize..][..length as usize];
+            // The copy is aligned, as the elements of an array may need.
+            (crc32fast::hash(section) == checksum).then(|| Bytes::copy_from_slice(section))
+        };
+        self.sections.iter().map(verify).collect::<Option<_>>().ok_or(SpillReadError::Corrupt)
     }
 
     /// Reads sections totalling `nbytes` bytes into one shared memory segment.

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use starling_testing::fuzzing::decoder;
 
-use super::disk::{DiskLocation, SpillDirectory, default_parent};
+use super::disk::{DiskLocation, PartReader, SpillDirectory, default_parent};
 use crate::fuzzing::values;
 use crate::value::shared::SegmentPool;
 
@@ -22,7 +22,7 @@ decoder!(spill_file, "values", with_spilled(|spilled| std::fs::read(spilled.path
 /// Overwrites the beginning of the file. A reader gets the value as it was, or an error.
 fn spill_file(bytes: &[u8]) {
     with_spilled(|spilled| {
-        let read = || [spilled.read().ok(), spilled.read_part(1).ok()];
+        let read = || [spilled.read().ok(), spilled.read_part(1, PartReader::Task).ok()];
         let before = read();
         let file = std::fs::File::options().write(true).open(spilled.path());
         file.and_then(|file| file.write_all_at(bytes, 0)).expect("the file can be written");

@@ -23,12 +23,15 @@
 //!
 //! `config` has the thresholds, `spill` the eviction policy, and `disk` the file format. `split_file` keeps files
 //! within `ulimit -f`, `read_failures` counts failed reads, and `scratch` provides temporary files for tasks.
-//! `shared_limit` puts several stores under one limit.
+//! `shared_limit` puts several stores under one limit. `part_index` locates the parts of a spilled value, and `exchange`
+//! hands parts to tasks.
 
 mod config;
 mod disk;
+mod exchange;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
+mod part_index;
 mod read_failures;
 mod scratch;
 mod shared_limit;
@@ -48,19 +51,20 @@ use parking_lot::Mutex;
 use starling_core::failure::FailureCause;
 use starling_core::fixed::FixedState;
 use starling_core::ids::TaskId;
+use starling_core::protocol::ExchangeEvent;
 
 pub(crate) use self::config::Thresholds;
 pub use self::config::{MemoryConfig, MemoryConfigError};
-use self::disk::{DiskLocation, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
+use self::disk::{DiskLocation, PartReader, SpillDirectory, SpillReadError, SpillWriteError, default_parent};
 use self::read_failures::ReadFailures;
 pub use self::scratch::{ScratchBlock, ScratchFile};
 #[doc(hidden)]
 pub use self::shared_limit::SharedLimit;
 use self::shared_limit::Sharing;
-use self::spill::{SPILL_BYTES_MIN, SpillManager};
+use self::spill::{SPILL_BYTES_MIN, SpillClass, SpillManager};
 use crate::deep;
 use crate::memory::AddressSpace;
-use crate::parts::encode_part;
+use crate::parts::{Parts, encode_part};
 use crate::slots::Slots;
 use crate::value::shared::SegmentPool;
 use crate::value::{CodecError, Encoded, Sizes, Value};
@@ -89,6 +93,8 @@ pub struct Store {
     spill: Option<Arc<SpillManager>>,
     segments: Arc<SegmentPool>,
     read_failures: Mutex<ReadFailures>,
+    /// The bytes of exchanges that the worker has not reported yet.
+    exchange_events: Mutex<Vec<ExchangeEvent>>,
     sharing: Sharing,
     extensions: Slots,
 }
@@ -105,6 +111,7 @@ struct StoredValue {
     serial: u64,
     /// The last use, by the clock of [`SpillManager`].
     last_used: AtomicU64,
+    class: SpillClass,
     /// True if encoding the value failed during a spill.
     is_unspillable: bool,
 }
@@ -218,7 +225,8 @@ pub struct Admitted {
 enum Reservation {
     /// The bytes of this value are counted already.
     Memory(Value),
-    Disk(DiskLocation),
+    /// The location, and the class that the value would have had as an output.
+    Disk(DiskLocation, SpillClass),
 }
 
 /// A value that was removed from the store. Dropping it may take time, and may run the user's code.
@@ -297,6 +305,7 @@ impl Store {
             spill,
             segments,
             read_failures: Mutex::default(),
+            exchange_events: Mutex::default(),
             sharing,
             extensions: Slots::default(),
         }
@@ -352,21 +361,23 @@ impl Store {
     fn insert_reserved(&self, task: TaskId, reservation: Reservation, sizes: Sizes) {
         let serial = self.spill.as_ref().map_or(0, |spill| spill.clock.fetch_add(1, Ordering::Relaxed) + 1);
         let nbytes = sizes.nbytes;
-        let (memory, disk, in_memory) = match reservation {
-            Reservation::Memory(value) => (Some(value), None, sizes.in_memory),
-            Reservation::Disk(location) => (None, Some(Box::new(location)), 0),
+        let (class, memory, disk, in_memory) = match reservation {
+            Reservation::Memory(value) => (self.class_of(&value), Some(value), None, sizes.in_memory),
+            Reservation::Disk(location, class) => (class, None, Some(Box::new(location)), 0),
         };
+        let class = if task.is_part() { SpillClass::FetchedPart } else { class };
         if in_memory < nbytes {
+            self.count_written(task, class, nbytes - in_memory);
             self.spilled.fetch_add(nbytes - in_memory, Ordering::Relaxed);
         }
         let is_in_memory = memory.is_some();
         let last_used = AtomicU64::new(serial);
-        let stored = StoredValue { memory, disk, nbytes, in_memory, serial, last_used, is_unspillable: false };
+        let stored = StoredValue { memory, disk, nbytes, in_memory, serial, last_used, class, is_unspillable: false };
         if let Some(old) = self.values.insert(task, stored) {
             self.subtract_sizes(&old);
         }
         if is_in_memory {
-            self.enqueue(task, in_memory, serial, serial);
+            self.enqueue(task, class, in_memory, serial, serial);
         }
     }
 
@@ -374,6 +385,12 @@ impl Store {
     #[doc(hidden)]
     pub fn get_in_memory(&self, task: TaskId) -> Option<Value> {
         self.values.get(&task)?.memory.clone()
+    }
+
+    /// The class of a whole output.
+    fn class_of(&self, value: &Value) -> SpillClass {
+        let is_cut = self.spill.is_some() && Parts::of(value).is_some_and(|parts| parts.len() > 1);
+        if is_cut { SpillClass::Cut } else { SpillClass::Ordinary }
     }
 
     /// Replaces the `encoded` output of `task` by the `live` value that was decoded from it. Does nothing if another
@@ -389,7 +406,7 @@ impl Store {
     /// The output of `task`. A spilled output is read back, and cached in memory if it fits. `None` if the store does
     /// not have it.
     pub fn get(&self, task: TaskId) -> Result<Option<Value>, StoreError> {
-        let (location, serial) = match self.touch(task) {
+        let (location, serial) = match self.touch(task, false) {
             None => return Ok(None),
             Some(Ok(value)) => return Ok(Some(value)),
             Some(Err(on_disk)) => on_disk,
@@ -401,14 +418,15 @@ impl Store {
         Ok(Some(value.clone_tracked()))
     }
 
-    /// The output of `task` for a consumer of part `number`: the entire value if it is in memory, otherwise only that
-    /// part, read from disk and not cached. `None` if the store does not have it.
+    /// The output of `task` for a consumer of part `number`: the entire value if it is in memory and memory is not
+    /// short, otherwise only that part. One that is read from disk is not cached. `None` if the store does not have it.
     pub fn get_part(&self, task: TaskId, number: u32) -> Result<Option<Value>, StoreError> {
-        match self.touch(task) {
+        match self.touch(task, true) {
             None => Ok(None),
-            Some(Ok(value)) => Ok(Some(value)),
+            Some(Ok(value)) => Ok(Some(self.detach_part(value, number))),
             Some(Err((location, serial))) => {
-                let part = location.read_part(number).map_err(|error| read_error(task, &location, error));
+                let part =
+                    location.read_part(number, PartReader::Task).map_err(|error| read_error(task, &location, error));
                 Ok(Some(Value::Encoded(self.record_read(task, serial, part)?)))
             }
         }
@@ -433,10 +451,11 @@ impl Store {
         serial.is_some_and(|serial| self.read_failures.lock().should_recompute(task, serial))
     }
 
-    /// The output if it is in memory, otherwise its disk location and sequence number. Updates the LRU clock.
-    fn touch(&self, task: TaskId) -> Option<Result<Value, (DiskLocation, u64)>> {
+    /// The output if it is in memory, otherwise its disk location and sequence number. Updates the LRU clock,
+    /// unless only a part of a cut is used.
+    fn touch(&self, task: TaskId, is_for_part: bool) -> Option<Result<Value, (DiskLocation, u64)>> {
         let stored = self.values.get(&task)?;
-        if let Some(spill) = &self.spill {
+        if let Some(spill) = self.spill.as_ref().filter(|_| !is_for_part || stored.class != SpillClass::Cut) {
             stored.last_used.store(spill.clock.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         match (&stored.memory, &stored.disk) {
@@ -456,7 +475,7 @@ impl Store {
             (Ok(value), Some(number)) => encode_part(&value, number)?,
             (Err(location), None) => read(task, &location)?,
             (Err(location), Some(number)) => {
-                location.read_part(number).map_err(|error| read_error(task, &location, error))?
+                location.read_part(number, PartReader::Peer).map_err(|error| read_error(task, &location, error))?
             }
         };
         Ok(Some(encoded))
@@ -564,9 +583,14 @@ impl Store {
                 .is_memory_low
                 .store(is_memory_low || spill.lacks_address_space.load(Ordering::Relaxed), Ordering::Relaxed);
             if excess > 0 {
-                spill.request_excess(excess);
+                spill.request_excess(excess, self.managed_bytes());
             }
         }
+    }
+
+    /// The error of the last attempt to spill, if that was recent and has failed.
+    pub(crate) fn spill_error(&self) -> Option<io::ErrorKind> {
+        self.spill.as_ref()?.error()
     }
 
     /// The limited address space that spilling protects, if any.
@@ -654,7 +678,7 @@ impl Store {
             written = disk.write(&value);
         }
         match written {
-            Ok(location) => Ok(Reservation::Disk(location)),
+            Ok(location) => Ok(Reservation::Disk(location, self.class_of(&value))),
             Err(error) => {
                 disk.empty_trash();
                 // A value that cannot be encoded is refused, because that is a fault of the value and not of the disk.
@@ -710,16 +734,16 @@ impl Store {
             return;
         }
         self.spilled.fetch_sub(nbytes, Ordering::Relaxed);
-        self.enqueue(task, nbytes, serial, spill.clock.load(Ordering::Relaxed));
+        self.enqueue(task, SpillClass::Ordinary, nbytes, serial, spill.clock.load(Ordering::Relaxed));
         if self.managed_bytes() > target {
             spill.request_round();
         }
     }
 
     /// Queues a value in memory for spilling. A value that was removed meanwhile does no harm.
-    fn enqueue(&self, task: TaskId, nbytes: u64, serial: u64, last_used: u64) {
+    fn enqueue(&self, task: TaskId, class: SpillClass, nbytes: u64, serial: u64, last_used: u64) {
         if let Some(spill) = self.spill.as_ref().filter(|spill| spill.disk.is_some() && nbytes >= SPILL_BYTES_MIN) {
-            spill.enqueue(task, serial, last_used);
+            spill.enqueue(task, class, serial, last_used);
         }
     }
 

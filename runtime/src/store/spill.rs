@@ -3,8 +3,11 @@
 //! The thread sleeps until managed memory exceeds the target. Eviction approximates LRU with a second-chance queue:
 //! values are queued in insertion order, and the value at the front is requeued if it was accessed since it was queued,
 //! or if it is still referenced, so that spilling it would free no memory. An access thus costs one write to a field.
+//!
+//! Each [`SpillClass`] has its own queue.
 
 use std::collections::VecDeque;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -50,10 +53,29 @@ const UNMANAGED_WAIT_COOLDOWN: Duration = Duration::from_secs(1);
 /// The minimum queue length at which stale entries are compacted.
 const COMPACTION_LEN_MIN: usize = 4096;
 
+/// The time for which a failure to spill is considered current, and is not logged again.
+const ERROR_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The kinds of values, in the order in which they are spilled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SpillClass {
+    /// An output with several parts. Most of it is needed only much later, and a part is read without loading the rest.
+    /// One that tasks take as a whole moves to the ordinary queue.
+    Cut,
+    Ordinary,
+    /// A part that was fetched for a join which is about to run. It is spilled only above the `refuse` threshold.
+    FetchedPart,
+}
+
+impl SpillClass {
+    const ALL: [SpillClass; 3] = [SpillClass::Cut, SpillClass::Ordinary, SpillClass::FetchedPart];
+}
+
 /// A value in memory that may be spilled.
 #[derive(Clone, Copy)]
 struct SpillCandidate {
     task: TaskId,
+    class: SpillClass,
     /// The sequence number of the insertion.
     serial: u64,
     /// The value's last use when it was queued.
@@ -77,7 +99,7 @@ pub(super) struct SpillManager {
     pub(super) unmanaged_bytes: AtomicU64,
     /// True if a round is requested and has not begun.
     is_requested: AtomicBool,
-    queue: Mutex<SpillQueue>,
+    queues: [Mutex<SpillQueue>; SpillClass::ALL.len()],
     state: Mutex<SpillState>,
     /// Wakes the thread.
     wake: Condvar,
@@ -99,6 +121,12 @@ struct SpillState {
     is_closed: bool,
     /// Bytes to spill because of the process's memory, whatever the managed bytes are.
     excess: u64,
+    /// The managed bytes that would have remained when `excess` was measured. Spilling may have got there since.
+    excess_floor: u64,
+    /// The time and the cause, if the last write has failed.
+    error: Option<(Instant, io::ErrorKind)>,
+    /// The time when such a failure was last logged.
+    error_logged_at: Option<Instant>,
     /// The bytes that waiting threads need.
     waiting: u64,
     /// No value waits for unmanaged memory to shrink before this time, because a recent wait timed out.
@@ -145,7 +173,8 @@ impl SpillManager {
             lacks_address_space: AtomicBool::new(false),
             unmanaged_bytes: AtomicU64::new(0),
             is_requested: AtomicBool::new(false),
-            queue: Mutex::new(SpillQueue { compact_at: COMPACTION_LEN_MIN, ..SpillQueue::default() }),
+            queues: SpillClass::ALL
+                .map(|_| Mutex::new(SpillQueue { compact_at: COMPACTION_LEN_MIN, ..SpillQueue::default() })),
             state: Mutex::default(),
             wake: Condvar::new(),
             progress: Condvar::new(),
@@ -156,8 +185,8 @@ impl SpillManager {
         self.state.lock()
     }
 
-    fn queue(&self) -> MutexGuard<'_, SpillQueue> {
-        self.queue.lock()
+    fn queue(&self, class: SpillClass) -> MutexGuard<'_, SpillQueue> {
+        self.queues[class as usize].lock()
     }
 
     /// The limit on managed bytes for admitting a value of `nbytes` bytes.
@@ -182,10 +211,27 @@ impl SpillManager {
         }
     }
 
-    /// Requests spilling of `nbytes` bytes, regardless of the target.
-    pub(super) fn request_excess(&self, nbytes: u64) {
-        self.state().excess = nbytes;
+    /// Requests spilling of `nbytes` of the `managed` bytes, regardless of the target.
+    pub(super) fn request_excess(&self, nbytes: u64, managed: u64) {
+        let mut state = self.state();
+        (state.excess, state.excess_floor) = (nbytes, managed.saturating_sub(nbytes));
+        drop(state);
         self.request_round();
+    }
+
+    /// The error of the last write, if that was recent and has failed.
+    pub(super) fn error(&self) -> Option<io::ErrorKind> {
+        self.state().error.filter(|(at, _)| at.elapsed() < ERROR_LIFETIME).map(|(_, kind)| kind)
+    }
+
+    fn record_error(&self, disk: &SpillDirectory, error: &io::Error) {
+        let (mut state, now) = (self.state(), Instant::now());
+        state.error = Some((now, error.kind()));
+        if state.error_logged_at.is_none_or(|at| now >= at + ERROR_LIFETIME) {
+            state.error_logged_at = Some(now);
+            drop(state);
+            tracing::warn!(directory = %disk.directory().display(), %error, "nothing can be spilled");
+        }
     }
 
     /// The number of bytes that spilling has freed since the start.
@@ -200,9 +246,9 @@ impl SpillManager {
     }
 
     /// Queues a value in memory that may be spilled.
-    pub(super) fn enqueue(&self, task: TaskId, serial: u64, last_used: u64) {
-        let mut queue = self.queue();
-        queue.entries.push_back(SpillCandidate { task, serial, last_used });
+    pub(super) fn enqueue(&self, task: TaskId, class: SpillClass, serial: u64, last_used: u64) {
+        let mut queue = self.queue(class);
+        queue.entries.push_back(SpillCandidate { task, class, serial, last_used });
         let is_long = queue.entries.len() >= queue.compact_at;
         drop(queue);
         if is_long {
@@ -292,18 +338,25 @@ impl SpillManager {
             self.is_requested.store(false, Ordering::Relaxed);
             state.rounds_started += 1;
             let (excess, waiting, freed) = (std::mem::take(&mut state.excess), state.waiting, state.freed);
+            let excess_floor = state.excess_floor;
             drop(state);
 
             let Some(store) = store.upgrade() else { return };
-            self.compact(&store);
+            SpillClass::ALL.into_iter().for_each(|class| self.compact(&store, class));
             let (target, refuse) = (self.thresholds.target, self.refuse_above());
             let managed = store.managed_bytes();
-            let mut floor = refuse.saturating_sub(waiting).min(managed.saturating_sub(excess));
+            let refuse_floor = refuse.saturating_sub(waiting);
+            let mut floor = refuse_floor.min(managed.saturating_sub(excess).max(excess_floor.min(managed)));
             if managed > target {
                 floor = floor.min(target - target / SLACK_DIVISOR);
             }
             if managed > floor {
-                self.spill_round(&store, floor);
+                let parts_floor = if self.lacks_address_space.load(Ordering::Relaxed) { floor } else { refuse_floor };
+                let mut rounds = SpillClass::ALL.into_iter().zip([floor, floor, parts_floor]);
+                let spilled = rounds.try_for_each(|(class, floor)| self.spill_round(&store, class, floor));
+                if let (Err(error), Some(disk)) = (spilled, &self.disk) {
+                    self.record_error(disk, &error);
+                }
             }
             if let Some(disk) = &self.disk {
                 disk.empty_trash();
@@ -324,14 +377,14 @@ impl SpillManager {
     }
 
     /// Deletes the entries of removed values, once the queue has doubled since the last time.
-    fn compact(&self, store: &Arc<Store>) {
-        let mut queue = self.queue();
+    fn compact(&self, store: &Arc<Store>, class: SpillClass) {
+        let mut queue = self.queue(class);
         while queue.entries.len() >= queue.compact_at {
             // The queue is not locked during the search.
             let mut old = std::mem::take(&mut queue.entries);
             drop(queue);
             old.retain(|entry| store.owner_of(entry.task, entry.serial).is_some());
-            queue = self.queue();
+            queue = self.queue(class);
             // Values that were queued meanwhile may be gone as well: if there were many, the search goes on at once.
             queue.compact_at = COMPACTION_LEN_MIN.max(2 * old.len());
             old.append(&mut queue.entries);
@@ -339,10 +392,10 @@ impl SpillManager {
         }
     }
 
-    /// Spills until at most `floor` bytes are managed, or every queue entry has been visited.
-    fn spill_round(&self, store: &Arc<Store>, floor: u64) {
-        let Some(disk) = &self.disk else { return };
-        let mut unvisited = self.queue().entries.len();
+    /// Spills until at most `floor` bytes are managed, or every entry of the class has been visited.
+    fn spill_round(&self, store: &Arc<Store>, class: SpillClass, floor: u64) -> io::Result<()> {
+        let Some(disk) = &self.disk else { return Ok(()) };
+        let mut unvisited = self.queue(class).entries.len();
         let mut is_out_of_entries = false;
         while !is_out_of_entries && store.managed_bytes() > floor {
             let needed = store.managed_bytes().saturating_sub(floor);
@@ -354,7 +407,7 @@ impl SpillManager {
                     break;
                 }
                 unvisited -= 1;
-                match self.next(store) {
+                match self.next(store, class) {
                     QueueFront::Victim(victim) => {
                         selected_bytes += victim.nbytes;
                         victims.push(victim);
@@ -371,20 +424,16 @@ impl SpillManager {
             let mut files: Vec<Vec<Victim>> = large.into_iter().map(|victim| vec![victim]).collect();
             files.extend((!small.is_empty()).then_some(small));
             let mut files = files.into_iter();
-            for victims in files.by_ref() {
-                if let Err(error) = self.spill(store, disk, victims) {
-                    tracing::warn!(directory = %disk.directory().display(), %error, "nothing can be spilled");
-                    is_out_of_entries = true;
-                    break;
-                }
-            }
+            let spilled = files.try_for_each(|victims| self.spill(store, disk, victims));
             files.flatten().for_each(|victim| self.requeue(victim));
+            spilled?;
         }
+        Ok(())
     }
 
     /// Takes the entry at the front of the queue.
-    fn next(&self, store: &Arc<Store>) -> QueueFront {
-        let Some(entry) = self.queue().entries.pop_front() else { return QueueFront::Empty };
+    fn next(&self, store: &Arc<Store>, class: SpillClass) -> QueueFront {
+        let Some(entry) = self.queue(class).entries.pop_front() else { return QueueFront::Empty };
         let Some(store) = store.owner_of(entry.task, entry.serial) else { return QueueFront::Skipped };
         let Some(mut stored) = store.values.get_mut(&entry.task) else { return QueueFront::Skipped };
         let StoredValue { in_memory: nbytes, serial, .. } = *stored;
@@ -394,7 +443,8 @@ impl SpillManager {
         let last_used = stored.last_used.load(Ordering::Relaxed);
         if last_used > entry.last_used || value.is_shared() {
             drop(stored);
-            self.enqueue(entry.task, serial, last_used);
+            let is_used_whole = class == SpillClass::Cut && last_used > entry.last_used;
+            self.enqueue(entry.task, if is_used_whole { SpillClass::Ordinary } else { class }, serial, last_used);
             return QueueFront::Skipped;
         }
         if stored.disk.is_some() {
@@ -410,17 +460,18 @@ impl SpillManager {
 
     #[cfg(test)]
     pub(super) fn queue_len(&self) -> usize {
-        self.queue().entries.len()
+        self.queue(SpillClass::Ordinary).entries.len()
     }
 
     /// Writes victims into one file, and drops them from memory. An error leaves all of them in memory.
-    fn spill(&self, store: &Arc<Store>, disk: &Arc<SpillDirectory>, victims: Vec<Victim>) -> std::io::Result<()> {
+    fn spill(&self, store: &Arc<Store>, disk: &Arc<SpillDirectory>, victims: Vec<Victim>) -> io::Result<()> {
         let mut written = write(disk, &victims);
         if written.is_err() && store.drop_disk_copies() {
             written = write(disk, &victims);
         }
         match written {
             Ok(locations) => {
+                self.state().error = None;
                 for (victim, location) in victims.into_iter().zip(locations) {
                     match location {
                         Some(location) => self.publish(store, victim, location),
@@ -446,11 +497,12 @@ impl SpillManager {
         let Some(mut stored) = store.values.get_mut(&entry.task).filter(|stored| stored.serial == entry.serial) else {
             return;
         };
+        store.count_written(entry.task, stored.class, location.nbytes());
         stored.disk = Some(Box::new(location));
         if stored.memory.as_ref().is_some_and(Value::is_shared) {
             let last_used = stored.last_used.load(Ordering::Relaxed);
             drop(stored);
-            return self.enqueue(entry.task, entry.serial, last_used);
+            return self.enqueue(entry.task, entry.class, entry.serial, last_used);
         }
         if let Some(dropped) = stored.memory.take() {
             let freed = store.count_spilled(&mut stored);
@@ -463,7 +515,7 @@ impl SpillManager {
     fn requeue(&self, victim: Victim) {
         let Victim { entry, value, .. } = victim;
         drop_catching_panic(Some(value));
-        self.enqueue(entry.task, entry.serial, entry.last_used);
+        self.enqueue(entry.task, entry.class, entry.serial, entry.last_used);
     }
 
     fn count_freed(&self, nbytes: u64) {
@@ -473,7 +525,7 @@ impl SpillManager {
 }
 
 /// Writes victims into one file. Returns their locations; `None` for a value that cannot be encoded.
-fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<Option<DiskLocation>>> {
+fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> io::Result<Vec<Option<DiskLocation>>> {
     let mut writer = disk.writer()?;
     let mut locations = Vec::with_capacity(victims.len());
     for Victim { entry, value, .. } in victims {
@@ -486,7 +538,7 @@ fn write(disk: &Arc<SpillDirectory>, victims: &[Victim]) -> std::io::Result<Vec<
             }
         });
     }
-    let mut written = writer.finish(locations.iter().copied().flatten())?.into_iter();
+    let mut written = writer.finish(locations.iter().flatten().cloned())?.into_iter();
     Ok(locations.into_iter().map(|location| location.and_then(|_| written.next())).collect())
 }
 

@@ -274,6 +274,72 @@ fn all_buffers_of_a_spilled_value_round_trip() {
     }
 }
 
+/// A value of four parts with this many bytes each.
+fn cut(part_bytes: usize) -> Value {
+    Value::live(Parts::live((0..4_u8).map(|number| Buffer::from(vec![number; part_bytes]))))
+}
+
+#[test]
+fn cuts_are_spilled_first_even_during_a_join_and_fetched_parts_last() {
+    let store = spilling(1_000_000);
+    let part = task(9).part(1);
+    store.insert(part, Value::live(text(100_000, 9))).unwrap();
+    store.put(0, 100_000);
+    store.insert(task(1), cut(50_000)).unwrap();
+    let _in_use = store.get_part(task(1), 2).unwrap().unwrap();
+    store.request_spill(1, false);
+    eventually("the cut is spilled", || !store.is_in_memory(1));
+    assert_eq!(store.nbytes(), 200_000);
+    store.request_spill(200_000, false);
+    eventually("the result is spilled", || !store.is_in_memory(0));
+    assert_eq!(store.nbytes(), 100_000);
+    store.set_unmanaged_bytes(900_000);
+    store.request_spill(1, false);
+    eventually("the part is spilled", || store.nbytes() == 0);
+    let mut events = Vec::new();
+    store.take_exchange_events(&mut events);
+    let spills = events.iter().map(|event| match event {
+        ExchangeEvent::Spilled { cut, nbytes } => (*cut, nbytes / 1000),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(spills.collect::<Vec<_>>(), [(task(1), 200), (task(9), 100)]);
+}
+
+#[test]
+fn a_spilled_part_is_read_without_the_rest_of_its_file() {
+    let store = spilling(1000);
+    store.insert(task(0), cut(1000)).unwrap();
+    let path = store.path_of(0);
+    let mut bytes = fs::read(&path).unwrap();
+    // Only the last part is left, which is its head of one byte and its buffer.
+    let start = bytes.windows(1000).position(|window| window == [3; 1000]).unwrap();
+    bytes[..start - 1].fill(0xff);
+    fs::write(&path, &bytes[..start + 1000]).unwrap();
+    let part: Parts = store.get_encoded(task(0).part(3)).unwrap().unwrap().decode().unwrap();
+    assert_eq!(part.get::<Buffer>(3).unwrap().unwrap()[..], [3; 1000]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_part_does_not_keep_the_shared_memory_of_its_cut() {
+    use crate::value::shared::{SharedWriter, shared_location};
+    let mut writer = SharedWriter::create().unwrap();
+    writer.append_buffer(&[7; 1 << 20]).unwrap();
+    let memory = writer.finish().unwrap();
+    let file = Arc::downgrade(&shared_location(&memory).unwrap().file);
+    let ranges = [0..1000, 1000..1 << 20];
+    let parts = ranges.clone().map(|range| Value::Encoded(Encoded::of(&Buffer(memory.slice(range))).unwrap()));
+    let store = spilling(4 << 20);
+    store.insert(task(0), Value::live(Parts::new(parts.into()))).unwrap();
+    let in_use = [0, 1].map(|number| store.get_part(task(0), number).unwrap().unwrap());
+    drop((memory, store.remove(task(0))));
+    assert!(file.upgrade().is_none());
+    for (number, range) in ranges.into_iter().enumerate() {
+        let part = in_use[number].get::<Parts>().unwrap().get::<Buffer>(number).unwrap().unwrap();
+        assert!(part[..] == vec![7; range.len()]);
+    }
+}
+
 #[test]
 fn a_part_is_extracted_from_memory_and_from_disk() {
     let parts = || Parts::live((0..4_u8).map(|number| Buffer::from(vec![number; 50_000])));

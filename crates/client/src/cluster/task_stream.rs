@@ -1,5 +1,6 @@
 //! Task streams, which record where and when tasks ran.
 
+use starling_core::protocol::ExchangeStats;
 use starling_core::task_stream::{StreamPage, TaskStream};
 use starling_runtime::task::ClientError;
 
@@ -46,6 +47,12 @@ impl Cluster {
     /// [`ClientError::SchedulerLost`] if no scheduler can be found.
     pub async fn task_stream(&self, since: u64) -> Result<StreamPage, ClientError> {
         self.client.task_stream_page(self.client.request_task_stream(since)?).await
+    }
+
+    /// The totals of the last exchanges of all jobs under the current scheduler.
+    #[doc(hidden)]
+    pub async fn exchanges(&self) -> Result<Vec<ExchangeStats>, ClientError> {
+        self.client.exchanges().await
     }
 }
 

@@ -447,6 +447,7 @@ impl JobClient {
                 ClientReply::Base(message) => message,
                 ClientReply::Shares { token, .. }
                 | ClientReply::Demand { token, .. }
+                | ClientReply::Exchanges { token, .. }
                 | ClientReply::Explained { token, .. } => {
                     state.answer(token, reply);
                     continue;

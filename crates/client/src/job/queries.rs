@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_core::ids::{JobId, TaskId, WorkerId};
-use starling_core::protocol::{ClientMessage, ClientReply};
+use starling_core::protocol::{ClientMessage, ClientReply, ExchangeStats};
 use starling_core::query::{FunctionProgress, JobGraph, NbytesOf, Query, Report, WorkerReport};
 use starling_core::scaling::Demand;
 use starling_core::share::JobShare;
@@ -111,6 +111,15 @@ impl JobClient {
     pub(crate) async fn shares(&self) -> Result<Vec<JobShare>, ClientError> {
         match self.request(|token| ClientMessage::Shares { token }).await? {
             ClientReply::Shares { shares, .. } => Ok(shares),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    pub(crate) async fn exchanges(&self) -> Result<Vec<ExchangeStats>, ClientError> {
+        match self.request(|token| ClientMessage::Exchanges { token }).await? {
+            ClientReply::Exchanges { exchanges, .. } => Ok(exchanges),
+            // A scheduler of protocol 10 counts none.
+            ClientReply::Base(ToClient::WhoHas { .. }) => Ok(Vec::new()),
             _ => Err(unexpected_reply()),
         }
     }

@@ -9,7 +9,7 @@ use std::future::Future as StdFuture;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use starling_page::api::Recorded;
+use starling_page::api::{ExchangeView, Recorded};
 use starling_page::report;
 use starling_runtime::task::ClientError;
 use starling_runtime::unix_time;
@@ -38,7 +38,7 @@ pub enum ReportError {
 impl Cluster {
     /// Runs `work`, and writes a report of what the cluster did in the meantime. The report is one HTML file that needs
     /// no others. It shows which worker ran which task at what time, the tasks by function, the memory of the workers,
-    /// the transfers between them, and the failures. Returns the output of `work`.
+    /// the transfers between them, the exchanges, and the failures. Returns the output of `work`.
     ///
     /// ```no_run
     /// # use starling_client::Cluster;
@@ -59,11 +59,15 @@ impl Cluster {
         work: F,
     ) -> Result<F::Output, ReportError> {
         let sampler = VitalsSampler::start(self).await;
+        let earlier_exchanges = self.exchanges().await.unwrap_or_default();
         let recording = self.record_tasks();
         let output = work.await;
         let ended_ms = unix_time::now_ms();
         let stream = recording.finish().await?;
-        write(path.as_ref(), &report::build(&stream, &sampler.finish().await, ended_ms))?;
+        let mut recorded = report::build(&stream, &sampler.finish().await, ended_ms);
+        let exchanges = self.exchanges().await?.into_iter().filter(|stats| !earlier_exchanges.contains(stats));
+        recorded.exchanges = exchanges.map(ExchangeView::from).collect();
+        write(path.as_ref(), &recorded)?;
         Ok(output)
     }
 }

@@ -7,7 +7,7 @@ use crate::scaling::Demand;
 use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, PinKind, ToClient, ToWorker};
 
-use super::TaskExplanation;
+use super::{ExchangeEvent, ExchangeStats, TaskExplanation};
 
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,9 @@ pub enum ClientMessage {
     /// Runs these tasks to completion, even if they are released or the client disconnects. It has no reply, and is
     /// sent again after [`FromClient::Resume`]. Not in protocol 10.
     FireAndForget { tasks: Vec<TaskId> },
+    /// Asks for the totals of recent exchanges. Answered by [`ClientReply::Exchanges`], or in protocol 10 by an empty
+    /// [`ToClient::WhoHas`].
+    Exchanges { token: u64 },
 }
 
 /// A message from the scheduler to a client.
@@ -50,6 +53,8 @@ pub enum ClientReply {
     Warning { text: String },
     /// The answer to [`FromClient::Explain`].
     Explained { token: u64, explanation: TaskExplanation },
+    /// The answer to [`ClientMessage::Exchanges`].
+    Exchanges { token: u64, exchanges: Vec<ExchangeStats> },
 }
 
 /// A message from a worker to the scheduler.
@@ -64,6 +69,8 @@ pub enum WorkerMessage {
     /// The process that ran a task of the function `name` has ended, while the worker on `node` continues. The
     /// scheduler counts it like a lost worker, and runs the task again.
     ProcessEnded { task: TaskId, attempt: Attempt, name: String, node: Option<NodeId>, message: String },
+    /// Bytes of exchanges, for display. Those of a join are sent before its completion. Not in protocol 10.
+    ExchangeEvents(Vec<ExchangeEvent>),
 }
 
 /// A message from the scheduler to a worker.

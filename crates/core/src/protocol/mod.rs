@@ -24,6 +24,7 @@
 // `starling` does not export this module, and a new message should break every match that lacks it.
 #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
+mod exchanges;
 mod explanation;
 mod ledger;
 mod machines;
@@ -32,6 +33,7 @@ mod messages;
 mod tests;
 mod v10;
 
+pub use self::exchanges::{ExchangeEvent, ExchangeStats};
 pub use self::explanation::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
 pub use self::ledger::{LedgerEntry, LedgerState};
 pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};

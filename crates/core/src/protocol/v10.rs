@@ -66,6 +66,7 @@ impl Envelope for ClientMessage {
             ClientMessage::CancelAnyJob { token, job } => FromClient::cancel_any_job(token, job),
             ClientMessage::Shares { token } => FromClient::Query { token, query: Query::SHARES },
             ClientMessage::Demand { token, target_us } => FromClient::Query { token, query: Query::demand(target_us) },
+            ClientMessage::Exchanges { token } => FromClient::WhoHas { token, tasks: Vec::new() },
             ClientMessage::OfferResend { job } => FromClient::Scattered { job, values: Vec::new() },
             _ => return None,
         })
@@ -189,6 +190,7 @@ impl Envelope for WorkerMessage {
     fn into_v10(self) -> Option<FromWorker> {
         Some(match self {
             WorkerMessage::Base(message) => message,
+            WorkerMessage::ExchangeEvents(_) => return None,
             WorkerMessage::Pin { task, kind } => FromWorker::pin(task, kind),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
                 let failure = TaskFailure { task, name, node, cause: FailureCause::process_ended(message) };

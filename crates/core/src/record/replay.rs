@@ -381,6 +381,7 @@ impl Input {
                 message: WorkerMessage::Pin { task: id, .. } | WorkerMessage::ProcessEnded { task: id, .. },
                 ..
             } => *id == task,
+            Input::FromWorker { message: WorkerMessage::ExchangeEvents(_), .. } => false,
             Input::FromWorker { message: WorkerMessage::Base(message), .. } => match message {
                 FromWorker::Finished { task: id, .. }
                 | FromWorker::Failed { task: id, .. }
@@ -466,6 +467,7 @@ fn opened_job(event: &Input) -> Option<(ClientId, String)> {
 fn describe_from_worker(message: &WorkerMessage) -> String {
     match message {
         WorkerMessage::Base(message) => describe_base_worker_message(message),
+        WorkerMessage::ExchangeEvents(_) => "its bytes of exchanges".to_owned(),
         WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
         WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
             format!("{task} was given up: {message}, attempt {}", attempt.number())
@@ -517,6 +519,7 @@ fn describe_from_client(message: &ClientMessage) -> String {
         ClientMessage::SetWeight { job, weight } => format!("gave job {} the weight {}", job.0, weight.get()),
         ClientMessage::CancelAnyJob { job, .. } => format!("cancelled job {}", job.0),
         ClientMessage::Shares { .. } => "asked for the shares of jobs".to_owned(),
+        ClientMessage::Exchanges { .. } => "asked for the totals of exchanges".to_owned(),
         ClientMessage::Demand { .. } => "asked for the demand for workers".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
         ClientMessage::FireAndForget { tasks } => {

@@ -85,6 +85,9 @@ impl Scheduler {
             ClientMessage::Shares { token } => {
                 effects.send_to_client(client, ClientReply::Shares { token, shares: self.cluster.shares() });
             }
+            ClientMessage::Exchanges { token } => {
+                effects.send_to_client(client, ClientReply::Exchanges { token, exchanges: self.exchanges.stats() });
+            }
             ClientMessage::Demand { token, target_us } => {
                 let demand = Box::new(self.cluster.demand(target_us));
                 effects.send_to_client(client, ClientReply::Demand { token, demand });

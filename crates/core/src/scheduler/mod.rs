@@ -45,7 +45,7 @@
 //! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `persisted_outputs`,
 //!   `fire_and_forget`.
 //! - Failover: `recovery` (reconnecting clients), `restore` (their tasks), `inventory` (reconnecting workers).
-//! - Introspection: [`view`], `report`, `progress`, `explain`, `demand`, `stream` (the task stream).
+//! - Introspection: [`view`], `report`, `progress`, `explain`, `demand`, `exchanges`, `stream` (the task stream).
 //! - `rules`: behaviour that differs between protocol versions; `invariants`: the checks that hold between events.
 
 mod admission;
@@ -54,6 +54,7 @@ mod clients;
 mod cluster_state;
 mod demand;
 mod devices;
+mod exchanges;
 mod explain;
 mod failures;
 mod fair_share;
@@ -103,6 +104,7 @@ use crate::wire::{FromClient, FromWorker, KindInfo, ToClient, ToWorker, WorkerIn
 
 use self::admission::AdmissionControl;
 use self::cluster_state::ClusterState;
+use self::exchanges::ExchangeTable;
 use self::fire_and_forget::FireAndForgetJobs;
 use self::inventory::OrphanTable;
 use self::labels::ClientLabels;
@@ -267,6 +269,7 @@ pub struct Scheduler {
     fire_and_forget: FireAndForgetJobs,
     resending: ResendState,
     stream: StreamRecorder,
+    exchanges: ExchangeTable,
     /// Reused by [`Scheduler::handle`], and empty between events.
     outputs: Outputs,
     /// The number of events since the last check of the invariants.
@@ -294,6 +297,7 @@ impl Scheduler {
             fire_and_forget: FireAndForgetJobs::default(),
             resending: ResendState::default(),
             stream: StreamRecorder::default(),
+            exchanges: ExchangeTable::default(),
             outputs: Outputs::default(),
             #[cfg(debug_assertions)]
             unchecked: 0,

@@ -129,6 +129,9 @@ impl Scheduler {
         let Some(slot) = self.cluster.pool.slot(worker) else { return };
         match message {
             WorkerMessage::Base(message) => self.on_base_worker_message(slot, message, effects),
+            WorkerMessage::ExchangeEvents(events) => {
+                events.into_iter().for_each(|event| self.exchanges.record(event, &self.cluster));
+            }
             WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
             WorkerMessage::Pin { task, kind: None } => self.on_unpinned(slot, task, effects),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {

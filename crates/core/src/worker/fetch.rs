@@ -14,6 +14,9 @@ use super::{AssignedState, Effect, Worker};
 /// The maximum number of outputs that one fetch asks for.
 const FETCH_TASKS_MAX: usize = 1_000;
 
+/// The size in bytes from which a fetch does not continue with the parts of a later join, which would delay the first.
+const JOIN_BATCH_BYTES_MIN: u64 = 256 * 1024;
+
 /// Another worker.
 #[derive(Debug)]
 pub(super) struct PeerWorker {
@@ -101,7 +104,7 @@ impl Worker {
 
     pub(super) fn start_fetches(&mut self, effects: &mut WorkerEffects) {
         while !self.status.is_paused() && self.fetches_len() < self.config.fetches_max {
-            let Some((_, worker)) = self.fetchable_peers.pop_first() else { break };
+            let Some(worker) = self.pop_fetchable() else { break };
             let Some(peer) = self.peers.get_mut(&worker) else { continue };
             peer.fetch_priority = None;
             let node = peer.node;
@@ -115,12 +118,29 @@ impl Worker {
         self.start_lookups(effects);
     }
 
+    /// Takes the peer with the most urgent output. Among equal ones it is the next after this worker, so that the joins
+    /// of an exchange do not all begin with the same holders.
+    fn pop_fetchable(&mut self) -> Option<WorkerId> {
+        let first = *self.fetchable_peers.first()?;
+        let later = self.own_id.and_then(|own_id| self.fetchable_peers.range((first.0, own_id)..).next());
+        let next = later.copied().filter(|later| later.0 == first.0).unwrap_or(first);
+        self.fetchable_peers.remove(&next);
+        Some(next.1)
+    }
+
     fn next_batch(&mut self, worker: WorkerId) -> Vec<(TaskId, Attempt)> {
         let mut tasks = Vec::new();
         let mut bytes: u64 = 0;
+        let mut last_priority = None;
         while tasks.len() < FETCH_TASKS_MAX {
             let Some(task) = self.peek_request(worker) else { break };
             let Some(missing) = self.missing.get_mut(&task) else { break };
+            if last_priority.replace(missing.priority) != Some(missing.priority)
+                && task.is_part()
+                && bytes >= JOIN_BATCH_BYTES_MIN
+            {
+                break;
+            }
             bytes = bytes.saturating_add(missing.nbytes);
             if !tasks.is_empty() && bytes > self.config.fetch_bytes_max {
                 break;
@@ -194,6 +214,9 @@ impl Worker {
     pub(super) fn on_arrived(&mut self, task: TaskId, value: ValueInfo, effects: &mut WorkerEffects) {
         let Some(missing) = self.missing.get_mut(&task) else { return };
         missing.state = FetchState::Fetch;
+        if let Some(join) = missing.first_waiter().filter(|_| task.is_part()) {
+            self.joins.count_fetched(join, value.nbytes);
+        }
         self.on_written(task, value, effects);
     }
 

@@ -65,6 +65,8 @@ pub(super) enum FetchState {
     /// The output waits to be fetched, and is in the queues of all untried holders. Either a holder is known, or the
     /// task is assigned here, or a registry lookup is pending.
     Fetch,
+    /// The part belongs to a [join](super::joins) that waits for memory.
+    Deferred,
     /// A request to this peer is in flight.
     Flight { from: WorkerId },
     /// The output is being fetched from the nodes that the registry lists.
@@ -79,6 +81,11 @@ impl FetchState {
 }
 
 impl MissingInput {
+    /// The first task that has waited for the output.
+    pub(super) fn first_waiter(&self) -> Option<TaskId> {
+        self.waiting.first().map(|waiter| waiter.0)
+    }
+
     /// True if the output stays once it is here.
     pub(super) fn is_wanted(&self) -> bool {
         self.ref_count > 0 || self.is_acquired

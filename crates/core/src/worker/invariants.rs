@@ -91,6 +91,10 @@ impl Worker {
                     assert!(is_busy || !has_capacity, "{task} could be fetched from {holder:?} now");
                 }
             }
+            FetchState::Deferred => {
+                let mut joins = self.joins.deferred().filter_map(|join| self.assignments.get(&join));
+                assert!(joins.any(|join| join.inputs.contains(&task)), "{task} is deferred without a deferred join");
+            }
             FetchState::Flight { from } => {
                 let batch = self.batches.get(&from);
                 assert!(

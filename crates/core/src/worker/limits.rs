@@ -141,11 +141,13 @@ impl Worker {
             || self.status.is_paused()
             || self.status.current != reported
             || self.stopping_reported > 0
+            || self.joins.needs_ticks()
             || self.running.values().any(RunningTask::is_dropped)
     }
 
     pub(super) fn on_tick(&mut self, effects: &mut WorkerEffects) {
         self.report_status(effects);
+        self.answer_postponed_steals(effects);
         while let Some(&(deadline, task)) = self.deadlines.first()
             && deadline <= self.now
         {

@@ -46,7 +46,7 @@
 //!
 //! - `scheduler_messages`: the handlers; `failover`: reconnecting; `hand_back`: draining and lost inputs.
 //! - `inputs`: dependency tracking; `fetch`: transfers from peers; `registry_lookup`: publishing and finding outputs;
-//!   `pins`: outputs that are bound to this worker.
+//!   `pins`: outputs that are bound to this worker; `joins`: memory for the parts of a task.
 //! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory;
 //!   `allocations`: cores and devices.
 //! - `invariants`: the checks that hold between events.
@@ -58,6 +58,7 @@ mod fetch;
 mod hand_back;
 mod inputs;
 mod invariants;
+mod joins;
 mod limits;
 mod pins;
 mod ready;
@@ -87,6 +88,7 @@ use self::execute::{DispatchBudget, RunningTask};
 use self::failover::discard_scheduler_messages;
 use self::fetch::{FetchBatch, PeerWorker};
 use self::inputs::{MissingInput, StoredOutput, ValueInfo};
+use self::joins::Joins;
 use self::limits::{ResourcesInUse, StatusReports};
 pub use self::pins::PinChange;
 use self::ready::{ReadyEntry, ReadyTasks};
@@ -371,6 +373,7 @@ pub struct Worker {
     pins: BTreeMap<TaskId, (Attempt, PinKind)>,
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
+    joins: Joins,
     ready: ReadyTasks,
     /// The ready tasks that wait for a resource which a running task uses.
     constrained: Vec<ReadyEntry>,
@@ -432,6 +435,7 @@ impl Worker {
             memory: FixedMap::default(),
             pins: BTreeMap::new(),
             missing: FixedMap::default(),
+            joins: Joins::default(),
             ready: ReadyTasks::default(),
             constrained: Vec::new(),
             running: FixedMap::default(),
@@ -525,10 +529,8 @@ impl Worker {
             }
         }
         self.hand_back_if_draining(effects);
-        // Handing back one task may withdraw others. Iterate rather than recurse, because chains may be long.
-        while let Some(task) = self.withdrawn.pop() {
-            self.hand_back_if_unavailable(task, effects);
-        }
+        self.hand_back_withdrawn(effects);
+        self.admit_joins(effects);
         self.start_fetches(effects);
         self.start_executions(effects);
         if self.stopping_reported > 0 {
@@ -540,6 +542,14 @@ impl Worker {
         #[cfg(debug_assertions)]
         if self.assignments.len() + self.memory.len() + self.missing.len() < 200 {
             self.check_invariants();
+        }
+    }
+
+    /// Hands back the dependents of withdrawn assignments, which may withdraw others. It iterates rather than recurses,
+    /// because chains may be long.
+    fn hand_back_withdrawn(&mut self, effects: &mut WorkerEffects) {
+        while let Some(task) = self.withdrawn.pop() {
+            self.hand_back_if_unavailable(task, effects);
         }
     }
 

@@ -91,6 +91,7 @@ impl Worker {
         if is_ready {
             self.make_ready(task);
         }
+        self.request_reservation(task);
         for input in inputs {
             self.hand_back_if_unavailable(input.task, effects);
         }
@@ -138,6 +139,9 @@ impl Worker {
     fn on_steal(&mut self, task: TaskId, attempt: Attempt, effects: &mut WorkerEffects) {
         let Some(assigned) = self.assignments.get(&task).filter(|assigned| assigned.attempt == attempt) else { return };
         let given = assigned.state != AssignedState::Executing;
+        if self.postpone_steal(task) {
+            return;
+        }
         if given {
             self.drop_assignment(task, effects);
         } else if self.may_have_unstarted()

@@ -15,7 +15,9 @@ use starling_core::query::NbytesOf;
 use starling_core::task_state::TaskState;
 
 use super::{ServerState, error_response};
-use crate::api::{ActorView, Counts, ExplanationView, GraphNodeView, GraphView, Overview, TaskView, TasksView};
+use crate::api::{
+    ActorView, Counts, ExchangeView, ExplanationView, GraphNodeView, GraphView, Overview, TaskView, TasksView,
+};
 use crate::metrics;
 use crate::source::SourceError;
 
@@ -135,6 +137,10 @@ pub(super) async fn graph(
 
 pub(super) async fn outputs(State(server): State<Arc<ServerState>>) -> Result<Json<Vec<NbytesOf>>, SourceError> {
     Ok(Json(server.watcher.source().outputs().await?))
+}
+
+pub(super) async fn exchanges(State(server): State<Arc<ServerState>>) -> Result<Json<Vec<ExchangeView>>, SourceError> {
+    Ok(Json(server.watcher.source().exchanges().await?.into_iter().map(ExchangeView::from).collect()))
 }
 
 pub(super) async fn actors(State(server): State<Arc<ServerState>>) -> Result<Json<Vec<ActorView>>, SourceError> {

@@ -181,6 +181,7 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/v1/jobs/{job}/graph", get(handlers::graph))
         .route("/api/v1/outputs", get(handlers::outputs))
         .route("/api/v1/outputs/largest", get(largest::largest))
+        .route("/api/v1/exchanges", get(handlers::exchanges))
         .route("/api/v1/logs", get(nodes::logs))
         .route("/api/v1/round-trips", get(nodes::round_trips))
         .route("/api/v1/scaling", get(scaling::scaling))

@@ -51,7 +51,7 @@ pub fn build(stream: &TaskStream, vitals_history: &RecordedVitals, ended_ms: u64
         ..Overview::default()
     };
     let moves = stream.workers.keys().map(|worker| (worker.0, vitals_history.moves(*worker))).collect();
-    Recorded { overview, by_worker, moves, is_partial: stream.is_partial }
+    Recorded { overview, by_worker, moves, exchanges: Vec::new(), is_partial: stream.is_partial }
 }
 
 /// The failures that have a message, latest first. Only the most recent failures have one.

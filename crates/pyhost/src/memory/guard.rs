@@ -98,7 +98,9 @@ impl WorkerGuard {
         if memory.is_under_pressure() {
             replace_grown_processes(memory, &processes, host);
         }
-        match self.pause_state.decide(Instant::now(), excess, usage) {
+        // There is no point in waiting for outputs to go to a full disk.
+        let outputs = if excess > 0 && memory.worker.spill_error().is_some() { 0 } else { usage.outputs };
+        match self.pause_state.decide(Instant::now(), excess, WorkerUse { outputs, ..usage }) {
             GuardAction::None => {}
             GuardAction::Pause => processes.iter().for_each(|process| process.signal(Signal::STOP)),
             GuardAction::Resume => processes.iter().for_each(|process| process.signal(Signal::CONT)),
@@ -146,7 +148,14 @@ fn kill_victim(memory: &WorkerMemory, processes: &[Arc<Process>], usage: WorkerU
         limit,
         "a Python process is killed for using too much memory"
     );
-    victim.memory.over_limit.get_or_init(|| OverLimit { nbytes, total: usage.total, limit, is_crowded_out });
+    let spill_error = memory.worker.spill_error();
+    victim.memory.over_limit.get_or_init(|| OverLimit {
+        nbytes,
+        total: usage.total,
+        limit,
+        is_crowded_out,
+        spill_error,
+    });
     victim.results.set_over_limit();
     victim.retire();
     // If this fails, the process has exited.

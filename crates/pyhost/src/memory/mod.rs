@@ -12,6 +12,7 @@ mod guard;
 mod queue;
 
 use std::fmt;
+use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -69,6 +70,8 @@ pub struct OverLimit {
     pub(crate) limit: u64,
     /// True if the process would have fit without the other processes.
     pub(crate) is_crowded_out: bool,
+    /// The reason why outputs could not be spilled instead, if that has failed.
+    pub(crate) spill_error: Option<io::ErrorKind>,
 }
 
 impl fmt::Display for OverLimit {
@@ -77,8 +80,16 @@ impl fmt::Display for OverLimit {
         write!(
             f,
             "the task's process was killed at {nbytes} MiB, when its worker used {total} MiB of a memory limit of \
-             {limit} MiB: split the work into smaller parts, or give workers a larger memory limit"
-        )
+             {limit} MiB"
+        )?;
+        match self.spill_error {
+            None => write!(f, ": split the work into smaller parts, or give workers a larger memory limit"),
+            Some(error) => write!(
+                f,
+                ", and spilling to disk failed: {error}; give a --spill-directory with more space, a larger \
+                 --spill-limit, or a larger --memory-limit"
+            ),
+        }
     }
 }
 

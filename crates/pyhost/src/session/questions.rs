@@ -41,6 +41,7 @@ pub(super) enum JsonRequest {
     Topic { request: TopicRequest },
     WorkerLogs { workers: Vec<String> },
     SchedulerLog,
+    Exchanges,
     TaskStream { since: Option<u64> },
     RetireWorkers { workers: Vec<String> },
     Replicate { tasks: Vec<u64>, copies: Option<u32> },
@@ -156,6 +157,7 @@ impl Session {
             JsonRequest::Topic { request } => request.answer(&cluster).await.map_err(|error| error.to_string()),
             JsonRequest::WorkerLogs { workers } => Ok(logs::worker_logs(&cluster, workers).await),
             JsonRequest::SchedulerLog => Ok(logs::scheduler_log(&cluster).await),
+            JsonRequest::Exchanges => Ok(json!(cluster.exchanges().await.map_err(to_message)?)),
             JsonRequest::TaskStream { since } => self.task_stream(since).await.map_err(to_message),
             JsonRequest::Restart => Ok(self.restart().await?.into()),
             JsonRequest::RetireWorkers { workers } => {

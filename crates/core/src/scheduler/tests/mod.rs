@@ -6,6 +6,7 @@ mod cancel_and_explain;
 mod capabilities;
 mod devices;
 mod env;
+mod exchanges;
 mod failures;
 mod fair_share;
 mod faults;

@@ -198,6 +198,11 @@ impl Env {
         self.worker = std::mem::replace(&mut self.worker, fresh).run_ahead(micros);
     }
 
+    pub(super) fn limit_memory(&mut self, nbytes: u64) {
+        let fresh = Worker::new(self.worker.config.clone());
+        self.worker = std::mem::replace(&mut self.worker, fresh).with_memory_limit(nbytes);
+    }
+
     /// Enables registry lookups.
     pub(super) fn enable_lookups(&mut self) {
         let fresh = Worker::new(self.worker.config.clone());

@@ -74,6 +74,8 @@ fn constrained_assignment(index: u32, attempt: u32, inputs: &[(u32, &[u32])]) ->
     assignment.timeout_ms = u32::from(index % 4 == 1);
     assignment.requirements = (index % 4 == 2).then(|| Arc::new(needs("gpu", 1)));
     assignment.part = (index >= 4).then(|| part_of_8(index % 2, attempt % 2));
+    // Such joins need a reservation.
+    assignment.inputs.iter_mut().filter(|_| index >= 5).for_each(|input| input.nbytes = 100_000);
     assignment
 }
 
@@ -362,6 +364,7 @@ proptest! {
     ) {
         let mut env = Env::with(nthreads, fetches, 25);
         env.run_ahead(ahead);
+        env.limit_memory(400_000);
         if uses_registry {
             env.enable_lookups();
         }

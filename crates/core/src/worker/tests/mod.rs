@@ -8,6 +8,7 @@ mod env;
 mod failover;
 mod fetching;
 mod fuzz;
+mod joins;
 mod limits;
 mod parts;
 mod registry_lookup;
