@@ -24,6 +24,7 @@ from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
+from starling._graph.stages import submit_in_stages
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
 from starling.errors import ClusterLost, FutureCancelledError
@@ -138,7 +139,14 @@ def _submit_lowered(
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))
     return _submit(
-        client, lowered.graph, flatten([lowered.keys]), lowered.annotations, options, keeps_futures, has_named_layer
+        client,
+        lowered.graph,
+        flatten([lowered.keys]),
+        lowered.annotations,
+        options,
+        keeps_futures,
+        has_named_layer,
+        lowered.expression,
     )
 
 
@@ -150,11 +158,13 @@ def _submit(
     options: Mapping[str, Any],
     keeps_futures: bool,
     has_named_layer: bool,
+    expression: Any = None,
 ) -> dict[Any, Future]:
     """Submits the tasks needed for `keys`, and returns their futures. For the two flags, see :class:`TaskGraph`."""
     client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
     tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
-    return submit_graph(tasks, Target(client, is_local=type(client.cluster) is LocalCluster), _RUNNERS)
+    target = Target(client, is_local=type(client.cluster) is LocalCluster)
+    return submit_in_stages(tasks, target, lambda stage: submit_graph(stage, target, _RUNNERS), expression)
 
 
 def _run(node: Any, values: Mapping[Any, Any]) -> Any:

@@ -199,6 +199,7 @@ class LocalCluster(Cluster):
         self._folder = os.path.join(parent, f"starling-{uuid.uuid4().hex}")
         environment |= {**env, LOCAL_DIRECTORY: self._folder}
         self._first_workers, self._arguments, self._environment = workers, arguments, environment
+        self._shares_memory = "--shared" in arguments
         is_loopback = scheduler["host"] in (None, "127.0.0.1", "localhost") and not scheduler["interface"]
         is_published = bool(scheduler["port"] or scheduler["scheduler_file"])
         self._expects_other_workers = not is_loopback or is_published or workers == 0

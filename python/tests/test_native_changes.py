@@ -20,8 +20,9 @@ from starling._core import open_clients
 from starling._dask_compat.expressions import new_collection
 from starling._dask_compat.expressions_known import SIGNATURES
 from starling._dask_hooks import native_hooks
-from starling._frames import fallback, pandas_quirks, self_checks, settings, shuffle
+from starling._frames import fallback, pandas_quirks, self_checks, settings
 from starling._frames.compute import outcomes, report_unavailable
+from starling._frames.exchange import tasks as exchange_tasks
 from starling._frames.probes import _FILE_PROBES, PROBES, WRAPPER_PROBES, render
 from starling._frames.translator import RULES
 from starling.errors import NativeWarning
@@ -70,7 +71,7 @@ PROGRAM = """
 import json, sys, warnings
 import dask, dask.dataframe as dd, numpy as np, pandas as pd
 import starling
-from starling._frames import shuffle
+from starling._frames.exchange.pieces import cut_partition
 from starling._frames.compute import outcomes
 
 def observe(lazy):
@@ -103,7 +104,7 @@ if __name__ == "__main__":
         }
         seen = {name: observe(lazy) for name, lazy in programs.items()}
         graph = dd.from_pandas(data, 2).shuffle("k").optimize().__dask_graph__()
-        seen["has_own_shuffle"] = any(getattr(task, "func", None) is shuffle.split for task in graph.values())
+        seen["has_own_shuffle"] = any(getattr(task, "func", None) is cut_partition for task in graph.values())
     print(json.dumps(seen))
 """
 
@@ -170,7 +171,7 @@ def test_the_installed_packages_pass_every_check_without_a_scheduler(engine, mon
     assert RULES.keys() - {"TopK"} <= PROBES.keys() & SIGNATURES.keys()
     with dask.config.set(scheduler=lambda *args, **kwargs: pytest.fail("a self-check has used the scheduler")):
         assert [change for name in (*SIGNATURES, *APPLICABLE) if (change := self_checks.find_change(name))] == []
-        assert shuffle._agrees_with_dask.__wrapped__()
+        assert exchange_tasks._agrees_with_dask.__wrapped__()
 
 
 def test_probes_expect_what_the_engine_computes(engine):

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 from test_pickle_names import RELEASED, pickles_of
 
+from starling._dask_compat.exchange import bundle_of, cuts_of
 from starling._frames import convert
 from starling._frames.execution import ToEngine
 from starling._protocol import serialization
@@ -55,9 +56,11 @@ FIELDS = [convert.Field("c0", "column", "x", np.dtype("float64"))]
 def test_workers_of_protocol_10_can_run_the_tasks_of_frames(program: Any) -> None:
     expr = program(dd.from_pandas(ROWS, 4)).simplify().lower_completely()
     graph, keys = expr.__dask_graph__(), expr.__dask_keys__()
-    head, *buffers = serialization.dumps(graph)
+    # The client resolves these tasks, and does not send them.
+    unsent = {key: node for key, node in graph.items() if cuts_of(node) or bundle_of(node)}
+    head, *buffers = serialization.dumps({key: node for key, node in graph.items() if key not in unsent})
     loaded = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
-    assert serialized(dask.get(loaded, keys)) == serialized(dask.get(graph, keys))
+    assert serialized(dask.get(loaded | unsent, keys)) == serialized(dask.get(graph, keys))
 
 
 def serialized(partitions: Any) -> list[Any]:

@@ -110,6 +110,11 @@ def is_decomposable(grouping: Any) -> bool:
     return bool(getattr(grouping, "_is_decomposable", True))
 
 
+def fused_operands(expr: Any) -> list[Any]:
+    """The expressions directly inside a fused one, beginning with its result. Empty for any other."""
+    return list(expr.operand("exprs")) if isinstance(expr, _Fused) else []
+
+
 def fused_members(expr: Any) -> list[Any]:
     """The expressions that Dask's blockwise fusion has combined in this one, or else only this one."""
     if not isinstance(expr, _Fused):

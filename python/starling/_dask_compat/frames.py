@@ -13,6 +13,7 @@ import numpy as np
 import pandas as pd
 
 from starling._dask_compat.expressions import InternalsChanged, import_private, is_missing
+from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
 concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
@@ -105,11 +106,13 @@ def from_pandas_data(from_pandas: Any) -> Any:
         return from_pandas.operand("frame")._data
 
 
+@PortableFunction
 def blocks_of(frame: pd.DataFrame) -> list[tuple[Any, Any]]:
     """The array of each of the frame's blocks, and the positions of its columns."""
     return [(block.values, block.mgr_locs.as_array) for block in frame._mgr.blocks]
 
 
+@PortableFunction
 def frame_from_blocks(blocks: Sequence[tuple[Any, Any]], index: pd.Index, columns: pd.Index) -> pd.DataFrame:
     """The inverse of :func:`blocks_of`. It does not copy."""
     if not pd.__version__.startswith("2."):
@@ -125,9 +128,31 @@ def frame_from_blocks(blocks: Sequence[tuple[Any, Any]], index: pd.Index, column
     return pd.DataFrame._from_mgr(manager, manager.axes)
 
 
+@PortableFunction
 def concat_block_arrays(arrays: list[Any]) -> Any:
     """Concatenates the rows of blocks that have the same dtype."""
     first = arrays[0]
     if isinstance(first, np.ndarray):
-        return np.concatenate(arrays, axis=1)
+        return np.concatenate(arrays, axis=-1)
     return first._concat_same_type(arrays, axis=1) if first.ndim == 2 else first._concat_same_type(arrays)
+
+
+@PortableFunction
+def buffers_of(array: Any) -> list[np.ndarray] | None:
+    """The NumPy arrays that hold all values of a block or an index, or None if the values have no fixed width."""
+    kinds = pd.arrays
+    if type(array) is np.ndarray:
+        return None if array.dtype.hasobject else [array]
+    if type(array) in (kinds.IntegerArray, kinds.FloatingArray, kinds.BooleanArray):
+        return [array._data, array._mask]
+    if type(array) in (pd.Categorical, kinds.DatetimeArray, kinds.TimedeltaArray, kinds.PeriodArray):
+        return [array._ndarray]
+    return None
+
+
+@PortableFunction
+def array_from_buffers(template: Any, buffers: list[np.ndarray]) -> Any:
+    """The inverse of :func:`buffers_of`, for an array like the template."""
+    if type(template) is np.ndarray:
+        return buffers[0]
+    return type(template)(*buffers) if len(buffers) == 2 else template._from_backing_data(buffers[0])

@@ -6,7 +6,7 @@ Importing this module imports Dask, and raises `VersionMismatch` if that is not 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from starling._dask_compat import releases
@@ -35,9 +35,11 @@ __all__ = [
     "TaskRef",
     "accepts_rename",
     "cull",
+    "dependents_of",
     "lower",
     "lower_collections",
     "map_keys",
+    "reachable",
 ]
 
 
@@ -53,3 +55,22 @@ def accepts_rename(collection: Any) -> bool:
         return False
     rebuild, _ = collection.__dask_postpersist__()
     return bool({"rename", "kwargs"} & inspect.signature(rebuild).parameters.keys())
+
+
+def dependents_of(nodes: Graph) -> dict[Any, list[Any]]:
+    """The dependents of each key that has any."""
+    dependents: dict[Any, list[Any]] = {}
+    for key, node in nodes.items():
+        for name in node.dependencies:
+            dependents.setdefault(name, []).append(key)
+    return dependents
+
+
+def reachable(keys: Iterable[Any], edges: Mapping[Any, Iterable[Any]]) -> set[Any]:
+    """The keys, and all that the edges lead to from them."""
+    found, stack = set(), list(keys)
+    while stack:
+        if (key := stack.pop()) not in found:
+            found.add(key)
+            stack += edges.get(key, ())
+    return found

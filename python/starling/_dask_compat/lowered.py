@@ -19,6 +19,8 @@ class Lowered(NamedTuple):
     """The values by the annotation's name and the task's key."""
     layer_names: list[Any]
     """The names of the layers before fusion, where known."""
+    expression: Any = None
+    """The optimized expression whose tasks these are, if a scheduler was given one."""
 
 
 def lower_graph(dsk: Mapping[Any, Any], keys: Any) -> Lowered:

@@ -18,7 +18,7 @@ from starling._dask_compat.lowered import Lowered, map_keys
 def lower_expression(expression: Any, keys: Any) -> Lowered:
     """The tasks of an optimized expression."""
     fused, keys = _fuse(expression, keys)
-    return _materialize(fused, keys)._replace(layer_names=list(_layer_names(expression)))
+    return _materialize(fused, keys)._replace(layer_names=list(_layer_names(expression)), expression=fused)
 
 
 def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bool) -> tuple[Lowered, list[Any]]:

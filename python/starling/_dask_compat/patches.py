@@ -156,7 +156,7 @@ PATCHES: Final[dict[str, Patch]] = {
     ),
     "shuffle_layer": Patch(
         f"{_FRAMES}._shuffle:TaskShuffle._layer",
-        "splits and concatenates the partitions of a shuffle faster",
+        "shuffles partitions by an exchange",
         "shuffles of data frames are slower",
         "self",
     ),

@@ -90,11 +90,9 @@ def _fix_seed(defaults: dict[str, Any]) -> None:
 
 
 def _shuffle_layer(layer: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:
-    from starling._frames.settings import tasks_are_adjusted
-
-    if args or kwargs or not (_has_clients and tasks_are_adjusted() and _is_engine_enabled()):
+    if args or kwargs or not _has_clients:
         return layer(expression, *args, **kwargs)
-    from starling._frames.shuffle import shuffle_tasks
+    from starling._frames.exchange.tasks import shuffle_tasks
 
     return shuffle_tasks(expression) or layer(expression)
 

@@ -29,6 +29,9 @@ def find_exchanges(graph: TaskGraph, target: Target) -> None:
             needed_whole.update(map(graph.resolve, node.dependencies))
     _share_numbers(graph, numbers)
     for key, cuts in candidates.items():
+        if cuts and (retained := graph.retained.get(cuts[0])) is not None:
+            graph.exchanges[key] = Exchange(cuts, retained)
+            continue
         if key in needed_whole or not all(cut not in needed_whole and _can_split(graph, cut) for cut in cuts):
             continue
         parts: dict[Item, int] = {number: part for part, number in enumerate(sorted(numbers[key]))}

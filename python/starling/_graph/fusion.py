@@ -26,23 +26,30 @@ _TASKS_PER_THREAD_MIN: Final = 8
 """Fusing branches serializes them, so it requires that the layer still has this many tasks per thread."""
 
 
-def fuse_tasks(graph: TaskGraph, target: Target) -> None:
-    """Fuses the tasks of arrays, frames and bags. Delayed calls, whose keys are strings, are never fused."""
+def fusible_keys(graph: TaskGraph, target: Target) -> set[Any]:
+    """The tasks of arrays, frames and bags that have no options. Delayed calls, whose keys are strings, are never
+    fused."""
     # These options apply to each task by itself, and plugins observe each key.
     if graph.options.get("retries") or graph.options.get("task_timeout") or target.session.keys.are_sent:
-        return
+        return set()
     if config.get("optimization.fuse.active", None) is False:
+        return set()
+    blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, DaskTask)}
+    with_options = graph.actors.union(*(graph.annotations.get(name) or () for name in TASK_OPTIONS))
+    blocks.difference_update(map(graph.resolve, with_options))
+    return blocks
+
+
+def fuse_tasks(graph: TaskGraph, target: Target) -> None:
+    """Sets `graph.groups`."""
+    if not (fusible := fusible_keys(graph, target)):
         return
     nodes, resolve = graph.nodes, graph.resolve
-    blocks = {key for key, node in nodes.items() if type(key) is tuple and key and isinstance(node, DaskTask)}
-    if not blocks:
-        return
     tasks = (key for key in graph.order if key in nodes and not isinstance(nodes[key], Alias))
     inputs = {key: set(map(resolve, nodes[key].dependencies)) for key in tasks}
     with_parts = graph.splits.keys() | graph.exchanges.keys()
     parts = {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
-    with_options = graph.actors.union(*(graph.annotations.get(name) or () for name in TASK_OPTIONS))
-    fusible = blocks - parts - set(map(resolve, with_options))
+    fusible -= parts
     graph.groups = find_groups(inputs, fusible, graph.outputs, functools.cache(target.expected_threads))
 
 

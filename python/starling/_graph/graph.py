@@ -50,6 +50,12 @@ class TaskGraph:
     """True if the futures are returned to the user, so that later graphs may refer to them."""
     has_named_layer: bool = False
     """True if the user chose the name of a layer. Then all keys count as `ambiguous`."""
+    earlier: dict[Key, Task] = dataclasses.field(default_factory=dict)
+    """The tasks that earlier stages have submitted or found, and that are still needed."""
+    retained: dict[Key, dict[Item, int] | None] = dataclasses.field(default_factory=dict)
+    """The tasks that only a later stage needs, with the numbers of their parts, which all stages must agree on."""
+    scattered: list[Task] = dataclasses.field(default_factory=list)
+    """The large values that this and earlier stages have sent."""
 
     existing: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The keys that stand for tasks on the cluster. Set by `look_up_futures`, and extended by `bind_inputs`."""

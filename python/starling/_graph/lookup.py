@@ -16,6 +16,7 @@ def look_up_futures(graph: TaskGraph, target: Target) -> None:
     if found or graph.keeps_futures:
         graph.ambiguous = set(graph.nodes) if graph.has_named_layer else _ambiguous_keys(graph, session)
     graph.existing = session.usable({key: task for key, task in found.items() if key not in graph.ambiguous})
+    graph.existing |= graph.earlier
 
 
 def bind_inputs(graph: TaskGraph, target: Target) -> None:

@@ -151,7 +151,8 @@ class _Pickler:
         call: Any = call_format.pickle_call(function, (*args, arguments), {}, split)
         options = self._options.encode(key, [parts[0].number, parts[0].total, len(split)] if parts else None)
         output = self._values[key] = Output()
-        return SubmitCall(output, key, call[0], call[1], options, key not in self._graph.outputs)
+        is_silent = key not in self._graph.outputs or key in self._graph.retained
+        return SubmitCall(output, key, call[0], call[1], options, is_silent)
 
 
 def _as_argument(value: Any) -> Any:

@@ -10,6 +10,7 @@ from starling._graph.culling import cull_tasks
 from starling._graph.exchanges import find_exchanges
 from starling._graph.fusion import fuse_tasks
 from starling._graph.graph import Key, TaskGraph
+from starling._graph.joins import inline_joins
 from starling._graph.lookup import bind_inputs, look_up_futures
 from starling._graph.order import order_tasks
 from starling._graph.pickling import Runners, pickle_tasks
@@ -32,6 +33,7 @@ PASSES: Final[tuple[Pass, ...]] = (
     look_up_futures,
     cull_tasks,
     warn_of_disk_shuffles,
+    inline_joins,
     split_outputs,
     find_exchanges,
     order_tasks,

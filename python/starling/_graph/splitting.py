@@ -34,6 +34,7 @@ def split_outputs(graph: TaskGraph, target: Target) -> None:
         for key, items in selected.items()
         if len(items) > 1 and key not in graph.outputs and _is_splittable(graph.nodes.get(key))
     }
+    graph.splits.update((key, parts) for key, parts in graph.retained.items() if parts is not None)
 
 
 def selection_of(node: GraphNode) -> tuple[Key, Item] | None:

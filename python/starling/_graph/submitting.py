@@ -44,10 +44,11 @@ def _send_steps(graph: TaskGraph, target: Target, steps: Iterable[Step], submitt
             submitted[step.output] = submit_actor(target.client, step.node, (arguments,), {}, step.options)._task
         else:
             tasks = {key: submitted.get(source, source) for key, source in step.sources.items()}
-    if scattered:
+    graph.scattered.extend(submitted[output] for output in scattered)
+    if graph.scattered:
         # Keep scattered data until the tasks complete: recomputing a lost output needs it, and the client may be unable
         # to resend it.
-        keep = functools.partial(_keep_alive, [submitted[output] for output in scattered])
+        keep = functools.partial(_keep_alive, list(graph.scattered))
         for key in tasks.keys() - graph.existing.keys():
             tasks[key].when_done(keep)
     return tasks

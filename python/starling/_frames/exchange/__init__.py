@@ -1,0 +1,1 @@
+"""Shuffles of data frames by tasks, in a single pass. `docs/internals/exchange.md` describes them."""

@@ -1,0 +1,220 @@
+"""Shuffles of data frames on a cluster: bundles, stages, and partitions that are too large for a worker.
+
+Most tests make the client assume workers with little memory, so that small data takes the paths of large data.
+"""
+
+import collections
+import os
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pyarrow.parquet as pq
+import pytest
+from pandas.testing import assert_frame_equal
+
+from starling import Client
+from starling._core.session import Session
+from starling._frames.exchange import planning
+from starling._frames.settings import find_outdated_package
+from starling._graph import stages
+from starling.errors import StarlingError
+
+ROWS, SOURCES = 600, 8
+needs_expressions = pytest.mark.skipif(bool(find_outdated_package()), reason="dask: slices need Dask 2025.4")
+
+
+@pytest.fixture(autouse=True)
+def by_tasks(client):
+    with dask.config.set({"scheduler": client, "starling.native": "off", "dataframe.shuffle.method": "tasks"}):
+        yield
+
+
+@pytest.fixture
+def submitted(monkeypatch):
+    """The number of tasks by the first word of their keys."""
+    counts, submit = collections.Counter(), Session.submit
+
+    def count(session, key, *args, **kwargs):
+        counts[str(key[0] if type(key) is tuple else key).partition("-")[0]] += 1
+        return submit(session, key, *args, **kwargs)
+
+    monkeypatch.setattr(Session, "submit", count)
+    return counts
+
+
+@pytest.fixture
+def set_memory(monkeypatch):
+    def set_memory(nbytes):
+        monkeypatch.setattr(stages, "_find_capacity", lambda _: planning.Capacity(2, [nbytes] * 2, nbytes))
+
+    return set_memory
+
+
+@pytest.fixture
+def bundled(monkeypatch):
+    monkeypatch.setattr(planning, "_PIECES_PER_PARTITION_MAX", 1)
+
+
+def table(rows=lambda number: ROWS, heavy=0.0, log=None):
+    def partition(number):
+        if log is not None and number >= 0:
+            with open(log, "a") as file:
+                print(number, file=file)
+        count, rng = rows(number), np.random.default_rng(abs(number))
+        keys = np.where(rng.random(count) < heavy, 7, rng.integers(0, ROWS * SOURCES, count))
+        frame = pd.DataFrame({"id": np.arange(count) + number * ROWS, "key": keys, "x": rng.integers(0, 99, count)})
+        return frame.assign(city=pd.array(rng.choice(["a", "b", "c"], count), "string[pyarrow]"))
+
+    return dd.from_map(partition, range(SOURCES), meta=partition(-1)[:0])
+
+
+def rates():
+    """Some keys are missing, and others match nothing."""
+    rows = table()
+    return rows[rows.id % 5 != 0][["id", "x"]].rename(columns={"id": "key", "x": "rate"})
+
+
+def by_dask(collection, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("starling._frames.exchange.tasks.shuffle_tasks", lambda expr: None)
+        return collection.compute(scheduler="sync")
+
+
+def with_partition_numbers(rows):
+    return rows.map_partitions(lambda part: pd.DataFrame(part).assign(size=len(part)))
+
+
+PROGRAMS = {
+    "shuffle": lambda rows: rows.shuffle("key", shuffle_method="p2p"),
+    "series": lambda rows: rows.key.shuffle(on_index=True, npartitions=11),
+    "some partitions": lambda rows: rows.shuffle("key", shuffle_method="disk").partitions[[5, 1]],
+    "merge": lambda rows: rows.merge(rates(), on="key", how="outer"),
+    "two merges": lambda rows: rows.merge(rates(), on="key").merge(rates(), left_on="id", right_on="key"),
+    "set_index": lambda rows: rows.set_index("key", divisions=list(range(0, 4801, 600))),
+    "drop_duplicates": lambda rows: rows.drop_duplicates("key", split_out=3),
+    "apply": lambda rows: rows.groupby("x").id.apply(sum, meta=("id", "i8")),
+}
+
+
+@pytest.mark.usefixtures("bundled")
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_programs_give_the_results_of_dask_and_run_each_function_once(program, monkeypatch, tmp_path, submitted):
+    result = with_partition_numbers(PROGRAMS[program](table(log=tmp_path / "log")))
+    actual = result.compute()
+    assert sorted(map(int, (tmp_path / "log").read_text().split())) == list(range(SOURCES))
+    assert submitted["cut"] >= SOURCES
+    assert submitted["join"] or program in ("some partitions", "drop_duplicates")
+    assert_frame_equal(actual, by_dask(result, monkeypatch))
+
+
+def test_one_task_joins_both_sides_of_a_merge_and_consumes_them(client, submitted):
+    client.gather(client.compute(table().merge(rates(), on="key").map_partitions(len).sum()))
+    # Beside the sources, their two cuts and the consumers, there are two plans and the sum.
+    assert submitted.total() == 4 * SOURCES + 3
+
+
+def test_persist_does_not_wait_for_a_sample(client, bundled, submitted):
+    assert len(table().shuffle("key").persist()) == ROWS * SOURCES
+    assert not submitted["sample"]
+
+
+@pytest.mark.usefixtures("bundled")
+@pytest.mark.parametrize("ignore_index", [False, True])
+def test_a_bundle_that_the_sample_has_underestimated_is_split(ignore_index, set_memory, submitted, monkeypatch):
+    set_memory(400_000)
+    result = table(lambda number: 10 if number % 2 else 2000).shuffle("key", ignore_index=ignore_index)
+    result = with_partition_numbers(result)
+    assert_frame_equal(result.compute(), by_dask(result, monkeypatch))
+    assert submitted["range"] > 2
+
+
+@pytest.fixture
+def skewed(set_memory):
+    """The partition of key 7 has about half of a worker's memory."""
+    set_memory(200_000)
+    return table(heavy=0.5)
+
+
+def join(rows, how):
+    side, how = how.split()
+    return rows.merge(rates(), on="key", how=how) if side == "left" else rates().merge(rows, on="key", how=how)
+
+
+@needs_expressions
+@pytest.mark.parametrize("how", ["left inner", "left outer", "right inner", "right left"])
+def test_a_frequent_key_does_not_fail_a_grouped_join(how, skewed, monkeypatch):
+    joined = join(skewed, how)
+    result = joined.assign(y=joined.x * joined.rate).groupby("city").agg({"y": "sum", "rate": "mean", "id": "count"})
+    assert_frame_equal(result.compute(), by_dask(result, monkeypatch))
+
+
+@needs_expressions
+@pytest.mark.parametrize(
+    "program",
+    [
+        lambda joined: joined.groupby("key").rate.sum(),
+        lambda joined: joined[joined.x > joined.rate].groupby("x").id.last(split_out=3),
+        lambda joined: joined.shuffle("id").map_partitions(lambda part: part),
+        lambda joined: joined.x.mean() + joined.rate.count(),
+    ],
+    ids=["by the key", "ordered", "shuffled again", "reduced"],
+)
+def test_other_uses_of_a_join_with_a_frequent_key(program, skewed, monkeypatch):
+    result = program(join(skewed, "left left"))
+    actual, expected = (
+        pd.DataFrame(it if it.ndim else [it]) for it in (result.compute(), by_dask(result, monkeypatch))
+    )
+    assert_frame_equal(actual, expected)
+
+
+@needs_expressions
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"write_index": False, "partition_on": ["city"], "write_metadata_file": True}],
+    ids=["plain", "options"],
+)
+def test_a_frequent_key_does_not_fail_a_written_join(options, skewed, monkeypatch, tmp_path, request):
+    if options:
+        request.getfixturevalue("bundled")
+    joined = join(skewed, "left inner")
+    joined.to_parquet(tmp_path / "actual", **options)
+    by_dask(joined.to_parquet(tmp_path / "expected", compute=False, **options), monkeypatch)
+    actual, expected = (
+        {os.path.relpath(path, folder): path for path in folder.rglob("*") if path.is_file()}
+        for folder in (tmp_path / "actual", tmp_path / "expected")
+    )
+    assert actual.keys() == expected.keys()
+    for name in (name for name in actual if name.endswith(".parquet")):
+        assert pq.ParquetFile(actual[name]).read().equals(pq.ParquetFile(expected[name]).read(), check_metadata=True)
+    assert max(pq.read_metadata(path).num_row_groups for path in actual.values() if path.suffix) > 1
+    assert len(dd.read_parquet(tmp_path / "actual")) == len(dd.read_parquet(tmp_path / "expected"))
+
+
+@pytest.mark.parametrize(
+    ("program", "message"),
+    [
+        (lambda rows: join(rows, "left inner"), r"would have \d+\.\d+ MiB.* the key key=7, .*filter out that key"),
+        (lambda rows: rows.set_index("key", divisions=[0, 8, 100, 2000, 4800]), "partition 0 .* the key key=7"),
+        (lambda rows: table().shuffle("id", npartitions=2), "larger `npartitions`"),
+    ],
+    ids=["merge", "set_index", "no frequent key"],
+)
+def test_a_partition_that_cannot_fit_fails_before_it_is_fetched(program, message, set_memory, tmp_path):
+    set_memory(120_000)
+    rows = table(lambda number: 30 * ROWS, heavy=0.5)
+    consumed = program(rows).map_partitions(lambda part: (tmp_path / "consumed").touch(), meta=("x", object))
+    with pytest.raises(StarlingError, match=message):
+        consumed.compute()
+    assert not (tmp_path / "consumed").exists()
+
+
+def test_a_task_may_use_the_memory_that_workers_share(client):
+    target = stages.Target(client, is_local=True)
+    limits = [worker["memory_limit"] for worker in client.scheduler_info()["workers"].values()]
+    assert stages._find_capacity(target) == (2, limits, limits[0])
+    with Client(set_as_default=False) as default, Client(default.scheduler.address, set_as_default=False) as other:
+        total = pytest.approx(default.scheduler_info()["total_memory"], rel=0.01)
+        for target in (stages.Target(default, is_local=True), stages.Target(other, is_local=False)):
+            assert stages._find_capacity(target).task_bytes == [total]
