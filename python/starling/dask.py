@@ -14,6 +14,7 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.optimization import cull
 
+from starling._core.garbage_collection import paused_gc
 from starling._core.lazy_exports import lazy_exports
 from starling._core.session import has_token
 from starling._dask_compat import graphs
@@ -47,7 +48,8 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     """
     if isinstance(dsk, native_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
-    lowered = graphs.lower(dsk, keys)
+    with paused_gc():
+        lowered = graphs.lower(dsk, keys)
     futures = graphs.map_keys(
         lowered.keys, _submit_lowered(client, lowered, options, keeps_futures=not sync).__getitem__
     )
@@ -127,7 +129,8 @@ def _submit_together(
     `finalize`, and otherwise for its partitions.
     """
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
-    lowered, collections = graphs.lower_collections([values[it] for it in positions], optimize_graph, finalize)
+    with paused_gc():
+        lowered, collections = graphs.lower_collections([values[it] for it in positions], optimize_graph, finalize)
     futures = _submit_lowered(client, lowered, options, keeps_futures=True)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))

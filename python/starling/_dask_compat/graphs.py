@@ -16,9 +16,10 @@ from starling.errors import VersionMismatch
 if _problem := releases.why_unsupported():
     raise VersionMismatch(_problem)
 
-from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef, cull
+from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
 
-from starling._dask_compat.lowered import Graph, Lowered, lower_graph, map_keys
+from starling._dask_compat.lazy_tasks import TASK_CLASSES
+from starling._dask_compat.lowered import INLINE_BYTES_MAX, Graph, Lowered, lower_graph, map_keys
 
 if releases.schedules_expressions():
     from starling._dask_compat.lowering import lower_collections, lower_expression
@@ -26,6 +27,8 @@ else:
     from starling._dask_compat.lowering_legacy import lower_collections, lower_expression
 
 __all__ = [
+    "INLINE_BYTES_MAX",
+    "TASK_CLASSES",
     "Alias",
     "DataNode",
     "Graph",
@@ -34,7 +37,6 @@ __all__ = [
     "Task",
     "TaskRef",
     "accepts_rename",
-    "cull",
     "dependents_of",
     "lower",
     "lower_collections",

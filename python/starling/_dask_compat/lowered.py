@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from dask._task_spec import GraphNode, convert_legacy_graph
 from dask.highlevelgraph import HighLevelGraph
 
 Graph = Mapping[Any, GraphNode]
+
+INLINE_BYTES_MAX: Final = 16 * 1024
+"""Literal values up to this size are inlined into the calls that use them."""
 
 
 class Lowered(NamedTuple):

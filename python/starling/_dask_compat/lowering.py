@@ -12,6 +12,7 @@ from dask.base import collections_to_expr
 from dask.core import flatten
 from dask.highlevelgraph import HighLevelGraph
 
+from starling._dask_compat.lazy_lowering import lower_lazily
 from starling._dask_compat.lowered import Lowered, map_keys
 
 
@@ -63,6 +64,21 @@ def roots_of(finalize: Any) -> list[Any]:
 
 
 def _materialize(expression: Any, keys: Any) -> Lowered:
+    # Each operand of this class has its own optimizer.
+    operands = expression.operands if type(expression).__name__ == "_HLGExprSequence" else ()
+    graphs = list(map(lower_lazily, operands))
+    large = [graph for graph in graphs if graph is not None]
+    if not large:
+        return _expand(expression, keys)
+    if others := [operand for operand, graph in zip(operands, graphs, strict=True) if graph is None]:
+        lowered = _expand(type(expression)(*others), keys)
+        large.append(dict(lowered.graph))
+    for graph in large[1:]:
+        large[0].update(graph)
+    return Lowered(large[0], keys, lowered.annotations if others else {}, [])
+
+
+def _expand(expression: Any, keys: Any) -> Lowered:
     annotations = expression.__dask_annotations__() if hasattr(expression, "__dask_annotations__") else None
     return Lowered(convert_legacy_graph(expression.__dask_graph__()), keys, annotations or {}, [])
 

@@ -13,7 +13,7 @@ NEWEST_TESTED: Final = {"dask": (2026, 11), "xarray": (2026, 12)}
 """Later releases work as long as they have what Starling needs."""
 
 _TASK_CLASSES: Final = {
-    "dask._task_spec": ("Alias", "DataNode", "GraphNode", "List", "Task", "TaskRef", "convert_legacy_graph", "cull")
+    "dask._task_spec": ("Alias", "DataNode", "GraphNode", "List", "Task", "TaskRef", "convert_legacy_graph")
 }
 _EXPRESSIONS: Final = {
     "dask.base": ("collections_to_expr",),

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling._core import event_loop, open_clients
 from starling._core.session import Session
-from starling._protocol.task_keys import HIDDEN
+from starling._protocol.task_keys import HIDDEN, TEMPLATE_LABEL
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -38,7 +38,7 @@ class TaskStreamReader:
                 continue
             end = page["end"] if end is None else min(end, page["end"])
             self._next = page["first"] + len(page["records"])
-            records += (record for record in page["records"] if record["label"] != HIDDEN)
+            records += (record for record in page["records"] if record["label"] not in (HIDDEN, TEMPLATE_LABEL))
         if not records:
             return []
         keys = dict(self._session.keys.recent.copy())

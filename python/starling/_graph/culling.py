@@ -7,7 +7,7 @@ from typing import Any
 from dask.base import is_dask_collection
 from dask.core import flatten
 
-from starling._dask_compat.graphs import cull
+from starling._dask_compat.graphs import GraphNode
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.target import Target
 
@@ -17,13 +17,21 @@ def cull_tasks(graph: TaskGraph, target: Target) -> None:
     actors = graph.options.get("actors")
     # The option may name tasks that are culled.
     graph.actors = set() if actors is None or isinstance(actors, bool) else _named_actors(graph, actors)
-    missing = dict(graph.nodes)
-    for key in graph.existing:
-        del missing[key]
-    graph.nodes = cull(missing, {key for key in graph.wanted if key not in graph.existing})
+    graph.nodes = _needed_nodes(graph)
     graph.outputs = set(map(graph.resolve, graph.wanted))
     if actors is True:
         graph.actors = set(graph.outputs)
+
+
+def _needed_nodes(graph: TaskGraph) -> dict[Key, GraphNode]:
+    nodes, existing, stack = graph.nodes, graph.existing, list(graph.wanted)
+    needed: dict[Key, GraphNode] = {}
+    while stack:
+        key = stack.pop()
+        if key not in needed and not (existing and key in existing) and (node := nodes.get(key)) is not None:
+            needed[key] = node
+            stack += node.dependencies
+    return needed
 
 
 def _named_actors(graph: TaskGraph, actors: object) -> set[Key]:

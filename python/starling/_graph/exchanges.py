@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from starling._dask_compat.exchange import bundle_of, cuts_of
-from starling._dask_compat.graphs import Alias
-from starling._dask_compat.graphs import Task as DaskTask
+from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._graph.graph import Exchange, Item, Key, TaskGraph
 from starling._graph.splitting import selection_of
 from starling._graph.target import Target
@@ -57,4 +56,4 @@ def _share_numbers(graph: TaskGraph, numbers: dict[Key, set[int]]) -> None:
 
 
 def _can_split(graph: TaskGraph, key: Key) -> bool:
-    return isinstance(node := graph.nodes.get(key), DaskTask) and selection_of(node) is None
+    return isinstance(node := graph.nodes.get(key), TASK_CLASSES) and selection_of(node) is None

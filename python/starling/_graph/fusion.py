@@ -13,8 +13,7 @@ from typing import Any, Final
 
 from dask import config
 
-from starling._dask_compat.graphs import Alias
-from starling._dask_compat.graphs import Task as DaskTask
+from starling._dask_compat.graphs import TASK_CLASSES, Alias
 from starling._graph.graph import TASK_OPTIONS, TaskGraph
 from starling._graph.target import Target
 
@@ -34,7 +33,7 @@ def fusible_keys(graph: TaskGraph, target: Target) -> set[Any]:
         return set()
     if config.get("optimization.fuse.active", None) is False:
         return set()
-    blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, DaskTask)}
+    blocks = {key for key, node in graph.nodes.items() if type(key) is tuple and key and isinstance(node, TASK_CLASSES)}
     with_options = graph.actors.union(*(graph.annotations.get(name) or () for name in TASK_OPTIONS))
     blocks.difference_update(map(graph.resolve, with_options))
     return blocks
@@ -44,13 +43,21 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
     """Sets `graph.groups`."""
     if not (fusible := fusible_keys(graph, target)):
         return
-    nodes, resolve = graph.nodes, graph.resolve
-    tasks = (key for key in graph.order if key in nodes and not isinstance(nodes[key], Alias))
-    inputs = {key: set(map(resolve, nodes[key].dependencies)) for key in tasks}
+    inputs = _inputs_of_tasks(graph)
     with_parts = graph.splits.keys() | graph.exchanges.keys()
-    parts = {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
-    fusible -= parts
+    fusible -= {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
     graph.groups = find_groups(inputs, fusible, graph.outputs, functools.cache(target.expected_threads))
+
+
+def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:
+    """The distinct inputs of each task with aliases resolved, in the graph's order."""
+    aliases = {key for key, node in graph.nodes.items() if isinstance(node, Alias)}
+    inputs: dict[Any, Collection[Any]] = {}
+    for key, node in zip(graph.order, map(graph.nodes.get, graph.order), strict=True):
+        if node is not None and not isinstance(node, Alias):
+            names = node.dependencies
+            inputs[key] = tuple(set(map(graph.resolve, names))) if aliases and not aliases.isdisjoint(names) else names
+    return inputs
 
 
 def find_groups(

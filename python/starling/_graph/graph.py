@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from starling._core.session import Task
 from starling._dask_compat.graphs import Alias, GraphNode
+from starling._dask_compat.lazy_tasks import ChainTask
 
 Key: TypeAlias = Any
 Item: TypeAlias = int | tuple[tuple[int, int], ...]
@@ -73,6 +74,12 @@ class TaskGraph:
     """All needed keys in topological order. Set by `order_tasks`."""
     groups: dict[Key, list[Key]] = dataclasses.field(default_factory=dict)
     """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
+    wide_layers: set[Any] = dataclasses.field(default_factory=set)
+    """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
+
+    def task_key(self, key: Key) -> Key:
+        """The key under which a node runs. Dask names a chain after all its layers."""
+        return node.fused_key() if type(node := self.nodes.get(key)) is ChainTask else key
 
     def resolve(self, key: Key) -> Key:
         """The key at the end of a chain of aliases."""

@@ -7,8 +7,9 @@ from typing import Any
 
 from dask.utils import key_split
 
-from starling._core.task_options import _options, _timeout_ms, with_cores
+from starling._core.task_options import _PRIORITY_MAX, _options, _timeout_ms, with_cores
 from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
+from starling._protocol.task_keys import TEMPLATE_LABEL
 
 
 class OptionEncoder:
@@ -31,6 +32,11 @@ class OptionEncoder:
         if label not in self._by_label:
             self._by_label[label] = _encode(self._common, label, None)
         return self._by_label[label]
+
+    def encode_for_template(self) -> bytes:
+        """The options of a template's task, for which many others wait."""
+        placement = {name: self._common.get(name) for name in ("workers", "allow_other_workers")}
+        return _encode({**placement, "priority": _PRIORITY_MAX}, TEMPLATE_LABEL, None)
 
 
 def _encode(options: Mapping[str, Any], label: str, part: list[int] | None) -> bytes:

@@ -2,21 +2,36 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from starling._core.session import Task
 from starling._dask_compat.exchange import bundle_of
-from starling._dask_compat.graphs import Alias, DataNode, GraphNode
+from starling._dask_compat.graphs import INLINE_BYTES_MAX, Alias, DataNode, GraphNode
 from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.options import OptionEncoder
 from starling._graph.splitting import selection_of
-from starling._graph.steps import Argument, Output, ReturnResults, ScatterData, Source, StartActor, Step, SubmitCall
+from starling._graph.steps import (
+    Argument,
+    Output,
+    ReturnResults,
+    ScatterData,
+    SendTemplate,
+    Source,
+    StartActor,
+    Step,
+    SubmitCall,
+)
+from starling._graph.templates import TemplateEncoder
 from starling._protocol import call_format, serialization
 from starling._protocol.call_format import FutureList, PickledFunction
 from starling._protocol.fused_steps import FusedSteps
 
-_INLINE_BYTES_MAX: Final = 16 * 1024
-"""Literal values up to this size are inlined into the calls that use them."""
+_COMMON_DEPENDENTS_MIN: Final = 17
+"""The number of dependents from which the scheduler may treat an output as a common input."""
+_COMMON_INPUT_LIMITS: Final = (1, 4)
+"""A root task has at most 4 common inputs, or a single large one."""
 
 
 class Runners(NamedTuple):
@@ -53,15 +68,18 @@ class _Pickler:
     def __init__(self, graph: TaskGraph, runners: Runners) -> None:
         self._graph, self._options = graph, OptionEncoder(graph)
         self._run, self._split, self._take = (PickledFunction("dask", pickled, True) for pickled in runners)
-        # A `Source`, `_Part` or `_Inline` for each key processed so far, and the sources of each exchange.
+        # A `Source`, `_Part` or `_Inline` for each key that is still needed, and the sources of each exchange. Aliases
+        # are resolved when they are used.
         self._values: dict[Key, Any] = dict(graph.existing)
+        self._templates = TemplateEncoder(graph)
+        # For each key, the number of its dependents that are still to be submitted.
+        self._uses: Counter[Key] = Counter()
 
     def steps(self) -> Iterator[Step]:
         graph, values = self._graph, self._values
-        inner_steps = {step for steps in graph.groups.values() for step in steps[:-1]}
-        for key in graph.order:
-            if key in graph.existing or (inner_steps and graph.resolve(key) in inner_steps):
-                continue
+        keys = self._keys_to_submit()
+        self._uses.update([graph.resolve(name) for key in keys for name in self._dependencies_of(key)])
+        for key in keys:
             node = graph.nodes[key]
             if key in graph.groups:
                 yield from self._pickle_group(graph.groups[key])
@@ -69,23 +87,45 @@ class _Pickler:
                 yield from self._start_actor(key, node)
             elif key in graph.exchanges:
                 values[key] = [values[cut] for cut in graph.exchanges[key].cuts]
-            elif isinstance(node, Alias):
-                values[key] = values[node.target]
             elif isinstance(node, DataNode) and key not in graph.outputs:
                 yield from self._pickle_data(key, node)
             elif graph.splits and (part := self._part_selected_by(node)) is not None:
                 values[key] = part
                 if key in graph.outputs:
                     yield self._fetch_part(key, part)
+            elif graph.wide_layers and (commands := self._pickle_with_template([key])):
+                yield from commands
             elif graph.splits:
                 yield from self._pickle_task(key, node, node.dependencies)
             else:
                 yield self._pickle_call(key, self._run, (node,), self._inputs_of(node.dependencies))
-        yield ReturnResults({key: values[key] for key in graph.wanted})
+            self._release_inputs(key)
+        yield ReturnResults({key: values[graph.resolve(key)] for key in graph.wanted})
+
+    def _keys_to_submit(self) -> list[Key]:
+        """The graph's order without existing tasks, aliases, and the inner steps of groups."""
+        graph = self._graph
+        skipped = {step for steps in graph.groups.values() for step in steps[:-1]}
+        skipped.update(graph.existing)
+        return [key for key in graph.order if key not in skipped and not isinstance(graph.nodes[key], Alias)]
+
+    def _dependencies_of(self, key: Key) -> Iterable[Key]:
+        steps = self._graph.groups.get(key)
+        return self._graph.nodes[key if steps is None else steps[0]].dependencies
+
+    def _release_inputs(self, key: Key) -> None:
+        """Drops the inputs of which this was the last dependent, so that the cluster can free them once it has run."""
+        graph, uses = self._graph, self._uses
+        for name in self._dependencies_of(key):
+            source = graph.resolve(name)
+            if remaining := uses.pop(source) - 1:
+                uses[source] = remaining
+            elif source not in graph.outputs:
+                self._values.pop(name, None)
+                self._values.pop(source, None)
 
     def _inputs_of(self, dependencies: Iterable[Key]) -> dict[Key, Any]:
         values = self._values
-        # The aliases of the inner steps of a group have no value.
         return {name: values[name if name in values else self._graph.resolve(name)] for name in dependencies}
 
     def _pickle_task(self, key: Key, node: Any, dependencies: Iterable[Key]) -> Iterator[Step]:
@@ -99,17 +139,48 @@ class _Pickler:
             yield self._pickle_call(key, self._run, (node,), inputs)
 
     def _pickle_group(self, steps: list[Key]) -> Iterator[Step]:
+        if self._graph.wide_layers and (commands := self._pickle_with_template(steps)):
+            yield from commands
+            return
         nodes = [self._graph.nodes[step] for step in steps]
-        sources = ({name: self._graph.resolve(name) for name in node.dependencies} for node in nodes)
-        if fused := FusedSteps.of(zip(steps, nodes, sources, strict=True)):
+        task_key, resolve = self._graph.task_key, self._graph.resolve
+        sources = ({name: task_key(resolve(name)) for name in node.dependencies} for node in nodes)
+        if fused := FusedSteps.of(zip(map(task_key, steps), nodes, sources, strict=True)):
             yield from self._pickle_task(steps[-1], fused, nodes[0].dependencies)
         else:
             for step, node in zip(steps, nodes, strict=True):
                 yield from self._pickle_task(step, node, node.dependencies)
+            for step in steps[:-1]:
+                del self._values[step]
+
+    def _pickle_with_template(self, steps: list[Key]) -> list[Step]:
+        """The commands for a task or a group, or none if it is to be sent without a template."""
+        graph, key = self._graph, steps[-1]
+        if not self._templates.is_in_wide_layer(key) or key in graph.splits:
+            return []
+        inputs = self._inputs_of(graph.nodes[steps[0]].dependencies)
+        if not all(isinstance(value, (Output, Task, _Inline)) for value in inputs.values()):
+            return []
+        if self._needs_exact_inputs(inputs) or (call := self._templates.encode(steps)) is None:
+            return []
+        commands: list[Step] = []
+        function: Any = call.function
+        if function.holder is None:
+            function.holder = Output()
+            commands.append(SendTemplate(function.holder, function.head, self._options.encode_for_template()))
+        values = [_as_argument(inputs[name]) for name in call.inputs]
+        pickled: Any = call_format.pickle_call(function, (call.arguments, values), {})
+        return [*commands, self._submit_call(key, pickled, None)]
+
+    def _needs_exact_inputs(self, inputs: dict[Key, Any]) -> bool:
+        """True if the scheduler may queue the task as a root, but perhaps not with a template as one more input."""
+        names = [name for name, value in inputs.items() if type(value) is not _Inline]
+        uses = (self._uses[self._graph.resolve(name)] for name in names)
+        return len(names) in _COMMON_INPUT_LIMITS and min(uses) >= _COMMON_DEPENDENTS_MIN
 
     def _pickle_data(self, key: Key, node: DataNode) -> Iterator[Step]:
         pieces = serialization.dumps(node.value)
-        if sum(map(len, pieces)) <= _INLINE_BYTES_MAX:
+        if sum(map(len, pieces)) <= INLINE_BYTES_MAX:
             self._values[key] = _Inline(node.value)
         else:
             output = self._values[key] = Output()
@@ -149,10 +220,13 @@ class _Pickler:
         split: Any = dict.fromkeys([source for part in parts for source in _sources_of(part)]) if parts else ()
         arguments = {name: Argument(it) if type(it) is Output else _as_argument(it) for name, it in inputs.items()}
         call: Any = call_format.pickle_call(function, (*args, arguments), {}, split)
-        options = self._options.encode(key, [parts[0].number, parts[0].total, len(split)] if parts else None)
+        return self._submit_call(key, call, [parts[0].number, parts[0].total, len(split)] if parts else None)
+
+    def _submit_call(self, key: Key, call: Any, part: list[int] | None) -> SubmitCall:
+        task_key = self._graph.task_key(key)
         output = self._values[key] = Output()
         is_silent = key not in self._graph.outputs or key in self._graph.retained
-        return SubmitCall(output, key, call[0], call[1], options, is_silent)
+        return SubmitCall(output, task_key, call[0], call[1], self._options.encode(task_key, part), is_silent)
 
 
 def _as_argument(value: Any) -> Any:

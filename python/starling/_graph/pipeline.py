@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
+from starling._core.garbage_collection import paused_gc
 from starling._dask_hooks import p2p
 from starling._graph.culling import cull_tasks
 from starling._graph.exchanges import find_exchanges
@@ -17,6 +18,7 @@ from starling._graph.pickling import Runners, pickle_tasks
 from starling._graph.splitting import split_outputs
 from starling._graph.submitting import submit_steps
 from starling._graph.target import Target
+from starling._graph.templates import find_wide_layers
 from starling.future import Future
 
 Pass: TypeAlias = Callable[[TaskGraph, Target], None]
@@ -39,11 +41,13 @@ PASSES: Final[tuple[Pass, ...]] = (
     order_tasks,
     bind_inputs,
     fuse_tasks,
+    find_wide_layers,
 )
 
 
 def submit_graph(graph: TaskGraph, target: Target, runners: Runners) -> dict[Key, Future]:
     """Submits what the wanted keys need, and returns their futures."""
-    for run_pass in PASSES:
-        run_pass(graph, target)
+    with paused_gc():
+        for run_pass in PASSES:
+            run_pass(graph, target)
     return submit_steps(graph, target, pickle_tasks(graph, runners))

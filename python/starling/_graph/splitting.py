@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from starling._dask_compat.graphs import Alias, GraphNode, TaskRef
+from starling._dask_compat.graphs import TASK_CLASSES, Alias, GraphNode, TaskRef
 from starling._dask_compat.graphs import Task as DaskTask
 from starling._graph.graph import Item, Key, TaskGraph
 from starling._graph.target import Target
@@ -53,7 +53,7 @@ def selection_of(node: GraphNode) -> tuple[Key, Item] | None:
 
 def _is_splittable(node: GraphNode | None) -> bool:
     # A selection may become a part itself, and parts have no parts.
-    return isinstance(node, DaskTask) and selection_of(node) is None
+    return isinstance(node, TASK_CLASSES) and selection_of(node) is None
 
 
 def _is_array_getitem(function: Callable[..., Any]) -> bool:

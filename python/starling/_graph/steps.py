@@ -14,9 +14,10 @@ from starling._protocol.wire import Buffer
 
 
 class Output:
-    """A placeholder for the task of an earlier command, which may not have been submitted yet."""
+    """A placeholder for the task of an earlier command, which may not have been submitted yet. The client releases the
+    task when this object is freed."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__",)
 
 
 Source: TypeAlias = Output | Task
@@ -58,6 +59,15 @@ class ScatterData:
 
 
 @dataclasses.dataclass(slots=True)
+class SendTemplate:
+    """Submits the task whose output is the function of later calls."""
+
+    output: Output
+    head: bytes
+    options: bytes
+
+
+@dataclasses.dataclass(slots=True)
 class StartActor:
     """Submits a task whose result becomes an actor."""
 
@@ -76,4 +86,4 @@ class ReturnResults:
     """The task of each wanted key."""
 
 
-Step: TypeAlias = SubmitCall | ScatterData | StartActor | ReturnResults
+Step: TypeAlias = SubmitCall | SendTemplate | ScatterData | StartActor | ReturnResults

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import functools
 import uuid
-from collections.abc import Iterable, Mapping
+import weakref
+from collections.abc import Iterable, Mapping, MutableMapping
 from typing import Any
 
 from starling._core.session import Session, Task, with_suffix
 from starling._graph.graph import Key, TaskGraph, layer_of
-from starling._graph.steps import Argument, Output, ScatterData, StartActor, Step, SubmitCall
+from starling._graph.steps import Argument, Output, ScatterData, SendTemplate, StartActor, Step, SubmitCall
 from starling._graph.target import Target
+from starling._protocol import call_bundles, call_format, task_keys
 from starling.actor import submit_actor
 from starling.future import Future
 
 
 def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dict[Key, Future]:
     """Returns the future of each wanted key. The client holds no other task, so the cluster frees their outputs."""
-    submitted: dict[Any, Task] = {}
+    submitted = weakref.WeakKeyDictionary[Any, Task]()
     try:
         tasks = _send_steps(graph, target, steps, submitted)
     finally:
@@ -27,15 +29,21 @@ def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dic
     return {key: Future(task, target.client, renamed.get(key, key)) for key, task in tasks.items()}
 
 
-def _send_steps(graph: TaskGraph, target: Target, steps: Iterable[Step], submitted: dict[Any, Any]) -> dict[Key, Task]:
+def _send_steps(
+    graph: TaskGraph, target: Target, steps: Iterable[Step], submitted: MutableMapping[Any, Any]
+) -> dict[Key, Task]:
     """Returns the task of each wanted key. `submitted` gets the task of each step's output."""
     session = target.session
     session.code.refresh()
     scattered: list[Output] = []
+    templates: list[Output] = []
     for step in steps:
         if isinstance(step, SubmitCall):
             call = step.pieces, [submitted.get(source, source) for source in step.inputs]
             submitted[step.output] = session.submit(step.key, call, step.options, step.is_silent, is_listed=False)
+        elif isinstance(step, SendTemplate):
+            submitted[step.output] = _submit_template(session, step)
+            templates.append(step.output)
         elif isinstance(step, ScatterData):
             submitted[step.output] = session.send_ahead(step.key, step.pieces)
             scattered.append(step.output)
@@ -51,7 +59,21 @@ def _send_steps(graph: TaskGraph, target: Target, steps: Iterable[Step], submitt
         keep = functools.partial(_keep_alive, list(graph.scattered))
         for key in tasks.keys() - graph.existing.keys():
             tasks[key].when_done(keep)
+    if templates:
+        # Rerunning a task in the client needs its template, whose call the client may have forgotten by then.
+        holders = [submitted[output] for output in templates]
+        for key in tasks.keys() - graph.existing.keys():
+            if not hasattr(tasks[key], "sources"):
+                tasks[key].sources = holders
     return tasks
+
+
+def _submit_template(session: Session, step: SendTemplate) -> Task:
+    """Unlike a scattered value, the output of this task can be recomputed."""
+    call = call_format.pickle_call(call_format.pickle_function(bytes), (step.head,), {})
+    task = session.submit(task_keys.HIDDEN, call, step.options, is_silent=True, is_listed=False)
+    task.code = session.code.holder_for(session, [call_bundles.function_pickle(step.head)])
+    return task
 
 
 def _bind_argument(value: Any, submitted: Mapping[Any, Task]) -> Any:

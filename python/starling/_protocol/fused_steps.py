@@ -6,11 +6,21 @@ from __future__ import annotations
 import pickle
 import sys
 import threading
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 from starling._protocol import array_pickles, call_format, serialization, task_keys
 from starling._protocol.wire import Buffer
+
+Program: TypeAlias = tuple[list[bytes], tuple[Any, ...], tuple[Any, ...], int]
+"""A task as a list of calls, whose operands are registers. The first hold its inputs and variables. The items are:
+
+1. the pieces of a pickled list of the mutable literals, which each task loads anew; empty if there are none;
+2. the other registers' initial values;
+3. the calls: the registers of the result, the function, the arguments, the keyword arguments as `(name, register)`, and
+   those that are not needed afterwards;
+4. the register of the task's result.
+"""
 
 
 class _Step(NamedTuple):
@@ -54,6 +64,51 @@ class FusedSteps:
             if step is not self._steps[-1]:
                 _isolate(outputs, step.key)
         return outputs.popitem()[1]
+
+
+def run_template(
+    steps: Sequence[tuple[Any, Any, Sequence[Program]]], arguments: Sequence[Any], inputs: list[Any]
+) -> Any:
+    """Runs one task of a template. Workers of protocol 10 get it by value, so it may use only what they have.
+
+    A step has the name in its key, the numbers of the steps whose outputs it takes, and a chain of programs, each of
+    which takes the result of the one before. The first step takes `inputs`. A step's item of `arguments` is a tuple of
+    the rest of its key and the variables of each program, or a list of the pieces of such a tuple's pickle.
+    """
+
+    def run(program: Program, variables: Sequence[Any], values: list[Any]) -> Any:
+        pieces, initial, calls, result = program
+        literals = serialization.loads([pieces[0], *map(bytearray, pieces[1:])])[0] if pieces else ()
+        registers = [*values, *variables, *literals, *initial]
+        values.clear()
+        get = registers.__getitem__
+        for output, function, args, kwargs, released in calls:
+            if kwargs:
+                registers[output] = registers[function](*map(get, args), **{name: get(at) for name, at in kwargs})
+            else:
+                registers[output] = registers[function](*map(get, args))
+            for at in released:
+                registers[at] = None
+        return registers[result]
+
+    outputs: dict[int, Any] = {}
+    thread, step_keys = threading.get_ident(), getattr(task_keys, "steps_by_thread", {}) if len(steps) > 1 else {}
+    for number, ((name, sources, programs), argument) in enumerate(zip(steps, arguments, strict=True)):
+        index, *variables = serialization.loads(argument)[0] if type(argument) is list else argument
+        if sources is not None:
+            inputs = [outputs[source] for source in sources]
+            for source in sources:
+                outputs.pop(source, None)
+        step_keys[thread] = (name, *index)
+        try:
+            for program, values in zip(programs, variables, strict=True):
+                inputs = [run(program, values, inputs)]
+        finally:
+            step_keys.pop(thread, None)
+        outputs[number] = inputs.pop()
+        if number < len(steps) - 1:
+            _isolate(outputs, number)
+    return outputs.popitem()[1]
 
 
 def _take(outputs: dict[Any, Any], sources: Mapping[Any, Any]) -> dict[Any, Any]:

@@ -27,6 +27,8 @@ from starling._protocol.wire import Buffer, Received, Value
 
 HIDDEN: Final = "starling.versions"
 """The key and label of internal tasks, which are hidden from plugins and the task stream."""
+TEMPLATE_LABEL: Final = "starling.template"
+"""The label of the hidden tasks whose outputs are the templates of a graph."""
 _END: Final = struct.Struct("<Ic")
 _OBSERVED: Final = b"k"
 _RECENT_MAX: Final = 8192

@@ -419,7 +419,7 @@ def _keys_by_number(tasks: dict[Any, Task], status: str) -> dict[int, Any]:
 
 
 def _is_hidden(task: int | str) -> bool:
-    return str(task).startswith(f"{task_keys.HIDDEN}-")
+    return str(task).startswith((f"{task_keys.HIDDEN}-", f"{task_keys.TEMPLATE_LABEL}-"))
 
 
 def _path(keys: str | Iterable[str]) -> list[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import gc
 import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -11,6 +10,7 @@ from typing import Any, Final
 from starling._client import foreign_futures
 from starling._core import open_clients
 from starling._core.client_base import ClientBase
+from starling._core.garbage_collection import paused_gc
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
 from starling._protocol import call_format, serialization, wire
 from starling._protocol.call_bundles import function_pickle
@@ -209,7 +209,8 @@ class SubmitMethods(ClientBase):
         if kwargs and len(calls) > 1:
             kwargs = {name: self._share_argument(value, pure, options_of("argument")) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
-        futures = [] if has_keys else _without_gc(self._submit_plain, function, calls, kwargs, pure, options)
+        with paused_gc():
+            futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options)
         # One transfer for all calls is much faster than one for each.
         foreign_futures.adopt(self, [it._task for args in calls[len(futures) :] for it in args if type(it) is Future])
         for index in range(len(futures), len(calls)):
@@ -261,17 +262,6 @@ class SubmitMethods(ClientBase):
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
         function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
-
-
-def _without_gc(make: Callable[..., list[Future]], *args: Any) -> list[Future]:
-    """Creates many futures with the cyclic garbage collector paused, which would scan them repeatedly for nothing."""
-    if not gc.isenabled():
-        return make(*args)
-    try:
-        gc.disable()
-        return make(*args)
-    finally:
-        gc.enable()
 
 
 def _compact_futures(argument: Any) -> Any:

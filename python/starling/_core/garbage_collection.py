@@ -1,0 +1,20 @@
+"""Pauses the cyclic garbage collector while many objects are created, which it would scan repeatedly for nothing."""
+
+from __future__ import annotations
+
+import gc
+
+
+class paused_gc:  # noqa: N801
+    """A context manager. If threads overlap, the collector resumes when the first of them leaves."""
+
+    __slots__ = ("_was_enabled",)
+
+    def __enter__(self) -> None:
+        self._was_enabled = gc.isenabled()
+        if self._was_enabled:
+            gc.disable()
+
+    def __exit__(self, *error: object) -> None:
+        if self._was_enabled:
+            gc.enable()

@@ -1,0 +1,152 @@
+"""Flattens a Dask task, with its nested tasks and subgraphs, into a list of function calls.
+
+The tasks of one layer have the same calls, and differ only in their inputs and in a few literals. So the client can
+send the rest once, and a worker need not order a subgraph for each task.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from dask import _task_spec
+from dask._task_spec import Alias, DataNode, GraphNode, Task, TaskRef
+from dask.order import order
+
+_EXECUTE_SUBGRAPH: Final = getattr(_task_spec, "_execute_subgraph", object())
+
+
+class Kind(enum.IntEnum):
+    """What an operand refers to."""
+
+    INPUT = 0
+    LITERAL = 1
+    CALL = 2
+    BINDING = 3
+
+
+_INPUT, _LITERAL, _CALL, _BINDING = map(int, Kind)
+
+Operand: TypeAlias = tuple[int, int]
+"""A :class:`Kind`, and an index among the values of that kind."""
+Call: TypeAlias = tuple[tuple[Operand, ...], tuple[str, ...]]
+"""The function followed by its arguments, and the keywords of the last arguments."""
+_Scope: TypeAlias = dict[Any, Any] | None
+"""The operand of each key in a subgraph. That of an argument is a list of its node and scope until it is first used."""
+
+
+class Structure(NamedTuple):
+    """What a task does, without its literals and the keys of its inputs."""
+
+    calls: tuple[Call, ...]
+    bindings: tuple[Operand, ...]
+    """The value of each key of a subgraph."""
+    result: Operand
+
+    def resolve(self, operand: Operand) -> Operand:
+        """The operand at the end of a chain of bindings."""
+        while operand[0] == _BINDING:
+            operand = self.bindings[operand[1]]
+        return operand
+
+    def call_order(self) -> list[int]:
+        """The indices of the calls, in the order in which Dask would run them."""
+        if not self.bindings:
+            return list(range(len(self.calls)))
+        graph = {}
+        for index, (operands, _) in enumerate(self.calls):
+            sources = [TaskRef(("call", at)) for kind, at in map(self.resolve, operands) if kind == _CALL]
+            graph["call", index] = Task(("call", index), print, *sources)
+        priorities: Any = order(graph)
+        return sorted(range(len(self.calls)), key=lambda index: priorities["call", index])
+
+
+class FlatTask(NamedTuple):
+    structure: Structure
+    literals: list[Any]
+    """The functions, and the arguments that are not results of other tasks."""
+    inputs: tuple[Any, ...]
+    """The keys of the dependencies."""
+
+
+@dataclasses.dataclass(slots=True, eq=False)
+class Pattern:
+    """What several tasks have in common."""
+
+    example: FlatTask
+    variables: tuple[int, ...] = ()
+    """The indices of the literals that differ between the tasks."""
+    are_variables_immutable: bool = True
+
+
+def flatten_task(node: GraphNode) -> FlatTask | None:
+    """`None` if the task takes a future, or has a node of an unknown class."""
+    flattener = _Flattener()
+    try:
+        result = flattener.add(node, None)
+    except (_UnknownNodeError, KeyError, RecursionError):
+        return None
+    if len(flattener.inputs) != len(node.dependencies):
+        return None
+    structure = Structure(tuple(flattener.calls), tuple(flattener.bindings), result)
+    return FlatTask(structure, flattener.literals, tuple(flattener.inputs))
+
+
+class _UnknownNodeError(Exception):
+    pass
+
+
+class _Flattener:
+    __slots__ = ("bindings", "calls", "inputs", "literals")
+
+    def __init__(self) -> None:
+        self.inputs: dict[Any, int] = {}
+        self.literals: list[Any] = []
+        self.calls: list[Call] = []
+        self.bindings: list[Any] = []
+
+    def add(self, value: Any, scope: _Scope) -> Operand:
+        if isinstance(value, (GraphNode, TaskRef)):
+            kind: Any = type(value)
+            if kind is TaskRef:
+                return self._add_reference(value.key, scope)
+            if kind is Alias:
+                return self._add_reference(value.target, scope)
+            if kind.__call__ is Task.__call__:
+                return self._add_task(value, scope)
+            if kind is not DataNode:
+                raise _UnknownNodeError
+            value = value.value
+        self.literals.append(value)
+        return _LITERAL, len(self.literals) - 1
+
+    def _add_reference(self, key: Any, scope: _Scope) -> Operand:
+        if scope is None:
+            return _INPUT, self.inputs.setdefault(key, len(self.inputs))
+        if type(scope[key]) is list:
+            scope[key] = self.add(*scope[key])
+        operand: Operand = scope[key]
+        return operand
+
+    def _add_task(self, task: Any, scope: _Scope) -> Operand:
+        args, kwargs = task.args, task.kwargs
+        if task.func is _EXECUTE_SUBGRAPH and not kwargs and tuple(map(type, args[:3:2])) == (dict, tuple):
+            return self._add_subgraph(scope, *args)
+        self.literals.append(task.func)
+        operands = [(_LITERAL, len(self.literals) - 1)]
+        for argument in (*args, *kwargs.values()) if kwargs else args:
+            operands.append(self.add(argument, scope))
+        self.calls.append((tuple(operands), tuple(kwargs)))
+        return _CALL, len(self.calls) - 1
+
+    def _add_subgraph(self, outer: _Scope, nodes: dict[Any, Any], output: Any, names: Any, *arguments: Any) -> Operand:
+        # The nodes are in no particular order, so each gets a binding before any is visited.
+        first = len(self.bindings)
+        self.bindings += [None] * len(nodes)
+        scope: dict[Any, Any] = {key: (_BINDING, index) for index, key in enumerate(nodes, first)}
+        for name, argument in zip(names, arguments, strict=False):
+            scope[name] = [argument, outer]
+        for index, node in enumerate(nodes.values(), first):
+            self.bindings[index] = self.add(node, scope)
+        return self._add_reference(output, scope)

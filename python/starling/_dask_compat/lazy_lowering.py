@@ -1,0 +1,178 @@
+"""Lowers a large `HighLevelGraph` without expanding its layers, with Dask 2025.4 and later.
+
+This takes the place of Dask's optimizers of arrays and of delayed calls, which build every task. It takes the same
+steps: it fuses `Blockwise` layers, culls, and fuses linear chains.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+
+from dask import config
+from dask._expr import HLGExpr
+from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph
+from dask.blockwise import Blockwise, optimize_blockwise
+from dask.core import flatten
+from dask.highlevelgraph import HighLevelGraph, MaterializedLayer
+from dask.sizeof import sizeof
+
+from starling._dask_compat.lazy_tasks import BlockwiseLayer, ChainTask, LayerTask, ReductionLayer
+from starling._dask_compat.lowered import INLINE_BYTES_MAX
+from starling._protocol import call_format, wire
+
+_BLOCKS_MIN: Final = 1000
+"""A graph is lowered here if a `Blockwise` layer has so many blocks."""
+_REQUESTS: Final = frozenset(("cores", "resources", "task_cores"))
+"""The annotations that `_dask_hooks/allocations.py` may keep, of those that Dask's optimizer of arrays drops."""
+
+
+def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
+    """The tasks of an `HLGExpr`. `None` if it is small, or has another optimizer, or annotations that take effect."""
+    if not isinstance(expression, HLGExpr) or not any(map(_is_large, _layers_of(expression))):
+        return None
+    optimizer, arrays = expression.low_level_optimizer, sys.modules.get("dask.array.optimization")
+    is_array = arrays is not None and optimizer is arrays.optimize
+    if is_array and not (hasattr(arrays, "GETTERS") and hasattr(arrays, "_optimize_slices")):
+        return None
+    only_culls = optimizer is sys.modules["dask.delayed"].optimize and not config.get("optimization.fuse.delayed", None)
+    if not (is_array or only_culls or optimizer is None):
+        return None
+    fuses_chains = is_array and config.get("optimization.fuse.active", None) is not False
+    annotations = {name for layer in _layers_of(expression) for name in layer.annotations or ()}
+    if annotations & _REQUESTS if fuses_chains else annotations:
+        return None
+    graph, keys = expression.hlg, list(flatten(expression.__dask_keys__()))
+    nodes, shared = _cull(_Layers(optimize_blockwise(graph, keys=keys) if is_array else graph), keys)
+    if fuses_chains:
+        _fuse_chains(nodes, shared)
+    return nodes
+
+
+def _layers_of(expression: Any) -> Iterator[Any]:
+    """Unlike `hlg`, this does not build the task that finalizes the result."""
+    while isinstance(expression, HLGExpr):
+        expression = expression.operand("dsk")
+    return iter(expression.layers.values() if isinstance(expression, HighLevelGraph) else ())
+
+
+def _is_large(layer: Any) -> bool:
+    if type(layer) is not Blockwise:
+        return False
+    # The length of a layer is slow to compute, and at most this.
+    return math.prod(map(math.prod, layer.numblocks.values())) >= _BLOCKS_MIN and len(layer) >= _BLOCKS_MIN
+
+
+class _Layers:
+    """The keys of a graph, whose nodes are built on demand."""
+
+    def __init__(self, graph: HighLevelGraph) -> None:
+        self._materialized: dict[Any, Any] = {}
+        self._blockwise: dict[Any, Any] = {}
+        self._reductions: dict[Any, ReductionLayer] = {}
+        self._literals: dict[Any, DataNode | None] = {}
+        for layer in graph.layers.values():
+            if type(layer) is Blockwise and not layer.output_blocks:
+                self._blockwise[layer.output] = layer
+            else:
+                self._materialized.update(layer.mapping if type(layer) is MaterializedLayer else layer)
+
+    def __contains__(self, key: Any) -> bool:
+        return self._blockwise_of(key) is not None or key in self._materialized
+
+    def node(self, key: Any) -> GraphNode | None:
+        """`None` for a key that the graph does not define, such as that of a future."""
+        if key not in self._materialized:
+            return None if (layer := self._blockwise_of(key)) is None else layer.task(key)
+        value = self._materialized[key]
+        if isinstance(value, GraphNode) and not isinstance(value, Alias):
+            return value
+        if type(value) is tuple and (task := self._reduction_task(key, value)) is not None:
+            return task
+        node: GraphNode | None = convert_legacy_graph({key: value}, self).get(key)
+        return node
+
+    def _blockwise_of(self, key: Any) -> BlockwiseLayer | None:
+        if type(key) is not tuple or not key or (layer := self._blockwise.get(key[0])) is None:
+            return None
+        if type(layer) is Blockwise:
+            layer = self._blockwise[key[0]] = BlockwiseLayer(layer, self._inline)
+        return layer if layer.has_block(key) else None
+
+    def _inline(self, argument: Any) -> Any:
+        """Replaces a reference to a small value, such as the source of `from_zarr`, by the value. It is then sent with
+        the layer's function, and the blocks have no input."""
+        if type(argument) not in (Alias, TaskRef):
+            return argument
+        key = argument.target if type(argument) is Alias else argument.key
+        if key not in self._literals:
+            value = self._materialized.get(key, ())
+            # Converting a task might lead back to the layer that is being built.
+            node = None if isinstance(value, (tuple, list, set, frozenset)) else self.node(key)
+            self._literals[key] = node if type(node) is DataNode and _is_small(node.value) else None
+        literal = self._literals[key]
+        return argument if literal is None else literal
+
+    def _reduction_task(self, key: Any, task: tuple[Any, ...]) -> LayerTask | None:
+        if len(task) != 2 or type(task[1]) is not list or not callable(task[0]) or type(key) is not tuple:
+            return None
+        items, shape = task[1], [len(task[1])]
+        while (kinds := set(map(type, items))) == {list}:
+            if len(lengths := set(map(len, items))) > 1:
+                return None
+            shape += lengths
+            items = list(itertools.chain.from_iterable(items))
+        try:
+            if kinds != {tuple} or len(set(items)) < len(items) or not all(map(self.__contains__, items)):
+                return None
+        except TypeError:
+            # A tuple with a list or an array is no key.
+            return None
+        inputs, form = tuple(items), (key[:1], *shape)
+        if (layer := self._reductions.get(form)) is None:
+            layer = self._reductions[form] = ReductionLayer(self._materialized, key, inputs)
+        return LayerTask(key, inputs, layer) if layer.function is task[0] and layer.pattern is not None else None
+
+
+def _is_small(value: Any) -> bool:
+    try:
+        if sizeof(value) > INLINE_BYTES_MAX:
+            return False
+        pieces, futures = call_format.pickle_arguments(value, None)
+    except Exception:
+        # The error is reported when the value is sent.
+        return False
+    return not futures and wire.nbytes(pieces) <= INLINE_BYTES_MAX
+
+
+def _cull(layers: _Layers, keys: list[Any]) -> tuple[dict[Any, GraphNode], set[Any]]:
+    """The nodes that the keys need, each after one of its dependents. Also returns the keys that are wanted, or have
+    several dependents."""
+    nodes: dict[Any, GraphNode] = {}
+    shared, stack = set(keys), keys.copy()
+    while stack:
+        key = stack.pop()
+        if key in nodes:
+            shared.add(key)
+        elif (node := layers.node(key)) is not None:
+            nodes[key] = node
+            stack += node.dependencies
+    return nodes, shared
+
+
+def _fuse_chains(nodes: dict[Any, GraphNode], shared: set[Any]) -> None:
+    """Fuses each node that is the only input of its only dependent into that dependent."""
+    for key in [key for key, node in nodes.items() if len(node.dependencies) == 1 and not node.block_fusion]:
+        if key not in nodes:
+            continue
+        chain = [nodes[key]]
+        while len(chain[-1].dependencies) == 1:
+            (source,) = chain[-1].dependencies
+            if source in shared or source not in nodes or nodes[source].block_fusion:
+                break
+            chain.append(nodes.pop(source))
+        if len(chain) > 1:
+            nodes[key] = ChainTask(key, tuple(reversed(chain)))

@@ -1,0 +1,204 @@
+"""Small placeholders for the tasks of large layers. A `Task` of Dask takes kilobytes, and one of these 64 bytes.
+
+A placeholder knows its key and its dependencies, which is all that most graph passes need. It is pickled as the task
+that it stands for.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+import operator
+import sys
+from collections.abc import Callable, Mapping
+from numbers import Integral
+from typing import Any, Final, NamedTuple
+
+from dask._task_spec import GraphNode, Task, convert_legacy_graph
+from dask.optimization import default_fused_keys_renamer
+
+from starling._dask_compat.flat_tasks import Pattern, flatten_task
+
+_IMMUTABLE_ARGUMENTS: Final = frozenset(("ArrayBlockIdDep", "ArrayChunkShapeDep", "ArraySliceDep", "BlockIndex"))
+"""The subclasses of Dask's `BlockwiseDep` that give each block a tuple of integers or slices."""
+_LITERAL_ARGUMENTS: Final = _IMMUTABLE_ARGUMENTS | {"ArrayValuesDep"}
+"""Those that give no task and no key."""
+
+
+class LazyTask(GraphNode):
+    """Stands for a task. Unlike those of Dask's nodes, its dependencies may be a tuple."""
+
+    __slots__ = ()
+
+    def expand(self) -> GraphNode:
+        """Builds Dask's task."""
+        raise NotImplementedError
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.getitem, ((self.expand(),), 0)
+
+
+TASK_CLASSES: Final = (Task, LazyTask)
+"""The nodes that compute something, unlike aliases and data."""
+
+
+class LayerTask(LazyTask):
+    """A task that follows the pattern of its layer. Its dependencies are the pattern's inputs, in their order."""
+
+    __slots__ = ("layer",)
+
+    def __init__(self, key: Any, dependencies: Any, layer: BlockwiseLayer | ReductionLayer) -> None:
+        self.key, self._dependencies, self.layer = key, dependencies, layer
+
+    def expand(self) -> GraphNode:
+        return self.layer.expand(self.key, self._dependencies)
+
+
+class ChainTask(LazyTask):
+    """A linear chain, as Dask's optimizer of arrays would fuse it. It has the key of its last task."""
+
+    __slots__ = ("tasks",)
+
+    def __init__(self, key: Any, tasks: tuple[GraphNode, ...]) -> None:
+        self.key, self._dependencies, self.tasks = key, tasks[0].dependencies, tasks
+
+    def fused_key(self) -> Any:
+        """The key that Dask gives to the fused task."""
+        if type(self.key) is not tuple:
+            return default_fused_keys_renamer([task.key for task in self.tasks]) or self.key
+        name = _fused_name(tuple([task.key[:1] if type(task.key) is tuple else task.key for task in self.tasks]))
+        return name + self.key[1:] if name else self.key
+
+    def merges_slices(self) -> bool:
+        """True if Dask may merge its tasks, so that it reads only the needed part of a file."""
+        getters = sys.modules["dask.array.optimization"].GETTERS
+        functions = (it.layer.function if type(it) is LayerTask else getattr(it, "func", None) for it in self.tasks)
+        return sum([function is getter for function in functions for getter in getters]) > 1
+
+    def expand(self) -> GraphNode:
+        tasks = (task.expand() if isinstance(task, LazyTask) else task for task in self.tasks)
+        graph = {self.key: Task.fuse(*tasks, key=self.fused_key())}
+        fused: GraphNode = sys.modules["dask.array.optimization"]._optimize_slices(graph)[self.key]
+        return fused
+
+
+_fused_name: Final[Callable[[tuple[Any, ...]], Any]] = functools.lru_cache(default_fused_keys_renamer)
+
+
+class _Axis:
+    """Stands for the index of any block on one axis."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+
+
+class _Variable:
+    """Stands for the literal that a `BlockwiseDep` has for any block."""
+
+    def __init__(self, source: Any, index: tuple[Any, ...], default: object = None) -> None:
+        self.source, self.index = source, index
+
+
+class _VariableSource(NamedTuple):
+    """Replaces a `BlockwiseDep` while Dask expands the task of any block."""
+
+    get: Callable[..., _Variable]
+
+
+class BlockwiseLayer:
+    """A `Blockwise` layer. Dask expands one task with symbolic indices, from which all others are derived."""
+
+    def __init__(self, layer: Any, inline: Callable[[Any], Any]) -> None:
+        """`inline` may replace an argument that all blocks share by an equivalent one."""
+        self._shape = tuple(layer.dims[axis] for axis in layer.output_indices)
+        self._layer = copy.copy(layer)
+        vars(self._layer).pop("_cached_dict", None)
+        self._layer.indices = tuple((inline(it) if axes is None else it, axes) for it, axes in layer.indices)
+        self.function = layer.task.func
+        self.pattern: Pattern | None = None
+        self._constants: tuple[Any, ...] = ()
+        self._inputs: list[Callable[[Any], Any]] = []
+        self._variables: list[tuple[Any, Callable[[Any], Any]]] = []
+        if {type(source).__name__ for source in layer.io_deps.values()} <= _LITERAL_ARGUMENTS:
+            self._find_pattern()
+
+    def _find_pattern(self) -> None:
+        layer, axes = copy.copy(self._layer), tuple(map(_Axis, range(len(self._shape))))
+        layer.io_deps = {name: _VariableSource(functools.partial(_Variable, it)) for name, it in layer.io_deps.items()}
+        layer.output_blocks = {axes}
+        try:
+            example = flatten_task(layer[(layer.output, *axes)])
+        except Exception:
+            # A later Dask may calculate with the indices.
+            return
+        if example is None:
+            return
+        variables = {at: it for at, it in enumerate(example.literals) if type(it) is _Variable}
+        constants: dict[Any, int] = {}
+        self._inputs = [self._getter(key, constants) for key in example.inputs]
+        self._variables = [(it.source, self._getter(it.index, constants)) for it in variables.values()]
+        self._constants = tuple(constants)
+        are_immutable = {type(it.source).__name__ for it in variables.values()} <= _IMMUTABLE_ARGUMENTS
+        self.pattern = Pattern(example, tuple(variables), are_immutable)
+
+    def _getter(self, symbolic: Any, constants: dict[Any, int]) -> Callable[[Any], Any]:
+        """A function that fills in the axes of a symbolic tuple. It takes a block's key followed by `constants`."""
+
+        def position(item: Any) -> int:
+            if type(item) is _Axis:
+                return 1 + item.number
+            return 1 + len(self._shape) + constants.setdefault(item, len(constants))
+
+        if type(symbolic) is not tuple or _Axis not in map(type, symbolic):
+            return operator.itemgetter(position(symbolic))
+        first, *others = map(position, symbolic)
+        return operator.itemgetter(first, *others) if others else operator.itemgetter(slice(first, first + 1))
+
+    def has_block(self, key: tuple[Any, ...]) -> bool:
+        """True if a key with the name of this layer has the index of one of its blocks."""
+        if len(key) != len(self._shape) + 1:
+            return False
+        for axis, length in enumerate(self._shape, 1):
+            index = key[axis]
+            if (type(index) is not int and not isinstance(index, Integral)) or not 0 <= index < length:
+                return False
+        return True
+
+    def task(self, key: tuple[Any, ...]) -> GraphNode:
+        if self.pattern is None:
+            return self.expand(key)
+        if not self._inputs:
+            return LayerTask(key, (), self)
+        items = key + self._constants
+        inputs = tuple([get(items) for get in self._inputs])
+        # A block on the diagonal of `x + x.T` has fewer inputs than the pattern.
+        return LayerTask(key, inputs, self) if len(inputs) == 1 or len(set(inputs)) == len(inputs) else self.expand(key)
+
+    def variables(self, key: tuple[Any, ...]) -> tuple[Any, ...]:
+        """The values of the pattern's variables for a block."""
+        items = key + self._constants
+        return tuple([source.get(index := get(items), index) for source, get in self._variables])
+
+    def expand(self, key: tuple[Any, ...], dependencies: object = None) -> GraphNode:
+        layer = copy.copy(self._layer)
+        layer.output_blocks = {key[1:]}
+        task: GraphNode = layer[key]
+        return task
+
+
+class ReductionLayer:
+    """Tasks of the form `(function, nested lists of keys)` with the same function and nesting, as in a tree
+    reduction."""
+
+    def __init__(self, tasks: Mapping[Any, Any], key: Any, dependencies: tuple[Any, ...]) -> None:
+        self._tasks = tasks
+        self.function = tasks[key][0]
+        example = flatten_task(self.expand(key, dependencies))
+        self.pattern = Pattern(example) if example is not None and example.inputs == dependencies else None
+
+    def variables(self, key: Any) -> tuple[Any, ...]:
+        return ()
+
+    def expand(self, key: Any, dependencies: tuple[Any, ...]) -> GraphNode:
+        task: GraphNode = convert_legacy_graph({key: self._tasks[key]}, set(dependencies))[key]
+        return task

@@ -1,0 +1,95 @@
+"""Compiles the pattern of a layer into a program for `fused_steps.run_template`, which describes the format."""
+
+from __future__ import annotations
+
+import functools
+import sys
+import types
+from typing import Any, Final
+
+from starling._dask_compat.flat_tasks import Kind, Operand, Pattern
+from starling._protocol import call_format, function_pickles, fused_steps, serialization
+from starling._protocol.call_format import PickledFunction
+from starling._protocol.fused_steps import Program
+
+_CACHEABLE_BYTES_MAX: Final = 64 * 1024
+
+
+def compile_pattern(pattern: Pattern) -> Program | None:
+    """`None` if a literal contains a future."""
+    structure, literals, inputs = pattern.example
+    constants = sorted(set(range(len(literals))).difference(pattern.variables))
+    immutable = [at for at in constants if _is_immutable(literals[at])]
+    mutable = sorted(set(constants).difference(immutable))
+    pieces, futures = call_format.pickle_arguments([literals[at] for at in mutable], None)
+    if futures:
+        return None
+    operands: list[Operand] = [(Kind.INPUT, at) for at in range(len(inputs))]
+    operands += [(Kind.LITERAL, at) for at in (*pattern.variables, *mutable, *immutable)]
+    operands += [(Kind.CALL, at) for at in range(len(structure.calls))]
+    registers = {operand: number for number, operand in enumerate(operands)}
+    result = registers[structure.resolve(structure.result)]
+    # Going backwards, the first use of a register is its last.
+    used, instructions = {result}, []
+    for index in reversed(structure.call_order()):
+        call, keywords = structure.calls[index]
+        function, *arguments = (registers[structure.resolve(operand)] for operand in call)
+        count = len(arguments) - len(keywords)
+        released = tuple(at for at in set(arguments) - used if operands[at][0] != Kind.LITERAL)
+        used.update(arguments)
+        named = tuple(zip(keywords, arguments[count:], strict=True))
+        instructions.append((registers[Kind.CALL, index], function, tuple(arguments[:count]), named, released))
+    initial = (*[literals[at] for at in immutable], *[None] * len(structure.calls))
+    return list(map(bytes, pieces)) if mutable else [], initial, tuple(reversed(instructions)), result
+
+
+def _is_immutable(value: Any) -> bool:
+    """True if no task could tell a shared value from its own copy."""
+    kind = type(value)
+    if kind in serialization.PLAIN:
+        return True
+    if kind is tuple:
+        return all(map(_is_immutable, value))
+    if kind is slice:
+        return _is_immutable((value.start, value.stop, value.step))
+    if kind is functools.partial:
+        return not vars(value) and _is_immutable((value.func, *value.args, *value.keywords.values()))
+    if (numpy := sys.modules.get("numpy")) is not None:
+        if isinstance(value, numpy.dtype):
+            return value.kind in "biufcmM" and value.metadata is None
+        if kind.__module__ == "numpy" and isinstance(value, (numpy.number, numpy.bool_, numpy.ufunc)):
+            return True
+    if not callable(value) or serialization.has_modules_by_value():
+        return False
+    return _is_pickled_by_name(value) or (kind is types.FunctionType and function_pickles.dumps(value)[1])
+
+
+def _is_pickled_by_name(value: Any) -> bool:
+    module, name = getattr(value, "__module__", None), getattr(value, "__qualname__", None)
+    if type(module) is not str or type(name) is not str or module == "__main__":
+        return False
+    return (
+        functools.reduce(lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(module))
+        is value
+    )
+
+
+class _Deferred:
+    """Loads as the result of a call."""
+
+    def __init__(self, function: Any, *args: Any) -> None:
+        self._call = function, args
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._call
+
+
+def pickle_template(steps: list[Any]) -> PickledFunction:
+    """The function that runs these steps."""
+    # Workers of protocol 10 lack the function, and get this copy, which is pickled by value.
+    run = fused_steps.run_template
+    find = _Deferred(getattr, fused_steps, run.__name__, types.FunctionType(run.__code__, run.__globals__))
+    pickled = serialization.dumps_by_value(_Deferred(functools.partial, find, steps))
+    function = PickledFunction("dask", pickled, len(pickled) <= _CACHEABLE_BYTES_MAX)
+    function.compress()
+    return function
