@@ -20,7 +20,7 @@ from submitted import on_submit
 from starling import Client, get_task_stream, get_worker, wait
 from starling._dask_compat import releases
 from starling._graph import programs
-from starling._protocol import call_bundles, fused_steps
+from starling._protocol import call_bundles, call_format, fused_steps, serialization
 
 da = pytest.importorskip("dask.array")
 
@@ -152,8 +152,9 @@ def test_outputs_are_released_during_submission(client: Client, monkeypatch: pyt
     assert max(alive) - before <= 5
 
 
-@pytest.mark.skipif(not IS_LAZY, reason="old-dask: it expands a graph before a scheduler gets it")
 def test_the_tasks_of_large_layers_never_exist_at_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Before 2025.4, Dask builds them before a scheduler gets the graph."""
+
     def count_tasks() -> int:
         return sum(type(each) is Task for each in gc.get_objects())
 
@@ -166,7 +167,7 @@ def test_the_tasks_of_large_layers_never_exist_at_once(client: Client, monkeypat
     on_submit(client, monkeypatch, stop)
     with pytest.raises(InterruptedError):
         total.compute(scheduler=client)
-    assert counts[1] - counts[0] < 200
+    assert (counts[1] - counts[0] < 200) == IS_LAZY
     assert gc.isenabled()
 
 
@@ -174,7 +175,7 @@ def test_the_task_stream_has_the_same_keys(client: Client) -> None:
     def keys() -> set[Any]:
         x = da.from_array(np.arange(8), chunks=1) + 1
         with get_task_stream(client) as stream:
-            wait(client.persist((x + x.sum())[::-1]))
+            wait(client.persist(x[::-1] * da.ones(8, chunks=1).sum()))
         return {record["key"] for record in stream.data}
 
     expected = keys()
@@ -203,6 +204,24 @@ def test_each_task_and_step_has_its_own_mutable_arguments(client: Client, large:
         graph["second", number] = Task(("second", number), count, TaskRef(("first", number)), own, counter)
         graph["other", number] = Task(("other", number), count, None, seen, counter)
     assert np.array_equal(client.get(graph, [key for key in graph if key[0] != "first"]), [[3]] * 16)
+
+
+SMALL = np.arange(6.0).reshape(2, 3)
+
+
+@pytest.mark.parametrize("array", [SMALL, SMALL.T, SMALL[:, ::2], np.broadcast_to(1, (2, 2)), np.frombuffer(bytes(8))])
+def test_a_small_output_reaches_the_next_step_as_its_pickle_would(array: Any) -> None:
+    def describe(item: Any) -> Any:
+        return item.tolist(), item.dtype, item.strides, item.flags.writeable
+
+    outputs: dict[str, Any] = {"array": array, "dict": {"n": array}, "twice": {"n": array, "total": array}}
+    expected = {key: serialization.loads(call_format.pickle_result(value)) for key, value in outputs.items()}
+    for key in expected:
+        fused_steps._isolate(outputs, key)
+    assert describe(outputs["array"]) == describe(expected["array"])
+    assert describe(outputs["dict"]["n"]) == describe(expected["dict"]["n"])
+    assert outputs["twice"]["n"] is outputs["twice"]["total"]
+    assert not any(np.shares_memory(array, item) for item in (outputs["array"], outputs["dict"]["n"]))
 
 
 def test_a_step_knows_its_key(client: Client, large: None) -> None:

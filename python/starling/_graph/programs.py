@@ -7,6 +7,8 @@ import sys
 import types
 from typing import Any, Final
 
+from toolz import curry  # type: ignore[import-untyped]
+
 from starling._dask_compat.flat_tasks import Kind, Operand, Pattern
 from starling._protocol import call_format, function_pickles, fused_steps, serialization
 from starling._protocol.call_format import PickledFunction
@@ -54,6 +56,8 @@ def _is_immutable(value: Any) -> bool:
         return _is_immutable((value.start, value.stop, value.step))
     if kind is functools.partial:
         return not vars(value) and _is_immutable((value.func, *value.args, *value.keywords.values()))
+    if kind is curry:
+        return _is_immutable((value.func, *value.args, *value.keywords.values()))
     if (numpy := sys.modules.get("numpy")) is not None:
         if isinstance(value, numpy.dtype):
             return value.kind in "biufcmM" and value.metadata is None
@@ -61,7 +65,11 @@ def _is_immutable(value: Any) -> bool:
             return True
     if not callable(value) or serialization.has_modules_by_value():
         return False
-    return _is_pickled_by_name(value) or (kind is types.FunctionType and function_pickles.dumps(value)[1])
+    try:
+        return _is_pickled_by_name(value) or (kind is types.FunctionType and function_pickles.dumps(value)[1])
+    except TypeError:
+        # The function refers to a future.
+        return False
 
 
 def _is_pickled_by_name(value: Any) -> bool:

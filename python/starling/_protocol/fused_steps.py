@@ -7,10 +7,13 @@ import pickle
 import sys
 import threading
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from starling._protocol import array_pickles, call_format, serialization, task_keys
+from starling._protocol import array_pickles, call_format, custom_serializers, serialization, task_keys
 from starling._protocol.wire import Buffer
+
+_SMALL_BYTES_MAX: Final = 4096
+"""The size up to which copying an array is faster than finding out whether it needs a copy."""
 
 Program: TypeAlias = tuple[list[bytes], tuple[Any, ...], tuple[Any, ...], int]
 """A task as a list of calls, whose operands are registers. The first hold its inputs and variables. The items are:
@@ -118,6 +121,9 @@ def _take(outputs: dict[Any, Any], sources: Mapping[Any, Any]) -> dict[Any, Any]
 
 def _isolate(outputs: dict[Any, Any], key: Any) -> None:
     """Sends an output through a pickle round trip. Only buffers that are referenced elsewhere are copied."""
+    if (copy := _copy_small(outputs[key])) is not None:
+        outputs[key] = copy
+        return
     try:
         pieces = call_format.pickle_result(outputs[key])
     except TypeError:
@@ -125,6 +131,29 @@ def _isolate(outputs: dict[Any, Any], key: Any) -> None:
         return
     del outputs[key]
     outputs[key] = serialization.loads([pieces[0], *map(_exclusive, pieces[1:])])
+
+
+def _copy_small(value: Any) -> Any:
+    """What a pickle round trip gives for a small array, or for a dict of some, as in a reduction. Otherwise `None`."""
+    if (numpy := sys.modules.get("numpy")) is None or custom_serializers.is_used:
+        return None
+
+    def copy(item: Any) -> Any:
+        if type(item) is not getattr(numpy, "ndarray", None) or item.nbytes > _SMALL_BYTES_MAX:
+            return None
+        # A read-only array stays so if it is contiguous.
+        is_plain = item.dtype.kind in "biufc" and item.dtype.isnative and (item.flags.writeable or not item.flags.forc)
+        return item.copy("A") if is_plain else None
+
+    if type(value) is not dict:
+        return copy(value)
+    copies = {}
+    for name, item in value.items():
+        if type(name) is not str or (copied := copy(item)) is None:
+            return None
+        copies[name] = copied
+    # A pickle keeps two references to one array.
+    return copies if len(set(map(id, value.values()))) == len(value) else None
 
 
 def _exclusive(buffer: Buffer) -> Buffer:
