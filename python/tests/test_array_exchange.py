@@ -19,6 +19,7 @@ import dask.array as da
 import dask.bag as db
 import numpy as np
 import pytest
+from dask._task_spec import cull
 from dask.core import flatten
 from submitted import on_submit
 from test_native_pickles import ReleasedUnpickler
@@ -26,7 +27,7 @@ from test_native_pickles import ReleasedUnpickler
 from starling import Client
 from starling._dask_compat import releases
 from starling._dask_compat.exchange import bundle_of, cuts_of
-from starling._dask_compat.graphs import cull, lower
+from starling._dask_compat.graphs import lower
 from starling._dask_hooks import p2p
 from starling._dask_hooks.exchanges import grid
 from starling._protocol import call_format, serialization

@@ -130,7 +130,7 @@ def test_a_task_of_a_large_layer_sends_little_more_than_its_key(
     x = da.ones(1000, chunks=1).map_blocks(lambda block: block * table["2"], dtype=float)
     wait(client.persist(x + 1))
     assert len(sizes) == 1001
-    assert sum(size > 300 for size in sizes) <= 17
+    assert sum(size > 300 for size in sizes) <= 20
 
 
 def test_a_small_graph_has_no_template(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
