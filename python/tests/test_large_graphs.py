@@ -7,6 +7,7 @@ import gc
 import os
 import pickle
 import random
+import struct
 import traceback
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -131,6 +132,27 @@ def test_a_task_of_a_large_layer_sends_little_more_than_its_key(
     wait(client.persist(x + 1))
     assert len(sizes) == 1001
     assert sum(size > 300 for size in sizes) <= 20
+
+
+@pytest.mark.parametrize(("nbytes", "has_template"), [(20_000, True), (2_000_000, False)])
+def test_a_large_common_input_stays_the_only_one(
+    client: Client, large: None, monkeypatch: pytest.MonkeyPatch, nbytes: int, has_template: bool
+) -> None:
+    calls: list[bytes] = []
+    on_submit(client, monkeypatch, calls.append)
+    graph = {("size", at): Task(("size", at), len, TaskRef("data")) for at in range(30)}
+    assert client.get({**graph, "data": bytes(nbytes)}, list(graph)) == [nbytes] * 30
+    input_counts = [struct.unpack_from("<II", call)[1] for call in calls[:10]]
+    assert max(input_counts) == 1 + has_template
+
+
+def test_delayed_calls_share_their_function(client: Client, large: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    on_submit(client, monkeypatch, lambda body: sizes.append(len(body)))
+    text = "x" * 5000
+    call = dask.delayed(lambda number: number + len(text))
+    assert dask.compute(*map(call, range(20)), scheduler=client) == tuple(range(5000, 5020))
+    assert sum(size > 300 for size in sizes) <= 3
 
 
 def test_a_small_graph_has_no_template(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:

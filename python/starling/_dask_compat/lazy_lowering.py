@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection
 from typing import Any, Final
 
 from dask import config
@@ -25,14 +25,16 @@ from starling._dask_compat.lowered import INLINE_BYTES_MAX
 from starling._protocol import call_format, wire
 
 _BLOCKS_MIN: Final = 1000
-"""A graph is lowered here if a `Blockwise` layer has so many blocks."""
+"""A graph is lowered here if a layer has so many tasks, or if it has so many layers: the time for which Dask culls
+grows with the square of their number."""
 _REQUESTS: Final = frozenset(("cores", "resources", "task_cores"))
 """The annotations that `_dask_hooks/allocations.py` may keep, of those that Dask's optimizer of arrays drops."""
 
 
 def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
     """The tasks of an `HLGExpr`. `None` if it is small, or has another optimizer, or annotations that take effect."""
-    if not isinstance(expression, HLGExpr) or not any(map(_is_large, _layers_of(expression))):
+    layers = _layers_of(expression)
+    if len(layers) < _BLOCKS_MIN and not any(map(_is_large, layers)):
         return None
     optimizer, arrays = expression.low_level_optimizer, sys.modules.get("dask.array.optimization")
     is_array = arrays is not None and optimizer is arrays.optimize
@@ -42,7 +44,7 @@ def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
     if not (is_array or only_culls or optimizer is None):
         return None
     fuses_chains = is_array and config.get("optimization.fuse.active", None) is not False
-    annotations = {name for layer in _layers_of(expression) for name in layer.annotations or ()}
+    annotations = {name for layer in layers for name in layer.annotations or ()}
     if annotations & _REQUESTS if fuses_chains else annotations:
         return None
     graph, keys = expression.hlg, list(flatten(expression.__dask_keys__()))
@@ -52,16 +54,16 @@ def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
     return nodes
 
 
-def _layers_of(expression: Any) -> Iterator[Any]:
+def _layers_of(expression: Any) -> Collection[Any]:
     """Unlike `hlg`, this does not build the task that finalizes the result."""
     while isinstance(expression, HLGExpr):
         expression = expression.operand("dsk")
-    return iter(expression.layers.values() if isinstance(expression, HighLevelGraph) else ())
+    return expression.layers.values() if isinstance(expression, HighLevelGraph) else ()
 
 
 def _is_large(layer: Any) -> bool:
     if type(layer) is not Blockwise:
-        return False
+        return type(layer) is MaterializedLayer and len(layer) >= _BLOCKS_MIN
     # The length of a layer is slow to compute, and at most this.
     return math.prod(map(math.prod, layer.numblocks.values())) >= _BLOCKS_MIN and len(layer) >= _BLOCKS_MIN
 

@@ -30,8 +30,9 @@ from starling._protocol.fused_steps import FusedSteps
 
 _COMMON_DEPENDENTS_MIN: Final = 17
 """The number of dependents from which the scheduler may treat an output as a common input."""
-_COMMON_INPUT_LIMITS: Final = (1, 4)
-"""A root task has at most 4 common inputs, or a single large one."""
+_COMMON_INPUTS_MAX: Final = 4
+_COMMON_BYTES_MAX: Final = 1000 * 1000
+"""A root task has so many common inputs of about this size, or a single larger one."""
 
 
 class Runners(NamedTuple):
@@ -74,6 +75,8 @@ class _Pickler:
         self._templates = TemplateEncoder(graph)
         # For each key, the number of its dependents that are still to be submitted.
         self._uses: Counter[Key] = Counter()
+        # The scattered values that are small enough to be one of several common inputs.
+        self._small_data: set[Key] = set()
 
     def steps(self) -> Iterator[Step]:
         graph, values = self._graph, self._values
@@ -176,14 +179,17 @@ class _Pickler:
         """True if the scheduler may queue the task as a root, but perhaps not with a template as one more input."""
         names = [name for name, value in inputs.items() if type(value) is not _Inline]
         uses = (self._uses[self._graph.resolve(name)] for name in names)
-        return len(names) in _COMMON_INPUT_LIMITS and min(uses) >= _COMMON_DEPENDENTS_MIN
+        may_be_large = len(names) == 1 and self._graph.resolve(names[0]) not in self._small_data
+        return (may_be_large or len(names) == _COMMON_INPUTS_MAX) and min(uses) >= _COMMON_DEPENDENTS_MIN
 
     def _pickle_data(self, key: Key, node: DataNode) -> Iterator[Step]:
         pieces = serialization.dumps(node.value)
-        if sum(map(len, pieces)) <= INLINE_BYTES_MAX:
+        if (nbytes := sum(map(len, pieces))) <= INLINE_BYTES_MAX:
             self._values[key] = _Inline(node.value)
         else:
             output = self._values[key] = Output()
+            if nbytes <= _COMMON_BYTES_MAX:
+                self._small_data.add(key)
             yield ScatterData(output, f"data-{node.key}", pieces)
 
     def _start_actor(self, key: Key, node: GraphNode) -> Iterator[Step]:
