@@ -164,6 +164,7 @@ def test_a_small_graph_has_no_template(client: Client, monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("key_of", [lambda number: ("block", number), "call-{}".format])
 def test_outputs_are_released_during_submission(client: Client, monkeypatch: pytest.MonkeyPatch, key_of: Any) -> None:
+    monkeypatch.setattr("starling._graph.graph._EARLY_RELEASE_TASKS_MIN", 100)
     graph = {key_of(0): Task(key_of(0), int), key_of(1): Task(key_of(1), int)}
     for key, *inputs in ([key_of(number - back) for back in range(3)] for number in range(2, 100)):
         graph[key] = Task(key, max, *map(TaskRef, inputs))

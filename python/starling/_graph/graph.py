@@ -25,6 +25,8 @@ TASK_OPTIONS: Final = (
     "task_cores",
 )
 """The options that a call sets for all tasks, and an annotation for some."""
+_EARLY_RELEASE_TASKS_MIN: Final = 500
+"""A smaller graph is submitted within milliseconds."""
 
 
 class Exchange(NamedTuple):
@@ -76,6 +78,11 @@ class TaskGraph:
     """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
     wide_layers: set[Any] = dataclasses.field(default_factory=set)
     """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
+
+    @property
+    def releases_early(self) -> bool:
+        """True if the client releases each output with its last dependent, and not only once all are submitted."""
+        return len(self.order) >= _EARLY_RELEASE_TASKS_MIN or bool(self.wide_layers)
 
     def task_key(self, key: Key) -> Key:
         """The key under which a node runs. Dask names a chain after all its layers."""

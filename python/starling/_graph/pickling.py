@@ -81,7 +81,8 @@ class _Pickler:
     def steps(self) -> Iterator[Step]:
         graph, values = self._graph, self._values
         keys = self._keys_to_submit()
-        self._uses.update([graph.resolve(name) for key in keys for name in self._dependencies_of(key)])
+        if releases_early := graph.releases_early:
+            self._uses.update([graph.resolve(name) for key in keys for name in self._dependencies_of(key)])
         for key in keys:
             node = graph.nodes[key]
             if key in graph.groups:
@@ -102,7 +103,8 @@ class _Pickler:
                 yield from self._pickle_task(key, node, node.dependencies)
             else:
                 yield self._pickle_call(key, self._run, (node,), self._inputs_of(node.dependencies))
-            self._release_inputs(key)
+            if releases_early:
+                self._release_inputs(key)
         yield ReturnResults({key: values[graph.resolve(key)] for key in graph.wanted})
 
     def _keys_to_submit(self) -> list[Key]:

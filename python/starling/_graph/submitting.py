@@ -19,7 +19,7 @@ from starling.future import Future
 
 def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dict[Key, Future]:
     """Returns the future of each wanted key. The client holds no other task, so the cluster frees their outputs."""
-    submitted = weakref.WeakKeyDictionary[Any, Task]()
+    submitted: MutableMapping[Any, Task] = weakref.WeakKeyDictionary() if graph.releases_early else {}
     try:
         tasks = _send_steps(graph, target, steps, submitted)
     finally:

@@ -16,16 +16,18 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from starling._dask_compat.flat_tasks import Pattern, flatten_task
-from starling._dask_compat.graphs import GraphNode
+from starling._dask_compat.graphs import TASK_CLASSES, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.programs import compile_pattern, pickle_template
 from starling._graph.target import Target
-from starling._protocol import call_format
+from starling._protocol import call_format, wire
 from starling._protocol.call_format import PickledFunction
 
 _WIDTH_MIN: Final = 256
 _TASKS_PER_THREAD_MIN: Final = 4
+_DELAYED_BYTES_MIN: Final = 512
+"""For smaller delayed calls, one more input costs more than a template saves."""
 _PLAIN_CALLS: Final = 16
 """So many tasks with the same patterns are sent without a template. They show which literals vary."""
 _ENTRIES_MAX: Final = 65_536
@@ -40,6 +42,18 @@ def find_wide_layers(graph: TaskGraph, target: Target) -> None:
     if max(widths.values(), default=0) >= _WIDTH_MIN:
         width_min = max(_WIDTH_MIN, _TASKS_PER_THREAD_MIN * target.expected_threads())
         graph.wide_layers = {layer for layer, width in widths.items() if width >= width_min}
+        calls = {_layer_of(key, node): node for key, node in graph.nodes.items() if type(key) is not tuple}
+        graph.wide_layers -= {layer for layer in graph.wide_layers & calls.keys() if _is_small_call(calls[layer])}
+
+
+def _is_small_call(node: GraphNode) -> bool:
+    if not isinstance(node, TASK_CLASSES):
+        return True
+    try:
+        return wire.nbytes(call_format.pickle_arguments(node, None)[0]) < _DELAYED_BYTES_MIN
+    except TypeError:
+        # The error is reported when the task is sent.
+        return True
 
 
 def _layer_of(key: Key, node: GraphNode) -> Any:
