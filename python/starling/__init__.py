@@ -14,6 +14,7 @@ from starling._core.task_context import get_worker
 from starling._diagnostics.task_stream import get_task_stream
 from starling._distributed import as_distributed
 from starling._notebook import performance_report, progress
+from starling._protocol.read_only import read_only
 from starling._worker.output import print as print
 from starling._worker.output import warn
 from starling._worker.task_api import fire_and_forget, get_devices, rejoin, secede, worker_client
@@ -161,6 +162,7 @@ __all__ = [
     "get_worker",
     "performance_report",
     "progress",
+    "read_only",
     "rejoin",
     "secede",
     "wait",

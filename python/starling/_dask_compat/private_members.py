@@ -36,3 +36,26 @@ def running_asyncio_loop() -> object:
 def run_exit_handlers() -> None:
     """Runs and removes the handlers of `atexit`."""
     atexit._run_exitfuncs()
+
+
+def is_class_by_value(cls: type) -> bool:
+    """True if cloudpickle has sent or received this class together with its code."""
+    return cls in sys.modules["cloudpickle.cloudpickle"]._DYNAMIC_CLASS_TRACKER_BY_CLASS
+
+
+def index_cache(index: Any) -> dict[str, Any]:
+    """The cached properties of a pandas index, which its views share."""
+    cache: dict[str, Any] = index._cache
+    return cache
+
+
+def has_index_engine(cache: dict[str, Any]) -> bool:
+    """True if the index with this cache has been searched."""
+    return "_engine" in cache
+
+
+def complete_index_engine(index: Any) -> dict[str, Any]:
+    """Builds the hash table of a pandas index. Returns the cache entries that let an equal index use it."""
+    # Once these are known, a search changes nothing in the engine, and so is thread-safe.
+    _ = index._engine.is_unique, index._engine.is_monotonic_increasing, index.inferred_type
+    return {name: index._cache[name] for name in ("_engine", "inferred_type") if name in index._cache}

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 from starling._protocol import bundle_format, function_pickles, serialization, wire
-from starling._protocol.wire import Buffer, Received
+from starling._protocol.wire import Buffer, Received, Value
 from starling.errors import VersionMismatch
 
 _HEAD: Final = struct.Struct("<BBBBI")
@@ -85,6 +85,11 @@ class PickledFunction:
         self.holder: Input | None = None
         """The task whose output is `head`, if calls omit it."""
         self._digest = hashlib.blake2b(pickled, digest_size=16)
+
+    @property
+    def is_cacheable(self) -> bool:
+        """True if a process unpickles the function only once, however it is sent."""
+        return bool(_HEAD.unpack_from(self.head)[2] & _CACHEABLE)
 
     def compress(self) -> None:
         """Compresses `head`, if workers can cache the function. This pays off only for many calls."""
@@ -169,11 +174,19 @@ def _make_contiguous(result: Any) -> Any:
     return result.copy() if is_array and not result.flags.forc else result
 
 
+InputLoader: TypeAlias = Callable[[Value, Callable[[Sequence[Buffer]], Any]], Any]
+"""Returns what the function returns for the buffers of an input."""
+
+
+def _load_uncached(value: Value, loads: Callable[[Sequence[Buffer]], Any]) -> Any:
+    return loads(value.pieces())
+
+
 class _Loading(threading.local):
     """The inputs of the call that this thread loads."""
 
-    inputs: tuple[list[Received], dict[int, Any]] | None = None
-    """The serialized inputs, and a cache of the deserialized ones by index."""
+    inputs: tuple[list[Received], dict[int, Any], InputLoader] | None = None
+    """The serialized inputs, a cache of the deserialized ones by index, and their loader."""
 
 
 _loading = _Loading()
@@ -242,12 +255,12 @@ def _input_list(numbers: Sequence[int]) -> list[Any]:
     """Referenced by pickles: returns the task's inputs with these indices. Each is deserialized once."""
     if _loading.inputs is None:
         raise RuntimeError("the pickle of a call can only be loaded by the task that it belongs to")
-    inputs, loaded = _loading.inputs
+    inputs, loaded, load_input = _loading.inputs
     for number in numbers:
         if number not in loaded:
             # Drop the serialized form, so that its memory is freed as soon as it has been copied.
             value, inputs[number] = inputs[number], b""
-            loaded[number] = pickle.loads(value) if isinstance(value, bytes) else serialization.loads(value.pieces())
+            loaded[number] = pickle.loads(value) if isinstance(value, bytes) else load_input(value, serialization.loads)
     return list(map(loaded.__getitem__, numbers))
 
 
@@ -255,6 +268,8 @@ _function_cache: dict[bytes, Callable[..., Any]] = {}
 """Unpickled functions, keyed by the `head` of their calls and the hash of their bundle, if any."""
 _last_function: tuple[bytes, Callable[..., Any]] | None = None
 """The most recently used cache entry."""
+after_forgetting: Final[list[Callable[[], None]]] = []
+"""These clear other caches of unpickled objects."""
 
 
 def forget_functions() -> None:
@@ -262,6 +277,8 @@ def forget_functions() -> None:
     global _last_function
     _function_cache.clear()
     _last_function = None
+    for clear in after_forgetting:
+        clear()
 
 
 def _load_function(head: bytes, cache_key: bytes) -> Callable[..., Any]:
@@ -285,9 +302,26 @@ def _load_function(head: bytes, cache_key: bytes) -> Callable[..., Any]:
     return function
 
 
-def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any], tuple[Any, Any]]:
-    """Deserializes a call into `(function, (args, kwargs))`. Inputs are deserialized on first use."""
+def _function_of(head: bytes) -> Callable[..., Any]:
     global _last_function
+    bundle = bundle_format.running.get()
+    cache_key = head if bundle is None else head + bundle.digest
+    function = _function_cache.get(cache_key)
+    if function is None:
+        function = _load_function(head, cache_key)
+    elif bundle is None:
+        _last_function = head, function
+    return function
+
+
+def _load_shared_function(pieces: Sequence[Buffer]) -> Callable[..., Any]:
+    return _function_of(pickle.loads(pieces[0]))
+
+
+def load_call(
+    call: Received, inputs: list[Received], load_input: InputLoader = _load_uncached
+) -> tuple[Callable[..., Any], tuple[Any, Any]]:
+    """Deserializes a call into `(function, (args, kwargs))`. Inputs are deserialized on first use."""
     last = _last_function
     if last and not inputs and isinstance(call, bytes) and call.startswith(last[0]):
         return last[1], pickle.loads(call[len(last[0]) :])
@@ -298,16 +332,14 @@ def load_call(call: Received, inputs: list[Received]) -> tuple[Callable[..., Any
         pieces[0] = pieces[0][len(GUARD) :]
         length = _HEAD.unpack_from(pieces[0])[-1]
     at = _HEAD.size + length
-    head = bytes(pieces[0][:at]) if length else serialization.loads(wire.pieces_of(inputs.pop()))
-    bundle = bundle_format.running.get()
-    cache_key = head if bundle is None else head + bundle.digest
-    function = _function_cache.get(cache_key)
-    if function is None:
-        function = _load_function(head, cache_key)
-    elif bundle is None:
-        _last_function = head, function
+    if length:
+        function = _function_of(bytes(pieces[0][:at]))
+    elif isinstance(holder := inputs.pop(), bytes):
+        function = _load_shared_function([holder])
+    else:
+        function = load_input(holder, _load_shared_function)
     pieces[0] = pieces[0][at:]
-    outer, _loading.inputs = _loading.inputs, (inputs, {})
+    outer, _loading.inputs = _loading.inputs, (inputs, {}, load_input)
     try:
         return function, serialization.loads(pieces)
     finally:

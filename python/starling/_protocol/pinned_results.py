@@ -41,7 +41,7 @@ def pin(result: Any, reason: str, node: str) -> bytes:
 
 def unpin(ids: bytes) -> None:
     """Drops the results that an UNPIN names."""
-    for at in range(0, len(ids), _ID_BYTES):
+    for at in range(0, len(ids) if _results else 0, _ID_BYTES):
         _results.pop(ids[at : at + _ID_BYTES], None)
 
 

@@ -96,6 +96,8 @@ _ONE_PIECE: Final = struct.Struct("<IQ")
 _ONE_PIECE_BYTES: Final = _ONE_PIECE.size
 ONE_PIECE_FRAME: Final = struct.Struct(HEADER.format + _ONE_PIECE.format[1:])
 """The frame header followed by the prefix of a single-buffer value."""
+INPUT_ID_MIN: Final = 2**63
+"""From this value on, the number of an INPUT identifies its value, and not the task."""
 IN_BODY: Final = 2**64 - 1
 """A sentinel in place of a shared memory offset: the buffer is inline in the frame's body."""
 _ALIGNMENT: Final = 64
@@ -357,7 +359,7 @@ def split(body: bytes) -> list[bytes]:
 
 def inputs_of(frame: Frame) -> Sequence[Received]:
     """The values of an INPUT or INPUTS."""
-    return split(frame.body) if frame.kind == INPUTS else [Value(frame.body, frame.descriptor)]
+    return split(frame.body) if frame.kind == INPUTS else [Value(frame.body, frame.descriptor, frame.number)]
 
 
 def frames_of(data: bytes) -> list[Frame]:
@@ -513,10 +515,12 @@ class _DescriptorCloser:
 class Value:
     """A received value. Its shared memory, if any, is released with this object."""
 
-    __slots__ = ("_attached", "_body", "_closer", "_descriptor")
+    __slots__ = ("_attached", "_body", "_closer", "_descriptor", "number")
 
-    def __init__(self, body: bytes, descriptor: int = -1) -> None:
+    def __init__(self, body: bytes, descriptor: int = -1, number: int = 0) -> None:
         self._body, self._descriptor = body, descriptor
+        self.number = number
+        """For an input, the number of its frame."""
         self._closer = _DescriptorCloser(descriptor) if descriptor >= 0 else None
         self._attached: list[Buffer] | None = None
 

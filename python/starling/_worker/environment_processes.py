@@ -156,7 +156,8 @@ class _Child:
 
     def start_task(self, number: int, call: Received, inputs: list[Received]) -> None:
         for value in inputs:
-            self.connection.send(*wire.forwarding_frame(wire.INPUT, number, value))
+            input_number = number if isinstance(value, bytes) else value.number
+            self.connection.send(*wire.forwarding_frame(wire.INPUT, input_number, value))
         self.connection.has_waited = True
         self.connection.send(*wire.forwarding_frame(wire.RUN, number, call))
 

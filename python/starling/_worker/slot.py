@@ -29,7 +29,7 @@ from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
 from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
 from starling._protocol.wire import Connection, Frame, Received, Value
-from starling._worker import heap, job_signals, lifeline, profiler, received_bundles, stack_history
+from starling._worker import heap, input_cache, job_signals, lifeline, profiler, received_bundles, stack_history
 from starling._worker.actor_host import ActorHost
 from starling._worker.events import notify_sender, to_node
 from starling._worker.failures import raised_frame, reschedule_request
@@ -158,6 +158,7 @@ class Slot:
             self.invoke(frame)
         elif frame.kind == wire.UNPIN:
             pinned_results.unpin(frame.body)
+            input_cache.release(frame.body)
         elif frame.kind == wire.LIFELINE:
             lifeline.hold(frame.descriptor)
         elif frame.kind == wire.PROFILE:
@@ -348,7 +349,7 @@ def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
 def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tuple[bytes, int]:
     """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
     try:
-        function, (args, kwargs) = call_format.load_call(call, inputs)
+        function, (args, kwargs) = call_format.load_call(call, inputs, input_cache.load)
     except ModuleNotFoundError as error:
         advice = importer.MISSING_MODULE_ADVICE
         raise ModuleNotFoundError(f"{error}, which the task needs: {advice}", name=error.name) from None

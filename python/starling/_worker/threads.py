@@ -23,7 +23,7 @@ from starling._core import open_clients, task_context, task_options, thread_cont
 from starling._core.task_context import functions_by_thread
 from starling._protocol import pinned_results, wire
 from starling._protocol.wire import Connection, Frame, Received
-from starling._worker import events, profiler, slot, task_threads
+from starling._worker import events, input_cache, profiler, slot, task_threads
 from starling._worker.prefetch import Call
 from starling._worker.worker_info import Worker
 from starling.plugins import _host as plugin_host
@@ -83,6 +83,7 @@ class ThreadHost:
                 _logger.error("no thread can be started for a task: %s", error)
         elif frame.kind == wire.UNPIN:
             pinned_results.unpin(frame.body)
+            input_cache.release(frame.body)
         elif frame.kind == wire.CANCEL and (worker := self._workers.get(frame.body.decode())):
             # Plugin teardown may be slow.
             threading.Thread(target=worker.close, name="starling-teardown", daemon=True).start()
@@ -154,6 +155,7 @@ class ThreadHost:
         """Frees the remaining resources after the companion has exited. Does not wait for running tasks."""
         self.close_workers()
         task_threads.untrack(self)
+        input_cache.clear()
         with self._lock:
             client, self._task_client = self._task_client, None
         if client is not None:

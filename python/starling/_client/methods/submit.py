@@ -14,6 +14,8 @@ from starling._core.garbage_collection import paused_gc
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
 from starling._protocol import call_format, serialization, wire
 from starling._protocol.call_bundles import function_pickle
+from starling._protocol.load_hooks import contains_load_hook
+from starling._protocol.read_only import ReadOnly
 from starling.actor import submit_actor
 from starling.errors import ClusterLost
 from starling.future import Future
@@ -24,6 +26,8 @@ _SHARED_FUNCTION_CALLS_MIN: Final = 32
 """The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
 _SHARED_ARGUMENT_BYTES_MIN: Final = 64 * 1024
 """The size from which `map` sends a keyword argument only once."""
+_SLOW_LOAD_CALLS_MIN: Final = 8
+"""The number of calls from which a function or an argument that may be slow to load is sent once, too."""
 
 
 class SubmitMethods(ClientBase):
@@ -202,12 +206,13 @@ class SubmitMethods(ClientBase):
                 submit_actor(self, func, args, kwargs, options, actor_key)
                 for args, actor_key in zip(calls, keys, strict=True)
             ]
-        if len(function.head) >= _SHARED_FUNCTION_BYTES_MIN and len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
+        if _should_share(func, function, len(calls)):
             self._share_function(function, options_of("function"))
         elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
             function.compress()
-        if kwargs and len(calls) > 1:
-            kwargs = {name: self._share_argument(value, pure, options_of("argument")) for name, value in kwargs.items()}
+        if kwargs and calls:
+            share = functools.partial(self._share_argument, len(calls), pure, options_of("argument"))
+            kwargs = {name: share(value) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
         with paused_gc():
             futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options)
@@ -244,16 +249,29 @@ class SubmitMethods(ClientBase):
             futures += [Future(task, self) for task in tasks]
         return futures
 
-    def _share_argument(self, value: Any, pure: bool, options: bytes) -> Any:
-        """Returns an argument shared by many calls as it is, or if it is large, the future of a task that returns
-        it."""
+    def _share_argument(self, call_count: int, pure: bool, options: bytes, value: Any) -> Any:
+        """Returns an argument of all calls as it is, or its future if it is large or may be slow to load."""
+        if isinstance(value, ReadOnly):
+            return self._store_argument(value, pure)
+        if call_count == 1:
+            return value
         pieces, inputs = call_format.pickle_arguments(value, None)
         is_small = inputs or wire.nbytes(pieces) < _SHARED_ARGUMENT_BYTES_MIN
+        if is_small and not inputs and call_count >= _SLOW_LOAD_CALLS_MIN and contains_load_hook(value):
+            return self._store_argument(value, pure)
         return (
             value
             if is_small
             else self._submit(call_format.pickle_function(_argument), (value,), {}, None, pure, options)
         )
+
+    def _store_argument(self, value: Any, pure: bool) -> Future:
+        """Stores a value's pickle. A task that returned the value would load it once more."""
+        session, pieces = self._session, serialization.dumps(value)
+        keys = call_format.PickledFunction("argument", session.code.version, False)
+        key = keys.key(pieces) if pure else keys.new_keys(1)[0]
+        found = session.usable(session.find_all([key]))
+        return Future(found.get(key) or session.scatter(key, pieces, b'{"durable": true}'), self)
 
     def _share_function(self, function: call_format.PickledFunction, options: bytes) -> None:
         """Submits a task that returns the pickled function, which the calls then take as an input. Unlike a scattered
@@ -262,6 +280,16 @@ class SubmitMethods(ClientBase):
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
         function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
+
+
+def _should_share(func: Callable[..., Any], function: call_format.PickledFunction, call_count: int) -> bool:
+    """True if `map` sends the function as an input, which a process also loads only once."""
+    nbytes = len(function.head)
+    if nbytes >= _SHARED_FUNCTION_BYTES_MIN and call_count >= _SHARED_FUNCTION_CALLS_MIN:
+        return True
+    if call_count < _SLOW_LOAD_CALLS_MIN or function.is_cacheable:
+        return False
+    return nbytes >= _SHARED_ARGUMENT_BYTES_MIN or contains_load_hook(func)
 
 
 def _compact_futures(argument: Any) -> Any:
