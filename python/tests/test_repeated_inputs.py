@@ -8,12 +8,14 @@ import time
 import warnings
 from collections import Counter
 
+import dask
+import dask.dataframe as dd
 import numpy as np
 import pandas as pd
 import pytest
 from waiting import until
 
-from starling import Client, read_only
+from starling import Client, get_worker, read_only
 from starling._protocol import serialization
 
 CALLS = 24
@@ -25,6 +27,13 @@ def client(request):
         yield client
 
 
+def is_in_task():
+    try:
+        return get_worker() is not None
+    except ValueError:
+        return False
+
+
 class Model:
     """Small, but slow to load."""
 
@@ -33,9 +42,11 @@ class Model:
 
     def __setstate__(self, state):
         vars(self).update(state)
-        time.sleep(self.seconds)
-        with open(self.log, "a") as file:
-            file.write(f"{os.getpid()}\n")
+        # Dask's client loads a value to compute its token.
+        if is_in_task():
+            time.sleep(self.seconds)
+            with open(self.log, "a") as file:
+                file.write(f"{os.getpid()}\n")
 
     def change(self, _):
         """Returns what it has found."""
@@ -80,6 +91,30 @@ WAYS = {
 def test_a_slow_input_is_not_loaded_for_each_task_and_stays_private(client, tmp_path, way):
     assert client.gather(WAYS[way](client, Model(tmp_path / "log"))) == [(1, 0)] * CALLS
     assert loads_in(tmp_path / "log") <= 3
+
+
+def change_partition(partition, model):
+    return pd.Series([model.change(0)])
+
+
+def partitions(function, *args):
+    frame = dd.from_pandas(pd.DataFrame({"x": range(CALLS)}), npartitions=CALLS)
+    return frame.map_partitions(function, *args, meta=(None, object))
+
+
+GRAPHS = {
+    "delayed value": lambda model: list(map(dask.delayed(change), range(CALLS), [dask.delayed(model)] * CALLS)),
+    "delayed argument": lambda model: [dask.delayed(change)(number, model) for number in range(CALLS)],
+    "partitions": lambda model: partitions(change_partition, model),
+    "closure": lambda model: partitions(lambda partition: change_partition(partition, model)),
+}
+
+
+@pytest.mark.parametrize("way", GRAPHS)
+def test_a_slow_literal_of_a_graph_is_not_loaded_for_each_task_and_stays_private(client, tmp_path, way):
+    collection = GRAPHS[way](Model(tmp_path / "log"))
+    assert list(client.compute([collection], sync=True)[0]) == [(1, 0)] * CALLS
+    assert loads_in(tmp_path / "log") <= 5
 
 
 def test_a_very_slow_input_is_loaded_once(client, tmp_path):

@@ -78,6 +78,8 @@ class TaskGraph:
     """The steps of each fused task, by the key of its last step. Set by `fuse_tasks`."""
     wide_layers: set[Any] = dataclasses.field(default_factory=set)
     """The layers whose tasks are sent with templates. Set by `find_wide_layers`."""
+    slow_layers: set[Any] = dataclasses.field(default_factory=set)
+    """Those among them whose tasks have a literal in common that may be slow to load."""
 
     @property
     def releases_early(self) -> bool:

@@ -27,6 +27,7 @@ from starling._graph.templates import TemplateEncoder
 from starling._protocol import call_format, serialization
 from starling._protocol.call_format import FutureList, PickledFunction
 from starling._protocol.fused_steps import FusedSteps
+from starling._protocol.load_hooks import SHARED_CALLS_MIN, may_load_slowly
 
 _COMMON_DEPENDENTS_MIN: Final = 17
 """The number of dependents from which the scheduler may treat an output as a common input."""
@@ -161,7 +162,7 @@ class _Pickler:
     def _pickle_with_template(self, steps: list[Key]) -> list[Step]:
         """The commands for a task or a group, or none if it is to be sent without a template."""
         graph, key = self._graph, steps[-1]
-        if not self._templates.is_in_wide_layer(key) or key in graph.splits:
+        if not (self._templates.is_in_wide_layer(key) or self._templates.has_slow_literal(steps)) or key in graph.splits:
             return []
         inputs = self._inputs_of(graph.nodes[steps[0]].dependencies)
         if not all(isinstance(value, (Output, Task, _Inline)) for value in inputs.values()):
@@ -186,7 +187,8 @@ class _Pickler:
 
     def _pickle_data(self, key: Key, node: DataNode) -> Iterator[Step]:
         pieces = serialization.dumps(node.value)
-        if (nbytes := sum(map(len, pieces))) <= INLINE_BYTES_MAX:
+        nbytes = sum(map(len, pieces))
+        if nbytes <= INLINE_BYTES_MAX and not (self._uses[key] >= SHARED_CALLS_MIN and may_load_slowly(node.value)):
             self._values[key] = _Inline(node.value)
         else:
             output = self._values[key] = Output()

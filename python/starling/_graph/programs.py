@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import operator
 import sys
 import types
 from typing import Any, Final
@@ -13,6 +14,7 @@ from starling._dask_compat.flat_tasks import Kind, Operand, Pattern
 from starling._protocol import call_format, function_pickles, fused_steps, serialization
 from starling._protocol.call_format import PickledFunction
 from starling._protocol.fused_steps import Program
+from starling._protocol.load_hooks import may_load_slowly
 
 _CACHEABLE_BYTES_MAX: Final = 64 * 1024
 
@@ -42,6 +44,11 @@ def compile_pattern(pattern: Pattern) -> Program | None:
         named = tuple(zip(keywords, arguments[count:], strict=True))
         instructions.append((registers[Kind.CALL, index], function, tuple(arguments[:count]), named, released))
     initial = (*[literals[at] for at in immutable], *[None] * len(structure.calls))
+    if mutable and may_load_slowly([literals[at] for at in mutable]):
+        # These load with the template, of which each task then gets a copy from its process's cache.
+        loaded = _Deferred(serialization.loads, [bytes(pieces[0]), *map(bytearray, pieces[1:])])
+        preloaded: Any = _Deferred(operator.add, _Deferred(tuple, _Deferred(operator.getitem, loaded, 0)), initial)
+        return [], preloaded, tuple(reversed(instructions)), result
     return list(map(bytes, pieces)) if mutable else [], initial, tuple(reversed(instructions)), result
 
 
@@ -98,6 +105,7 @@ def pickle_template(steps: list[Any]) -> PickledFunction:
     run = fused_steps.run_template
     find = _Deferred(getattr, fused_steps, run.__name__, types.FunctionType(run.__code__, run.__globals__))
     pickled = serialization.dumps_by_value(_Deferred(functools.partial, find, steps))
-    function = PickledFunction("dask", pickled, len(pickled) <= _CACHEABLE_BYTES_MAX)
+    has_state = any(isinstance(program[1], _Deferred) for _, _, programs in steps for program in programs)
+    function = PickledFunction("dask", pickled, len(pickled) <= _CACHEABLE_BYTES_MAX and not has_state)
     function.compress()
     return function

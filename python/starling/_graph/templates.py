@@ -2,7 +2,7 @@
 
 A template is a pickled function, which is the output of a separate task and the last input of its calls. The scheduler
 must see it as a common input, or it would run root tasks at once instead of queueing them. So only layers with several
-tasks for each thread get templates.
+tasks for each thread get templates, and those whose tasks have a literal in common that may be slow to load.
 """
 
 from __future__ import annotations
@@ -16,13 +16,14 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from starling._dask_compat.flat_tasks import Pattern, flatten_task
-from starling._dask_compat.graphs import TASK_CLASSES, GraphNode
+from starling._dask_compat.graphs import TASK_CLASSES, GraphNode, Task
 from starling._dask_compat.lazy_tasks import ChainTask, LayerTask
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.programs import compile_pattern, pickle_template
 from starling._graph.target import Target
 from starling._protocol import call_format, wire
 from starling._protocol.call_format import PickledFunction
+from starling._protocol.load_hooks import SHARED_CALLS_MIN, may_load_slowly
 
 _WIDTH_MIN: Final = 256
 _TASKS_PER_THREAD_MIN: Final = 4
@@ -35,15 +36,35 @@ _ENTRIES_MAX: Final = 65_536
 
 
 def find_wide_layers(graph: TaskGraph, target: Target) -> None:
-    """Sets `graph.wide_layers`."""
-    if len(graph.nodes) < _WIDTH_MIN:
+    """Sets `graph.wide_layers` and `graph.slow_layers`."""
+    if len(graph.nodes) < SHARED_CALLS_MIN:
         return
-    widths = Counter(itertools.starmap(_layer_of, graph.nodes.items()))
+    layers = list(itertools.starmap(_layer_of, graph.nodes.items()))
+    widths = Counter(layers)
     if max(widths.values(), default=0) >= _WIDTH_MIN:
         width_min = max(_WIDTH_MIN, _TASKS_PER_THREAD_MIN * target.expected_threads())
         graph.wide_layers = {layer for layer, width in widths.items() if width >= width_min}
         calls = {_layer_of(key, node): node for key, node in graph.nodes.items() if type(key) is not tuple}
         graph.wide_layers -= {layer for layer in graph.wide_layers & calls.keys() if _is_small_call(calls[layer])}
+    nodes = graph.nodes.values()
+    first, last = dict(zip(reversed(layers), reversed(nodes), strict=True)), dict(zip(layers, nodes, strict=True))
+    candidates = (layer for layer, width in widths.items() if width >= SHARED_CALLS_MIN)
+    graph.slow_layers = {layer for layer in candidates if _share_slow_literal(first[layer], last[layer])}
+    graph.wide_layers = {*graph.wide_layers, *graph.slow_layers}
+
+
+def _share_slow_literal(first: Any, second: Any) -> bool:
+    others = set(map(id, _literals_of(second)))
+    return may_load_slowly([literal for literal in _literals_of(first) if id(literal) in others])
+
+
+def _literals_of(node: Any) -> list[Any]:
+    if type(node) is ChainTask:
+        return [literal for task in node.tasks for literal in _literals_of(task)]
+    if type(node) is LayerTask:
+        return node.layer.pattern.example.literals  # type: ignore[union-attr]
+    task = flatten_task(node) if isinstance(node, Task) else None
+    return [] if task is None else task.literals
 
 
 def _is_small_call(node: GraphNode) -> bool:
@@ -80,6 +101,10 @@ class TemplateEncoder:
     def is_in_wide_layer(self, key: Key) -> bool:
         return _layer_of(key, self._graph.nodes[key]) in self._graph.wide_layers
 
+    def has_slow_literal(self, keys: Sequence[Key]) -> bool:
+        layers, nodes = self._graph.slow_layers, self._graph.nodes
+        return bool(layers) and any(_layer_of(key, nodes[key]) in layers for key in keys)
+
     def encode(self, keys: Sequence[Key]) -> TemplateCall | None:
         """The call that runs a task, or the steps of a group. `None` if they are to be sent without a template."""
         graph, is_group = self._graph, len(keys) > 1
@@ -103,7 +128,7 @@ class TemplateEncoder:
                     return None
                 argument = [pickled, *map(pickle.PickleBuffer, buffers)]
             arguments.append(argument)
-        function = self._function_of(tuple(steps))
+        function = self._function_of(tuple(steps), 1 if self.has_slow_literal(keys) else _PLAIN_CALLS)
         return None if function is None else TemplateCall(function, arguments, call_inputs)
 
     def _match_step(self, node: Any, position: Any) -> tuple[tuple[Pattern, ...], list[Any], Any] | None:
@@ -136,11 +161,11 @@ class TemplateEncoder:
             pattern = self._patterns[entry] = Pattern(pattern.example, (*variables, *new), False)
         return pattern, tuple([literals[at] for at in pattern.variables]), task.inputs
 
-    def _function_of(self, steps: tuple[Any, ...]) -> PickledFunction | None:
+    def _function_of(self, steps: tuple[Any, ...], plain_calls: int) -> PickledFunction | None:
         found = self._templates.get(steps, 0)
         if not isinstance(found, int):
             return found
-        if found < _PLAIN_CALLS:
+        if found < plain_calls:
             if found or len(self._templates) < _ENTRIES_MAX:
                 self._templates[steps] = found + 1
             return None

@@ -3,17 +3,22 @@ are small."""
 
 from __future__ import annotations
 
-import contextlib
-import io
 import sys
 from typing import Any, Final
 
 import cloudpickle
 
 from starling._protocol import serialization
+from starling._protocol.read_only import ReadOnly
 
 _LIBRARIES: Final = frozenset({*sys.stdlib_module_names, "numpy", "pandas", "pyarrow"}) - {"__main__"}
 LOAD_HOOKS: Final = ("__setstate__", "__reduce__", "__reduce_ex__")
+_QUICK_PACKAGES: Final = frozenset({"starling", "dask", "toolz", "cytoolz", "fsspec", "xarray", "zarr"})
+"""Their objects are in many graphs, and are quick to load."""
+SHARED_CALLS_MIN: Final = 8
+"""The number of calls from which a value that may be slow to load is sent once."""
+SHARED_BYTES_MIN: Final = 64 * 1024
+"""The size from which any value may be slow to load."""
 
 
 def package_of(value: Any) -> str:
@@ -31,23 +36,39 @@ def overrides(cls: type, names: tuple[str, ...]) -> bool:
     return any(not is_from_library(getattr(cls, name, None)) for name in names)
 
 
-class _HookFinder(cloudpickle.Pickler):  # type: ignore[misc]
-    has_found = False
+class _FoundError(Exception):
+    """Ends the search."""
 
+
+class _SizeLimit:
+    """A file that takes only a small pickle."""
+
+    def __init__(self) -> None:
+        self._nbytes = 0
+
+    def write(self, data: Any) -> None:
+        self._nbytes += memoryview(data).nbytes
+        if self._nbytes >= SHARED_BYTES_MIN:
+            raise _FoundError
+
+
+class _HookFinder(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: Any) -> Any:
         cls = type(value)
-        if not isinstance(value, type) and package_of(cls) != "dask" and overrides(cls, LOAD_HOOKS):
-            self.has_found = True
-            return tuple, ()
+        if cls is ReadOnly or (
+            not isinstance(value, type) and package_of(cls) not in _QUICK_PACKAGES and overrides(cls, LOAD_HOOKS)
+        ):
+            raise _FoundError
         return super().reducer_override(value)
 
 
-def contains_load_hook(value: Any) -> bool:
-    """True if unpickling the value runs such code. This takes about as long as pickling it."""
+def may_load_slowly(value: Any) -> bool:
+    """True if the value is large, or unpickling it runs such code. This pickles at most its beginning."""
     if type(value) in serialization.PLAIN:
-        return False
-    finder = _HookFinder(io.BytesIO(), protocol=5)
-    # Whoever sends the value reports the error.
-    with contextlib.suppress(Exception):
-        finder.dump(value)
-    return finder.has_found
+        return sys.getsizeof(value) >= SHARED_BYTES_MIN
+    try:
+        _HookFinder(_SizeLimit(), protocol=5).dump(value)
+    except Exception as error:
+        # Whoever sends the value reports any other error.
+        return isinstance(error, _FoundError)
+    return False

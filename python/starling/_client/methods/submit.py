@@ -14,7 +14,7 @@ from starling._core.garbage_collection import paused_gc
 from starling._core.task_options import _options, _timeout_ms, pop_cores, with_cores
 from starling._protocol import call_format, serialization, wire
 from starling._protocol.call_bundles import function_pickle
-from starling._protocol.load_hooks import contains_load_hook
+from starling._protocol.load_hooks import SHARED_BYTES_MIN, SHARED_CALLS_MIN, may_load_slowly
 from starling._protocol.read_only import ReadOnly
 from starling.actor import submit_actor
 from starling.errors import ClusterLost
@@ -24,10 +24,6 @@ _SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
 _SHARED_FUNCTION_CALLS_MIN: Final = 32
 """The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
-_SHARED_ARGUMENT_BYTES_MIN: Final = 64 * 1024
-"""The size from which `map` sends a keyword argument only once."""
-_SLOW_LOAD_CALLS_MIN: Final = 8
-"""The number of calls from which a function or an argument that may be slow to load is sent once, too."""
 
 
 class SubmitMethods(ClientBase):
@@ -256,8 +252,8 @@ class SubmitMethods(ClientBase):
         if call_count == 1:
             return value
         pieces, inputs = call_format.pickle_arguments(value, None)
-        is_small = inputs or wire.nbytes(pieces) < _SHARED_ARGUMENT_BYTES_MIN
-        if is_small and not inputs and call_count >= _SLOW_LOAD_CALLS_MIN and contains_load_hook(value):
+        is_small = inputs or wire.nbytes(pieces) < SHARED_BYTES_MIN
+        if is_small and not inputs and call_count >= SHARED_CALLS_MIN and may_load_slowly(value):
             return self._store_argument(value, pure)
         return (
             value
@@ -284,12 +280,9 @@ class SubmitMethods(ClientBase):
 
 def _should_share(func: Callable[..., Any], function: call_format.PickledFunction, call_count: int) -> bool:
     """True if `map` sends the function as an input, which a process also loads only once."""
-    nbytes = len(function.head)
-    if nbytes >= _SHARED_FUNCTION_BYTES_MIN and call_count >= _SHARED_FUNCTION_CALLS_MIN:
+    if len(function.head) >= _SHARED_FUNCTION_BYTES_MIN and call_count >= _SHARED_FUNCTION_CALLS_MIN:
         return True
-    if call_count < _SLOW_LOAD_CALLS_MIN or function.is_cacheable:
-        return False
-    return nbytes >= _SHARED_ARGUMENT_BYTES_MIN or contains_load_hook(func)
+    return call_count >= SHARED_CALLS_MIN and not function.is_cacheable and may_load_slowly(func)
 
 
 def _compact_futures(argument: Any) -> Any:

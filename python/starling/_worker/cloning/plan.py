@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import gc
+import functools
 import types
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from starling._core.garbage_collection import paused_gc
 from starling._protocol.wire import Buffer
 from starling._worker.cloning.indexes import SharedHashTable
 
-_GC_PAUSE_OBJECTS_MIN: Final = 1000
 FUNCTION_ATTRIBUTES: Final = (
     *("__name__", "__qualname__", "__module__", "__doc__"),
     *("__defaults__", "__kwdefaults__", "__annotations__", "__dict__"),
@@ -48,16 +48,10 @@ class ClonePlan:
 
     def build(self, pieces: Sequence[Buffer]) -> list[Any]:
         """The first half of :meth:`clone`, which changes nothing in the process."""
-        pauses_gc = len(self.objects) >= _GC_PAUSE_OBJECTS_MIN and gc.isenabled()
-        try:
-            if pauses_gc:
-                gc.disable()
+        with paused_gc():
             clones = [copy(each) for copy, each in zip(self.copiers, self.objects, strict=True)]
             for step in self.steps:
                 step(clones, pieces)
-        finally:
-            if pauses_gc:
-                gc.enable()
         return clones
 
     def finish(self, clones: list[Any]) -> Any:
@@ -130,6 +124,13 @@ def build_function(parts: list[Any]) -> types.FunctionType:
     function = types.FunctionType(code, variables, None, None, closure)
     for name, value in zip(FUNCTION_ATTRIBUTES, attributes, strict=True):
         setattr(function, name, value)
+    return function
+
+
+def build_partial(parts: list[Any]) -> Any:
+    function: Any = functools.partial(print)
+    # Unlike the constructor, this keeps the dicts themselves.
+    function.__setstate__(tuple(parts))
     return function
 
 

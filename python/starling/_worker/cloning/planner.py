@@ -300,6 +300,10 @@ class _Planner:
         items = self._items([value.__func__, value.__self__], True)
         self._build(number, plan.build_step(number, lambda parts: types.MethodType(*parts), items))
 
+    def _add_partial(self, number: int, value: functools.partial[Any], _: bool) -> None:
+        items = self._items([value.func, value.args, value.keywords, vars(value)], True)
+        self._build(number, plan.build_step(number, plan.build_partial, items))
+
     def _add_lock(self, number: int, value: Any, _: bool) -> None:
         if not repr(value).startswith("<unlocked"):
             raise NotClonableError("it contains a lock that is held")
@@ -419,6 +423,7 @@ _METHODS: Final[dict[type, Callable[[_Planner, int, Any, bool], None]]] = {
     types.FunctionType: _Planner._add_function,
     types.CellType: _Planner._add_cell,
     types.MethodType: _Planner._add_method,
+    functools.partial: _Planner._add_partial,
     **dict.fromkeys(_LOCKS, _Planner._add_lock),
 }
 
