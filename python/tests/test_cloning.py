@@ -214,8 +214,9 @@ def test_no_change_to_a_copy_of_a_random_value_reaches_the_next():
         try:
             plan = serialized.plan()
         except NotClonableError as error:
-            assert "cycle" in str(error), f"seed {seed}"
-            continue
+            if "cycle" in str(error):
+                continue
+            raise
         planned += 1
         for _ in range(3):
             objects, description = describe(plan.clone(serialized.pieces()))
@@ -284,12 +285,12 @@ def test_copies_of_a_table_share_the_hash_table_of_its_index(kind):
     index = {
         "integers": lambda: pd.Index(numbers),
         "objects": lambda: pd.Index(map(str, numbers), dtype=object),
-        "strings": lambda: pd.Index(map(str, numbers), dtype="string[pyarrow]"),
+        "strings": lambda: pd.Index(list(map(str, numbers)), dtype="string[pyarrow]"),
         "levels": lambda: pd.MultiIndex.from_arrays([numbers // 100, numbers % 100]),
     }[kind]()
     serialized = Serialized(pd.Series(np.arange(10_000, dtype="i2"), index))
     plan, engines = serialized.plan(), []
-    for _ in range(4):
+    for use in range(4):
         table = plan.clone(serialized.pieces())
         assert list(table.loc[index[[5, 7]]]) == [5, 7]
         assert list(table.iloc[5:9].loc[index[[6]]]) == [6]
@@ -297,5 +298,7 @@ def test_copies_of_a_table_share_the_hash_table_of_its_index(kind):
         assert table.index.names[0] is None
         engines.append(table.index._engine)
         table.iloc[:] = 0
-        table.index.names = ["changed"] * index.nlevels
+        # This may clear the cache of the index, which would hide the first search.
+        if use:
+            table.index.names = ["changed"] * index.nlevels
     assert len(set(map(id, engines))) == 2

@@ -162,7 +162,10 @@ class _Pickler:
     def _pickle_with_template(self, steps: list[Key]) -> list[Step]:
         """The commands for a task or a group, or none if it is to be sent without a template."""
         graph, key = self._graph, steps[-1]
-        if not (self._templates.is_in_wide_layer(key) or self._templates.has_slow_literal(steps)) or key in graph.splits:
+        if (
+            not (self._templates.is_in_wide_layer(key) or self._templates.has_slow_literal(steps))
+            or key in graph.splits
+        ):
             return []
         inputs = self._inputs_of(graph.nodes[steps[0]].dependencies)
         if not all(isinstance(value, (Output, Task, _Inline)) for value in inputs.values()):

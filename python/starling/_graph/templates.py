@@ -46,7 +46,7 @@ def find_wide_layers(graph: TaskGraph, target: Target) -> None:
         graph.wide_layers = {layer for layer, width in widths.items() if width >= width_min}
         calls = {_layer_of(key, node): node for key, node in graph.nodes.items() if type(key) is not tuple}
         graph.wide_layers -= {layer for layer in graph.wide_layers & calls.keys() if _is_small_call(calls[layer])}
-    nodes = graph.nodes.values()
+    nodes = list(graph.nodes.values())
     first, last = dict(zip(reversed(layers), reversed(nodes), strict=True)), dict(zip(layers, nodes, strict=True))
     candidates = (layer for layer, width in widths.items() if width >= SHARED_CALLS_MIN)
     graph.slow_layers = {layer for layer in candidates if _share_slow_literal(first[layer], last[layer])}
