@@ -213,7 +213,7 @@ class _Planner:
         """The items for a step that looks into them."""
         items = self._items(values, is_counted)
         for _, number in items.numbers:
-            cls = type(self._plan.objects[number])
+            cls: Any = type(self._plan.objects[number])
             if number in self._incomplete and not (are_keys and cls.__hash__ is object.__hash__):
                 raise NotClonableError(f"its {cls.__qualname__} is part of a cycle")
         self._flush_links()
