@@ -191,13 +191,23 @@ class _Pickler:
     def _pickle_data(self, key: Key, node: DataNode) -> Iterator[Step]:
         pieces = serialization.dumps(node.value)
         nbytes = sum(map(len, pieces))
-        if nbytes <= INLINE_BYTES_MAX and not (self._uses[key] >= SHARED_CALLS_MIN and may_load_slowly(node.value)):
+        if nbytes <= INLINE_BYTES_MAX and not self._is_worth_sharing(key, node.value):
             self._values[key] = _Inline(node.value)
         else:
             output = self._values[key] = Output()
             if nbytes <= _COMMON_BYTES_MAX:
                 self._small_data.add(key)
             yield ScatterData(output, f"data-{node.key}", pieces)
+
+    def _is_worth_sharing(self, key: Key, value: Any) -> bool:
+        """True if many tasks take a small value that may be slow to load."""
+        graph = self._graph
+        if type(value) in serialization.PLAIN or len(graph.nodes) <= SHARED_CALLS_MIN:
+            return False
+        if not self._uses and not graph.releases_early:
+            keys = self._keys_to_submit()
+            self._uses.update([graph.resolve(name) for each in keys for name in self._dependencies_of(each)])
+        return self._uses[key] >= SHARED_CALLS_MIN and may_load_slowly(value)
 
     def _start_actor(self, key: Key, node: GraphNode) -> Iterator[Step]:
         inputs = self._inputs_of(node.dependencies)

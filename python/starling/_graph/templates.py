@@ -37,7 +37,7 @@ _ENTRIES_MAX: Final = 65_536
 
 def find_wide_layers(graph: TaskGraph, target: Target) -> None:
     """Sets `graph.wide_layers` and `graph.slow_layers`."""
-    if len(graph.nodes) < SHARED_CALLS_MIN:
+    if len(graph.nodes) < min(_WIDTH_MIN, SHARED_CALLS_MIN):
         return
     layers = list(itertools.starmap(_layer_of, graph.nodes.items()))
     widths = Counter(layers)
