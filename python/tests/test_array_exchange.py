@@ -274,6 +274,14 @@ def test_annotations_apply_to_all_tasks(program: Callable[[], Any]) -> None:
     assert all(layer.annotations == {"retries": 3} for layer in collection.dask.layers.values())
 
 
+def test_an_annotation_may_be_a_function_of_the_key() -> None:
+    array = rows()
+    with dask.annotate(priority=lambda key: -key[1]):
+        result = array.rechunk((-1, 1))
+    priorities = lower(result.dask, []).annotations["priority"]
+    assert [priority for key, priority in priorities.items() if "-cut-" in key[0]] == [0, -1, -2, -3, -4, -5]
+
+
 @PROGRAMS
 def test_collections_compute_anywhere(client: Client, program: Callable[[], Any]) -> None:
     collection = program()

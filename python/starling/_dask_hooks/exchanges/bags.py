@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from dask.base import tokenize
-from dask.highlevelgraph import HighLevelGraph
 from tlz import groupby  # type: ignore[import-untyped]
 from toolz.itertoolz import getter  # type: ignore[import-untyped]
 
 from starling._dask_compat.exchange import exchange_tasks
 from starling._dask_compat.graphs import Task, TaskRef
+from starling._dask_hooks.exchanges.layers import add_layer
 from starling._protocol.portable_functions import PortableFunction
 
 
@@ -39,7 +39,7 @@ def _group(bag: Any, grouper: Any, hash_key: Callable[[Any], int], count: int, t
     tasks, bundles = exchange_tasks(f"shuffle-exchange-{token}", keys, count)
     tasks |= {key: Task(key, cut_items, grouper, hash_key, count, TaskRef((bag.name, key[1]))) for key in keys}
     tasks |= {(name, at): Task((name, at), join_items, grouper, TaskRef(key)) for at, key in enumerate(bundles)}
-    return type(bag)(HighLevelGraph.from_collections(name, tasks, dependencies=[bag]), name, count)
+    return type(bag)(add_layer(bag, name, tasks), name, count)
 
 
 @PortableFunction

@@ -29,6 +29,9 @@ _BUNDLE_BYTES_MAX: Final = 32 * 1024 * 1024
 _PIECES_PER_BLOCK_MIN: Final = 16
 """So many pieces cost about as much as a task. Fewer bundles would only leave workers idle."""
 
+BUNDLE_TASKS_PER_PIECE_MAX: Final = 8
+"""An exchange is built with a task for each part, even an unused one. Beyond this, Dask's graph is faster to build."""
+
 Index = tuple[int, ...]
 
 
@@ -142,12 +145,14 @@ def grid_tasks(
         tasks |= {key: Task(key, *cut_call(index), TaskRef((source_name, *index))) for key, index in cuts.items()}
         part_count = math.prod(group.width for group in groups)
         exchange, keys = exchange_tasks(f"{operation}-exchange-{number}-{token}", list(cuts), part_count)
-        tasks |= exchange
+        unused = set(keys)
         for bundle in itertools.product(*(group.bundles for group in groups)):
             part = 0
             for position, group in zip(bundle, groups, strict=True):
                 part = part * group.width + position % group.width
             inputs[bundle].append(TaskRef(keys[part]))
+            unused.remove(keys[part])
+        tasks |= {key: task for key, task in exchange.items() if key not in unused}
     for bundle, references in inputs.items():
         positions = (axis.bundles[position] for axis, position in zip(axes, bundle, strict=True))
         targets = [(name, *index) for index in itertools.product(*positions)]

@@ -8,20 +8,25 @@ import pickle
 import zlib
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from dask.array.chunk import getitem
 from dask.array.core import Array, concatenate3, reshapelist
 from dask.array.rechunk import old_to_new
 from dask.base import tokenize
-from dask.highlevelgraph import HighLevelGraph
 
-from starling._dask_hooks.exchanges.grid import Axis, Bundler, Index, grid_tasks, group_sources, pack
+from starling._dask_hooks.exchanges.grid import (
+    BUNDLE_TASKS_PER_PIECE_MAX,
+    Axis,
+    Bundler,
+    Index,
+    grid_tasks,
+    group_sources,
+    pack,
+)
+from starling._dask_hooks.exchanges.layers import add_layer
 from starling._protocol.portable_functions import PortableFunction
-
-_TASKS_PER_PIECE_MAX: Final = 4
-"""With very uneven chunks, the exchanges have mostly unused parts, and Dask's graph is the smaller one."""
 
 _Overlaps = Sequence[Sequence[tuple[int, slice]]]
 """For each target along an axis, its sources and its slice of each."""
@@ -46,7 +51,8 @@ def rechunk(array: Any, chunks: Any) -> Any:
         return None
     bundler = Bundler(array, chunks, piece_count, block_count)
     plans = [_plan_axis(it, chunks[axis], bundler.bundle(axis, _find_runs(it))) for axis, it in enumerate(overlaps)]
-    if math.prod(sum(group.width for group in plan.axis.groups) for plan in plans) > _TASKS_PER_PIECE_MAX * piece_count:
+    bundle_task_count = math.prod(sum(group.width for group in plan.axis.groups) for plan in plans)
+    if bundle_task_count > BUNDLE_TASKS_PER_PIECE_MAX * piece_count:
         return None
 
     def cut_call(source: Index) -> tuple[Any, ...]:
@@ -57,7 +63,7 @@ def rechunk(array: Any, chunks: Any) -> Any:
 
     name = f"rechunk-merge-{tokenize(array, chunks)}"
     tasks = grid_tasks(array.name, name, [plan.axis for plan in plans], cut_call, join_call)
-    return Array(HighLevelGraph.from_collections(name, tasks, dependencies=[array]), name, chunks, meta=array)
+    return Array(add_layer(array, name, tasks), name, chunks, meta=array)
 
 
 def _find_runs(overlaps: _Overlaps) -> list[range]:

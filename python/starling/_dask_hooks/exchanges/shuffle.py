@@ -14,7 +14,16 @@ from dask.array.chunk import getitem
 from dask.array.dispatch import concatenate_lookup, take_lookup
 
 from starling._dask_compat.graphs import Task
-from starling._dask_hooks.exchanges.grid import Axis, Bundler, Index, find_regions, grid_tasks, group_sources, pack
+from starling._dask_hooks.exchanges.grid import (
+    BUNDLE_TASKS_PER_PIECE_MAX,
+    Axis,
+    Bundler,
+    Index,
+    find_regions,
+    grid_tasks,
+    group_sources,
+    pack,
+)
 from starling._protocol.portable_functions import PortableFunction
 
 _EXPANSION_MAX: Final = 2
@@ -70,7 +79,7 @@ def shuffle_tasks(
     plan = Axis([targets[it.start : it.stop] for it in bundles], group_sources(layout.reaches(bundle_of), _classify))
     part_count = sum(len(group.sources) * group.width for group in plan.groups)
     is_sparse = part_count > _PARTS_PER_PIECE_MAX * piece_count or edge_count > excess_max * piece_count
-    if is_sparse or sum(group.width for group in plan.groups) > 2 * piece_count:
+    if is_sparse or sum(group.width for group in plan.groups) > BUNDLE_TASKS_PER_PIECE_MAX * piece_count:
         return None
 
     cuts, joins = layout.cut_arguments(plan, bundle_of), layout.join_arguments(plan, bundles)
