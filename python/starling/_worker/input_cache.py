@@ -64,6 +64,8 @@ class _Entry:
 
 _entries: Final[dict[int, _Entry]] = {}
 """By the input's id, the least recently used first."""
+_quick_ids: Final[set[int]] = set()
+"""Recent inputs that are quick to load, and need not be timed again."""
 _lock: Final = threading.RLock()
 _releases: Final[deque[bytes]] = deque(maxlen=16)
 """The last releases. One may overtake a prefetched task."""
@@ -72,15 +74,15 @@ _has_warned = False
 
 def load(value: Value, loads: _Loads) -> Any:
     """The result of `loads` for the buffers of an input, or an equal object that shares nothing mutable with it."""
-    if value.number < wire.INPUT_ID_MIN:
+    if value.number in _quick_ids or value.number < wire.INPUT_ID_MIN:
         return loads(value.pieces())
     started = time.perf_counter()
     entry = _entries.get(value.number)
     if entry is not None and (plan := entry.plan) is not None and entry.bundle == _running_bundle():
         return _clone(value, entry, plan, started)
     marks, modules, pieces = read_only.marks, len(sys.modules), value.pieces()
-    outer_marks, marked = marks.values, list[Any]()
-    marks.values = marked
+    marked: list[Any] = []
+    outer_marks, marks.values = marks.values, marked
     try:
         holder = [loads(pieces)]
     finally:
@@ -93,6 +95,10 @@ def load(value: Value, loads: _Loads) -> Any:
         # The load of an original would be needed anyway.
         if entry.plan is None:
             _warn_if_dominant(entry, started, holder[0])
+    elif len(_quick_ids) < _ENTRIES_MAX:
+        _quick_ids.add(value.number)
+    else:
+        _quick_ids.clear()
     return holder.pop()
 
 
