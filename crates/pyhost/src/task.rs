@@ -61,6 +61,8 @@ pub(crate) struct PartSelection {
     pub(crate) of: u32,
     /// The number of these outputs, which are the first inputs.
     pub(crate) outputs: usize,
+    /// The number of input sets at the end of these outputs, and of their members. Python sees only the members.
+    pub(crate) sets: (usize, usize),
 }
 
 /// A call with its inputs.
@@ -71,8 +73,10 @@ pub(crate) fn call(call: PyValue, mut inputs: Vec<Future<PyValue>>, part: Option
     let whole_inputs = inputs.split_off(part.outputs.min(inputs.len()));
     let first_part_input = whole_inputs.len();
     let builder = builder.arg::<Vec<PyValue>>(whole_inputs).arg::<u32>(part.number);
+    let (set_count, members) = part.sets;
+    let sets = inputs.split_off(inputs.len().saturating_sub(set_count));
     let builder = inputs.into_iter().fold(builder, |builder, output| builder.arg::<PyValue>(output));
-    builder.part(part.number as usize, part.of as usize, first_part_input)
+    builder.input_sets(sets, members).part(part.number as usize, part.of as usize, first_part_input)
 }
 
 /// A call on behalf of a [rescheduled](crate::reschedule) task, which returns [`refusal`] if it is rescheduled itself.

@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use starling_core::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
+use starling_core::protocol::INPUT_SET;
 use starling_core::query::{Query, Report};
 use starling_core::share::Weight;
 use starling_core::spec::{PartOf, Requirements, TaskOptions, TaskSpec};
@@ -115,7 +116,8 @@ impl SimClient {
         let Some(job) = self.job else { return Vec::new() };
         self.actions_left = self.actions_left.saturating_sub(1);
         match rng.below(16) {
-            0..=6 => vec![ClientEffect::Send(self.submit(job, rng))],
+            0 | 1 => self.submit_exchange(job, rng),
+            2..=6 => vec![ClientEffect::Send(self.submit(job, rng))],
             7 | 8 => self.release_some(job, rng),
             9 => self.scatter(job, rng),
             10 => vec![ClientEffect::Send(self.submit_invalid(job, rng))],
@@ -165,6 +167,40 @@ impl SimClient {
         });
         let tasks = tasks.collect();
         FromClient::Submit { job, token, kinds: work::kinds(), tasks }
+    }
+
+    /// Submits cuts, one or two input sets of them, joins and a few consumers. Held results may be members, or whole
+    /// inputs of the joins.
+    fn submit_exchange(&mut self, job: JobId, rng: &mut Rng) -> Vec<ClientEffect> {
+        let (held, mut tasks, mut sets) = (self.oracle.held(), Vec::new(), Vec::new());
+        let some_held = |rng: &mut Rng| Vec::from_iter(rng.pick(&held).copied().filter(|_| rng.chance(15)));
+        let count_max = self.plan.tasks_max.min(12);
+        for _ in 0..rng.between(1, 2) {
+            let mut members = some_held(rng);
+            for _ in 0..rng.between(1, count_max) {
+                members.push(self.next_index);
+                tasks.push(self.generate_task(job, some_held(rng), None, rng.chance(5), rng));
+            }
+            members.extend(rng.pick(&members).copied().filter(|_| rng.chance(10)));
+            sets.push(self.next_index);
+            let payload = Payload { salt: 0, failures: 0, is_small: false, nests: false, input_part: None };
+            let options = TaskOptions { wanted: false, ..TaskOptions::default() };
+            let mut set = self.add_task(job, INPUT_SET, payload, members, options);
+            // As in the real client, a set may be wanted until its joins are sent.
+            set.options.wanted = rng.chance(50);
+            tasks.push(set);
+        }
+        let join_count = rng.between(1, count_max) as u32;
+        for index in 0..join_count {
+            let (join, whole_inputs, has_consumer) = (self.next_index, some_held(rng), rng.chance(50));
+            let part = part(Some(index), join_count).map(|part| PartOf { from: whole_inputs.len() as u32, ..part });
+            tasks.push(self.generate_task(job, [whole_inputs, sets.clone()].concat(), part, !has_consumer, rng));
+            tasks.extend(has_consumer.then(|| self.generate_task(job, vec![join], None, true, rng)));
+        }
+        let token = self.next_token();
+        self.pending_submissions.insert(token, false);
+        let release = FromClient::Release { tasks: sets.into_iter().map(|set| TaskId::new(job, set)).collect() };
+        [FromClient::Submit { job, token, kinds: work::kinds(), tasks }, release].map(ClientEffect::Send).into()
     }
 
     fn generate_task(

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::{ClientId, WorkerId};
+use starling_core::protocol::WorkerOrder;
 use starling_core::scheduler::{Effects, Event, Scheduler};
-use starling_core::wire::{FromClient, FromWorker, ToClient, ToWorker};
+use starling_core::wire::{FromClient, FromWorker, ToClient};
 
 use crate::cluster::{SimCluster, SimEvent, SimLink, decode, encode};
 
@@ -68,11 +69,11 @@ impl SimCluster {
             let problem = "another scheduler leads".to_owned();
             deposed.scheduler.handle(now, Event::NotLogged { entry, problem }, &mut effects);
         }
-        let mut to_workers: BTreeMap<WorkerId, Vec<ToWorker>> = BTreeMap::new();
+        let mut to_workers: BTreeMap<WorkerId, Vec<WorkerOrder>> = BTreeMap::new();
         effects
             .to_workers
             .into_iter()
-            .for_each(|(worker, message)| to_workers.entry(worker).or_default().push(message));
+            .for_each(|(worker, message)| to_workers.entry(worker).or_default().push(message.into()));
         for (worker, batch) in to_workers {
             let batch = encode(&batch)?;
             self.send(SimLink::ToWorker(worker), SimEvent::ToWorker { worker, batch, term });

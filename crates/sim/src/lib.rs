@@ -20,6 +20,7 @@
 //! - [`mesh`]: a separate simulation of membership with up to thousands of nodes.
 //! - [`shares`]: a separate simulation of weighted fair sharing between clients.
 //! - `election`: a separate simulation of leader election under faults. It needs the feature of that name.
+//! - [`scale`]: the scheduler's cost with large jobs on very many workers.
 //! - [`mod@bench`]: a scheduler microbenchmark, for `sim bench` and the crate `bench`.
 
 pub mod bench;
@@ -40,6 +41,7 @@ mod persisted;
 pub mod plan;
 mod report;
 pub mod rng;
+pub mod scale;
 pub mod shares;
 pub mod work;
 

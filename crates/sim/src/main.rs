@@ -1,11 +1,16 @@
 //! The `sim` command: runs a simulation over a range of seeds and prints a JSON summary.
 
+use std::num::NonZeroU32;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use serde_json::json;
 use sim::bench::MergeBench;
 use sim::cluster::SimReport;
+use sim::scale::{CountingAllocator, Workload};
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Simulates clusters deterministically: runs the real state machines in one thread, injects faults, then heals them.
 #[derive(Debug, Parser)]
@@ -68,6 +73,21 @@ enum SimCommand {
         #[arg(long)]
         seed: Option<u64>,
     },
+    /// Measure the scheduler's memory, messages and time with large jobs, on modelled workers of 4 threads.
+    Scale {
+        /// The numbers of workers.
+        #[arg(long, value_delimiter = ',', default_value = "1000", value_parser = clap::value_parser!(u32).range(2..))]
+        workers: Vec<u32>,
+        /// Run shuffles with these numbers of sources, and as many targets.
+        #[arg(long, value_delimiter = ',', required_unless_present = "tasks")]
+        shuffle: Vec<NonZeroU32>,
+        /// Run graphs with these numbers of tasks.
+        #[arg(long, value_delimiter = ',')]
+        tasks: Vec<NonZeroU32>,
+        /// Lose a worker halfway through the joins of each shuffle.
+        #[arg(long, requires = "shuffle")]
+        lose_worker: bool,
+    },
     /// Benchmark the scheduler state machine, without a network.
     Bench {
         /// The numbers of tasks of the merge graphs.
@@ -101,6 +121,10 @@ fn main() -> ExitCode {
         Some(SimCommand::Shares { seeds, seed }) => {
             SeedRuns::run(seed, seeds, "cargo run -p sim -- shares", sim::shares::run_seed)
                 .report("shares", "% off", "")
+        }
+        Some(SimCommand::Scale { workers, shuffle, tasks, lose_worker }) => {
+            let workloads = shuffle.into_iter().map(Workload::Shuffle).chain(tasks.into_iter().map(Workload::Graph));
+            measure_scale(workloads, &workers, lose_worker)
         }
         Some(SimCommand::Bench { tasks, workers, runs, recorded }) => {
             for (tasks, workers) in tasks.iter().flat_map(|tasks| workers.iter().map(move |workers| (*tasks, *workers)))
@@ -138,6 +162,27 @@ fn measure(tasks: u32, workers: u32, runs: usize, is_recorded: bool) {
         "cpu_s": cpu_seconds(), "peak_rss_mb": peak_rss_mb(), "ok": problem.is_empty(),
         "note": format!("{bytes:.0} bytes a task in the first run{problem}"),
     }));
+}
+
+fn measure_scale(workloads: impl Iterator<Item = Workload>, workers: &[u32], loses_worker: bool) -> ExitCode {
+    for (workload, workers) in workloads.flat_map(|workload| workers.iter().map(move |workers| (workload, *workers))) {
+        let case = match workload {
+            Workload::Shuffle(count) => format!("shuffle-{count}-on-{workers}"),
+            Workload::Graph(count) => format!("graph-{count}-on-{workers}"),
+        };
+        let cpu_before = cpu_seconds();
+        match sim::scale::measure(workload, workers, loses_worker) {
+            Ok(figures) => print_json(&json!({
+                "bench": "sim", "case": case, "figures": figures,
+                "cpu_s": ((cpu_seconds() - cpu_before) * 100.0).round() / 100.0, "peak_rss_mb": peak_rss_mb(),
+            })),
+            Err(error) => {
+                eprintln!("{case}: {error}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
 }
 
 fn measure_meshes(seed: u64, mut sizes: Vec<u32>) -> ExitCode {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use starling_core::failure::FailureCause;
 use starling_core::ids::{Attempt, NodeId, TaskId, Time, WorkerId};
+use starling_core::protocol::{WorkerEffects, WorkerEvent, WorkerOrder};
 use starling_core::registry::{Holding, Registry};
 use starling_core::spec::Requirements;
 use starling_core::wire::{FromWorker, ToWorker, WorkerInfo, WorkerStatus};
@@ -202,7 +203,11 @@ impl SimNode {
         }
     }
 
-    pub(crate) fn on_scheduler_message(&mut self, now: Time, message: ToWorker) {
+    pub(crate) fn on_scheduler_message(&mut self, now: Time, order: WorkerOrder) {
+        let WorkerOrder::Base(message) = order else {
+            // The description of an input set has no effects.
+            return self.machine.apply(now, WorkerEvent::FromScheduler(order), &mut WorkerEffects::default());
+        };
         if let ToWorker::Compute(assignment) = &message {
             let timeout_us = u64::from(assignment.timeout_ms) * 1000;
             let limits = AssignmentLimits { requirements: assignment.requirements.clone(), timeout_us };

@@ -59,7 +59,8 @@ impl Payload {
         let ([failures, is_small, nests], input_part) = rest.split_first_chunk::<3>()?;
         let input_part = match input_part.as_chunks::<4>() {
             ([], []) => None,
-            ([index, from], []) => Some((u32::from_le_bytes(*index), u32::from_le_bytes(*from))),
+            // The arguments for the members of input sets may follow.
+            ([index, from, ..], _) => Some((u32::from_le_bytes(*index), u32::from_le_bytes(*from))),
             _ => return None,
         };
         let salt = u64::from_le_bytes(*salt);

@@ -14,7 +14,7 @@ use starling_core::spec::{Amount, NAME_BYTES_MAX, PartOf, REQUIREMENTS_MAX, Requ
 
 use super::TaskDef;
 use super::args::{Arg, ArgList, Input, IntoArg};
-use super::future::ClientError;
+use super::future::{ClientError, Future};
 use crate::message;
 use crate::value::{CodecError, Data, Encoded};
 
@@ -33,6 +33,8 @@ struct UntypedCall {
     /// `None` unless the caller has set a priority.
     priority: Option<i32>,
     label: Option<Arc<str>>,
+    /// The number of members of the input sets among the inputs.
+    set_members: usize,
     /// The error of the first invalid option.
     problem: Option<String>,
 }
@@ -97,7 +99,7 @@ impl<R> Call<R> {
     /// A call of `def` without arguments. Written by the macros, which know that `def` gives an `R`.
     pub fn new(def: &'static TaskDef) -> Call<R> {
         let (args, options) = (ArgList::default(), TaskOptions::default());
-        let untyped = UntypedCall { def, args, options, priority: None, label: None, problem: None };
+        let untyped = UntypedCall { def, args, options, priority: None, label: None, set_members: 0, problem: None };
         Call { untyped, result: PhantomData }
     }
 
@@ -167,6 +169,14 @@ impl<R> Call<R> {
     /// ```
     pub fn part(mut self, index: usize, of: usize, from: usize) -> Call<R> {
         self.untyped.set_part(index, of, from);
+        self
+    }
+
+    /// Adds one argument for each member of these input sets, which have `members` in all. No argument may follow.
+    #[doc(hidden)]
+    pub fn input_sets<T>(mut self, sets: Vec<Future<T>>, members: usize) -> Call<R> {
+        self.untyped.args.inputs.extend(sets.into_iter().map(|set| Input::Future(set.inner)));
+        self.untyped.set_members = members;
         self
     }
 
@@ -351,8 +361,8 @@ impl UntypedCall {
             return Err(ClientError::BadOptions { name, problem });
         }
         self.options.priority = self.priority.unwrap_or_default();
-        let payload =
-            message::to_vec(&self.args.args).map_err(|source| CodecError::Encode { type_name: name, source })?;
+        let payload = encode_args(&self.args.args, self.set_members)
+            .map_err(|source| CodecError::Encode { type_name: name, source })?;
         let (inputs, has_priority) = (self.args.inputs, self.priority.is_some());
         Ok(CallParts { def: self.def, payload, inputs, options: self.options, has_priority, label: self.label })
     }
@@ -364,6 +374,16 @@ impl UntypedCall {
     fn record_error(&mut self, problem: String) {
         self.problem.get_or_insert(problem);
     }
+}
+
+/// The encoded list of arguments. Its length counts the members of input sets, which the worker appends.
+fn encode_args(args: &[Arg], set_members: usize) -> postcard::Result<Vec<u8>> {
+    let mut payload = message::to_vec(args)?;
+    if set_members > 0 {
+        let (old, new) = (message::to_vec(&args.len())?, message::to_vec(&args.len().saturating_add(set_members))?);
+        payload.splice(..old.len(), new);
+    }
+    Ok(payload)
 }
 
 fn validate_name(what: &str, name: &str) -> Option<String> {

@@ -120,7 +120,8 @@ impl SchedulerSpans {
                 self.open(now, *job, name, false);
             }
         }
-        for (worker, WorkerOrder::Base(message)) in to_workers {
+        for (worker, order) in to_workers {
+            let WorkerOrder::Base(message) = order else { continue };
             match message {
                 ToWorker::Compute(assignment) => {
                     let (task, attempt) = (assignment.task, assignment.attempt);

@@ -196,6 +196,14 @@ impl Cluster {
         Future::new(self.submit_parts(call.into_call().into_parts()), self.source())
     }
 
+    /// Submits an input set for [`Call::input_sets`]. Its future has no value, and may only fail. Used by the Python
+    /// host.
+    #[doc(hidden)]
+    pub fn submit_input_set<T>(&self, members: &[Future<T>]) -> Future<T> {
+        let submitted = self.client.submit_input_set(members, self.priority);
+        Future::new(submitted.unwrap_or_else(|error| self.client.fail(error)), self.source())
+    }
+
     /// Like [`submit`](Cluster::submit), and notifies `listener` once when the task finishes, unless the future is
     /// dropped first. Used by the Python host.
     #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! The envelopes of the messages between the scheduler and its clients and workers.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Attempt, JobId, NodeId, TaskId};
@@ -7,7 +9,7 @@ use crate::scaling::Demand;
 use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, PinKind, ToClient, ToWorker};
 
-use super::{ExchangeEvent, ExchangeStats, TaskExplanation};
+use super::{ExchangeEvent, ExchangeStats, SetMember, TaskExplanation};
 
 /// A message from a client to the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,9 +77,16 @@ pub enum WorkerMessage {
 
 /// A message from the scheduler to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum WorkerOrder {
     /// A message that protocol 10 has too.
     Base(ToWorker),
+    /// The members of an [input set](super::INPUT_SET), in order. Sent before the first assignment that names the set.
+    DescribeSet { set: TaskId, members: Arc<Vec<SetMember>> },
+    /// These members of a described set have other holders now.
+    UpdateSet { set: TaskId, members: Vec<SetMember> },
+    /// No further assignment names this set, unless it is described again.
+    ForgetSet { set: TaskId },
 }
 
 impl From<FromClient> for ClientMessage {

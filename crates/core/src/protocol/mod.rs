@@ -26,6 +26,7 @@
 
 mod exchanges;
 mod explanation;
+mod input_sets;
 mod ledger;
 mod machines;
 mod messages;
@@ -35,6 +36,8 @@ mod v10;
 
 pub use self::exchanges::{ExchangeEvent, ExchangeStats};
 pub use self::explanation::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
+pub(crate) use self::input_sets::expand_assignment;
+pub use self::input_sets::{INPUT_SET, INPUT_SET_NAME, SetExpansion, SetMember};
 pub use self::ledger::{LedgerEntry, LedgerState};
 pub use self::machines::{Input, InputItem, Outputs, WorkerEffect, WorkerEffects, WorkerEvent};
 pub use self::messages::{ClientMessage, ClientReply, WorkerMessage, WorkerOrder};

@@ -222,8 +222,11 @@ impl Envelope for WorkerOrder {
     }
 
     fn into_v10(self) -> Option<ToWorker> {
-        let WorkerOrder::Base(message) = self;
-        Some(message)
+        match self {
+            WorkerOrder::Base(message) => Some(message),
+            // The scheduler expands the joins of such a worker.
+            WorkerOrder::DescribeSet { .. } | WorkerOrder::UpdateSet { .. } | WorkerOrder::ForgetSet { .. } => None,
+        }
     }
 }
 

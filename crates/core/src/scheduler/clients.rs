@@ -8,13 +8,14 @@ use crate::failure::{FailureCause, TaskFailure};
 use crate::graph::GraphError;
 use crate::ids::{ClientId, JobId, KindId, TaskId, WorkerId};
 use crate::order::{depth_first, low_memory};
-use crate::protocol::{ClientMessage, ClientReply, Outputs};
+use crate::protocol::{ClientMessage, ClientReply, INPUT_SET, Outputs};
 use crate::share::Weight;
 use crate::spec::TaskSpec;
 use crate::wire::{FromClient, KindInfo, Priority, ResultAt, SubmitError, ToClient};
 
 use super::classes;
 use super::cluster_state::ClusterState;
+use super::input_sets::is_nested_set;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{Job, QueueId, SchedulerTask, StateData};
 use super::recovery::JobContents;
@@ -453,6 +454,10 @@ impl ClusterState {
         for (expected_index, spec) in (u64::from(job.next_index)..).zip(tasks) {
             check_index_and_inputs(job, job_id, expected_index, spec)?;
             self.check_options(spec)?;
+            if is_nested_set(job, tasks, spec) {
+                let problem = "an input set cannot be a member of another one: name its members".to_owned();
+                return Err(SubmitError::BadOptions { task: spec.task, problem });
+            }
             let kind = match previous {
                 Some((kind, kind_index)) if kind == spec.kind => Some(kind_index),
                 _ => self.kinds.find(spec.kind),
@@ -479,6 +484,9 @@ impl ClusterState {
         let bad_options = |problem| SubmitError::BadOptions { task: spec.task, problem };
         if let Some(requirements) = &spec.options.requirements {
             classes::check(requirements).map_err(bad_options)?;
+        }
+        if spec.kind == INPUT_SET && spec.inputs.is_empty() {
+            return Err(bad_options("an input set has no members: name at least one".to_owned()));
         }
         let problem = spec.options.part.and_then(|part| part.problem(spec.inputs.len()));
         problem.map_or(Ok(()), |problem| Err(bad_options(problem)))

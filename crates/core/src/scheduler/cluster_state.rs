@@ -8,6 +8,7 @@ use super::Config;
 use super::classes::{ClassId, ClassTable};
 use super::failures::FailureTracker;
 use super::fair_share::CompetingJobs;
+use super::input_sets::SetTable;
 use super::job_queues::JobQueues;
 use super::kinds::KindTable;
 use super::pins::PinTable;
@@ -31,6 +32,7 @@ pub(super) struct ClusterState {
     pub(super) pool: WorkerPool,
     pub(super) classes: ClassTable,
     pub(super) pins: PinTable,
+    pub(super) sets: SetTable,
     pub(super) failures: FailureTracker,
     /// All and only the tasks in the root queue.
     pub(super) roots: JobQueues,
@@ -82,6 +84,7 @@ impl ClusterState {
             pool: WorkerPool::new(config.saturation_us.max(1)),
             classes: ClassTable::default(),
             pins: PinTable::default(),
+            sets: SetTable::default(),
             failures: FailureTracker::default(),
             roots: JobQueues::default(),
             competing_jobs: CompetingJobs::default(),

@@ -8,7 +8,7 @@ use crate::ids::TaskId;
 use crate::protocol::{ExchangeEvent, ExchangeStats};
 
 use super::cluster_state::ClusterState;
-use super::record::SchedulerTask;
+use super::record::{Job, SchedulerTask};
 
 /// The maximum number of exchanges. Beyond it, the one that has not changed for the longest time is forgotten.
 const EXCHANGES_MAX: usize = 100;
@@ -84,7 +84,7 @@ impl ExchangeTable {
     fn exchange_of(&mut self, join: TaskId, cluster: &ClusterState) -> Option<(&mut Exchange, u32)> {
         let record = cluster.jobs.get(join)?;
         let part = record.part.filter(|part| part.of.get() > 1)?;
-        let mut cuts = cuts_of(record).map(|index| TaskId::new(join.job, index));
+        let mut cuts = cuts_of(cluster.jobs.job(join.job)?, record).map(|index| TaskId::new(join.job, index));
         let (first_cut, second_cut) = (cuts.next()?, cuts.next()?);
         if !self.exchanges.contains_key(&first_cut) {
             let mut stats = ExchangeStats {
@@ -138,14 +138,21 @@ impl Exchange {
     }
 }
 
-/// The indices of the inputs of which a task takes a part.
-fn cuts_of(join: &SchedulerTask) -> impl Iterator<Item = u32> {
-    join.inputs.iter().copied().skip(join.part.map_or(usize::MAX, |part| part.from as usize))
+/// The indices of the outputs of which a task takes a part, also as members of a set.
+fn cuts_of<'a>(job: &'a Job, join: &'a SchedulerTask) -> impl Iterator<Item = u32> {
+    let inputs = join.inputs.iter().skip(join.part.map_or(usize::MAX, |part| part.from as usize));
+    let members = move |input: &'a u32| match job.get(*input) {
+        Some(record) if record.is_set => record.inputs.as_slice(),
+        _ => std::slice::from_ref(input),
+    };
+    inputs.flat_map(members).copied()
 }
 
-/// A task that takes a part of this output.
+/// A task that takes a part of this output or set.
 fn join_of(cut: TaskId, cluster: &ClusterState) -> Option<TaskId> {
     let dependents = cluster.jobs.get(cut)?.dependents.iter().take(SCAN_MAX);
-    let mut dependents = dependents.map(|index| TaskId::new(cut.job, *index));
-    dependents.find(|task| cluster.jobs.get(*task).is_some_and(|record| record.part.is_some()))
+    dependents.map(|index| TaskId::new(cut.job, *index)).find_map(|task| match cluster.jobs.get(task)? {
+        record if record.is_set => join_of(task, cluster),
+        record => record.part.map(|_| task),
+    })
 }

@@ -48,7 +48,7 @@ impl Scheduler {
     }
 
     fn mark_fire_and_forget(&mut self, task: TaskId, effects: &mut Outputs) {
-        let Some(record) = self.cluster.jobs.get_mut(task) else { return };
+        let Some(record) = self.cluster.jobs.get_mut(task).filter(|record| !record.is_set) else { return };
         if record.is_fire_and_forget || matches!(record.state, StateData::Memory { .. } | StateData::Erred { .. }) {
             return;
         }

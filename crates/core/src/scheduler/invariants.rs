@@ -65,6 +65,7 @@ impl Scheduler {
         }
         self.cluster.check_classes(&totals);
         self.cluster.check_failures();
+        self.cluster.check_sets();
         self.transfers.check();
         self.check_replication();
         self.check_labels();
@@ -80,7 +81,7 @@ impl Scheduler {
     fn check_job(&self, id: JobId, job: &Job, totals: &mut RecordTotals) {
         let mut counts = StateCounts::default();
         let mut live = 0;
-        // Each edge as its input, and whether the dependent has to be computed.
+        // Each edge as its input, and whether the dependent needs it.
         let mut edges: Vec<(u32, bool)> = Vec::new();
         for (index, record) in job.iter() {
             live += 1;
@@ -88,7 +89,7 @@ impl Scheduler {
             self.check_record(TaskId::new(id, index), job, record, totals);
             for input in &record.inputs {
                 assert!(*input < index && job.get(*input).is_some(), "task {index}: its input {input} is not known");
-                edges.push((*input, record.state.is_pending()));
+                edges.push((*input, record.needs_inputs()));
             }
         }
         assert_eq!(counts, job.counts, "the states are counted wrongly");
@@ -131,7 +132,13 @@ impl Scheduler {
             .iter()
             .filter(|input| !job.get(**input).is_some_and(|record| record.state.is_memory()))
             .count() as u32;
+        let is_placed = matches!(record.state, StateData::Queued { .. } | StateData::Processing { .. });
+        assert!(!(record.is_set && is_placed), "{task} is a set, and is about to run");
         match &record.state {
+            StateData::Memory { nbytes, holders } if record.is_set => {
+                assert_eq!((missing_inputs, *nbytes, holders.len()), (0, 0, 0), "{task} is not a complete set");
+                assert!(self.cluster.sets.nbytes(task).is_some(), "{task} is complete, and not an active set");
+            }
             StateData::Released => assert!(!record.is_needed(), "{task} is needed and released"),
             StateData::AwaitingResend => {
                 let client = self.recovery.client_of(task.job).unwrap_or(job.client);
@@ -270,7 +277,7 @@ impl ClusterState {
             ProcessingPhase::Sent | ProcessingPhase::Started => {}
         }
         if !matches!(phase, ProcessingPhase::Ahead { .. }) {
-            assert_eq!(missing_inputs, 0, "{task} is processed without its inputs");
+            assert_eq!(missing_inputs, self.incomplete_sets(task), "{task} is processed without its inputs");
         }
     }
 

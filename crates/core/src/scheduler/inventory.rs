@@ -163,7 +163,9 @@ impl Scheduler {
         if self.cluster.jobs.get(task).is_none() && self.may_be_claimed(task) {
             return self.orphans.add(task, OrphanOutput { slot, attempt, nbytes });
         }
-        let Some(record) = self.cluster.jobs.get_mut(task) else { return self.cluster.send_free(slot, task, effects) };
+        let Some(record) = self.cluster.jobs.get_mut(task).filter(|record| !record.is_set) else {
+            return self.cluster.send_free(slot, task, effects);
+        };
         match &mut record.state {
             StateData::Memory { holders, .. } if holders.contains(&slot) => {}
             StateData::Memory { nbytes, holders } if record.attempt == attempt => {

@@ -1,7 +1,7 @@
 //! Task kinds: the registered functions and task labels, with run time statistics like those of Dask's `TaskPrefix`.
 //!
 //! ```text
-//! 0..                  a function of this binary
+//! 0..                  a function of this binary, or the kind of input sets
 //! KIND_LABEL_MIN..     a label of such a function
 //! KIND_MISSING_MIN..   a function that this binary lacks
 //! KIND_SCATTERED       no function
@@ -10,6 +10,7 @@
 use crate::fixed::FixedMap;
 use crate::ids::KindId;
 use crate::label::Label;
+use crate::protocol::{INPUT_SET, INPUT_SET_NAME};
 use crate::wire::KindInfo;
 
 use super::clients::unknown_kind_info;
@@ -67,7 +68,8 @@ pub(super) fn is_label(kind: u32) -> bool {
 }
 
 impl KindTable {
-    pub(super) fn new(infos: Vec<KindInfo>) -> KindTable {
+    pub(super) fn new(mut infos: Vec<KindInfo>) -> KindTable {
+        infos.push(KindInfo { kind: INPUT_SET, name: INPUT_SET_NAME.to_owned(), signature: String::new() });
         let index = infos.iter().enumerate().map(|(position, info)| (info.kind, position as u32)).collect();
         let kinds = infos.into_iter().map(|info| KindStats { info, mean: MeanRunTime::default() }).collect();
         KindTable { kinds, labels: Vec::new(), free_labels: Vec::new(), missing: 0, index }

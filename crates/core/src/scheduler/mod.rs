@@ -37,7 +37,7 @@
 //!
 //! - State: `cluster_state` (tasks, workers and queues), `record` (task and job records), `pool` (workers), `queue` and
 //!   `job_queues` (ready tasks), `kinds` and `labels` (functions), `classes` (restrictions), `pins` (worker-bound
-//!   outputs).
+//!   outputs), `input_sets` (the inputs of an exchange).
 //! - Messages: `clients`, `workers`, `admission` (backpressure), `retry` (manual retries), `resend` (lost scattered
 //!   values).
 //! - Scheduling: `transitions`, `placement`, `send_ahead`, `stealing`, `fair_share`, `usage`.
@@ -59,6 +59,7 @@ mod explain;
 mod failures;
 mod fair_share;
 mod fire_and_forget;
+mod input_sets;
 mod invariants;
 mod inventory;
 mod job_queues;
@@ -351,6 +352,7 @@ impl Scheduler {
                 self.retry_replication(effects);
                 self.send_listings(effects);
                 self.log_fire_and_forget_completions(effects);
+                self.cluster.review_sets();
                 self.cluster.review_fallbacks(effects);
                 self.cluster.review_failures(effects);
                 self.cluster.steal_device_tasks(effects);

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::ids::{Attempt, TaskId};
+use crate::ids::{Attempt, TaskId, WorkerId};
 use crate::protocol::Outputs;
-use crate::wire::{Assignment, InputAt, Priority, ToWorker};
+use crate::wire::{Assignment, InputAt, Priority};
 
 use super::classes::{Class, ClassId};
 use super::cluster_state::ClusterState;
-use super::pool::{LoadLevel, PoolSlot, PoolWorker};
+use super::pool::{LoadLevel, PoolSlot, PoolWorker, WorkerPool};
 use super::record::{ProcessingPhase, QueueId, SchedulerTask, StateData};
 use super::send_ahead::DEPENDENTS_MAX;
 use super::transitions::is_queued;
@@ -27,11 +27,15 @@ pub(super) const FETCH_BYTES_PER_US: u64 = 500;
 /// placed.
 const SCAN_MAX: usize = 16;
 
+/// The maximum number of holders that an assignment names for an input, and that placement examines for a small one.
+/// An input that all tasks take would otherwise cost each of them time and bytes for every worker.
+const HOLDERS_MAX: usize = 16;
+
 /// The maximum number of common inputs of a root.
 const COMMON_INPUTS_MAX: usize = 4;
 
 /// The maximum size of a common input, in bytes.
-const COMMON_BYTES_MAX: u64 = 1024 * 1024;
+pub(super) const COMMON_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The maximum size of a common input that is the only input of very many tasks, in bytes.
 const LARGE_COMMON_BYTES_MAX: u64 = 128 * 1024 * 1024;
@@ -48,13 +52,15 @@ pub(super) struct PlacementScratch {
 impl ClusterState {
     /// Assigns each task that has become ready to a worker, or queues it.
     pub(super) fn place_ready(&mut self, effects: &mut Outputs) {
-        // No call below makes further tasks ready.
-        let mut ready = std::mem::take(&mut self.pending.ready);
-        for task in ready.drain(..) {
-            self.place(task, effects);
-        }
-        if ready.capacity() <= 64 * 1024 {
-            self.pending.ready = ready;
+        // An input set that becomes complete makes its joins ready.
+        while !self.pending.ready.is_empty() {
+            let mut ready = std::mem::take(&mut self.pending.ready);
+            for task in ready.drain(..) {
+                self.place(task, effects);
+            }
+            if self.pending.ready.is_empty() && ready.capacity() <= 64 * 1024 {
+                self.pending.ready = ready;
+            }
         }
     }
 
@@ -69,6 +75,9 @@ impl ClusterState {
         if !record.state.is_ready() {
             return;
         }
+        if record.is_set {
+            return self.complete_set(task);
+        }
         let priority = record.priority;
         if !self.runs_anywhere(record.class) {
             return self.place_restricted(task, effects);
@@ -78,8 +87,11 @@ impl ClusterState {
             self.unrunnable.push(priority, task);
             return;
         }
-        let best =
-            if record.inputs.is_empty() || self.has_only_common_inputs(task) { None } else { self.best_worker(task) };
+        let best = match self.worker_for_join(task) {
+            Some(best) => best,
+            None if record.inputs.is_empty() || self.has_only_common_inputs(task) => None,
+            None => self.best_worker(task),
+        };
         match best {
             None => self.enqueue(task, priority, QueueId::Roots),
             Some(slot) if self.can_assign_directly(slot, priority) && !self.has_competitor(task, slot) => {
@@ -256,6 +268,9 @@ impl ClusterState {
             let Some(StateData::Memory { nbytes, holders }) = job.get(input).map(|record| &record.state) else {
                 continue;
             };
+            if holders.len() > HOLDERS_MAX && *nbytes <= COMMON_BYTES_MAX && self.rules.ignores_widespread_inputs {
+                continue;
+            }
             // An empty output counts as one byte, so that its holder is a candidate.
             let bytes = share(*nbytes).max(1);
             total = total.saturating_add(bytes);
@@ -384,6 +399,7 @@ impl ClusterState {
 
     /// Sends a task to a worker under a new attempt. `unfinished` inputs are still being computed on that worker.
     pub(super) fn send(&mut self, task: TaskId, slot: PoolSlot, unfinished: u32, effects: &mut Outputs) {
+        let fetch_us = self.set_fetch_us(task);
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         let Some(record) = job.get(task.index) else { return };
         let Some(worker_id) = self.pool.get(slot).map(|worker| worker.id) else { return };
@@ -393,8 +409,7 @@ impl ClusterState {
                 let record = job.get(input);
                 let (nbytes, holders) = match record.map(|record| &record.state) {
                     Some(StateData::Memory { nbytes, holders }) => {
-                        let ids = holders.iter().filter_map(|slot| self.pool.get(*slot).map(|worker| worker.id));
-                        (share(*nbytes), ids.collect())
+                        (share(*nbytes), holder_ids(&self.pool, holders, task.index))
                     }
                     // The worker computes this input itself, and already has that assignment.
                     _ => (0, [worker_id].into_iter().collect()),
@@ -420,7 +435,8 @@ impl ClusterState {
             part: record.part,
         };
         let slots = self.classes.slots(record.class);
-        let expected_us = self.kinds.expected_us(record.kind, self.rules).saturating_mul(slots);
+        let expected_us =
+            self.kinds.expected_us(record.kind, self.rules).saturating_add(fetch_us).saturating_mul(slots);
         let may_send_dependents = record.has_ahead_dependents && record.dependents.len() <= DEPENDENTS_MAX;
         let phase = if unfinished > 0 { ProcessingPhase::Ahead { unfinished } } else { ProcessingPhase::Sent };
         let claim_us = waiting_claim_us(self.kinds.measured_us(record.kind), || {
@@ -433,9 +449,16 @@ impl ClusterState {
         job.usage.served_at = Some(self.now);
         let position = self.pool.add_task(slot, task, expected_us, phase, self.now);
         job.set_state(task.index, StateData::Processing { worker: slot, position, expected_us, claim_us, phase });
-        effects.send_to_worker(worker_id, ToWorker::Compute(assignment));
+        self.send_assignment(worker_id, assignment, effects);
         if may_send_dependents {
             self.pending.ahead.push((task, slot));
         }
     }
+}
+
+/// The ids of an output's holders. If there are many, `seed` selects some of them, so that the fetches are spread.
+pub(super) fn holder_ids(pool: &WorkerPool, holders: &[PoolSlot], seed: u32) -> SmallVec<[WorkerId; 2]> {
+    let start = if holders.len() > HOLDERS_MAX { seed as usize % holders.len() } else { 0 };
+    let selected = holders[start..].iter().chain(&holders[..start]).take(HOLDERS_MAX);
+    selected.filter_map(|slot| pool.get(*slot).map(|worker| worker.id)).collect()
 }

@@ -80,7 +80,7 @@ impl ClusterState {
     fn progress_of(&self, id: JobId, job: &Job) -> Vec<FunctionProgress> {
         let forgotten = job.forgotten.iter().map(|(kind, count)| (kind, (count, StateCounts::default())));
         let mut by_kind: BTreeMap<u32, (u64, StateCounts)> = forgotten.collect();
-        for (_, record) in job.iter() {
+        for (_, record) in job.iter().filter(|(_, record)| !record.is_set) {
             by_kind.entry(record.kind).or_default().1.add(record.state.view(), 1);
         }
         // Labels of different functions may have the same text.

@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, ClientId, JobId, KindId, TaskId};
+use crate::protocol::INPUT_SET;
 use crate::spec::{PartOf, TaskOptions, TaskSpec};
 use crate::task_state::TaskState;
 use crate::wire::Priority;
@@ -131,7 +132,7 @@ pub(super) struct SchedulerTask {
     pub(super) dependents: SmallVec<[u32; 4]>,
     /// The number of `dependents` that have a record.
     pub(super) dependents_live: u32,
-    /// The number of `dependents` that have to be computed, and so need this output.
+    /// The number of `dependents` that [need](SchedulerTask::needs_inputs) this output.
     pub(super) waiters: u32,
     pub(super) priority: Priority,
     /// The number of the task's label or function among the scheduler's kinds. It is at least [`KIND_LABEL_MIN`] for a
@@ -149,6 +150,10 @@ pub(super) struct SchedulerTask {
     pub(super) retries_left: u16,
     /// The number of workers and processes that were lost while they ran this task.
     pub(super) workers_lost: u16,
+    /// True if the record is an [input set](super::input_sets), and `inputs` are its members.
+    pub(super) is_set: bool,
+    /// True if the task is or was a member of an input set.
+    pub(super) is_set_member: bool,
     /// True if the client holds the result.
     pub(super) wanted: bool,
     /// True if the task must run to completion even if no client holds the result. Cleared on completion.
@@ -174,6 +179,7 @@ impl SchedulerTask {
         priority: Priority,
         state: StateData,
     ) -> SchedulerTask {
+        let is_set = spec.kind == INPUT_SET;
         let TaskSpec { payload, inputs, options, .. } = spec;
         SchedulerTask {
             state,
@@ -190,13 +196,15 @@ impl SchedulerTask {
             attempt: Attempt(0),
             retries_left: options.retries,
             workers_lost: 0,
+            is_set,
+            is_set_member: false,
             wanted: options.wanted,
             is_fire_and_forget: false,
             announced: false,
             has_ahead_dependents: false,
             has_lost_pin: false,
             persist_count: 0,
-            replicas: options.replicas,
+            replicas: if is_set { 0 } else { options.replicas },
         }
     }
 
@@ -215,6 +223,11 @@ impl SchedulerTask {
     /// True if a client, a pending dependent or a kept name needs the output.
     pub(super) fn is_needed(&self) -> bool {
         self.wanted || self.waiters > 0 || self.persist_count > 0 || self.is_fire_and_forget
+    }
+
+    /// True if each input counts this record as a waiter.
+    pub(super) fn needs_inputs(&self) -> bool {
+        self.state.is_pending() || (self.is_set && self.state.is_memory())
     }
 
     /// The inputs, each with a function that maps the output's size to the number of bytes that this task reads.
@@ -387,7 +400,9 @@ impl Job {
             }
         }
         self.counts.remove(record.state.view(), 1);
-        self.forgotten.add_one(record.kind);
+        if !record.is_set {
+            self.forgotten.add_one(record.kind);
+        }
         Some(record)
     }
 

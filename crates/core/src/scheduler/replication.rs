@@ -156,7 +156,7 @@ impl Scheduler {
 impl ClusterState {
     /// Raises an output's replication factor to at least `copies`.
     pub(super) fn raise_replicas(&mut self, task: TaskId, copies: u32) {
-        if let Some(record) = self.jobs.get_mut(task) {
+        if let Some(record) = self.jobs.get_mut(task).filter(|record| !record.is_set) {
             record.replicas = record.replicas.max(u8::try_from(copies).unwrap_or(u8::MAX));
         }
     }

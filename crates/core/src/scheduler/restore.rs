@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::failure::TaskFailure;
 use crate::ids::{Attempt, JobId, TaskId};
 use crate::ledger::KeptEntry;
-use crate::protocol::Outputs;
+use crate::protocol::{INPUT_SET, Outputs};
 use crate::spec::TaskSpec;
 use crate::wire::{Priority, ResultAt, ToClient};
 
@@ -187,14 +187,16 @@ impl Scheduler {
     ) {
         let (task, index, job_id) = (spec.task, spec.task.index, spec.task.job);
         let Some(job) = self.cluster.jobs.job(job_id) else { return };
-        let has_inputs = spec.inputs.iter().all(|input| *input < index && job.get(*input).is_some());
+        let is_set = spec.kind == INPUT_SET;
+        let is_valid = |input: &SchedulerTask| !(is_set && input.is_set);
+        let has_inputs = spec.inputs.iter().all(|input| *input < index && job.get(*input).is_some_and(is_valid));
         let known_kind = self.cluster.kinds.find(spec.kind);
         let Some(kind) = known_kind.filter(|_| has_inputs) else {
             let kind = known_kind.map_or_else(|| self.cluster.kinds.missing(spec.kind), |_| KIND_SCATTERED);
             return self.restore_value(task, kind, spec.options.wanted, priority, failure, effects);
         };
         self.cluster.retain_job_label(job_id, kind);
-        let claim = self.claim(task, effects);
+        let claim = if is_set { None } else { self.claim(task, effects) };
         let is_pending = failure.is_none() && !matches!(claim, Some(ClaimedWork::Output { .. }));
         let Some(job) = self.cluster.jobs.job_mut(job_id) else { return };
         let mut unfinished = 0;
@@ -238,6 +240,8 @@ impl Scheduler {
             {
                 self.restore_output(task, attempt, nbytes, &holders, effects);
             }
+            // The joins that workers still run are adopted only if their sets are complete.
+            None if is_set && is_pending && unfinished == 0 => self.cluster.complete_set(task),
             claim => {
                 self.cluster.discard_claim(task, claim, effects);
                 if is_pending && unfinished == 0 {
@@ -316,7 +320,7 @@ impl ClusterState {
     pub(super) fn announce(&mut self, task: TaskId, effects: &mut Outputs) {
         let Some(job) = self.jobs.job_mut(task.job) else { return };
         let client = job.client;
-        let Some(record) = job.get_mut(task.index).filter(|record| record.wanted) else { return };
+        let Some(record) = job.get_mut(task.index).filter(|record| record.wanted && !record.is_set) else { return };
         let StateData::Memory { nbytes, holders } = &record.state else { return };
         record.announced = true;
         let holders = holders.iter().filter_map(|slot| self.pool.get(*slot).map(|worker| worker.id));

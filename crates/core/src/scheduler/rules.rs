@@ -25,6 +25,8 @@ pub(super) struct Rules {
     pub(super) prefers_exact_names: bool,
     /// True if retries avoid the workers on which they have failed, and workers that keep failing are quarantined.
     pub(super) retries_elsewhere: bool,
+    /// True if placement ignores a small input that very many workers hold.
+    pub(super) ignores_widespread_inputs: bool,
 }
 
 impl Rules {
@@ -40,6 +42,7 @@ impl Rules {
             keeps_cancellations: version >= 10,
             prefers_exact_names: version >= 10,
             retries_elsewhere: version >= 11,
+            ignores_widespread_inputs: version >= 11,
         }
     }
 }

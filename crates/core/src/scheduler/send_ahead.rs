@@ -68,7 +68,8 @@ impl ClusterState {
         let job = self.jobs.job(task.job)?;
         let record = job.get(task.index)?;
         let StateData::Waiting { unfinished } = record.state else { return None };
-        if unfinished == 0 || record.inputs.len() > INPUTS_MAX || !self.is_unrestricted_on(record.class, slot) {
+        let may_be_sent = unfinished > 0 && record.inputs.len() <= INPUTS_MAX && !record.is_set;
+        if !may_be_sent || !self.is_unrestricted_on(record.class, slot) {
             return None;
         }
         // A retry is placed only once it is ready.
@@ -77,7 +78,7 @@ impl ClusterState {
         }
         let mut remote_bytes = 0_u64;
         for (input, share) in record.input_sizes() {
-            let input = job.get(input)?;
+            let input = job.get(input).filter(|input| !input.is_set)?;
             match &input.state {
                 StateData::Memory { nbytes, holders } if !holders.contains(&slot) => {
                     remote_bytes = remote_bytes.saturating_add(share(*nbytes));

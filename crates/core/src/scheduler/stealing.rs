@@ -149,7 +149,9 @@ impl ClusterState {
         let Some(job) = self.jobs.job(task.job) else { return 0 };
         let Some(record) = job.get(task.index) else { return 0 };
         let missing = record.input_sizes().map(|(input, share)| match job.get(input).map(|record| &record.state) {
-            Some(StateData::Memory { nbytes, holders }) if !holders.contains(&slot) => share(*nbytes).max(1),
+            Some(StateData::Memory { nbytes, holders }) if !holders.contains(&slot) => {
+                share(self.sets.nbytes(TaskId::new(task.job, input)).unwrap_or(*nbytes)).max(1)
+            }
             _ => 0,
         });
         match missing.fold(0_u64, u64::saturating_add) {

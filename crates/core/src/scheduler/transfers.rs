@@ -173,7 +173,7 @@ impl Scheduler {
         if self.cluster.pin_of(task).is_some() {
             return false;
         }
-        let Some(record) = self.cluster.jobs.get(task) else { return false };
+        let Some(record) = self.cluster.jobs.get(task).filter(|record| !record.is_set) else { return false };
         let StateData::Memory { nbytes, holders } = &record.state else { return false };
         let Some(worker) = self.cluster.pool.get(to).map(|worker| worker.id) else { return false };
         let mut input = InputAt {

@@ -12,13 +12,19 @@ use crate::wire::{Priority, ToClient, ToWorker};
 use super::classes::ClassId;
 use super::cluster_state::ClusterState;
 use super::pool::PoolSlot;
-use super::record::{JobTable, ProcessingPhase, QueueId, StateData};
+use super::record::{JobTable, ProcessingPhase, QueueId, SchedulerTask, StateData};
 use super::{Scheduler, TaskState};
 
 impl Scheduler {
     /// Changes a task's state and cleans up after the old one: its queue entry, its assignment, or its replicas. The
-    /// caller sets up the new state.
-    pub(super) fn transition(&mut self, task: TaskId, next: StateData, effects: &mut Outputs) {
+    /// caller sets up the new state, but need not count the incomplete [sets](super::input_sets) of a join.
+    pub(super) fn transition(&mut self, task: TaskId, mut next: StateData, effects: &mut Outputs) {
+        if let StateData::Waiting { unfinished } = &mut next
+            && self.cluster.phase_of(task).is_some()
+        {
+            *unfinished += self.cluster.incomplete_sets(task);
+        }
+        self.cluster.end_set(task, effects);
         match self.cluster.jobs.set_state(task, next) {
             Some(StateData::Queued { queue_id }) => self.cluster.leave_queue(task, queue_id),
             Some(StateData::NoWorker) => {
@@ -165,11 +171,11 @@ impl Scheduler {
             if matches!(record.state, StateData::Erred { .. }) {
                 continue;
             }
-            let inputs = if record.state.is_pending() { record.inputs.clone() } else { Default::default() };
+            let inputs = if record.needs_inputs() { record.inputs.clone() } else { Default::default() };
             let waiting = record
                 .dependents
                 .iter()
-                .filter(|dependent| job.get(**dependent).is_some_and(|record| record.state.is_pending()));
+                .filter(|dependent| job.get(**dependent).is_some_and(SchedulerTask::needs_inputs));
             stack.extend(waiting.map(|dependent| TaskId::new(task.job, *dependent)));
             self.transition(task, StateData::Erred { failure: Arc::clone(&failure) }, effects);
             for input in inputs {
@@ -208,6 +214,10 @@ impl Scheduler {
     }
 
     fn mark_lost(&mut self, task: TaskId, effects: &mut Outputs) {
+        // A set is lost only with its members.
+        if self.cluster.jobs.get(task).is_some_and(|record| record.is_set) {
+            return;
+        }
         self.transition(task, StateData::Released, effects);
         let Some(job) = self.cluster.jobs.job_mut(task.job) else { return };
         let client = job.client;
@@ -223,6 +233,7 @@ impl Scheduler {
         }
         // The task may be forgotten if nobody needs it and no known task names it.
         self.cluster.pending.unneeded.push(task);
+        self.cluster.record_holder_change(task);
         for dependent in dependents {
             let dependent = TaskId::new(task.job, dependent);
             match self.cluster.jobs.get_mut(dependent).map(|record| &mut record.state) {
@@ -234,6 +245,7 @@ impl Scheduler {
                 Some(StateData::Queued { .. } | StateData::NoWorker | StateData::Processing { .. }) => {
                     self.transition(dependent, StateData::Waiting { unfinished: 1 }, effects);
                 }
+                Some(StateData::Memory { .. }) => self.interrupt_set(dependent, effects),
                 _ => {}
             }
         }
@@ -243,10 +255,10 @@ impl Scheduler {
     pub(super) fn release_unneeded(&mut self, effects: &mut Outputs) {
         while let Some(task) = self.cluster.pending.unneeded.pop() {
             let Some(record) = self.cluster.jobs.get(task) else { continue };
-            if record.is_needed() {
+            if record.is_needed() || (record.is_set && self.cluster.sets.retains(&self.cluster.jobs, task)) {
                 continue;
             }
-            let is_pending = record.state.is_pending();
+            let is_pending = record.needs_inputs();
             let is_forgotten = record.dependents_live == 0;
             if is_forgotten || is_pending || record.state.is_memory() {
                 let inputs = if is_pending && !is_forgotten { record.inputs.clone() } else { Default::default() };
@@ -271,6 +283,10 @@ impl Scheduler {
         holders.remove(position);
         let (nbytes, was_last) = (*nbytes, holders.is_empty());
         self.cluster.remove_output(slot, nbytes);
+        // The caller reports the loss of the last holder.
+        if !was_last {
+            self.cluster.record_holder_change(task);
+        }
         if is_replicated {
             self.queue_replica_check(task);
         }
@@ -378,9 +394,10 @@ impl ClusterState {
         }
     }
 
-    /// Marks an unassigned task as ready. Its inputs must be in memory.
+    /// Marks an unassigned task as ready. Its inputs must be in memory, except for sets, for which it then waits.
     pub(super) fn make_ready(&mut self, task: TaskId) {
-        self.jobs.set_state(task, StateData::Waiting { unfinished: 0 });
+        let unfinished = self.incomplete_sets(task);
+        self.jobs.set_state(task, StateData::Waiting { unfinished });
         self.pending.ready.push(task);
     }
 

@@ -335,6 +335,7 @@ impl Scheduler {
         for (input, holders) in missing {
             let is_input = input.job == task.job
                 && self.cluster.jobs.get(task).is_some_and(|record| record.inputs.contains(&input.index));
+            let is_input = is_input || self.cluster.is_member_for(task, input);
             if is_input && self.drop_holders(input, &holders, effects) {
                 lost.push(input);
             }
@@ -360,7 +361,7 @@ impl Scheduler {
             self.cluster.pool.get_mut(slot).is_some_and(|worker| worker.is_drop_pending(task, frees_heard));
         let is_pinned = self.cluster.pin_of(task).is_some();
         let Some(record) = self.cluster.jobs.get_mut(task) else { return self.free_unexpected(slot, task, effects) };
-        let is_other_attempt = record.attempt != attempt;
+        let is_other_attempt = record.attempt != attempt || record.is_set;
         if let StateData::Memory { nbytes, holders } = &mut record.state {
             if !holders.contains(&slot) {
                 // The worker is about to drop the replica, has the output of another attempt, or must not keep it.
@@ -374,6 +375,7 @@ impl Scheduler {
                 holders.push(slot);
                 let nbytes = *nbytes;
                 self.cluster.pool.add_output(slot, task, nbytes);
+                self.cluster.record_holder_change(task);
             }
             self.on_transfer_done(slot, task, effects);
             // The copy may have come to a retiring worker.
@@ -464,7 +466,8 @@ impl ClusterState {
             return;
         };
         let (worker, position, expected_us, phase) = (*worker, *position, *expected_us, *phase);
-        let unfinished = if let ProcessingPhase::Ahead { unfinished } = phase { unfinished } else { 0 };
+        let unfinished =
+            if let ProcessingPhase::Ahead { unfinished } = phase { unfinished } else { self.incomplete_sets(task) };
         self.jobs.set_state(task, StateData::Waiting { unfinished });
         self.end_processing(task, worker, position, expected_us, phase);
         self.recall_dependents(task, effects);

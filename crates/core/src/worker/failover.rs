@@ -4,6 +4,7 @@ use crate::ids::{Attempt, TaskId};
 use crate::protocol::{WorkerEffect, WorkerEffects};
 use crate::wire::{FromWorker, INVENTORY_MAX, Inventory, StillRunning};
 
+use super::input_sets::InputSets;
 use super::ready::ReadyTasks;
 use super::{AssignedState, Effect, Worker};
 
@@ -34,6 +35,7 @@ impl Worker {
         self.ready = ReadyTasks::default();
         self.constrained.clear();
         self.peers.clear();
+        self.input_sets = InputSets::default();
         self.fetchable_peers.clear();
         self.own_id = None;
         self.stopping_reported = 0;

@@ -46,7 +46,8 @@
 //!
 //! - `scheduler_messages`: the handlers; `failover`: reconnecting; `hand_back`: draining and lost inputs.
 //! - `inputs`: dependency tracking; `fetch`: transfers from peers; `registry_lookup`: publishing and finding outputs;
-//!   `pins`: outputs that are bound to this worker; `joins`: memory for the parts of a task.
+//!   `pins`: outputs that are bound to this worker; `joins`: memory for the parts of a task;
+//!   `input_sets`: the members of the sets that joins name.
 //! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory;
 //!   `allocations`: cores and devices.
 //! - `invariants`: the checks that hold between events.
@@ -56,6 +57,7 @@ mod execute;
 mod failover;
 mod fetch;
 mod hand_back;
+mod input_sets;
 mod inputs;
 mod invariants;
 mod joins;
@@ -87,6 +89,7 @@ pub use self::execute::HANDED_OUT_PER_THREAD_MAX;
 use self::execute::{DispatchBudget, RunningTask};
 use self::failover::discard_scheduler_messages;
 use self::fetch::{FetchBatch, PeerWorker};
+use self::input_sets::InputSets;
 use self::inputs::{MissingInput, StoredOutput, ValueInfo};
 use self::joins::Joins;
 use self::limits::{ResourcesInUse, StatusReports};
@@ -374,6 +377,7 @@ pub struct Worker {
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
     joins: Joins,
+    input_sets: InputSets,
     ready: ReadyTasks,
     /// The ready tasks that wait for a resource which a running task uses.
     constrained: Vec<ReadyEntry>,
@@ -436,6 +440,7 @@ impl Worker {
             pins: BTreeMap::new(),
             missing: FixedMap::default(),
             joins: Joins::default(),
+            input_sets: InputSets::default(),
             ready: ReadyTasks::default(),
             constrained: Vec::new(),
             running: FixedMap::default(),
@@ -490,6 +495,13 @@ impl Worker {
             WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => {
                 self.on_event(Event::FromScheduler(message), effects);
             }
+            WorkerEvent::FromScheduler(WorkerOrder::DescribeSet { set, members }) => {
+                self.input_sets.insert(set, members);
+            }
+            WorkerEvent::FromScheduler(WorkerOrder::UpdateSet { set, members }) => {
+                self.input_sets.update(set, &members)
+            }
+            WorkerEvent::FromScheduler(WorkerOrder::ForgetSet { set }) => self.input_sets.remove(set),
             WorkerEvent::Pin(change) => {
                 self.on_pin_change(change, effects);
                 if self.allocations.has_devices() {

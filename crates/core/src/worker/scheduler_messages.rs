@@ -19,7 +19,7 @@ impl Worker {
             ToWorker::Worker { worker, node } => self.on_peer(worker, node),
             ToWorker::WorkerGone { worker } => self.on_peer_gone(worker, effects),
             ToWorker::Compute(assignment) if has_part_ids(&assignment) => {}
-            ToWorker::Compute(assignment) => self.on_compute(assignment, effects),
+            ToWorker::Compute(assignment) => self.on_compute(self.input_sets.expand(assignment), effects),
             ToWorker::Cancel { task, attempt } => self.on_cancel(task, attempt, effects),
             ToWorker::Free { task } => self.on_free(task, effects),
             ToWorker::Steal { task, attempt } => self.on_steal(task, attempt, effects),

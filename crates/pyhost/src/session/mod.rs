@@ -258,15 +258,20 @@ impl Session {
             Err(failure) => return self.refuse(number, failure),
         };
         let record = CallRecord::of(number, &value, &inputs, &options);
-        let call = match options.actor.clone() {
-            Some(name) => actor::call(value, inputs, name),
-            None => task::call(value, inputs, options.part()),
-        };
-        let (call, cluster) = (options.apply(self.requiring_python(call)), self.cluster());
-        self.completions.set_latest(number);
-        let future = match is_silent {
-            true => cluster.submit(call),
-            false => cluster.submit_with_listener(call, Arc::<Completions>::clone(&self.completions), number),
+        let cluster = self.cluster();
+        let future = if options.is_input_set {
+            cluster.submit_input_set(&inputs)
+        } else {
+            let call = match options.actor.clone() {
+                Some(name) => actor::call(value, inputs, name),
+                None => task::call(value, inputs, options.part()),
+            };
+            let call = options.apply(self.requiring_python(call));
+            self.completions.set_latest(number);
+            match is_silent {
+                true => cluster.submit(call),
+                false => cluster.submit_with_listener(call, Arc::<Completions>::clone(&self.completions), number),
+            }
         };
         self.stream.lock().add(future.task(), number);
         self.calls.lock().push(record(future.task()));

@@ -79,6 +79,10 @@ pub(super) struct Options {
     /// For multi-part inputs: the index of the part to read, the number of parts, and the number of such inputs, which
     /// come first.
     part: Option<(u32, u32, usize)>,
+    /// The number of input sets at the end of the multi-part inputs, and of their members.
+    sets: (usize, usize),
+    /// True for an input set, whose inputs are its members. It has no call.
+    pub(super) is_input_set: bool,
 }
 
 impl Options {
@@ -90,7 +94,7 @@ impl Options {
     }
 
     pub(super) fn part(&self) -> Option<PartSelection> {
-        self.part.map(|(number, of, outputs)| PartSelection { number, of, outputs })
+        self.part.map(|(number, of, outputs)| PartSelection { number, of, outputs, sets: self.sets })
     }
 
     pub(super) fn apply(self, mut call: Call<PyValue>) -> Call<PyValue> {
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn a_part_is_of_the_first_inputs() {
         let options = Options::read(br#"{"part": [3, 8, 2]}"#).unwrap();
-        assert_eq!(options.part(), Some(PartSelection { number: 3, of: 8, outputs: 2 }));
+        assert_eq!(options.part(), Some(PartSelection { number: 3, of: 8, outputs: 2, sets: (0, 0) }));
     }
 
     fn calls_of(pieces: &[&'static [u8]]) -> Result<Vec<(u64, PyValue)>, HostError> {

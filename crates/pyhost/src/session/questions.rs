@@ -66,6 +66,7 @@ pub(super) enum JsonRequest {
     Shared { request: SharedRequest },
     Stalls { tasks: Vec<u64> },
     IsIdle,
+    HasInputSets,
     WaitUntilIdle { timeout_ms: u64 },
     ShutDownCluster,
     Services,
@@ -112,6 +113,7 @@ impl Session {
                 Ok(json!(crate::stalls::find(&cluster, tasks.collect()).await.map_err(to_message)?))
             }
             JsonRequest::IsIdle => Ok(crate::stalls::is_idle(&cluster).await.map_err(to_message)?.into()),
+            JsonRequest::HasInputSets => Ok(true.into()),
             JsonRequest::Services => Ok(metrics::services(&cluster).await),
             JsonRequest::Metrics { workers } => Ok(metrics::worker_metrics(&cluster, workers).await),
             JsonRequest::Inspect { workers, query } => debugging::inspect(&cluster, workers, query).await,

@@ -132,6 +132,10 @@ impl Session {
         };
         let cluster = self.cluster();
         for input in released.into_iter().filter(|input| input.options.actor.is_none()) {
+            if input.options.is_input_set {
+                futures.insert(input.task, cluster.submit_input_set(&input.inputs(&futures)?));
+                continue;
+            }
             let call = self.requiring_python(task::call(input.call()?, input.inputs(&futures)?, input.options.part()));
             futures.insert(input.task, cluster.submit(input.options.apply(call)));
         }

@@ -32,6 +32,9 @@ fn check_node(node: &SimNode, is_orphan: impl Fn(TaskId) -> bool) -> Result<(), 
     if let Some((task, _)) = machine.has_what().into_iter().find(|(task, _)| !is_orphan(*task)) {
         return Err(format!("the machine of node {number} still lists {task}"));
     }
+    if machine.input_sets_len() > 0 {
+        return Err(format!("node {number} still knows an input set"));
+    }
     let (assigned, executing) = (machine.assignments_len(), machine.executing_len());
     if assigned + executing + machine.fetches_len() + node.threads_len() > 0 {
         return Err(format!("node {number} still has {assigned} assignments and runs {executing}"));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use starling_core::explain::{Explanation, ObstacleKind, Why};
 use starling_core::ids::{JobId, TaskId, WorkerId};
+use starling_core::protocol::INPUT_SET_NAME;
 use starling_core::scheduler::{Scheduler, TaskState};
 use starling_core::share::Weight;
 use starling_core::wire::FromClient;
@@ -91,7 +92,8 @@ pub(crate) fn check_explanation(scheduler: &Scheduler, explanation: &Explanation
             let mut holders: Vec<String> = scheduler.who_has(task).into_iter().map(name_of).collect();
             reported.sort_unstable();
             holders.sort_unstable();
-            reported == holders && !reported.is_empty() && scheduler.nbytes(task) == Some(*nbytes)
+            let is_set = explanation.name == INPUT_SET_NAME;
+            reported == holders && reported.is_empty() == is_set && scheduler.nbytes(task) == Some(*nbytes)
         }
         Why::Erred(failure) => scheduler.failure(task) == Some(failure),
     };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::ids::{Attempt, JobId, KindId, TaskId, WorkerId};
+use starling_core::protocol::INPUT_SET;
 use starling_core::wire::ResultAt;
 
 use crate::rng::Rng;
@@ -90,7 +91,12 @@ impl OutcomeOracle {
 
     /// Adds a task that the client submits.
     pub(crate) fn submit(&mut self, index: u32, task: SubmittedTask) {
-        let inputs: Option<Vec<u64>> = task.inputs.iter().map(|input| self.tasks.get(input)?.value).collect();
+        let members = |input: &u32| match self.tasks.get(input) {
+            Some(set) if set.kind == Some(INPUT_SET) => set.inputs.clone(),
+            _ => vec![*input],
+        };
+        let inputs = task.inputs.iter().flat_map(members);
+        let inputs: Option<Vec<u64>> = inputs.map(|input| self.tasks.get(&input)?.value).collect();
         let can_succeed = task.kind != FAIL && task.kind != HANG;
         let value = inputs.filter(|_| can_succeed).map(|full_values| {
             let input_values: Vec<u64> = full_values

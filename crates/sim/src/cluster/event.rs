@@ -1,7 +1,8 @@
 //! The events of the discrete-event simulation.
 
 use starling_core::ids::{ClientId, TaskId, WorkerId};
-use starling_core::wire::{FromClient, FromWorker, ToClient, ToWorker};
+use starling_core::protocol::WorkerOrder;
+use starling_core::wire::{FromClient, FromWorker, ToClient};
 
 use super::decode;
 use crate::node::NodeAction;
@@ -98,7 +99,9 @@ impl SimEvent {
     pub(super) fn describe(&self) -> String {
         match self {
             SimEvent::FromWorker { worker, batch } => format!("{worker:?} sends {:?}", decode::<FromWorker>(batch)),
-            SimEvent::ToWorker { worker, batch, .. } => format!("{worker:?} receives {:?}", decode::<ToWorker>(batch)),
+            SimEvent::ToWorker { worker, batch, .. } => {
+                format!("{worker:?} receives {:?}", decode::<WorkerOrder>(batch))
+            }
             SimEvent::FromClient { client, batch, .. } => format!("{client:?} sends {:?}", decode::<FromClient>(batch)),
             SimEvent::ToClient { client, batch, .. } => format!("{client:?} receives {:?}", decode::<ToClient>(batch)),
             other => format!("{other:?}"),

@@ -4,6 +4,7 @@
 //! its event. A task that times out loses its thread, and its late result is dropped.
 
 use starling_core::ids::{Attempt, NodeId, TaskId, WorkerId};
+use starling_core::protocol::WorkerOrder;
 use starling_core::wire::ToWorker;
 use starling_core::worker;
 
@@ -29,7 +30,7 @@ impl SimCluster {
 
     pub(super) fn deliver_to_worker(&mut self, worker: WorkerId, batch: &[u8], term: u32) -> Result<(), String> {
         let Some(node) = self.workers.get(&worker).copied() else { return Ok(()) };
-        for message in decode::<ToWorker>(batch)? {
+        for message in decode::<WorkerOrder>(batch)? {
             if self.nodes[node].registration != Some(worker) {
                 if term < self.term {
                     self.report.count("late-to-worker");
@@ -37,8 +38,10 @@ impl SimCluster {
                 break;
             }
             self.term_fencing.node_accepts(node, term)?;
-            let carries_attempt =
-                matches!(message, ToWorker::Compute(_) | ToWorker::Cancel { .. } | ToWorker::Steal { .. });
+            let carries_attempt = matches!(
+                message,
+                WorkerOrder::Base(ToWorker::Compute(_) | ToWorker::Cancel { .. } | ToWorker::Steal { .. })
+            );
             let deliveries = self.delivery_count(carries_attempt, |cluster| {
                 let batch = encode(&vec![&message])?;
                 cluster.schedule_delayed(SimEvent::ToWorker { worker, batch, term });

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use starling_core::ids::{ClientId, TaskId, WorkerId};
+use starling_core::protocol::{Envelope, Input, Outputs, WorkerOrder};
 use starling_core::scheduler;
-use starling_core::wire::{ToClient, ToWorker};
+use starling_core::wire::{PROTOCOL_VERSION, ToClient, ToWorker};
 
 use super::{SimCluster, SimEvent, SimLink, encode};
 use crate::check::requests::ClientRequest;
@@ -14,19 +15,31 @@ use crate::report::{to_client_counter, to_worker_counter};
 impl SimCluster {
     /// Passes an event to the scheduler and sends the messages that follow.
     pub(crate) fn step_scheduler(&mut self, event: scheduler::Event) -> Result<(), String> {
-        let mut effects = scheduler::Effects::default();
+        let mut effects = Outputs::default();
         let now = self.scheduler_time();
-        self.scheduler.handle(now, event, &mut effects);
+        let mut input = Input::from_v10(event);
+        // One worker in four speaks the previous protocol.
+        if let Input::WorkerJoined { worker, protocol, .. } = &mut input
+            && worker.0 % 4 != 3
+        {
+            *protocol = PROTOCOL_VERSION;
+        }
+        self.scheduler.apply(now, input, &mut effects);
         // Debug builds check the invariants themselves. The check takes long with very many tasks.
         if !cfg!(debug_assertions) && (self.scheduler.counts().total() < 1_000 || self.report.events.is_multiple_of(16))
         {
             self.scheduler.check_invariants();
         }
-        for entry in effects.to_log {
+        for entry in effects.to_log.into_iter().filter_map(Envelope::into_v10) {
             self.propose(entry);
         }
-        let mut to_workers: BTreeMap<WorkerId, Vec<ToWorker>> = BTreeMap::new();
-        for (worker, message) in effects.to_workers {
+        let mut to_workers: BTreeMap<WorkerId, Vec<WorkerOrder>> = BTreeMap::new();
+        for (worker, order) in effects.to_workers {
+            let WorkerOrder::Base(message) = order else {
+                self.report.count(if matches!(order, WorkerOrder::UpdateSet { .. }) { "set-update" } else { "set" });
+                to_workers.entry(worker).or_default().push(order);
+                continue;
+            };
             self.report.count(to_worker_counter(&message));
             match &message {
                 ToWorker::Compute(assignment) => {
@@ -59,7 +72,7 @@ impl SimCluster {
                 }
                 _ => {}
             }
-            to_workers.entry(worker).or_default().push(message);
+            to_workers.entry(worker).or_default().push(message.into());
         }
         for (worker, batch) in to_workers {
             let batch = encode(&batch)?;
@@ -67,7 +80,8 @@ impl SimCluster {
             self.send(SimLink::ToWorker(worker), SimEvent::ToWorker { worker, batch, term });
         }
         let mut to_clients: BTreeMap<ClientId, Vec<ToClient>> = BTreeMap::new();
-        for (client, message) in effects.to_clients {
+        for (client, reply) in effects.to_clients {
+            let Some(message) = reply.into_v10() else { continue };
             self.report.count(to_client_counter(&message));
             self.check_message(client, &message)?;
             self.record_cancel_response(client, &message);

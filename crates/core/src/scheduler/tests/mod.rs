@@ -12,6 +12,7 @@ mod fair_share;
 mod faults;
 mod fire_and_forget;
 mod fuzz;
+mod input_sets;
 mod labels;
 mod lifetime;
 mod listing;
