@@ -12,6 +12,7 @@ import numpy as np
 import pandas as pd
 import pyarrow.parquet as pq
 import pytest
+from dask._task_spec import convert_legacy_graph
 from pandas.testing import assert_frame_equal
 
 from starling import Client
@@ -20,6 +21,8 @@ from starling._frames.exchange import planning
 from starling._frames.settings import find_outdated_package
 from starling._graph import stages
 from starling.errors import StarlingError
+
+pytestmark = pytest.mark.full_program
 
 ROWS, SOURCES = 600, 8
 needs_expressions = pytest.mark.skipif(bool(find_outdated_package()), reason="dask: slices need Dask 2025.4")
@@ -94,6 +97,8 @@ PROGRAMS = {
     "two merges": lambda rows: rows.merge(rates(), on="key").merge(rates(), left_on="id", right_on="key"),
     "set_index": lambda rows: rows.set_index("key", divisions=list(range(0, 4801, 600))),
     "drop_duplicates": lambda rows: rows.drop_duplicates("key", split_out=3),
+    "through delayed": lambda rows: dd.from_delayed(rows.shuffle("key").to_delayed(), meta=rows._meta),
+    "through an array": lambda rows: dd.from_dask_array(rows.shuffle("key")[["id", "x"]].values, columns=["id", "x"]),
     "apply": lambda rows: rows.groupby("x").id.apply(sum, meta=("id", "i8")),
 }
 
@@ -110,9 +115,22 @@ def test_programs_give_the_results_of_dask_and_run_each_function_once(program, m
 
 
 def test_one_task_joins_both_sides_of_a_merge_and_consumes_them(client, submitted):
-    client.gather(client.compute(table().merge(rates(), on="key").map_partitions(len).sum()))
+    client.gather(client.compute(table().merge(rates(), on="key").map_partitions(lambda part: part.x).sum()))
     # Beside the sources, their two cuts and the consumers, there are two plans and the sum.
     assert submitted.total() == 4 * SOURCES + 3
+
+
+@needs_expressions
+def test_many_divisions_are_sent_once(monkeypatch):
+    monkeypatch.setattr("starling._frames.exchange.divisions._DIVISIONS_MIN", 4)
+    for result in (
+        table().sort_values("key", na_position="first"),
+        table().set_index("key", divisions=[0, 9, 99, 4800]),
+    ):
+        graph = convert_legacy_graph(result.optimize().dask)
+        assert sum(isinstance(getattr(node, "value", None), pd.Series) for node in graph.values()) == 1
+        keys = with_partition_numbers(result).compute().reset_index().key
+        assert (len(keys), keys.is_monotonic_increasing) == (ROWS * SOURCES, True)
 
 
 def test_persist_does_not_wait_for_a_sample(client, bundled, submitted):
@@ -155,7 +173,7 @@ def test_a_frequent_key_does_not_fail_a_grouped_join(how, skewed, monkeypatch):
     "program",
     [
         lambda joined: joined.groupby("key").rate.sum(),
-        lambda joined: joined[joined.x > joined.rate].groupby("x").id.last(split_out=3),
+        lambda joined: joined[(joined.x > joined.rate) | joined.x.isin([1, 2])].groupby("x").id.last(split_out=3),
         lambda joined: joined.shuffle("id").map_partitions(lambda part: part),
         lambda joined: joined.x.mean() + joined.rate.count(),
     ],

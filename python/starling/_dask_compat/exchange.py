@@ -47,6 +47,11 @@ def item_task(key: Any, join: Any, number: int) -> Task:
     return _ItemTask(key, operator.getitem, TaskRef(join), number)
 
 
+def unfused_task(key: Any, function: Any, *args: Any) -> Task:
+    """A task that Dask does not fuse, so that the client can still replace it."""
+    return _ItemTask(key, function, *args)
+
+
 def collect_cuts(*cuts: Sequence[Any]) -> tuple[Sequence[Any], ...]:
     return cuts
 

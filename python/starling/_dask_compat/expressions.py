@@ -52,6 +52,7 @@ FrameExpr: Final = import_private(f"{PACKAGE}._expr", "Expr")
 Blockwise: Final = import_private(f"{PACKAGE}._expr", "Blockwise")
 BlockwiseIO: Final = import_private(f"{PACKAGE}.io", "BlockwiseIO")
 
+DelayedExpr: Final = import_private(f"{PACKAGE}._expr", "_DelayedExpr")
 Elemwise: Final = import_private(f"{PACKAGE}._expr", "Elemwise")
 _Fused: Final = import_private(f"{PACKAGE}._expr", "Fused")
 plain_column_projection: Final = import_private(f"{PACKAGE}._expr", "plain_column_projection")

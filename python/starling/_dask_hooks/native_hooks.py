@@ -33,8 +33,10 @@ _TASK_HOOKS: Final = (
     ("simplify_reduction", "task_faults.simplify_reduction"),
     ("simplify_set_index", "task_faults.simplify_set_index"),
     ("simplify_sort", "task_faults.simplify_sort"),
+    ("lower_sort", "exchange.divisions.share_divisions"),
+    ("lower_set_partition", "exchange.divisions.share_divisions"),
 )
-"""Patches of Dask's expressions, each with the wrapper in `_frames` that makes tasks agree with the engine."""
+"""Patches of Dask's expressions, each with its wrapper in `_frames`. Most make tasks agree with the engine."""
 
 
 class _SchedulerChoice(NamedTuple):
@@ -104,7 +106,7 @@ def _call_task_hook(wrapper: str, method: Callable[..., Any], /, *args: Any, **k
 
     if kwargs or not (_has_clients and tasks_are_adjusted()):
         return method(*args, **kwargs)
-    module, function = wrapper.split(".")
+    module, function = wrapper.rsplit(".", 1)
     return getattr(importlib.import_module(f"starling._frames.{module}"), function)(method, *args)
 
 

@@ -9,7 +9,7 @@ import math
 import socket
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os
 from starling._core.session import RpcRequest
@@ -25,6 +25,9 @@ from starling.future import Future
 
 if TYPE_CHECKING:
     from starling._frames.exchange.planning import Capacity
+
+_UNGUARDED_BYTES: Final = 128 * 1024 * 1024
+"""A worker never kills processes that use less than this."""
 
 Submit = Callable[[TaskGraph], dict[Key, Future]]
 
@@ -55,13 +58,16 @@ def _find_capacity(target: Target) -> Capacity:
     if not limits or not all(limits):
         return Capacity(threads, (), 0)
     thread_bytes = min(it["memory_limit"] // max(1, it["nthreads"]) for it in workers)
-    return Capacity(threads, [_os.memory_limit()] if _may_share_memory(target, workers) else limits, thread_bytes)
+    limits = [_os.memory_limit()] if _may_share_memory(target, workers) else limits
+    return Capacity(threads, [max(limit, _UNGUARDED_BYTES) for limit in limits], thread_bytes)
 
 
 def _may_share_memory(target: Target, workers: list[dict[str, Any]]) -> bool:
-    """The workers of a default local cluster announce shares of this machine's memory, but a task may use all of it."""
+    """True if a task may use all of this machine's memory, whatever its worker announces. That holds in a default local
+    cluster, and for tasks in threads."""
     if target.is_local:
-        return bool(target.client.cluster._shares_memory)  # type: ignore[attr-defined]
+        cluster: Any = target.client.cluster  # type: ignore[attr-defined]
+        return bool(cluster._shares_memory or not cluster.processes)
     # Another program may have started that cluster.
     is_here = all(it["host"] == socket.gethostname() for it in workers)
     return is_here and math.isclose(sum(it["memory_limit"] for it in workers), _os.memory_limit(), rel_tol=0.01)

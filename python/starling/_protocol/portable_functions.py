@@ -5,10 +5,14 @@ from __future__ import annotations
 import functools
 import pickle
 import types
+import zlib
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from starling._protocol import serialization
+
+_CACHED_BYTES_MIN: Final = 4096
+"""A function with a larger pickle is compressed, and each process loads it only once."""
 
 
 class PortableFunction:
@@ -23,12 +27,40 @@ class PortableFunction:
         return self._function(*args)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return pickle.loads, (self._pickled,)
+        if len(self._pickled) < _CACHED_BYTES_MIN:
+            return pickle.loads, (self._pickled,)
+        return _load_once, (self._compressed,)
 
     def __dask_tokenize__(self) -> tuple[str, str]:
         return self._function.__module__, self.__name__
 
     @functools.cached_property
     def _pickled(self) -> bytes:
-        # The copy has no annotations.
-        return serialization.dumps_by_value(types.FunctionType(self._function.__code__, self._function.__globals__))
+        return serialization.dumps_by_value(self._copy({}))
+
+    @functools.cached_property
+    def _compressed(self) -> bytes:
+        return zlib.compress(self._pickled, 9)
+
+    def _copy(self, copies: dict[PortableFunction, Any]) -> Any:
+        """A function without annotations, whose globals have copies of the portable functions that it calls."""
+        if self not in copies:
+            code, scope = self._function.__code__, dict(self._function.__globals__)
+            copies[self] = types.FunctionType(code, scope)
+            for name in _global_names(code):
+                if isinstance(scope.get(name), PortableFunction):
+                    scope[name] = scope[name]._copy(copies)
+        return copies[self]
+
+
+def _global_names(code: types.CodeType) -> set[str]:
+    return set(code.co_names).union(*(_global_names(it) for it in code.co_consts if isinstance(it, types.CodeType)))
+
+
+@PortableFunction
+def _load_once(compressed: bytes) -> Any:
+    """The cache is in a module that every release has. It has an entry for each large function of the clients."""
+    functions = vars(serialization).setdefault("portable_functions", {})
+    if compressed not in functions:
+        functions[compressed] = pickle.loads(zlib.decompress(compressed))
+    return functions[compressed]

@@ -38,6 +38,7 @@ TARGETS: Final = "_partitions"
 """Dask's column with the new partition of each row."""
 _BATCH_BYTES: Final = 256 * 1024
 """Columns are transposed to records and back in batches that fit the CPU's cache."""
+_WIDE_BLOCK_COLUMNS: Final = 16
 _OUT_OF_BAND_BYTES: Final = 16 * 1024
 """The size from which an array pickles faster than `bytes`, which are copied."""
 
@@ -46,8 +47,8 @@ _OUT_OF_BAND_BYTES: Final = 16 * 1024
 def cut_partition(frame: pd.DataFrame, settings: SimpleNamespace) -> list[Any]:
     """One piece for each bundle, and then the summary. `Shuffle.exchange_layer` describes the settings."""
     targets = frame[TARGETS].to_numpy().astype(np.intp)
-    slots, slot_count = targets % settings.count, settings.count
-    has_exact_targets = np.array_equal(slots, targets)
+    has_exact_targets = targets.min(initial=0) >= 0 and targets.max(initial=0) < settings.count
+    slots, slot_count = targets if has_exact_targets else targets % settings.count, settings.count
     if settings.needed is not None:
         is_needed = np.unpackbits(np.frombuffer(settings.needed, "u1"), count=settings.count).astype(bool)
         slot_count = int(is_needed.sum())
@@ -124,7 +125,7 @@ def _encode(array: Any, order: np.ndarray, known_categories: Sequence[str]) -> t
         if known_categories and type(array) is pd.Categorical:
             token = categories_token(array.dtype)
             template = token if token in known_categories else template
-        return "fixed", template, [_narrow(buffer).take(order, axis=-1) for buffer in buffers], None
+        return "fixed", template, [_narrow(buffer).take(order, axis=-1, mode="clip") for buffer in buffers], None
     if type(array) is np.ndarray:
         objects = array.take(order, axis=-1)
         return "opaque", objects[..., :0], [], lambda begin, end: objects[..., begin:end]
@@ -167,9 +168,14 @@ def _pack(buffers: list[np.ndarray], rows: int) -> tuple[np.dtype[Any], np.ndarr
     packed = np.empty(rows * record.itemsize, "u1")
     if len(packed):
         records, step = packed.view(record), 1 + _BATCH_BYTES // record.itemsize
+        columns = []
+        for name, buffer in zip(record.names or (), buffers, strict=True):
+            # NumPy's inner loop would run over the few columns of a narrow block.
+            is_narrow = buffer.ndim == 2 and len(buffer) < _WIDE_BLOCK_COLUMNS
+            columns += zip(records[name].T, buffer, strict=True) if is_narrow else [(records[name], buffer.T)]
         for begin in range(0, rows, step):
-            for number, buffer in enumerate(buffers):
-                records[f"f{number}"][begin : begin + step] = buffer[..., begin : begin + step].T
+            for field, column in columns:
+                field[begin : begin + step] = column[begin : begin + step]
     return record, packed
 
 

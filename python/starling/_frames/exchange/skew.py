@@ -17,7 +17,7 @@ from starling._dask_compat.expressions import Chunk, TreeReduce, fused_operands
 from starling._dask_compat.frames import concat_partitions
 from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 from starling._frames.exchange.parquet_slices import combine_slices, write_slice
-from starling._frames.expressions import Expr, as_list, is_frame_expr, operation_of, walk
+from starling._frames.expressions import Expr, as_list, is_frame_expr, ndim_of, operation_of, walk
 from starling._frames.self_checks import find_signature_change, operation_of_class
 from starling._protocol.portable_functions import PortableFunction
 
@@ -130,7 +130,7 @@ def find_region(operations: Operations, shuffle: str, shuffles: Collection[str])
         if not sliced:
             continue
         operation, origin, ordered = operation_of(expr), origins[sliced[0]], is_ordered[sliced[0]]
-        if any(origins[source] != origin for source in sliced) or find_signature_change(operation):
+        if not is_frame_expr(expr) or find_signature_change(operation) or any(origins[it] != origin for it in sliced):
             return None
         if operation == "BlockwiseMerge":
             if len(sliced) > 1 or not _can_slice_merge(expr, expr.left._name in origins):
@@ -160,7 +160,7 @@ def find_region(operations: Operations, shuffle: str, shuffles: Collection[str])
 
 
 def _is_broadcast(expr: Expr, source: Expr) -> bool:
-    return not is_frame_expr(source) or (source.npartitions == 1 and source.ndim < expr.ndim)
+    return not is_frame_expr(source) or (source.npartitions == 1 and ndim_of(source) < ndim_of(expr))
 
 
 def _is_row_wise(operations: Operations, expr: Expr) -> bool:

@@ -19,7 +19,7 @@ import dask.core
 import numpy as np
 import pandas as pd
 
-from starling._dask_compat.exchange import exchange_tasks
+from starling._dask_compat.exchange import exchange_tasks, unfused_task
 from starling._dask_compat.expressions import InternalsChanged, SetPartitionsPreSetIndex, fused_members
 from starling._dask_compat.frames import concat_partitions
 from starling._dask_compat.graphs import Task, TaskRef
@@ -101,7 +101,7 @@ class Shuffle:
             key_columns=self.key_columns,
         )
         cuts = {
-            key: Task(key, pieces.cut_partition, TaskRef(source), settings)
+            key: unfused_task(key, pieces.cut_partition, TaskRef(source), settings)
             for key, source in zip(self.cut_keys, self.sources, strict=True)
         }
         return {**cuts, **self._exchange[0], self.plan_key: self.plan_task(None)}
@@ -115,7 +115,7 @@ class Shuffle:
             unites_categories=self.unites_categories,
             known_categories=self.known_categories,
         )
-        return Task(self.plan_key, PlanFunction(self), self.bundle(-1), settings)
+        return unfused_task(self.plan_key, PlanFunction(self), self.bundle(-1), settings)
 
     def range_tasks(self, bundle: int, boundaries: Sequence[int]) -> tuple[dict[Any, Task], dict[int, list[Any]]]:
         """Joins a bundle separately for each range of sources. Returns the tasks, and each target's keys."""
@@ -172,7 +172,9 @@ def join_layer(shuffles: Sequence[Shuffle]) -> dict[Any, Task]:
     slots = {target: slot for slot, target in enumerate(first.targets)}
     if first.width == 1:
         return {
-            key: Task(key, pieces.join_partition, shuffle.bundle(slots[target]), TaskRef(shuffle.plan_key), target, 0)
+            key: unfused_task(
+                key, pieces.join_partition, shuffle.bundle(slots[target]), TaskRef(shuffle.plan_key), target, 0
+            )
             for shuffle in shuffles
             for key, target in shuffle.outputs.items()
         }
