@@ -25,7 +25,7 @@ WORKERS, MEMORY_BYTES = 3, 180_000_000
 SOURCES = BUNDLES = 72
 PIECE_BYTES = 112_000
 SCHEDULER, DASHBOARD = "/ip4/10.77.0.1/tcp/8786", "127.0.0.1:8787"
-LABEL = "<b>join"
+LABEL = "join</script>"
 
 
 def shell(commands: str) -> None:

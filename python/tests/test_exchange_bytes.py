@@ -8,10 +8,13 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 from exchange_hosts import BUNDLES, LABEL, MEMORY_BYTES, SOURCES, WORKERS
+
+from starling import wait
 
 pytestmark = [pytest.mark.linux_only, pytest.mark.full_program]
 
@@ -68,3 +71,13 @@ def test_a_full_disk_is_a_clear_error_and_the_cluster_goes_on(program, tmp_path)
     figures = run_on_hosts(program, tmp_path, "10m")
     assert re.search("spilling to .* failed: .*space.*--spill-directory", figures["large"]["outcome"])
     assert (figures["small"]["outcome"], figures["workers"]) == (True, WORKERS)
+
+
+def test_a_task_that_is_killed_because_nothing_can_be_spilled_says_so(nodes):
+    nodes.start_worker("alpha", options=["--python", sys.executable, "--memory-limit", "400MB", "--spill-limit", "1MB"])
+    with nodes.client() as client:
+        outputs = client.map(lambda number: bytes([number]) * 20_000_000, range(9))
+        wait(outputs)
+        with pytest.raises(Exception, match=r"was killed.*spilling to disk failed: no storage space.*--spill-limit"):
+            client.submit(lambda: (b"x" * 220_000_000, time.sleep(60))).result()
+        assert client.submit(len, outputs[0]).result() == 20_000_000
