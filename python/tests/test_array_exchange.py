@@ -21,6 +21,7 @@ import numpy as np
 import pytest
 from dask._task_spec import cull
 from dask.core import flatten
+from dask.graph_manipulation import bind, clone
 from submitted import on_submit
 from test_native_pickles import ReleasedUnpickler
 
@@ -311,6 +312,19 @@ def test_bags_have_the_partitions_of_dask(partitions: int, max_branch: int | Non
         expected = pairs(partitions).groupby(FIRST, max_branch=max_branch, shuffle="tasks")
     assert (count_exchanges(actual), actual.npartitions, actual.name) == (1, count, expected.name)
     assert repr(blocks_of(actual)) == repr(blocks_of(expected))
+
+
+def test_a_grouped_bag_can_be_cloned_and_bound() -> None:
+    bag, events = db.from_sequence(range(9), npartitions=3), []
+    groups = bag.groupby(lambda item: events.append("grouped") or item % 2)
+    expected = groups.compute(scheduler="sync")
+    assert not clone(groups).dask.keys() & groups.dask.keys()
+    assert clone(groups).compute(scheduler="sync") == expected
+    parent = dask.delayed(events.append)("parent")
+    bound = bind(groups, parent, omit=bag)
+    events.clear()
+    assert bound.compute(scheduler="sync") == expected
+    assert events[0] == "parent"
 
 
 def test_bags_have_the_keys_of_the_method_disk_in_each_partition(tmp_path: Path) -> None:
