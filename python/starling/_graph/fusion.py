@@ -7,6 +7,8 @@ step would, and transfers no additional data.
 from __future__ import annotations
 
 import functools
+import itertools
+import operator
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
@@ -68,22 +70,22 @@ def find_groups(
     `inputs` has the distinct inputs of every task, in an order in which the tasks can run. The `fusible` keys are
     tuples that begin with the name of their layer.
     """
-    dependent_counts = Counter(source for sources in inputs.values() for source in sources)
-    widths = Counter(key[0] for key in fusible)
+    dependent_counts = Counter(itertools.chain.from_iterable(inputs.values()))
+    widths = Counter(map(operator.itemgetter(0), fusible))
     groups: dict[Any, list[Any]] = {}
 
     def is_private(key: Any) -> bool:
         return key in fusible and dependent_counts[key] == 1 and key not in wanted
 
     def is_chain_from_root(steps: list[Any]) -> bool:
-        return not inputs[steps[0]] and all(len(inputs[step]) == 1 for step in steps[1:])
+        return not inputs[steps[0]] and (len(steps) == 1 or all(len(inputs[step]) == 1 for step in steps[1:]))
 
     def is_wide(layer: Any) -> bool:
         threads = widths[layer] // _TASKS_PER_THREAD_MIN
         return threads > 0 and threads >= count_threads()
 
     for key, sources in inputs.items():
-        if key not in fusible or not 0 < len(sources) <= _BRANCHES_MAX or not all(map(is_private, sources)):
+        if not 0 < len(sources) <= _BRANCHES_MAX or key not in fusible or not all(map(is_private, sources)):
             continue
         branches = [groups.get(source, [source]) for source in sources]
         steps = [step for branch in branches for step in branch]

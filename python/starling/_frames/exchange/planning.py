@@ -230,12 +230,12 @@ def _find_shuffles(
     targets."""
     for plan in _plans_of(nodes):
         shuffle = plan.func.shuffle
-        joins: dict[Any, Any] = {key: nodes[key] for key in dependents.get(plan.key, ())}
+        joins = {key: getattr(nodes[key], "func", None) for key in dependents.get(plan.key, ())}
         cuts: list[Any] = [nodes.get(key) for key in shuffle.cut_keys]
         if (
             plan.key == shuffle.plan_key
             and joins
-            and all(key in shuffle.outputs and join.func is pieces.join_partition for key, join in joins.items())
+            and all(key in shuffle.outputs and join is pieces.join_partition for key, join in joins.items())
             and all(getattr(cut, "func", None) is pieces.cut_partition for cut in cuts)
             and all(cut.dependencies == {source} for cut, source in zip(cuts, shuffle.sources, strict=True))
         ):
