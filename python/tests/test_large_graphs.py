@@ -229,6 +229,17 @@ def test_each_task_and_step_has_its_own_mutable_arguments(client: Client, large:
     assert np.array_equal(client.get(graph, [key for key in graph if key[0] != "first"]), [[3]] * 16)
 
 
+@pytest.mark.parametrize("size", [1, 10_000])
+def test_the_fused_blocks_of_a_reduction_share_no_argument(client: Client, large: None, size: int) -> None:
+    counter = np.zeros(size)
+
+    def count(block: Any) -> Any:
+        counter[0] += 1
+        return block * counter[0]
+
+    assert da.ones(64, chunks=1).map_blocks(count, meta=np.empty(0)).sum().compute(scheduler=client) == 64
+
+
 SMALL = np.arange(6.0).reshape(2, 3)
 
 

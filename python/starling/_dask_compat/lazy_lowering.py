@@ -114,7 +114,9 @@ class _Layers:
             value = self._materialized.get(key, ())
             # Converting a task might lead back to the layer that is being built.
             node = None if isinstance(value, (tuple, list, set, frozenset)) else self.node(key)
-            self._literals[key] = node if type(node) is DataNode and _is_small(node.value) else None
+            self._literals[key] = (
+                node if node is not None and type(node) is DataNode and _is_small(node.value) else None
+            )
         literal = self._literals[key]
         return argument if literal is None else literal
 

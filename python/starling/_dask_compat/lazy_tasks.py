@@ -25,7 +25,7 @@ _LITERAL_ARGUMENTS: Final = _IMMUTABLE_ARGUMENTS | {"ArrayValuesDep"}
 """Those that give no task and no key."""
 
 
-class LazyTask(GraphNode):
+class LazyTask(GraphNode):  # type: ignore[misc]
     """Stands for a task. Unlike those of Dask's nodes, its dependencies may be a tuple."""
 
     __slots__ = ()
@@ -48,7 +48,7 @@ class LayerTask(LazyTask):
     __slots__ = ("layer",)
 
     def __init__(self, key: Any, dependencies: Any, layer: BlockwiseLayer | ReductionLayer) -> None:
-        self.key, self._dependencies, self.layer = key, dependencies, layer
+        self.key, self._dependencies, self.layer = key, dependencies, layer  # type: ignore[misc]
 
     def expand(self) -> GraphNode:
         return self.layer.expand(self.key, self._dependencies)
@@ -60,7 +60,7 @@ class ChainTask(LazyTask):
     __slots__ = ("tasks",)
 
     def __init__(self, key: Any, tasks: tuple[GraphNode, ...]) -> None:
-        self.key, self._dependencies, self.tasks = key, tasks[0].dependencies, tasks
+        self.key, self._dependencies, self.tasks = key, tasks[0].dependencies, tasks  # type: ignore[misc]
 
     def fused_key(self) -> Any:
         """The key that Dask gives to the fused task."""
@@ -125,9 +125,9 @@ class BlockwiseLayer:
     def _find_pattern(self) -> None:
         layer, axes = copy.copy(self._layer), tuple(map(_Axis, range(len(self._shape))))
         layer.io_deps = {name: _VariableSource(functools.partial(_Variable, it)) for name, it in layer.io_deps.items()}
-        layer.output_blocks = {axes}
+        layer.output_blocks, key = {axes}, (layer.output, *axes)
         try:
-            example = flatten_task(layer[(layer.output, *axes)])
+            example = flatten_task(layer[key])
         except Exception:
             # A later Dask may calculate with the indices.
             return
@@ -135,7 +135,7 @@ class BlockwiseLayer:
             return
         variables = {at: it for at, it in enumerate(example.literals) if type(it) is _Variable}
         constants: dict[Any, int] = {}
-        self._inputs = [self._getter(key, constants) for key in example.inputs]
+        self._inputs = [self._getter(name, constants) for name in example.inputs]
         self._variables = [(it.source, self._getter(it.index, constants)) for it in variables.values()]
         self._constants = tuple(constants)
         are_immutable = {type(it.source).__name__ for it in variables.values()} <= _IMMUTABLE_ARGUMENTS
@@ -160,7 +160,7 @@ class BlockwiseLayer:
             return False
         for axis, length in enumerate(self._shape, 1):
             index = key[axis]
-            if (type(index) is not int and not isinstance(index, Integral)) or not 0 <= index < length:
+            if (type(index) is not int and not isinstance(key[axis], Integral)) or not 0 <= index < length:
                 return False
         return True
 

@@ -117,7 +117,8 @@ class _Pickler:
 
     def _dependencies_of(self, key: Key) -> Iterable[Key]:
         steps = self._graph.groups.get(key)
-        return self._graph.nodes[key if steps is None else steps[0]].dependencies
+        names: Iterable[Key] = self._graph.nodes[key if steps is None else steps[0]].dependencies
+        return names
 
     def _release_inputs(self, key: Key) -> None:
         """Drops the inputs of which this was the last dependent, so that the cluster can free them once it has run."""

@@ -44,12 +44,22 @@ def compile_pattern(pattern: Pattern) -> Program | None:
         named = tuple(zip(keywords, arguments[count:], strict=True))
         instructions.append((registers[Kind.CALL, index], function, tuple(arguments[:count]), named, released))
     initial = (*[literals[at] for at in immutable], *[None] * len(structure.calls))
-    if mutable and may_load_slowly([literals[at] for at in mutable]):
-        # These load with the template, of which each task then gets a copy from its process's cache.
-        loaded = _Deferred(serialization.loads, [bytes(pieces[0]), *map(bytearray, pieces[1:])])
-        preloaded: Any = _Deferred(operator.add, _Deferred(tuple, _Deferred(operator.getitem, loaded, 0)), initial)
-        return [], preloaded, tuple(reversed(instructions)), result
-    return list(map(bytes, pieces)) if mutable else [], initial, tuple(reversed(instructions)), result
+    kind = _SlowPieces if mutable and may_load_slowly([literals[at] for at in mutable]) else list
+    return kind(map(bytes, pieces if mutable else ())), initial, tuple(reversed(instructions)), result
+
+
+class _SlowPieces(list[bytes]):
+    """The pickle of literals that may be slow to load."""
+
+
+def _preload(program: Program) -> Any:
+    """Makes slow literals load with the template, of which each task then gets a copy from its process's cache. They
+    load again for each use of the program, since steps share no argument."""
+    pieces, initial, *others = program
+    if type(pieces) is not _SlowPieces:
+        return program
+    loaded = _Deferred(serialization.loads, [pieces[0], *(_Deferred(bytearray, piece) for piece in pieces[1:])])
+    return [], _Deferred(operator.add, _Deferred(tuple, _Deferred(operator.getitem, loaded, 0)), initial), *others
 
 
 def _is_immutable(value: Any) -> bool:
@@ -101,6 +111,7 @@ class _Deferred:
 
 def pickle_template(steps: list[Any]) -> PickledFunction:
     """The function that runs these steps."""
+    steps = [(name, sources, list(map(_preload, programs))) for name, sources, programs in steps]
     # Workers of protocol 10 lack the function, and get this copy, which is pickled by value.
     run = fused_steps.run_template
     find = _Deferred(getattr, fused_steps, run.__name__, types.FunctionType(run.__code__, run.__globals__))
