@@ -14,7 +14,7 @@ from typing import Any
 from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 
 
-class _UnfusedTask(Task):
+class _UnfusedTask(Task):  # type: ignore[misc]
     """A task that Dask's optimizers leave as it is, so that it can be recognized later."""
 
     __slots__ = ()

@@ -13,7 +13,7 @@ from dask.highlevelgraph import HighLevelGraph, Layer, MaterializedLayer
 from starling._dask_compat.graphs import Task, TaskRef
 
 
-class _ExchangeLayer(MaterializedLayer):
+class _ExchangeLayer(MaterializedLayer):  # type: ignore[misc]
     def clone(self, keys: set[Any], seed: Hashable, bind_to: Any = None) -> tuple[Layer, bool]:
         """Serves Dask's `clone` and `bind`, which rename the dependencies only of tasks that are tuples."""
         tasks, is_bound = {}, False
