@@ -18,6 +18,7 @@ from pandas.testing import assert_frame_equal
 from starling import Client
 from starling._core.session import Session
 from starling._frames.exchange import planning
+from starling._frames.exchange.tasks import Shuffle, _agrees_with_dask
 from starling._frames.settings import find_outdated_package
 from starling._graph import stages
 from starling.errors import StarlingError
@@ -95,6 +96,7 @@ PROGRAMS = {
     "some partitions": lambda rows: rows.shuffle("key", shuffle_method="disk").partitions[[5, 1]],
     "merge": lambda rows: rows.merge(rates(), on="key", how="outer"),
     "two merges": lambda rows: rows.merge(rates(), on="key").merge(rates(), left_on="id", right_on="key"),
+    "merge on labels": lambda rows: rows.set_index("key", sort=False).merge(rates(), on="key"),
     "set_index": lambda rows: rows.set_index("key", divisions=list(range(0, 4801, 600))),
     "drop_duplicates": lambda rows: rows.drop_duplicates("key", split_out=3),
     "through delayed": lambda rows: dd.from_delayed(rows.shuffle("key").to_delayed(), meta=rows._meta),
@@ -131,6 +133,22 @@ def test_many_divisions_are_sent_once(monkeypatch):
         assert sum(isinstance(getattr(node, "value", None), pd.Series) for node in graph.values()) == 1
         keys = with_partition_numbers(result).compute().reset_index().key
         assert (len(keys), keys.is_monotonic_increasing) == (ROWS * SOURCES, True)
+
+
+@needs_expressions
+def test_a_merge_on_columns_sends_no_labels(monkeypatch):
+    drops_labels, exchange_layer = {}, Shuffle.exchange_layer
+
+    def record(shuffle):
+        drops_labels[shuffle.name] = shuffle.label_groups is not None
+        return exchange_layer(shuffle)
+
+    merged = table().merge(rates(), on="key")
+    # The self-check has a shuffle of its own.
+    assert _agrees_with_dask()
+    monkeypatch.setattr(Shuffle, "exchange_layer", record)
+    merged.compute()
+    assert list(drops_labels.values()) == [True, True]
 
 
 def test_persist_does_not_wait_for_a_sample(client, bundled, submitted):

@@ -66,7 +66,7 @@ def _may_share_memory(target: Target, workers: list[dict[str, Any]]) -> bool:
     """True if a task may use all of this machine's memory, whatever its worker announces. That holds in a default local
     cluster, and for tasks in threads."""
     if target.is_local:
-        cluster: Any = target.client.cluster  # type: ignore[attr-defined]
+        cluster: Any = target.client.cluster
         return bool(cluster._shares_memory or not cluster.processes)
     # Another program may have started that cluster.
     is_here = all(it["host"] == socket.gethostname() for it in workers)

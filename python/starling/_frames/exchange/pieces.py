@@ -148,7 +148,7 @@ def _encode(array: Any, order: np.ndarray, known_categories: Sequence[str]) -> t
 
 @PortableFunction
 def categories_token(dtype: pd.CategoricalDtype) -> str:
-    return tokenize(dtype.categories, str(dtype.categories.dtype), dtype.ordered)
+    return str(tokenize(dtype.categories, str(dtype.categories.dtype), dtype.ordered))
 
 
 @PortableFunction
@@ -168,7 +168,7 @@ def _pack(buffers: list[np.ndarray], rows: int) -> tuple[np.dtype[Any], np.ndarr
     packed = np.empty(rows * record.itemsize, "u1")
     if len(packed):
         records, step = packed.view(record), 1 + _BATCH_BYTES // record.itemsize
-        columns = []
+        columns: list[tuple[np.ndarray, np.ndarray]] = []
         for name, buffer in zip(record.names or (), buffers, strict=True):
             # NumPy's inner loop would run over the few columns of a narrow block.
             is_narrow = buffer.ndim == 2 and len(buffer) < _WIDE_BLOCK_COLUMNS

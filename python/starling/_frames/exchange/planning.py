@@ -93,14 +93,17 @@ class _Planner:
         nodes = graph.pending_nodes()
         self._dependents = dependents_of(nodes)
         self._shuffles: dict[str, Shuffle] = {}
-        for shuffle, omits_targets in _find_shuffles(nodes, self._dependents):
-            self._install([shuffle], rebuild=omits_targets)
         self._regions: dict[str, Region] = {}
-        for name, shuffle in self._shuffles.items():
-            has_unique_outputs = len(shuffle.outputs) == len(shuffle.targets)
-            if self._operations and graph.can_wait and shuffle.label_groups is None and has_unique_outputs:
-                region = find_region(self._operations, name, self._shuffles)
-                self._regions |= {name: region} if region else {}
+        found = list(_find_shuffles(nodes, self._dependents))
+        for shuffle, omits_targets in found:
+            ignores_labels = self._operations is not None and self._operations.ignores_labels(shuffle.name)
+            # Slices can be neither numbered as `ignore_index` does, nor be selected twice.
+            is_sliceable = shuffle.label_groups is None and len(shuffle.outputs) == len(shuffle.targets)
+            if self._operations and graph.can_wait and is_sliceable:
+                region = find_region(self._operations, shuffle.name, [it.name for it, _ in found])
+                self._regions |= {shuffle.name: region} if region else {}
+            groups = [0] * len(shuffle.sources) if ignores_labels else shuffle.label_groups
+            self._install([dataclasses.replace(shuffle, label_groups=groups)], rebuild=omits_targets or ignores_labels)
         self._sliced: set[tuple[str, int]] = set()
         """The keys of the tasks that are already replaced by those for slices."""
 

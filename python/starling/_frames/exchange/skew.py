@@ -49,13 +49,30 @@ class Operations:
                     self.dependents.setdefault(source._name, []).append(expr)
 
     def feeds_merge(self, shuffle: str) -> bool:
-        """True if a merge follows the shuffle, apart from selections of columns."""
-        stack = list(self.dependents.get(shuffle, ()))
-        while stack:
-            if operation_of(expr := stack.pop()) == "BlockwiseMerge":
-                return True
-            stack += self.dependents.get(expr._name, ()) if operation_of(expr) in ("Projection", "Fused") else ()
+        return any(operation_of(expr) == "BlockwiseMerge" for expr in self._users(shuffle))
+
+    def ignores_labels(self, shuffle: str) -> bool:
+        """True if only merges on columns use the shuffle."""
+        users = self._users(shuffle)
+        return bool(users) and all(map(_is_merge_on_columns, users))
+
+    def _users(self, name: str) -> list[Expr]:
+        """The first operations after this one that do more than select columns, and those that have no dependent."""
+        users = []
+        for expr in self.dependents.get(name, ()):
+            users += (operation_of(expr) in ("Projection", "Fused") and self._users(expr._name)) or [expr]
+        return users
+
+
+def _is_merge_on_columns(expr: Expr) -> bool:
+    if operation_of(expr) != "BlockwiseMerge" or find_signature_change("BlockwiseMerge"):
         return False
+    has_columns = _are_columns(expr.left_on, expr.left) and _are_columns(expr.right_on, expr.right)
+    return has_columns and not (expr.left_index or expr.right_index)
+
+
+def _are_columns(names: Any, frame: Expr) -> bool:
+    return frame.ndim == 2 and all(isinstance(name, (str, int)) and name in frame.columns for name in as_list(names))
 
 
 def _inputs(expr: Expr) -> list[Expr]:
@@ -111,7 +128,7 @@ class Region:
                     tasks[file] = Task(file, write_slice, expr.io_func, TaskRef(rows), name)
                 tasks[key] = Task(key, combine_slices, expr.io_func, partition, *map(TaskRef, files))
             else:
-                combine, options = concat_partitions, {}
+                combine, options = concat_partitions, dict[str, Any]()
                 if operation_of_class(expr.kind) in _REDUCTIONS:
                     (reduction,) = _consumers(self.operations, expr)
                     combine, options = reduction.combine, reduction.combine_kwargs or {}
@@ -185,13 +202,9 @@ def _consumers(operations: Operations, expr: Expr) -> list[Expr]:
 def _can_slice_merge(merge: Expr, is_left: bool) -> bool:
     sides = [(merge.left, merge.left_on, merge.left_index), (merge.right, merge.right_on, merge.right_index)]
     (rows, columns, by_index), (other, other_columns, other_by_index) = sides if is_left else sides[::-1]
-
-    def are_columns(names: Any, frame: Expr) -> bool:
-        return frame.ndim == 2 and set(as_list(names)) <= set(frame.columns)
-
-    if by_index or not are_columns(columns, rows) or (merge.how == "leftsemi" and not is_left):
+    if by_index or not _are_columns(columns, rows) or (merge.how == "leftsemi" and not is_left):
         return False
-    return not _keeps_other_rows(merge, is_left) if other_by_index else are_columns(other_columns, other)
+    return not _keeps_other_rows(merge, is_left) if other_by_index else _are_columns(other_columns, other)
 
 
 def _keeps_other_rows(merge: Expr, is_left: bool) -> bool:

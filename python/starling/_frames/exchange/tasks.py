@@ -168,7 +168,7 @@ class PlanFunction:
 
 def join_layer(shuffles: Sequence[Shuffle]) -> dict[Any, Task]:
     """The tasks for the outputs of shuffles that have the same bundles. One task joins a bundle of them all."""
-    first, tasks = shuffles[0], {}
+    first = shuffles[0]
     slots = {target: slot for slot, target in enumerate(first.targets)}
     if first.width == 1:
         return {
@@ -178,7 +178,7 @@ def join_layer(shuffles: Sequence[Shuffle]) -> dict[Any, Task]:
             for shuffle in shuffles
             for key, target in shuffle.outputs.items()
         }
-    name = f"join-{first.name}"
+    name, tasks = f"join-{first.name}", dict[Any, Task]()
     for number, targets in enumerate(first.bundles):
         inputs = (it for shuffle in shuffles for it in (shuffle.bundle(number), TaskRef(shuffle.plan_key)))
         tasks[name, number] = Task((name, number), pieces.join_bundle, targets, *inputs)
