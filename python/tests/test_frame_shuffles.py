@@ -14,7 +14,7 @@ from pandas.testing import assert_frame_equal
 
 from starling._dask_compat.graphs import Task, TaskRef
 from starling._frames import self_checks, shuffle
-from starling._frames.exchange import pieces, sizes, tasks
+from starling._frames.exchange import hashing, pieces, sizes, tasks
 from starling._frames.exchange.planning import Capacity, choose_width
 from starling._protocol import serialization
 
@@ -113,6 +113,19 @@ def test_frames_without_rows_or_without_values_of_fixed_width():
     objects = pd.DataFrame({"n": ["a", 1, None]}, dtype=object)
     assert_as_by_dask([objects, objects[:0]], [(1,), (2,)], ignore_index=True, npartitions=9)
     assert_as_by_dask([objects[:0].astype("string[pyarrow]")] * 2, [(1,), (2,)])
+
+
+@pytest.mark.parametrize("shape", ["plain", "nullable", "Arrow", "strings as labels", "unknown categories"])
+def test_keys_are_hashed_as_by_dask(shape):
+    frame = SHAPES[shape](edge_case_table(random.Random(shape), 40).to_pandas(), 0)
+    with dask.config.set({"dataframe.convert-string": False}):
+        rows = dd.from_map(lambda _: frame, range(32), meta=frame[:0], enforce_metadata=False)
+    names = [name for name in ("s", "gap", "flag", "t") if name in frame]
+    for keys in (*([name] for name in names), names):
+        lowered = rows.shuffle(keys, shuffle_method="tasks").expr.lower_completely()
+        expr = next(it for it in lowered.walk() if type(it).__name__ == "AssignPartitioningIndex")
+        actual = hashing.hashing_task(expr, "key", 0)({(expr.frame._name, 0): frame})
+        assert_frame_equal(actual, expr.operation(frame, *expr.operands[1:]), check_exact=True)
 
 
 def cut_of(frame, count, **options):

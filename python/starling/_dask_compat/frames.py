@@ -17,6 +17,7 @@ from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
 concat_partitions: Final = import_private("dask.dataframe.core", "_concat")
+partitioning_index: Final = import_private("dask.dataframe.shuffle", "partitioning_index")
 shuffle_group: Final = import_private("dask.dataframe.shuffle", "shuffle_group")
 
 _read_csv: Final = import_private("dask.dataframe.io.csv", "_read_csv")

@@ -160,6 +160,12 @@ PATCHES: Final[dict[str, Patch]] = {
         "shuffles of data frames are slower",
         "self",
     ),
+    "shuffle_targets": Patch(
+        f"{_FRAMES}._shuffle:AssignPartitioningIndex._task",
+        "hashes the keys of small partitions faster",
+        "shuffles of many small partitions are slower",
+        "self, name, index",
+    ),
     # The methods `p2p` and `disk` mean `tasks`.
     "lower_shuffle": Patch(
         f"{_FRAMES}._shuffle:Shuffle._lower",

@@ -78,6 +78,7 @@ def _attach(_: types.ModuleType) -> None:
     for key, wrapper in _TASK_HOOKS:
         patching.attach(key, functools.partial(_call_task_hook, wrapper))
     patching.attach("shuffle_layer", _shuffle_layer)
+    patching.attach("shuffle_targets", _shuffle_targets)
     patching.modify("quantile_seed", _fix_seed)
 
 
@@ -97,6 +98,14 @@ def _shuffle_layer(layer: Callable[..., Any], expression: Any, /, *args: Any, **
     from starling._frames.exchange.tasks import shuffle_tasks
 
     return shuffle_tasks(expression) or layer(expression)
+
+
+def _shuffle_targets(task: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if kwargs or len(args) != 2 or not _has_clients:
+        return task(expression, *args, **kwargs)
+    from starling._frames.exchange.hashing import hashing_task
+
+    return hashing_task(expression, *args) or task(expression, *args)
 
 
 def _call_task_hook(wrapper: str, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

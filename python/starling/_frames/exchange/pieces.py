@@ -39,7 +39,7 @@ TARGETS: Final = "_partitions"
 _BATCH_BYTES: Final = 256 * 1024
 """Columns are transposed to records and back in batches that fit the CPU's cache."""
 _WIDE_BLOCK_COLUMNS: Final = 16
-_OUT_OF_BAND_BYTES: Final = 16 * 1024
+_OUT_OF_BAND_BYTES: Final = 64 * 1024
 """The size from which an array pickles faster than `bytes`, which are copied."""
 
 
