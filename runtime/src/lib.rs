@@ -9,6 +9,8 @@
 pub mod command;
 pub mod deep;
 pub mod executor;
+#[doc(hidden)]
+pub mod fingerprint;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 pub mod inbox;

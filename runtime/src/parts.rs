@@ -39,12 +39,14 @@ pub struct Parts {
     len: u32,
     /// The parts that are present, with their numbers, in order.
     present: Vec<(u32, Value)>,
+    /// Reported when a task returns this value, and not encoded.
+    fingerprint: Option<u64>,
 }
 
 impl Parts {
     /// A value of these parts, numbered from 0.
     pub fn new(parts: Vec<Value>) -> Parts {
-        Parts { len: parts.len() as u32, present: (0..).zip(parts).collect() }
+        Parts { len: parts.len() as u32, present: (0..).zip(parts).collect(), fingerprint: None }
     }
 
     /// A value of these live parts, numbered from 0.
@@ -67,7 +69,18 @@ impl Parts {
         parts.retain(|part| part.0 < len);
         parts.sort_by_key(|part| part.0);
         parts.dedup_by_key(|part| part.0);
-        Parts { len, present: parts }
+        Parts { len, present: parts, fingerprint: None }
+    }
+
+    /// This value with a fingerprint, which protects a task's dependents if the task is not deterministic.
+    ///
+    /// If the task runs again, as after the loss of a worker, and returns another fingerprint, all its dependents run
+    /// again too, or fail if the program has already received one. So the fingerprint must differ if rows have moved
+    /// between parts, and should ignore harmless differences, such as the order of rows within a part. A value without
+    /// a fingerprint is taken to be the same each time.
+    #[must_use]
+    pub fn with_fingerprint(self, fingerprint: u64) -> Parts {
+        Parts { fingerprint: Some(fingerprint), ..self }
     }
 
     /// The number of parts, absent ones included.
@@ -112,7 +125,7 @@ impl Parts {
     /// This value with all other parts absent. Copies nothing.
     pub fn only(&self, number: usize) -> Parts {
         let present = self.value(number).map(|part| (number as u32, part.clone()));
-        Parts { len: self.len, present: present.into_iter().collect() }
+        Parts { len: self.len, present: present.into_iter().collect(), fingerprint: None }
     }
 
     /// The parts of a value, if it is live and has any.
@@ -170,7 +183,7 @@ impl<'de> Deserialize<'de> for Parts {
             let buffers = buffers.into_iter().map(|buffer| buffer.0).collect();
             (number, Value::Encoded(Encoded { head: head.0, buffers }))
         });
-        Ok(Parts { len, present: present.collect() })
+        Ok(Parts { len, present: present.collect(), fingerprint: None })
     }
 }
 
@@ -203,7 +216,12 @@ impl PartsLayout {
 pub(crate) fn encode_only(len: u32, number: u32, buffers: Vec<Bytes>) -> Result<Encoded, CodecError> {
     let mut buffers = buffers.into_iter();
     let part = buffers.next().map(|head| (number, Value::Encoded(Encoded { head, buffers: buffers.collect() })));
-    Encoded::of(&Parts { len, present: part.into_iter().collect() })
+    Encoded::of(&Parts { len, present: part.into_iter().collect(), fingerprint: None })
+}
+
+/// The fingerprint of a task's output, if it has parts and the task has set one.
+pub(crate) fn fingerprint_of(value: &Value) -> Option<u64> {
+    Parts::of(value)?.fingerprint
 }
 
 /// Encodes one part of a partitioned value. Any other value is encoded in full, so that a task sees the same input

@@ -518,6 +518,14 @@ fn spawn_worker(
             }
         }
     })?;
+    executor.on_fingerprint({
+        let inbox_slot = Arc::clone(&inbox_slot);
+        move |output| {
+            if let Some(inbox) = inbox_slot.get() {
+                inbox.push(worker_actor::WorkerInput::Fingerprint(output));
+            }
+        }
+    });
     profiler.set_threads(executor.task_threads());
     let (mesh, store) = (mesh.clone(), store.clone());
     let (spans, name) = (Spans::installed(), config.name.clone());

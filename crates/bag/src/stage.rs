@@ -7,6 +7,7 @@ use csv::ByteRecord;
 use starling_core::failure::FailureCause;
 use starling_macros::task;
 use starling_runtime::executor::Cancellation;
+use starling_runtime::fingerprint;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::items::{
     AnySink, Buckets, Collect, Count, FnRef, FoldFns, Frequencies, Gate, ItemType, KeyFns, PairSink, RawSink, Row,
@@ -115,10 +116,22 @@ fn output(
     Ok(match program.end {
         StageEnd::First { .. } => Value::live(first_per_key(&[Arc::new(buckets)])?),
         StageEnd::Partition { .. } => {
-            Value::live(Parts::live(buckets.0.into_iter().map(|bucket| Buckets(vec![bucket]))))
+            let fingerprint = fingerprint_of(&buckets)?;
+            let parts = Parts::live(buckets.0.into_iter().map(|bucket| Buckets(vec![bucket])));
+            Value::live(parts.with_fingerprint(fingerprint))
         }
         _ => Value::live(buckets),
     })
+}
+
+/// The number of items in each bucket, and the keys in the first one that has any. The items are left out, because
+/// equal items may have different encodings, as hash maps do.
+fn fingerprint_of(buckets: &Buckets) -> Result<u64, FailureCause> {
+    let keys = match buckets.0.iter().find(|bucket| bucket.count() > 0) {
+        Some(bucket) => fingerprint::of_items(bucket.pairs()?.map(|(key, _)| key)),
+        None => 0,
+    };
+    Ok(fingerprint::of_sequence(buckets.0.iter().map(|bucket| bucket.count()).chain([keys])))
 }
 
 fn feed(sink: &mut dyn RawSink, source: &StageSource, inputs: &[Arc<Buckets>]) -> Result<(), FailureCause> {

@@ -9,6 +9,7 @@ pub fn forbidden_to_viewers(message: &ClientMessage) -> Option<&'static str> {
     match message {
         ClientMessage::Base(message) => base_action(message),
         ClientMessage::Shares { .. } | ClientMessage::Demand { .. } | ClientMessage::Exchanges { .. } => None,
+        ClientMessage::Versions { .. } => Some("result"),
         ClientMessage::Shrink { .. } => Some("retire"),
         ClientMessage::CancelAnyJob { .. } => Some("cancel"),
         ClientMessage::SetWeight { .. } | ClientMessage::OfferResend { .. } | ClientMessage::FireAndForget { .. } => {

@@ -12,8 +12,8 @@ use crate::value::PyValue;
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Returned(PyValue),
-    /// The output has several parts, for different dependents.
-    Split(Vec<PyValue>),
+    /// The output has several parts, for different dependents, and perhaps a fingerprint.
+    Split(Vec<PyValue>, Option<u64>),
     Raised {
         /// The exception's type and message.
         message: String,
@@ -28,7 +28,11 @@ impl Outcome {
         let memory = frame.descriptor.map(|descriptor| loans.open(descriptor)).transpose()?;
         let value = PyValue::read_from(frame.body, memory)?;
         let is_split = frame.flags & PARTS != 0;
-        Ok(if is_split { Outcome::Split(value.into_parts()?) } else { Outcome::Returned(value) })
+        if !is_split {
+            return Ok(Outcome::Returned(value));
+        }
+        let fingerprint = value.fingerprint_of_parts();
+        Ok(Outcome::Split(value.into_parts()?, fingerprint))
     }
 
     /// The result of a call that has no parts.
@@ -36,7 +40,7 @@ impl Outcome {
         match self {
             Outcome::Returned(value) => Ok(value),
             Outcome::Raised { message, data } => Err(FailureCause::Raised { message, data }),
-            Outcome::Split(_) => {
+            Outcome::Split(..) => {
                 Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()).into_cause())
             }
         }

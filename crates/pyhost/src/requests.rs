@@ -167,7 +167,7 @@ fn run(host: &PythonHost, node: &CurrentNode, call: SetUpCall, sets_up: bool) ->
             Answer::Returned { value, is_dropped }
         }
         Outcome::Raised { message, data } => Answer::Failed(FailureCause::Raised { message, data }),
-        Outcome::Split(_) => {
+        Outcome::Split(..) => {
             return Err(HostError::Protocol("a multi-part result for a call without dependents".to_owned()));
         }
     };

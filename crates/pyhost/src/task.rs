@@ -119,7 +119,7 @@ fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
             Some(reference) => reference.pin(value, &slot).map_err(HostError::into_cause),
             None => Ok(Value::live(value)),
         },
-        Outcome::Split(parts) => encode_parts(&parts),
+        Outcome::Split(parts, fingerprint) => encode_parts(&parts, fingerprint),
         Outcome::Raised { message, data } => Err(FailureCause::Raised { message, data }),
     };
     host.after_task(slot);
@@ -127,9 +127,13 @@ fn finish(outcome: Outcome, slot: Slot, host: &PythonHost) -> TaskResult {
 }
 
 /// An output with these parts. They are encoded, which copies nothing, so that the store sees their shared memory.
-fn encode_parts(parts: &[PyValue]) -> TaskResult {
+fn encode_parts(parts: &[PyValue], fingerprint: Option<u64>) -> TaskResult {
     let parts: Result<Vec<Value>, _> = parts.iter().map(|part| Encoded::of(part).map(Value::Encoded)).collect();
-    Ok(Value::live(Parts::new(parts.map_err(|error| FailureCause::Codec { message: error.to_string() })?)))
+    let parts = Parts::new(parts.map_err(|error| FailureCause::Codec { message: error.to_string() })?);
+    Ok(Value::live(match fingerprint {
+        Some(fingerprint) => parts.with_fingerprint(fingerprint),
+        None => parts,
+    }))
 }
 
 /// The call of a task, and the inputs in the order in which the call numbers them.

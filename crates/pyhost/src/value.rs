@@ -99,6 +99,13 @@ impl PyValue {
         Ok(parts)
     }
 
+    /// The fingerprint of a multi-part value: the buffer after those of the parts, if there is one.
+    pub(crate) fn fingerprint_of_parts(&self) -> Option<u64> {
+        let (counts, pieces) = self.pieces.split_first()?;
+        let count: usize = counts.as_chunks::<4>().0.iter().map(|count| u32::from_le_bytes(*count) as usize).sum();
+        Some(u64::from_le_bytes(*pieces.get(count)?.first_chunk()?))
+    }
+
     /// The total size in bytes.
     pub(crate) fn nbytes(&self) -> usize {
         self.pieces.iter().map(|piece| piece.len()).sum()

@@ -16,6 +16,7 @@
 //!   checks results that outlive their client.
 //! - [`client`]: the workload generator; `node`: a store and threads around the worker state machine.
 //! - `check`: the checked properties, one per module; `report`: coverage counters.
+//! - [`changing`]: a separate simulation of exchanges whose sources give other rows when they run again.
 //! - [`elastic`]: a separate simulation of autoscaling under bursty and steady load.
 //! - [`mesh`]: a separate simulation of membership with up to thousands of nodes.
 //! - [`shares`]: a separate simulation of weighted fair sharing between clients.
@@ -24,6 +25,7 @@
 //! - [`mod@bench`]: a scheduler microbenchmark, for `sim bench` and the crate `bench`.
 
 pub mod bench;
+pub mod changing;
 mod check;
 pub mod client;
 mod clock;

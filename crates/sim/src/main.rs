@@ -55,6 +55,15 @@ enum SimCommand {
         #[arg(long)]
         seed: Option<u64>,
     },
+    /// Simulate exchanges whose sources give other rows each time, under faults.
+    Changing {
+        /// The number of seeds to run [default: 100, or 1 with --seed].
+        #[arg(long)]
+        seeds: Option<u64>,
+        /// The first seed, such as one that has failed before.
+        #[arg(long)]
+        seed: Option<u64>,
+    },
     /// Simulate clusters that grow and shrink with bursty and steady loads.
     Elastic {
         /// The number of seeds to run [default: 100, or 1 with --seed].
@@ -114,6 +123,10 @@ fn main() -> ExitCode {
             SeedRuns::run(seed, seeds, "cargo run -p sim -- mesh", sim::mesh::run_seed).report("mesh", "ms to heal", "")
         }
         Some(SimCommand::Mesh { nodes, seed, .. }) => measure_meshes(seed.unwrap_or(0), nodes),
+        Some(SimCommand::Changing { seeds, seed }) => {
+            let run_one = |seed| sim::changing::run_seed(seed).map(|report| report.warnings);
+            SeedRuns::run(seed, seeds, "cargo run -p sim -- changing", run_one).report("changing", "warnings/seed", "")
+        }
         Some(SimCommand::Elastic { seeds, seed }) => {
             let run_one = |seed| sim::elastic::run_seed(seed).map(|flaps| flaps as u64);
             SeedRuns::run(seed, seeds, "cargo run -p sim -- elastic", run_one).report("elastic", "swings/seed", "")

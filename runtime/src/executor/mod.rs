@@ -29,12 +29,13 @@ mod waiting;
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use starling_core::ids::{Attempt, TaskId};
+use starling_core::protocol::OutputFingerprint;
 use starling_core::worker::{Event, Execution, HANDED_OUT_PER_THREAD_MAX};
 
 use self::claim::ExecutionClaim;
@@ -95,6 +96,7 @@ struct ExecutorShared {
     runtime: tokio::runtime::Handle,
     extension: Option<Arc<dyn Any + Send + Sync>>,
     done: Box<dyn Fn(Event) + Send + Sync>,
+    fingerprint_listener: OnceLock<Box<dyn Fn(OutputFingerprint) + Send + Sync>>,
     /// The threads, for profiles.
     task_threads: Arc<TaskThreads>,
     state: Mutex<ExecutorState>,
@@ -173,6 +175,7 @@ impl Executor {
             runtime,
             extension,
             done: Box::new(done),
+            fingerprint_listener: OnceLock::new(),
             task_threads: Arc::default(),
             state: Mutex::default(),
             wake: Condvar::new(),
@@ -185,6 +188,12 @@ impl Executor {
         }
         drop(state);
         Ok(executor)
+    }
+
+    /// Sets the listener for the fingerprints of outputs, unless there is one. It is called like `done`, and before it.
+    #[doc(hidden)]
+    pub fn on_fingerprint(&self, listener: impl Fn(OutputFingerprint) + Send + Sync + 'static) {
+        self.shared.fingerprint_listener.get_or_init(|| Box::new(listener));
     }
 
     /// Runs `execution` on a free thread, or on the next one that becomes free.
@@ -347,7 +356,11 @@ impl ExecutorShared {
         let mut should_spin = false;
         while let Some(execution) = self.next(thread_index, &mut claim, &mut should_spin) {
             set_current(Some((execution.task, execution.attempt, execution.user_priority)), Some(Arc::clone(&claim)));
-            let event = run(&execution, &self.store, &claim);
+            let event = run(&execution, &self.store, &claim, |fingerprint| {
+                if let Some(listener) = self.fingerprint_listener.get() {
+                    listener(OutputFingerprint { task: execution.task, attempt: execution.attempt, fingerprint });
+                }
+            });
             set_current(None, None);
             self.release_slot(thread_index);
             if let Some(event) = event {

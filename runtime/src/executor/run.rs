@@ -13,6 +13,7 @@ use starling_core::worker::{Event, Execution, Outcome};
 
 use super::claim::{ExecutionClaim, ExecutionOutcome, StopPayload};
 use crate::message;
+use crate::parts::fingerprint_of;
 use crate::profile::in_task;
 use crate::store::Store;
 use crate::task::{TaskArgs, Tasks};
@@ -20,7 +21,12 @@ use crate::value::{CodecError, Sizes, Value};
 
 /// Runs one task from its inputs in the store to its output in the store. Stores nothing if the task was cancelled
 /// meanwhile. `None` if it was abandoned.
-pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) -> Option<Event> {
+pub(super) fn run(
+    execution: &Execution,
+    store: &Store,
+    claim: &ExecutionClaim,
+    on_fingerprint: impl FnOnce(u64),
+) -> Option<Event> {
     let started = Instant::now();
     let mut name = "";
     // All of this may run the user's code: the task itself, and the code that encodes or drops its values.
@@ -38,6 +44,9 @@ pub(super) fn run(execution: &Execution, store: &Store, claim: &ExecutionClaim) 
     };
     if claim_outcome == ExecutionOutcome::Abandoned {
         return None;
+    }
+    if let Some(fingerprint) = computed.as_ref().ok().and_then(|output| fingerprint_of(&output.value)) {
+        on_fingerprint(fingerprint);
     }
     let stored = computed.and_then(|TaskOutput { value, sizes, inline }| {
         catch_panic(|| Ok(store.insert_measured(execution.task, value, sizes)?))?;

@@ -16,9 +16,15 @@ impl Cluster {
     pub async fn gather<T: Data>(&self, futures: impl IntoIterator<Item = &Future<T>>) -> Result<Vec<T>, ClientError> {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
         let mut results: Vec<Option<T>> = futures.iter().map(|_| None).collect();
-        let mut outputs = pin!(self.outputs(&futures));
-        while let Some((index, output)) = outputs.next().await {
-            results[index] = Some(decode(output)?);
+        loop {
+            let generation = self.client.generation();
+            let mut outputs = pin!(self.outputs(&futures));
+            while let Some((index, output)) = outputs.next().await {
+                results[index] = Some(decode(output)?);
+            }
+            if self.client.receive_all(generation, futures.iter().map(|future| future.task())) {
+                break;
+            }
         }
         let all = results.into_iter().zip(&futures);
         all.map(|(result, future)| result.ok_or(ClientError::Unreachable(future.task()))).collect()
@@ -45,11 +51,17 @@ impl Cluster {
         let futures: Vec<&Future<T>> = futures.into_iter().collect();
         let unreachable_error = |future: &&Future<T>| Err(ClientError::Unreachable(future.task()));
         let mut results: Vec<Result<T, ClientError>> = futures.iter().map(unreachable_error).collect();
-        let mut outputs = pin!(self.outputs(&futures));
-        while let Some((index, output)) = outputs.next().await {
-            results[index] = decode(output);
+        loop {
+            let generation = self.client.generation();
+            let mut outputs = pin!(self.outputs(&futures));
+            while let Some((index, output)) = outputs.next().await {
+                results[index] = decode(output);
+            }
+            let received = futures.iter().zip(&results).filter(|(_, result)| result.is_ok());
+            if self.client.receive_all(generation, received.map(|(future, _)| future.task())) {
+                return results;
+            }
         }
-        results
     }
 
     /// Like [`Cluster::gather_all`], without the futures that have failed.

@@ -49,7 +49,13 @@ impl JobClient {
     pub(crate) fn listen(&self, task: TaskId, listener: Arc<dyn CompletionListener>, token: u64) {
         let mut state = self.lock();
         match state.tasks.get(&task.index).and_then(|entry| entry.outcome.clone()) {
-            Some(outcome) => listener.on_task_finished(token, TaskCompletion { task, outcome }),
+            Some(outcome) => {
+                if matches!(outcome, Ok(ResultAt::Inline(_))) {
+                    state.receive(task);
+                    self.queued.notify_one();
+                }
+                listener.on_task_finished(token, TaskCompletion { task, outcome });
+            }
             None => drop(state.listeners.insert(task.index, RegisteredListener { task, listener, token })),
         }
     }
@@ -59,6 +65,9 @@ impl JobState {
     /// Notifies the listener of a finished task, if there is one.
     pub(super) fn notify_listener(&mut self, index: u32, outcome: &Result<ResultAt, ClientError>) {
         if let Some(RegisteredListener { task, listener, token }) = self.listeners.remove(&index) {
+            if matches!(outcome, Ok(ResultAt::Inline(_))) {
+                self.receive(task);
+            }
             listener.on_task_finished(token, TaskCompletion { task, outcome: outcome.clone().map_err(Box::new) });
         }
     }

@@ -38,6 +38,7 @@ mod scatter;
 mod task_stream;
 #[cfg(test)]
 mod tests;
+mod versions;
 mod warnings;
 mod workers;
 mod writer;
@@ -53,7 +54,7 @@ use smallvec::SmallVec;
 use starling_core::failure::{FailureCause, TaskFailure};
 use starling_core::fixed::FixedMap;
 use starling_core::ids::{JobId, KindId, NodeId, TaskId, WorkerId};
-use starling_core::protocol::{ClientMessage, ClientReply, SetExpansion};
+use starling_core::protocol::{ClientMessage, ClientReply, SetExpansion, VersionLog};
 use starling_core::share::Weight;
 use starling_core::spec::TaskSpec;
 use starling_core::wire::{ResultAt, SubmitError, ToClient, WorkerInfo};
@@ -174,6 +175,9 @@ struct JobState {
     /// All tasks below this index were sent.
     sent: u32,
     replay_log: ReplayLog,
+    versions: VersionLog,
+    /// The tasks that the client has failed itself, until the scheduler does too. Their new outputs are ignored.
+    conflicts: BTreeSet<u32>,
     /// The cancelled tasks that have not ended yet.
     cancelled: BTreeSet<u32>,
     /// The unfinished fire-and-forget tasks. The flag is true once the task's futures are dropped.
@@ -455,12 +459,18 @@ impl JobClient {
                     state.answer(token, reply);
                     continue;
                 }
+                ClientReply::Version(update) => {
+                    state.on_version_update(self.job, update);
+                    continue;
+                }
                 ClientReply::Warning { text } => {
                     warnings.push(text);
                     continue;
                 }
             };
             match message {
+                ToClient::Finished { task, .. } | ToClient::Recomputing { task }
+                    if task.job == self.job && state.conflicts.contains(&task.index) => {}
                 ToClient::Finished { task, result, .. } => {
                     state.settle_watched(task, &Ok(result.clone()));
                     if task.job == self.job {
@@ -473,6 +483,7 @@ impl JobClient {
                     let outcome = Err(state.resending.error_of(with_function_name(failure), self.job));
                     state.settle_watched(task, &outcome);
                     if task.job == self.job && !is_unknown_watch && !is_stale {
+                        state.conflicts.remove(&task.index);
                         state.settle(task.index, outcome);
                     }
                 }
@@ -680,10 +691,12 @@ impl ResultSource for JobClient {
     }
 
     fn at_hand(&self, task: TaskId) -> Option<Value> {
-        match self.lock().tasks.get(&task.index)?.outcome.as_ref()? {
+        let generation = self.generation();
+        let value = match self.lock().tasks.get(&task.index)?.outcome.as_ref()? {
             Ok(ResultAt::Inline(bytes)) => fetch::decode_inline(task, bytes).ok(),
             _ => None,
-        }
+        };
+        value.filter(|_| self.receive_all(generation, [task]))
     }
 
     fn cancel(&self, task: TaskId) {
@@ -692,7 +705,16 @@ impl ResultSource for JobClient {
 
     fn result(&self, task: TaskId) -> BoxFuture<'static, Result<Value, ClientError>> {
         let Some(client) = self.weak_self.upgrade() else { return client_closed() };
-        async move { client.fetch(FutureOrigin::Own, task).await }.boxed()
+        async move {
+            loop {
+                let generation = client.generation();
+                let value = client.fetch(FutureOrigin::Own, task).await?;
+                if client.receive_all(generation, [task]) {
+                    return Ok(value);
+                }
+            }
+        }
+        .boxed()
     }
 
     fn finished(&self, task: TaskId) -> BoxFuture<'static, Result<(), ClientError>> {

@@ -26,6 +26,7 @@ impl JobClient {
             let mut messages: Vec<ClientMessage> = state.labels.take_all().into_iter().map(Into::into).collect();
             messages.extend(state.weight_message(self.job));
             if !self.is_viewer {
+                messages.extend(state.version_messages(self.job));
                 state.set_expansion = SetExpansion::default();
                 for message in state.restore_messages(self.job) {
                     let expanded = state.expand_sets(&message).unwrap_or_else(|| vec![message]);

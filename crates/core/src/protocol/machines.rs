@@ -94,6 +94,8 @@ pub enum WorkerEvent {
     FromScheduler(WorkerOrder),
     /// An output was pinned to this worker, or unpinned.
     Pin(PinChange),
+    /// A running task has produced an output with a fingerprint.
+    Fingerprint(super::OutputFingerprint),
 }
 
 /// An output of the worker.

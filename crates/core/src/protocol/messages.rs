@@ -9,6 +9,7 @@ use crate::scaling::Demand;
 use crate::share::{JobShare, Weight};
 use crate::wire::{FromClient, FromWorker, PinKind, ToClient, ToWorker};
 
+use super::fingerprints::{OutputFingerprint, StaleAttempts, VersionReport, VersionUpdate};
 use super::{ExchangeEvent, ExchangeStats, SetMember, TaskExplanation};
 
 /// A message from a client to the scheduler.
@@ -39,6 +40,8 @@ pub enum ClientMessage {
     /// Asks for the totals of recent exchanges. Answered by [`ClientReply::Exchanges`], or in protocol 10 by an empty
     /// [`ToClient::WhoHas`].
     Exchanges { token: u64 },
+    /// A report about the outputs with fingerprints in the client's job. It has no reply. Not in protocol 10.
+    Versions { job: JobId, report: VersionReport },
 }
 
 /// A message from the scheduler to a client.
@@ -57,6 +60,8 @@ pub enum ClientReply {
     Explained { token: u64, explanation: TaskExplanation },
     /// The answer to [`ClientMessage::Exchanges`].
     Exchanges { token: u64, exchanges: Vec<ExchangeStats> },
+    /// News about an output with a fingerprint. Not in protocol 10.
+    Version(VersionUpdate),
 }
 
 /// A message from a worker to the scheduler.
@@ -73,6 +78,9 @@ pub enum WorkerMessage {
     ProcessEnded { task: TaskId, attempt: Attempt, name: String, node: Option<NodeId>, message: String },
     /// Bytes of exchanges, for display. Those of a join are sent before its completion. Not in protocol 10.
     ExchangeEvents(Vec<ExchangeEvent>),
+    /// An execution has produced an output with this fingerprint. Sent before the task's completion, and again before
+    /// each inventory. Not in protocol 10.
+    Fingerprint(OutputFingerprint),
 }
 
 /// A message from the scheduler to a worker.
@@ -87,6 +95,9 @@ pub enum WorkerOrder {
     UpdateSet { set: TaskId, members: Vec<SetMember> },
     /// No further assignment names this set, unless it is described again.
     ForgetSet { set: TaskId },
+    /// The worker handles no later order until it has dropped these attempts, with their outputs and parts. Not in
+    /// protocol 10.
+    Discard { outputs: Vec<(TaskId, StaleAttempts)> },
 }
 
 impl From<FromClient> for ClientMessage {

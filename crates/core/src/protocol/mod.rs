@@ -26,6 +26,7 @@
 
 mod exchanges;
 mod explanation;
+mod fingerprints;
 mod input_sets;
 mod ledger;
 mod machines;
@@ -36,6 +37,9 @@ mod v10;
 
 pub use self::exchanges::{ExchangeEvent, ExchangeStats};
 pub use self::explanation::{ObstacleReason, StateReason, TaskExplanation, WorkerObstacle};
+pub use self::fingerprints::{
+    OutputFingerprint, OutputVersion, StaleAttempts, VersionLog, VersionReport, VersionUpdate,
+};
 pub(crate) use self::input_sets::expand_assignment;
 pub use self::input_sets::{INPUT_SET, INPUT_SET_NAME, SetExpansion, SetMember};
 pub use self::ledger::{LedgerEntry, LedgerState};

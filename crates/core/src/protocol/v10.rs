@@ -192,6 +192,7 @@ impl Envelope for WorkerMessage {
             WorkerMessage::Base(message) => message,
             WorkerMessage::ExchangeEvents(_) => return None,
             WorkerMessage::Pin { task, kind } => FromWorker::pin(task, kind),
+            WorkerMessage::Fingerprint(_) => return None,
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
                 let failure = TaskFailure { task, name, node, cause: FailureCause::process_ended(message) };
                 FromWorker::Failed { task, attempt, failure }
@@ -224,6 +225,7 @@ impl Envelope for WorkerOrder {
     fn into_v10(self) -> Option<ToWorker> {
         match self {
             WorkerOrder::Base(message) => Some(message),
+            WorkerOrder::Discard { .. } => None,
             // The scheduler expands the joins of such a worker.
             WorkerOrder::DescribeSet { .. } | WorkerOrder::UpdateSet { .. } | WorkerOrder::ForgetSet { .. } => None,
         }

@@ -382,6 +382,7 @@ impl Input {
                 ..
             } => *id == task,
             Input::FromWorker { message: WorkerMessage::ExchangeEvents(_), .. } => false,
+            Input::FromWorker { message: WorkerMessage::Fingerprint(output), .. } => output.task == task,
             Input::FromWorker { message: WorkerMessage::Base(message), .. } => match message {
                 FromWorker::Finished { task: id, .. }
                 | FromWorker::Failed { task: id, .. }
@@ -468,6 +469,7 @@ fn describe_from_worker(message: &WorkerMessage) -> String {
     match message {
         WorkerMessage::Base(message) => describe_base_worker_message(message),
         WorkerMessage::ExchangeEvents(_) => "its bytes of exchanges".to_owned(),
+        WorkerMessage::Fingerprint(output) => format!("{} has the fingerprint {:x}", output.task, output.fingerprint),
         WorkerMessage::Pin { task, kind } => format!("has {} {task}", kind.map_or("unpinned", |_| "pinned")),
         WorkerMessage::ProcessEnded { task, attempt, message, .. } => {
             format!("{task} was given up: {message}, attempt {}", attempt.number())
@@ -521,6 +523,7 @@ fn describe_from_client(message: &ClientMessage) -> String {
         ClientMessage::Shares { .. } => "asked for the shares of jobs".to_owned(),
         ClientMessage::Exchanges { .. } => "asked for the totals of exchanges".to_owned(),
         ClientMessage::Demand { .. } => "asked for the demand for workers".to_owned(),
+        ClientMessage::Versions { .. } => "reported the versions of outputs that it knows or has received".to_owned(),
         ClientMessage::OfferResend { .. } => "offers to send its values again".to_owned(),
         ClientMessage::FireAndForget { tasks } => {
             format!("marked {} as fire-and-forget", pluralize(tasks.len(), "task"))

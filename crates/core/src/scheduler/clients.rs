@@ -68,6 +68,7 @@ impl Scheduler {
             self.cluster.kinds.release_label(label);
         }
         self.cluster.competing_jobs.remove(job_id);
+        self.fingerprints.jobs.remove(&job_id);
         self.abort_restore(job_id);
         self.expire_orphans_of(job_id, effects);
     }
@@ -80,6 +81,7 @@ impl Scheduler {
         let Some(message) = immediate else { return };
         match message {
             ClientMessage::Base(message) => self.on_base_client_message(client, message, effects),
+            ClientMessage::Versions { job, report } => self.on_version_report(client, job, report, effects),
             ClientMessage::Shrink { nodes } => self.on_shrink(nodes, effects),
             ClientMessage::SetWeight { job, weight } => self.on_set_weight(client, job, weight),
             ClientMessage::CancelAnyJob { token, job } => self.on_cancel_any_job(client, token, job, effects),

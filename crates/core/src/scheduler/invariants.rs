@@ -69,6 +69,7 @@ impl Scheduler {
         self.transfers.check();
         self.check_replication();
         self.check_labels();
+        self.check_fingerprints();
         for (task, to) in self.transfers.iter() {
             assert!(
                 self.cluster.jobs.get(task).is_some_and(|record| record.state.is_memory()),

@@ -127,7 +127,7 @@ impl Scheduler {
     }
 
     /// True if a client may still claim this unknown task.
-    fn may_be_claimed(&self, task: TaskId) -> bool {
+    pub(super) fn may_be_claimed(&self, task: TaskId) -> bool {
         if task.is_part() || !self.orphans.has_capacity() {
             return false;
         }
@@ -136,7 +136,7 @@ impl Scheduler {
     }
 
     /// True while clients of the previous scheduler may still reconnect.
-    fn is_in_grace_period(&self) -> bool {
+    pub(super) fn is_in_grace_period(&self) -> bool {
         self.recovery.is_in_progress || self.cluster.now < self.orphans.grace_ends_at
     }
 
@@ -162,6 +162,9 @@ impl Scheduler {
     ) {
         if self.cluster.jobs.get(task).is_none() && self.may_be_claimed(task) {
             return self.orphans.add(task, OrphanOutput { slot, attempt, nbytes });
+        }
+        if self.fingerprints.is_stale(task, attempt) {
+            return self.free_unexpected(slot, task, effects);
         }
         let Some(record) = self.cluster.jobs.get_mut(task).filter(|record| !record.is_set) else {
             return self.cluster.send_free(slot, task, effects);
@@ -210,7 +213,8 @@ impl Scheduler {
         };
         // All inputs of a queued task are in memory, and nobody else runs it.
         let is_queued = matches!(record.state, StateData::Queued { .. } | StateData::NoWorker);
-        if is_queued && record.attempt <= attempt && self.cluster.may_run_on(record.class, slot) {
+        let is_valid = record.attempt <= attempt && !self.fingerprints.is_stale(task, attempt);
+        if is_queued && is_valid && self.cluster.may_run_on(record.class, slot) {
             self.transition(task, StateData::Waiting { unfinished: 0 }, effects);
             self.cluster.adopt_running(task, slot, attempt, is_suspended);
         } else if !matches!(record.state, StateData::Processing { worker, .. } if worker == slot) {

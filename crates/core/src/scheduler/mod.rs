@@ -44,6 +44,7 @@
 //! - Task failures: `failures` (retry placement and quarantine), `retry_fallback`.
 //! - Data: `transfers` (replicate, rebalance, retire), `replication`, `listing` (the registry), `persisted_outputs`,
 //!   `fire_and_forget`.
+//! - Outputs that differ when they are recomputed: `fingerprints`, `repetition`.
 //! - Failover: `recovery` (reconnecting clients), `restore` (their tasks), `inventory` (reconnecting workers).
 //! - Introspection: [`view`], `report`, `progress`, `explain`, `demand`, `exchanges`, `stream` (the task stream).
 //! - `rules`: behaviour that differs between protocol versions; `invariants`: the checks that hold between events.
@@ -58,6 +59,7 @@ mod exchanges;
 mod explain;
 mod failures;
 mod fair_share;
+mod fingerprints;
 mod fire_and_forget;
 mod input_sets;
 mod invariants;
@@ -74,6 +76,7 @@ mod progress;
 mod queue;
 mod record;
 mod recovery;
+mod repetition;
 mod replication;
 mod report;
 mod resend;
@@ -106,6 +109,7 @@ use crate::wire::{FromClient, FromWorker, KindInfo, ToClient, ToWorker, WorkerIn
 use self::admission::AdmissionControl;
 use self::cluster_state::ClusterState;
 use self::exchanges::ExchangeTable;
+use self::fingerprints::FingerprintTable;
 use self::fire_and_forget::FireAndForgetJobs;
 use self::inventory::OrphanTable;
 use self::labels::ClientLabels;
@@ -268,6 +272,7 @@ pub struct Scheduler {
     orphans: OrphanTable,
     persisted_outputs: PersistedOutputs,
     fire_and_forget: FireAndForgetJobs,
+    fingerprints: FingerprintTable,
     resending: ResendState,
     stream: StreamRecorder,
     exchanges: ExchangeTable,
@@ -296,6 +301,7 @@ impl Scheduler {
             orphans: OrphanTable::default(),
             persisted_outputs: PersistedOutputs::default(),
             fire_and_forget: FireAndForgetJobs::default(),
+            fingerprints: FingerprintTable::default(),
             resending: ResendState::default(),
             stream: StreamRecorder::default(),
             exchanges: ExchangeTable::default(),
@@ -349,6 +355,7 @@ impl Scheduler {
         match input {
             Input::Tick => {
                 self.drop_expired_orphans(effects);
+                self.drop_expired_fingerprints();
                 self.retry_replication(effects);
                 self.send_listings(effects);
                 self.log_fire_and_forget_completions(effects);

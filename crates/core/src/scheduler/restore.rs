@@ -113,6 +113,7 @@ impl Scheduler {
         mut failed: BTreeMap<u32, TaskFailure>,
         effects: &mut Outputs,
     ) {
+        let first_message = effects.to_clients.len();
         items.sort_by_key(RestoredItem::index);
         items.dedup_by_key(|item| item.index());
         if let Some(job) = self.cluster.jobs.job_mut(job_id) {
@@ -140,6 +141,7 @@ impl Scheduler {
                 self.cluster.pending.unneeded.push(task);
             }
         }
+        self.restore_fingerprints(job_id, first_message, effects);
     }
 
     /// Combines a restored task with the record that exists already.

@@ -262,6 +262,9 @@ impl Scheduler {
             let is_forgotten = record.dependents_live == 0;
             if is_forgotten || is_pending || record.state.is_memory() {
                 let inputs = if is_pending && !is_forgotten { record.inputs.clone() } else { Default::default() };
+                if is_forgotten && !self.fingerprints.jobs.is_empty() {
+                    self.forget_fingerprint(task, effects);
+                }
                 self.transition(task, StateData::Released, effects);
                 for input in inputs {
                     self.cluster.drop_waiter(TaskId::new(task.job, input));

@@ -37,6 +37,7 @@ impl Scheduler {
             effects.send_to_worker(worker, ToWorker::Worker { worker: other.id, node: other.info.node });
         }
         effects.send_to_worker(worker, ToWorker::Worker { worker, node: info.node });
+        self.send_all_discards(worker, effects);
         for client in self.clients.keys() {
             effects.send_to_client(*client, ToClient::Worker { worker, info: info.clone() });
         }
@@ -132,6 +133,7 @@ impl Scheduler {
             WorkerMessage::ExchangeEvents(events) => {
                 events.into_iter().for_each(|event| self.exchanges.record(event, &self.cluster));
             }
+            WorkerMessage::Fingerprint(output) => self.on_fingerprint(slot, output, effects),
             WorkerMessage::Pin { task, kind: Some(kind) } => self.on_pinned(slot, task, kind),
             WorkerMessage::Pin { task, kind: None } => self.on_unpinned(slot, task, effects),
             WorkerMessage::ProcessEnded { task, attempt, name, node, message } => {
@@ -261,7 +263,7 @@ impl Scheduler {
     }
 
     /// Frees an unexpected output on a worker, unless the scheduler tracks it or is about to.
-    fn free_unexpected(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
+    pub(super) fn free_unexpected(&mut self, slot: PoolSlot, task: TaskId, effects: &mut Outputs) {
         let is_counted = match self.cluster.jobs.get(task).map(|record| &record.state) {
             // The worker has a new assignment of this task, and will report the output under that attempt.
             Some(StateData::Processing { worker, .. }) => *worker == slot,

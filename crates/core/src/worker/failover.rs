@@ -11,6 +11,7 @@ use super::{AssignedState, Effect, Worker};
 impl Worker {
     pub(super) fn on_scheduler_lost(&mut self, effects: &mut WorkerEffects) {
         self.is_registered = false;
+        self.stale_outputs.drop_deferred_orders();
         for batch in self.batches.values_mut().filter(|batch| !batch.is_stale) {
             batch.is_stale = true;
             for (task, _) in &batch.tasks {
@@ -52,6 +53,7 @@ impl Worker {
         self.await_listing_renewal();
         // The scheduler may place the dependents of an output as soon as it has the inventory.
         self.report_pins(effects);
+        self.report_fingerprints(effects);
         effects.extend(self.inventory().into_iter().map(|chunk| Effect::ToScheduler(FromWorker::Inventory(chunk))));
         self.status.forget_report();
         self.report_status(effects);

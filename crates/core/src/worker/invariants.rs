@@ -37,6 +37,7 @@ impl Worker {
         self.check_allocations();
         self.check_fetches();
         self.check_registered();
+        self.stale_outputs.check();
     }
 
     fn check_assignments(&self, ref_count: &mut BTreeMap<TaskId, u32>) {

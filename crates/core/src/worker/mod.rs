@@ -47,7 +47,7 @@
 //! - `scheduler_messages`: the handlers; `failover`: reconnecting; `hand_back`: draining and lost inputs.
 //! - `inputs`: dependency tracking; `fetch`: transfers from peers; `registry_lookup`: publishing and finding outputs;
 //!   `pins`: outputs that are bound to this worker; `joins`: memory for the parts of a task;
-//!   `input_sets`: the members of the sets that joins name.
+//!   `input_sets`: the members of the sets that joins name; `stale_outputs`: fingerprints, and outputs that have changed.
 //! - `ready`: the ready queue; `execute`: running tasks; `limits`: timeouts, resources and memory;
 //!   `allocations`: cores and devices.
 //! - `invariants`: the checks that hold between events.
@@ -66,6 +66,7 @@ mod pins;
 mod ready;
 mod registry_lookup;
 mod scheduler_messages;
+mod stale_outputs;
 
 #[cfg(test)]
 mod tests;
@@ -96,6 +97,7 @@ use self::limits::{ResourcesInUse, StatusReports};
 pub use self::pins::PinChange;
 use self::ready::{ReadyEntry, ReadyTasks};
 use self::registry_lookup::RegistryLookup;
+use self::stale_outputs::StaleOutputs;
 
 /// An event that the worker reacts to.
 #[derive(Clone, Debug)]
@@ -374,6 +376,7 @@ pub struct Worker {
     memory: FixedMap<TaskId, StoredOutput>,
     /// The pinned outputs, each with the attempt that created its state.
     pins: BTreeMap<TaskId, (Attempt, PinKind)>,
+    stale_outputs: StaleOutputs,
     /// The missing inputs of assignments, and outputs that are being fetched.
     missing: FixedMap<TaskId, MissingInput>,
     joins: Joins,
@@ -438,6 +441,7 @@ impl Worker {
             assignments: FixedMap::default(),
             memory: FixedMap::default(),
             pins: BTreeMap::new(),
+            stale_outputs: StaleOutputs::default(),
             missing: FixedMap::default(),
             joins: Joins::default(),
             input_sets: InputSets::default(),
@@ -491,6 +495,11 @@ impl Worker {
     pub fn apply(&mut self, now: Time, event: WorkerEvent, effects: &mut WorkerEffects) {
         self.now = self.now.max(now);
         match event {
+            WorkerEvent::FromScheduler(order) if self.stale_outputs.defers_orders() => {
+                return self.stale_outputs.defer(order);
+            }
+            WorkerEvent::FromScheduler(WorkerOrder::Discard { outputs }) => self.on_discard(outputs, effects),
+            WorkerEvent::Fingerprint(output) => self.on_fingerprint(output, effects),
             WorkerEvent::Base(event) => self.on_event(event, effects),
             WorkerEvent::FromScheduler(WorkerOrder::Base(message)) => {
                 self.on_event(Event::FromScheduler(message), effects);
@@ -509,6 +518,9 @@ impl Worker {
                     self.start_executions(effects);
                 }
             }
+        }
+        if self.stale_outputs.defers_orders() {
+            self.discard_stale_outputs(effects);
         }
     }
 

@@ -4,6 +4,7 @@ mod listeners;
 mod persisted_tasks;
 mod registry_lookup;
 mod retry;
+mod versions;
 
 use std::future::Future as StdFuture;
 use std::sync::{Arc, Mutex};

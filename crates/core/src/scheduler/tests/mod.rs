@@ -24,6 +24,7 @@ mod progress;
 mod queue;
 mod records;
 mod recovery;
+mod repetition;
 mod replication;
 mod reports;
 mod requirements;
