@@ -6,6 +6,7 @@ that graph.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +22,7 @@ from starling._dask_compat import graphs
 from starling._dask_compat.graphs import Graph
 from starling._dask_hooks import native_hooks
 from starling._diagnostics import versions
+from starling._graph import repetition
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
 from starling._graph.pickling import Runners
@@ -28,7 +30,7 @@ from starling._graph.pipeline import submit_graph
 from starling._graph.stages import submit_in_stages
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
-from starling.errors import ClusterLost, FutureCancelledError
+from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 from starling.future import Future, futures_of
 from starling.local_cluster import LocalCluster
 
@@ -48,15 +50,30 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     """
     if isinstance(dsk, native_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
+    for _ in range(repetition.RESTARTS_MAX):
+        try:
+            return _get(client, dsk, keys, sync, options)
+        except StarlingError as error:
+            if not repetition.is_source_change(error):
+                raise
+            failure = str(error)
+        if not repetition.can_restart(graphs.lower(dsk, keys), client._session):
+            raise StarlingError(failure)
+        warnings.warn(repetition.restart_warning(failure), RuntimeWarning, stacklevel=2)
+    return _get(client, dsk, keys, sync, options)
+
+
+def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
     with paused_gc():
         lowered = graphs.lower(dsk, keys)
+    lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered)])
     futures = graphs.map_keys(
         lowered.keys, _submit_lowered(client, lowered, options, keeps_futures=not sync).__getitem__
     )
     if not sync:
-        return futures
+        return futures[0]
     try:
-        return client.gather(futures, asynchronous=False)
+        return client.gather(futures, asynchronous=False)[0]
     except BaseException as error:
         # The traceback refers to the futures, which would keep the rest of the graph running.
         for future in futures_of(futures):

@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from starling._protocol import bundle_format, function_pickles, serialization, wire
+from starling._protocol import bundle_format, fingerprints, function_pickles, serialization, wire
 from starling._protocol.wire import Buffer, Received, Value
 from starling.errors import VersionMismatch
 
@@ -145,10 +145,11 @@ PickledCall: TypeAlias = tuple[list[Buffer], list[Input]]
 class Parts:
     """A result split into parts, of which each dependent task receives only one."""
 
-    __slots__ = ("parts",)
+    __slots__ = ("fingerprint", "parts")
 
     def __init__(self, parts: Sequence[Any]) -> None:
         self.parts = parts
+        self.fingerprint = fingerprints.of_parts(parts)
 
 
 def result_pieces(result: Any) -> tuple[list[Buffer], int]:
@@ -159,7 +160,7 @@ def result_pieces(result: Any) -> tuple[list[Buffer], int]:
         return pickle_result(result), 0
     parts = list(map(pickle_result, result.parts))
     lengths = struct.pack(f"<{len(parts)}I", *map(len, parts))
-    return [lengths, *itertools.chain.from_iterable(parts)], wire.PARTS
+    return [lengths, *itertools.chain.from_iterable(parts), struct.pack("<Q", result.fingerprint)], wire.PARTS
 
 
 def pickle_result(result: Any) -> list[Buffer]:

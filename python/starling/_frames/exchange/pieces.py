@@ -14,6 +14,7 @@ summary, and joins find it in the shuffle's plan. A *slot* is the position of a 
 from __future__ import annotations
 
 import itertools
+import sys
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
 from typing import Any, Final
@@ -81,7 +82,13 @@ def cut_partition(frame: pd.DataFrame, settings: SimpleNamespace) -> list[Any]:
         for bundle, (begin, end) in enumerate(itertools.pairwise([0, *ends]))
     ]
     sizes = summarize_sizes(frame, order, counts, settings)
-    return [*pieces, {"layout": vars(layout), "record": record, "has_rows": len(order) > 0, "sizes": sizes}]
+    summary = {"layout": vars(layout), "record": record, "has_rows": len(order) > 0, "sizes": sizes}
+    # A worker of an earlier release lacks this module.
+    if (fingerprints := sys.modules.get("starling._protocol.fingerprints")) is not None:
+        rows = frame.take(order[: counts[(counts > 0).argmax()]])
+        # Joins decode a recomputed piece with the record of the first run.
+        summary[fingerprints.SUPPLIED_KEY] = fingerprints.of_sample(counts.tolist(), (rows, str(record)))
+    return [*pieces, summary]
 
 
 @PortableFunction

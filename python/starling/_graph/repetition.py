@@ -1,0 +1,43 @@
+"""Decides whether a graph may run again after one of its sources has given other rows.
+
+The scheduler repeats the affected tasks itself until the client has received one of their results. After that they
+fail, but `compute` has not returned anything yet, and can start over.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dask.core import flatten
+
+from starling._core.session import Session
+from starling._dask_compat.graphs import Lowered
+from starling.errors import StarlingError
+
+RESTARTS_MAX: Final = 3
+
+_RECEIVED: Final = "the program has already received a result of the earlier output"
+"""A phrase of the scheduler's error, which has no code of its own."""
+_APPENDING_PREFIXES: Final = ("to_sql-", "_write_csv-")
+
+
+def appending_keys(lowered: Lowered) -> list[str]:
+    """The keys of Dask's tasks that may append to a table or a file, and so would double rows if they ran again. The
+    client receives their results, which keeps the scheduler from repeating them."""
+    return [key for key in lowered.graph if type(key) is str and key.startswith(_APPENDING_PREFIXES)]
+
+
+def is_source_change(error: BaseException) -> bool:
+    """True if a computation has failed only because the client had received some of its results."""
+    return type(error) is StarlingError and _RECEIVED in str(error)
+
+
+def restart_warning(failure: str) -> str:
+    return failure.replace(_RECEIVED, "the computation starts over")
+
+
+def can_restart(lowered: Lowered, session: Session) -> bool:
+    """False if a new run would append again, or would reuse some results of the failed run beside new ones."""
+    found = session.find_all(lowered.graph)
+    has_old_outputs = not found.keys().isdisjoint(flatten([lowered.keys]))
+    return not appending_keys(lowered) and not has_old_outputs and len(session.usable(found)) == len(found)
