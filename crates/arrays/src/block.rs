@@ -17,6 +17,18 @@ use starling_runtime::value::Buffer;
 #[allow(clippy::exhaustive_structs)]
 pub struct AnyBlock(pub Chunk);
 
+impl AnyBlock {
+    /// The fingerprint of an output whose parts are cut from this block.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let bytes = self.0.to_bytes();
+        match self.0.dtype().part() {
+            DType::Float64 => starling_runtime::fingerprint::of_f64_bytes(&bytes),
+            DType::Float32 => starling_runtime::fingerprint::of_f32_bytes(&bytes),
+            _ => starling_runtime::fingerprint::of_bytes(&bytes),
+        }
+    }
+}
+
 impl Serialize for AnyBlock {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if size::is_counting() {

@@ -9,6 +9,7 @@ use starling_client::Cluster;
 use starling_kernels::copy::take;
 use starling_kernels::{Chunk, KernelError, order};
 use starling_macros::task;
+use starling_runtime::fingerprint::of_sequence;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
@@ -139,7 +140,8 @@ fn split(run: &SortedRun, offsets: &[Arc<AnyBlock>], number: usize) -> Result<Pa
     }
     bounds.push(run.values.0.len());
     let parts = bounds.windows(2).map(|bounds| run.between(bounds[0], bounds[1]));
-    Ok(Parts::live(parts.collect::<Result<Vec<SortedRun>, _>>()?))
+    let fingerprint = of_sequence(bounds.iter().map(|bound| *bound as u64).chain([run.values.fingerprint()]));
+    Ok(Parts::live(parts.collect::<Result<Vec<SortedRun>, _>>()?).with_fingerprint(fingerprint))
 }
 
 /// Merges part `part` of all runs. Returns the indices if the runs have them, else the values.

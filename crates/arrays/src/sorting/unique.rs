@@ -6,6 +6,7 @@ use std::sync::Arc;
 use starling_client::Cluster;
 use starling_kernels::{DType, KernelError, order};
 use starling_macros::task;
+use starling_runtime::fingerprint::of_sequence;
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
 
@@ -147,7 +148,8 @@ fn split_between(run: &SortedRun, marks: &Marks) -> Result<Parts, KernelError> {
     bounds.extend(marks.split_points_by_value(&run.values.0)?);
     bounds.push(run.values.0.len());
     let parts = bounds.windows(2).map(|bounds| run.between(bounds[0], bounds[1]));
-    Ok(Parts::live(parts.collect::<Result<Vec<SortedRun>, _>>()?))
+    let fingerprint = of_sequence(bounds.iter().map(|bound| *bound as u64).chain([run.values.fingerprint()]));
+    Ok(Parts::live(parts.collect::<Result<Vec<SortedRun>, _>>()?).with_fingerprint(fingerprint))
 }
 
 #[task(crate = starling_runtime, json = false)]

@@ -189,7 +189,7 @@ impl Stage {
         let parts = parts
             .into_iter()
             .map(|(part, pieces)| (part, Value::live(pieces.into_iter().map(to_block).collect::<Vec<AnyBlock>>())));
-        Ok(Parts::sparse(self.parts() as u32, parts.collect()))
+        Ok(Parts::sparse(self.parts() as u32, parts.collect()).with_fingerprint(block.fingerprint()))
     }
 }
 
