@@ -15,6 +15,7 @@ use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::repartition::REPARTITION_RANDOM_STATE;
 use datafusion::physical_plan::{ExecutionPlan, Partitioning};
 use starling_runtime::fingerprint::of_sequence;
+use starling_runtime::parts::Parts;
 
 /// The number of integer columns that are hashed with the keys.
 const INTEGER_COLUMNS_MAX: usize = 2;
@@ -45,7 +46,11 @@ impl ShuffleFingerprint {
             let sums = fields.filter(|(_, field)| *field.data_type() == DataType::Int64 && is_additive(field.name()));
             Columns::States(sums.map(|(index, _)| index).collect())
         } else {
-            let integers = fields.filter(|(_, field)| field.data_type().is_integer());
+            // Without keys, timestamps and strings may be all that identifies a row.
+            let is_text = |kind: &DataType| matches!(kind, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View);
+            let is_hashed =
+                |kind: &DataType| kind.is_integer() || (keys.is_empty() && (kind.is_temporal() || is_text(kind)));
+            let integers = fields.filter(|(_, field)| is_hashed(field.data_type()));
             Columns::Rows(integers.map(|(index, _)| index).take(INTEGER_COLUMNS_MAX).collect())
         };
         ShuffleFingerprint { keys, columns, counts: vec![0; partitioning.partition_count()], sample: None }
@@ -81,6 +86,14 @@ impl ShuffleFingerprint {
 
     pub(crate) fn finish(&self) -> u64 {
         of_sequence(self.counts.iter().copied().chain(self.sample.map(|(_, hash)| hash)))
+    }
+}
+
+/// The output with its fingerprint, if it has one.
+pub(crate) fn attach_fingerprint(output: Parts, fingerprint: Option<u64>) -> Parts {
+    match fingerprint {
+        Some(fingerprint) => output.with_fingerprint(fingerprint),
+        None => output,
     }
 }
 

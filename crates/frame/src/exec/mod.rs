@@ -4,6 +4,7 @@
 pub(crate) mod cancellation;
 pub(crate) mod exchange;
 pub(crate) mod failure;
+pub(crate) mod fingerprint;
 pub(crate) mod memory;
 pub(crate) mod memory_pool;
 pub(crate) mod mesh_exec;

@@ -11,6 +11,7 @@ use datafusion::physical_plan::metrics::Time;
 use datafusion::physical_plan::repartition::BatchPartitioner;
 use starling_runtime::store::ScratchFile;
 
+use super::fingerprint::ShuffleFingerprint;
 use super::memory::OutputBudget;
 use crate::plan::low_memory::compact::is_compact;
 use starling_frame_common::batches::{Batches, OutputBatch, SpilledBatch, nbytes_of};
@@ -23,6 +24,8 @@ pub(crate) struct OutputSink {
     parts: Vec<OutputPart>,
     /// `None` if there is no memory limit.
     budget: Option<OutputBudget>,
+    /// `None` unless it was requested, and the output has several parts.
+    fingerprint: Option<ShuffleFingerprint>,
 }
 
 struct OutputPart {
@@ -101,15 +104,34 @@ impl OutputSink {
         let partitioner =
             partitioner.map(|partitioning| BatchPartitioner::try_new(partitioning, Time::new(), task, tasks));
         let parts = (0..count).map(|_| OutputPart::new(schema, batch_size)).collect();
-        Ok(OutputSink { partitioner: partitioner.transpose()?, parts, budget })
+        Ok(OutputSink { partitioner: partitioner.transpose()?, parts, budget, fingerprint: None })
+    }
+
+    /// Makes the sink compute the output's fingerprint. `has_states` is true for the rows of a partial aggregation.
+    pub(crate) fn with_fingerprint(mut self, partitioning: Option<&Partitioning>, has_states: bool) -> OutputSink {
+        if let (Some(partitioning), [first, _, ..]) = (partitioning, &self.parts[..]) {
+            self.fingerprint = Some(ShuffleFingerprint::new(&first.schema, partitioning, has_states));
+        }
+        self
+    }
+
+    /// The fingerprint of the rows so far, if it is computed.
+    pub(crate) fn fingerprint(&self) -> Option<u64> {
+        self.fingerprint.as_ref().map(ShuffleFingerprint::finish)
     }
 
     pub(crate) fn push(&mut self, batch: RecordBatch) -> Result<()> {
         let is_full = self.budget.as_mut().is_some_and(|budget| !budget.record_bytes(nbytes_of(&batch)));
-        let parts = &mut self.parts;
+        let (parts, fingerprint) = (&mut self.parts, &mut self.fingerprint);
+        let mut push_to = |parts: &mut [OutputPart], part: usize, batch: RecordBatch| -> Result<()> {
+            if let Some(fingerprint) = fingerprint.as_mut() {
+                fingerprint.add(part, &batch)?;
+            }
+            parts[part].push(batch)
+        };
         match &mut self.partitioner {
             None => parts[0].push_unpartitioned(batch)?,
-            Some(partitioner) => partitioner.partition(batch, |part, batch| parts[part].push(batch))?,
+            Some(partitioner) => partitioner.partition(batch, |part, batch| push_to(parts, part, batch))?,
         }
         if is_full { self.spill() } else { Ok(()) }
     }

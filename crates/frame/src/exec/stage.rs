@@ -16,6 +16,7 @@ use starling_runtime::value::{Buffer, Value};
 
 use super::cancellation::{unless_cancelled, with_cancellation};
 use super::exchange::TaskInputs;
+use super::fingerprint::{attach_fingerprint, emits_states};
 use super::memory::{FrameNode, OutputBudget, with_memory_advice};
 use super::metrics::StageMetrics;
 use super::node::{with_node_state, with_runtime};
@@ -148,7 +149,8 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, mode: Memory
     }
     let batch_size = context.session_config().batch_size();
     let budget = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
-    let mut sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, budget)?;
+    let sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, budget)?;
+    let mut sink = sink.with_fingerprint(partitioning, emits_states(&plan));
     let checked_files = files::check(&plan, &context.runtime_env())?;
     let plan = with_cancellation(&with_filtered_scans(with_named_casts(with_row_selections(plan)?)?)?)?;
     with_runtime(|runtime| {
@@ -158,9 +160,11 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, mode: Memory
             checked_files.again().await.and(outcome)
         }))
     })??;
+    let fingerprint = sink.fingerprint();
     let parts = sink.finish()?;
     let metrics = call.wants_metrics.then(|| StageMetrics::of(&plan, &origins, &parts));
-    Ok(Parts::new(parts.into_iter().map(Value::live).chain(metrics.map(Value::live)).collect()))
+    let output = Parts::new(parts.into_iter().map(Value::live).chain(metrics.map(Value::live)).collect());
+    Ok(attach_fingerprint(output, fingerprint))
 }
 
 async fn drain_into_sink(

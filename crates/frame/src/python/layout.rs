@@ -24,6 +24,7 @@ use super::execute::{StoredResult, wait_for_sizes};
 use super::ranges::merge_by_ranges;
 use super::request::read_schema;
 use crate::exec::exchange::batches_of;
+use crate::exec::fingerprint::{ShuffleFingerprint, attach_fingerprint};
 use crate::exec::memory::OutputBudget;
 use crate::exec::sink::OutputSink;
 use crate::exec::stored::StoredExec;
@@ -142,15 +143,23 @@ impl Exporter<'_> {
 #[task(crate = starling_runtime, json = false)]
 fn split_output(schema: &Buffer, keys: &[usize], count: usize, output: &Parts) -> Result<Parts> {
     let batches = batches_of(output, 0)?;
-    if keys.is_empty() {
-        return Ok(Parts::live(batches.split(count)?));
-    }
     let schema = read_schema(schema)?;
+    if keys.is_empty() {
+        let parts = batches.split(count)?;
+        let mut fingerprint = ShuffleFingerprint::new(&schema, &Partitioning::RoundRobinBatch(parts.len()), false);
+        for batch in parts.iter().take(1).flat_map(|part| part.iter()) {
+            fingerprint.add(0, &batch?)?;
+        }
+        return Ok(Parts::live(parts).with_fingerprint(fingerprint.finish()));
+    }
     let keys = keys.iter().map(|index| hash_key(&schema, *index)).collect::<Result<_>>()?;
     let budget = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
-    let mut sink = OutputSink::new(&schema, Some(&Partitioning::Hash(keys, count)), BATCH_ROWS, 0, 1, budget)?;
+    let partitioning = Partitioning::Hash(keys, count);
+    let sink = OutputSink::new(&schema, Some(&partitioning), BATCH_ROWS, 0, 1, budget)?;
+    let mut sink = sink.with_fingerprint(Some(&partitioning), false);
     batches.iter().try_for_each(|batch| sink.push(batch?))?;
-    Ok(Parts::live(sink.finish()?))
+    let fingerprint = sink.fingerprint();
+    Ok(attach_fingerprint(Parts::live(sink.finish()?), fingerprint))
 }
 
 /// Rounds doubles to floats: a key may be a sum, whose last digits depend on the order of its terms.
