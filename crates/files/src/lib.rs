@@ -56,9 +56,9 @@ use starling_actors as _;
 
 pub use error::FilesError;
 pub use listing::{Copy, FileEntry, Found, Listing, MeshFile};
-#[doc(hidden)]
-pub use mesh::list_files;
 pub use mesh::{list, read};
+#[doc(hidden)]
+pub use mesh::{list_files, list_shared_files};
 pub use paths::Paths;
 pub use progress::CopyProgress;
 pub use read::{FILES_MAX, READ_BYTES_MAX};

@@ -18,6 +18,10 @@ use super::tasks;
 
 /// The priority of file tasks. They run ahead of queued tasks, since query planning waits for them.
 const PRIORITY: i32 = 1 << 20;
+/// The number of paths that one task looks up. Even the longest paths then fit in its arguments.
+const PATHS_PER_TASK: usize = 2048;
+/// The number of files that all workers look up to find out whether they share a file system.
+const SAMPLED_PATHS: usize = 64;
 /// The maximum number of chunks in flight per file.
 pub(super) const CHUNKS_IN_FLIGHT: usize = 4;
 
@@ -66,8 +70,57 @@ fn list_boxed<'a>(cluster: &'a Cluster, path: &'a str) -> BoxFuture<'a, Result<L
 
 /// Like [`list`], for absolute file paths. Other paths are ignored. The listing is named after the first path.
 pub fn list_files<'a>(cluster: &'a Cluster, paths: &'a [String]) -> BoxFuture<'a, Result<Listing, FilesError>> {
-    let name = paths.first().map_or("", String::as_str);
-    Box::pin(list_on_all_workers(cluster, name, move || tasks::find_files::task(paths.to_vec())))
+    Box::pin(async move {
+        let name = paths.first().map_or("", String::as_str);
+        let mut chunks = paths.chunks(PATHS_PER_TASK);
+        let list_chunk =
+            |chunk: &'a [String]| list_on_all_workers(cluster, name, move || tasks::find_files::task(chunk.to_vec()));
+        let mut listing = list_chunk(chunks.next().unwrap_or_default()).await?;
+        for chunk in chunks {
+            let more = list_chunk(chunk).await?;
+            listing.asked.extend(more.asked);
+            listing.files.extend(more.files);
+        }
+        listing.files.sort_by(|left, right| left.path.cmp(&right.path));
+        listing.files.dedup_by(|left, right| left.path == right.path);
+        Ok(listing)
+    })
+}
+
+/// Like [`list_files`], but if all workers have the same sample of many files, they are taken to share a file system,
+/// and divide the paths among them. Each file then has one copy, and no node counts as lacking it.
+pub fn list_shared_files<'a>(cluster: &'a Cluster, paths: &'a [String]) -> BoxFuture<'a, Result<Listing, FilesError>> {
+    Box::pin(async move {
+        if paths.len() > PATHS_PER_TASK && is_sample_shared(cluster, paths).await? {
+            let calls =
+                paths.chunks(PATHS_PER_TASK).map(|chunk| tasks::find_files::task(chunk.to_vec()).priority(PRIORITY));
+            let requests: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
+            let mut files = Vec::with_capacity(paths.len());
+            for (node, found) in cluster.gather(&requests).await? {
+                let (Some(node), Found::Files(entries)) = (node, found) else { continue };
+                let file =
+                    |FileEntry { path, size, modified }| MeshFile { path, copies: vec![Copy { node, size, modified }] };
+                files.extend(entries.into_iter().map(file));
+            }
+            if files.len() == paths.len() {
+                files.sort_by(|left, right| left.path.cmp(&right.path));
+                return Ok(Listing { path: paths[0].clone(), asked: BTreeMap::new(), is_directory: true, files });
+            }
+        }
+        list_files(cluster, paths).await
+    })
+}
+
+/// True if all workers have a sample of these files, with equal sizes and times.
+async fn is_sample_shared(cluster: &Cluster, paths: &[String]) -> Result<bool, FilesError> {
+    let sample: Vec<String> = paths.iter().step_by(paths.len().div_ceil(SAMPLED_PATHS)).cloned().collect();
+    let listing = list_files(cluster, &sample).await?;
+    let is_shared = |file: &MeshFile| {
+        let equal_copies =
+            file.copies.iter().filter(|copy| (copy.size, copy.modified) == (file.size(), file.modified()));
+        equal_copies.count() == listing.asked.len()
+    };
+    Ok(listing.files.len() == sample.len() && listing.files.iter().all(is_shared))
 }
 
 async fn list_on_all_workers(

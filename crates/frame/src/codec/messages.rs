@@ -31,6 +31,9 @@ pub(crate) struct ExtensionNode {
     /// True if `encoded` is the [substitute](super::substitutes) of an [`OpaqueExec`](crate::semantics::OpaqueExec).
     #[prost(bool, tag = "8")]
     pub(crate) is_opaque: bool,
+    /// A [`PartitionFilesExec`](crate::python::PartitionFilesExec).
+    #[prost(bytes = "vec", optional, tag = "9")]
+    pub(crate) partition_files: Option<Vec<u8>>,
 }
 
 impl ExtensionNode {
@@ -89,6 +92,8 @@ pub(crate) struct ExchangeNode {
     /// order.
     #[prost(message, optional, tag = "9")]
     pub(crate) partition_constants: Option<ExpressionsNode>,
+    #[prost(bool, tag = "10")]
+    pub(crate) is_spilling: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -48,6 +48,7 @@ use self::messages::{ExchangeNode, ExpressionsNode, ExtensionNode, OrderingNode,
 use self::substitutes::restore_opaque;
 use crate::exec::exchange::{ExchangeRead, ExchangeSourceExec};
 use crate::plan::key_filters::{KeyFilterExec, KeySetExec};
+use crate::python::PartitionFilesExec;
 use crate::read::csv::CsvScanExec;
 use crate::write::WriteFilesExec;
 
@@ -256,6 +257,7 @@ impl PhysicalExtensionCodec for FrameCodec {
                 |constants: Vec<ConstExpr>| exprs(constants.into_iter().map(|constant| constant.expr).collect());
             encoded.exchange = Some(ExchangeNode {
                 exchange: source.exchange,
+                is_spilling: source.is_spilling,
                 outputs: source.outputs,
                 read: EXCHANGE_READS.iter().position(|read| *read == source.read).unwrap_or_default() as u32,
                 schema: Some(node.schema().as_ref().try_into()?),
@@ -280,6 +282,8 @@ impl PhysicalExtensionCodec for FrameCodec {
             encoded.csv = Some(scan.encode()?);
         } else if let Some(write) = node.downcast_ref::<WriteFilesExec>() {
             encoded.write = Some(encode(write.sink_plan())?.to_wire_bytes()?.to_vec());
+        } else if let Some(write) = node.downcast_ref::<PartitionFilesExec>() {
+            encoded.partition_files = Some(write.encode()?);
         } else if let Some(set) = node.downcast_ref::<KeySetExec>() {
             encoded.key = Some(set.column() as u32);
         } else if let Some(filter) = node.downcast_ref::<KeyFilterExec>() {
@@ -324,6 +328,10 @@ impl PhysicalExtensionCodec for FrameCodec {
             let write = WriteFilesExec::of(decode(&sink, context)?, Arc::clone(input))?;
             return Ok(Arc::new(write.ok_or_else(|| malformed_plan("a write has no file sink"))?));
         }
+        if let Some(files) = node.partition_files {
+            let [input] = inputs else { return Err(malformed_plan("a write of partitions needs one input")) };
+            return Ok(Arc::new(PartitionFilesExec::decode(&files, Arc::clone(input))?));
+        }
         if let Some(column) = node.key.map(|column| column as usize) {
             return Ok(match inputs {
                 [input] => Arc::new(KeySetExec::try_new(Arc::clone(input), column)?),
@@ -365,7 +373,7 @@ impl PhysicalExtensionCodec for FrameCodec {
             let constants = exprs(constants)?.into_iter();
             equivalence.add_constants(constants.map(|expr| ConstExpr::new(expr, AcrossPartitions::Heterogeneous)))?;
         }
-        Ok(Arc::new(ExchangeSourceExec::new(
+        let leaf = ExchangeSourceExec::new(
             source.exchange,
             source.outputs,
             *EXCHANGE_READS
@@ -373,7 +381,8 @@ impl PhysicalExtensionCodec for FrameCodec {
                 .ok_or_else(|| malformed_plan("an exchange has an unknown read mode"))?,
             equivalence,
             partitioning.ok_or_else(|| malformed_plan("no partitioning"))?,
-        )))
+        );
+        Ok(Arc::new(leaf.with_spilling(source.is_spilling)))
     }
 
     fn try_encode_expr(

@@ -46,6 +46,8 @@ pub(crate) struct ExchangeSourceExec {
     /// The number of the stage's outputs.
     pub(crate) outputs: u32,
     pub(crate) read: ExchangeRead,
+    /// True if this is the whole plan of a task that writes its input to disk. Workers of protocol 10 ignore it.
+    pub(crate) is_spilling: bool,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }
@@ -77,6 +79,7 @@ impl ExchangeSourceExec {
             exchange,
             outputs,
             read,
+            is_spilling: false,
             properties: Arc::new(properties),
             metrics: ExecutionPlanMetricsSet::new(),
         }
@@ -92,9 +95,20 @@ impl ExchangeSourceExec {
             exchange: self.exchange,
             outputs: self.outputs,
             read: self.read,
+            is_spilling: self.is_spilling,
             properties: Arc::new((*self.properties).clone().with_partitioning(partitioning)),
             metrics: self.metrics.clone(),
         }
+    }
+
+    pub(crate) fn with_spilling(self, is_spilling: bool) -> ExchangeSourceExec {
+        ExchangeSourceExec { is_spilling, ..self }
+    }
+
+    /// The number of bytes that the sliced leaf reads in this task.
+    pub(crate) fn nbytes(&self, context: &TaskContext) -> Option<u64> {
+        let (outputs, part) = self.outputs_of(context).ok()?;
+        outputs.iter().map(|output| output.nbytes_of(part).ok()).sum()
     }
 
     fn outputs_of(&self, context: &TaskContext) -> Result<(Vec<Arc<Parts>>, usize)> {

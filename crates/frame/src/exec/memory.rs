@@ -100,6 +100,11 @@ impl OutputBudget {
         OutputBudget { max, used: 0, store: Arc::clone(store), file: None }
     }
 
+    /// The budget of an output that goes to disk, whatever its size.
+    pub(crate) fn without_memory(self) -> OutputBudget {
+        OutputBudget { max: 0, ..self }
+    }
+
     /// Adds `nbytes` to the usage. Returns false if the usage now exceeds the limit.
     pub(crate) fn record_bytes(&mut self, nbytes: u64) -> bool {
         self.used += nbytes;

@@ -1,12 +1,14 @@
 //! `MeshExec`, the client-side root of a distributed plan. It submits the tasks of all stages when it is first polled.
 //! Its partitions are the outputs of the last stage.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -32,16 +34,19 @@ use tokio::task::JoinHandle;
 
 use super::exchange::{ExchangeRead, ExchangeSourceExec};
 use super::failure::from_client_error;
+use super::large_inputs::{SpilledInputs, Spiller, may_have_large_inputs, sort_by_waits};
 use super::metrics::StageMetrics;
 use super::slice::{for_each_leaf, slice_leaf};
 use super::stage::{ExchangeInputs, StageCall, stage};
+use super::task_plans::TaskPlans;
+use crate::codec;
 use crate::codec::file_scan::file_scan_config;
 use crate::files::MeshFiles;
 use crate::functions::node_context;
 use crate::plan::explain::{self, QueryMetrics};
 use crate::plan::labels::{QueryTitle, stage_label};
 use crate::plan::node_macros::fixed_node_methods;
-use crate::plan::stages::split_into_stages;
+use crate::plan::stages::{split_into_stages, stage_body};
 use crate::plan::statement::{PlanStages, QueryStage, StageOutputs, Statement};
 use crate::progress::{QueryProgress, StageProgress};
 use crate::read::csv::CsvScanExec;
@@ -197,6 +202,15 @@ impl MeshExec {
         &self.original_plan
     }
 
+    /// Makes the statement's joins spill [inputs that do not fit](super::large_inputs), if the plan may have some. The
+    /// submission of a join then waits for the stages before it. Call this before any plan of the statement runs.
+    pub(crate) fn expect_large_inputs(&self, cluster: &Cluster) -> Result<()> {
+        if may_have_large_inputs(&self.original_plan, cluster)? {
+            self.statement.expects_large_inputs.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Submits all stages, and returns the outputs of the last one. If the plan skips bad rows, the returned future
     /// waits for the stages and logs the skipped rows.
     pub(crate) async fn start(
@@ -218,12 +232,14 @@ impl MeshExec {
     }
 
     fn submission(&self, options: &ConfigOptions) -> Submission {
+        let expects_large_inputs = self.statement.expects_large_inputs.load(Ordering::Relaxed);
         Submission {
             session: self.session.clone(),
             statement: Arc::clone(&self.statement),
             stages: Arc::clone(&self.stages),
             settings: Arc::new(changed_settings(options)),
-            wants_metrics: self.statement.has_metrics(),
+            wants_metrics: self.statement.has_metrics() || expects_large_inputs,
+            expects_large_inputs,
             write: None,
             query: None,
         }
@@ -251,6 +267,15 @@ impl MeshExec {
     }
 }
 
+/// Calls [`MeshExec::expect_large_inputs`] for all plans of a statement.
+pub(crate) fn expect_large_inputs(plan: &Arc<dyn ExecutionPlan>, cluster: &Cluster) -> Result<()> {
+    let visited = plan.apply(|node| match node.downcast_ref::<MeshExec>() {
+        Some(distributed) => distributed.expect_large_inputs(cluster).map(|()| TreeNodeRecursion::Jump),
+        None => Ok(TreeNodeRecursion::Continue),
+    });
+    visited.map(drop)
+}
+
 fn take_output(output: &Mutex<Option<Future<Parts>>>) -> Option<Future<Parts>> {
     output.lock().take()
 }
@@ -262,7 +287,9 @@ struct Submission {
     statement: Arc<Statement>,
     stages: Arc<PlanStages>,
     settings: Arc<Vec<(String, String)>>,
+    /// True if each output has one more part, with metrics.
     wants_metrics: bool,
+    expects_large_inputs: bool,
     /// The id of the write attempt, if the last stage writes files.
     write: Option<u64>,
     /// The query text for task labels, if it is known.
@@ -274,14 +301,17 @@ impl Submission {
         let shutdown_error = || DataFusionError::Execution("the session's cluster has been shut down".to_owned());
         let cluster = self.session.cluster.upgrade().ok_or_else(shutdown_error)?;
         let mut shared_outputs = self.statement.shared_outputs.lock().await;
-        let (mut outputs, missing) = self.stages.claim_shared_outputs(&mut shared_outputs);
+        let (mut outputs, mut missing) = self.stages.claim_shared_outputs(&mut shared_outputs);
+        if self.expects_large_inputs {
+            sort_by_waits(&mut missing)?;
+        }
         let mut metrics = Vec::new();
         for stage in missing {
             let tasks = match &stage.stored {
                 Some(stored) => stored.to_vec(),
-                None => self.submit_stage(&cluster, stage, stage.encoded.to_wire_bytes()?, &outputs).await?,
+                None => Box::pin(self.submit_stage(&cluster, stage, &outputs)).await?,
             };
-            if self.wants_metrics && stage.stored.is_none() {
+            if self.wants_metrics && self.statement.has_metrics() && stage.stored.is_none() {
                 let parts = stage.parts();
                 let call = gather_metrics::task(tasks.clone(), parts as u32).part(parts, parts + 1, 0);
                 metrics.push((stage.number, cluster.submit(call)));
@@ -305,20 +335,21 @@ impl Submission {
         &self,
         cluster: &Cluster,
         stage: &QueryStage,
-        plan: Bytes,
         outputs: &StageOutputs,
     ) -> Result<Vec<Future<Parts>>> {
-        let nbytes = plan.len();
-        let plan = Buffer(plan);
-        let (inline, plan_future) = if nbytes.saturating_mul(stage.tasks) <= PLAN_BYTES_INLINE_MAX {
-            (Some(plan), None)
-        } else if nbytes <= PLAN_BYTES_STORED_MAX {
-            (None, Some(cluster.submit(hold_plan::task(plan))))
-        } else {
-            (None, Some(cluster.scatter(plan).await.map_err(from_client_error)?))
+        let task_plans = TaskPlans::of(stage)?;
+        let shared_plan = match task_plans {
+            Some(_) => None,
+            None => Some(PlanArgument::new(cluster, stage.encoded.to_wire_bytes()?, stage.tasks).await?),
         };
         let last = self.stages.last().map_or(0, |last| last.number);
         let label = stage_label(self.query.as_deref(), stage, last);
+        let spilled_inputs = if self.expects_large_inputs {
+            let spiller = Spiller { cluster, stages: &self.stages, outputs, settings: &self.settings, label: &label };
+            spiller.spill_large_inputs(stage).await?
+        } else {
+            BTreeMap::new()
+        };
         let mut tasks = Vec::with_capacity(stage.tasks);
         let files = &self.session.files;
         let mut has_placement = false;
@@ -327,10 +358,17 @@ impl Submission {
             Ok(())
         })?;
         for partition in 0..stage.tasks {
+            let plan =
+                task_plans.as_ref().map_or_else(|| Ok(Arc::clone(&stage.plan)), |plans| plans.plan(partition))?;
+            let PlanArgument { inline, future: plan_future } = match &shared_plan {
+                Some(shared) => shared.clone(),
+                None => PlanArgument::new(cluster, codec::encode(&plan)?.to_wire_bytes()?, 1).await?,
+            };
+            let spilled = spilled_inputs.get(&partition);
             let StageInputs { exchanges, full_outputs, single_parts, part } =
-                self.inputs_of(stage, partition, outputs)?;
+                self.inputs_of(stage, partition, outputs, spilled)?;
             let call = StageCall {
-                plan: inline.clone(),
+                plan: inline,
                 settings: Arc::clone(&self.settings),
                 partition: partition as u32,
                 tasks: stage.tasks as u32,
@@ -346,9 +384,12 @@ impl Submission {
             if has_single_parts && let Some((part, part_count)) = part {
                 call = call.part(part, part_count, first_part_input);
             }
+            if let Some(spilled) = spilled.filter(|_| !has_placement) {
+                call = spilled.place(call);
+            }
             if has_placement {
                 let mut nodes: Option<Vec<NodeId>> = None;
-                for_each_leaf(stage.body(), Some(partition), &mut |leaf, partition| {
+                for_each_leaf(stage_body(&plan), Some(partition), &mut |leaf, partition| {
                     let leaf =
                         partition.map_or_else(|| Ok(Arc::clone(leaf)), |partition| slice_leaf(leaf, partition))?;
                     if let Some(holders) = leaf_placement(files, &leaf)? {
@@ -378,7 +419,13 @@ impl Submission {
 
     /// The inputs of a task. If it reads one part of an exchange's outputs, only that part is fetched. A task can
     /// select only one part index, so exchanges that need another index are fetched in full.
-    fn inputs_of(&self, stage: &QueryStage, partition: usize, outputs: &StageOutputs) -> Result<StageInputs> {
+    fn inputs_of(
+        &self,
+        stage: &QueryStage,
+        partition: usize,
+        outputs: &StageOutputs,
+        spilled: Option<&SpilledInputs>,
+    ) -> Result<StageInputs> {
         let mut inputs = StageInputs::default();
         let mut single_parts = Vec::new();
         for_each_leaf(stage.body(), Some(partition), &mut |leaf, partition| {
@@ -392,6 +439,12 @@ impl Submission {
                 .chain(&single_parts)
                 .any(|existing: &ExchangeInputs| existing.exchange == source.exchange)
             {
+                return Ok(());
+            }
+            if let Some(futures) = spilled.and_then(|spilled| spilled.outputs.get(&producer)) {
+                let outputs = futures.len() as u32;
+                inputs.full_outputs.extend(futures.iter().cloned());
+                inputs.exchanges.push(ExchangeInputs { exchange: producer, outputs, part: 0, is_parted: false });
                 return Ok(());
             }
             let part_count =
@@ -423,6 +476,28 @@ impl Submission {
         })?;
         inputs.exchanges.append(&mut single_parts);
         Ok(inputs)
+    }
+}
+
+/// An encoded plan as tasks get it: among their arguments, or as an input.
+#[derive(Clone)]
+struct PlanArgument {
+    inline: Option<Buffer>,
+    future: Option<Future<Buffer>>,
+}
+
+impl PlanArgument {
+    /// `tasks` is the number of tasks that get the plan.
+    async fn new(cluster: &Cluster, plan: Bytes, tasks: usize) -> Result<PlanArgument> {
+        let (nbytes, plan) = (plan.len(), Buffer(plan));
+        if nbytes.saturating_mul(tasks) <= PLAN_BYTES_INLINE_MAX || tasks == 1 && nbytes <= PLAN_BYTES_STORED_MAX / 2 {
+            return Ok(PlanArgument { inline: Some(plan), future: None });
+        }
+        let future = match nbytes <= PLAN_BYTES_STORED_MAX {
+            true => cluster.submit(hold_plan::task(plan)),
+            false => cluster.scatter(plan).await.map_err(from_client_error)?,
+        };
+        Ok(PlanArgument { inline: None, future: Some(future) })
     }
 }
 
@@ -458,7 +533,7 @@ fn hold_plan(plan: Buffer) -> Buffer {
 
 /// Adds up the metrics of a stage's tasks. They are part `part` of the tasks' outputs.
 #[task(crate = starling_runtime, json = false, module = "starling_collections::frame::mesh_exec")]
-fn gather_metrics(outputs: Vec<Arc<Parts>>, part: u32) -> Result<StageMetrics> {
+pub(super) fn gather_metrics(outputs: Vec<Arc<Parts>>, part: u32) -> Result<StageMetrics> {
     let mut all = StageMetrics::default();
     for output in outputs {
         let metrics =

@@ -12,6 +12,10 @@ use serde::{Deserialize, Serialize};
 use crate::read::skipped_rows::is_file_metric;
 use starling_frame_common::batches::Batches;
 
+/// The size of part `p` of the outputs is a metric of the operator with this index plus `p`, which no plan has.
+const FIRST_PART_INDEX: u32 = 1 << 31;
+const PART_NBYTES_METRIC: &str = "part_nbytes";
+
 /// The metrics of one task, or the sum of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StageMetrics {
@@ -48,6 +52,9 @@ impl StageMetrics {
             nbytes: outputs.iter().map(Batches::size).sum(),
         };
         metrics.add_node(plan, &mut origins.iter());
+        for (part, batches) in (0..).zip(outputs) {
+            metrics.add(FIRST_PART_INDEX + part, PART_NBYTES_METRIC.to_owned(), MetricKind::Count, batches.size());
+        }
         metrics
     }
 
@@ -76,6 +83,12 @@ impl StageMetrics {
         self.tasks += other.tasks;
         self.rows += other.rows;
         self.nbytes += other.nbytes;
+    }
+
+    /// The size in bytes of one part of the outputs. Workers of protocol 10 do not report it.
+    pub(crate) fn part_nbytes(&self, part: usize) -> u64 {
+        let key = (FIRST_PART_INDEX + part as u32, PART_NBYTES_METRIC.to_owned());
+        self.operators.get(&key).map_or(0, |(_, nbytes)| *nbytes)
     }
 
     /// The sum of a metric over all operators.

@@ -12,6 +12,7 @@ use datafusion::physical_plan::repartition::BatchPartitioner;
 use starling_runtime::store::ScratchFile;
 
 use super::fingerprint::ShuffleFingerprint;
+use super::integer_ranges::IntegerRanges;
 use super::memory::OutputBudget;
 use crate::plan::low_memory::compact::is_compact;
 use starling_frame_common::batches::{Batches, OutputBatch, SpilledBatch, nbytes_of};
@@ -20,12 +21,17 @@ use starling_frame_common::batches::{Batches, OutputBatch, SpilledBatch, nbytes_
 /// would otherwise retain. With a single part, large compact batches are not copied.
 pub(crate) struct OutputSink {
     /// `None` if the output has one part.
-    partitioner: Option<BatchPartitioner>,
+    partitioner: Option<Partitioner>,
     parts: Vec<OutputPart>,
     /// `None` if there is no memory limit.
     budget: Option<OutputBudget>,
     /// `None` unless it was requested, and the output has several parts.
     fingerprint: Option<ShuffleFingerprint>,
+}
+
+enum Partitioner {
+    Integers(IntegerRanges),
+    General(Box<BatchPartitioner>),
 }
 
 struct OutputPart {
@@ -100,9 +106,12 @@ impl OutputSink {
         budget: Option<OutputBudget>,
     ) -> Result<OutputSink> {
         let count = partitioning.map_or(1, Partitioning::partition_count);
-        let partitioner = partitioning.filter(|_| count > 1).cloned();
         let partitioner =
-            partitioner.map(|partitioning| BatchPartitioner::try_new(partitioning, Time::new(), task, tasks));
+            partitioning.filter(|_| count > 1).map(|partitioning| match IntegerRanges::of(partitioning, schema) {
+                Some(ranges) => Ok(Partitioner::Integers(ranges)),
+                None => BatchPartitioner::try_new(partitioning.clone(), Time::new(), task, tasks)
+                    .map(|general| Partitioner::General(Box::new(general))),
+            });
         let parts = (0..count).map(|_| OutputPart::new(schema, batch_size)).collect();
         Ok(OutputSink { partitioner: partitioner.transpose()?, parts, budget, fingerprint: None })
     }
@@ -131,7 +140,12 @@ impl OutputSink {
         };
         match &mut self.partitioner {
             None => parts[0].push_unpartitioned(batch)?,
-            Some(partitioner) => partitioner.partition(batch, |part, batch| push_to(parts, part, batch))?,
+            Some(Partitioner::Integers(ranges)) => {
+                ranges.partition(&batch, |part, batch| push_to(parts, part, batch))?
+            }
+            Some(Partitioner::General(general)) => {
+                general.partition(batch, |part, batch| push_to(parts, part, batch))?
+            }
         }
         if is_full { self.spill() } else { Ok(()) }
     }

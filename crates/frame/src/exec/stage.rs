@@ -15,7 +15,7 @@ use starling_runtime::parts::Parts;
 use starling_runtime::value::{Buffer, Value};
 
 use super::cancellation::{unless_cancelled, with_cancellation};
-use super::exchange::TaskInputs;
+use super::exchange::{ExchangeSourceExec, TaskInputs};
 use super::fingerprint::{attach_fingerprint, emits_states};
 use super::memory::{FrameNode, OutputBudget, with_memory_advice};
 use super::metrics::StageMetrics;
@@ -25,6 +25,7 @@ use super::slice::{PlanSlice, slice};
 use crate::codec;
 use crate::files;
 use crate::functions::node_context;
+use crate::plan::low_memory::build_side::with_small_build_sides;
 use crate::plan::low_memory::merge_join::{is_out_of_memory, with_merge_joins};
 use crate::plan::stages::stage_body;
 use crate::read::named_casts::with_named_casts;
@@ -64,6 +65,10 @@ pub(crate) struct ExchangeInputs {
     pub(crate) is_parted: bool,
 }
 
+/// A session extension: the partition of its stage that a task runs. In the sliced plan that is partition 0.
+#[derive(Debug)]
+pub(crate) struct TaskPartition(pub(crate) u32);
+
 impl FrameNode {
     fn context(&self, call: &StageCall, inputs: TaskInputs, mode: MemoryMode) -> Result<Arc<TaskContext>> {
         let mut config = self.config.clone();
@@ -73,7 +78,8 @@ impl FrameNode {
         if let (MemoryMode::LowMemory, MemoryLimit::Finite(bytes)) = (mode, self.runtime.memory_pool.memory_limit()) {
             config.options_mut().execution.sort_spill_reservation_bytes = bytes / LOW_MEMORY_SORT_DIVISOR;
         }
-        let mut config = config.with_extension(Arc::new(inputs));
+        let mut config =
+            config.with_extension(Arc::new(inputs)).with_extension(Arc::new(TaskPartition(call.partition)));
         if let Some(write) = call.write {
             config.set_extension(Arc::new(WriteTask { write, partition: call.partition }));
         }
@@ -142,13 +148,18 @@ fn run(plan: &Buffer, call: &StageCall, context: &Arc<TaskContext>, mode: Memory
     let partitioning = plan.downcast_ref::<RepartitionExec>().map(RepartitionExec::partitioning);
     let partition = call.partition as usize;
     let sliced = slice(stage_body(plan), partition)?;
-    let merged = if mode == MemoryMode::LowMemory { with_merge_joins(&sliced)? } else { None };
-    let PlanSlice { plan, origins } = merged.unwrap_or(sliced);
+    let adapted = match mode {
+        MemoryMode::Normal => with_small_build_sides(&sliced, context)?,
+        MemoryMode::LowMemory => with_merge_joins(&sliced)?,
+    };
+    let PlanSlice { plan, origins } = adapted.unwrap_or(sliced);
     if plan.output_partitioning().partition_count() != 1 {
         return Err(DataFusionError::Internal("a slice has more than one partition".to_owned()));
     }
     let batch_size = context.session_config().batch_size();
     let budget = CurrentNode::get().and_then(|node| OutputBudget::of(node.memory(), node.store()));
+    let is_spilling = plan.downcast_ref::<ExchangeSourceExec>().is_some_and(|source| source.is_spilling);
+    let budget = if is_spilling { budget.map(OutputBudget::without_memory) } else { budget };
     let sink = OutputSink::new(&plan.schema(), partitioning, batch_size, partition, call.tasks as usize, budget)?;
     let mut sink = sink.with_fingerprint(partitioning, emits_states(&plan));
     let checked_files = files::check(&plan, &context.runtime_env())?;

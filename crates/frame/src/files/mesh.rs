@@ -217,11 +217,24 @@ impl MeshFiles {
         self.lock().files.get(&path).cloned().ok_or_else(|| absent(format!("{path} has disappeared")))
     }
 
-    /// Looks up the file at each location, with one request to each worker.
+    /// Looks up the file at each location on all workers.
     pub(crate) async fn find_each(&self, locations: Vec<Path>) -> Result<Vec<(ObjectMeta, MeshFile)>> {
+        self.find_all(locations, false).await
+    }
+
+    /// Like [`find_each`](MeshFiles::find_each), but for many files on a shared file system, one worker looks up each.
+    pub(crate) async fn find_shared(&self, locations: Vec<Path>) -> Result<Vec<(ObjectMeta, MeshFile)>> {
+        self.find_all(locations, true).await
+    }
+
+    async fn find_all(&self, locations: Vec<Path>, may_sample: bool) -> Result<Vec<(ObjectMeta, MeshFile)>> {
         let paths = locations.iter().map(|location| self.path_of(location)).collect::<Result<Vec<_>>>()?;
         let cluster = self.cluster().map_err(to_store_error)?;
-        let listing = starling_files::list_files(&cluster, &paths).await.map_err(to_store_error)?;
+        let listing = match may_sample {
+            true => starling_files::list_shared_files(&cluster, &paths),
+            false => starling_files::list_files(&cluster, &paths),
+        };
+        let listing = listing.await.map_err(to_store_error)?;
         let found = locations.into_iter().zip(paths).map(|(location, path)| {
             let index = listing.files.binary_search_by(|file| file.path.cmp(&path));
             let queried_nodes = || listing.name_of(listing.asked.keys().copied());

@@ -25,6 +25,7 @@ use super::key_filters::{KeyFilterExec, KeySetExec};
 use super::statement::QueryStage;
 use crate::codec::file_scan::file_scan_config;
 use crate::exec::exchange::ExchangeSourceExec;
+use crate::python::PartitionFilesExec;
 use crate::read::csv::CsvScanExec;
 use crate::write::WriteFilesExec;
 
@@ -116,7 +117,7 @@ fn describe_operator(plan: &Arc<dyn ExecutionPlan>) -> Option<String> {
         (plan.is::<DataSourceExec>(), "scan a table"),
         (plan.is::<SortExec>(), "sort"),
         (plan.is::<WindowAggExec>() || plan.is::<BoundedWindowAggExec>(), "window"),
-        (plan.is::<WriteFilesExec>(), "write"),
+        (plan.is::<WriteFilesExec>() || plan.is::<PartitionFilesExec>(), "write"),
     ];
     named_operators.into_iter().find(|(is_match, _)| *is_match).map(|(_, name)| name.to_owned())
 }

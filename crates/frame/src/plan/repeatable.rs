@@ -12,13 +12,18 @@ use datafusion::physical_plan::async_func::AsyncFuncExec;
 
 use crate::codec::converter::{window_exprs, window_function_of};
 use crate::codec::round_trip::aggregate_of;
+use crate::python::PartitionFilesExec;
 use crate::recursion;
 use crate::write::WriteFilesExec;
 
 /// True if the plan returns the same rows in every execution within a statement: its functions are immutable or stable,
 /// and it writes nothing. Async functions may call external systems, so they count as volatile.
 pub(crate) fn is_repeatable(plan: &Arc<dyn ExecutionPlan>) -> Result<bool> {
-    if plan.is::<WriteFilesExec>() || plan.is::<AsyncFuncExec>() || calls_volatile(plan) {
+    if plan.is::<WriteFilesExec>()
+        || plan.is::<PartitionFilesExec>()
+        || plan.is::<AsyncFuncExec>()
+        || calls_volatile(plan)
+    {
         return Ok(false);
     }
     let mut has_volatile = false;

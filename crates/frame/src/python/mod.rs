@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  JSON (request) -> plan -> stages (execute) -> the client
-//!                     ^                     |-> a file (partition_file)
+//!                     ^                     |-> files (partition_file, join_write)
 //!                     |                     `-> partitions (layout, ranges, convert) -> Python tasks
 //!  Python tasks -> a table (convert, input_table)
 //! ```
@@ -11,8 +11,10 @@ mod convert;
 mod dask_partition;
 mod execute;
 mod input_table;
+mod join_write;
 mod layout;
 mod partition_file;
+mod partition_files;
 mod ranges;
 mod request;
 mod stability;
@@ -36,8 +38,11 @@ use tokio::sync::{Mutex, Semaphore, oneshot};
 pub(crate) use self::dask_partition::dask_partition_function;
 use self::execute::{run_plan, wait_for_all};
 use self::input_table::MeasureInputs;
+use self::join_write::run_join_write;
 use self::partition_file::{scan_in_order, write_rows};
+pub(crate) use self::partition_files::PartitionFilesExec;
 use self::request::QueryRequest;
+use crate::exec::mesh_exec::expect_large_inputs;
 use crate::{FrameExt, recursion};
 
 inventory::submit! { QueryHandler(answer_query) }
@@ -58,6 +63,16 @@ fn answer_query(
         let mut query: QueryRequest =
             serde_json::from_slice(&query).map_err(|error| format!("this release cannot read the query: {error}"))?;
         let (frames, destination, file) = (cluster.frames(), query.destination, query.file.take());
+        if let Some(write) = query.join_write.take() {
+            let planning = on_planner_thread(Box::pin(async move {
+                let state = query.open_tables(&frames, &inputs).await?;
+                let plan = Box::pin(write.plan(&frames, &state, &query.sql)).await.map_err(error_message)?;
+                Ok((frames, state, plan))
+            }));
+            let (frames, state, plan) = planning.await?;
+            with_deep_stack(run_join_write(&frames, &state, plan).boxed()).await?;
+            return Ok(QueryRows::Fetched(Bytes::new()));
+        }
         let partition_column = query.partition_column.take();
         let planning_guard = if query.is_isolated { None } else { Some(PLANNING_LOCK.lock().await) };
         let logical = on_planner_thread(Box::pin(async move {
@@ -81,6 +96,7 @@ fn answer_query(
             Ok((state, plan))
         }));
         let (state, plan) = physical.await?;
+        with_deep_stack(async { expect_large_inputs(&plan, &cluster) }.boxed()).await?;
         if let Some(file) = file {
             with_deep_stack(write_rows(cluster, state, plan, file).boxed()).await?;
             return Ok(QueryRows::Fetched(Bytes::new()));

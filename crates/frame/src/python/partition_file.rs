@@ -6,6 +6,8 @@
 use std::fs::{self, File};
 use std::sync::Arc;
 
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::exec_err;
 use datafusion::error::Result;
 use datafusion::execution::SessionState;
@@ -29,6 +31,9 @@ use crate::persist::compute_and_store;
 /// goes into dictionaries that save nothing.
 const DICTIONARY_BYTES_MAX: usize = 256 << 10;
 
+/// A row group stays in memory until it is complete, so wide rows end it early.
+const ROW_GROUP_BYTES_MAX: usize = 64 << 20;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PartitionFile {
@@ -38,6 +43,13 @@ pub(super) struct PartitionFile {
     schema: Vec<u8>,
     /// Such as `snappy` or `zstd(1)`.
     compression: String,
+}
+
+impl PartitionFile {
+    /// The file with this number in the directory at `path`.
+    pub(super) fn numbered(&self, number: i64) -> PartitionFile {
+        PartitionFile { path: format!("{}/{number}", self.path), ..self.clone() }
+    }
 }
 
 /// Makes a scan of one file a single task, so that its rows keep their order.
@@ -60,29 +72,57 @@ pub(super) async fn write_rows(
 
 #[task(crate = starling_runtime, json = false)]
 fn write_partition(file: &PartitionFile, outputs: Vec<Arc<Parts>>) -> Result<()> {
-    let schema = read_schema(&file.schema)?;
-    let metadata = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
-    let properties = WriterProperties::builder()
-        .set_compression(file.compression.parse()?)
-        .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
-        .set_statistics_enabled(EnabledStatistics::Chunk)
-        // Dask takes the statistics of an index as its divisions.
-        .set_statistics_truncate_length(None)
-        .set_key_value_metadata(Some(metadata.collect()));
-    // A worker that was declared lost may still be writing the same file.
-    let path = format!("{}.{:016x}", file.path, random());
-    let _temp_file_guard = TempFile::new(path.clone());
-    let mut writer = ArrowWriter::try_new(File::create(&path)?, Arc::clone(&schema), Some(properties.build()))?;
+    let mut writer = PartitionWriter::create(file)?;
     let outputs = outputs.iter().map(|output| batches_of(output, 0)).collect::<Result<Vec<_>>>()?;
     for batch in outputs.iter().flat_map(|batches| batches.iter()) {
-        let batch = batch?;
-        if batch.num_columns() != schema.fields().len() {
-            return exec_err!("the query has {} columns, and its file {}", batch.num_columns(), schema.fields().len());
-        }
-        writer.write(&with_schema(&batch, &schema)?)?;
+        writer.write(&batch?)?;
     }
-    finish(writer)?;
-    Ok(fs::rename(&path, &file.path)?)
+    writer.finish()
+}
+
+/// Writes a file under a temporary name, which is removed unless the file is completed.
+pub(super) struct PartitionWriter {
+    writer: ArrowWriter<File>,
+    schema: SchemaRef,
+    path: String,
+    temp_path: String,
+    _temp_file_guard: TempFile,
+}
+
+impl PartitionWriter {
+    pub(super) fn create(file: &PartitionFile) -> Result<PartitionWriter> {
+        let schema = read_schema(&file.schema)?;
+        let metadata = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+        let properties = WriterProperties::builder()
+            .set_compression(file.compression.parse()?)
+            .set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX)
+            .set_statistics_enabled(EnabledStatistics::Chunk)
+            // Dask takes the statistics of an index as its divisions.
+            .set_statistics_truncate_length(None)
+            .set_key_value_metadata(Some(metadata.collect()));
+        // A worker that was declared lost may still be writing the same file.
+        let temp_path = format!("{}.{:016x}", file.path, random());
+        let guard = TempFile::new(temp_path.clone());
+        let writer = ArrowWriter::try_new(File::create(&temp_path)?, Arc::clone(&schema), Some(properties.build()))?;
+        Ok(PartitionWriter { writer, schema, path: file.path.clone(), temp_path, _temp_file_guard: guard })
+    }
+
+    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        let columns = self.schema.fields().len();
+        if batch.num_columns() != columns {
+            return exec_err!("the query has {} columns, and its file {columns}", batch.num_columns());
+        }
+        self.writer.write(&with_schema(batch, &self.schema)?)?;
+        if self.writer.in_progress_size() > ROW_GROUP_BYTES_MAX {
+            self.writer.flush()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Result<()> {
+        finish(self.writer)?;
+        Ok(fs::rename(&self.temp_path, &self.path)?)
+    }
 }
 
 /// A file without rows gets an empty row group, as from pyarrow. One of Dask's readers fails without it.

@@ -20,6 +20,7 @@ use starling_runtime::task::Future;
 use starling_runtime::value::Value;
 
 use super::input_table::InputTable;
+use super::join_write::JoinWrite;
 use super::partition_file::PartitionFile;
 use super::storage::StorageRequest;
 use crate::read::csv::CsvTable;
@@ -32,7 +33,7 @@ use crate::{FrameError, Frames, TableFormat, TableSource};
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueryRequest {
-    sql: String,
+    pub(super) sql: String,
     /// The client's working directory, for the relative paths in the statement.
     directory: Option<String>,
     /// The locations of the tables that stay in the session.
@@ -58,6 +59,8 @@ pub(super) struct QueryRequest {
     pub(super) partition_column: Option<String>,
     /// If set, the rows are written to this file instead of `destination`.
     pub(super) file: Option<PartitionFile>,
+    /// If set, the query joins these inputs, and its rows are written to these files.
+    pub(super) join_write: Option<JoinWrite>,
     /// True if the query needs none of the session's tables, and so does not wait for earlier statements. Such a query
     /// is the translation of a frame of Dask, so its integers wrap around as in pandas.
     #[serde(default)]
@@ -81,10 +84,28 @@ pub(super) enum Destination {
 enum TemporaryTable {
     /// Whatever is found at these locations.
     Locations { locations: Vec<String>, options: BTreeMap<String, String> },
-    /// Exactly these files. If `first_number` is set, a column numbers the files from there.
-    Parquet { paths: Vec<String>, first_number: Option<i64> },
-    /// Exactly these files, read strictly.
-    Csv { paths: Vec<String>, schema: Vec<u8>, delimiter: u8, nulls: Vec<String> },
+    /// Exactly these files. Each path is appended to `prefix`.
+    Parquet {
+        #[serde(default)]
+        prefix: String,
+        paths: Vec<String>,
+        /// If set, a column numbers the files from there.
+        first_number: Option<i64>,
+        /// More columns, each with one value for each file.
+        #[serde(default)]
+        columns: BTreeMap<String, Vec<i64>>,
+        /// If set, the indices of some files among which all schemas occur.
+        schema_files: Option<Vec<usize>>,
+    },
+    /// Exactly these files, read strictly. Each path is appended to `prefix`.
+    Csv {
+        #[serde(default)]
+        prefix: String,
+        paths: Vec<String>,
+        schema: Vec<u8>,
+        delimiter: u8,
+        nulls: Vec<String>,
+    },
     /// Some of the query's inputs.
     Partitions { inputs: Range<usize>, schema: Vec<u8> },
 }
@@ -92,6 +113,18 @@ enum TemporaryTable {
 impl QueryRequest {
     /// Opens the tables, and makes the logical plan.
     pub(super) async fn plan(&self, frames: &Frames, inputs: &[Future<Value>]) -> Result<DataFrame, String> {
+        let state = self.open_tables(frames, inputs).await?;
+        let frame = plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await;
+        let frame = frame.map_err(|error| frame_error_message(&error.into()))?;
+        Ok(if self.is_isolated { with_wrapping_integers(frame) } else { frame })
+    }
+
+    /// A session with the query's tables.
+    pub(super) async fn open_tables(
+        &self,
+        frames: &Frames,
+        inputs: &[Future<Value>],
+    ) -> Result<Box<SessionState>, String> {
         if let Some(python) = &self.python {
             PYTHON_INTERPRETER.get_or_init(|| python.clone());
         }
@@ -123,13 +156,11 @@ impl QueryRequest {
         if let Some(storage) = storage {
             state.config_mut().set_extension(Arc::new(storage));
         }
-        let frame = plan_text_in(frames, state, &self.sql, self.parameters.as_ref()).await;
-        let frame = frame.map_err(|error| frame_error_message(&error.into()))?;
-        Ok(if self.is_isolated { with_wrapping_integers(frame) } else { frame })
+        Ok(state)
     }
 }
 
-fn with_wrapping_integers(frame: DataFrame) -> DataFrame {
+pub(super) fn with_wrapping_integers(frame: DataFrame) -> DataFrame {
     let (mut state, plan) = frame.into_parts();
     state.config_mut().options_mut().extensions.insert(SessionSettings { wrap_integer_overflow: true });
     DataFrame::new(state, plan)
@@ -144,12 +175,12 @@ impl TemporaryTable {
     ) -> Result<Arc<dyn TableProvider>, FrameError> {
         match self {
             TemporaryTable::Locations { locations, options } => frames.provider(&source_of(locations, options)?).await,
-            TemporaryTable::Parquet { paths, first_number } => {
-                let files = find_exact(state, frames.files(), paths).await?;
-                Ok(Arc::new(open_parquet(state, files, *first_number).await?))
+            TemporaryTable::Parquet { prefix, paths, first_number, columns, schema_files } => {
+                let files = find_exact(state, frames.files(), prefix, paths).await?;
+                Ok(Arc::new(open_parquet(state, files, *first_number, columns, schema_files.as_deref()).await?))
             }
-            TemporaryTable::Csv { paths, schema, delimiter, nulls } => {
-                let files = find_exact(state, frames.files(), paths).await?;
+            TemporaryTable::Csv { prefix, paths, schema, delimiter, nulls } => {
+                let files = find_exact(state, frames.files(), prefix, paths).await?;
                 Ok(Arc::new(CsvTable::strict(frames.cluster(), files, read_schema(schema)?, *delimiter, nulls).await?))
             }
             TemporaryTable::Partitions { inputs: range, schema } => {

@@ -20,7 +20,7 @@ use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, replace_
 use crate::exec::slice::PlanSlice;
 
 /// The index of operators that the original plan does not have. Their metrics are not shown.
-const NO_ORIGIN: u32 = u32::MAX;
+pub(super) const NO_ORIGIN: u32 = u32::MAX;
 
 /// True if an operator exceeded its memory limit.
 pub(crate) fn is_out_of_memory(error: &DataFusionError) -> bool {
@@ -29,26 +29,39 @@ pub(crate) fn is_out_of_memory(error: &DataFusionError) -> bool {
 
 /// Replaces the hash joins of a partition's plan by merge joins; `None` if it has none that can be replaced.
 pub(crate) fn with_merge_joins(slice: &PlanSlice) -> Result<Option<PlanSlice>> {
-    let mut is_replaced = false;
-    let replaced = replace_hash_joins(&slice.plan, &mut slice.origins.iter().copied(), &mut is_replaced)?;
-    Ok(is_replaced.then_some(replaced))
+    replace_hash_joins(slice, &supports_merge_join, &merge_join)
 }
 
-fn replace_hash_joins(
+/// Makes the replacement of a join, given its left and right inputs and its index in the stage's plan.
+type JoinReplacer<'a> = dyn Fn(&HashJoinExec, PlanSlice, PlanSlice, u32) -> Result<PlanSlice> + 'a;
+
+/// Replaces the selected hash joins of a partition's plan; `None` if it has none.
+pub(super) fn replace_hash_joins(
+    slice: &PlanSlice,
+    is_selected: &dyn Fn(&HashJoinExec) -> bool,
+    replace: &JoinReplacer<'_>,
+) -> Result<Option<PlanSlice>> {
+    if !slice.plan.exists(|node| Ok(node.downcast_ref::<HashJoinExec>().is_some_and(is_selected)))? {
+        return Ok(None);
+    }
+    replace_below(&slice.plan, &mut slice.origins.iter().copied(), is_selected, replace).map(Some)
+}
+
+fn replace_below(
     plan: &Arc<dyn ExecutionPlan>,
     origins: &mut dyn Iterator<Item = u32>,
-    is_replaced: &mut bool,
+    is_selected: &dyn Fn(&HashJoinExec) -> bool,
+    replace: &JoinReplacer<'_>,
 ) -> Result<PlanSlice> {
     let missing = || DataFusionError::Internal("a plan slice has fewer origin indices than nodes".to_owned());
     let origin = origins.next().ok_or_else(missing)?;
-    let children = plan.children().into_iter().map(|child| replace_hash_joins(child, origins, is_replaced));
+    let children = plan.children().into_iter().map(|child| replace_below(child, origins, is_selected, replace));
     let mut children = children.collect::<Result<Vec<_>>>()?;
     let join = plan.downcast_ref::<HashJoinExec>();
-    if let Some(join) = join.filter(|join| supports_merge_join(join))
+    if let Some(join) = join.filter(|join| is_selected(join))
         && let (Some(right), Some(left)) = (children.pop(), children.pop())
     {
-        *is_replaced = true;
-        return merge_join(join, left, right, origin);
+        return replace(join, left, right, origin);
     }
     let plans = children.iter().map(|child| Arc::clone(&child.plan)).collect();
     let plan = replace_children_if_necessary(Arc::clone(plan), plans)?;

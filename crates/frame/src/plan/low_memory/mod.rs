@@ -2,10 +2,12 @@
 //!
 //! - If a query reads much data compared with the memory of a worker's thread, the client plans it again with smaller
 //!   partitions, and with aggregates that can spill (`distinct_aggregates`). Other queries keep the fastest plan.
+//! - A worker swaps the inputs of a hash join if the build side of its partition is the large one (`build_side`).
 //! - If operators still run out of memory, the worker runs the partition again with merge joins instead of hash joins
 //!   (`merge_join`), and with sorts that spill earlier.
 //! - Sorts get batches that hold no more memory than their rows need (`compact`).
 
+pub(crate) mod build_side;
 pub(crate) mod compact;
 mod distinct_aggregates;
 pub(crate) mod merge_join;
@@ -28,7 +30,7 @@ use crate::read::csv::CsvScanExec;
 use starling_bag::partition_size::partition_bytes_max;
 
 /// The largest number of partitions. Each task of a stage reads from all tasks of the stage before.
-const PARTITIONS_MAX: usize = 512;
+pub(crate) const PARTITIONS_MAX: usize = 512;
 
 /// The estimated size of rows in memory, as a multiple of the size of compressed files.
 const COMPRESSION_RATIO: u64 = 4;
@@ -69,7 +71,7 @@ impl LowMemoryConfig {
 }
 
 /// The approximate number of bytes that a plan reads, as far as it is known.
-fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
+pub(crate) fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> u64 {
     if let Some(distributed) = plan.downcast_ref::<MeshExec>() {
         return bytes_read(distributed.original_plan());
     }

@@ -52,7 +52,7 @@ pub(crate) struct QueryStage {
     /// The outputs of a persisted table. The plan is then a [`StoredExec`] only.
     pub(crate) stored: Option<Arc<Vec<Future<Parts>>>>,
     /// The stages whose outputs it reads.
-    inputs: BTreeSet<u32>,
+    pub(crate) inputs: BTreeSet<u32>,
     /// The stages that read its outputs.
     readers: Mutex<BTreeSet<u32>>,
     /// The number of the statement's plans that read its outputs.
@@ -98,6 +98,8 @@ pub(crate) struct Statement {
     /// Filled as stages finish, if metrics are enabled.
     pub(crate) metrics: Arc<QueryMetrics>,
     has_metrics: AtomicBool,
+    /// True if joins wait for the sizes of their inputs, and spill those that are too large. Set before any plan runs.
+    pub(crate) expects_large_inputs: AtomicBool,
 }
 
 impl Statement {

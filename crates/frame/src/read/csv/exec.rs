@@ -1,5 +1,6 @@
 //! The plan node that scans CSV files. Each partition is a list of exact byte ranges.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -113,24 +114,37 @@ impl CsvScanExec {
         let Some(parts) = self.partitions.get(partition) else {
             return internal_err!("a CSV scan of {} partitions has no number {partition}", self.partitions.len());
         };
+        self.with_parts([&parts[..]]).map(Arc::new)
+    }
+
+    /// The same scan, in which all other partitions are empty.
+    pub(crate) fn with_files_of(&self, partitions: &BTreeSet<usize>) -> Result<CsvScanExec> {
+        let numbered = self.partitions.iter().enumerate();
+        self.with_parts(
+            numbered.map(|(partition, parts)| if partitions.contains(&partition) { &parts[..] } else { &[] }),
+        )
+    }
+
+    /// A scan of these partitions, whose table has only their files.
+    fn with_parts<'a>(&self, partitions: impl IntoIterator<Item = &'a [FilePart]>) -> Result<CsvScanExec> {
         let mut files: Vec<TableFile> = Vec::new();
         let mut last = None;
-        let parts = parts.iter().map(|part| {
+        let mut renumber = |part: &FilePart| {
             // Parts of the same file follow each other.
             if last != Some(part.file) {
                 last = Some(part.file);
                 files.extend(self.table.files.get(part.file).cloned());
             }
             FilePart { file: files.len().saturating_sub(1), ..*part }
-        });
-        let parts = parts.collect();
+        };
+        let partitions = partitions.into_iter().map(|parts| parts.iter().map(&mut renumber).collect()).collect();
         let table = TableSpec {
             files,
             format: self.table.format.clone(),
             schema: Arc::clone(&self.table.schema),
             ..*self.table
         };
-        Ok(Arc::new(CsvScanExec::new(Arc::new(table), vec![parts], self.projection.clone(), self.fetch)?))
+        CsvScanExec::new(Arc::new(table), partitions, self.projection.clone(), self.fetch)
     }
 
     /// The paths or URLs of the files that a partition reads.

@@ -1,11 +1,12 @@
 //! Tables over an explicit list of files, without globs, directories or partition columns. The files are looked up
 //! once, in one batch.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, Field};
 use datafusion::catalog::Session;
-use datafusion::common::ScalarValue;
+use datafusion::common::{ScalarValue, plan_datafusion_err};
 use datafusion::datasource::file_format::parquet::ParquetFormat;
 use datafusion::datasource::listing::{ListingTableUrl, PartitionedFile};
 use datafusion::datasource::table_schema::TableSchema;
@@ -31,17 +32,18 @@ pub(crate) struct ExactFile {
     pub(crate) on_disk: Option<MeshFile>,
 }
 
-/// Looks up paths or URLs of files in one store. There must be at least one.
+/// Looks up paths or URLs of files in one store, each appended to `prefix`. There must be at least one.
 pub(crate) async fn find_exact(
     state: &dyn Session,
     mesh_files: &MeshFiles,
+    prefix: &str,
     paths: &[String],
 ) -> Result<Vec<ExactFile>, TableError> {
-    let urls = paths.iter().map(|path| literal_url(path)).collect::<Result<Vec<_>, _>>()?;
+    let urls = paths.iter().map(|path| literal_url(&format!("{prefix}{path}"))).collect::<Result<Vec<_>, _>>()?;
     let store = TableFiles::new(state, urls.iter())?.store;
     if urls[0].scheme() == "file" {
         let locations = urls.iter().map(|url| url.prefix().clone()).collect();
-        let found = mesh_files.find_each(locations).await.map_err(DataFusionError::from)?;
+        let found = mesh_files.find_shared(locations).await.map_err(DataFusionError::from)?;
         let found = urls.into_iter().zip(found);
         return Ok(found.map(|(url, (meta, file))| ExactFile { url, meta, on_disk: Some(file) }).collect());
     }
@@ -58,23 +60,34 @@ pub(crate) async fn find_exact(
 }
 
 /// The table of these Parquet files, whatever their names are. With `first_number` it also has the column
-/// [`FILE_NUMBER_COLUMN`], which counts the files from there.
+/// [`FILE_NUMBER_COLUMN`], which counts the files from there. Each of `columns` has one value for each file. With
+/// `schema_files`, only the files with these indices are read for the schema.
 pub(crate) async fn open_parquet(
     state: &dyn Session,
     found: Vec<ExactFile>,
     first_number: Option<i64>,
+    columns: &BTreeMap<String, Vec<i64>>,
+    schema_files: Option<&[usize]>,
 ) -> Result<FileTable, TableError> {
+    if let Some((name, _)) = columns.iter().find(|(_, values)| values.len() != found.len()) {
+        return Err(plan_datafusion_err!("column {name} must have one value for each file").into());
+    }
+    let schema_files: Option<BTreeSet<&usize>> = schema_files.map(|indices| indices.iter().collect());
     let mut files = TableFiles::new(state, found.iter().map(|file| &file.url))?;
     let mut exact_files = Vec::with_capacity(found.len());
-    for (index, ExactFile { url, meta, .. }) in (0..).zip(found) {
-        let number = first_number.map(|first| ScalarValue::from(first.saturating_add(index)));
-        exact_files.push(PartitionedFile::from(meta.clone()).with_partition_values(Vec::from_iter(number)));
-        files.add(url, FileNames::All, FileListing { files: vec![meta], skipped: Vec::new(), is_file: true })?;
+    for (index, ExactFile { url, meta, .. }) in found.into_iter().enumerate() {
+        let number = first_number.map(|first| first.saturating_add(index as i64));
+        let values = number.into_iter().chain(columns.values().map(|values| values[index]));
+        exact_files
+            .push(PartitionedFile::from(meta.clone()).with_partition_values(values.map(ScalarValue::from).collect()));
+        if index == 0 || schema_files.as_ref().is_none_or(|indices| indices.contains(&index)) {
+            files.add(url, FileNames::All, FileListing { files: vec![meta], skipped: Vec::new(), is_file: true })?;
+        }
     }
     let format = Arc::new(ParquetFormat::default());
     let table = files.into_table(state, TableFormat::Parquet, format, None, Vec::new()).await?;
-    let numbers = Vec::from_iter(first_number.map(|_| Field::new(FILE_NUMBER_COLUMN, DataType::Int64, false)));
-    let schema =
-        TableSchema::builder(Arc::clone(table.schema.file_schema())).with_table_partition_cols(numbers).build();
+    let names = first_number.map(|_| FILE_NUMBER_COLUMN).into_iter().chain(columns.keys().map(String::as_str));
+    let fields: Vec<Field> = names.map(|name| Field::new(name, DataType::Int64, false)).collect();
+    let schema = TableSchema::builder(Arc::clone(table.schema.file_schema())).with_table_partition_cols(fields).build();
     Ok(FileTable { exact_files: Some(exact_files), schema, ..table })
 }

@@ -32,6 +32,11 @@ use super::statistics::{StatisticsReader, common_ordering, ordering_across_files
 use crate::read::hive::{self, PartitionPath};
 use crate::read::parquet_adapter;
 
+/// With more files, the client reads the statistics of only a sample, and tasks read the other footers. Exact statistics
+/// answer `count`, `min` and `max` without a scan, and a table of the session caches them for later queries.
+const STATISTICS_FILES_MAX: usize = 4096;
+const SINGLE_QUERY_STATISTICS_FILES_MAX: usize = 256;
+
 #[derive(Debug)]
 pub(crate) struct FileTable {
     /// At least one, all in one store.
@@ -194,7 +199,15 @@ impl TableProvider for FileTable {
         let keeps_all_rows = filters.iter().all(|filter| hive::is_partition_filter(self.partition_columns(), filter));
         let listed_count = files.len();
         let reader = StatisticsReader::new(state, &store, &*self.format, self.schema.file_schema());
-        let files = reader.read_all(files, limit.filter(|_| keeps_all_rows)).await?;
+        let files_max =
+            if self.exact_files.is_some() { SINGLE_QUERY_STATISTICS_FILES_MAX } else { STATISTICS_FILES_MAX };
+        let (files, estimate) = match limit.filter(|_| keeps_all_rows) {
+            None if listed_count > files_max && self.declaration.orderings.is_empty() => {
+                let estimate = reader.estimate(&files, self.schema()).await?;
+                (files, Some(estimate))
+            }
+            limit => (reader.read_all(files, limit).await?, None),
+        };
         let is_partial = files.len() < listed_count;
 
         let mut orderings = self.declared_orderings(state)?;
@@ -203,8 +216,12 @@ impl TableProvider for FileTable {
         }
         let orderings: Vec<_> = orderings.into_iter().filter_map(|keys| ordering_across_files(keys, &files)).collect();
         let groups = self.group(state, files, orderings.first());
-        let (groups, statistics) =
-            compute_all_files_statistics(groups, self.schema(), state.config().collect_statistics(), is_partial)?;
+        let (groups, statistics) = match estimate {
+            Some(statistics) => (groups, statistics),
+            None => {
+                compute_all_files_statistics(groups, self.schema(), state.config().collect_statistics(), is_partial)?
+            }
+        };
         let scan = FileScanConfigBuilder::new(store_url, self.format.file_source(self.schema.clone()))
             .with_file_groups(groups)
             .with_statistics(statistics)

@@ -10,13 +10,18 @@ use datafusion::common::{ColumnStatistics, Statistics};
 use datafusion::datasource::file_format::parquet::ParquetFormat;
 use datafusion::datasource::file_format::{FileFormat, FileMeta};
 use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::FileGroup;
 use datafusion::error::Result;
 use datafusion::execution::cache::cache_manager::{CachedFileMetadata, SchemaFingerprint, TableScopedPath};
 use datafusion::physical_expr::LexOrdering;
+use datafusion_datasource::compute_all_files_statistics;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore};
 
 use crate::plan::cardinality::column_index;
+
+/// The number of files from which the statistics of a larger table are estimated.
+const SAMPLED_FILES: usize = 64;
 
 /// Reads the statistics of files, through the session's cache.
 pub(super) struct StatisticsReader<'a> {
@@ -56,6 +61,27 @@ impl<'a> StatisticsReader<'a> {
             files.push(file);
         }
         Ok(files)
+    }
+
+    /// Inexact statistics of all files together, from an evenly spaced sample. `schema` has the partition columns too.
+    pub(super) async fn estimate(&self, files: &[PartitionedFile], schema: SchemaRef) -> Result<Statistics> {
+        let step = files.len().div_ceil(SAMPLED_FILES).max(1);
+        let sample = files.iter().step_by(step).chain(files.last()).cloned().collect();
+        let sample = self.read_all(sample, None).await?;
+        let nbytes = |files: &[PartitionedFile]| files.iter().map(|file| file.object_meta.size as f64).sum::<f64>();
+        let factor = nbytes(files) / nbytes(&sample).max(1.0);
+        let scale = |count: &mut Precision<usize>| *count = count.map(|count| (count as f64 * factor) as usize);
+        let is_collected = self.state.config().collect_statistics();
+        let (_, mut statistics) =
+            compute_all_files_statistics(vec![FileGroup::new(sample)], schema, is_collected, true)?;
+        scale(&mut statistics.num_rows);
+        scale(&mut statistics.total_byte_size);
+        for column in &mut statistics.column_statistics {
+            scale(&mut column.null_count);
+            scale(&mut column.byte_size);
+            (column.sum_value, column.distinct_count) = (Precision::Absent, Precision::Absent);
+        }
+        Ok(statistics)
     }
 
     async fn read(&self, file: PartitionedFile) -> Result<PartitionedFile> {
