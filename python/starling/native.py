@@ -44,4 +44,4 @@ def explain(*collections: Any) -> str:
         return _Text(f"Python: everything\n  reason: {reason}")
     from starling._frames import compute
 
-    return _Text(compute.explain(list(collections), has_client=client is not None))
+    return _Text(compute.explain(list(collections), client))

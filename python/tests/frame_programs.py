@@ -78,7 +78,7 @@ class Generator:
 
     def __init__(self, seed, pandas_frames, sources=None):
         """A program starts with one of `sources`, and merges with any of them."""
-        self.rng, self.pandas_frames = random.Random(seed), pandas_frames
+        self.seed, self.rng, self.pandas_frames = seed, random.Random(seed), pandas_frames
         self.sources = sources or [*pandas_frames, *(name for name in ("files", "late") if name in pandas_frames)]
         source = self.pick(*self.sources)
         self.program = Program([source], pandas_frames[source], [pandas_frames[source]])
@@ -91,10 +91,18 @@ class Generator:
         if self.chance(0.2):
             # These programs are cheap, and no aggregation can mask a wrong expression.
             return self.apply([self.assign, self.assign, self.filter], attempts=3)
+        if random.Random(f"written join {self.seed}").random() < 0.1:
+            return self.written_join()
         steps = [self.assign, self.filter, self.merge, self.group] * 3 + [self.other, self.distinct, self.sort] * 2
         steps += [self.materialize] * 2 + [self.repartition, self.number_rows, self.use_index, self.concat]
         first = [self.narrow] if self.chance(0.8) else []
         return self.apply([*first, *self.rng.choices(steps, k=self.pick(1, 1, 2, 2, 3, 4)), self.finish], attempts=3)
+
+    def written_join(self):
+        """A program that writes a join, with row-wise steps around it."""
+        before, after = (self.rng.choices([self.assign, self.filter], k=self.pick(0, 0, 1)) for _ in range(2))
+        steps = [self.narrow, *before, *[self.merge] * self.pick(1, 1, 1, 2), *after]
+        return self.apply([*steps, lambda: ("write_and_read(f)", PARTITION_DEPENDENT)], attempts=3)
 
     def apply(self, steps, attempts=1):
         for step in steps:

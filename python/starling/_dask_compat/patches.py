@@ -149,6 +149,13 @@ PATCHES: Final[dict[str, Patch]] = {
         _DASK_FAULT,
         "self, parent, dependents",
     ),
+    "tokenize_parquet": Patch(
+        f"{_FRAMES}.io.parquet:ReadParquet.__dask_tokenize__",
+        "names a read of many Parquet files without hashing each of its partitions",
+        "Dask's optimizer is slower for tables of many files",
+        "self",
+        since=(2025, 4),
+    ),
     "quantile_seed": Patch(
         f"{_FRAMES}._quantiles:RepartitionQuantiles._defaults",
         "seeds the sample of a sort independently of the name of its input",

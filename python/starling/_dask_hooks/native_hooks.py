@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._dask_compat import import_hooks, patching, releases
+from starling._dask_compat.parquet_tokens import tokenize_parquet_read
 from starling._dask_compat.private_members import frame_class
 from starling._dask_hooks.scheduler import client_of, is_starling
 
@@ -80,6 +81,7 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("shuffle_layer", _shuffle_layer)
     patching.attach("shuffle_targets", _shuffle_targets)
     patching.modify("quantile_seed", _fix_seed)
+    patching.attach("tokenize_parquet", tokenize_parquet_read)
 
 
 def _fix_seed(defaults: dict[str, Any]) -> None:

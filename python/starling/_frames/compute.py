@@ -8,6 +8,7 @@ import logging
 import warnings
 from collections import Counter
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import dask
@@ -27,6 +28,7 @@ from starling._frames.decline import Decline
 from starling._frames.execution import local_result, run_plan
 from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
+from starling._frames.file_inspection import FileInspector
 from starling._frames.planner import Plan, PlanRequest, make_plan
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.writing import PartlyWritten
@@ -90,12 +92,14 @@ def _compare(check: Callable[..., str | None], native: list[Any], expected: list
         raise NativeError(f"the engine and Python's tasks disagree: {problem}")
 
 
-def explain(collections: list[Any], has_client: bool) -> str:
+def explain(collections: list[Any], client: Client | None) -> str:
     if not collections or not all(isinstance(item, FrameBase) for item in collections):
         raise TypeError("explain takes frames, series and scalars of dask.dataframe")
     try:
-        with contextlib.nullcontext() if has_client else self_checks.assuming_wrappers():
-            return describe(make_plan(_result_request([item.expr for item in collections], read_settings())))
+        with contextlib.nullcontext() if client else self_checks.assuming_wrappers():
+            request = _result_request([item.expr for item in collections], read_settings())
+            inspector = FileInspector(None if client is None or client.asynchronous else client)
+            return describe(make_plan(replace(request, inspector=inspector)))
     except InternalsChanged as change:
         return f"Python: everything\n  reason: {change}"
 
@@ -136,7 +140,7 @@ def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapp
         report_unavailable(request.roots, reason)
         return None
     try:
-        plan = make_plan(request)
+        plan = make_plan(replace(request, inspector=FileInspector(client)))
         uses_engine = bool(plan.fragments or plan.write)
         obstacle = _find_obstacle(client, request, options) if uses_engine else describe(plan)
         remainder = None if obstacle else _execute(client, plan)

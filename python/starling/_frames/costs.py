@@ -15,6 +15,7 @@ from starling._dask_compat.expressions import InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
@@ -98,15 +99,21 @@ def _estimate_bytes(leaf: Expr) -> int:
     operation = operation_of(leaf)
     with contextlib.suppress(OSError, Decline, InternalsChanged):
         if operation == "ReadParquetFSSpec" and type((info := parquet_dataset(leaf)).filesystem) is LocalFileSystem:
-            return sum(map(os.path.getsize, info.dataset.files))
+            return _estimate_file_bytes(info.dataset.files)
         if operation == "FromMapProjectable":
-            return sum(map(os.path.getsize, csv_files(leaf)))
+            return _estimate_file_bytes(csv_files(leaf))
         if operation in ("FromPandas", "FromPandasDivisions"):
             return int(np.sum(from_pandas_data(leaf).memory_usage()))
     if (futures := persisted_futures(leaf)) and all(future.done() for future in futures):
         sizes = futures[0]._task._session.rpc("nbytes", tasks=[future._task.number for future in futures])
         return int(sum(size for _, size in sizes))
     return 0 if operation == "_DelayedExpr" else int(getattr(leaf, "npartitions", 1)) * _UNKNOWN_PARTITION_BYTES
+
+
+def _estimate_file_bytes(paths: list[str]) -> int:
+    """The total size of the files, from a sample if there are many."""
+    sample = paths[:: len(paths) // (CLIENT_FILES_MAX + 1) + 1]
+    return sum(map(os.path.getsize, sample)) * len(paths) // max(len(sample), 1)
 
 
 def persisted_futures(expr: Expr) -> list[Future]:

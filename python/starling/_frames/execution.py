@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import uuid
 from collections import Counter
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
@@ -12,6 +13,7 @@ from starling._frames import convert
 from starling._frames.expressions import Expr
 from starling._frames.fragment import Fragment
 from starling._frames.hash_check import check_hash
+from starling._frames.join_writing import JoinWritePlan, run_join_write
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
@@ -83,6 +85,9 @@ class ToEngine(Blockwise):  # type: ignore[misc]
 
 def run_plan(client: Client, plan: Plan) -> list[Expr]:
     """Waits for the fragments. Returns the roots with the fragments replaced by their results."""
+    if isinstance(plan.write, JoinWritePlan):
+        is_written = run_join_write(client, plan.write)
+        return [None] if is_written else run_plan(client, make_plan(replace(plan.request, may_write_join=False)))
     if plan.write:
         run_write(client, plan.write)
         return [None]

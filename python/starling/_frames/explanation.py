@@ -6,6 +6,7 @@ import textwrap
 from collections.abc import Iterable
 
 from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.join_writing import JoinWritePlan
 from starling._frames.planner import Plan, make_plan
 from starling._frames.translator import FileTable
 
@@ -17,7 +18,13 @@ def describe(plan: Plan) -> str:
         if expr._name in plan.reasons:
             by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
     lines = [f"Python: {_operations(exprs)}\n  reason: {reason}" for reason, exprs in reversed(by_reason.items())]
-    if write := plan.write:
+    if isinstance(write := plan.write, JoinWritePlan):
+        lines.append(f"engine: {_operations(walk([write.expr]))}")
+        lines += [f"  {name}: {_files(table)}" for name, table in write.tables.items()]
+        for name, item in write.inputs.items():
+            lines += [f"  {name}: partitioned by {item.partition}", textwrap.indent(f"{item.sql};", "    ")]
+        lines += [f"  each of {len(write.names)} partitions:", textwrap.indent(f"{write.statement.sql};", "    ")]
+    elif write:
         lines += [f"engine: {_operations(walk([write.expr]))}", f"  {write.table_name}: each of {_files(write.table)}"]
         lines.append(textwrap.indent(f"{write.statement.sql};", "    "))
     for fragment in plan.fragments.values():

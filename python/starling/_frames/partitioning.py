@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -58,11 +59,27 @@ def merge_partitions(partition: Value, count: int, new_count: int) -> Value:
     """Each row's new partition number after Dask has concatenated adjacent partitions."""
 
     def merged(column: Column) -> Column:
-        ends = partition_boundaries(new_count, count)[1:-1]
-        cases = " ".join(f"WHEN {column.sql} < {end} THEN {number}" for number, end in enumerate(ends))
-        return _integer(f"(CASE {cases} ELSE {len(ends)} END)") if ends else FIRST_PARTITION
+        return range_number(column, partition_boundaries(new_count, count))
 
     return partition if new_count == count else try_translate(merged, partition)
+
+
+def range_number(number: Column, boundaries: Sequence[int]) -> Column:
+    """The index of the range that has each number. The boundaries begin with 0, and end with the count of all numbers.
+
+    Dask's ranges are equal up to rounding, so a formula with a few exceptions stays short for any number of them.
+    """
+    count, total = len(boundaries) - 1, boundaries[-1]
+    if count == 1:
+        return FIRST_PARTITION
+    exceptions = " ".join(
+        f"WHEN {item} THEN {index}"
+        for index, bounds in enumerate(itertools.pairwise(boundaries))
+        for item in range(*bounds)
+        if (item * count + count - 1) // total != index
+    )
+    formula = number.sql if count == total else f"(({number.sql} * {count} + {count - 1}) / {total})"
+    return _integer(f"(CASE {number.sql} {exceptions} ELSE {formula} END)" if exceptions else formula)
 
 
 def row_number(frame: Frame, within: Sequence[Value | None]) -> Value:

@@ -19,9 +19,11 @@ from starling._frames.expressions import (
     substitute,
     walk,
 )
+from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
+from starling._frames.join_writing import JoinWritePlan, plan_join_write
 from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, PythonTable, Translator
-from starling._frames.writing import WritePlan, plan_write
+from starling._frames.writing import WritePlan, plan_write, write_target
 
 _ROUNDS_MAX: Final = 32
 """The limit on planning rounds, each of which rejects conflicting fragments. Beyond it, Python tasks run everything."""
@@ -44,6 +46,9 @@ class PlanRequest:
     """True if the roots have been through Dask's logical optimizer."""
     upstream_changes: set[str] = field(default_factory=set)
     """Filled during planning: the changes in Dask or pandas that forced operations to fall back to Python tasks."""
+    inspector: FileInspector = field(default_factory=FileInspector)
+    may_write_join: bool = True
+    """False if some workers are of an earlier release."""
 
 
 @dataclass
@@ -53,7 +58,7 @@ class Plan:
     fragments: dict[str, Fragment] = field(default_factory=dict)
     reasons: dict[str, str] = field(default_factory=dict)
     """The reason why each expression falls back to Python tasks, by expression name."""
-    write: WritePlan | None = None
+    write: WritePlan | JoinWritePlan | None = None
     """Set instead of `fragments` if the only root is a `to_parquet` that the engine runs."""
     lacks_layout: bool = False
     """True if an operation fell back to Python because the engine could not reproduce its order or partitioning."""
@@ -75,7 +80,11 @@ class Plan:
         pinned = pin_reads(item for item in walk(self.roots, sources) if item._name not in sources)
         roots = substitute([table.expr for table in tables.values()], pinned)
         return fields, PlanRequest(
-            roots, self.request.costs, is_optimized=True, upstream_changes=self.request.upstream_changes
+            roots,
+            self.request.costs,
+            is_optimized=True,
+            upstream_changes=self.request.upstream_changes,
+            inspector=self.request.inspector,
         )
 
     def remainder(self, results: dict[str, Expr]) -> list[Expr]:
@@ -85,16 +94,36 @@ class Plan:
 
 def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
     """Plans a request. `fully_matched` has the ids of the outer join sides known to have no unmatched rows."""
-    plan = Plan(request, Translator(request.roots, request.is_optimized, request.upstream_changes, fully_matched))
+    plan = _empty_plan(request, fully_matched)
     if not (request.is_result and len(plan.roots) == 1 and operation_of(plan.roots[0]) == "ToParquet"):
         return _find_fragments(plan)
     try:
         request.costs.check_size(plan.roots)
-        plan.write = plan_write(plan.translator, plan.roots[0])
+        plan.write = _plan_write(plan)
     except (Decline, RecursionError) as decline:
         plan = _find_fragments(plan)
         plan.reasons[plan.roots[0]._name] = str(decline)
     return plan
+
+
+def _empty_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
+    changes, inspector = request.upstream_changes, request.inspector
+    return Plan(request, Translator(request.roots, request.is_optimized, changes, inspector, fully_matched))
+
+
+def _optimize(request: PlanRequest) -> PlanRequest:
+    return replace(request, roots=optimize_logical(request.roots, request.is_result), is_optimized=True)
+
+
+def _plan_write(plan: Plan) -> WritePlan | JoinWritePlan:
+    (root,) = plan.roots
+    write_target(plan.translator, root)
+    origin = plan.translator(root.frame).origin
+    is_join = any(expr._name == origin and operation_of(expr) == "Merge" for expr in walk([root]))
+    if not (is_join and plan.request.may_write_join):
+        return plan_write(plan.translator, root)
+    optimized = plan if plan.request.is_optimized else _empty_plan(_optimize(plan.request))
+    return plan_join_write(optimized.translator, optimized.roots[0])
 
 
 def _find_fragments(plan: Plan) -> Plan:
@@ -103,9 +132,7 @@ def _find_fragments(plan: Plan) -> Plan:
     request = _Planner(plan).run().request
     if request.is_optimized or not _needs_optimizer(plan):
         return plan
-    request = replace(request, roots=optimize_logical(request.roots, request.is_result), is_optimized=True)
-    translator = Translator(request.roots, True, request.upstream_changes, plan.translator.fully_matched)
-    return _Planner(Plan(request, translator)).run()
+    return _Planner(_empty_plan(_optimize(request), plan.translator.fully_matched)).run()
 
 
 def _needs_optimizer(plan: Plan) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -103,14 +103,18 @@ class CteBuilder:
         self._ctes.append(Cte(self.new_name("step"), columns, selects, is_costly, is_nondeterministic))
         return self._ctes[-1]
 
-    def statements(self, selects: Sequence[str]) -> tuple[list[Statement], list[Statement]]:
-        """Returns the statements that materialize shared CTEs, in execution order, and one statement per `SELECT`."""
+    def statements(
+        self, selects: Sequence[str], materialized: Collection[str] = ()
+    ) -> tuple[list[Statement], list[Statement]]:
+        """Returns the statements that materialize shared CTEs and those named, in execution order, and one statement
+        per `SELECT`."""
         shared: list[Statement] = []
         queries = [Statement(select) for select in selects]
         for cte in reversed(self._ctes):
             readers = [item for item in (*queries, *shared) if cte.name in item.names]
             copies = sum(item.names[cte.name] for item in readers)
-            if (cte.is_costly and len(readers) > 1) or (cte.is_nondeterministic and copies > 1):
+            is_shared = (cte.is_costly and len(readers) > 1) or (cte.is_nondeterministic and copies > 1)
+            if is_shared or cte.name in materialized:
                 shared.append(Statement(cte.text(names_in(readers)), cte.name))
             else:
                 for reader in readers:

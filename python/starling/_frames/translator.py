@@ -14,6 +14,7 @@ from starling._frames.convert import ROW_BITS, Field
 from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
 from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
 from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, operation_of, partition_bound, walk
+from starling._frames.file_inspection import FileInspector
 from starling._frames.frame import Frame, SortKey
 from starling._frames.partitioning import row_number
 from starling._frames.self_checks import find_change
@@ -64,8 +65,14 @@ class Translator:
     """Call it with an expression or a literal to get its :class:`Frame`."""
 
     def __init__(
-        self, roots: list[Expr], is_optimized: bool, upstream_changes: set[str], fully_matched: Collection[str] = ()
+        self,
+        roots: list[Expr],
+        is_optimized: bool,
+        upstream_changes: set[str],
+        inspector: FileInspector,
+        fully_matched: Collection[str] = (),
     ) -> None:
+        self.inspector = inspector
         self._upstream_changes = upstream_changes
         """Collects the changes in Dask or pandas that forced an operation to fall back to Python tasks."""
         self.is_optimized = is_optimized
@@ -74,6 +81,8 @@ class Translator:
         self.tables: dict[str, FileTable | PythonTable] = {}
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
         """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one."""
+        self.shuffled_joins: dict[str, dict[str, Value]] = {}
+        """For each join whose inputs Dask shuffles: the CTE of each input, with the partition of its rows."""
         self.fully_matched = fully_matched
         """The ids of the join sides that turned out to have no unmatched rows."""
         filters = () if is_optimized else (expr for expr in walk(roots) if operation_of(expr) == "Filter")

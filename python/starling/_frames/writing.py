@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import os
 import shutil
 import uuid
 from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
@@ -39,35 +41,56 @@ class PartlyWritten(OSError):
 
 
 @dataclass(frozen=True)
+class WriteTarget:
+    """The files that a `to_parquet` asks for."""
+
+    folder: str
+    schema: pa.Schema
+    compression: str
+    name_function: Callable[[int], Any]
+    offset: int
+
+    def file_names(self, count: int) -> list[str]:
+        names = [self.name_function(self.offset + number) for number in range(count)]
+        are_plain = all(type(name) is str and os.sep not in name for name in names)
+        require(are_plain and len(set(names)) == count, "to_parquet with these names")
+        return names
+
+
+@dataclass(frozen=True)
 class WritePlan:
     expr: Expr
     statement: Statement
     """The query for a single input file."""
     table_name: str
     table: FileTable
-    schema: pa.Schema
-    compression: str
-    folder: str
-    files: dict[str, list[str]]
-    """Maps each output file name to its input files."""
+    target: WriteTarget
+    files: dict[str, list[int]]
+    """Maps each output file name to the numbers of its input files."""
 
 
-def plan_write(translate: Translator, expr: Expr) -> WritePlan:
-    """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
+def write_target(translate: Translator, expr: Expr) -> WriteTarget:
+    """Declines unless the engine supports the options of this `ToParquet`."""
     translate.require_unchanged("ToParquet", "FusedIO")
-    options, meta = options_of(expr), expr.frame._meta
+    options = options_of(expr)
     extras = options["write_kwargs"]
     require(type(options["fs"]) is LocalFileSystem, "to_parquet into an object store")
     compression = _COMPRESSIONS.get(str(extras["compression"]).lower(), "")
     is_supported = options["engine"] is ArrowDatasetEngine and extras.keys() <= _OPTIONS and compression
     has_extra_options = options["partition_on"] or options["write_metadata_file"] or extras["custom_metadata"]
     require(is_supported and not has_extra_options, "to_parquet with these options")
+    schema = _file_schema(expr.frame._meta, extras["schema"], extras["index_cols"])
+    name_function = options["name_function"] or "part.{}.parquet".format
+    return WriteTarget(options["path"], schema, compression, name_function, options["offset"])
 
-    frame, schema = translate(expr.frame), _file_schema(meta, extras["schema"], extras["index_cols"])
+
+def plan_write(translate: Translator, expr: Expr) -> WritePlan:
+    """Declines unless the engine can write the same files as the tasks of this `ToParquet`."""
+    target, frame, meta = write_target(translate, expr), translate(expr.frame), expr.frame._meta
     origin = next(item for item in walk([expr]) if item._name == frame.origin)
     require(not origin.dependencies(), "to_parquet of rows from several files")
     columns = dict(zip(labels_of(meta), frame.columns, strict=True))
-    outputs = [_output(require_column(columns[field.name]), meta.dtypes[field.name], field.type) for field in schema]
+    outputs = [file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
     select = f"SELECT {', '.join(f'{it} AS out{i}' for i, it in enumerate(outputs))} {frame.from_clause()}"
     shared, (statement,) = translate.ctes.statements([select])
     scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
@@ -75,20 +98,19 @@ def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     table = translate.tables[scans[0]]
     if not (isinstance(table, FileTable) and table.is_file_by_file):
         raise Decline("to_parquet of partitions that are not whole files")
-    name_of = options["name_function"] or "part.{}.parquet".format
-    files = {name_of(i): paths for i, paths in enumerate(_fuse_as_dask(expr, table.paths), options["offset"])}
-    require(all(type(name) is str and os.sep not in name for name in files), "to_parquet with these names")
-    return WritePlan(expr, statement, scans[0], table, schema, compression, options["path"], files)
+    buckets = _fuse_as_dask(expr, table.paths)
+    files = dict(zip(target.file_names(len(buckets)), buckets, strict=True))
+    return WritePlan(expr, statement, scans[0], table, target, files)
 
 
-def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[str]]:
+def _fuse_as_dask(expr: Expr, paths: list[str]) -> list[list[int]]:
     """Groups files as Dask's IO fusion does, so that a later write by tasks replaces exactly the same files."""
     lowered = expr.optimize(fuse=False)
     fused = (fusion_buckets(item) for item in walk([lowered]) if operation_of(item).startswith("Fused"))
     buckets = next(fused, [[i] for i in range(len(paths))])
     is_same = len(buckets) == lowered.frame.npartitions and sum(map(len, buckets)) == len(paths)
     require(is_same, "to_parquet of partitions that are not whole files")
-    return [[paths[i] for i in bucket] for bucket in buckets]
+    return [list(bucket) for bucket in buckets]
 
 
 def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
@@ -101,7 +123,7 @@ def _file_schema(meta: Any, schema: Any, index: list[str]) -> pa.Schema:
         raise Decline("to_parquet with this schema") from None
 
 
-def _output(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
+def file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
     is_supported = column.kind is not Kind.CATEGORY and normalize_type(file_type) == arrow_type(
         column.dtype
     ) != pa.timestamp("s")
@@ -111,23 +133,33 @@ def _output(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
 
 
 def run_write(client: Client, write: WritePlan) -> None:
-    """Writes temporary files and renames them once all are complete, so tasks can take over after a failure."""
-    folder = os.path.join(write.folder, f".starling-{uuid.uuid4().hex}")
-    temp_paths = [os.path.join(folder, str(number)) for number in range(len(write.files))]
-    running: deque[Task] = deque()
+    target, running = write.target, deque["Task"]()
+    with temporary_folder(target.folder, list(write.files)) as folder:
+        try:
+            for number, files in enumerate(write.files.values()):
+                while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
+                    receive_rows(running.popleft())
+                tables = {f"{write.table_name}_{i}": _one_file(write.table.source, it) for i, it in enumerate(files)}
+                sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{i}').sql})" for i in range(len(files)))
+                path = os.path.join(folder, str(number))
+                running.append(start_write(client, sql, tables, path, target.schema, target.compression))
+            while running:
+                receive_rows(running.popleft())
+        finally:
+            running.clear()
+
+
+@contextlib.contextmanager
+def temporary_folder(parent: str, names: Sequence[str]) -> Iterator[str]:
+    """A folder for files that are named by their numbers. They get their `names` in `parent` once all are complete, so
+    tasks can take over after a failure."""
+    folder = os.path.join(parent, f".starling-{uuid.uuid4().hex}")
     os.mkdir(folder)
     try:
-        for paths, temp_path in zip(write.files.values(), temp_paths, strict=True):
-            while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
-                receive_rows(running.popleft())
-            tables = {f"{write.table_name}_{i}": _one_file(write.table.source, path) for i, path in enumerate(paths)}
-            sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{i}').sql})" for i in range(len(paths)))
-            running.append(start_write(client, sql, tables, temp_path, write.schema, write.compression))
-        while running:
-            receive_rows(running.popleft())
-        _publish(temp_paths, [os.path.join(write.folder, name) for name in write.files])
+        yield folder
+        temp_paths = [os.path.join(folder, str(number)) for number in range(len(names))]
+        _publish(temp_paths, [os.path.join(parent, name) for name in names])
     finally:
-        running.clear()
         shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -139,9 +171,10 @@ def _publish(temp_paths: list[str], paths: list[str]) -> None:
             raise PartlyWritten(f"to_parquet has written only {done} of {len(paths)} files: {error}") from error
 
 
-def _one_file(source: NumberedFiles | CsvFiles, path: str) -> NumberedFiles | CsvFiles:
+def _one_file(source: NumberedFiles | CsvFiles, number: int) -> NumberedFiles | CsvFiles:
     if isinstance(source, NumberedFiles):
-        return NumberedFiles([path], source.paths.index(path))
-    source = copy.copy(source)
-    source.paths = [path]
+        columns = {name: [values[number]] for name, values in (source.columns or {}).items()}
+        return NumberedFiles([source.paths[number]], number, columns)
+    paths, source = source.paths, copy.copy(source)
+    source.paths = [paths[number]]
     return source

@@ -54,6 +54,18 @@ class NumberedFiles(NamedTuple):
 
     paths: list[str]
     first_number: int = 0
+    columns: Mapping[str, list[int]] | None = None
+    """More columns, each with one value for each file."""
+    schema_files: list[int] | None = None
+    """The indices of some files among which all schemas occur. By default the client reads those of all files."""
+
+
+class JoinInput(NamedTuple):
+    """One side of a join that :func:`write_join` writes."""
+
+    sql: str
+    partition: str
+    """An expression over the query's columns: the number of each row's partition."""
 
 
 class CsvFiles:
@@ -147,8 +159,32 @@ def start_write(
 ) -> Task:
     """Starts writing a query's rows to a Parquet file on a worker. Single-file scans, and their unions, keep their
     order."""
-    file = {"path": path, "schema": list(schema.serialize().to_pybytes()), "compression": compression}
+    file = _describe_file(path, schema, compression)
     return start_query(client._session, {"sql": sql, "is_isolated": True, "file": file}, tables)
+
+
+def write_join(
+    client: ClientBase,
+    sql: str,
+    inputs: Mapping[str, JoinInput],
+    tables: Mapping[str, TemporaryTable],
+    folder: str,
+    count: int,
+    schema: pyarrow.Schema,
+    compression: str,
+) -> None:
+    """Writes `count` Parquet files, which are named by the numbers of their partitions.
+
+    The `inputs` read `tables`, and `sql` reads only the inputs. It runs on some partitions at a time, and must be
+    sorted by its last column, which is each row's partition and is not written.
+    """
+    files = {"template": _describe_file(folder, schema, compression), "count": count}
+    write = {"inputs": {name: item._asdict() for name, item in inputs.items()}, "files": files}
+    receive_rows(start_query(client._session, {"sql": sql, "is_isolated": True, "join_write": write}, tables))
+
+
+def _describe_file(path: str, schema: pyarrow.Schema, compression: str) -> dict[str, Any]:
+    return {"path": path, "schema": list(schema.serialize().to_pybytes()), "compression": compression}
 
 
 def start_query(session: Session, request: Mapping[str, Any], tables: Mapping[str, TemporaryTable]) -> Task:
@@ -213,11 +249,12 @@ def _describe_table(name: str, table: TemporaryTable, inputs: list[Task]) -> dic
         return {"partitions": {"inputs": {"start": start, "end": len(inputs)}, "schema": _encode_schema(table.schema)}}
     if isinstance(table, CsvFiles):
         syntax = {"delimiter": ord(table.delimiter), "nulls": table.nulls}
-        return {"csv": {"paths": _absolute(table.paths), "schema": _encode_schema(table.schema), **syntax}}
+        return {"csv": {**_describe_paths(table.paths), "schema": _encode_schema(table.schema), **syntax}}
     if isinstance(table, NumberedFiles):
-        return {"parquet": {"paths": _absolute(table.paths), "first_number": table.first_number}}
+        options = {"first_number": table.first_number, "schema_files": table.schema_files}
+        return {"parquet": {**_describe_paths(table.paths), "columns": table.columns or {}, **options}}
     if isinstance(table, list):
-        return {"parquet": {"paths": _absolute(table)}}
+        return {"parquet": _describe_paths(table)}
     return {"locations": {"locations": locations_of(name, table), "options": table.options}}
 
 
@@ -226,6 +263,13 @@ def _is_number(text: str) -> bool:
         return not math.isnan(float(text))
     except ValueError:
         return False
+
+
+def _describe_paths(paths: Iterable[str]) -> dict[str, Any]:
+    """Sends the common prefix once, since a request has a size limit."""
+    absolute = _absolute(paths)
+    prefix = os.path.commonprefix(absolute)  # noqa: RUF071
+    return {"prefix": prefix, "paths": [path[len(prefix) :] for path in absolute]}
 
 
 def _absolute(paths: Iterable[str]) -> list[str]:

@@ -4,6 +4,7 @@ recovery."""
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -12,12 +13,14 @@ import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
 from pandas.api.types import infer_dtype, is_object_dtype
 
-from starling._dask_compat.frames import CsvBlock, CsvRead, csv_na_strings, csv_read
+from starling._dask_compat.frames import CsvRead, csv_na_strings, csv_read
 from starling._frames import operators, pandas_quirks
+from starling._frames.by_value import pickled_by_value
 from starling._frames.column import Value, require_column, table_column
 from starling._frames.decline import Decline, UnsupportedColumn, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, dtypes_of, kind_of, labels_of
 from starling._frames.expressions import Expr
+from starling._frames.file_inspection import split_files
 from starling._frames.frame import Frame
 from starling._frames.translator import FileTable, Translator, rule
 from starling._sql.arrow_exchange import CsvFiles
@@ -42,8 +45,7 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     is_supported = options.keys() <= _OPTIONS and options.get("header") in ("infer", 0) and delimiter in tuple(",;|\t")
     require(is_supported and read.reader is pd.read_csv and not read.path_column, "read_csv with these options")
     require(isinstance(read.sample.index, pd.RangeIndex), "CSV with more fields than names")
-    _require_same_sizes(read.blocks)
-    _require_header(paths, read.header)
+    _require_same_files(translate, read)
 
     names = list(pd.read_csv(pa.BufferReader(read.header), sep=delimiter).columns)
     # With one column, a line of spaces is blank for pandas, and a value for the engine.
@@ -90,25 +92,29 @@ def csv_files(expr: Expr) -> list[str]:
     return paths
 
 
-def _require_same_sizes(blocks: list[CsvBlock]) -> None:
-    """Declines if a file's size changed after `read_csv`: Dask's tasks would read the old byte ranges, and the engine
-    the whole file."""
-    for file, offset, length, _, is_last in blocks:
-        if is_last and length is not None:
-            try:
-                require(os.path.getsize(file.path) == offset + length, "a file that has changed since read_csv")
-            except OSError:
-                raise Decline("a file that the client cannot read") from None
+def _require_same_files(translate: Translator, read: CsvRead) -> None:
+    last_blocks = (block for block in read.blocks if block.is_last)
+    files = tuple((it.file.path, None if it.length is None else it.offset + it.length) for it in last_blocks)
+    calls = [(chunk, read.header) for chunk in split_files(files)]
+    for problem in translate.inspector.inspect((files, read.header), _find_problem, calls):
+        require(not problem, problem)
 
 
-def _require_header(paths: list[str], header: bytes) -> None:
-    """Declines unless all files have this header: pandas matches columns by name, and the engine by position."""
-    for path in paths:
-        try:
-            with open(path, "rb") as file:
-                require(file.read(len(header)) == header, "CSV files with different headers")
-        except OSError:
-            raise Decline("a file that the client cannot read") from None
+@pickled_by_value
+def _find_problem(files: Sequence[tuple[str, int | None]], header: bytes) -> str | None:
+    """Checks files, each with its size at the call of `read_csv`. Returns a reason to decline, or an empty string."""
+    try:
+        for path, nbytes in files:
+            with open(path, "rb", buffering=0) as file:
+                # Dask's tasks would read the old byte ranges, and the engine the whole file.
+                if nbytes is not None and os.fstat(file.fileno()).st_size != nbytes:
+                    return "a file that has changed since read_csv"
+                # pandas matches columns by name, and the engine by position.
+                if file.read(len(header)) != header:
+                    return "CSV files with different headers"
+    except OSError:
+        return None
+    return ""
 
 
 def _column(name: str, dtype: Dtype) -> Value:

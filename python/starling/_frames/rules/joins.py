@@ -178,6 +178,7 @@ def _distributed_layout(translate: Translator, expr: Expr, left: _JoinSide, righ
         )
 
     hashes = [hash_partition(side.keys, count) for side in (left, right)]
+    translate.shuffled_joins[expr._name] = {str(left.frame.relation): hashes[0], str(right.frame.relation): hashes[1]}
     partition = try_translate(matched_partition, *hashes) if expr.how == "outer" else hashes[expr.how == "right"]
     return Frame(None, (partition,)).partitioned(partition, count, Shuffle.JOIN)
 

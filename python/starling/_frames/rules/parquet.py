@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import functools
-import os
-import time
+import itertools
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import pyarrow as pa
 import pyarrow.dataset
-import pyarrow.parquet as pq
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import fusion_buckets
@@ -19,7 +16,7 @@ from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, pa
 from starling._frames import operators, sql
 from starling._frames.column import Column, Value, cast_to, literal, require_column, table_column, try_translate
 from starling._frames.convert import ROW_BITS
-from starling._frames.decline import Decline, UnsupportedColumn, require
+from starling._frames.decline import UnsupportedColumn, require
 from starling._frames.dtypes import (
     FLOAT64,
     INT64,
@@ -34,102 +31,46 @@ from starling._frames.dtypes import (
     normalize_type,
 )
 from starling._frames.expressions import Expr, operation_of, options_of
+from starling._frames.footers import NAT, read_footers
 from starling._frames.frame import Frame
+from starling._frames.partitioning import range_number
 from starling._frames.translator import FileTable, Translator, rule
 from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 
-_FILES_MAX: Final = 2_000
-"""The client reads every file's footer, so larger datasets fall back to Python tasks."""
-_CACHEABLE_AGE_NS: Final = 3 * 10**9
-"""The age from which a footer is cached. File systems round times by up to 2 s, so a newer file may change
-unnoticed."""
-_NAT: Final = -(2**63)
 _FILTERS: Final = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
-
-
-class _Footer(NamedTuple):
-    types: dict[str, pa.DataType]
-    has_nulls: dict[str, bool | None]
-    """By column. None if the file has no statistics."""
-    may_have_nat: set[str]
-    """The timestamps that may have the minimum int64, which is NaT for pandas."""
-    counts_from_zero: bool
-    """True if pandas labels the rows 0, 1, 2 and so on."""
-
-
-def _footer(path: str) -> _Footer:
-    try:
-        status = os.stat(path)
-        if time.time_ns() - status.st_ctime_ns < _CACHEABLE_AGE_NS:
-            return _read_footer(path)
-        # Programs can set mtime, but not ctime.
-        return _cached_footer(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
-    except (OSError, pa.ArrowException):
-        raise Decline("a file that the client cannot read") from None
-
-
-@functools.lru_cache(maxsize=2 * _FILES_MAX)
-def _cached_footer(path: str, version: tuple[int, ...]) -> _Footer:
-    return _read_footer(path)
-
-
-def _read_footer(path: str) -> _Footer:
-    metadata = pq.read_metadata(path)
-    schema = metadata.schema.to_arrow_schema()
-    types, has_nulls, may_have_nat = dict(zip(schema.names, schema.types, strict=True)), {}, set()
-    # fastparquet leaves NaT out of its statistics.
-    has_true_minimum = not (metadata.created_by or "").startswith("fastparquet")
-    groups = [group for i in range(metadata.num_row_groups) if (group := metadata.row_group(i)).num_rows]
-    for i, column in enumerate(metadata.schema):
-        if column.physical_type == "INT96":
-            types.pop(column.path, None)
-        counts = [
-            getattr(item.column(i).statistics, "null_count", None) for item in groups if column.max_definition_level
-        ]
-        has_nulls[column.path] = True if any(counts) else None if None in counts else False
-        is_timestamp = isinstance(types.get(column.path), pa.TimestampType)
-        if is_timestamp and not (has_true_minimum and all(_excludes_nat(item.column(i).statistics) for item in groups)):
-            may_have_nat.add(column.path)
-    levels = (schema.pandas_metadata or {}).get("index_columns", [])
-    from_zero = all(
-        isinstance(item, dict) and (item["start"], item["step"], item["name"]) == (0, 1, None) for item in levels
-    )
-    return _Footer(types, has_nulls, may_have_nat, from_zero)
-
-
-def _excludes_nat(statistics: pq.Statistics | None) -> bool:
-    return statistics is not None and bool(statistics.has_min_max and statistics.min_raw > _NAT)
 
 
 class _Dataset:
     """The files of a `read_parquet`, in the order of its partitions."""
 
-    def __init__(self, expr: Expr) -> None:
+    def __init__(self, translate: Translator, expr: Expr) -> None:
         self.info, self._is_filtered = parquet_dataset(expr), bool(expr.operand("filters"))
         parts = parquet_part_paths(expr)
         require(parts, "an empty dataset")
         self.paths = list(dict.fromkeys(parts))
-        require(len(self.paths) <= _FILES_MAX, f"more than {_FILES_MAX} files")
-        require(len(set(self.info.dataset.files)) == len(self.info.dataset.files), "a file that is listed twice")
-        self.footers = [_footer(path) for path in self.paths]
-        require(
-            all(FILE_NUMBER_COLUMN not in item.types for item in self.footers), f"a column named {FILE_NUMBER_COLUMN}"
-        )
+        listed = self.info.dataset.files
+        require(len(set(listed)) == len(listed), "a file that is listed twice")
+        self.footers = read_footers(translate.inspector, self.paths)
+        names = {name for types in self.footers.schemas.values() for name in types}
+        require(not any(name.startswith(FILE_NUMBER_COLUMN) for name in names), f"a column named {FILE_NUMBER_COLUMN}")
+        self.file_columns: dict[str, list[int]] = {}
+        """The codes of the translated partition columns, for each file."""
         self.is_file_by_file = len(parts) == len(self.paths) == expr.npartitions
 
     def column(self, name: Any, dtype: Dtype) -> Value:
         require(isinstance(name, str), "a column whose name is not a string")
-        has_nulls = {footer.has_nulls.get(name) for footer in self.footers}
+        has_nulls = {value for value in (True, False, None) if (name, value) in self.footers.has_nulls}
         column = require_column(table_column(sql.identifier(name), dtype, has_nulls != {False}))
         if name in self.info.partition_names:
             require(column.kind is Kind.CATEGORY, "a partition column of this dtype")
             return self._partition_column(name, column)
-        types = {normalize_type(footer.types.get(name)) for footer in self.footers}
+        stored_types = {schema.get(name) for schema in self.footers.schemas.values()}
+        types = set(map(normalize_type, stored_types))
         require(types == {arrow_type(dtype)} and column.kind is not Kind.CATEGORY, "a column that pandas converts")
-        zones = {getattr(footer.types[name], "tz", None) for footer in self.footers}
+        zones = {getattr(item, "tz", None) for item in stored_types}
         require(len(zones) == 1, "a column with different time zones")
         if self._may_have_nat(name):
-            return Column(cast_to(f"nullif(arrow_cast({column.sql}, 'Int64'), {_NAT + 1} - 1)", dtype), dtype)
+            return Column(cast_to(f"nullif(arrow_cast({column.sql}, 'Int64'), {NAT + 1} - 1)", dtype), dtype)
         if column.kind is Kind.TIMESTAMP and not (is_numpy(dtype) and arrow_type(dtype).unit != "s"):
             return replace(column, sql=cast_to(column.sql, dtype))
         if can_hold_missing(dtype) or has_nulls == {False}:
@@ -141,27 +82,22 @@ class _Dataset:
         return Column(cast_to(column.sql, FLOAT64), FLOAT64)
 
     def _may_have_nat(self, name: str) -> bool:
-        return any(name in footer.may_have_nat for footer in self.footers)
+        return name in self.footers.may_have_nat
 
     def _partition_column(self, name: str, column: Column) -> Column:
         fragments = {fragment.path: fragment.partition_expression for fragment in self.info.dataset.get_fragments()}
         values = [pyarrow.dataset.get_partition_keys(fragments[path]).get(name) for path in self.paths]
-        codes = list(column.dtype.categories.get_indexer(values))
+        codes = column.dtype.categories.get_indexer(values).tolist()
         require(min(codes) >= 0, "a partition column with missing values")
-        return replace(self._by_file(codes), dtype=column.dtype)
-
-    def _by_file(self, numbers: Sequence[int]) -> Column:
-        """A column that maps each row's file to its entry in `numbers`."""
-        cases = " ".join(f"WHEN {file} THEN {number}" for file, number in enumerate(numbers))
-        return Column(f"(CASE {FILE_NUMBER_COLUMN} {cases} END)", INT64, may_be_null=False)
+        file_column = f"{FILE_NUMBER_COLUMN}_{self.info.partition_names.index(name)}"
+        self.file_columns[file_column] = codes
+        return Column(file_column, column.dtype, may_be_null=False)
 
     def index(self, meta: Any) -> list[Value]:
         if names := self.info.index_names:
             levels = zip(names, index_dtypes(meta.index), strict=True)
             return [try_translate(functools.partial(self.column, *level)) for level in levels]
-        is_supported = (
-            self.is_file_by_file and not self._is_filtered and all(item.counts_from_zero for item in self.footers)
-        )
+        is_supported = self.is_file_by_file and not self._is_filtered and self.footers.count_from_zero
         return [_ROW if is_supported else UnsupportedColumn("the labels of these files")]
 
     def position(self) -> Value:
@@ -171,8 +107,8 @@ class _Dataset:
         """Each row's partition number. `buckets` lists the file numbers of each partition."""
         if not self.is_file_by_file:
             return UnsupportedColumn("partitions that are not whole files", is_layout=True)
-        numbers = [number for number, files in enumerate(buckets) for _ in files]
-        return self._by_file(numbers)
+        boundaries = list(itertools.accumulate(map(len, buckets), initial=0))
+        return range_number(Column(FILE_NUMBER_COLUMN, INT64, may_be_null=False), boundaries)
 
     def condition(self, filters: Any) -> str:
         """Translates pyarrow's `filters`, which are in disjunctive normal form, to SQL."""
@@ -219,11 +155,12 @@ def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Seq
     require(is_supported and options["_partitions"] is None, "read_parquet with these options")
     if options["filters"]:
         translate.require_unchanged("Parquet filters")
-    dataset = _Dataset(expr)
+    dataset = _Dataset(translate, expr)
+    source = NumberedFiles(dataset.paths, 0, dataset.file_columns, list(dataset.footers.schemas))
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(
         origin,
-        FileTable(NumberedFiles(dataset.paths), dataset.paths, dataset.is_file_by_file),
+        FileTable(source, dataset.paths, dataset.is_file_by_file),
         [try_translate(functools.partial(dataset.column, *item)) for item in named],
         dataset.index(meta),
         dataset.position(),

@@ -1,0 +1,135 @@
+"""Joins on the engine that are written with `to_parquet`, or have a key with half of the rows."""
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pyarrow.parquet as pq
+import pytest
+from pandas.testing import assert_frame_equal
+
+import starling
+from starling._frames import join_writing, pandas_quirks
+from starling._frames.compute import outcomes
+
+pytestmark = pytest.mark.full_program
+
+ORDERED_JOINS = ["left", "right", "outer", *([] if pandas_quirks.REORDERS_INNER_JOINS else ["inner"])]
+TASKS = {"scheduler": "sync", "starling.native": "off", "dataframe.shuffle.method": "tasks"}
+
+
+@pytest.fixture(autouse=True)
+def _on_for_small_inputs(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+def store(rows, folder, partitions):
+    with dask.config.set(TASKS):
+        dd.from_pandas(rows, partitions).to_parquet(folder, write_index=False)
+    return dd.read_parquet(folder)
+
+
+@pytest.fixture(scope="module")
+def sides(tmp_path_factory):
+    random, folder = np.random.default_rng(0), tmp_path_factory.mktemp("sides")
+    names = pd.array(["a", "b", None, "a long name, which no view holds"], "string[pyarrow]")
+    left = pd.DataFrame({"key": random.integers(0, 30, 200), "name": names.take(random.integers(0, 4, 200))})
+    right = pd.DataFrame({"key": random.integers(10, 40, 60), "name": names.take(random.integers(0, 4, 60))})
+    left, right = left.assign(price=random.random(200)), right.assign(count=np.arange(60))
+    return store(left, folder / "left", 5), store(right, folder / "right", 4)
+
+
+def assert_written_as_by_tasks(lazy, folder, **options):
+    lazy.to_parquet(folder / "found", **options)
+    with dask.config.set(TASKS):
+        lazy.to_parquet(folder / "expected", **options)
+    names = sorted(path.name for path in (folder / "expected").iterdir())
+    assert sorted(path.name for path in (folder / "found").iterdir()) == names
+    for name in names:
+        found, expected = (pq.read_table(folder / side / name) for side in ("found", "expected"))
+        assert found.equals(expected), name
+        assert_frame_equal(found.to_pandas(), expected.to_pandas())
+
+
+def is_written_by_engine(lazy, folder):
+    return "Python:" not in starling.explain(lazy.to_parquet(folder / "explained", compute=False))
+
+
+@pytest.mark.parametrize("how", ORDERED_JOINS)
+def test_the_files_are_those_of_tasks(sides, tmp_path, how):
+    joined = sides[0].merge(sides[1], how, ["key", "name"] if how == "outer" else "key")
+    joined = joined.assign(total=joined.price * 2)
+    joined = joined[joined.total.fillna(1) > 0.2]
+    assert is_written_by_engine(joined, tmp_path)
+    assert_written_as_by_tasks(joined, tmp_path, name_function="rows-{}.parquet".format)
+    assert outcomes == {"native": 1}
+
+
+def test_a_task_writes_several_files_if_there_are_very_many(sides, tmp_path):
+    joined = sides[0].merge(sides[1], "left", "key", npartitions=3)
+    many = sides[0].merge(sides[1], "left", "key", npartitions=700)
+    for number, lazy in enumerate([joined, many]):
+        with dask.config.set({"starling.native": "require"}):
+            lazy.to_parquet(tmp_path / str(number), write_index=False)
+    files = [pq.read_table(tmp_path / "1" / f"part.{number}.parquet", columns=["key"]) for number in range(700)]
+    keys = pd.Series(np.concatenate([file["key"] for file in files]))
+    expected = pd.util.hash_pandas_object(keys.astype(float).to_frame(), index=False) % 700
+    assert list(expected) == [number for number, file in enumerate(files) for _ in range(len(file))]
+    assert len(keys) == len(pd.read_parquet(tmp_path / "0"))
+
+
+def test_steps_that_need_other_partitions_are_left_to_tasks(sides, tmp_path):
+    joined = sides[0].merge(sides[1], "left", "key")
+    for number, lazy in enumerate(
+        [joined[joined.price > joined.price.mean()], joined.assign(next=joined["count"] + 1)]
+    ):
+        assert not is_written_by_engine(lazy, tmp_path)
+        assert_written_as_by_tasks(lazy, tmp_path / str(number))
+
+
+@pytest.mark.filterwarnings("ignore::starling.NativeWarning")
+def test_integers_that_a_gap_would_round_are_left_to_tasks(sides, tmp_path):
+    right = sides[1].assign(count=sides[1]["count"] + 2**53)
+    assert_written_as_by_tasks(sides[0].merge(right, "left", "key"), tmp_path)
+    assert outcomes == {"failed": 1}
+
+
+def test_tasks_write_a_join_for_workers_of_an_earlier_release(sides, tmp_path, monkeypatch):
+    def refuse(*_):
+        raise starling.StarlingError("the workers cannot write a join: node a speaks protocol 10: upgrade it")
+
+    monkeypatch.setattr(join_writing, "write_join", refuse)
+    assert_written_as_by_tasks(sides[0].merge(sides[1], "left", "key"), tmp_path)
+    assert not outcomes["failed"]
+
+
+@pytest.fixture(scope="module")
+def small_client():
+    with starling.Client(n_workers=2, threads_per_worker=1, memory_limit="64MB", set_as_default=False) as client:
+        yield client
+
+
+@pytest.fixture(scope="module")
+def skewed(tmp_path_factory):
+    """The rows of the frequent key take more than a worker's memory."""
+    count, folder = 40_000, tmp_path_factory.mktemp("skewed")
+    numbers = np.arange(count)
+    texts = pd.array([f"{number:04}" * 1000 for number in range(7)], "string[pyarrow]").take(numbers % 7)
+    heavy = pd.DataFrame({"key": np.where(numbers % 2, numbers, 0), "text": texts, "row": numbers * 1.0})
+    light = pd.DataFrame({"key": np.arange(count + 100), "group": np.arange(count + 100) % 3 * 1.0})
+    return store(heavy, folder / "heavy", 16), store(light, folder / "light", 16)
+
+
+@pytest.mark.parametrize(("how", "is_left_heavy"), [("left", True), ("left", False), ("inner", False)])
+def test_a_key_with_half_of_the_rows(small_client, skewed, tmp_path, how, is_left_heavy):
+    left, right = skewed if is_left_heavy else skewed[::-1]
+    joined = left.merge(right, how, "key")
+    with dask.config.set({"scheduler": small_client, "starling.native": "require"}):
+        if how in ORDERED_JOINS:
+            assert_written_as_by_tasks(joined, tmp_path, write_index=is_left_heavy)
+        groups = joined.groupby("group").agg({"text": "max", "row": "sum"})
+        found = groups.compute()
+    with dask.config.set(TASKS):
+        assert_frame_equal(found, groups.compute())

@@ -1,0 +1,90 @@
+"""Tables of many files run on the engine, and the workers read their footers."""
+
+import itertools
+import os
+
+import dask
+import dask.dataframe as dd
+import pandas as pd
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from pandas.testing import assert_frame_equal, assert_series_equal
+
+import starling
+from starling._dask_compat.expressions import partition_boundaries
+from starling._frames.column import Column
+from starling._frames.dtypes import INT64
+from starling._frames.partitioning import range_number
+
+pytestmark = pytest.mark.full_program
+
+COUNT = 2_100
+
+
+@pytest.fixture(autouse=True)
+def _require_the_engine(client):
+    with dask.config.set({"scheduler": client, "starling.native": "require"}):
+        yield
+
+
+def rows_of(number):
+    return {"file": [number] * 2, "group": [number % 3, 7], "gap": [1, None if number == COUNT - 9 else 2]}
+
+
+def all_rows(count):
+    return pd.DataFrame({name: [it for n in range(count) for it in rows_of(n)[name]] for name in rows_of(0)})
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("many")
+    for number in range(COUNT):
+        (subfolder := folder / f"day={number // 100}").mkdir(exist_ok=True)
+        pq.write_table(pa.table(rows_of(number)), subfolder / f"part.{number}.parquet")
+    return folder
+
+
+def test_workers_read_the_footers(folder, monkeypatch):
+    rows = dd.read_parquet(folder)
+    monkeypatch.setattr(pq, "read_metadata", None)
+    expected = all_rows(COUNT)
+    # Only the footer of one late file shows that the integers have a gap.
+    assert_frame_equal(
+        rows.groupby("group").agg({"file": "sum", "gap": "sum"}).compute().sort_index(),
+        expected.groupby("group").agg({"file": "sum", "gap": "sum"}),
+    )
+    assert rows[rows.day == 20].file.min().compute() == 2_000
+    assert len(rows) == len(expected)
+
+
+def test_a_file_that_changes_gets_a_new_footer(tmp_path, monkeypatch):
+    monkeypatch.setattr("starling._frames.footers._CACHEABLE_AGE_NS", 0)
+    for number in range(300):
+        pq.write_table(pa.table({"n": [1, 2]}), tmp_path / f"part.{number}.parquet")
+    sums = [dd.read_parquet(tmp_path).n.sum().compute() for _ in range(2)]
+    pq.write_table(pa.table({"n": [1, None]}), tmp_path / "part.200.parquet")
+    assert list(map(repr, [*sums, dd.read_parquet(tmp_path).n.sum().compute()])) == list(
+        map(repr, [*[pd.Series([900]).sum()] * 2, pd.Series([898.0]).sum()])
+    )
+
+
+def test_many_csv_files(tmp_path):
+    count = 600
+    for number in range(count):
+        rows = "".join(f"{file},{group}\n" for file, group, _ in zip(*rows_of(number).values(), strict=True))
+        (tmp_path / f"{'long name ' * 20}{number}.csv").write_text(f"file,group\n{rows}")
+    total = dd.read_csv(tmp_path / "*.csv").groupby("group").file.sum()
+    assert_series_equal(total.compute().sort_index(), all_rows(count).groupby("group").file.sum())
+    with open(tmp_path / max(os.listdir(tmp_path)), "a") as file:
+        file.write("1,1\n")
+    assert "a file that has changed since read_csv" in starling.explain(total)
+
+
+@pytest.mark.parametrize(("fewer", "count"), [(1, 5), (5, 5), (3, 7), (49, 1_001), (154, 2_002), (14_000, 100_000)])
+def test_the_partition_of_a_file_has_a_short_formula(client, fewer, count):
+    boundaries = partition_boundaries(fewer, count)
+    formula = range_number(Column("value", INT64), boundaries).sql
+    assert len(formula) < 20_000
+    found = client.sql(f"SELECT {formula} AS part FROM range({count}) ORDER BY value").to_arrow()["part"].to_pylist()
+    assert found == [index for index, bounds in enumerate(itertools.pairwise(boundaries)) for _ in range(*bounds)]
