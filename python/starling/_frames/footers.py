@@ -51,7 +51,7 @@ def read_footers(inspector: FileInspector, paths: Sequence[str]) -> Footers:
     chunks = split_files(paths)
     keys = [hashlib.blake2b(b"\0".join(map(os.fsencode, chunk))).digest() for chunk in chunks]
     with _cache_lock:
-        cached = [_cache.get(key, (None, None)) for key in keys]
+        cached: list[tuple[bytes | None, Any]] = [_cache.get(key, (None, None)) for key in keys]
     calls = [(chunk, version, _CACHEABLE_AGE_NS) for chunk, (version, _) in zip(chunks, cached, strict=True)]
     results = inspector.inspect(("footers", *keys), _summarize_if_changed, calls)
     footers, first = Footers(), 0
