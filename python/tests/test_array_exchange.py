@@ -62,7 +62,7 @@ def count_calls(client: Client, monkeypatch: pytest.MonkeyPatch, collection: Any
     calls: list[bytes] = []
     on_submit(client, monkeypatch, calls.append)
     client.gather(client.futures_of(client.persist(collection)))
-    return len(calls)
+    return sum(b"is_input_set" not in call for call in calls)
 
 
 def sources_of(array: Any, source: Any) -> set[Any]:

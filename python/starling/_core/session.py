@@ -443,6 +443,17 @@ class Session:
             self.name(key, task)
         return task
 
+    def submit_input_set(self, key: Any, members: Sequence[Task]) -> Task:
+        """Submits an input set, which never runs or finishes. `call_format.pickle_join` takes it."""
+        options = b'{"is_input_set": true}'
+        prefix = _SUBMIT.pack(len(options), len(members)) + options + self._numbers_of(members)
+        # A join needs the modules of the cuts to load their parts.
+        code = self.code.holder_for(self, [], members)
+        task = self.new_task(key)
+        task.code = code
+        self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, [], wire.SILENT, prefix))
+        return task
+
     def prepare_call(self, key: Any, call: PickledCall, options: bytes = b"") -> PickledCall:
         """Returns the call as :meth:`submit` would send it, for callers that must keep all of its inputs alive."""
         pieces, inputs = self.code.attach(self, call) if self.code.is_needed() else call

@@ -36,6 +36,9 @@ def find_exchanges(graph: TaskGraph, target: Target) -> None:
         parts: dict[Item, int] = {number: part for part, number in enumerate(sorted(numbers[key]))}
         graph.exchanges[key] = Exchange(cuts, parts)
         graph.splits.update(dict.fromkeys(cuts, parts))
+    wide = [key for key, (cuts, parts, _) in graph.exchanges.items() if len(cuts) * len(parts) > len(cuts) + len(parts)]
+    if wide and target.has_input_sets():
+        graph.exchanges.update({key: graph.exchanges[key]._replace(is_input_set=True) for key in wide})
 
 
 def _share_numbers(graph: TaskGraph, numbers: dict[Key, set[int]]) -> None:

@@ -35,6 +35,8 @@ class Exchange(NamedTuple):
     cuts: list[Key]
     parts: dict[Item, int]
     """The part number of each bundle that is needed."""
+    is_input_set: bool = False
+    """True if the joins name one input set, and not each cut."""
 
 
 @dataclasses.dataclass(slots=True)

@@ -24,7 +24,8 @@ class OptionEncoder:
         self._by_label: dict[str, bytes] = {}
 
     def encode(self, key: Key, part: list[int] | None = None) -> bytes:
-        """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`."""
+        """For a task that reads split outputs, `part` is `[part number, number of parts, number of split inputs]`. If
+        the last of these inputs are sets, their number and that of their members follow."""
         # Dask's dashboard groups tasks in the same way. Passing the layer name lets `key_split` hit its cache.
         label = key_split(layer_of(key))
         if part is not None or key in self._by_key:
@@ -48,5 +49,6 @@ def _encode(options: Mapping[str, Any], label: str, part: list[int] | None) -> b
         options.get("allow_other_workers") or False,
         label,
         timeout_ms=_timeout_ms(options.get("task_timeout")),
-        part=part,
+        part=part and part[:3],
+        sets=part and part[3:],
     )

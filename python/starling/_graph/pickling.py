@@ -22,10 +22,11 @@ from starling._graph.steps import (
     StartActor,
     Step,
     SubmitCall,
+    SubmitInputSet,
 )
 from starling._graph.templates import TemplateEncoder
 from starling._protocol import call_format, serialization
-from starling._protocol.call_format import FutureList, PickledFunction
+from starling._protocol.call_format import FutureList, InputSet, PickledFunction
 from starling._protocol.fused_steps import FusedSteps
 from starling._protocol.load_hooks import SHARED_CALLS_MIN, may_load_slowly
 
@@ -50,7 +51,7 @@ class Runners(NamedTuple):
 class _Part(NamedTuple):
     """A part of a split output, or the list of that part of all cuts of an exchange."""
 
-    source: Source | list[Source]
+    source: Source | list[Source] | InputSet
     number: int
     total: int
 
@@ -91,7 +92,7 @@ class _Pickler:
             elif key in graph.actors:
                 yield from self._start_actor(key, node)
             elif key in graph.exchanges:
-                values[key] = [values[cut] for cut in graph.exchanges[key].cuts]
+                yield from self._collect_cuts(key)
             elif isinstance(node, DataNode) and key not in graph.outputs:
                 yield from self._pickle_data(key, node)
             elif graph.splits and (part := self._part_selected_by(node)) is not None:
@@ -217,6 +218,14 @@ class _Pickler:
         arguments = {name: _as_argument(value) for name, value in inputs.items()}
         yield StartActor(output, node, arguments, self._options.encode(key))
 
+    def _collect_cuts(self, key: Key) -> Iterator[Step]:
+        exchange = self._graph.exchanges[key]
+        cuts = self._values[key] = [self._values[cut] for cut in exchange.cuts]
+        if exchange.is_input_set:
+            output = Output()
+            self._values[key] = InputSet(output, len(cuts))
+            yield SubmitInputSet(output, key, cuts)
+
     def _part_selected_by(self, node: GraphNode) -> _Part | None:
         if (bundle := bundle_of(node)) is not None and (exchange := self._graph.exchanges.get(bundle[0])):
             return _Part(self._values[bundle[0]], exchange.parts[bundle[1]], len(exchange.parts))
@@ -243,6 +252,9 @@ class _Pickler:
         parts = [value for value in inputs.values() if type(value) is _Part] if self._graph.splits else ()
         split: Any = dict.fromkeys([source for part in parts for source in _sources_of(part)]) if parts else ()
         arguments = {name: Argument(it) if type(it) is Output else _as_argument(it) for name, it in inputs.items()}
+        if parts and (sets := dict.fromkeys([it.source for it in parts if isinstance(it.source, InputSet)])):
+            part = [parts[0].number, parts[0].total, len(split) + len(sets), len(sets), sum(it.size for it in sets)]
+            return self._submit_call(key, call_format.pickle_join(function, (*args, arguments), split, sets), part)
         call: Any = call_format.pickle_call(function, (*args, arguments), {}, split)
         return self._submit_call(key, call, [parts[0].number, parts[0].total, len(split)] if parts else None)
 
@@ -257,10 +269,14 @@ def _as_argument(value: Any) -> Any:
     if type(value) is _Inline:
         return value.value
     source: Any = value.source if type(value) is _Part else value
+    if type(source) is InputSet:
+        return source
     return FutureList(source) if type(source) is list else Argument(source)
 
 
 def _sources_of(part: _Part) -> list[Source]:
+    if isinstance(part.source, InputSet):
+        return []
     return part.source if isinstance(part.source, list) else [part.source]
 
 

@@ -50,6 +50,15 @@ class SubmitCall:
 
 
 @dataclasses.dataclass(slots=True)
+class SubmitInputSet:
+    """Submits the record that stands for the cuts of an exchange."""
+
+    output: Output
+    key: Key
+    cuts: list[Source]
+
+
+@dataclasses.dataclass(slots=True)
 class ScatterData:
     """Sends a large value of the graph to a worker."""
 
@@ -86,4 +95,4 @@ class ReturnResults:
     """The task of each wanted key."""
 
 
-Step: TypeAlias = SubmitCall | SendTemplate | ScatterData | StartActor | ReturnResults
+Step: TypeAlias = SubmitCall | SubmitInputSet | SendTemplate | ScatterData | StartActor | ReturnResults

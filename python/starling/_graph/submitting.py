@@ -10,7 +10,16 @@ from typing import Any
 
 from starling._core.session import Session, Task, with_suffix
 from starling._graph.graph import Key, TaskGraph, layer_of
-from starling._graph.steps import Argument, Output, ScatterData, SendTemplate, StartActor, Step, SubmitCall
+from starling._graph.steps import (
+    Argument,
+    Output,
+    ScatterData,
+    SendTemplate,
+    StartActor,
+    Step,
+    SubmitCall,
+    SubmitInputSet,
+)
 from starling._graph.target import Target
 from starling._protocol import call_bundles, call_format, task_keys
 from starling.actor import submit_actor
@@ -44,6 +53,8 @@ def _send_steps(
         elif isinstance(step, SendTemplate):
             submitted[step.output] = _submit_template(session, step)
             templates.append(step.output)
+        elif isinstance(step, SubmitInputSet):
+            submitted[step.output] = session.submit_input_set(step.key, [submitted.get(it, it) for it in step.cuts])
         elif isinstance(step, ScatterData):
             submitted[step.output] = session.send_ahead(step.key, step.pieces)
             scattered.append(step.output)

@@ -9,6 +9,7 @@ from starling import _os
 from starling._core.client_base import ClientBase
 from starling._core.session import RpcRequest
 from starling._protocol import wire
+from starling.errors import StarlingError
 
 _THREADS_ASSUMED: Final = 256
 """The minimum thread count assumed for a multi-machine cluster, which may scale up during a computation."""
@@ -28,6 +29,14 @@ class Target:
             worker["nthreads"] for worker in RpcRequest(self.session, "workers", {}).send_and_wait(flags=None)
         )
         return max(present, _os.cpu_count() if self.is_local else _THREADS_ASSUMED)
+
+    def has_input_sets(self) -> bool:
+        """False if the client's program is of an earlier release. Nodes of that release get sets in expanded form."""
+        try:
+            return bool(RpcRequest(self.session, "has_input_sets", {}).send_and_wait(flags=None))
+        except StarlingError:
+            # If the cluster is lost, the submission raises that again.
+            return False
 
     def best_order(self, ends: bytes, inputs: bytes) -> Sequence[int]:
         """The task numbers in the execution order that the Rust core chooses. Empty if it has no preference.

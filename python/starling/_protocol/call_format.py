@@ -247,6 +247,43 @@ def pickle_call(function: PickledFunction, args: Any, kwargs: Any, first: Iterab
     return function.call(pickle_arguments(args, kwargs, first))
 
 
+class InputSet:
+    """One part of each member of an input set, which a task receives as a list. `task` stands for the set."""
+
+    __slots__ = ("size", "task")
+
+    def __init__(self, task: Any, size: int) -> None:
+        self.task, self.size = task, size
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        assert serialization.pickling.reduce_future is not None
+        return serialization.pickling.reduce_future(self)
+
+
+def pickle_join(function: PickledFunction, args: Any, first: Iterable[Input], sets: Iterable[InputSet]) -> PickledCall:
+    """Pickles a call whose inputs begin with `first` and these sets. The worker replaces each set by its members."""
+    numbers = {task: number for number, task in enumerate(first)}
+    members: dict[InputSet, range] = {}
+    extra_inputs = 0
+    for each in sets:
+        start = numbers[each.task] = len(numbers) + extra_inputs
+        members[each] = range(start, start + each.size)
+        extra_inputs += each.size - 1
+
+    def number_of(task: Input) -> int:
+        return numbers.setdefault(task, len(numbers) + extra_inputs)
+
+    def reduce(future: Any) -> tuple[Any, ...]:
+        if type(future) is InputSet:
+            return _input_list, (members[future],)
+        if type(future) is FutureList:
+            return _input_list, (list(map(number_of, future.tasks)),)
+        return _input, (number_of(future._task),)
+
+    pieces = serialization.dumps_with_futures((args, {}), reduce)
+    return function.call((pieces, list(numbers)))
+
+
 def _input(number: int) -> Any:
     """Referenced by pickles: returns the task's input with this index."""
     return _input_list((number,))[0]
