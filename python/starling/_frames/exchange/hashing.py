@@ -22,9 +22,10 @@ _CHECK_COUNT: Final = 2**31 - 2
 
 def hashing_task(expr: Expr, key: Any, partition: int) -> Task | None:
     """The task of an `AssignPartitioningIndex`, or None to use Dask's."""
-    if "_starling_casts" not in vars(expr):
-        vars(expr)["_starling_casts"] = _find_casts(expr) if expr.npartitions >= _PARTITIONS_MIN else None
-    if (casts := vars(expr)["_starling_casts"]) is None:
+    cache: dict[str, Any] = expr.__dict__
+    if "_starling_casts" not in cache:
+        cache["_starling_casts"] = _find_casts(expr) if expr.npartitions >= _PARTITIONS_MIN else None
+    if (casts := cache["_starling_casts"]) is None:
         return None
     return Task(key, assign_targets, TaskRef((expr.frame._name, partition)), casts, expr.npartitions_out)
 
