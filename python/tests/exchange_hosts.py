@@ -22,8 +22,9 @@ from starling._dask_compat.exchange import exchange_tasks
 from starling._dask_compat.graphs import Task, TaskRef
 
 WORKERS, MEMORY_BYTES = 3, 180_000_000
-SOURCES = BUNDLES = 72
-PIECE_BYTES = 112_000
+# Idle workers may take the results of the last joins, so that these have to be a small share of the bytes.
+SOURCES, BUNDLES = 48, 144
+PIECE_BYTES = 80_000
 SCHEDULER, DASHBOARD = "/ip4/10.77.0.1/tcp/8786", "127.0.0.1:8787"
 LABEL = "join</script>"
 
@@ -97,7 +98,7 @@ def main(program: str, folder: str, disk_size: str | None = None) -> None:
         hosts += [start_worker(nodes, number, disk_size) for number in range(WORKERS)]
         with nodes.client() as client:
             client.wait_for_workers(WORKERS, timeout=TIMEOUT_SECONDS)
-            figures = {name: measure(nodes, client, name, count) for name, count in [("large", SOURCES), ("small", 6)]}
+            figures = {name: measure(nodes, client, name, count) for name, count in [("large", SOURCES), ("small", 3)]}
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
             dashboard = json.load(opener.open(f"http://{DASHBOARD}/api/v1/exchanges", timeout=TIMEOUT_SECONDS))
             rest = {"dashboard": dashboard, "counters": client._session.rpc("exchanges")}

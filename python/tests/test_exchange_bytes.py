@@ -46,7 +46,9 @@ def test_each_byte_is_sent_once_and_spilled_at_most_once(figures):
     nbytes = large["nbytes"]
     remote_bytes = nbytes * (WORKERS - 1) / WORKERS
     assert large["outcome"] is True
-    assert 0.8 * remote_bytes < counters["sent_bytes"] <= large["sent"] <= 1.1 * remote_bytes
+    assert 0.8 * remote_bytes < counters["sent_bytes"] <= 1.1 * remote_bytes
+    # The links also carry headers, and a few results that idle workers take. Their number depends on timing.
+    assert counters["sent_bytes"] <= large["sent"] <= 1.02 * counters["sent_bytes"] + 4 * WORKERS * nbytes / BUNDLES
     assert 0 < nbytes - WORKERS * MEMORY_BYTES < counters["spilled_bytes"] <= 1.1 * nbytes
     assert large["written"] <= 1.1 * counters["spilled_bytes"]
 
