@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 import os
 import pickle
@@ -240,6 +241,28 @@ def test_the_fused_blocks_of_a_reduction_share_no_argument(client: Client, large
     assert da.ones(64, chunks=1).map_blocks(count, meta=np.empty(0)).sum().compute(scheduler=client) == 64
 
 
+class CallCounter:
+    """A decorator that has state."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        functools.update_wrapper(self, function)
+        self.function, self.count = function, 0
+
+    def __call__(self, block: Any) -> Any:
+        self.count += 1
+        return self.function(block, self.count)
+
+
+@CallCounter
+def multiply_by_count(block: Any, count: int) -> Any:
+    return block * count
+
+
+def test_each_task_has_its_own_decorator_object(client: Client, large: None) -> None:
+    x = da.ones(20, chunks=1).map_blocks(multiply_by_count, meta=np.empty(0))
+    assert list(x.compute(scheduler=client)) == [1] * 20
+
+
 SMALL = np.arange(6.0).reshape(2, 3)
 
 
@@ -280,6 +303,25 @@ def test_annotations_vary_by_block(client: Client, large: None) -> None:
             lambda _: np.array([get_worker().address], object), meta=np.empty(0, object)
         )
     assert list(x.compute(scheduler=client, optimize_graph=False)) == addresses * 3
+
+
+@pytest.mark.skipif(not IS_LAZY, reason="Dask's own optimizer runs")
+def test_an_annotation_around_compute_applies(client: Client, large: None) -> None:
+    def find_worker(_: Any) -> Any:
+        return np.array([get_worker().address], object)
+
+    x = da.ones(6, chunks=1).map_blocks(find_worker, meta=np.empty(0, object))
+    for address in client.nthreads():
+        with dask.annotate(workers=[address]):
+            assert set(x.compute(scheduler=client)) == {address}
+
+
+@pytest.mark.skipif(not IS_LAZY, reason="Dask's own optimizer runs")
+@pytest.mark.parametrize("own_key", [None, "other"])
+def test_a_task_need_not_know_its_key(client: Client, large: None, own_key: str | None) -> None:
+    x = da.Array({("full", at): Task(own_key, np.full, 1, at) for at in range(4)}, "full", ((1,) * 4,), dtype=int)
+    result = x.map_blocks(np.add, dask.delayed(1), dtype=int).compute(scheduler=client)
+    assert list(result) == [1, 2, 3, 4]
 
 
 def test_an_error_has_its_traceback_and_can_be_recreated(client: Client) -> None:

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Collection
 from typing import Any, Final
 
-from dask import config
+from dask import config, get_annotations
 from dask._expr import HLGExpr
 from dask._task_spec import Alias, DataNode, GraphNode, TaskRef, convert_legacy_graph
 from dask.blockwise import Blockwise, optimize_blockwise
@@ -46,6 +46,9 @@ def lower_lazily(expression: Any) -> dict[Any, GraphNode] | None:
     fuses_chains = is_array and config.get("optimization.fuse.active", None) is not False
     annotations = {name for layer in layers for name in layer.annotations or ()}
     if annotations & _REQUESTS if fuses_chains else annotations:
+        return None
+    # An `annotate` around `compute` applies to the layers that Dask's optimizer builds.
+    if get_annotations():
         return None
     graph, keys = expression.hlg, list(flatten(expression.__dask_keys__()))
     nodes, shared = _cull(_Layers(optimize_blockwise(graph, keys=keys) if is_array else graph), keys)
@@ -169,14 +172,19 @@ def _cull(layers: _Layers, keys: list[Any]) -> tuple[dict[Any, GraphNode], set[A
 
 def _fuse_chains(nodes: dict[Any, GraphNode], shared: set[Any]) -> None:
     """Fuses each node that is the only input of its only dependent into that dependent."""
-    for key in [key for key, node in nodes.items() if len(node.dependencies) == 1 and not node.block_fusion]:
+    for key in [key for key, node in nodes.items() if len(node.dependencies) == 1 and _can_fuse(key, node)]:
         if key not in nodes:
             continue
         chain = [nodes[key]]
         while len(chain[-1].dependencies) == 1:
             (source,) = chain[-1].dependencies
-            if source in shared or source not in nodes or nodes[source].block_fusion:
+            if source in shared or source not in nodes or not _can_fuse(source, nodes[source]):
                 break
             chain.append(nodes.pop(source))
         if len(chain) > 1:
             nodes[key] = ChainTask(key, tuple(reversed(chain)))
+
+
+def _can_fuse(key: Any, node: GraphNode) -> bool:
+    """The tasks of a chain find each other by their `key` attributes, which a custom graph need not set."""
+    return not node.block_fusion and node.key == key

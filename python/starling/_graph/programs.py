@@ -93,10 +93,9 @@ def _is_pickled_by_name(value: Any) -> bool:
     module, name = getattr(value, "__module__", None), getattr(value, "__qualname__", None)
     if type(module) is not str or type(name) is not str or module == "__main__":
         return False
-    return (
-        functools.reduce(lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(module))
-        is value
-    )
+    found = functools.reduce(lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(module))
+    # An object that decorates a function has its name too, but is pickled with its state.
+    return found is value and (isinstance(value, (type, types.FunctionType)) or type(value.__reduce_ex__(5)) is str)
 
 
 class _Deferred:
