@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
@@ -45,6 +46,7 @@ use crate::exec::mesh_exec::{MeshExec, MeshSession, expect_large_inputs};
 use crate::persist::{no_cluster_error, run_subqueries};
 use crate::plan::low_memory::build_side::can_swap;
 use crate::plan::low_memory::{PARTITIONS_MAX, bytes_read};
+use crate::plan::statement::Statement;
 use crate::read::tables::with_temporary_tables;
 use crate::semantics::OpaqueExec;
 use crate::sql::plan_text_in;
@@ -117,8 +119,10 @@ impl JoinWrite {
 /// Runs the plan of a write, and waits until all files are complete.
 pub(super) async fn run_join_write(frames: &Frames, state: &SessionState, plan: Plan) -> Result<()> {
     let session = state.config().get_extension::<MeshSession>().ok_or_else(no_cluster_error)?;
-    let stages = MeshExec::try_new(&plan, &session, state.config_options(), &Arc::default())?;
-    stages.expect_large_inputs(frames.cluster())?;
+    // Compressed files can hide the size of their rows, and this join must wait for all stages in any case.
+    let statement = Arc::new(Statement::default());
+    statement.expects_large_inputs.store(frames.cluster().memory_per_thread().is_some(), Ordering::Relaxed);
+    let stages = MeshExec::try_new(&plan, &session, state.config_options(), &statement)?;
     let (outputs, _) = stages.start(state.config_options(), None).await?;
     wait_for_all(&outputs).await
 }
