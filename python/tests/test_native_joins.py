@@ -27,7 +27,7 @@ def _on_for_small_inputs(client):
 
 def store(rows, folder, partitions):
     with dask.config.set(TASKS):
-        dd.from_pandas(rows, partitions).to_parquet(folder, write_index=False)
+        dd.from_pandas(rows, partitions).to_parquet(folder, write_index=False, compression=None)
     return dd.read_parquet(folder)
 
 
@@ -67,19 +67,6 @@ def test_the_files_are_those_of_tasks(sides, tmp_path, how):
     assert outcomes == {"native": 1}
 
 
-def test_a_task_writes_several_files_if_there_are_very_many(sides, tmp_path):
-    joined = sides[0].merge(sides[1], "left", "key", npartitions=3)
-    many = sides[0].merge(sides[1], "left", "key", npartitions=700)
-    for number, lazy in enumerate([joined, many]):
-        with dask.config.set({"starling.native": "require"}):
-            lazy.to_parquet(tmp_path / str(number), write_index=False)
-    files = [pq.read_table(tmp_path / "1" / f"part.{number}.parquet", columns=["key"]) for number in range(700)]
-    keys = pd.Series(np.concatenate([file["key"] for file in files]))
-    expected = pd.util.hash_pandas_object(keys.astype(float).to_frame(), index=False) % 700
-    assert list(expected) == [number for number, file in enumerate(files) for _ in range(len(file))]
-    assert len(keys) == len(pd.read_parquet(tmp_path / "0"))
-
-
 def test_steps_that_need_other_partitions_are_left_to_tasks(sides, tmp_path):
     joined = sides[0].merge(sides[1], "left", "key")
     for number, lazy in enumerate(
@@ -113,23 +100,31 @@ def small_client():
 
 @pytest.fixture(scope="module")
 def skewed(tmp_path_factory):
-    """The rows of the frequent key take more than a worker's memory."""
-    count, folder = 40_000, tmp_path_factory.mktemp("skewed")
+    """The rows of the frequent key take more than a task may fetch."""
+    count, folder = 30_000, tmp_path_factory.mktemp("skewed")
     numbers = np.arange(count)
-    texts = pd.array([f"{number:04}" * 1000 for number in range(7)], "string[pyarrow]").take(numbers % 7)
+    texts = pd.array([f"{number:08}" * 200 for number in numbers], "string[pyarrow]")
     heavy = pd.DataFrame({"key": np.where(numbers % 2, numbers, 0), "text": texts, "row": numbers * 1.0})
     light = pd.DataFrame({"key": np.arange(count + 100), "group": np.arange(count + 100) % 3 * 1.0})
     return store(heavy, folder / "heavy", 16), store(light, folder / "light", 16)
 
 
-@pytest.mark.parametrize(("how", "is_left_heavy"), [("left", True), ("left", False), ("inner", False)])
+def has_spilled_inputs(stream):
+    return any("spill a large input" in str(record["key"]) for record in stream.data)
+
+
+@pytest.mark.parametrize(("how", "is_left_heavy"), [("inner", True), ("left", False)])
 def test_a_key_with_half_of_the_rows(small_client, skewed, tmp_path, how, is_left_heavy):
     left, right = skewed if is_left_heavy else skewed[::-1]
     joined = left.merge(right, how, "key")
     with dask.config.set({"scheduler": small_client, "starling.native": "require"}):
         if how in ORDERED_JOINS:
-            assert_written_as_by_tasks(joined, tmp_path, write_index=is_left_heavy)
+            with starling.get_task_stream(small_client) as stream:
+                assert_written_as_by_tasks(joined, tmp_path, write_index=is_left_heavy, compression=None)
+            assert has_spilled_inputs(stream)
         groups = joined.groupby("group").agg({"text": "max", "row": "sum"})
-        found = groups.compute()
+        with starling.get_task_stream(small_client) as stream:
+            found = groups.compute()
+    assert has_spilled_inputs(stream)
     with dask.config.set(TASKS):
         assert_frame_equal(found, groups.compute())

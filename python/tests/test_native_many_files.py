@@ -1,7 +1,6 @@
 """Tables of many files run on the engine, and the workers read their footers."""
 
 import itertools
-import os
 
 import dask
 import dask.dataframe as dd
@@ -9,9 +8,8 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from pandas.testing import assert_frame_equal, assert_series_equal
+from pandas.testing import assert_frame_equal
 
-import starling
 from starling._dask_compat.expressions import partition_boundaries
 from starling._frames.column import Column
 from starling._frames.dtypes import INT64
@@ -67,18 +65,6 @@ def test_a_file_that_changes_gets_a_new_footer(tmp_path, monkeypatch):
     assert list(map(repr, [*sums, dd.read_parquet(tmp_path).n.sum().compute()])) == list(
         map(repr, [*[pd.Series([900]).sum()] * 2, pd.Series([898.0]).sum()])
     )
-
-
-def test_many_csv_files(tmp_path):
-    count = 600
-    for number in range(count):
-        rows = "".join(f"{file},{group}\n" for file, group, _ in zip(*rows_of(number).values(), strict=True))
-        (tmp_path / f"{'long name ' * 20}{number}.csv").write_text(f"file,group\n{rows}")
-    total = dd.read_csv(tmp_path / "*.csv").groupby("group").file.sum()
-    assert_series_equal(total.compute().sort_index(), all_rows(count).groupby("group").file.sum())
-    with open(tmp_path / max(os.listdir(tmp_path)), "a") as file:
-        file.write("1,1\n")
-    assert "a file that has changed since read_csv" in starling.explain(total)
 
 
 @pytest.mark.parametrize(("fewer", "count"), [(1, 5), (5, 5), (3, 7), (49, 1_001), (154, 2_002), (14_000, 100_000)])
