@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 import functools
 import math
 import pickle
 import random
+import tempfile
 import threading
 from typing import Any
 
@@ -251,6 +253,9 @@ HOOKS = {
     "a new seed": lambda _: np.random.default_rng(),
     "a cached method": lambda self: functools.lru_cache(self.__setstate__),
     "a generator": lambda _: (number for number in range(3)),
+    "the id of an object": lambda _: (item := [], {id(item): "name"}),
+    "the address of an array": lambda _: [array := np.zeros(3), array.ctypes.data],
+    "a temporary directory": lambda _: tempfile.TemporaryDirectory(),
     "an array in a bytearray": lambda _: (memory := bytearray(8), np.frombuffer(memory)),
 }
 
@@ -259,10 +264,32 @@ def run_hook(name, self):
     return HOOKS[name](self)
 
 
+@pytest.mark.filterwarnings("ignore:Implicitly cleaning up")
 @pytest.mark.parametrize("name", HOOKS)
 def test_what_a_copy_would_not_reproduce_is_declined(name):
     with pytest.raises((NotClonableError, TypeError)):
         Serialized(Hooked(functools.partial(run_hook, name))).plan()
+
+
+@pytest.mark.parametrize(("kind", "make_item"), [(set, int), (set, Frozen), (frozenset, Frozen)])
+def test_a_copy_of_a_set_has_the_order_of_a_load(kind, make_item):
+    rng, planned = random.Random(0), 0
+    for length in range(60):
+        serialized = Serialized(kind(make_item(rng.randrange(10**6)) for _ in range(length)))
+        with contextlib.suppress(NotClonableError):
+            assert list(serialized.plan().clone(())) == list(serialized.load())
+            planned += 1
+    assert planned >= 20
+
+
+@pytest.mark.parametrize("kind", ["intervals", "objects"])
+def test_copies_of_a_large_index_without_a_shared_hash_table_can_be_searched(kind):
+    index = pd.interval_range(0, 10_000) if kind == "intervals" else pd.Index([Plain(), *range(10_000)])
+    pieces = serialization.dumps(index)
+    plan = plan_clones([serialization.loads(pieces)], pieces, [], math.inf)
+    for _ in range(3):
+        copy = plan.clone(pieces)
+        assert copy.get_loc(copy[0]) == 0
 
 
 def test_the_attributes_of_a_class_that_came_with_its_code_are_reset():

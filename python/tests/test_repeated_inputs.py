@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 import time
 import warnings
 from collections import Counter
@@ -171,6 +172,11 @@ def test_a_read_only_value_is_loaded_once_and_dropped_with_its_future(client, tm
     del value
     dropped = tmp_path / "log.dropped"
     until(lambda: dropped.exists() and "True" in dropped.read_text())
+
+
+def test_tasks_get_the_value_of_a_read_only_result_without_a_pickle(client):
+    lock = client.submit(lambda: read_only(threading.Lock()))
+    assert client.submit(lambda lock: lock.locked(), lock).result() is False
 
 
 def test_read_only_in_a_call_warns_and_a_worker_without_it_gets_the_value(client, monkeypatch):

@@ -43,6 +43,11 @@ def is_class_by_value(cls: type) -> bool:
     return cls in sys.modules["cloudpickle.cloudpickle"]._DYNAMIC_CLASS_TRACKER_BY_CLASS
 
 
+def is_frozen_ufunc(value: Any) -> bool:
+    """True for a ufunc of Numba that compiles no further signatures, which could change its results."""
+    return type(value).__name__ in ("DUFunc", "GUFunc") and getattr(value, "_frozen", False) is True
+
+
 def index_cache(index: Any) -> dict[str, Any]:
     """The cached properties of a pandas index, which its views share."""
     cache: dict[str, Any] = index._cache

@@ -28,6 +28,7 @@ from starling._core.session import Session
 from starling._core.task_context import functions_by_thread
 from starling._core.task_context import get_worker as get_worker
 from starling._protocol import bundle_format, call_bundles, call_format, pinned_results, task_keys, wire
+from starling._protocol.read_only import ReadOnly
 from starling._protocol.wire import Connection, Frame, Received, Value
 from starling._worker import heap, input_cache, job_signals, lifeline, profiler, received_bundles, stack_history
 from starling._worker.actor_host import ActorHost
@@ -379,6 +380,7 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         reason = f"the result of {call_format.name_of(function)}: {error}"
         if isinstance(result, call_format.Parts):
             raise TypeError(reason) from error.__cause__
+        result = result.value if isinstance(result, ReadOnly) else result
         return wire.value_frame(wire.RETURN, number, [pinned_results.pin(result, reason, get_worker().id)])
     del result
     return wire.value_frame(wire.RETURN, number, pieces, flags, b"", shared_arrays.share)

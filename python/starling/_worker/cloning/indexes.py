@@ -15,8 +15,15 @@ _TABLE_BYTES_PER_LABEL: Final = 48
 
 def is_large_index(value: Any) -> bool:
     pandas = sys.modules.get("pandas")
-    is_index = pandas is not None and isinstance(value, pandas.Index) and not isinstance(value, pandas.RangeIndex)
-    return is_index and len(value) >= _LENGTH_MIN
+    if pandas is None or not isinstance(value, pandas.Index):
+        return False
+    # Ranges and intervals are searched without a hash table.
+    return len(value) >= _LENGTH_MIN and not isinstance(value, (pandas.RangeIndex, pandas.IntervalIndex))
+
+
+def object_labels(index: Any) -> list[list[Any]]:
+    """The labels of each level that holds objects. The hash table of the original may not find copies of them."""
+    return [level.tolist() for level in getattr(index, "levels", [index]) if level.dtype == object]
 
 
 class SharedHashTable:

@@ -28,7 +28,7 @@ from typing import Any, Final
 import cloudpickle
 
 from starling._dask_compat import private_members
-from starling._protocol.load_hooks import LOAD_HOOKS, overrides
+from starling._protocol.load_hooks import LOAD_HOOKS, overrides, package_of
 from starling._protocol.wire import Buffer
 from starling._worker.cloning import indexes, kinds, plan
 from starling._worker.cloning.buffers import ArrayLayout, BufferMap, address_of
@@ -73,6 +73,9 @@ class _Planner:
         self._slots: dict[type, list[Any]] = {}
         self._classes: list[type] = []
         self._array_memory: set[int] = set()
+        # Collections of shared objects that include integers. One of them may be the address of an object or an array.
+        self._integers: list[Collection[Any]] = []
+        self._array_addresses: set[int] = set()
 
     def run(self, holder: list[Any]) -> ClonePlan:
         self._visit(holder, True)
@@ -83,9 +86,16 @@ class _Planner:
         self._flush_links()
         self._plan.steps += self._last_steps
         self._check_references()
-        if any(map(kinds.is_random_generator, self._kinds)) and any(overrides(it, LOAD_HOOKS) for it in self._kinds):
-            raise NotClonableError("each load may seed its random generator anew")
+        if any(overrides(cls, LOAD_HOOKS) for cls in self._kinds):
+            self._check_derived_state()
         return self._plan
+
+    def _check_derived_state(self) -> None:
+        if any(map(kinds.is_random_generator, self._kinds)):
+            raise NotClonableError("each load may seed its random generator anew")
+        addresses = self._array_addresses.union(key for key, number in self._numbers.items() if number is not None)
+        if not all(map(addresses.isdisjoint, self._integers)):
+            raise NotClonableError("it contains the address of one of its objects")
 
     def _check_references(self) -> None:
         objects = self._plan.objects
@@ -104,6 +114,8 @@ class _Planner:
         if number == -1:
             if self._is_shared(value):
                 self._plan.nbytes += len(value) if type(value) in (str, bytes) else 0
+                if type(value) is int:
+                    self._integers.append((value,))
                 return None
             number = self._add(value, is_counted)
         if number is not None:
@@ -138,13 +150,18 @@ class _Planner:
             return sys.modules.get(value.__name__) is value
         if cls is types.FunctionType:
             return kinds.is_importable(value, value.__qualname__)
+        if package_of(cls) == "numba":
+            return private_members.is_frozen_ufunc(value)
         return cls is memoryview and value.readonly and isinstance(value.obj, bytes)
 
     def _are_shared(self, items: Collection[Any]) -> bool:
         """A quick test of many items, which may miss some that are shared."""
-        others = [cls for cls in set(map(type, items)) if self._kind_of(cls) is not Kind.SHARED]
+        classes = set(map(type, items))
+        others = [cls for cls in classes if self._kind_of(cls) is not Kind.SHARED]
         if others == [tuple]:
             return self._are_shared([item for each in items if type(each) is tuple for item in each])
+        if not others and int in classes:
+            self._integers.append(list(items))
         if not others and items:
             sizes = list(map(sys.getsizeof, itertools.islice(items, _SIZE_SAMPLES)))
             self._plan.nbytes += sum(sizes) * len(items) // len(sizes)
@@ -247,10 +264,12 @@ class _Planner:
 
     def _add_set(self, number: int, value: set[Any], is_counted: bool) -> None:
         self._plan.nbytes += sys.getsizeof(value)
-        if self._are_shared(value):
+        are_shared = self._are_shared(value)
+        if are_shared and _have_same_order(value, value.copy()):
             return self._copy(number, set.copy)
         self._copy(number, _empty)
-        items = self._complete_items(value, is_counted, True)
+        items = Items(list(value), []) if are_shared else self._complete_items(value, is_counted, True)
+        self._check_order(value, items)
         self._plan.steps.append(plan.update_step(number, set.update, items))
 
     def _add_immutable_container(self, number: int, value: Collection[Any], is_counted: bool) -> None:
@@ -260,7 +279,17 @@ class _Planner:
         items = self._items(value, is_counted) if is_tuple else self._complete_items(value, is_counted, True)
         if not items.numbers:
             return self._share(number)
+        if not is_tuple:
+            self._check_order(value, items)
         self._build(number, plan.build_step(number, type(value), items))
+
+    def _check_order(self, value: Collection[Any], items: Items) -> None:
+        """Every load of a set has the same order, on which tasks may rely, unless its items are hashed by address."""
+        classes: set[Any] = {type(self._plan.objects[number]) for _, number in items.numbers}
+        if all(cls.__hash__ is not object.__hash__ for cls in classes) and not _have_same_order(
+            value, set(iter(value))
+        ):
+            raise NotClonableError("a copy of its set would have another order")
 
     def _add_instance(self, number: int, value: Any, is_counted: bool) -> None:
         cls = type(value)
@@ -311,6 +340,9 @@ class _Planner:
 
     def _add_reduced(self, number: int, value: Any, _: bool) -> None:
         cls = type(value)
+        # A temporary directory, for example, has a finalizer.
+        if package_of(cls) in sys.stdlib_module_names and weakref.getweakrefcount(value):
+            raise NotClonableError(f"the process may refer to its {cls.__qualname__}")
         reducers = cloudpickle.Pickler.dispatch_table if cls in _REDUCED_BY_CLOUDPICKLE else copyreg.dispatch_table
         reduced = reducers[cls](value) if cls in reducers else value.__reduce_ex__(5)
         if isinstance(reduced, str):
@@ -320,7 +352,7 @@ class _Planner:
         make, args, state, list_items, dict_items, set_state = (*reduced, None, None, None, None)[:6]
         parts = make, args, state, list_items and list(list_items), dict_items and dict(dict_items), set_state
         self._build(number, plan.build_step(number, plan.build_reduced, self._complete_items(parts, False)))
-        if indexes.is_large_index(value):
+        if indexes.is_large_index(value) and all(map(self._are_shared, indexes.object_labels(value))):
             table = indexes.SharedHashTable(value)
             # The table refers to the index.
             self._count_reference(number, True)
@@ -378,7 +410,8 @@ class _Planner:
         base, holds_objects = value.base, value.dtype.kind == "O"
         is_view = isinstance(base, sys.modules["numpy"].ndarray)
         is_simple = self._kind_of(type(value.dtype)) is Kind.SHARED
-        found = self._buffers.find(address_of(value)) if value.size else None
+        self._array_addresses.add(address := address_of(value))
+        found = self._buffers.find(address) if value.size else None
         if is_view and is_counted and found is None and (holds_objects or not is_simple):
             raise NotClonableError("it contains a view of objects or records")
         if not is_simple:
@@ -388,7 +421,7 @@ class _Planner:
             if is_view:
                 self._visit(base, False)
         elif is_view and value.size and not holds_objects:
-            layout = ArrayLayout.of(value, address_of(value) - address_of(base))
+            layout = ArrayLayout.of(value, address - address_of(base))
             if not base.flags.forc:
                 raise NotClonableError("it contains a view of memory with gaps")
             items = self._items([base], is_counted)
@@ -426,6 +459,10 @@ _METHODS: Final[dict[type, Callable[[_Planner, int, Any, bool], None]]] = {
     functools.partial: _Planner._add_partial,
     **dict.fromkeys(_LOCKS, _Planner._add_lock),
 }
+
+
+def _have_same_order(first: Iterable[Any], second: Iterable[Any]) -> bool:
+    return all(map(operator.is_, first, second))
 
 
 def _nothing(_: Any) -> None:
