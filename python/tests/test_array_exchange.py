@@ -177,6 +177,15 @@ def test_dask_keeps_what_is_local_or_sparse_or_repeats_its_sources(program: Call
     assert count_exchanges(program()) == 0
 
 
+def test_the_threshold_applies_to_chunks_that_are_too_uneven_for_an_exchange() -> None:
+    array = da.ones((641, 4, 4), chunks=((321, *[2] * 160), 1, 4))
+    chunks = ((*[2] * 320, 1), 4, 1)
+    single, staged = (array.rechunk(chunks, threshold=threshold) for threshold in (1000, 1))
+    assert count_exchanges(single) == 0
+    assert len(staged.dask.layers) > len(single.dask.layers)
+    assert staged.chunks == single.chunks
+
+
 def test_bad_arguments_raise_the_errors_of_dask() -> None:
     array = da.arange(36, chunks=6)
     with pytest.raises(IndexError, match="out of bounds"):

@@ -22,6 +22,12 @@ _indexed: Final[contextvars.ContextVar[Any]] = contextvars.ContextVar("indexed_a
 """The array that is being indexed or shuffled. Dask's function for the tasks gets only its name and chunks."""
 _selector: Final[contextvars.ContextVar[GroupSelector | None]] = contextvars.ContextVar("selector", default=None)
 """Set while xarray selects the next group of a `groupby`."""
+_has_one_stage: Final = contextvars.ContextVar("has_one_stage", default=False)
+"""True while Dask rechunks without its threshold."""
+
+
+class _NeedsStagesError(Exception):
+    """A rechunk cannot use an exchange, and may have too many pieces for one stage of Dask's tasks."""
 
 
 @functools.cache
@@ -56,7 +62,9 @@ def _rechunk_in_one_stage(rechunk: Callable[..., Any], /, *args: Any, **kwargs: 
         call.arguments["method"] = "tasks"
     if not patching.find_problem("rechunk_stage"):
         # Dask adds stages to limit the number of tasks for pieces. An exchange has no such tasks.
-        call.arguments["threshold"] = math.inf
+        unlimited = call.arguments | {"threshold": math.inf}
+        with _set(_has_one_stage, True), contextlib.suppress(_NeedsStagesError):
+            return rechunk(**unlimited)
     return rechunk(*call.args, **call.kwargs)
 
 
@@ -65,7 +73,9 @@ def _rechunk_stage(by_dask: Callable[..., Any], array: Any, chunks: Any) -> Any:
         return by_dask(array, chunks)
     from starling._dask_hooks.exchanges.rechunk import rechunk
 
-    return by_dask(array, chunks) if (result := rechunk(array, chunks)) is None else result
+    if (result := rechunk(array, chunks)) is NotImplemented and _has_one_stage.get():
+        raise _NeedsStagesError
+    return by_dask(array, chunks) if result is None or result is NotImplemented else result
 
 
 def _index_array(getitem: Callable[..., Any], array: Any, index: Any) -> Any:

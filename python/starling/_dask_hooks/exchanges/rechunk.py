@@ -41,7 +41,7 @@ class _Plan(NamedTuple):
 
 
 def rechunk(array: Any, chunks: Any) -> Any:
-    """The rechunked array, or None to use Dask's tasks."""
+    """The rechunked array. None if Dask needs only few tasks, and NotImplemented if the chunks are too uneven."""
     if array.size == 0:
         return None
     overlaps = old_to_new(array.chunks, chunks)
@@ -53,7 +53,7 @@ def rechunk(array: Any, chunks: Any) -> Any:
     plans = [_plan_axis(it, chunks[axis], bundler.bundle(axis, _find_runs(it))) for axis, it in enumerate(overlaps)]
     bundle_task_count = math.prod(sum(group.width for group in plan.axis.groups) for plan in plans)
     if bundle_task_count > BUNDLE_TASKS_PER_PIECE_MAX * piece_count:
-        return None
+        return NotImplemented
 
     def cut_call(source: Index) -> tuple[Any, ...]:
         return cut_block, tuple(plan.cuts[position] for plan, position in zip(plans, source, strict=True))
