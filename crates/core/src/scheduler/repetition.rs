@@ -209,7 +209,6 @@ impl Scheduler {
             let state = self.cluster.jobs.get(task).map(|record| &record.state);
             let Some(StateData::Processing { phase, .. }) = state else { continue };
             let unfinished = if let ProcessingPhase::Ahead { unfinished } = *phase { unfinished } else { 0 };
-            let unfinished = unfinished + self.cluster.incomplete_sets(task);
             self.transition(task, StateData::Waiting { unfinished }, effects);
             self.cluster.pending.ready.push(task);
         }
