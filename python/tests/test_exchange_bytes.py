@@ -65,7 +65,8 @@ def test_the_dashboard_and_the_report_show_each_exchange(figures, folder):
     assert large["nbytes"] == pytest.approx(figures["large"]["nbytes"], rel=0.01)
     assert large["median"] <= large["largest"] == pytest.approx(large["nbytes"] / BUNDLES, rel=0.01)
     page = (folder / "small.html").read_text()
-    assert LABEL in small["name"] and LABEL not in page
+    assert LABEL in small["name"]
+    assert LABEL not in page
     assert json.loads(re.findall('<script id="data"[^>]*>(.*?)</script>', page)[0])["exchanges"] == [small]
 
 
