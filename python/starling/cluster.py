@@ -134,7 +134,7 @@ class Cluster:
         config.warn_of_unsupported(self._dask_settings)
         idle_timeout_ms = nodes.idle_timeout_ms(self._dask_settings)
         self.name = f"starling-{uuid.uuid4().hex[:8]}" if name is None else str(name)
-        self._is_async, self._started = asynchronous, time.time()
+        self._is_async, self._started = asynchronous, None if join else time.time()
         self._workers_per_job = workers_per_job
         self._threads_per_worker = threads_per_worker
         self._memory_per_worker = memory_per_worker
@@ -147,6 +147,8 @@ class Cluster:
         threads = self._threads_per_worker
         self._scaler = Scaler(self, *self._first_jobs(), threads and threads * workers_per_job)
         _open.add(self)
+        if self._started is not None:
+            scheduler_info.announce_start(self._companion.session, self._started)
         stalls.watch(self._companion.session, self)
         if idle_timeout_ms:
             close = self._close_when_idle

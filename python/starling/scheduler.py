@@ -6,6 +6,7 @@ import contextlib
 import functools
 import inspect
 import logging
+import os
 import types
 import uuid
 from collections.abc import Callable, Collection
@@ -140,6 +141,18 @@ class Scheduler(Server):
     def id(self) -> str:
         """The id of the scheduler's node."""
         return str(self.identity()["id"])
+
+    @property
+    def local_directory(self) -> str:
+        """A directory with the uploaded files. On a worker it is the worker's. A scheduler that this program has
+        started gets those of this program's `upload_file`."""
+        if self._stored is not None:
+            return str(task_context.get_worker().local_directory)
+        if self._node is None:
+            raise no_attribute("Scheduler", "local_directory", self)
+        folder: str = self._node.folder  # type: ignore[attr-defined]
+        os.makedirs(folder, mode=0o700, exist_ok=True)
+        return folder
 
     @property
     def total_nthreads(self) -> int:

@@ -1,6 +1,6 @@
 """The upstream tests that do not pass, by reason. A name without parameters stands for all of the test's cases."""
 
-FAILURES: dict[str, tuple[str, ...]] = {
+REFUSALS: dict[str, tuple[str, ...]] = {
     "expects an error when futures of two clients are gathered, which works": (
         "test_client::test_gather_mismatched_client",
     ),
@@ -15,6 +15,7 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_client::test_restart_workers_no_nanny_raises",
     ),
     "expects an error when a client writes its scheduler file twice": ("test_client::test_write_scheduler_file",),
+    "expects an error for a key that holds an object, which works": ("test_client::test_tuple_keys",),
     "expects xarray to refuse the engine `scipy`, which works": (
         "xarray.test_distributed::test_dask_distributed_netcdf_roundtrip[False-scipy-NETCDF3_64BIT]",
         "xarray.test_distributed::test_dask_distributed_netcdf_roundtrip[True-scipy-NETCDF3_64BIT]",
@@ -31,11 +32,25 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "expects an actor to be lost with its worker, but it is constructed again": (
         "test_actor::test_actor_worker_host_leaves_gracefully",
     ),
-    "expects the plans or the limits of the method `p2p`, which `tasks` replaces": (
+    "expects the method `p2p` to refuse columns that `tasks` can shuffle": (
         "dask.dask_expr.test_distributed::test_shuffle_consistency_checks",
-        "dask.dask_expr.test_distributed::test_shuffle_partition_reduction",
-        "test_client::test_default_get",
     ),
+    "expects a result that the client has received to be lost with the scheduler": (
+        "test_client::test_client_disconnect_exception_on_cancelled_futures",
+    ),
+    "expects `scheduler_info` of an asynchronous client to list no workers": (
+        "test_client::test_scheduler_info_async",
+    ),
+    "expects `worker_client(timeout=0)` to fail, but it needs no time to connect": (
+        "test_worker_client::test_timeout",
+    ),
+    "expects joblib to warn that a task cannot start processes, but it can": (
+        "joblib.test_dask::test_joblib_warning_inside_dask_daemonic_worker",
+    ),
+}
+"""These expect a refusal, a warning or a loss where Starling does what was asked."""
+
+WORDING: dict[str, tuple[str, ...]] = {
     "compares a whole sentence of Dask's messages": (
         "test_client::test_closed_client_send_message",
         "test_client::test_config_scheduler_address",
@@ -47,20 +62,19 @@ FAILURES: dict[str, tuple[str, ...]] = {
         "test_publish::test_publish_bad_syntax",
         "test_queues::test_set_cancelled_future",
     ),
-    "looks for Dask's labels in the client's HTML": ("test_client::test_repr[func2]",),
     "looks for Dask's file or logger names in stacks and logs": (
         "test_client::test_call_stack",
         "test_client::test_logs",
     ),
+    "looks for the name or the plan of the method `p2p`, which `tasks` replaces": (
+        "dask.dask_expr.test_distributed::test_shuffle_partition_reduction",
+        "test_client::test_default_get",
+    ),
     "expects ids that begin with `worker` and `scheduler`": ("test_client::test_identity",),
-    "stops a worker's server by `Worker.stop`, which is missing": (
-        "test_client::test_get_versions_rpc_error",
-        "test_client::test_run_rpc_error",
-    ),
-    "reads uploads in the scheduler's `local_directory`, but only workers get them": (
-        "test_client::test_upload_file",
-        "test_client::test_upload_file_load",
-    ),
+}
+"""These compare Dask's wording or its internal names."""
+
+DIFFERENCES: dict[str, tuple[str, ...]] = {
     "expects two futures of one task to differ, but they are equal": ("test_as_completed::test_as_completed_cancel",),
     "expects equal calls of two clients to share one task": (
         "test_client::test_two_consecutive_clients_share_results",
@@ -71,46 +85,25 @@ FAILURES: dict[str, tuple[str, ...]] = {
     "expects the client to close soon after its scheduler, but it waits for a new one": (
         "test_client::test_reconnect_timeout",
     ),
-    "calls `run_on_scheduler` without a worker, which it needs": ("test_client::test_client_timeout",),
     "expects `nbytes` to be `sizeof`, but it is the pickled size": ("test_client::test_diagnostic_nbytes_sync",),
-    "expects `started` from a scheduler that the client has only joined": ("test_client::test_scheduler_info",),
-    "expects `scheduler_info` of an asynchronous client to list no workers": (
-        "test_client::test_scheduler_info_async",
-    ),
     "expects a task to get the test's own asynchronous client": ("test_client::test_get_client",),
     "expects two actors to share a thread, so that a call needs no time": (
         "test_actor::test_one_thread_deadlock_timeout",
     ),
     "expects workers to keep the results that an executor has already fetched": ("test_client_executor::test_workers",),
-    "expects a waiting `MultiLock` to reserve the locks that it has not reached yet": (
-        "test_multi_locks::test_timeout_wake_waiter",
-    ),
-    "turns off pickle by `serializers`, which only warns": (
-        "test_client::test_de_serialization",
-        "test_client::test_de_serialization_none",
-        "test_client::test_turn_off_pickle",
-        "test_publish::test_pickle_safe",
-    ),
-    "calls `benchmark_hardware` or `dump_cluster_state`, which are refused with advice": (
-        "test_client::test_benchmark_hardware_no_workers",
-        "test_client::test_dump_cluster_state_json",
-        "test_client::test_dump_cluster_state_write_from_scheduler",
-    ),
-    "expects a result that the client has received to be lost with the scheduler": (
-        "test_client::test_client_disconnect_exception_on_cancelled_futures",
-    ),
     "counts the pickling of a script's class, which is tried by name first": (
         "test_client::test_count_serialization[False]",
     ),
-    "expects an error for a key that holds an object, which works": ("test_client::test_tuple_keys",),
     "expects a link without a token to a dashboard on all interfaces": ("test_client::test_dashboard_link",),
-    "expects `worker_client(timeout=0)` to fail, but it needs no time to connect": (
-        "test_worker_client::test_timeout",
-    ),
-    "expects joblib to warn that a task cannot start processes, but it can": (
-        "joblib.test_dask::test_joblib_warning_inside_dask_daemonic_worker",
+    "expects `run` to time out on a stopped worker, but that has left the cluster": (
+        "test_client::test_run_rpc_error",
     ),
 }
+"""These show a difference that a program may meet."""
+
+GROUPS = {"refusals": REFUSALS, "wording": WORDING, "differences": DIFFERENCES}
+"""The tables by their columns in the summary."""
+FAILURES = REFUSALS | WORDING | DIFFERENCES
 """If one of these passes, the run fails."""
 
 FAILURES_OF_DEBIAN_TESTS: dict[str, tuple[str, ...]] = {
@@ -143,6 +136,7 @@ TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
         "test_client_executor::test_shutdown_nowait",
         "test_events::test_event_sync",
         "test_locks::test_timeout",
+        "test_multi_locks::test_timeout_wake_waiter",
         "test_queues::test_timeout",
         "test_semaphore::test_semaphore_trivial",
         "test_variable::test_timeout",

@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 import pytest
 from exclusion import why_excluded
-from expected import FAILURES, FAILURES_OF_DEBIAN_TESTS, TIMING_DEPENDENT
+from expected import FAILURES, FAILURES_OF_DEBIAN_TESTS, GROUPS, TIMING_DEPENDENT
 
 import starling
 
@@ -133,6 +133,7 @@ def _mark_expected_failure(item: pytest.Item, is_debian: bool) -> None:
 
 
 _outcome = pytest.StashKey[str]()
+_has_failed_as_listed = pytest.StashKey[bool]()
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -140,17 +141,28 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """Counts an expected failure as a failure, unless the test's own authors expect it."""
     report = yield
     is_listed = item.get_closest_marker("expected_failure") and hasattr(report, "wasxfail")
+    if is_listed:
+        item.stash[_has_failed_as_listed] = True
     if report.failed or is_listed:
         item.stash[_outcome] = "failed"
     elif report.skipped:
         item.stash[_outcome] = "skipped"
     if report.when == "teardown":
-        _counts[_suite(item)][item.stash.get(_outcome, "passed")] += 1
+        counts, outcome = _counts[_suite(item)], item.stash.get(_outcome, "passed")
+        counts[outcome] += 1
+        if outcome == "failed":
+            # A listed test that has passed counts as failed, but not in its group.
+            groups = (name for name, table in GROUPS.items() if _reason(item, table))
+            counts[next(groups, "other") if item.stash.get(_has_failed_as_listed, False) else "other"] += 1
     return report
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    terminalreporter.line(f"\n{'suite':12}" + "".join(f"{outcome:>10}" for outcome in (*OUTCOMES, "share")))
+    """Prints the outcomes and the share that has passed, and then the failures by group."""
+    groups = (*GROUPS, "other")
+    heading = "".join(f"{outcome:>10}" for outcome in (*OUTCOMES, "share"))
+    terminalreporter.line(f"\n{'suite':12}{heading}   failed:" + "".join(f"{group:>12}" for group in groups))
     for suite, counts in _counts.items():
         share = counts["passed"] / max(counts["passed"] + counts["failed"], 1)
-        terminalreporter.line(f"{suite:12}" + "".join(f"{counts[it]:10}" for it in OUTCOMES) + f"{share:10.1%}")
+        outcomes = "".join(f"{counts[outcome]:10}" for outcome in OUTCOMES) + f"{share:10.1%}"
+        terminalreporter.line(f"{suite:12}{outcomes}{'':10}" + "".join(f"{counts[group]:12}" for group in groups))

@@ -2,18 +2,41 @@
 
 from __future__ import annotations
 
+import functools
 import urllib.parse
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from starling import errors
 from starling._client import named_actors
 from starling._core import event_loop
 from starling._core.task_options import _PRIORITY_MAX, _options
+from starling._server import running_nodes
 from starling.actor import Actor, ActorFuture
-from starling.scheduler import Scheduler, no_handler
+from starling.scheduler import Scheduler, _call_maybe_async, _parameters_of, no_handler
 
 if TYPE_CHECKING:
     from starling.client import Client
+
+
+def local_scheduler(client: Client) -> Scheduler | None:
+    """The :class:`Scheduler` with which this program has started the client's cluster, if it has."""
+    if not running_nodes:
+        return None
+    address = client._describe_scheduler()["address"]
+    owners = (node.owner for node in list(running_nodes) if node.is_scheduler_at(address))
+    return next((owner for owner in owners if isinstance(owner, Scheduler)), None)
+
+
+def run(client: Client, function: Callable[..., Any], args: Any, kwargs: Any, waits: bool) -> Any:
+    """Calls a function in the process. While there is no worker for that, a scheduler of this program takes its place,
+    unless the function could leave handlers or plugins there, which clients would not reach."""
+    is_local = "dask_scheduler" not in _parameters_of(function) and local_scheduler(client) is not None
+    if is_local and not client._select_workers(None):
+        loop, local_call = event_loop.shared_loop(), functools.partial(_call_maybe_async, function, *args, **kwargs)
+        return event_loop.run_on(loop, local_call) if waits else loop.add_callback(local_call)
+    call = ensure(client)._run(function, args, kwargs, waits)
+    return call.result() if waits else call._confirm()
 
 
 def ensure(client: Client) -> Actor:

@@ -38,14 +38,15 @@ def overview_html(title: str, info: Mapping[str, Any], link: str | None, more: M
     facts = {
         "Scheduler": info["address"],
         "Workers": len(workers),
-        "Threads": sum(worker["nthreads"] for worker in workers),
-        "Memory": format_size(sum(limits) if all(limits) else None),
+        "Total threads": sum(worker["nthreads"] for worker in workers),
+        "Total memory": format_size(sum(limits) if all(limits) else None),
         **more,
     }
     cells = {"Dashboard": _link(link)} if link else {}
     cells |= {name: _element("span", value) for name, value in facts.items()}
     rows = (
-        f'<tr>{_element("th", name, style=_LEFT)}<td style="{_LEFT}">{cell}</td></tr>' for name, cell in cells.items()
+        f'<tr><th style="{_LEFT}">{_element("strong", f"{name}: ")}</th><td style="{_LEFT}">{cell}</td></tr>'
+        for name, cell in cells.items()
     )
     return f"<div>{_element('strong', title)}<table>{''.join(rows)}</table>{_worker_table(workers)}</div>"
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 import weakref
 from typing import TYPE_CHECKING, Any, Final
 
+from starling import errors
 from starling._core.session import RpcRequest, Session
 
 if TYPE_CHECKING:
@@ -16,6 +18,8 @@ _SLOW_SECONDS: Final = 2.0
 _REUSE_SECONDS: Final = 30.0
 _slow_reports: Final[weakref.WeakKeyDictionary[Session, tuple[float, Any, Any]]] = weakref.WeakKeyDictionary()
 """The time, the services and the metrics of a session's last report, if it has waited for a node in vain."""
+_STARTED_VARIABLE: Final = "starling.scheduler.started"
+_start_times: Final[weakref.WeakKeyDictionary[Session, float | None]] = weakref.WeakKeyDictionary()
 
 
 def describe(session: Session, cluster: Cluster | None, n_workers: int = -1) -> dict[str, Any]:
@@ -29,12 +33,27 @@ def describe(session: Session, cluster: Cluster | None, n_workers: int = -1) -> 
         "id": scheduler["id"],
         "address": scheduler["address"],
         "services": dict(services),
-        "started": None if cluster is None else cluster._started,
+        "started": (cluster and cluster._started) or _start_time(session),
         "n_workers": len(workers),
         "total_threads": sum(worker["nthreads"] for worker in workers),
         "total_memory": sum(worker["memory_limit"] for worker in workers),
         "workers": {it["address"]: _describe_worker(it, metrics.get(it["id"], {}), cluster) for it in listed},
     }
+
+
+def announce_start(session: Session, started: float) -> RpcRequest:
+    """Tells the clients of a scheduler that this program has started when that was. Does not wait."""
+    return RpcRequest(session, "replace_variable", {"name": _STARTED_VARIABLE, "value": repr(started)}).send()
+
+
+def _start_time(session: Session) -> float | None:
+    """The announced time, if there is one and this client may read it. A session asks once."""
+    if session not in _start_times:
+        started, read = None, {"get_variable": {"name": _STARTED_VARIABLE, "wait_ms": 0}}
+        with contextlib.suppress(errors.StarlingError, TimeoutError, TypeError, ValueError):
+            started = float(RpcRequest(session, "shared", {"request": read}).send_and_wait(_SLOW_SECONDS, flags=None))
+        _start_times[session] = started
+    return _start_times[session]
 
 
 def _services_and_metrics(session: Session, ids: list[str]) -> tuple[Any, Any]:

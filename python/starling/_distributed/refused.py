@@ -46,8 +46,6 @@ _NODE: Final = "its node is not a Python object, so ask the client"
 MEMBERS: Final = {
     "Client": {
         "amm": "use `replicate` and `rebalance`",
-        "benchmark_hardware": "use `starling doctor` to check a cluster",
-        "dump_cluster_state": _RECORD,
         "story": _RECORD,
     },
     "Adaptive": dict.fromkeys(

@@ -6,9 +6,11 @@ import contextlib
 import ipaddress
 import json
 import os
+import shutil
 import sys
 import tempfile
 import threading
+import time
 import uuid
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +21,7 @@ from starling._core.assignable import assignable_property
 from starling._core.durations import deadline
 from starling._core.session import RpcRequest
 from starling._deploy.companion import Companion
+from starling._diagnostics import scheduler_info
 from starling._distributed.utils import Status
 from starling._servers import options as server_options
 from starling._servers.node import SCHEDULER_CLOSING, Node, internal_client
@@ -96,12 +99,15 @@ class SchedulerNode(Node):
         self._secret_file = secret_file
         self._preload = Preload.of(preload or (), preload_argv or ())
         self._file_text: str | None = None
+        parent = nodes.absolute_path(settings.get("temporary-directory") or "") or tempfile.gettempdir()
+        self.folder = os.path.join(parent, f"starling-scheduler-{uuid.uuid4().hex}")
 
     def _start(self) -> None:
         with contextlib.ExitStack() as stack:
             secret_file = self._secret_file or (None if self._is_private() else _user_secret_file(stack))
             secret = ["--secret-file", os.fspath(secret_file)] if secret_file else []
             self.companion = Companion([*self._arguments, *secret], _START_SECONDS, self._environment)
+        scheduler_info.announce_start(self.session, time.time()).arrived.wait(_START_SECONDS)
         self.owner._address = self.rpc("scheduler")["address"]
         self.owner._attach(self.client, self.loop)
         self._accept_shutdown()
@@ -161,6 +167,7 @@ class SchedulerNode(Node):
             with contextlib.suppress(errors.StarlingError, TimeoutError):
                 self._dismiss_workers()
             self.companion.close()
+        shutil.rmtree(self.folder, ignore_errors=True)
 
     def _dismiss_workers(self) -> None:
         self.rpc("shared", _WORKERS_EXIT_SECONDS, request={"set_event": {"name": SCHEDULER_CLOSING}})

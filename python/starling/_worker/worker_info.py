@@ -172,6 +172,21 @@ class Worker(Server):
             with event_loop.blocking():
                 self._node.client.log_event(topic, msg)
 
+    def stop(self) -> None:
+        """Like `close`, but blocks. Unlike in Dask, the worker does not just stop listening, but leaves.
+
+        Examples
+        --------
+        >>> import asyncio
+        >>> async def main():
+        ...     async with Scheduler(host="127.0.0.1") as scheduler, Worker(scheduler.address) as worker:
+        ...         worker.stop()
+        ...         return worker.status == "closed"
+        >>> asyncio.run(main())
+        True
+        """
+        self._require_node().close()
+
     async def close_gracefully(self, reason: str = "", *, restart: bool | None = None) -> None:
         """Closes the worker after it has finished its tasks, and handed its results to other workers.
 

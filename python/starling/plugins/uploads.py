@@ -43,18 +43,17 @@ class _Upload(WorkerPlugin):
 
     def setup(self, worker: Any) -> None:
         target = os.path.join(worker.local_directory, self.filename)
-
-        def write() -> None:
-            with tempfile.TemporaryDirectory(prefix=".upload-", dir=worker.local_directory) as staging:
-                self._write(os.path.join(staging, "new"), target)
-
-        _host.once_per_worker(self.name, write)
+        _host.once_per_worker(self.name, lambda: self._write_into(worker.local_directory))
         self._data = None
         _add_to_path(worker.local_directory)
         importlib.invalidate_caches()
         if self.load:
             with _reloading:
                 _reload(self._modules(target))
+
+    def _write_into(self, directory: str) -> None:
+        with tempfile.TemporaryDirectory(prefix=".upload-", dir=directory) as staging:
+            self._write(os.path.join(staging, "new"), os.path.join(directory, self.filename))
 
     def _write(self, staged: str, target: str) -> None:
         """Writes the data to `staged`, and renames that, so that running tasks never read half of a file."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 from collections import Counter
@@ -17,7 +18,7 @@ from starling._core.event_loop import awaitable
 from starling._core.session import FINISHED, PENDING, RpcRequest, Task
 from starling._diagnostics import dashboard, scheduler_info, stalls, versions
 from starling._protocol import task_keys
-from starling.errors import VersionMismatch
+from starling.errors import KilledWorker, VersionMismatch
 from starling.future import futures_of, wait
 
 _NO_DEFAULT: Final = object()
@@ -46,7 +47,8 @@ class ClusterMethods(ClientBase):
             `total_threads` and `total_memory`, and the `workers` by address. Each worker has `id`, `name`, `host`,
             `nthreads`, `memory_limit`, `resources`, `devices`, `status`, and `python`, which is a version such as
             `"3.11"`, or `None`. Its `metrics` are `cpu`, `memory`, `managed_bytes`, `spilled_bytes` and `task_counts`.
-            `started` and a worker's `local_directory` are `None` unless this program has started the cluster.
+            `started` is `None` unless a Python program has started the scheduler, and a worker's `local_directory`
+            unless this one has.
             While a node does not answer, the `metrics` may be 30 s old.
 
         Examples
@@ -153,7 +155,11 @@ class ClusterMethods(ClientBase):
         names = (*versions.PACKAGES, *(packages or ()))
         local, call = versions.here(names), everywhere.pickle_call(versions.here, (names,), {})
         tasks = everywhere.start(self._session, call, None)
-        workers = {address: versions.of_worker(task) for address, task in tasks.items()}
+        workers = {}
+        for address, task in tasks.items():
+            # As in Dask, a worker that has left meanwhile is omitted.
+            with contextlib.suppress(KilledWorker):
+                workers[address] = versions.of_worker(task)
         for address, reported in workers.items() if check else ():
             if difference := versions.differences(local, reported):
                 raise VersionMismatch(versions.mismatch_message(address, difference))

@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 import os
 import warnings
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Any, cast
 
 from starling._client import recreation
 from starling._core import addresses
@@ -16,6 +16,9 @@ from starling._core.event_loop import awaitable
 from starling._core.session import ERROR, PENDING, RpcRequest
 from starling._diagnostics import profiles
 from starling.future import Future, futures_of, wait_for
+
+if TYPE_CHECKING:
+    from starling.client import Client
 
 
 class DebuggingMethods(ClientBase):
@@ -109,6 +112,67 @@ class DebuggingMethods(ClientBase):
             # The client forgets the keys of a large graph. Then any task may be a dependency.
             wanted = wanted | {known[number] for number in numbers} if known.keys() >= set(numbers) else None
         return profiles.call_stacks(session, session.rpc("workers"), wanted or None)
+
+    @awaitable
+    def dump_cluster_state(
+        self,
+        filename: str | os.PathLike[str] = "dask-cluster-dump",
+        write_from_scheduler: bool | None = None,
+        exclude: Collection[str] = (),
+        format: str = "msgpack",
+        **storage_options: Any,
+    ) -> None:
+        """Writes a snapshot of the cluster to a file, for debugging.
+
+        Under `scheduler` it has :meth:`scheduler_info`, `log`, `events`, the names of the `datasets`, and the `tasks`
+        of this client's futures. Each of the `workers` also has `processing`, `call_stack` and `log`. `versions` is
+        the result of :meth:`get_versions`.
+
+        Parameters
+        ----------
+        filename
+            A path, or a URL for fsspec. It gets the suffix `.msgpack.gz` or `.yaml`.
+        write_from_scheduler
+            True to write it from the process of :meth:`run_on_scheduler`. The default is true for a URL.
+        exclude
+            The names of fields to leave out, such as `"log"`.
+        format
+            `"msgpack"` or `"yaml"`. The client needs the package for it.
+        **storage_options
+            Passed to `fsspec.open`.
+
+        Examples
+        --------
+        >>> client.dump_cluster_state("state", format="yaml")
+        >>> "total_threads: 2" in Path("state.yaml").read_text()
+        True
+        """
+        from starling._client import cluster_dump
+
+        url = os.fspath(filename)
+        on_scheduler = "://" in url if write_from_scheduler is None else write_from_scheduler
+        cluster_dump.dump(cast("Client", self), url, on_scheduler, exclude, format, storage_options)
+
+    @awaitable
+    def benchmark_hardware(self) -> dict[str, dict[str, float]]:
+        """Measures the workers' bandwidths. It takes a few seconds, and needs an idle cluster for useful figures.
+
+        Returns
+        -------
+        dict
+            Under `memory`, `disk` and `network`, the mean bytes per second by sizes such as `"1 MiB"`. They are those
+            of copies, of synchronous writes in `local_directory`, and of a task's inputs from another worker, for up
+            to 4 random pairs. Workers on one machine may pass large values in shared memory.
+
+        Examples
+        --------
+        >>> with Client(n_workers=0) as client:
+        ...     client.benchmark_hardware()
+        {'disk': {}, 'memory': {}, 'network': {}}
+        """
+        from starling._client import hardware
+
+        return hardware.benchmark(cast("Client", self))
 
     @awaitable
     def recreate_task_locally(self, future: Any) -> Any:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, cast
 
 from starling import errors
-from starling._client import everywhere
+from starling._client import everywhere, scheduler_process
 from starling._core import plain_results
 from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
@@ -202,7 +202,10 @@ class PluginMethods(ClientBase):
         is_folder = os.path.isdir(os.path.expanduser(filename))
         upload = UploadDirectory(filename, skip_words=[".git"]) if is_folder else UploadFile(filename)
         upload.load = load
-        return self.register_plugin(upload)
+        statuses = self.register_plugin(upload)
+        if (scheduler := scheduler_process.local_scheduler(cast(Any, self))) is not None:
+            upload._write_into(scheduler.local_directory)
+        return statuses
 
     def _store_plugin(self, plugin: Any, name: str, id: str, is_idempotent: bool) -> Any:
         """Adds a plugin to the registry. Returns the `id` now registered under its name, and the `workers` count."""

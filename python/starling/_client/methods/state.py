@@ -105,6 +105,8 @@ class StateMethods(ClientBase):
         """Runs a function in the Python process that emulates Dask's scheduler, and returns its result.
 
         The cluster has one such long-lived process, on a worker. The first call starts it, and waits for a free slot.
+        If this program has started the :class:`Scheduler` and there is no worker, a function without the parameter
+        `dask_scheduler` runs here instead.
 
         Parameters
         ----------
@@ -119,8 +121,7 @@ class StateMethods(ClientBase):
         >>> client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.workers))
         2
         """
-        call = scheduler_process.ensure(cast("Client", self))._run(function, args, kwargs, wait)
-        return call.result() if wait else call._confirm()
+        return scheduler_process.run(cast("Client", self), function, args, kwargs, wait)
 
     @awaitable
     def register_scheduler_plugin(self, plugin: Any, name: str | None = None, idempotent: bool | None = None) -> None:
