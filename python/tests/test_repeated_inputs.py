@@ -25,6 +25,8 @@ CALLS = 24
 @pytest.fixture(scope="module", params=["processes", "threads"])
 def client(request):
     with Client(n_workers=1, threads_per_worker=1, processes=request.param == "processes") as client:
+        # A load that imports this module is not timed. And Dask may keep an import error, with the frames of that load.
+        client.submit(lambda: Model.__name__).result()
         yield client
 
 
@@ -119,8 +121,6 @@ def test_a_slow_literal_of_a_graph_is_not_loaded_for_each_task_and_stays_private
 
 
 def test_a_very_slow_input_is_loaded_once(client, tmp_path):
-    # A load that imports this module would not count.
-    client.submit(lambda: Model.__name__).result()
     assert client.gather(WAYS["scattered"](client, Model(tmp_path / "log", 0.1))) == [(1, 0)] * CALLS
     assert loads_in(tmp_path / "log") == 1
 
