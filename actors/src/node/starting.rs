@@ -429,13 +429,18 @@ fn node_info(config: &NodeConfig) -> NodeInfo {
     NodeInfo { name: config.name.clone(), can_host, types: if can_host { ActorDef::types() } else { Vec::new() } }
 }
 
+/// The worker's memory limit, or its share of a limit that several workers have together.
+fn memory_share(config: &NodeConfig, options: &MeshOptions) -> u64 {
+    options.shared_limit.as_ref().map_or(config.memory.limit, |(_, share_bytes)| *share_bytes)
+}
+
 /// The data that the worker announces about itself to the scheduler.
 fn worker_info(config: &NodeConfig, options: &MeshOptions, mesh: &Mesh) -> WorkerInfo {
     WorkerInfo {
         node: mesh.node(),
         name: config.name.clone(),
         nthreads: config.nthreads.clamp(1, NTHREADS_MAX),
-        memory_limit: options.shared_limit.as_ref().map_or(config.memory.limit, |(_, share_bytes)| *share_bytes),
+        memory_limit: memory_share(config, options),
         host: starling_runtime::os::host_name(),
         resources: config.resources.clone(),
     }
@@ -488,7 +493,7 @@ fn spawn_worker(
     node_client: &Arc<NodeClient>,
     retired: Arc<Notify>,
 ) -> Result<Inbox<worker_actor::WorkerInput>, NodeError> {
-    let Startup { host, config, mesh, store, profiler, .. } = startup;
+    let Startup { host, config, options, mesh, store, profiler, .. } = startup;
     let (registry, counters) = (startup.registry.clone(), startup.counters.clone());
     let nthreads = config.nthreads.clamp(1, NTHREADS_MAX);
     // Fetched outputs may wait in memory until the store has capacity, so they get only a fraction of the limit.
@@ -503,7 +508,8 @@ fn spawn_worker(
         fetch_bytes_max,
         resources: config.resources.clone(),
     };
-    let machine = Worker::new(machine_config).run_ahead(RUN_AHEAD_US).seeking().with_memory_limit(config.memory.limit);
+    let machine =
+        Worker::new(machine_config).run_ahead(RUN_AHEAD_US).seeking().with_memory_limit(memory_share(config, options));
     let runtime = tokio::runtime::Handle::current();
     // The executor's threads send to this inbox, which exists only after the actor.
     let inbox_slot: Arc<std::sync::OnceLock<Inbox<worker_actor::WorkerInput>>> = Arc::default();
