@@ -25,7 +25,6 @@ from starling._client.methods.scatter import _take_handed as _take_handed
 from starling._client.methods.state import StateMethods
 from starling._client.methods.submit import _argument as _argument
 from starling._client.scheduler_proxy import SchedulerProxy
-from starling._client.serializers import Serializers
 from starling._client.user_code import CodeOptions
 from starling._core import addresses, event_loop, open_clients, task_context, thread_context
 from starling._core.assignable import assignable_property
@@ -105,8 +104,8 @@ class Client(
         Accepted for compatibility with Dask, and ignored.
     **options
         The options of a new :class:`LocalCluster`. `security=None` or `True` and `connection_limit` are accepted for
-        compatibility with Dask, and ignored, and `extensions` warns. After :func:`as_distributed`, `serializers` and
-        `deserializers` without `"pickle"` restrict the values that the client sends and loads. Otherwise they warn.
+        compatibility with Dask, and ignored. `serializers` and `deserializers` warn unless they allow pickle, and
+        `extensions` always warns.
 
     Examples
     --------
@@ -153,7 +152,6 @@ class Client(
             address = getattr(address, "scheduler_address", address)
         if address is not None and not isinstance(address, (str, Cluster)):
             raise TypeError(f"a {type(address).__qualname__} is not a Starling cluster: give a node's address")
-        serializers = _pop_serializers(options, address)
         options = connecting.cluster_options(options)
         # The worker has applied the settings of a task, and reading them could import Dask.
         settings = {} if task_context.current_slot() else user_settings()
@@ -174,12 +172,6 @@ class Client(
         if isinstance(address, Cluster):
             self.cluster = address
             self._session = address._companion.session
-            if serializers != self._session.serializers:
-                # The clients of a cluster object share its session, and so would share these limits.
-                secret = address._secret_file or None
-                join = functools.partial(connecting.join, address.scheduler_address, None, None, secret, False)
-                self._owned = client_settings.connect(join, timeout, settings)
-                self._session = self._owned.session
         elif address is None and scheduler_file is None:
             self.cluster = self._owned = LocalCluster(timeout=timeout, **options)
             self._session = self.cluster._companion.session
@@ -194,8 +186,6 @@ class Client(
             )
             self._owned = client_settings.connect(join, timeout, settings)
             self._session, self._address = self._owned.session, address
-        if serializers is not None:
-            self._session.serializers = serializers
         self._start(set_as_default)
         # The client of a task would print on its worker, and a viewer may not read topics.
         is_of_task = self.cluster is None and self._session.before_waiting is not None
@@ -488,18 +478,6 @@ def _async_variant(kind: type[Client]) -> type[Client]:
     if kind is Client:
         return Client._async_class
     return kind if issubclass(kind, Client._async_class) else type(kind.__name__, (kind, Client._async_class), {})
-
-
-def _pop_serializers(options: dict[str, Any], address: str | Cluster | None) -> Serializers | None:
-    """Removes `serializers` and `deserializers` if they turn pickle off and can be enforced. They cannot in a process
-    that runs tasks, which loads pickles anyway."""
-    has_threads = address._runs_in_threads if isinstance(address, Cluster) else options.get("processes") in (False, 0)
-    if not StandIn.is_used or has_threads or task_context.current_slot() or thread_context.worker.get():
-        return None
-    if (serializers := Serializers.of(options.get("serializers"), options.get("deserializers"))) is not None:
-        options.pop("serializers", None)
-        options.pop("deserializers", None)
-    return serializers
 
 
 def _client_of_task_at(address: str) -> Client | None:

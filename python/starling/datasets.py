@@ -151,8 +151,6 @@ def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Bu
         return _future, (numbers.setdefault(future._task, first + len(numbers)), future.key, future._task.is_named)
 
     pieces, tasks = serialization.dumps_with_futures(value, reduce_future), list(numbers)
-    if session.serializers is not None:
-        session.serializers.check_outgoing(pieces)
     # The cluster keeps no tasks for a value of a queue or variable that has no futures.
     if (first or tasks) and (holder := session.code.holder_for(session, pieces, tasks)):
         return [bundle_format.with_trailer(pieces[0], b""), *pieces[1:]], [*tasks, holder]
@@ -165,7 +163,7 @@ def load_with_futures(pieces: Sequence[Buffer], tasks: list[Task], client: Clien
         _adopt_modules(tasks[:-1], tasks[-1], client._session)
     _loading.client, _loading.tasks, _loading.suffix = client, tasks, None
     try:
-        value = client._session.loads(pieces)
+        value = serialization.loads(pieces)
     finally:
         del _loading.client, _loading.tasks
     if _loading.suffix is None or "dask" not in sys.modules:

@@ -9,7 +9,6 @@ from typing import Any, Final
 from starling._core import open_clients
 from starling._core.durations import deadline
 from starling._core.rpc import is_awaited
-from starling._protocol.call_format import StandIn
 from starling.client import Client as Client
 from starling.client import get_client as get_client
 from starling.lock import Lock
@@ -22,8 +21,7 @@ class MultiLock:
     """A set of named locks, acquired together. Holders with overlapping names exclude each other, and never deadlock.
     The namespace is separate from that of :class:`Lock`.
 
-    It can be passed to tasks. After :func:`as_distributed`, a waiter reserves all its names, so that later callers
-    wait behind it even for a free lock. Then, as in Dask, acquiring one `MultiLock` inside another may deadlock.
+    It can be passed to tasks.
 
     Parameters
     ----------
@@ -69,21 +67,7 @@ class MultiLock:
         if not 0 <= (num_locks or 0) <= len(names):
             raise ValueError(f"num_locks is {num_locks}: give a number from 1 to {len(names)}")
         locks = [Lock(f"multi-lock/{name}", self.client) for name in names]
-        count, time_left = num_locks or len(locks), deadline(timeout if blocking else 0)
-        if StandIn.is_used and count == len(locks):
-            reservations = [Lock(f"multi-lock-reservation/{name}", self.client) for name in names]
-            return self._run(self._acquire_in_turn, reservations, locks, time_left)
-        return self._run(self._acquire, locks, count, time_left)
-
-    async def _acquire_in_turn(
-        self, reservations: list[Any], locks: list[Any], time_left: Callable[[], float | None]
-    ) -> bool:
-        if not await _acquire_some(reservations, len(reservations), time_left):
-            return False
-        try:
-            return await self._acquire(locks, len(locks), time_left)
-        finally:
-            await _release(reservations)
+        return self._run(self._acquire, locks, num_locks or len(locks), deadline(timeout if blocking else 0))
 
     async def _acquire(self, locks: list[Any], count: int, time_left: Callable[[], float | None]) -> bool:
         import asyncio

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import itertools
 from pathlib import Path
 
 import pytest
-from waiting import TIMEOUT_SECONDS, until
+from waiting import TIMEOUT_SECONDS
 
-from starling import Client, Lock, MultiLock
-from starling._protocol.call_format import StandIn
+from starling import Client, MultiLock
 
 
 def test_holders_with_a_common_name_exclude_each_other(client: Client, tmp_path: Path) -> None:
@@ -42,17 +40,3 @@ def test_num_locks_acquires_a_subset(client: Client) -> None:
     assert taken == [True, False, True]
     locks[0].release()
     assert locks[1].acquire(num_locks=2)
-
-
-def test_in_a_dask_program_a_waiter_reserves_its_free_locks(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(StandIn, "is_used", True)
-    both, second = MultiLock(["p", "q"], client), MultiLock(["q"], client)
-    with concurrent.futures.ThreadPoolExecutor(1) as threads:
-        with MultiLock(["p"], client):
-            acquired = threads.submit(both.acquire)
-            until(lambda: Lock("multi-lock-reservation/q", client).get_value())
-            assert not second.acquire(blocking=False)
-        assert acquired.result()
-    both.release()
-    assert second.acquire(blocking=False)
-    second.release()

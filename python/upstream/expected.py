@@ -47,6 +47,12 @@ REFUSALS: dict[str, tuple[str, ...]] = {
     "expects joblib to warn that a task cannot start processes, but it can": (
         "joblib.test_dask::test_joblib_warning_inside_dask_daemonic_worker",
     ),
+    "expects `serializers` without pickle to refuse values, but it only warns, so that released programs work": (
+        "test_client::test_de_serialization",
+        "test_client::test_de_serialization_none",
+        "test_client::test_turn_off_pickle",
+        "test_publish::test_pickle_safe",
+    ),
 }
 """These expect a refusal, a warning or a loss where Starling does what was asked."""
 
@@ -98,6 +104,9 @@ DIFFERENCES: dict[str, tuple[str, ...]] = {
     "expects `run` to time out on a stopped worker, but that has left the cluster": (
         "test_client::test_run_rpc_error",
     ),
+    "expects a waiting `MultiLock` to reserve its free locks, which would let nested ones deadlock": (
+        "test_multi_locks::test_timeout_wake_waiter",
+    ),
 }
 """These show a difference that a program may meet."""
 
@@ -136,7 +145,6 @@ TIMING_DEPENDENT: dict[str, tuple[str, ...]] = {
         "test_client_executor::test_shutdown_nowait",
         "test_events::test_event_sync",
         "test_locks::test_timeout",
-        "test_multi_locks::test_timeout_wake_waiter",
         "test_queues::test_timeout",
         "test_semaphore::test_semaphore_trivial",
         "test_variable::test_timeout",

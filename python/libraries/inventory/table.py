@@ -22,14 +22,12 @@ _LEAK_CHECKS: Final = no_effect("It selects Dask's checks for leaks in its own s
 _CONSTRUCTOR: Final = no_effect("Programs get these objects from the client, and do not construct them so.")
 _INHERITED_HOOK: Final = no_effect("These plugins run on the workers, and need no hooks in the scheduler.")
 _NEVER_CALLED: Final = warns("It is not called: plugins observe only workers, task completions and events.")
+_PICKLES: Final = warns("All values are sent as pickles. Dask's own names are accepted if they include `pickle`.")
 _NO_NANNIES: Final = warns("Nodes watch their own processes, so `nanny=True` reaches the workers.")
 
 ROWS: Final[dict[str, Support]] = {
     # These work, but differ.
     "Client.{who_has,has_what,nbytes}": works("They know only the keys of this client's futures."),
-    "Client({serializers,deserializers}=)": works(
-        "Without `pickle` they [allow only plain data and arrays](libraries.md#turning-pickle-off). Custom names warn."
-    ),
     "Client.dump_cluster_state": works("It has the tasks of this client's futures, and none of Dask's internal state."),
     "Client.benchmark_hardware": works("`network` is the rate of a task's inputs, for up to 4 pairs of workers."),
     "Worker.stop": works("The worker leaves the cluster."),
@@ -119,6 +117,7 @@ ROWS: Final[dict[str, Support]] = {
     "*Cluster.called_from_running_loop": _PLUMBING,
     "{Actor,ActorFuture,Future,KilledWorker,FutureCancelledError,FuturesCancelledError}(*=)": _CONSTRUCTOR,
     # These warn, or raise an error with advice.
+    "Client({serializers,deserializers}=)": _PICKLES,
     "Client(extensions=)": warns("The client does not create them."),
     "{Client,*Cluster}(security=)": warns(
         "`True` and `Security.temporary()` are accepted. Give the cluster's secret in place of certificates."

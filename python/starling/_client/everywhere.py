@@ -15,7 +15,7 @@ from starling._core.callbacks import call_when_done
 from starling._core.session import Failure, Session, Task
 from starling._core.task_context import get_worker
 from starling._diagnostics import versions
-from starling._protocol import call_format, pinned_results
+from starling._protocol import call_format, pinned_results, serialization
 from starling._protocol.call_format import PickledCall
 
 
@@ -67,7 +67,7 @@ def results(session: Session, tasks: dict[str, Task], on_error: str = "raise") -
         try:
             if error is None:
                 pieces = task.fetch().pieces(session)
-                found[name] = session.loads(pieces)
+                found[name] = serialization.loads(pieces)
                 # With `processes=False`, an unpicklable result was pinned in this process.
                 pinned_results.unpin_reference(pieces[0])
         except TypeError as unpicklable:

@@ -13,8 +13,6 @@ from starling._protocol.wire import Buffer, Value
 def run_locally(task: Task, of_cause: bool) -> Any:
     """Runs a task, or with `of_cause` the task whose exception it has."""
     session = task._session
-    if session.serializers is not None and "pickle" not in session.serializers.for_loading:
-        raise TypeError("running a task here would load pickles from workers: add 'pickle' to deserializers")
     (head,), _ = call_format.pickle_call(call_format.pickle_function(_return_inputs), (_RawInputs(),), {})
     collector = session.new_task(f"inputs-of-{task.key}")
     session.rpc("recreate", task=task.number, of_cause=of_cause, collector=collector.number, call=list(head))

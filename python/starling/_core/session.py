@@ -20,7 +20,7 @@ import warnings
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from starling import errors
 from starling._code.sender import CodeSender
@@ -28,9 +28,6 @@ from starling._protocol import error_format, serialization, wire
 from starling._protocol.call_format import Input, PickledCall
 from starling._protocol.task_keys import TaskKeys, with_key, with_keys
 from starling._protocol.wire import Buffer, Connection, Frame, Received, Value
-
-if TYPE_CHECKING:
-    from starling._client.serializers import Serializers
 
 PENDING: Final = "pending"
 FINISHED: Final = "finished"
@@ -273,7 +270,7 @@ class Fetch:
 
     def load(self, session: Session, timeout: float | None = None) -> Any:
         """Waits for the value."""
-        return session.loads(self.pieces(session, timeout))
+        return serialization.loads(self.pieces(session, timeout))
 
     def pieces(self, session: Session, timeout: float | None = None) -> list[Buffer]:
         """Waits for the serialized value: the pickle and its out-of-band buffers."""
@@ -420,8 +417,6 @@ class Session:
         # A task that is about to fail, the number of the dependency that has killed its workers, and its key.
         self._cause: tuple[int, int, Any] = (0, 0, None)
         self.code = CodeSender()
-        self.serializers: Serializers | None = None
-        """The limits on the values and exceptions of a client that has turned pickle off."""
         self.output_handlers: set[Callable[[], None]] = set()
         """One call for each topic on which tasks have printed, warned or logged since the last :meth:`show_output`."""
         connection.start_writer()
@@ -733,10 +728,6 @@ class Session:
 
     # Reading.
 
-    def loads(self, pieces: Sequence[Buffer]) -> Any:
-        """Deserializes a value from the cluster."""
-        return serialization.loads(pieces) if self.serializers is None else self.serializers.loads(pieces)
-
     def read(self) -> None:
         """Reads until the connection ends."""
         text = "the `starling client` subprocess has exited: create a new Client"
@@ -777,7 +768,7 @@ class Session:
             callback()
 
     def _failure_of(self, task: Task, body: bytes) -> Failure:
-        failure = Failure.of(body) if self.serializers is None else self.serializers.restrict(Failure.of(body))
+        failure = Failure.of(body)
         if failure.reason in (errors.WORKERS_LOST, errors.PROCESS_ENDED):
             dependent, _, key = self._cause
             failure.key = key if dependent == task.number and key is not None else task.key

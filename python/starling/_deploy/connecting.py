@@ -35,8 +35,7 @@ def cluster_options(options: dict[str, Any]) -> dict[str, Any]:
         )
     for name in ("serializers", "deserializers"):
         if (given := options.get(name)) is not None and not {"pickle"} <= set(given) <= _PICKLE_COMPATIBLE:
-            advice = "only Dask's own names can turn that off, after as_distributed(), in a program that runs no tasks"
-            warnings.warn(f"{name}={given!r} has no effect: all values are pickles; {advice}", stacklevel=3)
+            warnings.warn(f"{name}={given!r} has no effect: all values are sent and loaded as pickles", stacklevel=3)
     if options.get("extensions"):
         warnings.warn("extensions has no effect: the client does not create them", stacklevel=3)
     return {name: value for name, value in options.items() if name not in _IGNORED_CLIENT_OPTIONS}

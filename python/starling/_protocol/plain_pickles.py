@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import pickle
 import pickletools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from starling._protocol.wire import Buffer
@@ -24,34 +24,31 @@ _DATA_OPCODES: Final = frozenset(
 )
 """The opcodes with which protocol 5 writes built-in data."""
 _OBJECT_OPCODES: Final = _DATA_OPCODES | {"STACK_GLOBAL", "REDUCE", "NEWOBJ", "BUILD"}
-_BUFFER_OPCODES: Final = frozenset({"BINBYTES8", "BINUNICODE8", "BYTEARRAY8", "NEXT_BUFFER", "READONLY_BUFFER"})
 
 
 class NotPlainError(ValueError):
     """A pickle is corrupt, or contains more than built-in data."""
 
 
-def loads(pickled: Buffer, resolve: Resolve | None = None, buffers: Sequence[Buffer] | None = None) -> Any:
+def loads(pickled: Buffer, resolve: Resolve | None = None) -> Any:
     """Loads a pickle of numbers, strings, bytes and built-in containers.
 
     With `resolve`, the pickle may also refer to classes and functions. It can call and modify their stubs, so those
-    must be fresh objects without side effects. With `buffers`, it may also contain these and byte arrays.
+    must be fresh objects without side effects.
     """
     data, allowed = bytes(pickled), _DATA_OPCODES if resolve is None else _OBJECT_OPCODES
-    if buffers is not None:
-        allowed |= _BUFFER_OPCODES
     try:
         for opcode, _, _ in pickletools.genops(data):
             if opcode.name not in allowed:
                 raise pickle.UnpicklingError(f"it has the opcode {opcode.name}")
-        return _Unpickler(data, resolve, buffers or ()).load()
+        return _Unpickler(data, resolve).load()
     except Exception as error:
         raise NotPlainError(f"the pickle is not plain data: {error}") from None
 
 
 class _Unpickler(pickle.Unpickler):
-    def __init__(self, data: bytes, resolve: Resolve | None, buffers: Sequence[Buffer]) -> None:
-        super().__init__(io.BytesIO(data), buffers=buffers)
+    def __init__(self, data: bytes, resolve: Resolve | None) -> None:
+        super().__init__(io.BytesIO(data))
         self._resolve = resolve
 
     def find_class(self, module: str, name: str) -> Any:

@@ -95,8 +95,6 @@ class ScatterMethods(SubmitMethods):
             if not self._runs_in_threads:
                 raise
             return self._scatter_unpicklable(value, options, key)
-        if self._session.serializers is not None:
-            self._session.serializers.check_outgoing(pieces)
         if key is None:
             name = type(value).__name__
             has_token = may_share and "dask" in sys.modules and len(pieces[0]) <= _TOKENIZED_BYTES_MAX
