@@ -9,7 +9,7 @@ use datafusion::arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use datafusion::common::internal_err;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
-use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{EquivalenceProperties, Partitioning, PhysicalExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
@@ -23,6 +23,9 @@ use futures::{StreamExt, TryStreamExt, future, stream};
 
 use super::set::{KEYS_MAX, KeySet};
 use crate::plan::node_macros::unary_node_methods;
+
+/// The keys of a set may take the operators' memory divided by this.
+const MEMORY_DIVISOR: usize = 4;
 
 /// Outputs one row with the [`KeySet`] of a column, over all input partitions.
 #[derive(Debug)]
@@ -55,18 +58,25 @@ impl KeySetExec {
     }
 }
 
-/// Collects a column's values into a set. Falls back to the match-all set if they are too many or memory is short.
+/// Collects a column's values into a set. Falls back to the match-all set if they are too many.
+///
+/// The limit does not depend on the memory that is free: a recomputed set would pass other rows, which would change the
+/// fingerprints of the shuffles behind its filters.
 async fn collect_key_set(input: &Arc<dyn ExecutionPlan>, column: usize, context: &Arc<TaskContext>) -> Result<KeySet> {
     let reservation = MemoryConsumer::new("KeySetExec").register(context.memory_pool());
+    let keys_max = match context.memory_pool().memory_limit() {
+        MemoryLimit::Finite(nbytes) => KEYS_MAX.min(nbytes / MEMORY_DIVISOR / size_of::<i64>()),
+        _ => KEYS_MAX,
+    };
     let mut keys = Vec::new();
     for partition in 0..input.output_partitioning().partition_count() {
         let mut batches = input.execute(partition, Arc::clone(context))?;
         while let Some(batch) = batches.try_next().await? {
-            if keys.len() + batch.num_rows() > KEYS_MAX
-                || reservation.try_grow(batch.num_rows() * size_of::<i64>()).is_err()
-            {
+            if keys.len() + batch.num_rows() > keys_max {
                 return Ok(KeySet::full());
             }
+            // Keys that do not fit in a full pool are not counted, so that they make no other operator fail.
+            let _ = reservation.try_grow(batch.num_rows() * size_of::<i64>());
             let values = cast(batch.column(column), &DataType::Int64)?;
             match values.as_primitive::<Int64Type>() {
                 numbers if values.null_count() == 0 => keys.extend_from_slice(numbers.values()),
