@@ -306,7 +306,8 @@ impl Submission {
             sort_by_waits(&mut missing)?;
         }
         let mut metrics = Vec::new();
-        for stage in missing {
+        let has_subscriber = self.session.progress.receiver_count() > 0;
+        for (index, stage) in missing.iter().copied().enumerate() {
             let tasks = match &stage.stored {
                 Some(stored) => stored.to_vec(),
                 None => Box::pin(self.submit_stage(&cluster, stage, &outputs)).await?,
@@ -318,9 +319,16 @@ impl Submission {
             }
             shared_outputs.share(stage, &tasks);
             outputs.insert(stage.number, tasks);
+            // A later join may wait for long, and must not keep the inputs of this stage on the workers meanwhile.
+            if self.expects_large_inputs && !has_subscriber {
+                for input in &stage.inputs {
+                    if !missing[index + 1..].iter().any(|later| later.inputs.contains(input)) {
+                        outputs.remove(input);
+                    }
+                }
+            }
         }
         drop(shared_outputs);
-        let has_subscriber = self.session.progress.receiver_count() > 0;
         let watch = || tokio::spawn(report_progress(Arc::clone(&self.session.progress), outputs.clone()));
         let progress_task = has_subscriber.then(watch);
         let last = outputs.pop_last().map(|(_, outputs)| outputs).unwrap_or_default();
