@@ -67,6 +67,12 @@ def test_the_files_are_those_of_tasks(sides, tmp_path, how):
     assert outcomes == {"native": 1}
 
 
+def test_a_filter_before_the_join_may_repeat_an_expression(sides, tmp_path):
+    left = sides[0][sides[0].key % 2 == 0]
+    assert_written_as_by_tasks(left.merge(sides[1], "left", "key"), tmp_path)
+    assert outcomes == {"native": 1}
+
+
 def test_steps_that_need_other_partitions_are_left_to_tasks(sides, tmp_path):
     joined = sides[0].merge(sides[1], "left", "key")
     for number, lazy in enumerate(

@@ -6,7 +6,7 @@
 //!  analyzer       aggregates, correlation, correlated_columns, timestamp_range, guarded_case, overflow,
 //!                 set_operations, shared_ctes, single_row, signed_zeros, orderings
 //!  optimizer      subqueries, unique_keys; around DataFusion's rules: simplifier, casts, signed_zeros, guarded_case,
-//!                 in_lists, negation, filter_pushdown, joins, single_row
+//!                 in_lists, negation, filter_pushdown, joins, single_row, row_index
 //!  physical plan  nan_statistics, orderings, limits, guarded_case, overflow
 //!  functions      aggregates, array_has
 //! ```
@@ -32,6 +32,7 @@ mod opaque;
 mod optimizer;
 mod orderings;
 mod overflow;
+mod row_index;
 mod set_operations;
 mod shared_ctes;
 mod signed_zeros;

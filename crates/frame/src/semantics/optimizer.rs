@@ -11,7 +11,9 @@ use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use super::subqueries::ThreeValuedSubqueries;
 use super::unique_keys::{KEY_DEPENDENT_RULES, SoundUniqueKeys};
-use super::{filter_pushdown, guarded_case, in_lists, joins, negation, signed_zeros, simplifier, single_row};
+use super::{
+    filter_pushdown, guarded_case, in_lists, joins, negation, row_index, signed_zeros, simplifier, single_row,
+};
 
 pub(super) fn correct_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>) {
     rules.insert(0, Arc::new(ThreeValuedSubqueries));
@@ -49,6 +51,7 @@ impl OptimizerRule for CorrectedRule {
                 apply_rule(node)?.transform_data(signed_zeros::normalize_distinct)
             }
             "push_down_filter" => filter_pushdown::push_down_safely(node, apply_rule),
+            "common_sub_expression_eliminate" => row_index::eliminate_safely(node, apply_rule),
             // The simplifier may have folded a subquery's select list to a constant.
             "scalar_subquery_to_join" | "decorrelate_lateral_join" => {
                 single_row::lift_aggregate_rows(node)?.transform_data(apply_rule)
