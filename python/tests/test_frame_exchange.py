@@ -5,6 +5,7 @@ Most tests make the client assume workers with little memory, so that small data
 
 import collections
 import os
+import warnings
 
 import dask
 import dask.dataframe as dd
@@ -14,6 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 from dask._task_spec import convert_legacy_graph
 from pandas.testing import assert_frame_equal
+from waiting import until
 
 from starling import Client
 from starling._core.session import Session
@@ -50,8 +52,9 @@ def submitted(monkeypatch):
 
 @pytest.fixture
 def set_memory(monkeypatch):
-    def set_memory(nbytes):
-        monkeypatch.setattr(stages, "_find_capacity", lambda _: planning.Capacity(2, [nbytes] * 2, nbytes))
+    def set_memory(nbytes, **options):
+        capacity = planning.Capacity(2, [nbytes] * 2 if nbytes else (), nbytes, **options)
+        monkeypatch.setattr(stages, "_find_capacity", lambda _: capacity)
 
     return set_memory
 
@@ -151,15 +154,22 @@ def test_a_merge_on_columns_sends_no_labels(monkeypatch):
     assert list(drops_labels.values()) == [True, True]
 
 
+def test_labels_are_sent_if_a_delayed_value_shares_the_shuffle_of_a_merge(monkeypatch):
+    rows = table().shuffle("key")
+    merged, blocks = rows.merge(rates(), on="key"), dd.from_delayed(rows.to_delayed(), meta=rows._meta)
+    assert_frame_equal(dask.compute(merged, blocks)[1], by_dask(rows, monkeypatch))
+
+
 def test_persist_does_not_wait_for_a_sample(client, bundled, submitted):
     assert len(table().shuffle("key").persist()) == ROWS * SOURCES
     assert not submitted["sample"]
 
 
 @pytest.mark.usefixtures("bundled")
-@pytest.mark.parametrize("ignore_index", [False, True])
-def test_a_bundle_that_the_sample_has_underestimated_is_split(ignore_index, set_memory, submitted, monkeypatch):
-    set_memory(400_000)
+@pytest.mark.parametrize(("ignore_index", "limit"), [(False, 0), (True, 400_000)])
+def test_a_bundle_that_the_sample_has_underestimated_is_split(ignore_index, limit, set_memory, submitted, monkeypatch):
+    set_memory(limit)
+    monkeypatch.setattr(planning, "_BUNDLE_BYTES_MAX", 25_000)
     result = table(lambda number: 10 if number % 2 else 2000).shuffle("key", ignore_index=ignore_index)
     result = with_partition_numbers(result)
     assert_frame_equal(result.compute(), by_dask(result, monkeypatch))
@@ -194,8 +204,9 @@ def test_a_frequent_key_does_not_fail_a_grouped_join(how, skewed, monkeypatch):
         lambda joined: joined[(joined.x > joined.rate) | joined.x.isin([1, 2])].groupby("x").id.last(split_out=3),
         lambda joined: joined.shuffle("id").map_partitions(lambda part: part),
         lambda joined: joined.x.mean() + joined.rate.count(),
+        lambda joined: joined.rename_axis("row").groupby("row").agg({"x": "sum", "id": "max", "city": "count"}),
     ],
-    ids=["by the key", "ordered", "shuffled again", "reduced"],
+    ids=["by the key", "ordered", "shuffled again", "reduced", "by the labels"],
 )
 def test_other_uses_of_a_join_with_a_frequent_key(program, skewed, monkeypatch):
     result = program(join(skewed, "left left"))
@@ -238,7 +249,7 @@ def test_a_frequent_key_does_not_fail_a_written_join(options, skewed, monkeypatc
     ids=["merge", "set_index", "no frequent key"],
 )
 def test_a_partition_that_cannot_fit_fails_before_it_is_fetched(program, message, set_memory, tmp_path):
-    set_memory(120_000)
+    set_memory(60_000)
     rows = table(lambda number: 30 * ROWS, heavy=0.5)
     consumed = program(rows).map_partitions(lambda part: (tmp_path / "consumed").touch(), meta=("x", object))
     with pytest.raises(StarlingError, match=message):
@@ -246,10 +257,31 @@ def test_a_partition_that_cannot_fit_fails_before_it_is_fetched(program, message
     assert not (tmp_path / "consumed").exists()
 
 
+@pytest.mark.parametrize("reason", ["half of the memory", "shared objects", "a larger worker", "no termination"])
+def test_a_partition_that_may_fit_gets_only_a_warning(reason, client, set_memory, request):
+    """Without objects, the partition has about 200 kB."""
+    rows = table(heavy=1.0)
+    if reason == "shared objects":
+        texts = [[str(number) * 500] for number in range(100)]
+        rows = rows.map_partitions(
+            lambda part: part.assign(texts=pd.Series([texts[it] for it in part.x], dtype=object))
+        )
+    elif reason == "no termination":
+        name = "distributed.worker.memory.terminate"
+        client.run(lambda: dask.config.set({name: False}) and None)
+        request.addfinalizer(lambda: client.run(lambda: dask.config.set({name: 0.95}) and None))
+    options = {"announced_bytes": 50_000} if reason == "a larger worker" else {}
+    set_memory(350_000 if reason in ("half of the memory", "shared objects") else 50_000, **options)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        assert len(with_partition_numbers(rows.shuffle("key")).compute()) == ROWS * SOURCES
+        until(lambda: any("may not fit in the largest worker" in str(it.message) for it in caught))
+
+
 def test_a_task_may_use_the_memory_that_workers_share(client):
     target = stages.Target(client, is_local=True)
     limits = [worker["memory_limit"] for worker in client.scheduler_info()["workers"].values()]
-    assert stages._find_capacity(target) == (2, limits, limits[0])
+    assert stages._find_capacity(target) == (2, limits, limits[0], limits[0])
     with Client(set_as_default=False) as default, Client(default.scheduler.address, set_as_default=False) as other:
         total = pytest.approx(default.scheduler_info()["total_memory"], rel=0.01)
         for target in (stages.Target(default, is_local=True), stages.Target(other, is_local=False)):

@@ -58,19 +58,20 @@ def _find_capacity(target: Target) -> Capacity:
     if not limits or not all(limits):
         return Capacity(threads, (), 0)
     thread_bytes = min(it["memory_limit"] // max(1, it["nthreads"]) for it in workers)
-    limits = [_os.memory_limit()] if _may_share_memory(target, workers) else limits
-    return Capacity(threads, [max(limit, _UNGUARDED_BYTES) for limit in limits], thread_bytes)
+    announced_bytes, host = max(limits), socket.gethostname()
+    if _may_share_memory(target, [it for it in workers if it["host"] == host]):
+        limits = [_os.memory_limit(), *(it["memory_limit"] for it in workers if it["host"] != host)]
+    return Capacity(threads, [max(limit, _UNGUARDED_BYTES) for limit in limits], thread_bytes, announced_bytes)
 
 
-def _may_share_memory(target: Target, workers: list[dict[str, Any]]) -> bool:
+def _may_share_memory(target: Target, local_workers: list[dict[str, Any]]) -> bool:
     """True if a task may use all of this machine's memory, whatever its worker announces. That holds in a default local
     cluster, and for tasks in threads."""
     if target.is_local:
         cluster: Any = target.client.cluster
         return bool(cluster._shares_memory or not cluster.processes)
     # Another program may have started that cluster.
-    is_here = all(it["host"] == socket.gethostname() for it in workers)
-    return is_here and math.isclose(sum(it["memory_limit"] for it in workers), _os.memory_limit(), rel_tol=0.01)
+    return math.isclose(sum(it["memory_limit"] for it in local_workers), _os.memory_limit(), rel_tol=0.01)
 
 
 class _Stages:

@@ -81,7 +81,7 @@ def cut_partition(frame: pd.DataFrame, settings: SimpleNamespace) -> list[Any]:
         else None
         for bundle, (begin, end) in enumerate(itertools.pairwise([0, *ends]))
     ]
-    sizes = summarize_sizes(frame, order, counts, settings)
+    sizes = summarize_sizes(frame, order, counts, size, settings)
     summary = {"layout": vars(layout), "record": record, "has_rows": len(order) > 0, "sizes": sizes}
     # A worker of an earlier release lacks this module.
     if (fingerprints := sys.modules.get("starling._protocol.fingerprints")) is not None:

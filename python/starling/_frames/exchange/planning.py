@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, Protocol
@@ -49,6 +50,8 @@ class Capacity(NamedTuple):
     """The memory that a single task may use, for each worker. Empty if that is unlimited."""
     thread_bytes: int
     """The least memory per thread."""
+    announced_bytes: float = math.inf
+    """The largest limit that a worker announces."""
 
 
 class StagedGraph(Protocol):
@@ -96,7 +99,7 @@ class _Planner:
         self._regions: dict[str, Region] = {}
         found = list(_find_shuffles(nodes, self._dependents))
         for shuffle, omits_targets in found:
-            ignores_labels = self._operations is not None and self._operations.ignores_labels(shuffle.name)
+            ignores_labels = self._operations is not None and self._operations.ignores_labels(shuffle, self._dependents)
             # Slices can be neither numbered as `ignore_index` does, nor be selected twice.
             is_sliceable = shuffle.label_groups is None and len(shuffle.outputs) == len(shuffle.targets)
             if self._operations and graph.can_wait and is_sliceable:
@@ -139,6 +142,7 @@ class _Planner:
             is_merged = self._operations is not None and self._operations.feeds_merge(shuffle.name)
             copies = _MERGE_COPIES if is_merged else _JOIN_COPIES
             limit = SimpleNamespace(nbytes=max(self._capacity.task_bytes), copies=copies, split=split_slots)
+            limit.announced_bytes = self._capacity.announced_bytes
             self._graph.update({shuffle.plan_key: shuffle.plan_task(limit)})
 
     def _bundle(self, groups: list[Group]) -> list[Group]:
@@ -161,8 +165,9 @@ class _Planner:
 
     def _measure(self, groups: list[Group], pending: list[list[str]]) -> None:
         """Runs the cuts of the shuffles that could be split, and splits what is too large."""
-        groups = [group for group in groups if group[0].width > 1 or any(it.name in self._regions for it in group)]
-        if not groups or not self._capacity.task_bytes:
+        sliceable = self._regions if self._capacity.task_bytes else {}
+        groups = [group for group in groups if group[0].width > 1 or any(it.name in sliceable for it in group)]
+        if not groups:
             return
         shuffles = list(itertools.chain(*groups))
         tasks = [Task(f"sizes-{shuffle.name}", sizes.collect_sizes, shuffle.bundle(-1)) for shuffle in shuffles]
@@ -175,7 +180,7 @@ class _Planner:
     def _split(self, group: Group, summaries: list[list[dict[str, Any]]]) -> None:
         """Joins some bundles by ranges of sources: those that are too large, and those with a partition to slice."""
         width, targets = group[0].width, group[0].targets
-        bytes_max = self._capacity.thread_bytes / _THREAD_MEMORY_DIVISOR
+        bytes_max = self._capacity.thread_bytes / _THREAD_MEMORY_DIVISOR or 2 * _BUNDLE_BYTES_MAX
         totals = np.array([sizes.total_sizes([it["slots"] for it in side], len(targets)) for side in summaries])
         shares = [[it["bundles"] for it in side] for side in summaries]
         bundle_totals = sum(sizes.total_sizes(side, len(group[0].bundles)) for side in shares)
@@ -203,7 +208,7 @@ class _Planner:
 
     def _choose_slots(self, shuffle: Shuffle, totals: np.ndarray, side: int) -> list[int]:
         """The slots of the partitions to slice. `totals` has the sizes by side and slot."""
-        if (region := self._regions.get(shuffle.name)) is None:
+        if (region := self._regions.get(shuffle.name)) is None or not self._capacity.task_bytes:
             return []
         nbytes, memory = totals[side], min(self._capacity.task_bytes)
         # Partitions that are all equally large are sliced only if they cannot be merged otherwise.

@@ -6,12 +6,15 @@ grows with sources plus targets.
 
 from __future__ import annotations
 
+import math
+import sys
 from collections import Counter
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
 import cloudpickle
+import dask
 import numpy as np
 import pandas as pd
 from dask.utils import format_bytes
@@ -30,24 +33,33 @@ _SAMPLE_ROWS: Final = 128
 _KEY_BYTES_MIN: Final = 1024 * 1024
 """A cut looks for the most frequent key of a target if such shares of all sources would add up to this."""
 _KEY_CHARACTERS_MAX: Final = 200
+_PEAK_RATIO: Final = 1.25
+"""A join may briefly exceed its worker's limit by this factor, since the memory is only sampled."""
 
 
 @PortableFunction
 def frame_bytes(frame: pd.DataFrame) -> int:
     """The memory of a frame's rows, without categories."""
-    is_plain = frame.index.nlevels == 1 and type(frame.index) is not pd.RangeIndex
-    total = _array_bytes(frame.index.array) if is_plain else 8 * len(frame)
-    return int(total + sum(_array_bytes(array) for array, _ in blocks_of(frame)))
+    return sum(_array_and_object_bytes(frame))
 
 
 @PortableFunction
-def _array_bytes(array: Any) -> int:
+def _array_and_object_bytes(frame: pd.DataFrame) -> tuple[int, int]:
+    """The second figure is too high if rows share their objects."""
+    is_plain = frame.index.nlevels == 1 and type(frame.index) is not pd.RangeIndex
+    labels = _array_bytes(frame.index.array) if is_plain else (8 * len(frame), 0)
+    arrays, objects = zip(labels, *(_array_bytes(array) for array, _ in blocks_of(frame)), strict=True)
+    return sum(arrays), sum(objects)
+
+
+@PortableFunction
+def _array_bytes(array: Any) -> tuple[int, int]:
     array = array.to_numpy() if type(array) is pd.arrays.NumpyExtensionArray else array
     if (buffers := buffers_of(array)) is not None:
-        return sum(buffer.nbytes for buffer in buffers)
+        return sum(buffer.nbytes for buffer in buffers), 0
     rows = array.shape[-1]
     if rows < 2 or isinstance(array, pd.arrays.ArrowExtensionArray):
-        return int(array.nbytes)
+        return int(array.nbytes), 0
     sample = np.arange(0, rows, 1 + rows // _SAMPLE_ROWS)
     try:
         # The difference omits objects that all rows share.
@@ -55,15 +67,19 @@ def _array_bytes(array: Any) -> int:
     except Exception:
         # Such objects can still pass between the threads of one process.
         full = half = 0
-    return int(array.nbytes + max(0, full - half) * rows // (len(sample) // 2))
+    return int(array.nbytes), int(max(0, full - half) * rows // (len(sample) // 2))
 
 
 @PortableFunction
 def summarize_sizes(
-    frame: pd.DataFrame, order: np.ndarray, counts: np.ndarray, settings: SimpleNamespace
+    frame: pd.DataFrame, order: np.ndarray, counts: np.ndarray, record_bytes: int, settings: SimpleNamespace
 ) -> dict[str, Any]:
-    """The shares by slot and by bundle, and the frequent key of the largest slot. `order` sorts the rows by slot."""
-    sizes = counts * (frame_bytes(frame) / max(1, len(frame)))
+    """The shares by slot and by bundle, the frequent key of the largest slot, and the least memory that a join needs
+    for each byte of a share. `order` sorts the rows by slot."""
+    arrays, objects = _array_and_object_bytes(frame)
+    sizes = counts * ((arrays + objects) / max(1, len(frame)))
+    needed = max(arrays, (arrays + record_bytes * len(frame)) / _PEAK_RATIO)
+    ratio = needed / (arrays + objects) if len(order) else None
     slots = bundles = _largest_shares(sizes)
     if settings.width > 1:
         bundles = _largest_shares(np.add.reduceat(sizes, np.arange(0, len(sizes), settings.width)))
@@ -74,7 +90,7 @@ def summarize_sizes(
         if keys := _describe_keys(frame, rows, settings.key_columns):
             ((key, count),) = Counter(keys).most_common(1)
             frequent = slot, key, float(sizes[slot]) * count / len(keys)
-    return {"slots": slots, "bundles": bundles, "frequent": frequent}
+    return {"slots": slots, "bundles": bundles, "frequent": frequent, "memory_ratio": ratio}
 
 
 @PortableFunction
@@ -111,26 +127,42 @@ def total_sizes(shares: Sequence[Shares], count: int) -> np.ndarray:
 
 @PortableFunction
 def check_sizes(sizes: list[dict[str, Any]], targets: Sequence[int], limit: SimpleNamespace) -> None:
-    """Raises an error if `limit.copies` of a partition exceed `limit.nbytes`. It skips `limit.split`."""
+    """Raises an error if a partition cannot fit in `limit.nbytes`, and warns if `limit.copies` of it would not. It
+    skips `limit.split`."""
     totals = total_sizes([it["slots"] for it in sizes], len(targets))
     totals[list(limit.split)] = 0
     slot = int(totals.argmax())
-    if totals[slot] * limit.copies <= limit.nbytes:
+    needed = totals[slot] * min((it["memory_ratio"] for it in sizes if it["memory_ratio"]), default=0)
+    if max(needed, totals[slot] * limit.copies) <= limit.nbytes:
         return
+    # Every release exports the functions that are used here.
+    starling = sys.modules["starling"]
+    is_fatal = needed > limit.nbytes and dask.config.get("distributed.worker.memory.terminate", True)
+    if is_fatal:
+        # A larger worker may have joined since the submission.
+        workers = starling.get_client().scheduler_info(n_workers=-1)["workers"].values()
+        is_fatal = all((it["memory_limit"] or math.inf) <= limit.announced_bytes for it in workers)
+    message = (
+        f"partition {targets[slot]} of a shuffle would have {format_bytes(int(totals[slot]))}, and with its temporary "
+        f"copies {'cannot' if is_fatal else 'may not'} fit in the largest worker, which has "
+        f"{format_bytes(limit.nbytes)}. {_remedy(sizes, slot, totals[slot])}"
+    )
+    if is_fatal:
+        raise StarlingError(message)
+    starling.warn(message, RuntimeWarning)
+
+
+@PortableFunction
+def _remedy(sizes: list[dict[str, Any]], slot: int, total: float) -> str:
     keys: Counter[str] = Counter()
     for key_slot, key, nbytes in filter(None, (it["frequent"] for it in sizes)):
         keys[key] += nbytes if key_slot == slot else 0
     key, nbytes = max(keys.items(), key=lambda item: item[1], default=("", 0))
-    cause = ""
-    if 3 * nbytes >= totals[slot]:
-        cause = (
-            f"About {min(1, nbytes / totals[slot]):.0%} of its rows have the key {key}, so more partitions would not "
-            "help: filter out that key and process it separately, or follow a merge directly by a grouped aggregation "
-            "or `to_parquet`, and call `compute`. "
-        )
-    raise StarlingError(
-        f"partition {targets[slot]} of a shuffle would have {format_bytes(int(totals[slot]))}, and needs "
-        f"{limit.copies:g} times that much memory, but the largest worker has {format_bytes(limit.nbytes)}. "
-        f"{cause}{'You can also select' if cause else 'Give a larger `npartitions`, select'} fewer columns first, "
-        "or raise the workers' `memory_limit`"
+    others = "fewer columns first, or raise the workers' `memory_limit`"
+    if 3 * nbytes < total:
+        return f"Give a larger `npartitions`, select {others}"
+    return (
+        f"About {min(1, nbytes / total):.0%} of its rows have the key {key}, so more partitions would not help: filter "
+        "out that key and process it separately, or follow a merge directly by a grouped aggregation or `to_parquet`, "
+        f"and call `compute`. You can also select {others}"
     )

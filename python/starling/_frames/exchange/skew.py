@@ -7,7 +7,7 @@ That is possible if only merges and row-wise operations lie between the shuffle 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -17,6 +17,7 @@ from starling._dask_compat.expressions import Chunk, TreeReduce, fused_operands
 from starling._dask_compat.frames import concat_partitions
 from starling._dask_compat.graphs import Alias, GraphNode, Task, TaskRef
 from starling._frames.exchange.parquet_slices import combine_slices, write_slice
+from starling._frames.exchange.tasks import Shuffle
 from starling._frames.expressions import Expr, as_list, is_frame_expr, ndim_of, operation_of, walk
 from starling._frames.self_checks import find_signature_change, operation_of_class
 from starling._protocol.portable_functions import PortableFunction
@@ -51,10 +52,19 @@ class Operations:
     def feeds_merge(self, shuffle: str) -> bool:
         return any(operation_of(expr) == "BlockwiseMerge" for expr in self._users(shuffle))
 
-    def ignores_labels(self, shuffle: str) -> bool:
-        """True if only merges on columns use the shuffle."""
-        users = self._users(shuffle)
-        return bool(users) and all(map(_is_merge_on_columns, users))
+    def ignores_labels(self, shuffle: Shuffle, dependents: Mapping[Any, list[Any]]) -> bool:
+        """True if only merges on columns use the shuffle. `dependents` are those of the graph's keys."""
+        users = self._users(shuffle.name)
+        if not users or not all(map(_is_merge_on_columns, users)):
+            return False
+        # The graphs of delayed values and arrays may use it too, which the expression does not show.
+        merges, keys = {self.fused_into[expr._name]._name for expr in users}, list(shuffle.outputs)
+        while keys:
+            for key in dependents.get(keys.pop(), ()):
+                if (expr := self.fused_into.get(key[0])) is None or expr._name != key[0]:
+                    return False
+                keys += () if key[0] in merges else (key,)
+        return True
 
     def _users(self, name: str) -> list[Expr]:
         """The first operations after this one that do more than select columns, and those that have no dependent."""
@@ -156,7 +166,7 @@ def find_region(operations: Operations, shuffle: str, shuffles: Collection[str])
             origin = origin if expr.left_index or expr.right_index else name
         elif not all(source._name in origins or _is_broadcast(expr, source) for source in _inputs(expr)):
             return None
-        elif operation == "TaskShuffle" or (operation == "ResetIndex" and not expr.operand("drop")):
+        elif operation in ("TaskShuffle", "RenameAxis") or (operation == "ResetIndex" and not expr.operand("drop")):
             region.relabeled.add(origin)
             uses_labels = True
         if operation == "BlockwiseMerge" or _is_row_wise(operations, expr):
@@ -191,7 +201,11 @@ def _is_row_wise(operations: Operations, expr: Expr) -> bool:
     if operation == "FunctionMap" and expr.operand("accessor") == "cat":
         return False
     # New categories depend on all rows of the partition.
-    return operation in _ROW_WISE and not (operation == "AsType" and "category" in str(expr.operand("dtypes")))
+    return operation in _ROW_WISE and not (operation == "AsType" and _has_categories(expr.operand("dtypes")))
+
+
+def _has_categories(dtypes: Any) -> bool:
+    return any(str(dtype) == "category" for dtype in (dict(dtypes).values() if hasattr(dtypes, "keys") else [dtypes]))
 
 
 def _consumers(operations: Operations, expr: Expr) -> list[Expr]:
