@@ -106,10 +106,12 @@ PROGRAMS = {
     "through an array": lambda rows: dd.from_dask_array(rows.shuffle("key")[["id", "x"]].values, columns=["id", "x"]),
     "apply": lambda rows: rows.groupby("x").id.apply(sum, meta=("id", "i8")),
 }
+PROGRAMS_IN_CI = ("some partitions", "merge", "two merges", "set_index")
+"""`frame_exchange_variants.py` runs the others."""
 
 
 @pytest.mark.usefixtures("bundled")
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", PROGRAMS_IN_CI)
 def test_programs_give_the_results_of_dask_and_run_each_function_once(program, monkeypatch, tmp_path, submitted):
     result = with_partition_numbers(PROGRAMS[program](table(log=tmp_path / "log")))
     actual = result.compute()
@@ -189,7 +191,7 @@ def join(rows, how):
 
 
 @needs_expressions
-@pytest.mark.parametrize("how", ["left inner", "left outer", "right inner", "right left"])
+@pytest.mark.parametrize("how", ["left outer", "right inner"])
 def test_a_frequent_key_does_not_fail_a_grouped_join(how, skewed, monkeypatch):
     joined = join(skewed, how)
     result = joined.assign(y=joined.x * joined.rate).groupby("city").agg({"y": "sum", "rate": "mean", "id": "count"})

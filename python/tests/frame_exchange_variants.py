@@ -1,0 +1,21 @@
+"""More cases for the tests of shuffles, for which CI has no time: `pytest tests/frame_exchange_variants.py`."""
+
+import pytest
+import test_frame_exchange as base
+from test_frame_exchange import bundled as bundled
+from test_frame_exchange import by_tasks as by_tasks
+from test_frame_exchange import set_memory as set_memory
+from test_frame_exchange import skewed as skewed
+from test_frame_exchange import submitted as submitted
+
+
+@pytest.mark.usefixtures("bundled")
+@pytest.mark.parametrize("program", [name for name in base.PROGRAMS if name not in base.PROGRAMS_IN_CI])
+def test_programs(program, monkeypatch, tmp_path, submitted):
+    base.test_programs_give_the_results_of_dask_and_run_each_function_once(program, monkeypatch, tmp_path, submitted)
+
+
+@base.needs_expressions
+@pytest.mark.parametrize("how", ["left inner", "right left"])
+def test_grouped_joins(how, skewed, monkeypatch):
+    base.test_a_frequent_key_does_not_fail_a_grouped_join(how, skewed, monkeypatch)
