@@ -15,7 +15,7 @@ use crate::wire::{FromClient, KindInfo, Priority, ResultAt, SubmitError, ToClien
 
 use super::classes;
 use super::cluster_state::ClusterState;
-use super::input_sets::is_nested_set;
+use super::input_sets::set_problem;
 use super::pool::{NBYTES_MAX, PoolSlot};
 use super::record::{Job, QueueId, SchedulerTask, StateData};
 use super::recovery::JobContents;
@@ -456,9 +456,8 @@ impl ClusterState {
         for (expected_index, spec) in (u64::from(job.next_index)..).zip(tasks) {
             check_index_and_inputs(job, job_id, expected_index, spec)?;
             self.check_options(spec)?;
-            if is_nested_set(job, tasks, spec) {
-                let problem = "an input set cannot be a member of another one: name its members".to_owned();
-                return Err(SubmitError::BadOptions { task: spec.task, problem });
+            if let Some(problem) = set_problem(job, tasks, spec) {
+                return Err(SubmitError::BadOptions { task: spec.task, problem: problem.to_owned() });
             }
             let kind = match previous {
                 Some((kind, kind_index)) if kind == spec.kind => Some(kind_index),

@@ -217,7 +217,10 @@ impl Scheduler {
             return;
         }
         let is_exposed = is_exposed && version.fingerprint.is_some();
-        let recorded = *self.fingerprints.job_mut(task.job).versions.entry(task.index).or_insert(version);
+        let recorded = self.fingerprints.job_mut(task.job).versions.entry(task.index).or_insert(version);
+        // The tasks of the ledger may have been restored earlier, and only the client knows of their repetitions.
+        recorded.repeated_through = recorded.repeated_through.max(version.repeated_through);
+        let recorded = *recorded;
         if is_exposed {
             self.expose(task.job, vec![task.index]);
             if recorded != version {

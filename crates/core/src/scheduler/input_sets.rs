@@ -112,13 +112,19 @@ fn describe_members(job: &Job, indices: &[u32], pool: &WorkerPool) -> Vec<SetMem
     members
 }
 
-/// True if a submitted task is a set with a set among its members. `submission` continues the job, and contains it.
-pub(super) fn is_nested_set(job: &Job, submission: &[TaskSpec], spec: &TaskSpec) -> bool {
-    let is_set = |index: &u32| match index.checked_sub(job.next_index) {
-        Some(offset) => submission.get(offset as usize).is_some_and(|member| member.kind == INPUT_SET),
-        None => job.get(*index).is_some_and(|member| member.is_set),
+/// The reason why a task cannot take its sets, if any. `submission` has the tasks that continue the job.
+pub(super) fn set_problem(job: &Job, submission: &[TaskSpec], spec: &TaskSpec) -> Option<&'static str> {
+    let is_set = |index: &u32| match index.checked_sub(job.next_index).and_then(|at| submission.get(at as usize)) {
+        Some(input) => input.kind == INPUT_SET,
+        None => job.get(*index).is_some_and(|input| input.is_set),
     };
-    spec.kind == INPUT_SET && spec.inputs.iter().any(is_set)
+    let mut sets: SmallVec<[u32; 4]> = spec.inputs.iter().copied().filter(is_set).collect();
+    if spec.kind == INPUT_SET && !sets.is_empty() {
+        return Some("an input set cannot be a member of another one: name its members");
+    }
+    // Otherwise a small submission could stand for a huge number of inputs.
+    sets.sort_unstable();
+    sets.windows(2).any(|pair| pair[0] == pair[1]).then_some("it names an input set twice: name each set once")
 }
 
 impl ClusterState {

@@ -13,6 +13,7 @@ use crate::wire::{Priority, ResultAt, ToClient};
 use super::Scheduler;
 use super::classes::ClassId;
 use super::cluster_state::ClusterState;
+use super::input_sets::set_problem;
 use super::inventory::ClaimedWork;
 use super::pool::PoolSlot;
 use super::record::{Job, KIND_SCATTERED, NO_CLIENT, ProcessingPhase, SchedulerTask, StateData};
@@ -190,8 +191,8 @@ impl Scheduler {
         let (task, index, job_id) = (spec.task, spec.task.index, spec.task.job);
         let Some(job) = self.cluster.jobs.job(job_id) else { return };
         let is_set = spec.kind == INPUT_SET;
-        let is_valid = |input: &SchedulerTask| !(is_set && input.is_set);
-        let has_inputs = spec.inputs.iter().all(|input| *input < index && job.get(*input).is_some_and(is_valid));
+        let has_inputs = spec.inputs.iter().all(|input| *input < index && job.get(*input).is_some())
+            && set_problem(job, &[], &spec).is_none();
         let known_kind = self.cluster.kinds.find(spec.kind);
         let Some(kind) = known_kind.filter(|_| has_inputs) else {
             let kind = known_kind.map_or_else(|| self.cluster.kinds.missing(spec.kind), |_| KIND_SCATTERED);

@@ -180,3 +180,17 @@ fn a_set_gets_no_holder_whatever_workers_and_clients_say() {
     env.client(0, FromClient::Replicate { token: 0, tasks: vec![task(2)], copies: 2 });
     assert_eq!(env.scheduler.who_has(task(2)), []);
 }
+
+#[test]
+fn a_join_that_names_a_set_twice_is_neither_accepted_nor_restored() {
+    let mut env = Env::new(&[1]);
+    env.submit(exchange([join(spec(3, &[2, 0, 2]))]));
+    assert!(env.take()[0].contains("it names an input set twice"));
+
+    let mut env = Env::recovering(Term(2), |_| {});
+    env.join(1, 1);
+    env.resume(0);
+    env.restore(0, exchange([join(spec(3, &[2, 0, 2]))]), 4);
+    env.event(Event::Recovered);
+    assert_eq!(env.state(3), TaskState::Erred);
+}

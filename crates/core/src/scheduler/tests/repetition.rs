@@ -3,9 +3,12 @@
 use std::num::NonZeroU32;
 
 use super::env::{Env, intermediate, spec, task};
-use crate::ids::{ClientId, JobId, NodeId, Term, WorkerId};
-use crate::protocol::{ClientMessage, Input, OutputFingerprint, V11, VersionReport, WorkerMessage};
-use crate::scheduler::TaskState;
+use crate::ids::{Attempt, ClientId, JobId, NodeId, Term, WorkerId};
+use crate::ledger::Entry;
+use crate::protocol::{
+    ClientMessage, INPUT_SET, Input, OutputFingerprint, OutputVersion, V11, VersionReport, WorkerMessage,
+};
+use crate::scheduler::{Event, TaskState};
 use crate::spec::{PartOf, TaskSpec};
 use crate::wire::{FromClient, KeptName, WorkerInfo};
 
@@ -123,4 +126,47 @@ fn a_new_scheduler_without_the_fingerprint_repeats_the_dependents_or_warns() {
             assert!(env.warnings[0].contains("cannot be compared with its earlier output"));
         }
     }
+}
+
+#[test]
+fn a_join_that_runs_while_its_set_is_incomplete_is_repeated() {
+    let mut env = Env::new(&[]);
+    add_worker(&mut env, V11);
+    let join = |index: u32| {
+        let mut join = spec(index + 2, &[1]);
+        join.options.part = Some(PartOf { index, of: NonZeroU32::new(2).unwrap(), from: 0 });
+        join
+    };
+    env.submit(vec![intermediate(0, &[]), TaskSpec { kind: INPUT_SET, ..intermediate(1, &[0]) }, join(0), join(1)]);
+    run(&mut env, 0, Some(7));
+    report(&mut env, VersionReport::Known(Vec::new()));
+    env.missing(1, 2, 1, &[(0, &[1])]);
+    assert_eq!([env.state(2), env.state(3)], [TaskState::Waiting, TaskState::Processing]);
+    run(&mut env, 0, Some(8));
+    assert_eq!([env.state(2), env.state(3)], REPEATED);
+    run(&mut env, 0, Some(9));
+    assert_eq!([env.state(2), env.state(3)], [TaskState::Processing; 2]);
+}
+
+#[test]
+fn a_data_set_that_was_repeated_before_it_was_published_survives_a_new_scheduler() {
+    let mut env = finished_shuffle(V11);
+    assert_eq!(recompute(&mut env, 8), REPEATED);
+    run_shuffle(&mut env, 9);
+    let name = KeptName::DataSet("rows".into());
+    env.client(0, FromClient::Keep { token: 5, name, job: JobId(0), wanted: vec![1, 2] });
+    let [Entry::Keep(kept)] = &env.take_to_log()[..] else { panic!("the data set is not logged") };
+
+    let mut env = Env::recovering(Term(1), |_| {});
+    add_worker(&mut env, V11);
+    let message = WorkerMessage::Fingerprint(OutputFingerprint { task: task(0), attempt: Attempt(3), fingerprint: 9 });
+    env.input(Input::FromWorker { worker: WorkerId(1), message });
+    env.inventory(1, &[(1, 3, 10), (2, 3, 10)], &[]);
+    env.event(Event::Restored(kept.clone()));
+    env.event(Event::Recovered);
+    env.resume(0);
+    let version = OutputVersion { fingerprint: Some(9), repeated_through: Attempt(2) };
+    report(&mut env, VersionReport::Known(vec![(0, version, true)]));
+    env.restore(0, shuffle(), 3);
+    assert_eq!([env.state(1), env.state(2)], [TaskState::Memory; 2]);
 }
