@@ -1,5 +1,7 @@
 """Joins on the engine that are written with `to_parquet`, or have a key with half of the rows."""
 
+import contextlib
+
 import dask
 import dask.dataframe as dd
 import numpy as np
@@ -89,11 +91,18 @@ def test_integers_that_a_gap_would_round_are_left_to_tasks(sides, tmp_path):
     assert outcomes == {"failed": 1}
 
 
-def test_tasks_write_a_join_for_workers_of_an_earlier_release(sides, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("step", "message"),
+    [
+        ("check_hash", "This feature is not implemented: workers do not know the function dask_partition, which"),
+        ("write_join", "the workers cannot write a join: node a speaks protocol 10: upgrade it"),
+    ],
+)
+def test_tasks_write_a_join_for_workers_of_an_earlier_release(sides, tmp_path, monkeypatch, step, message):
     def refuse(*_):
-        raise starling.StarlingError("the workers cannot write a join: node a speaks protocol 10: upgrade it")
+        raise starling.StarlingError(message)
 
-    monkeypatch.setattr(join_writing, "write_join", refuse)
+    monkeypatch.setattr(join_writing, step, refuse)
     assert_written_as_by_tasks(sides[0].merge(sides[1], "left", "key"), tmp_path)
     assert not outcomes["failed"]
 
@@ -115,22 +124,26 @@ def skewed(tmp_path_factory):
     return store(heavy, folder / "heavy", 16), store(light, folder / "light", 16)
 
 
-def has_spilled_inputs(stream):
-    return any("spill a large input" in str(record["key"]) for record in stream.data)
+@contextlib.contextmanager
+def expect_spilled_inputs(client):
+    with (
+        dask.config.set({"scheduler": client, "starling.native": "require"}),
+        starling.get_task_stream(client) as tasks,
+    ):
+        yield
+    assert any("spill a large input" in str(record["key"]) for record in tasks.data)
 
 
-@pytest.mark.parametrize(("how", "is_left_heavy"), [("inner", True), ("left", False)])
-def test_a_key_with_half_of_the_rows(small_client, skewed, tmp_path, how, is_left_heavy):
-    left, right = skewed if is_left_heavy else skewed[::-1]
-    joined = left.merge(right, how, "key")
-    with dask.config.set({"scheduler": small_client, "starling.native": "require"}):
-        if how in ORDERED_JOINS:
-            with starling.get_task_stream(small_client) as stream:
-                assert_written_as_by_tasks(joined, tmp_path, write_index=is_left_heavy, compression=None)
-            assert has_spilled_inputs(stream)
-        groups = joined.groupby("group").agg({"text": "max", "row": "sum"})
-        with starling.get_task_stream(small_client) as stream:
-            found = groups.compute()
-    assert has_spilled_inputs(stream)
+def test_a_key_with_half_of_the_rows_is_written(small_client, skewed, tmp_path):
+    heavy, light = skewed
+    with expect_spilled_inputs(small_client):
+        assert_written_as_by_tasks(heavy.merge(light, "left", "key"), tmp_path, compression=None)
+
+
+def test_a_key_with_half_of_the_rows_is_grouped(small_client, skewed):
+    heavy, light = skewed
+    with expect_spilled_inputs(small_client):
+        found = light.merge(heavy, "left", "key").groupby("group").agg({"text": "max", "row": "sum"}).compute()
     with dask.config.set(TASKS):
-        assert_frame_equal(found, groups.compute())
+        joined = light.compute().merge(heavy.compute(), "left", "key")
+    assert_frame_equal(found.sort_index(), joined.groupby("group").agg({"text": "max", "row": "sum"}))

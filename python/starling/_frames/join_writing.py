@@ -13,6 +13,7 @@ from starling._frames.decline import require
 from starling._frames.dtypes import FLOAT64, Dtype, arrow_type, labels_of, normalize_type
 from starling._frames.expressions import Expr
 from starling._frames.hash_check import check_hash
+from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable, Translator
 from starling._frames.writing import WriteTarget, file_column, temporary_folder, write_target
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
     from starling.client import Client
 
 _EXACT_FLOAT_MAX: Final = 2**53
-_OLD_WORKERS: Final = "the workers cannot write a join"
-"""In the engine's error if a node is of protocol 10."""
+_OLD_WORKERS: Final = ("the workers cannot write a join", f"workers do not know the function {HASH_FUNCTION}")
+"""In the engine's error if a node is of protocol 10. The check of the hash comes first, and may run on such a node."""
 
 
 @dataclass(frozen=True)
@@ -73,14 +74,14 @@ def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
 
 def run_join_write(client: Client, write: JoinWritePlan) -> bool:
     """Returns false, without writing anything, if some workers are of an earlier release."""
-    check_hash(client)
     target, tables = write.target, {name: table.source for name, table in write.tables.items()}
     try:
+        check_hash(client)
         with temporary_folder(target.folder, write.names) as folder:
             files = folder, len(write.names), target.schema, target.compression
             write_join(client, write.statement.sql, write.inputs, tables, *files)
     except StarlingError as error:
-        if _OLD_WORKERS in str(error):
+        if any(text in str(error) for text in _OLD_WORKERS):
             return False
         raise
     return True
