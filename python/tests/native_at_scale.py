@@ -9,8 +9,11 @@ import pandas as pd
 import pyarrow.parquet as pq
 import pytest
 from pandas.testing import assert_series_equal
+from test_native_joins import assert_written_as_by_tasks, expect_spilled_inputs
 from test_native_joins import sides as sides
-from test_native_many_files import all_rows, rows_of
+from test_native_joins import skewed as skewed
+from test_native_joins import small_client as small_client
+from test_native_many_files import all_rows, assert_workers_read_the_footers, rows_of
 
 import starling
 
@@ -33,6 +36,16 @@ def test_a_task_writes_several_files_if_there_are_very_many(sides, tmp_path):
     expected = pd.util.hash_pandas_object(keys.astype(float).to_frame(), index=False) % 700
     assert list(expected) == [number for number, file in enumerate(files) for _ in range(len(file))]
     assert len(keys) == len(pd.read_parquet(tmp_path / "0"))
+
+
+def test_a_frequent_key_on_the_optional_side_is_written(small_client, skewed, tmp_path):
+    heavy, light = skewed
+    with expect_spilled_inputs(small_client):
+        assert_written_as_by_tasks(light.merge(heavy, "left", "key"), tmp_path, write_index=False, compression=None)
+
+
+def test_workers_divide_the_lookup_of_many_files(tmp_path, monkeypatch):
+    assert_workers_read_the_footers(tmp_path, 2_100, monkeypatch)
 
 
 def test_many_csv_files(tmp_path):

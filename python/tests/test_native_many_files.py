@@ -17,7 +17,8 @@ from starling._frames.partitioning import range_number
 
 pytestmark = pytest.mark.full_program
 
-COUNT = 2_100
+COUNT = 600
+"""Two tasks read the footers. `native_at_scale.py` has more files."""
 
 
 @pytest.fixture(autouse=True)
@@ -34,26 +35,24 @@ def all_rows(count):
     return pd.DataFrame({name: [it for n in range(count) for it in rows_of(n)[name]] for name in rows_of(0)})
 
 
-@pytest.fixture(scope="module")
-def folder(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("many")
-    for number in range(COUNT):
+def assert_workers_read_the_footers(folder, count, monkeypatch):
+    for number in range(count):
         (subfolder := folder / f"day={number // 100}").mkdir(exist_ok=True)
         pq.write_table(pa.table(rows_of(number)), subfolder / f"part.{number}.parquet")
-    return folder
-
-
-def test_workers_read_the_footers(folder, monkeypatch):
     rows = dd.read_parquet(folder)
     monkeypatch.setattr(pq, "read_metadata", None)
-    expected = all_rows(COUNT)
+    expected = all_rows(count)
     # Only the footer of one late file shows that the integers have a gap.
     assert_frame_equal(
         rows.groupby("group").agg({"file": "sum", "gap": "sum"}).compute().sort_index(),
         expected.groupby("group").agg({"file": "sum", "gap": "sum"}),
     )
-    assert rows[rows.day == 20].file.min().compute() == 2_000
+    assert rows[rows.day == 5].file.min().compute() == 500
     assert len(rows) == len(expected)
+
+
+def test_workers_read_the_footers(tmp_path, monkeypatch):
+    assert_workers_read_the_footers(tmp_path, COUNT, monkeypatch)
 
 
 def test_a_file_that_changes_gets_a_new_footer(tmp_path, monkeypatch):
