@@ -16,6 +16,7 @@ import dask
 import numpy as np
 import pandas as pd
 import pytest
+from dask.delayed import Delayed
 from nodes import Nodes
 from waiting import TIMEOUT_SECONDS, until
 
@@ -161,7 +162,7 @@ def test_compute_starts_over_after_it_has_received_a_result(
 @pytest.mark.full_program
 def test_rows_are_not_appended_twice(cluster: Cluster, tmp_path: Path) -> None:
     graph, appends = paused_sums(tmp_path, "to_sql")
-    last = dask.delayed(len)([dask.delayed.Delayed(key, {key: graph[key]} | graph) for key in appends])
+    last = dask.delayed(len)([Delayed(key, {key: graph[key]} | graph) for key in appends])
     with pytest.raises(StarlingError, match="gave a different output"):
         kill_halfway(cluster, tmp_path, lambda: last.compute(scheduler=cluster.client))
 
@@ -202,7 +203,8 @@ def test_a_shuffled_frame_has_each_row_once(cluster: Cluster, tmp_path: Path, ca
 def test_a_shuffle_on_the_engine_has_each_row_once(cluster: Cluster, tmp_path: Path, caught: Callable[[], str]) -> None:
     count = 2_000_000
     for number, ids in enumerate(np.split(np.arange(count), 8)):
-        pd.DataFrame({"id": ids}).to_parquet(tmp_path / f"{number}.parquet")
+        # For integers, `to_dask` would receive whether they have NULLs, after which nothing is repeated.
+        pd.DataFrame({"id": ids.astype(float)}).to_parquet(tmp_path / f"{number}.parquet")
     keyed = f"SELECT id, CAST(random() * 1e9 AS BIGINT) AS k FROM '{tmp_path}/*.parquet'"
     rows = cluster.client.sql(f"SELECT id, count(*) OVER (PARTITION BY k) AS n FROM ({keyed})").to_dask()
     wait(rows, TIMEOUT_SECONDS)
