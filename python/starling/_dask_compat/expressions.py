@@ -121,3 +121,13 @@ def fused_members(expr: Any) -> list[Any]:
     if not isinstance(expr, _Fused):
         return [expr]
     return [member for each in expr.operand("exprs") for member in fused_members(each)]
+
+
+def selected_partitions(expr: Any) -> list[int]:
+    """The numbers of the partitions that remain of an expression into which Dask has pushed a selection."""
+    return list(expr._partitions)
+
+
+def repartition_boundaries(repartition: Any) -> list[int]:
+    """For a `RepartitionToFewer`, the first input partition of each output partition, and the number of all."""
+    return list(repartition._partitions_boundaries)

@@ -34,7 +34,8 @@ Submit = Callable[[TaskGraph], dict[Key, Future]]
 
 def submit_in_stages(graph: TaskGraph, target: Target, submit: Submit, expression: Any) -> dict[Key, Future]:
     """Like `submit(graph)`. It may wait for some tasks, unless the futures are returned to the user."""
-    if "starling._frames.exchange.tasks" not in sys.modules or graph.options.get("actors"):
+    actors = graph.options.get("actors")
+    if "starling._frames.exchange.tasks" not in sys.modules or not (actors is None or actors is False):
         return submit(graph)
     from starling._frames.exchange import planning
 

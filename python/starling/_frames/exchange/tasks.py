@@ -20,7 +20,13 @@ import numpy as np
 import pandas as pd
 
 from starling._dask_compat.exchange import exchange_tasks, unfused_task
-from starling._dask_compat.expressions import InternalsChanged, SetPartitionsPreSetIndex, fused_members
+from starling._dask_compat.expressions import (
+    InternalsChanged,
+    SetPartitionsPreSetIndex,
+    fused_members,
+    repartition_boundaries,
+    selected_partitions,
+)
 from starling._dask_compat.frames import concat_partitions
 from starling._dask_compat.graphs import Task, TaskRef
 from starling._frames import self_checks
@@ -223,7 +229,7 @@ def _agrees_with_dask() -> bool:
 def _build_tasks(expr: Expr) -> dict[Any, Task] | None:
     if expr.partitioning_index not in (pieces.TARGETS, [pieces.TARGETS]):
         return None
-    if not isinstance(expr.frame._meta, pd.DataFrame) or not len(expr._partitions):
+    if not isinstance(expr.frame._meta, pd.DataFrame) or not selected_partitions(expr):
         return None
     shuffle = describe_shuffle(expr)
     return shuffle.exchange_layer() | join_layer([shuffle])
@@ -236,7 +242,7 @@ def describe_shuffle(expr: Expr) -> Shuffle:
     is_regrouped = operation_of(frame) == "RepartitionToFewer" and hasattr(frame, "_partitions_boundaries")
     if is_regrouped:
         # Concatenating neighbors first would move their rows twice.
-        groups = np.repeat(groups, np.diff(frame._partitions_boundaries)).tolist()
+        groups = np.repeat(groups, np.diff(repartition_boundaries(frame))).tolist()
         frame = frame.frame
     meta = frame._meta
     dtypes = (*meta.dtypes, *(meta.index.dtypes if meta.index.nlevels > 1 else [meta.index.dtype]))
@@ -244,7 +250,9 @@ def describe_shuffle(expr: Expr) -> Shuffle:
         name=expr._name,
         sources=[(frame._name, source) for source in range(frame.npartitions)],
         count=count,
-        outputs={(expr._name, position): int(target) % count for position, target in enumerate(expr._partitions)},
+        outputs={
+            (expr._name, position): int(target) % count for position, target in enumerate(selected_partitions(expr))
+        },
         label_groups=groups if expr.ignore_index else None,
         unites_categories=is_regrouped or group_size > 1,
         known_categories={pieces.categories_token(it): it for it in dtypes if isinstance(it, pd.CategoricalDtype)},
@@ -255,7 +263,7 @@ def describe_shuffle(expr: Expr) -> Shuffle:
 def _sources_per_shard(expr: Expr) -> int:
     """The number of consecutive sources whose rows reach a target together in the last stage of Dask's shuffle."""
     branches, sources = (expr.options or {}).get("max_branch") or _DASK_MAX_BRANCH, int(expr.frame.npartitions)
-    if min(len(expr._partitions), sources) <= branches:
+    if min(len(selected_partitions(expr)), sources) <= branches:
         return 1
     if sources != expr.npartitions_out:
         return sources
