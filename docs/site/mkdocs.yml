@@ -93,6 +93,7 @@ nav:
       - mpi.md
       - sharing.md
       - scaling.md
+      - sizing.md
       - dashboard.md
       - command-line.md
   - API:
