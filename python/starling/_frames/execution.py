@@ -17,7 +17,7 @@ from starling._frames.join_writing import JoinWritePlan, run_join_write
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.planner import Plan, make_plan
 from starling._frames.sql import Statement, names_in
-from starling._frames.translator import FileTable
+from starling._frames.translator import FileTable, TaskTable
 from starling._frames.writing import run_write
 from starling._sql.arrow_exchange import Partitions, fetch_rows, store_rows
 
@@ -127,7 +127,9 @@ class _PlanRun:
         if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *queries)):
             check_hash(self._client)
         self._readers_left.update(name for statement in (*shared, *queries) for name in statement.names)
-        self._submit_sources(names_in(itertools.chain(shared, queries)))
+        names = names_in(itertools.chain(shared, queries))
+        self._submit_reads(names)
+        self._submit_sources(names)
         for statement in shared:
             rows = store_rows(*self._arguments(statement))
             self._tables[statement.stored_as or ""] = Partitions(rows, rows.schema)
@@ -138,6 +140,16 @@ class _PlanRun:
         return fully_matched or {
             fragment.expr._name: self._deliver(fragment, statement) for fragment, statement in pairs
         }
+
+    def _submit_reads(self, names: set[str]) -> None:
+        for name, table in self._plan.translator.tables.items():
+            if name in names and isinstance(table, TaskTable):
+                # Even `count(*)` needs at least one column.
+                fields = [field for field in table.fields if field.name in names] or table.fields[-1:]
+                layer = f"read_arrow-{uuid.uuid4().hex}"
+                graph = {(layer, i): Task((layer, i), *call) for i, call in enumerate(table.calls(fields))}
+                futures = self._client.get(graph, list(graph), sync=False)
+                self._tables[name] = Partitions(futures, convert.schema_of(fields))
 
     def _submit_sources(self, names: set[str]) -> None:
         """Submits the Python tables as one graph, so that shared tasks run once."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.join_writing import JoinWritePlan
 from starling._frames.planner import Plan, make_plan
-from starling._frames.translator import FileTable
+from starling._frames.translator import FileTable, TaskTable
 
 
 def describe(plan: Plan) -> str:
@@ -35,6 +35,8 @@ def describe(plan: Plan) -> str:
         for name, table in plan.translator.tables.items():
             if name in fragment.names and isinstance(table, FileTable):
                 lines.append(f"  {name}: {_files(table)}")
+            elif name in fragment.names and isinstance(table, TaskTable):
+                lines.append(f"  {name}: {table.description}")
         lines += [f"  {name}: from Python, for {table.reason}" for name, table in fragment.python_tables.items()]
         shared, (last,) = plan.translator.ctes.statements([fragment.select])
         lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]

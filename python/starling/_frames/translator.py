@@ -61,6 +61,17 @@ class PythonTable:
     reason: str
 
 
+@dataclass(frozen=True)
+class TaskTable:
+    """A source that Python tasks read into Arrow, one for each of Dask's partitions, and only the needed columns."""
+
+    fields: list[Field]
+    calls: Callable[[list[Field]], list[tuple[Any, ...]]]
+    """Given the needed fields: each task's function and arguments. It returns `as_partition` of `schema_of(fields)`."""
+    description: str
+    """For `explain`, so it must not contain credentials."""
+
+
 class Translator:
     """Call it with an expression or a literal to get its :class:`Frame`."""
 
@@ -78,7 +89,7 @@ class Translator:
         self.is_optimized = is_optimized
         """True if the roots have been through Dask's logical optimizer."""
         self.ctes = CteBuilder()
-        self.tables: dict[str, FileTable | PythonTable] = {}
+        self.tables: dict[str, FileTable | PythonTable | TaskTable] = {}
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
         """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one."""
         self.shuffled_joins: dict[str, dict[str, Value]] = {}
@@ -168,30 +179,38 @@ class Translator:
         return unsupported.fallback_input is not None and unsupported.fallback_input not in self._python_inputs
 
     def _from_python(self, expr: Expr, reason: str) -> Frame:
-        if expr._name in self._python_frames:
-            return self._python_frames[expr._name]
-        meta, name = expr._meta, self.ctes.new_name
+        if expr._name not in self._python_frames:
+            fields = self.fields_of(expr._meta)
+            self._python_frames[expr._name] = self.scan_fields(expr, PythonTable(expr, fields, reason))
+        return self._python_frames[expr._name]
+
+    def fields_of(self, meta: Any) -> list[Field]:
+        """New fields for partitions like `meta`: the columns, the levels of the index, and the position."""
         _require_supported_meta(meta)
+        name = self.ctes.new_name
         columns = [Field(name("col"), "column", *item) for item in zip(labels_of(meta), dtypes_of(meta), strict=True)]
         levels = [
             Field(name("col"), "index", (level, list(meta.index.names)), dtype)
             for level, dtype in enumerate(index_dtypes(meta.index))
         ]
-        position = Field(name("col"), "position", None, INT64)
-        self._python_frames[expr._name] = self.scan(
+        return [*columns, *levels, Field(name("col"), "position", None, INT64)]
+
+    def scan_fields(self, expr: Expr, table: PythonTable | TaskTable) -> Frame:
+        """:meth:`scan` for a table whose fields are from :meth:`fields_of`."""
+        position = table.fields[-1]
+        return self.scan(
             expr,
-            PythonTable(expr, [*columns, *levels, position], reason),
-            [table_column(field.name, field.dtype) for field in columns],
-            [table_column(field.name, field.dtype) for field in levels],
+            table,
+            [table_column(field.name, field.dtype) for field in table.fields if field.source == "column"],
+            [table_column(field.name, field.dtype) for field in table.fields if field.source == "index"],
             table_column(position.name, INT64),
             Column(f"({position.name} / {2**ROW_BITS})", INT64, may_be_null=False),
         )
-        return self._python_frames[expr._name]
 
     def scan(
         self,
         expr: Expr,
-        table: FileTable | PythonTable,
+        table: FileTable | PythonTable | TaskTable,
         columns: Sequence[Value],
         index: Sequence[Value],
         position: Value,
