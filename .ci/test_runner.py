@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -56,6 +57,14 @@ def test_only_a_failed_prerequisite_stops_later_steps() -> None:
 
 def test_the_paths_of_slow_steps_exist() -> None:
     assert [path for step in runner.steps_of(REST) for path in step.paths or () if not (ROOT / path).exists()] == []
+
+
+def test_the_test_files_that_steps_name_exist() -> None:
+    commands = [step.command for step in runner.steps_of(REST)] + [(ROOT / "python/versions/check").read_text()]
+    patterns = re.findall(r"tests/test_[\w{},]+\.py", " ".join(commands))
+    listing = subprocess.run(["bash", "-c", f"ls {' '.join(patterns)}"], cwd=ROOT / "python", capture_output=True)
+    assert patterns
+    assert listing.stderr == b""
 
 
 def test_a_slow_step_runs_for_recent_changes_of_its_paths(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
