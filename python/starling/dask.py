@@ -25,6 +25,7 @@ from starling._diagnostics import versions
 from starling._graph import repetition
 from starling._graph.graph import Item, TaskGraph
 from starling._graph.graph import layer_of as _name_of
+from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
 from starling._graph.stages import submit_in_stages
@@ -181,6 +182,7 @@ def _submit(
     expression: Any = None,
 ) -> dict[Any, Future]:
     """Submits the tasks needed for `keys`, and returns their futures. For the two flags, see :class:`TaskGraph`."""
+    options = with_annotations(options)
     client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
     tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
     target = Target(client, is_local=type(client.cluster) is LocalCluster)

@@ -305,18 +305,18 @@ def test_annotations_vary_by_block(client: Client, large: None) -> None:
     assert list(x.compute(scheduler=client, optimize_graph=False)) == addresses * 3
 
 
-@pytest.mark.skipif(not IS_LAZY, reason="Dask's own optimizer runs")
 def test_an_annotation_around_compute_applies(client: Client, large: None) -> None:
     def find_worker(_: Any) -> Any:
         return np.array([get_worker().address], object)
 
     x = da.ones(6, chunks=1).map_blocks(find_worker, meta=np.empty(0, object))
+    calls = [dask.delayed(find_worker)(number) for number in range(6)]
     for address in client.nthreads():
         with dask.annotate(workers=[address]):
             assert set(x.compute(scheduler=client)) == {address}
+            assert set(np.concatenate(dask.compute(*calls, scheduler=client))) == {address}
 
 
-@pytest.mark.skipif(not IS_LAZY, reason="Dask's own optimizer runs")
 @pytest.mark.parametrize("own_key", [None, "other"])
 def test_a_task_need_not_know_its_key(client: Client, large: None, own_key: str | None) -> None:
     x = da.Array({("full", at): Task(own_key, np.full, 1, at) for at in range(4)}, "full", ((1,) * 4,), dtype=int)

@@ -5,11 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from dask import get_annotations
 from dask.utils import key_split
 
 from starling._core.task_options import _PRIORITY_MAX, _options, _timeout_ms, with_cores
 from starling._graph.graph import TASK_OPTIONS, Key, TaskGraph, layer_of
 from starling._protocol.task_keys import TEMPLATE_LABEL
+
+
+def with_annotations(options: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Adds the constant values of an enclosing `dask.annotate` to the options of a call, which take precedence."""
+    enclosing = get_annotations()
+    names = (name for name in TASK_OPTIONS if name in enclosing and not options.get(name))
+    return {**options, **{name: enclosing[name] for name in names if not callable(enclosing[name])}}
 
 
 class OptionEncoder:
