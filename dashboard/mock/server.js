@@ -232,6 +232,9 @@ function answer(state, url) {
   if (path === "actors") return [{ name: "totals", type_name: "services::Total", node: "alpha", state: "running", restarts: 0, problem: null }];
   if (path === "outputs") return Object.values(state.functions).map(({ name, nbytes, finished }) => ({ name, nbytes: Math.round(nbytes / 9), outputs: Math.round(finished / 9) }));
   if (path === "exchanges") return Object.values(state.functions).slice(0, 2).map(({ name, slowest }, at) => ({ task: slowest, name, sources: 200, partitions: 100, partitions_loaded: 100 - 60 * at, nbytes: (4000 - 2400 * at) * MIB, sent: (3000 - 1800 * at) * MIB, spilled: 2500 * MIB, largest: (400 - 355 * at) * MIB, median: 36 * MIB }));
+  const hasJobs = Object.keys(state.jobs).length > 0;
+  if (path === "computations") return hasJobs ? [{ at_ms: state.at_ms, name: "groupby(<i>day</i>).sum", steps: 5, engine_steps: 4, reason: ".dt.to_period: the engine has no periods" }] : [];
+  if (path === "resumed-runs") return hasJobs ? [{ at_ms: state.at_ms, run: "1", journal: "/scratch/<i>journal</i>", tasks: 10_000, resumed_tasks: 8_120, notes: ["12 inputs changed"] }] : [];
   if (path === "outputs/largest") return { outputs: Object.values(state.functions).slice(0, 10).map(({ name, slowest }, at) => ({ task: slowest, name, nbytes: (24 - at) * MIB, holders: [state.cluster.served_by] })), are_too_many: false };
   if (path === "round-trips") return state.cluster.nodes.map(({ node, is_up }, at) => ({ node, round_trip_us: is_up ? 180 + 70 * at : null }));
   if (path === "logs") return { lines: state.cluster.problems.map((text) => ({ node: "alpha", at_ms: state.at_ms, level: "error", text: `${text} <b>path</b>=/srv` })), silent: [] };

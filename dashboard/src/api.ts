@@ -22,6 +22,25 @@ export interface Recorded {
   is_partial: boolean;
 }
 
+/** A computation of a data frame. `reason` names the first step that ran as Python tasks. */
+export interface Computation {
+  at_ms: number;
+  name: string;
+  steps: number;
+  engine_steps: number;
+  reason: string | null;
+}
+
+/** A run of a Python program with a journal. */
+export interface ResumedRun {
+  at_ms: number;
+  run: string;
+  journal: string;
+  tasks: number;
+  resumed_tasks: number;
+  notes: string[];
+}
+
 /** The totals of a shuffle or the like, in bytes. `task` is its first source. */
 export interface Exchange {
   task: string;

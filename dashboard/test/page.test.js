@@ -36,6 +36,12 @@ test("the figures are those of the API", async (context) => {
   assert.equal(Number(shown), Object.keys(node.state.workers).length);
 });
 
+test("the overview says what ran on the engine, and what was resumed", async (context) => {
+  const { page } = await open(context, "busy");
+  assert.match(await page.getByRole("row", { name: "groupby(<i>day</i>).sum" }).innerText(), /4 of 5.*to_period/s);
+  assert.match(await page.locator(".resumed li").innerText(), /<i>journal<\/i>.*resumed 8.120 of 10.000 tasks.*12 inputs changed/s);
+});
+
 test("a job is watched from its beginning to its end", async (context) => {
   const { page } = await open(context, "short");
   const text = page.locator(".jobs .row span");

@@ -3,9 +3,11 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::RwLock;
+use starling_actors::coordination::{CoordinationError, LoggedEvent};
 use starling_actors::{
     ActorStatus, ActorsError, Cluster, ClusterError, NodeHandle, NodeLog, NodeStatus, Profile, ProfileError,
     SchedulerInfo, Scope, WorkerVitals,
@@ -31,6 +33,8 @@ pub(crate) enum SourceError {
     Actors(#[from] ActorsError),
     #[error(transparent)]
     Profile(#[from] ProfileError),
+    #[error(transparent)]
+    Coordination(Box<CoordinationError>),
 }
 
 impl From<ClusterError> for SourceError {
@@ -45,6 +49,12 @@ impl From<ClientError> for SourceError {
     }
 }
 
+impl From<CoordinationError> for SourceError {
+    fn from(error: CoordinationError) -> SourceError {
+        SourceError::Coordination(Box::new(error))
+    }
+}
+
 /// The queries that the dashboard needs from a cluster.
 #[async_trait]
 pub(crate) trait DashboardSource: Send + Sync + 'static {
@@ -56,6 +66,8 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     async fn demand(&self) -> Result<Demand, SourceError>;
     async fn shares(&self) -> Result<Vec<JobShare>, SourceError>;
     async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError>;
+    /// The last events of a topic, at most `count`, oldest first.
+    async fn last_events(&self, topic: &str, count: u64) -> Result<Vec<LoggedEvent>, SourceError>;
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError>;
     async fn outputs(&self) -> Result<Vec<NbytesOf>, SourceError>;
     /// The outputs of each worker, with their sizes.
@@ -136,6 +148,18 @@ impl DashboardSource for ClusterSource {
 
     async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError> {
         Ok(self.cluster().await?.exchanges().await?)
+    }
+
+    async fn last_events(&self, topic: &str, count: u64) -> Result<Vec<LoggedEvent>, SourceError> {
+        let cluster = self.cluster().await?;
+        let last = cluster.last_event(topic.to_owned()).await?;
+        let (mut after, mut events) = (last.saturating_sub(count), Vec::new());
+        while after < last {
+            let page = cluster.events_after(topic, after, Some(Duration::ZERO)).await?;
+            after = page.last().map_or(last, |event| event.number);
+            events.extend(page.into_iter().filter(|event| event.number <= last));
+        }
+        Ok(events)
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {

@@ -2,10 +2,11 @@
 
 use std::any::Any;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use async_trait::async_trait;
-use serde_json::Value;
+use serde_json::{Value, json};
+use starling_actors::coordination::LoggedEvent;
 use starling_actors::{
     ActorState, ActorStatus, LogLine, MemberStatus, NodeLog, NodeStatus, Profile, ProfileStack, SchedulerInfo,
     WorkerVitals,
@@ -88,6 +89,17 @@ impl DashboardSource for FakeCluster {
 
     async fn exchanges(&self) -> Result<Vec<ExchangeStats>, SourceError> {
         Ok(vec![ExchangeStats { job: JobId(7), name: "count".to_owned(), ..ExchangeStats::default() }])
+    }
+
+    async fn last_events(&self, _: &str, _: u64) -> Result<Vec<LoggedEvent>, SourceError> {
+        let run = |tasks| json!({"run": "a", "journal": "j", "tasks": tasks, "resumed_tasks": 1, "notes": []});
+        let messages = [run(2), run(3), json!({"name": "sum", "steps": 2, "engine_steps": 2}), json!("other")];
+        let event = |(number, message): (u64, Value)| LoggedEvent {
+            number,
+            at: UNIX_EPOCH + Duration::from_millis(number),
+            value: json!({"starling.python": [message.to_string()]}),
+        };
+        Ok((1..).zip(messages).map(event).collect())
     }
 
     async fn progress(&self) -> Result<Vec<FunctionProgress>, SourceError> {
@@ -333,6 +345,12 @@ async fn prometheus_metrics_include_process_memory() {
 async fn logs_are_read_without_a_leader() {
     let text = get(&start_dashboard(FakeCluster { has_leader: false }).await, "/api/v1/logs").await.1;
     assert_eq!(text, r#"{"lines":[{"node":"alpha","at_ms":5,"level":"error","text":"the disk is full"}],"silent":[]}"#);
+}
+
+#[tokio::test]
+async fn a_run_has_only_its_latest_summary() {
+    let text = get(&dashboard().await, "/api/v1/resumed-runs").await.1;
+    assert_eq!(text, r#"[{"at_ms":2,"run":"a","journal":"j","tasks":3,"resumed_tasks":1,"notes":[]}]"#);
 }
 
 #[tokio::test]

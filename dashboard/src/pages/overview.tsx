@@ -4,6 +4,7 @@ import { done, remaining, unfinished } from "../model";
 import { Card, Chart, Legend, Progress } from "../parts";
 import { type Query, queriesOf, queryOf } from "../queries";
 import { similar } from "../similar";
+import { Computations, ResumedRuns } from "../summaries";
 
 interface Concern {
   level: "error" | "warning";
@@ -135,7 +136,9 @@ export function OverviewPage({ data }: { data: Overview }) {
           </>
         )}
       </Card>
+      <ResumedRuns />
       <Queries all={jobs.flatMap(([id, job]) => queriesOf(id, job))} />
+      <Computations />
       <div class="columns">
         <Card title="Throughput">
           <Chart history={data.history} unit="count" lines={[{ label: "tasks per second", value: (sample) => sample.rate, colour: "--accent", isFilled: true }]} />

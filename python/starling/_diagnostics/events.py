@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from starling import errors
 from starling._core.durations import deadline
 from starling._core.session import RpcRequest, Session
+from starling._diagnostics.summaries import COMPUTATIONS_TOPIC, RESUME_TOPIC
 from starling._protocol import event_format
 from starling._protocol.bundle_format import NOTICE_TOPIC
 from starling._protocol.call_format import StandIn
@@ -26,6 +27,7 @@ Handler: TypeAlias = Callable[[Event], object]
 
 _KEYS_TOPIC: Final = "starling.python.keys"
 """An internal topic whose last event says whether any plugin needs task keys."""
+_INTERNAL_TOPICS: Final = (_KEYS_TOPIC, NOTICE_TOPIC, COMPUTATIONS_TOPIC, RESUME_TOPIC)
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0
 """How long a closing client may spend handling the remaining events."""
@@ -37,7 +39,7 @@ _logger: Final = logging.getLogger("starling.client")
 
 def topics(session: Session) -> list[str]:
     """The names of the users' topics."""
-    return [name for name in session.rpc("topic", request="names") if name not in (_KEYS_TOPIC, NOTICE_TOPIC)]
+    return [name for name in session.rpc("topic", request="names") if name not in _INTERNAL_TOPICS]
 
 
 def read(session: Session, topic: str) -> tuple[Event, ...]:

@@ -32,6 +32,7 @@ mod live;
 mod nodes;
 mod profile;
 mod scaling;
+mod summaries;
 
 /// The default port of the dashboard.
 pub const PORT_DEFAULT: u16 = 8787;
@@ -182,6 +183,8 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/v1/outputs", get(handlers::outputs))
         .route("/api/v1/outputs/largest", get(largest::largest))
         .route("/api/v1/exchanges", get(handlers::exchanges))
+        .route("/api/v1/computations", get(summaries::computations))
+        .route("/api/v1/resumed-runs", get(summaries::resumed_runs))
         .route("/api/v1/logs", get(nodes::logs))
         .route("/api/v1/round-trips", get(nodes::round_trips))
         .route("/api/v1/scaling", get(scaling::scaling))
