@@ -2,6 +2,7 @@
 //! built-in functions, Starling's, and linked UDFs.
 
 pub(crate) mod nan_to_null;
+pub(crate) mod pandas;
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -29,6 +30,9 @@ pub(crate) fn register_linked(registry: &mut dyn FunctionRegistry) -> Result<()>
     registry.register_udf(crate::semantics::array_has_function())?;
     registry.register_udf(chain_function())?;
     registry.register_udf(nan_to_null_function())?;
+    for function in pandas::pandas_functions() {
+        registry.register_udf(function)?;
+    }
     registry.register_udf(crate::python::dask_partition_function())?;
     registry.register_udf(crate::semantics::opaque_function())?;
     starling_runtime::task::inventory::iter::<LinkedFunctions>().try_for_each(|linked| (linked.0)(registry))
