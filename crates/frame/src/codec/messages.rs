@@ -34,6 +34,9 @@ pub(crate) struct ExtensionNode {
     /// A [`PartitionFilesExec`](crate::python::PartitionFilesExec).
     #[prost(bytes = "vec", optional, tag = "9")]
     pub(crate) partition_files: Option<Vec<u8>>,
+    /// An [`InspectionExec`](crate::exec::inspection::InspectionExec).
+    #[prost(bytes = "vec", optional, tag = "10")]
+    pub(crate) inspection: Option<Vec<u8>>,
 }
 
 impl ExtensionNode {

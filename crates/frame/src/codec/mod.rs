@@ -47,6 +47,7 @@ use self::file_scan::{ScanExec, ScanOptions};
 use self::messages::{ExchangeNode, ExpressionsNode, ExtensionNode, OrderingNode, ScanNode, malformed_plan};
 use self::substitutes::restore_opaque;
 use crate::exec::exchange::{ExchangeRead, ExchangeSourceExec};
+use crate::exec::inspection::InspectionExec;
 use crate::plan::key_filters::{KeyFilterExec, KeySetExec};
 use crate::python::PartitionFilesExec;
 use crate::read::csv::CsvScanExec;
@@ -284,6 +285,8 @@ impl PhysicalExtensionCodec for FrameCodec {
             encoded.write = Some(encode(write.sink_plan())?.to_wire_bytes()?.to_vec());
         } else if let Some(write) = node.downcast_ref::<PartitionFilesExec>() {
             encoded.partition_files = Some(write.encode()?);
+        } else if let Some(inspection) = node.downcast_ref::<InspectionExec>() {
+            encoded.inspection = Some(inspection.encode()?);
         } else if let Some(set) = node.downcast_ref::<KeySetExec>() {
             encoded.key = Some(set.column() as u32);
         } else if let Some(filter) = node.downcast_ref::<KeyFilterExec>() {
@@ -331,6 +334,9 @@ impl PhysicalExtensionCodec for FrameCodec {
         if let Some(files) = node.partition_files {
             let [input] = inputs else { return Err(malformed_plan("a write of partitions needs one input")) };
             return Ok(Arc::new(PartitionFilesExec::decode(&files, Arc::clone(input))?));
+        }
+        if let Some(inspection) = node.inspection {
+            return Ok(Arc::new(InspectionExec::decode(&inspection)?));
         }
         if let Some(column) = node.key.map(|column| column as usize) {
             return Ok(match inputs {

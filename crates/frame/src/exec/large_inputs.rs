@@ -25,6 +25,7 @@ use starling_runtime::value::Buffer;
 
 use super::exchange::ExchangeSourceExec;
 use super::failure::from_client_error;
+use super::inspection::outputs::{Measure, measure_outputs};
 use super::mesh_exec::gather_metrics;
 use super::metrics::StageMetrics;
 use super::slice::for_each_leaf;
@@ -124,8 +125,24 @@ struct JoinInput<'a> {
 }
 
 impl JoinInput<'_> {
-    /// The metrics of the outputs, summed over groups of this length.
-    async fn metrics(&self, cluster: &Cluster, group_len: usize) -> Result<Vec<StageMetrics>> {
+    async fn total_metrics(&self, cluster: &Cluster) -> Result<StageMetrics> {
+        let sums = self.metrics(cluster, Measure::MetricsSum { part: self.parts as u32 }, self.outputs.len()).await?;
+        let mut total = StageMetrics::default();
+        for sum in sums {
+            total.merge(sum);
+        }
+        Ok(total)
+    }
+
+    async fn metrics_by_output(&self, cluster: &Cluster) -> Result<Vec<StageMetrics>> {
+        self.metrics(cluster, Measure::Metrics { part: self.parts as u32 }, 1).await
+    }
+
+    /// If the workers cannot measure the outputs, tasks sum their metrics over groups of this length.
+    async fn metrics(&self, cluster: &Cluster, measure: Measure, group_len: usize) -> Result<Vec<StageMetrics>> {
+        if let Some(metrics) = Box::pin(measure_outputs(cluster, self.outputs, measure)).await? {
+            return Ok(metrics);
+        }
         let call = |outputs: &[Future<Parts>]| gather_metrics::task(outputs.to_vec(), self.parts as u32);
         let calls = self.outputs.chunks(group_len).map(|outputs| call(outputs).part(self.parts, self.parts + 1, 0));
         let tasks: Vec<_> = calls.map(|call| cluster.submit(call)).collect();
@@ -143,7 +160,7 @@ impl Spiller<'_> {
             let producer = self.stages.get(source.exchange).zip(self.outputs.get(&source.exchange));
             let Some((producer, outputs)) = producer.filter(|(_, outputs)| !outputs.is_empty()) else { continue };
             let input = JoinInput { source, outputs, parts: producer.parts() };
-            let total = input.metrics(self.cluster, outputs.len()).await?.pop().unwrap_or_default();
+            let total = input.total_metrics(self.cluster).await?;
             inputs.push((input, total));
         }
         let (mut spilled, mut workers) = (BTreeMap::new(), self.cluster.worker_infos());
@@ -162,7 +179,7 @@ impl Spiller<'_> {
             if tasks.is_empty() {
                 continue;
             }
-            let by_output = input.metrics(self.cluster, 1).await?;
+            let by_output = input.metrics_by_output(self.cluster).await?;
             for (part, spilled) in tasks {
                 let sizes: Vec<u64> = by_output.iter().map(|metrics| metrics.part_nbytes(*part)).collect();
                 let mut outputs = Vec::new();

@@ -5,6 +5,7 @@ pub(crate) mod cancellation;
 pub(crate) mod exchange;
 pub(crate) mod failure;
 pub(crate) mod fingerprint;
+pub(crate) mod inspection;
 mod integer_ranges;
 mod large_inputs;
 pub(crate) mod memory;

@@ -7,7 +7,7 @@
 //! Listings and lookups are never served from a cache, so each scan sees a table's current files. Their results are
 //! kept for the plan's reads and placement.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use starling_core::ids::NodeId;
 
 use super::local::LocalStore;
 use super::registry::{RegisteredStores, StoreRegistry, environment};
-use super::versions::file_version;
+use super::versions::{file_version, new_version};
 use starling_files::stamp::{modified, same_time};
 use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
 
@@ -39,6 +39,11 @@ use starling_files::{self, FilesError, Listing, MeshFile, READ_BYTES_MAX};
 const STORE: &str = "files of the cluster";
 /// The capacity of the file cache. A full cache is cleared, and files are looked up again when needed.
 const CACHED_FILES_MAX: usize = 1 << 20;
+/// Of more Parquet files, the client does not look up its own copies, and so caches nothing. It keeps the statistics of
+/// a table up to this size.
+const VERSIONED_FILES_MAX: usize = 4096;
+/// The same for the files of a single query.
+const VERSIONED_SHARED_FILES_MAX: usize = 256;
 /// The largest number of cached paths that do not exist.
 const ABSENT_PATHS_MAX: usize = 1 << 12;
 /// The size of the first chunk of a streamed file. It is small, since a reader may need only the beginning.
@@ -227,6 +232,21 @@ impl MeshFiles {
         self.find_all(locations, true).await
     }
 
+    /// Looks up locations on all workers, and returns those that are files.
+    pub(crate) async fn find_existing(&self, locations: Vec<Path>) -> Result<HashMap<Path, ObjectMeta>> {
+        let paths = locations.iter().map(|location| self.path_of(location)).collect::<Result<Vec<_>>>()?;
+        let cluster = self.cluster().map_err(to_store_error)?;
+        let listing = starling_files::list_files(&cluster, &paths).await.map_err(to_store_error)?;
+        listing.check(self.shared.require_everywhere.load(Ordering::Relaxed)).map_err(to_store_error)?;
+        self.cache_listing(&listing);
+        let is_among_many = paths.len() > VERSIONED_FILES_MAX;
+        let found = locations.into_iter().zip(paths).filter_map(|(location, path)| {
+            let index = listing.files.binary_search_by(|file| file.path.cmp(&path)).ok()?;
+            Some((location.clone(), meta_of(location, &listing.files[index], is_among_many)))
+        });
+        Ok(found.collect())
+    }
+
     async fn find_all(&self, locations: Vec<Path>, may_sample: bool) -> Result<Vec<(ObjectMeta, MeshFile)>> {
         let paths = locations.iter().map(|location| self.path_of(location)).collect::<Result<Vec<_>>>()?;
         let cluster = self.cluster().map_err(to_store_error)?;
@@ -235,12 +255,13 @@ impl MeshFiles {
             false => starling_files::list_files(&cluster, &paths),
         };
         let listing = listing.await.map_err(to_store_error)?;
+        let is_among_many = paths.len() > if may_sample { VERSIONED_SHARED_FILES_MAX } else { VERSIONED_FILES_MAX };
         let found = locations.into_iter().zip(paths).map(|(location, path)| {
             let index = listing.files.binary_search_by(|file| file.path.cmp(&path));
             let queried_nodes = || listing.name_of(listing.asked.keys().copied());
             let file = &listing.files
                 [index.map_err(|_| to_store_error(FilesError::Nowhere { path, asked: queried_nodes() }))?];
-            Ok((meta_of(location, file), file.clone()))
+            Ok((meta_of(location, file, is_among_many), file.clone()))
         });
         let found = found.collect::<Result<Vec<_>>>()?;
         listing.check(self.shared.require_everywhere.load(Ordering::Relaxed)).map_err(to_store_error)?;
@@ -303,9 +324,12 @@ fn local_copy(file: &MeshFile) -> Option<std::fs::Metadata> {
 }
 
 /// The metadata for DataFusion: the file's size, and the time of its newest copy with its version.
-fn meta_of(location: Path, file: &MeshFile) -> ObjectMeta {
+fn meta_of(location: Path, file: &MeshFile, is_among_many: bool) -> ObjectMeta {
     let newest = DateTime::from_timestamp_nanos(i64::try_from(file.modified()).unwrap_or(i64::MAX));
-    let last_modified = file_version(newest, local_copy(file).as_ref());
+    let last_modified = match is_among_many && matches!(location.extension(), Some("parquet" | "parq" | "pq")) {
+        true => new_version(newest),
+        false => file_version(newest, local_copy(file).as_ref()),
+    };
     ObjectMeta { location, last_modified, size: file.size(), e_tag: None, version: None }
 }
 
@@ -325,7 +349,7 @@ impl ObjectStore for MeshFiles {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let cached = if options.head { self.find(location).await? } else { self.cached_file(location).await? };
-        let meta = meta_of(location.clone(), &cached.file);
+        let meta = meta_of(location.clone(), &cached.file, false);
         options.check_preconditions(&meta)?;
         let result =
             |payload, meta: ObjectMeta, range| GetResult { payload, meta, range, attributes: Attributes::default() };
@@ -378,7 +402,9 @@ impl ObjectStore for MeshFiles {
             };
             // The path of a file is not a prefix.
             let found = if listing.is_directory { listing.files } else { Vec::new() };
-            let metas = found.into_iter().map(|file| Ok(meta_of(Path::from_absolute_path(&file.path)?, &file)));
+            let is_among_many = found.len() > VERSIONED_FILES_MAX;
+            let metas =
+                found.into_iter().map(|file| Ok(meta_of(Path::from_absolute_path(&file.path)?, &file, is_among_many)));
             Ok::<_, Error>(stream::iter(metas.collect::<Vec<_>>()))
         };
         listed.into_stream().try_flatten().boxed()

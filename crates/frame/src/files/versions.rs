@@ -20,9 +20,14 @@ pub(super) fn file_version(modified: DateTime<Utc>, local_copy: Option<&Metadata
         // No program can set the ctime.
         Some(file) => with_version(modified, (file.ino(), file.ctime(), file.ctime_nsec())),
         // Workers do not report the ctime. Whole seconds identify no version, so each lookup counts as a new one.
-        None if modified.timestamp_subsec_nanos() == 0 => with_version(modified, rand::random::<u64>()),
+        None if modified.timestamp_subsec_nanos() == 0 => new_version(modified),
         None => modified,
     }
+}
+
+/// A time that matches no cached footer.
+pub(super) fn new_version(modified: DateTime<Utc>) -> DateTime<Utc> {
+    with_version(modified, rand::random::<u64>())
 }
 
 /// Adds the entity tag of a remote object to its time.

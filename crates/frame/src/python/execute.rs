@@ -3,11 +3,12 @@
 //! All stages are submitted at once. Only the last operators, which gather their outputs, wait for the destination. The
 //! rest of the plan is dropped by then, so that each input is released as soon as its readers are done.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::BufWriter;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use datafusion::arrow::datatypes::{DataType, FieldRef};
 use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::error::Result;
@@ -18,8 +19,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort_preserving_merge::SortPreservingMergeExec;
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, execute_stream};
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt};
 use starling_client::{Cluster, PartitionLayout, QueryRows, StoredRows};
 use starling_runtime::parts::Parts;
 use starling_runtime::task::Future;
@@ -32,6 +32,7 @@ use super::request::Destination;
 use super::stability::Stability;
 use super::with_deep_stack;
 use crate::exec::failure::from_client_error;
+use crate::exec::inspection::outputs::{Measure, measure_outputs, wait_for_all};
 use crate::exec::mesh_exec::MeshExec;
 use crate::exec::stored::StoredExec;
 use crate::persist::{compute_and_store, run_subqueries};
@@ -40,6 +41,9 @@ use crate::persist::{compute_and_store, run_subqueries};
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// A result with a `LIMIT` of up to this many rows also goes to the client, without waiting for all partitions.
 const SMALL_LIMIT_MAX: usize = 100_000;
+
+/// The key in the metadata of a result's schema whose value has the indices of the columns with a NULL, in JSON.
+const NULL_COLUMNS_KEY: &str = "starling.null_columns";
 
 /// The result of a query whose stages are done.
 pub(super) struct StoredResult {
@@ -54,11 +58,35 @@ pub(super) struct StoredResult {
     pub(super) schema: Bytes,
     /// The column that assigns each row to a partition, if the client specified one.
     pub(super) partition_column: Option<String>,
+    destination: Destination,
+    /// The schema with [`NULL_COLUMNS_KEY`], once the partitions are made.
+    schema_with_nulls: OnceLock<Bytes>,
+}
+
+impl StoredResult {
+    /// Finds the columns with a NULL, if they decide the dtypes of `to_dask`. `outputs` have the result's rows.
+    pub(super) async fn find_null_columns(&self, outputs: &[Future<Parts>]) -> Result<()> {
+        let schema = self.gather.schema();
+        let has_no_nan = |field: &FieldRef| field.data_type().is_integer() || *field.data_type() == DataType::Boolean;
+        let may_widen = schema.fields().iter().any(|field| field.is_nullable() && has_no_nan(field));
+        if self.destination != Destination::BySize || !may_widen {
+            return Ok(());
+        }
+        let found = Box::pin(measure_outputs::<Vec<usize>>(&self.cluster, outputs, Measure::NullColumns)).await?;
+        if let Some(found) = found {
+            let indices: BTreeSet<usize> = found.into_iter().flatten().collect();
+            let mut schema = Arc::unwrap_or_clone(schema);
+            schema.metadata.insert(NULL_COLUMNS_KEY.to_owned(), serde_json::json!(indices).to_string());
+            let encoded = schema_stream(&schema)?.0;
+            self.schema_with_nulls.get_or_init(|| encoded);
+        }
+        Ok(())
+    }
 }
 
 impl StoredRows for StoredResult {
     fn schema(&self) -> &[u8] {
-        &self.schema
+        self.schema_with_nulls.get().unwrap_or(&self.schema)
     }
 
     fn fetch(&self) -> BoxFuture<'_, Result<Bytes, String>> {
@@ -97,7 +125,18 @@ pub(super) async fn run_plan(
         let sizes = wait_for_sizes(&cluster, &outputs).await?;
         if destination == Destination::Workers || sizes.iter().sum::<u64>() > SMALL_BYTES_MAX {
             let schema = schema_stream(&gather.schema())?.0;
-            let result = StoredResult { cluster, state, gather, outputs, sizes, stability, schema, partition_column };
+            let result = StoredResult {
+                cluster,
+                state,
+                gather,
+                outputs,
+                sizes,
+                stability,
+                schema,
+                partition_column,
+                destination,
+                schema_with_nulls: OnceLock::new(),
+            };
             return Ok(QueryRows::Stored(Arc::new(result)));
         }
     }
@@ -126,12 +165,6 @@ fn replace_stages_with_outputs(
 
 fn scan_outputs(plan: &Arc<dyn ExecutionPlan>, outputs: &Arc<Vec<Future<Parts>>>) -> Arc<dyn ExecutionPlan> {
     Arc::new(StoredExec::new(plan.schema(), Arc::clone(outputs), plan.output_ordering().cloned()))
-}
-
-/// Waits until all tasks are done, or one has failed.
-pub(super) async fn wait_for_all<T>(tasks: &[Future<T>]) -> Result<()> {
-    let completions: FuturesUnordered<_> = tasks.iter().map(Future::wait).collect();
-    completions.try_collect::<()>().await.map_err(from_client_error)
 }
 
 /// The size of each output in bytes. An output that was just lost is assumed to be as large as the largest.

@@ -25,6 +25,8 @@ use starling_runtime::value::Value;
 use super::convert::{import_call, schema_stream};
 use crate::exec::exchange::batches_of;
 use crate::exec::failure::from_client_error;
+use crate::exec::inspection::encode_item;
+use crate::exec::inspection::outputs::{Measure, measure_outputs};
 use crate::exec::stored::StoredExec;
 use crate::persist::no_cluster_error;
 
@@ -90,8 +92,7 @@ impl TableProvider for InputTable {
         if state.config().get_extension::<MeasureInputs>().is_none() {
             return Ok(Arc::new(scan));
         }
-        let tasks: Vec<_> = scan.outputs.iter().map(|output| cluster.submit(measure_partition::task(output))).collect();
-        let partitions = cluster.gather(&tasks).await.map_err(from_client_error)?;
+        let partitions = measure_partitions(&cluster, &scan.outputs).await?;
         Ok(Arc::new(scan.with_statistics(statistics_of(&schema, &partitions))))
     }
 }
@@ -102,6 +103,19 @@ struct PartitionStatistics {
     nbytes: usize,
     /// The minimum and maximum of each integer, date or timestamp column.
     bounds: Vec<Option<(i64, i64)>>,
+}
+
+async fn measure_partitions(cluster: &Cluster, outputs: &[Future<Parts>]) -> Result<Vec<PartitionStatistics>> {
+    if let Some(partitions) = Box::pin(measure_outputs(cluster, outputs, Measure::Statistics)).await? {
+        return Ok(partitions);
+    }
+    let tasks: Vec<_> = outputs.iter().map(|output| cluster.submit(measure_partition::task(output))).collect();
+    cluster.gather(&tasks).await.map_err(from_client_error)
+}
+
+/// The item of [`Measure::Statistics`].
+pub(crate) fn encode_statistics(output: &Parts) -> Result<Vec<u8>> {
+    encode_item(&measure_partition(output)?)
 }
 
 #[task(crate = starling_runtime, json = false)]

@@ -37,11 +37,11 @@ use serde::Deserialize;
 use starling_client::SecretRef;
 use starling_link::question::NotSpoken;
 
-use super::execute::wait_for_all;
 use super::partition_files::{PartitionFiles, PartitionFilesExec};
 use super::request::with_wrapping_integers;
 use crate::Frames;
 use crate::exec::exchange::{ExchangeRead, ExchangeSourceExec};
+use crate::exec::failure::from_client_error;
 use crate::exec::mesh_exec::{MeshExec, MeshSession, expect_large_inputs};
 use crate::persist::{no_cluster_error, run_subqueries};
 use crate::plan::low_memory::build_side::can_swap;
@@ -124,7 +124,8 @@ pub(super) async fn run_join_write(frames: &Frames, state: &SessionState, plan: 
     statement.expects_large_inputs.store(frames.cluster().memory_per_thread().is_some(), Ordering::Relaxed);
     let stages = MeshExec::try_new(&plan, &session, state.config_options(), &statement)?;
     let (outputs, _) = stages.start(state.config_options(), None).await?;
-    wait_for_all(&outputs).await
+    // The outputs have no rows. Unlike waiting for each, this also waits for tasks that are repeated after their end.
+    Box::pin(frames.cluster().gather(&outputs)).await.map(drop).map_err(from_client_error)
 }
 
 async fn plan_query(

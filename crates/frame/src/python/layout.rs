@@ -58,6 +58,7 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
     };
     let has_explicit_layout = layout.count.is_some() || !keys.is_empty();
     if gather.is::<StoredExec>() {
+        result.find_null_columns(&result.outputs).await?;
         if has_explicit_layout {
             return Ok(exporter.export(&result.outputs, &keys, count_for(PARTITION_BYTES_MIN)));
         }
@@ -74,6 +75,7 @@ pub(super) async fn export_partitions(result: &StoredResult, layout: PartitionLa
     let range_plan = merge_by_ranges(result, count_for(RANGE_BYTES_MIN)).await?;
     let (outputs, _) = compute_and_store(range_plan.unwrap_or_else(|| Arc::clone(gather)), state).await?;
     let sizes = wait_for_sizes(cluster, &outputs).await?;
+    result.find_null_columns(&outputs).await?;
     if has_explicit_layout {
         return Ok(exporter.export(&outputs, &keys, count_for(PARTITION_BYTES_MIN)));
     }

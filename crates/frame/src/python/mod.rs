@@ -37,12 +37,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
 pub(crate) use self::dask_partition::dask_partition_function;
-use self::execute::{run_plan, wait_for_all};
+use self::execute::run_plan;
 use self::input_table::MeasureInputs;
+pub(crate) use self::input_table::encode_statistics;
 use self::join_write::run_join_write;
 use self::partition_file::{scan_in_order, write_rows};
 pub(crate) use self::partition_files::PartitionFilesExec;
+pub(crate) use self::ranges::encode_sample;
 use self::request::QueryRequest;
+use crate::exec::inspection::outputs::wait_for_all;
 use crate::exec::mesh_exec::expect_large_inputs;
 use crate::functions::pandas;
 use crate::{FrameExt, recursion};

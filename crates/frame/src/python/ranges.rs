@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::{concat_batches, lexsort_to_indices};
+use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::ipc::writer::StreamWriter;
 use datafusion::common::SplitPoint;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::utils::get_row_at_idx;
@@ -21,6 +23,8 @@ use super::execute::StoredResult;
 use super::stability::is_stable;
 use crate::exec::exchange::batches_of;
 use crate::exec::failure::from_client_error;
+use crate::exec::inspection::encode_item;
+use crate::exec::inspection::outputs::{Measure, measure_outputs};
 use crate::exec::stored::StoredExec;
 use crate::plan::low_memory::compact::compact_batch;
 use crate::plan::movable::is_movable;
@@ -33,14 +37,7 @@ pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Resu
     let (schema, ordering) = (merge.schema(), merge.expr());
     let stable_keys = ordering.iter().take_while(|key| is_stable(&key.expr, &result.stability.columns)).cloned();
     let Some(keys) = LexOrdering::new(stable_keys) else { return Ok(None) };
-    let total = result.sizes.iter().sum::<u64>().max(1);
-    let mut tasks = Vec::new();
-    for (output, nbytes) in result.outputs.iter().zip(&result.sizes) {
-        let rows = (SAMPLES_PER_RANGE * count as u64).saturating_mul(*nbytes).div_ceil(total);
-        tasks.push(result.cluster.submit(sample_output::task(output, rows)));
-    }
-    let samples = result.cluster.gather(&tasks).await.map_err(from_client_error)?;
-    let samples = samples.iter().flat_map(Batches::iter).collect::<Result<Vec<_>, _>>()?;
+    let samples = Box::pin(sample_result(result, SAMPLES_PER_RANGE * count as u64)).await?;
     let points = split_points(&concat_batches(&schema, &samples)?, &keys, count)?;
     if points.is_empty() {
         return Ok(None);
@@ -53,6 +50,44 @@ pub(super) async fn merge_by_ranges(result: &StoredResult, count: usize) -> Resu
         Ok(if is_merge { Transformed::yes(Arc::clone(&merged)) } else { Transformed::no(node) })
     });
     replaced.data().map(Some)
+}
+
+/// About `rows` rows, of each output in proportion to its size.
+async fn sample_result(result: &StoredResult, rows: u64) -> Result<Vec<RecordBatch>> {
+    let total = result.sizes.iter().sum::<u64>().max(1);
+    let measure = Measure::Sample { bytes_per_row: total / rows };
+    let streams = measure_outputs::<Vec<u8>>(&result.cluster, &result.outputs, measure).await?;
+    if let Some(samples) = streams.and_then(|streams| decode_samples(&streams).ok()) {
+        return Ok(samples);
+    }
+    let mut tasks = Vec::new();
+    for (output, nbytes) in result.outputs.iter().zip(&result.sizes) {
+        tasks.push(result.cluster.submit(sample_output::task(output, rows.saturating_mul(*nbytes).div_ceil(total))));
+    }
+    let samples = result.cluster.gather(&tasks).await.map_err(from_client_error)?;
+    Ok(samples.iter().flat_map(Batches::iter).collect::<Result<Vec<_>, _>>()?)
+}
+
+/// The item of [`Measure::Sample`], which is empty if there are no rows.
+pub(crate) fn encode_sample(output: &Parts, bytes_per_row: u64) -> Result<Vec<u8>> {
+    let rows = batches_of(output, 0)?.size().div_ceil(bytes_per_row.max(1));
+    let sample = sample_output(output, rows)?.iter().collect::<Result<Vec<_>, _>>()?;
+    let Some(first) = sample.first() else { return encode_item(&Vec::<u8>::new()) };
+    let mut writer = StreamWriter::try_new(Vec::<u8>::new(), &first.schema())?;
+    for batch in &sample {
+        writer.write(batch)?;
+    }
+    encode_item(&writer.into_inner()?)
+}
+
+fn decode_samples(streams: &[Vec<u8>]) -> Result<Vec<RecordBatch>> {
+    let mut samples = Vec::new();
+    for stream in streams.iter().filter(|stream| !stream.is_empty()) {
+        for batch in StreamReader::try_new(&stream[..], None)? {
+            samples.push(batch?);
+        }
+    }
+    Ok(samples)
 }
 
 /// The merge below the plan's projections, if it has no limit and its keys can be compared with constants.

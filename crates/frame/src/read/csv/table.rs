@@ -532,7 +532,8 @@ async fn find_objects(
     let store = state.runtime_env().object_store(&listing_url).map_err(to_error)?;
     let name_filter =
         |name: &str| listing_url.get_glob().is_some() || tasks::has_extension(name, &options.file_extension);
-    let objects = list_location(&*store, &listing_url, None, &name_filter).await.map_err(to_error)?.files;
+    let objects =
+        list_location(state.config(), &*store, &listing_url, None, &name_filter).await.map_err(to_error)?.files;
     if objects.is_empty() {
         return Err(CsvError::NotFound { pattern: url.to_owned() }.into());
     }

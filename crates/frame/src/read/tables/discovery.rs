@@ -12,7 +12,7 @@ use object_store::{ObjectMeta, ObjectStore};
 
 use super::error::{abbreviate_names, is_missing_on_all_nodes, unknown_files_error, unknown_format};
 use super::file_kind::{FileKind, without_compression};
-use super::listing::{FileListing, FileNames, list_location};
+use super::listing::{FileListing, FileNames, list_location, look_up_files};
 use super::locations::{display_location, exists_locally, is_local_glob, urls_of};
 use super::options::{FormatOptions, explain_option_error, unknown_option_error};
 use super::schema_inference::TableFiles;
@@ -37,6 +37,8 @@ impl ResolvedSource {
         let urls: Vec<Vec<ListingTableUrl>> =
             source.locations.iter().map(|location| urls_of(location)).collect::<Result<_, _>>()?;
         let mut files = TableFiles::new(state, urls.iter().flatten())?;
+        let all_urls: Vec<&ListingTableUrl> = urls.iter().flatten().collect();
+        let found = look_up_files(state.config(), all_urls).await?;
         let (mut kind, mut is_uniform) = (None::<FileKind>, true);
         // A file that is named explicitly is read even inside a lake table.
         let (mut searched_urls, mut csv_locations) = (Vec::new(), Vec::new());
@@ -47,7 +49,10 @@ impl ResolvedSource {
                 false => csv_locations.push(location.clone()),
             }
             for url in urls {
-                let listing = list_nonempty(&*files.store, &url, location, source.format).await?;
+                let listing = match found.get(url.prefix()) {
+                    Some(file) => FileListing::of_file(file.clone()),
+                    None => list_nonempty(state, &*files.store, &url, location, source.format).await?,
+                };
                 for file in &listing.files {
                     let path = || if is_glob { display_location(&url, &file.location) } else { location.clone() };
                     let file_kind = kind_of(file.location.filename().unwrap_or_default(), source.format);
@@ -197,12 +202,13 @@ fn kind_of(name: &str, format: Option<TableFormat>) -> Option<FileKind> {
 
 /// The files at a URL, at least one.
 async fn list_nonempty(
+    state: &dyn Session,
     store: &dyn ObjectStore,
     url: &ListingTableUrl,
     location: &str,
     format: Option<TableFormat>,
 ) -> Result<FileListing, TableError> {
-    let listing = match list_location(store, url, None, &|name| kind_of(name, format).is_some()).await {
+    let listing = match list_location(state.config(), store, url, None, &|name| kind_of(name, format).is_some()).await {
         Err(error) if is_missing_on_all_nodes(&error) => FileListing::default(),
         listing => listing?,
     };

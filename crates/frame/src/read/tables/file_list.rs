@@ -81,7 +81,7 @@ pub(crate) async fn open_parquet(
         exact_files
             .push(PartitionedFile::from(meta.clone()).with_partition_values(values.map(ScalarValue::from).collect()));
         if index == 0 || schema_files.as_ref().is_none_or(|indices| indices.contains(&index)) {
-            files.add(url, FileNames::All, FileListing { files: vec![meta], skipped: Vec::new(), is_file: true })?;
+            files.add(url, FileNames::All, FileListing::of_file(meta))?;
         }
     }
     let format = Arc::new(ParquetFormat::default());

@@ -20,19 +20,21 @@ use datafusion::logical_expr::{CreateExternalTable, Expr, SortExpr, TableProvide
 use datafusion::physical_expr::{LexOrdering, create_lex_ordering};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::prelude::SessionConfig;
 use datafusion_datasource::compute_all_files_statistics;
 use futures::future::try_join_all;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 
 use super::insert::Insertion;
-use super::listing::{FileNames, list_location, relative_path};
+use super::listing::{FileListing, FileNames, list_location, look_up_files, relative_path};
 use super::locations::display_location;
+use super::many_files::WorkerFiles;
 use super::statistics::{StatisticsReader, common_ordering, ordering_across_files};
 use crate::read::hive::{self, PartitionPath};
 use crate::read::parquet_adapter;
 
-/// With more files, the client reads the statistics of only a sample, and tasks read the other footers. Exact statistics
+/// With more files, the plan has the statistics of only a sample, and scans read the other footers. Exact statistics
 /// answer `count`, `min` and `max` without a scan, and a table of the session caches them for later queries.
 const STATISTICS_FILES_MAX: usize = 4096;
 const SINGLE_QUERY_STATISTICS_FILES_MAX: usize = 256;
@@ -84,19 +86,30 @@ impl FileTable {
     ) -> Result<Vec<PartitionedFile>> {
         let mut files = match &self.exact_files {
             Some(files) => files.clone(),
-            None => self.list_files(store, filters).await?,
+            None => self.list_files(state.config(), store, filters).await?,
         };
         let value_of = |file: &PartitionedFile, column: usize| Ok(file.partition_values[column].clone());
         hive::prune(state, self.partition_columns(), filters, &mut files, value_of)?;
         Ok(files)
     }
 
-    async fn list_files(&self, store: &dyn ObjectStore, filters: &[Expr]) -> Result<Vec<PartitionedFile>> {
+    async fn list_files(
+        &self,
+        config: &SessionConfig,
+        store: &dyn ObjectStore,
+        filters: &[Expr],
+    ) -> Result<Vec<PartitionedFile>> {
         let subdirectory = &self.directory_for(filters);
+        let urls: Vec<&ListingTableUrl> = self.locations.iter().map(|(url, _)| url).collect();
+        let found = &look_up_files(config, urls).await?;
         let mut listings = Vec::with_capacity(self.locations.len());
         for (url, names) in &self.locations {
             listings.push(async move {
-                list_location(store, url, subdirectory.as_ref(), &|name| names.matches(name)).await
+                if let Some(file) = found.get(url.prefix()) {
+                    return Ok(FileListing::of_file(file.clone()));
+                }
+                let name_filter = |name: &str| names.matches(name);
+                Box::pin(list_location(config, store, url, subdirectory.as_ref(), &name_filter)).await
             });
         }
         let (mut files, mut seen) = (Vec::new(), HashSet::new());
@@ -198,7 +211,8 @@ impl TableProvider for FileTable {
         }
         let keeps_all_rows = filters.iter().all(|filter| hive::is_partition_filter(self.partition_columns(), filter));
         let listed_count = files.len();
-        let reader = StatisticsReader::new(state, &store, &*self.format, self.schema.file_schema());
+        let reader = StatisticsReader::new(state, &store, &*self.format, self.schema.file_schema())
+            .with_workers(WorkerFiles::of(state.config(), store_url.clone()));
         let files_max =
             if self.exact_files.is_some() { SINGLE_QUERY_STATISTICS_FILES_MAX } else { STATISTICS_FILES_MAX };
         let (files, estimate) = match limit.filter(|_| keeps_all_rows) {

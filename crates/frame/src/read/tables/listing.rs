@@ -5,11 +5,12 @@
 //! directories that it matches. Hidden names are skipped at every depth, unless the glob spells out their first
 //! character.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use datafusion::datasource::file_format::file_compression_type::FileCompressionType;
 use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::error::Result;
+use datafusion::prelude::SessionConfig;
 use futures::TryStreamExt;
 use glob::{MatchOptions, Pattern};
 use object_store::path::Path;
@@ -17,7 +18,14 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use starling_lake::LakeFormat;
 
 use super::lake::inside_lake_error;
+use super::many_files::WorkerFiles;
 use super::{FileKind, TableFormat};
+use crate::exec::mesh_exec::MeshSession;
+
+/// If a remote listing fills a page of this length, a worker takes it over.
+const PAGE_OBJECTS: usize = 1_000;
+/// More locations on disks are looked up in batches.
+const SINGLE_LOOKUPS_MAX: usize = 16;
 
 /// The files at a location, sorted by path.
 #[derive(Default)]
@@ -27,6 +35,12 @@ pub(crate) struct FileListing {
     pub(crate) skipped: Vec<String>,
     /// True if the location is the only file.
     pub(crate) is_file: bool,
+}
+
+impl FileListing {
+    pub(super) fn of_file(file: ObjectMeta) -> FileListing {
+        FileListing { files: vec![file], skipped: Vec::new(), is_file: true }
+    }
 }
 
 /// The filter on file names in a table's directories.
@@ -58,6 +72,7 @@ impl FileNames {
 /// # Errors
 /// The store fails, or Parquet files belong to a table with a log.
 pub(crate) async fn list_location(
+    config: &SessionConfig,
     store: &dyn ObjectStore,
     url: &ListingTableUrl,
     subdirectory: Option<&Path>,
@@ -65,14 +80,14 @@ pub(crate) async fn list_location(
 ) -> Result<FileListing> {
     if !url.is_collection() {
         match store.head(url.prefix()).await {
-            Ok(file) => return Ok(FileListing { files: vec![file], skipped: Vec::new(), is_file: true }),
+            Ok(file) => return Ok(FileListing::of_file(file)),
             Err(object_store::Error::NotFound { .. }) => {}
             Err(error) => return Err(error.into()),
         }
     }
     let prefix =
         Path::from_iter(url.prefix().parts().chain(subdirectory.iter().flat_map(|subdirectory| subdirectory.parts())));
-    let mut objects: Vec<ObjectMeta> = store.list(Some(&prefix)).try_collect().await?;
+    let mut objects = Box::pin(list_objects(config, store, url, &prefix)).await?;
     objects.sort_by(|left, right| left.location.cmp(&right.location));
     let lakes: BTreeSet<_> = objects.iter().filter_map(|file| LakeFormat::of_log_file(&file.location)).collect();
     let mut listing = FileListing::default();
@@ -100,6 +115,47 @@ pub(crate) async fn list_location(
         listing.files.push(file);
     }
     Ok(listing)
+}
+
+/// All objects below a prefix. The store of `file://` always asks the workers.
+async fn list_objects(
+    config: &SessionConfig,
+    store: &dyn ObjectStore,
+    url: &ListingTableUrl,
+    prefix: &Path,
+) -> Result<Vec<ObjectMeta>> {
+    let (mut listing, mut objects) = (store.list(Some(prefix)), Vec::<ObjectMeta>::new());
+    while let Some(object) = listing.try_next().await? {
+        objects.push(object);
+        if objects.len() == PAGE_OBJECTS
+            && url.scheme() != "file"
+            && let Some(workers) = WorkerFiles::of(config, url.object_store())
+            && let Some(all) = workers.list(prefix).await
+            // The worker's settings may lead to another store.
+            && all.contains(&objects[0])
+        {
+            return Ok(all);
+        }
+    }
+    Ok(objects)
+}
+
+/// Those of many locations that are files on the workers' disks, such as the matches of a glob. The others have to be
+/// listed one by one.
+pub(super) async fn look_up_files(
+    config: &SessionConfig,
+    urls: Vec<&ListingTableUrl>,
+) -> Result<HashMap<Path, ObjectMeta>> {
+    let mut paths = Vec::new();
+    for url in urls {
+        if url.scheme() == "file" && !url.is_collection() {
+            paths.push(url.prefix().clone());
+        }
+    }
+    match config.get_extension::<MeshSession>() {
+        Some(session) if paths.len() > SINGLE_LOOKUPS_MAX => Ok(Box::pin(session.files.find_existing(paths)).await?),
+        _ => Ok(HashMap::new()),
+    }
 }
 
 /// The path of a file below its location; empty if the location is the file.
@@ -158,7 +214,7 @@ mod tests {
         ];
         for (location, expected) in cases {
             let url = url_of(&format!("s3://b/{location}")).unwrap();
-            let files = list_location(&store, &url, None, &|_| true).await.unwrap().files;
+            let files = list_location(&SessionConfig::new(), &store, &url, None, &|_| true).await.unwrap().files;
             let initials: String = files.iter().map(|file| &file.location.filename().unwrap()[..1]).collect();
             assert_eq!(initials, expected, "{location}");
         }

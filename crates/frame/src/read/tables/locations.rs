@@ -7,7 +7,8 @@ use object_store::path::Path;
 use starling_files::paths::without_references;
 use url::Url;
 
-use super::{TableError, is_hidden};
+use super::many_files::CLIENT_FILES_MAX;
+use super::{FileKind, TableError, TableFormat, is_hidden};
 
 /// The characters that make a path a glob.
 pub(super) const GLOB: [char; 3] = ['*', '?', '['];
@@ -43,7 +44,11 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
         let path = path.map_err(|error| problem(error.to_string()))?;
         let text = path.to_str().ok_or_else(|| problem(format!("{} is not UTF-8", path.display())))?;
         if !is_hidden(text, location) {
-            urls.push(local_url(text, location)?);
+            // The workers find out which of the further matches are directories.
+            let is_file = urls.len() >= CLIENT_FILES_MAX
+                && !location.ends_with('/')
+                && FileKind::of(text).is_some_and(|kind| kind.format == TableFormat::Parquet);
+            urls.push(if is_file { path_url(text, location, |_| false)? } else { local_url(text, location)? });
         }
     }
     if urls.is_empty() {
@@ -54,7 +59,7 @@ pub(super) fn urls_of(location: &str) -> Result<Vec<ListingTableUrl>, TableError
 
 /// The URL of a file in whose path no character has a special meaning.
 pub(super) fn literal_url(location: &str) -> Result<ListingTableUrl, TableError> {
-    let Some((scheme, rest)) = location.split_once("://") else { return local_url(location, location) };
+    let Some((scheme, rest)) = location.split_once("://") else { return path_url(location, location, |_| false) };
     let problem =
         || TableError::Location { location: location.to_owned(), problem: "it is not the URL of a file".to_owned() };
     let (authority, path) = rest.split_once('/').ok_or_else(problem)?;
@@ -65,6 +70,10 @@ pub(super) fn literal_url(location: &str) -> Result<ListingTableUrl, TableError>
 
 /// The URL of a local path that is not a glob.
 fn local_url(path: &str, location: &str) -> Result<ListingTableUrl, TableError> {
+    path_url(path, location, std::path::Path::is_dir)
+}
+
+fn path_url(path: &str, location: &str, is_dir: fn(&std::path::Path) -> bool) -> Result<ListingTableUrl, TableError> {
     let problem = |problem: &str| TableError::Location { location: location.to_owned(), problem: problem.to_owned() };
     let mut absolute = std::path::absolute(path).map_err(|error| problem(&error.to_string()))?;
     if absolute.components().any(|part| part == Component::ParentDir) {
@@ -73,7 +82,7 @@ fn local_url(path: &str, location: &str) -> Result<ListingTableUrl, TableError> 
         let resolved = last.canonicalize().map_err(|_| TableError::NoFiles { location: location.to_owned() })?;
         absolute = resolved.join(absolute.strip_prefix(last).unwrap_or(&absolute));
     }
-    let is_directory = path.ends_with('/') || absolute.is_dir();
+    let is_directory = path.ends_with('/') || is_dir(&absolute);
     if is_directory {
         let url = Url::from_directory_path(&absolute).map_err(|()| problem("it is not the path of a directory"))?;
         return Ok(ListingTableUrl::try_new(url, None)?);

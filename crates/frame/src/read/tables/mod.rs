@@ -13,6 +13,7 @@ mod insert;
 mod lake;
 mod listing;
 mod locations;
+mod many_files;
 mod options;
 mod parquet_types;
 mod quoted_paths;
@@ -43,6 +44,7 @@ pub(crate) use self::insert::Insertion;
 use self::lake::LakeTable;
 pub(crate) use self::lake::enclosing_lake_format;
 pub(crate) use self::listing::{is_hidden, list_location, relative_path};
+pub(crate) use self::many_files::FileRequest;
 use self::options::{FormatOptions, key_of};
 pub(crate) use self::quoted_paths::QuotedPaths;
 pub(crate) use self::statement::{

@@ -1,6 +1,7 @@
 //! Arrow types for Parquet's INT96 and INTERVAL, for which DataFusion's defaults lose data. Files with an embedded
 //! Arrow schema keep the types in it.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::{DataType, FieldRef, Fields, IntervalUnit, Schema, SchemaRef};
@@ -9,7 +10,7 @@ use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::file_format::parquet::ParquetFormat;
 use datafusion::datasource::physical_plan::parquet::metadata::DFParquetMetadata;
 use datafusion::error::Result;
-use datafusion::parquet::arrow::ARROW_SCHEMA_META_KEY;
+use datafusion::parquet::arrow::{ARROW_SCHEMA_META_KEY, parquet_to_arrow_schema};
 use datafusion::parquet::basic::Type;
 use datafusion::parquet::file::metadata::ParquetMetaData;
 use object_store::{ObjectMeta, ObjectStore};
@@ -53,6 +54,15 @@ pub(super) async fn with_month_intervals(
         return Ok(schema);
     }
     Ok(Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone())))
+}
+
+/// A hash of all that decides the columns of a file, whatever the options are.
+pub(super) async fn schema_digest(state: &dyn Session, store: &dyn ObjectStore, file: &ObjectMeta) -> Result<u64> {
+    let footer = read_footer(state, store, file).await?;
+    let metadata = footer.file_metadata();
+    let schema = parquet_to_arrow_schema(metadata.schema_descr(), metadata.key_value_metadata())?;
+    let stored = format!("{:?}", metadata.schema());
+    Ok(BuildHasherDefault::<DefaultHasher>::default().hash_one((stored, schema.fields(), has_arrow_schema(&footer))))
 }
 
 fn with_months(field: &FieldRef) -> FieldRef {

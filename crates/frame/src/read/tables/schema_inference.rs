@@ -15,6 +15,7 @@ use object_store::{ObjectMeta, ObjectStore};
 use super::file_table::{Declaration, FileTable};
 use super::listing::{FileListing, FileNames, relative_path};
 use super::locations::{as_directory, display_location};
+use super::many_files::WorkerFiles;
 use super::{TableError, TableFormat, parquet_types, schema_merge};
 use crate::read::hive::{self, PartitionColumns, PartitionPath};
 
@@ -90,11 +91,20 @@ impl TableFiles {
     ) -> Result<FileTable, TableError> {
         // An empty file has no columns, and would be an error in some formats. JSON gets all files, so that its warning
         // can name them if all are empty.
-        let files: Vec<_> =
+        let mut files: Vec<_> =
             self.files.iter().filter(|file| file.size > 0 || kind == TableFormat::Json).cloned().collect();
+        let has_several_files = files.len() > 1;
+        let workers = self.locations.first().and_then(|(url, _)| WorkerFiles::of(state.config(), url.object_store()));
+        if let Some(workers) = workers.filter(|_| declared_schema.is_none()) {
+            files = Box::pin(workers.with_distinct_schemas(&*format, &files)).await;
+        }
         let format = parquet_types::with_int96_unit(state, &*self.store, &files, format).await;
         let file_schema = match declared_schema {
             Some(schema) => schema,
+            None if kind == TableFormat::Parquet && has_several_files => {
+                let merged = self.infer_schema(state, kind, &*format, &files).await?;
+                Arc::new(schema_merge::with_wide_keys(Arc::unwrap_or_clone(merged)))
+            }
             None => self.infer_schema(state, kind, &*format, &files).await?,
         };
         if kind == TableFormat::Arrow {
@@ -152,11 +162,7 @@ impl TableFiles {
                 problem: problem.into(),
             })?;
         }
-        Ok(Arc::new(if kind == TableFormat::Parquet && files.len() > 1 {
-            schema_merge::with_wide_keys(merged)
-        } else {
-            merged
-        }))
+        Ok(Arc::new(merged))
     }
 
     async fn schema_of(

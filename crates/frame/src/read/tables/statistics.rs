@@ -1,6 +1,7 @@
 //! File statistics of tables. The optimizer answers `count`, `min` and `max` from statistics that are marked exact, so
 //! these must be correct.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::SchemaRef;
@@ -16,8 +17,10 @@ use datafusion::execution::cache::cache_manager::{CachedFileMetadata, SchemaFing
 use datafusion::physical_expr::LexOrdering;
 use datafusion_datasource::compute_all_files_statistics;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
 
+use super::many_files::{CLIENT_FILES_MAX, WorkerFiles};
 use crate::plan::cardinality::column_index;
 
 /// The number of files from which the statistics of a larger table are estimated.
@@ -31,6 +34,7 @@ pub(super) struct StatisticsReader<'a> {
     /// The table's columns, without the partition columns.
     schema: &'a SchemaRef,
     fingerprint: Arc<SchemaFingerprint>,
+    workers: Option<WorkerFiles>,
 }
 
 impl<'a> StatisticsReader<'a> {
@@ -40,7 +44,13 @@ impl<'a> StatisticsReader<'a> {
         format: &'a dyn FileFormat,
         schema: &'a SchemaRef,
     ) -> StatisticsReader<'a> {
-        StatisticsReader { state, store, format, schema, fingerprint: Arc::new(SchemaFingerprint::from_schema(schema)) }
+        let fingerprint = Arc::new(SchemaFingerprint::from_schema(schema));
+        StatisticsReader { state, store, format, schema, fingerprint, workers: None }
+    }
+
+    /// Leaves the footers of many files to these workers.
+    pub(super) fn with_workers(self, workers: Option<WorkerFiles>) -> StatisticsReader<'a> {
+        StatisticsReader { workers, ..self }
     }
 
     /// The files with their statistics. With a `limit`, stops once the files have more rows than that.
@@ -50,7 +60,12 @@ impl<'a> StatisticsReader<'a> {
         limit: Option<usize>,
     ) -> Result<Vec<PartitionedFile>> {
         let concurrency = self.state.config_options().execution.meta_fetch_concurrency.get();
-        let mut reads = stream::iter(files).map(|file| self.read(file).boxed()).buffered(concurrency).boxed();
+        let mut inferred = if limit.is_none() { Box::pin(self.infer_on_workers(&files)).await } else { HashMap::new() };
+        let reads = stream::iter(files).map(move |file: PartitionedFile| {
+            let inferred = inferred.remove(&file.object_meta.location);
+            self.read(file, inferred).boxed()
+        });
+        let mut reads = reads.buffered(concurrency).boxed();
         let (mut files, mut rows) = (Vec::new(), 0);
         while limit.is_none_or(|limit| rows <= limit)
             && let Some(file) = reads.try_next().await?
@@ -84,18 +99,34 @@ impl<'a> StatisticsReader<'a> {
         Ok(statistics)
     }
 
-    async fn read(&self, file: PartitionedFile) -> Result<PartitionedFile> {
+    /// The statistics of the files that are not in the cache, if there are many.
+    async fn infer_on_workers(&self, files: &[PartitionedFile]) -> HashMap<Path, FileMeta> {
+        let needs_workers = files.len() > CLIENT_FILES_MAX && self.state.config().collect_statistics();
+        let Some(workers) = self.workers.as_ref().filter(|_| needs_workers) else { return HashMap::new() };
+        let missing: Vec<ObjectMeta> =
+            files.iter().map(|file| &file.object_meta).filter(|meta| self.cached(meta).is_none()).cloned().collect();
+        let inferred = workers.statistics(self.format, self.schema, &missing).await;
+        missing.into_iter().zip(inferred).filter_map(|(file, meta)| Some((file.location, meta?))).collect()
+    }
+
+    fn cached(&self, file: &ObjectMeta) -> Option<CachedFileMetadata> {
+        let cache = self.state.runtime_env().cache_manager.get_file_statistic_cache()?;
+        cache.get(&cache_key(file)).filter(|entry| entry.is_valid_for(file, &self.fingerprint))
+    }
+
+    /// `inferred` is what a worker has read of the file's footer.
+    async fn read(&self, file: PartitionedFile, inferred: Option<FileMeta>) -> Result<PartitionedFile> {
         if !self.state.config().collect_statistics() {
             return Ok(with_statistics(file, Arc::new(Statistics::new_unknown(self.schema))));
         }
         let (cache, meta) = (self.state.runtime_env().cache_manager.get_file_statistic_cache(), &file.object_meta);
-        // The entries of DataFusion's own tables may have bounds of the wrong type.
-        let key =
-            TableScopedPath { table: Some(datafusion::common::TableReference::bare("")), path: meta.location.clone() };
-        let entry = match cache.as_ref().and_then(|cache| cache.get(&key)) {
-            Some(entry) if entry.is_valid_for(meta, &self.fingerprint) => entry,
-            _ => {
-                let FileMeta { statistics, ordering, .. } = self.infer(meta).await?;
+        let entry = match self.cached(meta) {
+            Some(entry) => entry,
+            None => {
+                let FileMeta { statistics, ordering, .. } = match inferred {
+                    Some(inferred) => inferred,
+                    None => self.infer(meta).await?,
+                };
                 let entry = CachedFileMetadata::new(
                     meta.clone(),
                     Arc::clone(&self.fingerprint),
@@ -103,7 +134,7 @@ impl<'a> StatisticsReader<'a> {
                     ordering,
                 );
                 if let Some(cache) = cache {
-                    cache.put(&key, entry.clone());
+                    cache.put(&cache_key(meta), entry.clone());
                 }
                 entry
             }
@@ -112,7 +143,7 @@ impl<'a> StatisticsReader<'a> {
     }
 
     /// Leaves out the columns that have another type in the file: their bounds would be compared as the table's type.
-    async fn infer(&self, file: &ObjectMeta) -> Result<FileMeta> {
+    pub(super) async fn infer(&self, file: &ObjectMeta) -> Result<FileMeta> {
         let mut meta =
             self.format.infer_stats_and_ordering(self.state, self.store, Arc::clone(self.schema), file).await?;
         if !self.format.is::<ParquetFormat>() {
@@ -133,6 +164,11 @@ impl<'a> StatisticsReader<'a> {
         }
         Ok(meta)
     }
+}
+
+/// The entries of DataFusion's own tables may have bounds of the wrong type, so these have another key.
+fn cache_key(file: &ObjectMeta) -> TableScopedPath {
+    TableScopedPath { table: Some(datafusion::common::TableReference::bare("")), path: file.location.clone() }
 }
 
 /// Sets the statistics of a file's columns and partition values. DataFusion would assume that no partition value is

@@ -173,14 +173,15 @@ async fn find_files(
         if is_declared || url.get_glob().is_some() {
             names = FileNames::All;
         }
-        let mut listing = match list_location(&*files.store, &url, None, &|name| names.matches(name)).await {
-            Err(error) if is_declared && is_missing_on_all_nodes(&error) => FileListing::default(),
-            listing => listing?,
-        };
+        let mut listing =
+            match list_location(state.config(), &*files.store, &url, None, &|name| names.matches(name)).await {
+                Err(error) if is_declared && is_missing_on_all_nodes(&error) => FileListing::default(),
+                listing => listing?,
+            };
         if listing.files.is_empty() && !listing.skipped.is_empty() {
             // No file has a matching extension, so trust the statement's format.
             names = FileNames::All;
-            listing = list_location(&*files.store, &url, None, &|_| true).await?;
+            listing = list_location(state.config(), &*files.store, &url, None, &|_| true).await?;
         }
         if !listing.skipped.is_empty() {
             tracing::warn!(
