@@ -83,6 +83,7 @@ class Translator:
         inspector: FileInspector,
         fully_matched: Collection[str] = (),
     ) -> None:
+        self.roots = roots
         self.inspector = inspector
         self._upstream_changes = upstream_changes
         """Collects the changes in Dask or pandas that forced an operation to fall back to Python tasks."""

@@ -11,12 +11,13 @@ from starling._frames import pandas_quirks
 from starling._frames.column import Column, Value, cast, cast_to, require_column, try_translate
 from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
 from starling._frames.dtypes import FLOAT64, INT64, Kind, can_hold_missing, labels_of, same_dtype
-from starling._frames.expressions import Expr, as_list, divisions_of, operation_of
+from starling._frames.expressions import Expr, as_list, divisions_of, is_expr, ndim_of, operation_of, walk
 from starling._frames.frame import Frame, Shuffle, SortKey
 from starling._frames.partitioning import FIRST_PARTITION, hash_partition, position
 from starling._frames.translator import Translator, lookup, rule
 
 _JOINS: Final = {"inner": "INNER", "left": "LEFT", "right": "RIGHT", "outer": "FULL", "leftsemi": "LEFT SEMI"}
+_ANY_VALUE: Final[dict[Kind | None, str]] = {Kind.STRING: "''", Kind.DATE: "DATE '1970-01-01'"}
 
 
 class _JoinSide:
@@ -67,7 +68,7 @@ def _merge(translate: Translator, expr: Expr) -> Frame:
     require(len(left.keys) == len(right.keys), "a merge on different numbers of keys")
     if expr.left_index or expr.right_index:
         _require_supported_index_join(expr, left, right)
-    conditions = " AND ".join(map(_keys_match, left.keys, right.keys))
+    conditions = _keys_match(translate, list(map(_comparable_keys, left.keys, right.keys)))
     join = f"FROM {left.frame.relation} {_JOINS[expr.how]} JOIN {right.frame.relation} ON {conditions}"
     if expr.how in ("right", "outer"):
         left.allow_unmatched(translate, f"left of {expr._name}", join)
@@ -96,15 +97,38 @@ def _require_supported_index_join(expr: Expr, left: _JoinSide, right: _JoinSide)
         require(divisions is not None and divisions[0] is None, "a merge of sorted indexes")
 
 
-def _keys_match(left: Column, right: Column) -> str:
+def _comparable_keys(left: Column, right: Column) -> tuple[Column, Column]:
     is_compatible = same_dtype(left.dtype, right.dtype) or {left.kind, right.kind} in ({Kind.INTEGER}, {Kind.STRING})
     if {str(left.dtype), str(right.dtype)} == {"int64", "float64"}:
         left, right, is_compatible = cast(left, FLOAT64), cast(right, FLOAT64), True
     require(is_compatible, f"a merge of {left.dtype} with {right.dtype}")
-    # In pandas a missing key matches the missing keys of the other side.
-    if left.may_be_missing and right.may_be_missing:
-        return f"({left.without_nan} IS NOT DISTINCT FROM {right.without_nan})"
-    return f"({left.sql} = {right.sql})"
+    return left, right
+
+
+def _keys_match(translate: Translator, pairs: list[tuple[Column, Column]]) -> str:
+    """In pandas a missing key matches the missing keys of the other side.
+
+    If a join has both `=` and `IS NOT DISTINCT FROM`, the engine hashes only the operands of `=`, and tests the rest
+    for all pairs of rows that agree in those. A later filter that compares two columns may add such an `=`.
+    """
+    if not any(left.may_be_missing and right.may_be_missing for left, right in pairs):
+        conditions = [f"{left.sql} = {right.sql}" for left, right in pairs]
+    elif any(map(_may_equate_columns, walk(translate.roots))):
+        conditions = [f"{a} = {b}" for pair in pairs for a, b in zip(*map(_parts_without_null, pair), strict=True)]
+    else:
+        conditions = [f"{left.without_nan} IS NOT DISTINCT FROM {right.without_nan}" for left, right in pairs]
+    return " AND ".join(f"({condition})" for condition in conditions)
+
+
+def _may_equate_columns(expr: Expr) -> bool:
+    if operation_of(expr) in ("EQ", "NE", "EQSeries", "NESeries"):
+        return all(is_expr(operand) and ndim_of(operand) for operand in (expr.left, expr.right))
+    return operation_of(expr) in ("Query", "Eval")
+
+
+def _parts_without_null(key: Column) -> tuple[str, str]:
+    filler = _ANY_VALUE.get(key.kind) or cast_to("0", key.dtype)
+    return f"({key.without_nan} IS NULL)", f"coalesce({key.without_nan}, {filler})"
 
 
 def _merged_key(how: str, left: Column, right: Column) -> Value:
