@@ -1,21 +1,24 @@
 """Differential testing of random dask.dataframe programs, on the engine and as Python tasks:
-`frame_differential.py SEED COUNT`.
+`frame_differential.py SEED COUNT [--seconds N] [--matching PATTERN]`.
 
 Whatever a program observes must be the same for both: values, dtypes, labels, order and partitions. A program that is
 native as a whole must also have pandas' values. The one exception is "Dask differs": the engine has pandas' values,
 and the tasks do not.
 """
 
+import argparse
 import contextlib
 import os
 import random
+import re
 import shutil
 import sys
 import tempfile
+import time
 import warnings
 from collections import Counter
 from collections.abc import Iterable
-from itertools import groupby
+from itertools import groupby, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -38,6 +41,7 @@ TASKS = {"starling.native": "off", "dataframe.shuffle.method": "tasks"}
 SMALL_SOURCES = [
     *["files", "pair"] * 8,
     *["file", "typed"] * 5,
+    *["arrow"] * 3,
     *["many", "late", "memory", "blocks", "persisted"] * 3,
     *["csv", "hive", "filtered"] * 2,
     "staged",
@@ -186,10 +190,12 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
     return frames | more_frames, pandas_frames | more_pandas_frames
 
 
-def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources) -> list[str]:
+def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources, pattern: str) -> list[str]:
     """Runs one seed, and returns its outcome labels. Prints the program if it is wrong or falls back."""
     mode = random.Random(f"mode {seed}").choice(["require", "require", "on", "on", "default"])
     program = Generator(seed, sources[1], LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
+    if not re.search(pattern, "\n".join(program.lines), re.DOTALL):
+        return []
     has_float32 = any(word in line for line in program.lines for word in ("half", "float32", "f4"))
     with single_precision() if has_float32 else contextlib.nullcontext():
         verdict = Trial(client, folder, seed, program, mode).run(sources)
@@ -198,10 +204,10 @@ def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources)
         heading = f"seed {seed}: {title}, mode {mode}, observation {verdict.observation}"
         print(heading, *program.lines, " ".join(verdict.details.split())[:400], sep="\n  ", flush=True)
     is_by_default = mode == "default" and verdict.outcome in ("native", "WRONG")
-    return [*{verdict.outcome, title}, *[f"{verdict.outcome} at default settings"] * is_by_default]
+    return ["programs", *{verdict.outcome, title}, *[f"{verdict.outcome} at default settings"] * is_by_default]
 
 
-def run(client: starling.Client, folder: Path, seeds: Iterable[int]) -> Counter[str]:
+def run(client: starling.Client, folder: Path, seeds: Iterable[int], pattern: str = "") -> Counter[str]:
     """Counts the `OUTCOMES`, and also the kinds of wrong results. "native" means that the engine ran, and was right."""
     counts: Counter[str] = Counter()
     with warnings.catch_warnings():
@@ -210,16 +216,32 @@ def run(client: starling.Client, folder: Path, seeds: Iterable[int]) -> Counter[
             (data := folder / str(number)).mkdir()
             sources = load_sources(client, data, number)
             for seed in batch:
-                counts.update(run_seed(client, data, seed, sources))
+                counts.update(run_seed(client, data, seed, sources, pattern))
             shutil.rmtree(data)
     return counts
 
 
-if __name__ == "__main__":
-    first, count = map(int, sys.argv[1:])
+def main() -> bool:
+    """Returns true if a program is flagged."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("seed", type=int, help="the first seed")
+    parser.add_argument("count", type=int, help="the number of seeds")
+    parser.add_argument("--seconds", type=float, default=float("inf"), help="start no program after this time")
+    parser.add_argument("--matching", default="", help="run only programs in which this regular expression occurs")
+    arguments = parser.parse_args()
+    deadline = time.monotonic() + arguments.seconds
+    seeds = takewhile(lambda _: time.monotonic() < deadline, range(arguments.seed, arguments.seed + arguments.count))
     # For the workers.
     os.environ["PYTHONWARNINGS"] = "ignore"
     with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
-        found = run(client, Path(folder), range(first, first + count))
+        found = run(client, Path(folder), seeds, arguments.matching)
     print(dict(sorted(found.items())))
-    sys.exit(found["WRONG"] > 0)
+    print(
+        f"{found['programs']} programs from seed {arguments.seed} on, with {outcomes['native']} computations on the "
+        f"engine, {outcomes['declined']} declined and {outcomes['failed']} that fell back to tasks"
+    )
+    return found["WRONG"] > 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -63,7 +63,7 @@ def evaluate(line, previous, frames, library=DASK):
 def family(dtype):
     if isinstance(dtype, (pd.StringDtype, pd.CategoricalDtype)):
         return "string" if isinstance(dtype, pd.StringDtype) else "category"
-    return {"i": "number", "f": "number", "b": "boolean", "M": "time"}.get(dtype.kind)
+    return {"i": "number", "f": "number", "u": "number", "b": "boolean", "M": "time", "U": "string"}.get(dtype.kind)
 
 
 def has_two_encodings(column):

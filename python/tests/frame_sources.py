@@ -103,6 +103,8 @@ def make_layouts(folder: Path, seed: int) -> Sources:
         frames["blocks"] = dd.read_csv(folder / "blocks.csv", blocksize=rng.choice([150, 250]))
         dd.from_pandas(typed.rename_axis("row"), 4).to_parquet(folder / "typed")
         frames["typed"] = dd.read_parquet(folder / "typed", calculate_divisions=True)
+        dd.from_pandas(data.assign(u=data.n.abs().astype("uint16")), 3).to_parquet(folder / "arrow", write_index=False)
+        frames["arrow"] = dd.read_parquet(folder / "arrow", dtype_backend="pyarrow").drop(columns="t")
         return frames, {name: frame.compute() for name, frame in frames.items()}
 
 

@@ -12,9 +12,20 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 import pandas as pd
 
-from starling._frames import sql
+from starling._frames import pandas_quirks, sql
 from starling._frames.decline import Decline, UnsupportedColumn, require
-from starling._frames.dtypes import BOOL, FLOAT64, INT64, Dtype, Kind, arrow_type, can_hold_missing, kind_of, same_dtype
+from starling._frames.dtypes import (
+    BOOL,
+    FLOAT64,
+    INT64,
+    Dtype,
+    Kind,
+    arrow_type,
+    can_hold_missing,
+    is_nullable_float,
+    kind_of,
+    same_dtype,
+)
 
 _SQL_LENGTH_MAX: Final = 200_000
 """Subexpressions are inlined, so a loop such as `x = x * x` doubles the SQL text in each iteration."""
@@ -25,6 +36,10 @@ _SQL_TYPES: Final = {
     "int16": "SMALLINT",
     "int32": "INT",
     "int64": "BIGINT",
+    "uint8": "TINYINT UNSIGNED",
+    "uint16": "SMALLINT UNSIGNED",
+    "uint32": "INT UNSIGNED",
+    "uint64": "BIGINT UNSIGNED",
     "float": "REAL",
     "double": "DOUBLE",
 }
@@ -32,7 +47,7 @@ _SQL_TYPES: Final = {
 
 @dataclass(frozen=True, eq=False)
 class Column:
-    """An SQL expression and its pandas dtype. A missing value is NULL, or for floats also NaN."""
+    """An SQL expression and its pandas dtype. A missing value is NULL, or for NumPy's floats also NaN."""
 
     sql: str
     dtype: Dtype
@@ -48,6 +63,9 @@ class Column:
 
     def __post_init__(self) -> None:
         require(len(self.sql) <= _SQL_LENGTH_MAX, "an expression of this length")
+        if self.may_be_nan and is_nullable_float(self.dtype):
+            require(not pandas_quirks.KEEPS_NAN_IN_NULLABLE_FLOATS, "NaN in nullable floats before pandas 3")
+            vars(self).update(sql=self.without_nan, may_be_null=True, may_be_nan=False)
 
     @functools.cached_property
     def kind(self) -> Kind | None:
@@ -98,6 +116,9 @@ def table_column(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
     """A reference to a table's column, which is unsupported if the engine cannot hold its dtype."""
     if kind_of(dtype) is None:
         return UnsupportedColumn(f"the dtype {dtype}", has_no_fallback=True)
+    if is_nullable_float(dtype):
+        # A stored NaN is neither missing nor a number for pandas, so it fails the query (division by zero).
+        return Column(f"({name} * CAST(1 / CAST(NOT isnan({name}) AS INT) AS DOUBLE))", dtype, may_be_null)
     return Column(name, dtype, may_be_null and can_hold_missing(dtype), kind_of(dtype) is Kind.FLOAT)
 
 

@@ -37,13 +37,20 @@ class Kind(enum.Enum):
 NUMBERS: Final = frozenset({Kind.INTEGER, Kind.FLOAT})
 
 _KINDS: Final = {"b": Kind.BOOLEAN, "i": Kind.INTEGER, "u": Kind.UNSIGNED, "M": Kind.TIMESTAMP}
+_ARROW_KINDS: Final = {
+    **dict.fromkeys((pa.int8(), pa.int16(), pa.int32(), pa.int64()), Kind.INTEGER),
+    **dict.fromkeys((pa.uint8(), pa.uint16(), pa.uint32(), pa.uint64()), Kind.UNSIGNED),
+    **dict.fromkeys((pa.string(), pa.large_string()), Kind.STRING),
+    pa.float64(): Kind.FLOAT,
+    pa.bool_(): Kind.BOOLEAN,
+    pa.date32(): Kind.DATE,
+}
 _UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
 """Dask's placeholder category for unknown categories."""
 
 
 def kind_of(dtype: Dtype) -> Kind | None:
-    """The dtype's family, or None if the engine does not support it. Nullable floats are unsupported: they have both
-    NaN and NA."""
+    """The dtype's family, or None if the engine does not support it."""
     if isinstance(dtype, np.dtype):
         return Kind.FLOAT if dtype.name in ("float32", "float64") else _KINDS.get(dtype.kind)
     if type(dtype) is pd.StringDtype:
@@ -51,10 +58,11 @@ def kind_of(dtype: Dtype) -> Kind | None:
     if type(dtype) is pd.DatetimeTZDtype:
         return Kind.TIMESTAMP
     if type(dtype) is pd.CategoricalDtype:
-        is_known = dtype.categories is not None and len(dtype.categories) > 0
-        return Kind.CATEGORY if is_known and _UNKNOWN_CATEGORIES not in dtype.categories else None
+        return None if has_unknown_categories(dtype) or not len(dtype.categories) else Kind.CATEGORY
     if type(dtype) is pd.ArrowDtype:
-        return {pa.bool_(): Kind.BOOLEAN, pa.date32(): Kind.DATE}.get(dtype.pyarrow_dtype)
+        return _ARROW_KINDS.get(dtype.pyarrow_dtype)
+    if type(dtype) is pd.Float64Dtype:
+        return Kind.FLOAT
     return _KINDS[dtype.kind] if dtype.construct_array_type() in _MASKED else None
 
 
@@ -81,6 +89,21 @@ def normalize_type(arrow: pa.DataType | None) -> pa.DataType | None:
 
 def is_numpy(dtype: Dtype) -> bool:
     return isinstance(dtype, np.dtype)
+
+
+def is_arrow(dtype: Dtype) -> bool:
+    """True for dtypes such as `int64[pyarrow]`, whose arithmetic and casts raise where NumPy's wrap around."""
+    return isinstance(dtype, pd.ArrowDtype)
+
+
+def is_nullable_float(dtype: Dtype) -> bool:
+    return not is_numpy(dtype) and dtype.kind == "f"
+
+
+def has_unknown_categories(dtype: Dtype) -> bool:
+    """True for a categorical whose categories are in the partitions, and may differ between them."""
+    is_categorical = type(dtype) is pd.CategoricalDtype
+    return is_categorical and (dtype.categories is None or _UNKNOWN_CATEGORIES in dtype.categories)
 
 
 @pickled_by_value

@@ -12,7 +12,18 @@ import pandas as pd
 
 from starling._frames.column import Column, cast, cast_to, dtype_in_pandas, literal
 from starling._frames.decline import Decline, require
-from starling._frames.dtypes import BOOL, FLOAT64, NUMBERS, Dtype, Kind, arrow_type, is_numpy, kind_of, same_dtype
+from starling._frames.dtypes import (
+    BOOL,
+    FLOAT64,
+    NUMBERS,
+    Dtype,
+    Kind,
+    arrow_type,
+    is_arrow,
+    is_numpy,
+    kind_of,
+    same_dtype,
+)
 
 COMPARISONS: Final = {"lt": "<", "le": "<=", "gt": ">", "ge": ">=", "eq": "=", "ne": "<>"}
 _ARITHMETIC: Final = {"add": "+", "sub": "-", "mul": "*", "truediv": "/"}
@@ -31,7 +42,11 @@ def binary(name: str, left: Column, right: Column) -> Column:
     are_numbers = kind_of(dtype) in NUMBERS and {left.kind, right.kind} <= {*NUMBERS, Kind.BOOLEAN}
     require(are_numbers, f"arithmetic on {left.dtype} and {right.dtype}")
     a, b = cast(left, dtype).sql, cast(right, dtype).sql
-    if name in _ARITHMETIC:
+    if is_arrow(dtype) and kind_of(dtype) is Kind.INTEGER:
+        require(name in _ARITHMETIC, f"{name} of {dtype}")
+        # pyarrow raises on overflow, and so does the cast.
+        text = cast_to(f"CAST({a} AS DECIMAL(19, 0)) {_ARITHMETIC[name]} CAST({b} AS DECIMAL(19, 0))", dtype)
+    elif name in _ARITHMETIC:
         text = f"({a} {_ARITHMETIC[name]} {b})"
     elif name == "pow":
         require(right.constant == 2, "a power other than the square")
@@ -67,7 +82,10 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
         return _comparable(right, left)[::-1]
     kinds = {left.kind, right.kind}
     if kinds <= NUMBERS and Kind.FLOAT in kinds:
-        require(is_numpy(left.dtype) and is_numpy(right.dtype), "a comparison of nullable integers with floats")
+        if not (is_numpy(left.dtype) and is_numpy(right.dtype)):
+            # Beside a nullable dtype, NaN is not missing.
+            has_nan = any(is_numpy(item.dtype) and item.may_be_missing for item in (left, right))
+            require(not has_nan, "a comparison of a nullable dtype with floats that may be NaN")
         # pandas treats a NumPy scalar as weakly typed in arithmetic, but not in comparisons.
         is_weak = not any(item.is_scalar and type(item.constant) not in (int, float) for item in (left, right))
         common = dtype_in_pandas(operator.add, left, right)
@@ -196,7 +214,7 @@ def as_type(target_dtype: Any, column: Column) -> Column:
     kind, reason = kind_of(dtype), f"astype from {column.dtype} to {dtype}"
     if kind is column.kind is Kind.STRING:
         return replace(column, dtype=dtype)
-    require(kind in NUMBERS and column.kind in (*NUMBERS, Kind.BOOLEAN), reason)
+    require(kind in NUMBERS and column.kind in (*NUMBERS, Kind.BOOLEAN) and not is_arrow(dtype), reason)
     if kind is Kind.INTEGER and is_numpy(dtype) and column.may_be_missing:
         return never_null(cast(column, dtype))
     require(kind is Kind.FLOAT or column.kind is not Kind.FLOAT or is_numpy(dtype), reason)

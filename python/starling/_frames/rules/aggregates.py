@@ -12,7 +12,7 @@ from pandas.api.types import is_scalar
 from starling._frames import operators, pandas_quirks
 from starling._frames.column import Column, Value, cast, cast_to, dtype_in_pandas, require_column, try_translate
 from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
-from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, is_numpy, labels_of
+from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Kind, is_nullable_float, is_numpy, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
 from starling._frames.group_layout import group_layout
@@ -73,7 +73,7 @@ def _integer_sum(is_grouped: bool, column: Column) -> Column:
 
 def _has_rounding_error(values: Sequence[Value]) -> bool:
     """True if the last digits of an aggregate depend on the order of the rows."""
-    return any(isinstance(value, Column) and value.may_be_nan for value in values)
+    return any(isinstance(value, Column) and (value.may_be_nan or is_nullable_float(value.dtype)) for value in values)
 
 
 def reduce_to_row(translate: Translator, expr: Expr) -> Frame:
