@@ -96,7 +96,8 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
         ),
     },
     "io.io": {
-        "FusedIO": "_expr; _fusion_buckets",
+        "FromGraph": "layer _meta divisions keys name_prefix",
+        "FusedIO FusedParquetIO": "_expr; _fusion_buckets",
         "FromMapProjectable": (
             "func iterables columns args kwargs columns_arg_required user_meta enforce_metadata user_divisions label "
             "_partitions _series"
@@ -107,6 +108,11 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
             "path columns filters categories index storage_options calculate_divisions ignore_metadata_file "
             "metadata_task_size split_row_groups blocksize aggregate_files parquet_file_extension filesystem engine "
             "kwargs _partitions _series _dataset_info_cache; _dataset_info _plan _fusion_compression_factor"
+        ),
+        "ReadParquetPyarrowFS": (
+            "path columns filters categories index storage_options filesystem ignore_metadata_file "
+            "calculate_divisions arrow_to_pandas pyarrow_strings_enabled kwargs _partitions _series "
+            "_dataset_info_cache; _dataset_info _filtered_task"
         ),
         "ToParquet": (
             "frame path fs fmd engine offset partition_on write_metadata_file name_function write_kwargs append"

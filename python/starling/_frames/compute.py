@@ -25,10 +25,11 @@ from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
 from starling._frames.costs import CostModel
 from starling._frames.decline import Decline
-from starling._frames.execution import local_result, run_plan
+from starling._frames.execution import is_in_client, local_result, run_plan
 from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
 from starling._frames.file_inspection import FileInspector
+from starling._frames.finishing import Remainder
 from starling._frames.planner import Plan, PlanRequest, make_plan
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.writing import PartlyWritten
@@ -55,9 +56,8 @@ def compute(
     remainder = _run(client, _result_request(roots, settings), settings, options)
     if remainder is None:
         return compute_with_tasks(roots)
-    pending = list(filter(is_expr, remainder))
-    computed = iter(compute_with_tasks(pending) if pending else ())
-    results = [next(computed) if is_expr(item) else item for item in remainder]
+    assert isinstance(remainder, Remainder)
+    results = remainder.compute(client, options)
     if settings.mode is Mode.COMPARE and not written_frames:
         _compare(difference, results, compute_with_tasks(roots), roots)
     return results
@@ -168,16 +168,14 @@ def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapp
 
 
 def _execute(client: Client, plan: Plan) -> list[Expr]:
-    remainder = [local_result(root) if plan.request.is_result else root for root in run_plan(client, plan)]
-    _check_remainder(list(filter(is_expr, remainder)), plan.request)
-    return remainder
-
-
-def _check_remainder(remainder: list[Expr], request: PlanRequest) -> None:
-    """Raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
-    if remainder:
-        sequence = ExprSequence(*remainder)
-        (sequence if request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
+    """Also raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
+    roots = run_plan(client, plan)
+    if plan.request.is_result:
+        local_names = {expr._name for expr in walk(filter(is_expr, roots)) if is_in_client(expr)}
+        return Remainder(list(map(local_result, roots)), local_names)
+    sequence = ExprSequence(*roots)
+    (sequence if plan.request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
+    return roots
 
 
 def _find_obstacle(client: Client, request: PlanRequest, options: Mapping[str, Any]) -> str | None:

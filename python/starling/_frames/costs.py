@@ -6,31 +6,48 @@ import contextlib
 import os
 from collections import Counter
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
+from starling._dask_compat.parquet_reads import arrow_files
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.failures import has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
 from starling._frames.rules.csv import csv_files
+from starling._frames.rules.parquet_tasks import ParquetTasks
+from starling._frames.rules.persisted import PersistedTable, persisted_futures
+from starling._frames.selectivity import estimate_selectivity
 from starling._frames.translator import Translator
-from starling.future import Future
 
 _GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
 _REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "TopK", "Head"}
+_HASHING: Final = {*_GROUPING, "Merge"}
 HEAVY_OPERATIONS: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
 """The operations that make the engine worth using."""
 _LOWERED_HEAVY: Final = {"TreeReduce", "BlockwiseMerge", "BroadcastJoin", "TaskShuffle", "DiskShuffle"}
 """The lowered forms of `HEAVY_OPERATIONS`. Before Dask 2025.4, a scheduler sees only lowered and fused expressions."""
 _UNKNOWN_PARTITION_BYTES: Final = 2**20
+_PENDING_FRAME_BYTES: Final = 2**30
+"""For a persisted frame without a finished partition. Its tasks then take longer than the fixed cost of a query."""
 _SCANS_MAX: Final = 8
+_NARROW_COLUMNS_MAX: Final = 32
+"""Up to this number of columns, a query pays from the minimum size on."""
+_SELECTIVITY_MAX: Final = 0.05
+"""The engine takes half of pandas' time to return 1% of the rows, about as long for 10%, and twice as long for all."""
+_REMOTE_FILES_MAX: Final = 8
+"""The sample for the size of a remote table. Each file costs a request, unless its listing is cached."""
+
+_ROWS_OF_JOIN: Final = "all rows of a join are faster in Python"
+_LARGE_RESULT: Final = "too little work for the size of the result"
+_HANDOVER: Final = "too little work for handing the partitions over"
 
 
 class CostModel:
@@ -39,6 +56,7 @@ class CostModel:
     def __init__(self, nbytes_min: int) -> None:
         self._nbytes_min = nbytes_min
         self._sizes: dict[str, int] = {}
+        self._selectivities: dict[str, float] = {}
 
     def check_inputs(self, roots: list[Expr]) -> None:
         """A quick check before translation: requires a heavy operation, and large enough inputs."""
@@ -46,6 +64,37 @@ class CostModel:
             operations = {operation_of(item) for expr in walk(roots) for item in fused_members(expr)}
             require(operations & (HEAVY_OPERATIONS | _LOWERED_HEAVY), "no join, grouping, reduction or sort")
         self.check_size(roots)
+
+    def check_plan(self, roots: list[Expr]) -> None:
+        """Declines before translation, and before Dask's optimizer, if :meth:`check` would accept no fragment."""
+        if not self._nbytes_min or any(map(self._is_selective, roots)):
+            return
+        self.check_inputs(roots)
+        operations = set(map(operation_of, walk(roots)))
+        sorts_join = "Merge" in operations and operations & {"SortValues", "SetIndex"}
+        require(operations & _REDUCING or sorts_join, _ROWS_OF_JOIN if "Merge" in operations else _LARGE_RESULT)
+        if all(persisted_futures(leaf) or operation_of(leaf) == "_DelayedExpr" for leaf in _leaves(roots)):
+            require(operations & _HASHING, _HANDOVER)
+
+    def check_result_width(self, expr: Expr) -> None:
+        """:meth:`check` for the number of columns alone, which saves the translation of a wide frame."""
+        if self._nbytes_min:
+            meta = expr.frame._meta if operation_of(expr) in REDUCTIONS else expr._meta
+            self._check_width(expr, len(meta.columns) if getattr(meta, "ndim", 0) == 2 else 1)
+
+    def _check_width(self, expr: Expr, columns: int) -> None:
+        # DataFusion finds columns by a linear search, so the time to plan a query grows with their square.
+        if columns > _NARROW_COLUMNS_MAX:
+            nbytes_min = self._nbytes_min * (columns / _NARROW_COLUMNS_MAX) ** 2
+            require(self._input_bytes([expr]) >= nbytes_min, "too many columns for the size of the inputs")
+
+    def _is_selective(self, expr: Expr) -> bool:
+        """True for a filter of large files that keeps so few rows that it pays not to convert the others to pandas."""
+        if expr._name not in self._selectivities:
+            has_filter = any(operation_of(item) == "Filter" for item in walk([expr]))
+            is_large = has_filter and self._input_bytes([expr]) >= self._nbytes_min
+            self._selectivities[expr._name] = estimate_selectivity(expr) if is_large else 1.0
+        return self._selectivities[expr._name] <= _SELECTIVITY_MAX
 
     def check_size(self, roots: list[Expr]) -> None:
         if self._nbytes_min:
@@ -55,21 +104,40 @@ class CostModel:
         sources = {table.expr._name: table.expr for table in fragment.python_tables.values()}
         native = [expr for expr in walk([fragment.expr], sources) if expr._name not in sources]
         operations = set(map(operation_of, native))
-        require(operations & HEAVY_OPERATIONS or (not self._nbytes_min and fragment.goes_to_client), "only a scan")
+        tables = [table for name, table in translate.tables.items() if name in fragment.names]
+        if not operations & HEAVY_OPERATIONS:
+            is_worthwhile = fragment.goes_to_client and (not self._nbytes_min or self._is_selective(fragment.expr))
+            has_tasks = any(isinstance(it, ParquetTasks if self._nbytes_min else PersistedTable) for it in tables)
+            require(is_worthwhile and not has_tasks, "only a scan")
         if not self._nbytes_min:
             return
-        self.check_inputs([fragment.expr])
+        self.check_size([fragment.expr])
+        self._check_width(fragment.expr, translate.ctes.width(fragment.names))
+        if not operations & HEAVY_OPERATIONS:
+            return
         # Storing, numbering and sorting all rows of a join takes longer than pandas' merge, and more memory.
         exports_rows = fragment.partition_column and fragment.frame.shuffle is not Shuffle.GROUPS
-        require(
-            not exports_rows and fragment.frame.shuffle is not Shuffle.JOIN,
-            "all rows of a join are faster in Python",
-        )
+        require(not exports_rows and fragment.frame.shuffle is not Shuffle.JOIN, _ROWS_OF_JOIN)
         shuffles = any(_shuffles(expr, translate) for expr in native)
         reduces = bool(operations & _REDUCING)
-        require(shuffles or reduces, "too little work for the size of the result")
-        if 2 * self._input_bytes(sources.values()) > self._input_bytes([fragment.expr]):
-            require(shuffles and reduces, "too little work for handing the partitions over")
+        require(shuffles or reduces, _LARGE_RESULT)
+
+        def is_most_input(exprs: Iterable[Expr]) -> bool:
+            return 2 * self._input_bytes(exprs) > self._input_bytes([fragment.expr])
+
+        if is_most_input(sources.values()):
+            require(shuffles and reduces, _HANDOVER)
+        # pandas reduces a column in memory, or finds its largest values, in less time than it takes to hand it over.
+        if is_most_input(table.expr for table in tables if isinstance(table, PersistedTable)):
+            require(reduces and operations & _HASHING, _HANDOVER)
+        if is_most_input(table.expr for table in tables if isinstance(table, ParquetTasks)):
+            # Dask takes the length of whole files from their footers.
+            counts_matches = "Filter" in operations and operations & {"Len", "Size"}
+            require(reduces and (counts_matches or operations & {*_HASHING, *REDUCTIONS}), _HANDOVER)
+        for table in tables:
+            if isinstance(table, (PersistedTable, ParquetTasks)):
+                fields = [field for field in table.fields if field.name in fragment.names]
+                require(not has_mismatch(table.expr._name, fields), "partitions that have differed from their meta")
 
     def check_scans(self, fragments: Iterable[Fragment], translate: Translator) -> None:
         """Declines plans that scan one table many times: each query scans it again, while Dask's tasks share one
@@ -81,10 +149,14 @@ class CostModel:
         require(not self._nbytes_min or max(scans.values(), default=0) <= _SCANS_MAX, "many results of one table")
 
     def _input_bytes(self, roots: Iterable[Expr]) -> int:
-        leaves = [item for expr in walk(roots) for item in fused_members(expr) if not item.dependencies()]
-        leaves = [leaf.operand("_expr") if operation_of(leaf).startswith("Fused") else leaf for leaf in leaves]
+        leaves = _leaves(roots)
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
+
+
+def _leaves(roots: Iterable[Expr]) -> list[Expr]:
+    leaves = [item for expr in walk(roots) for item in fused_members(expr) if not item.dependencies()]
+    return [leaf.operand("_expr") if operation_of(leaf).startswith("Fused") else leaf for leaf in leaves]
 
 
 def _shuffles(expr: Expr, translate: Translator) -> bool:
@@ -98,25 +170,25 @@ def _shuffles(expr: Expr, translate: Translator) -> bool:
 def _estimate_bytes(leaf: Expr) -> int:
     operation = operation_of(leaf)
     with contextlib.suppress(OSError, Decline, InternalsChanged):
-        if operation == "ReadParquetFSSpec" and type((info := parquet_dataset(leaf)).filesystem) is LocalFileSystem:
-            return _estimate_file_bytes(info.dataset.files)
+        if operation == "ReadParquetFSSpec":
+            info = parquet_dataset(leaf)
+            return _estimate_file_bytes(info.dataset.files, info.filesystem)
+        if operation == "ReadParquetPyarrowFS" and all(sizes := arrow_files(leaf).sizes):
+            return sum(filter(None, sizes))
         if operation == "FromMapProjectable":
             return _estimate_file_bytes(csv_files(leaf))
         if operation in ("FromPandas", "FromPandasDivisions"):
             return int(np.sum(from_pandas_data(leaf).memory_usage()))
-    if (futures := persisted_futures(leaf)) and all(future.done() for future in futures):
-        sizes = futures[0]._task._session.rpc("nbytes", tasks=[future._task.number for future in futures])
-        return int(sum(size for _, size in sizes))
+    if futures := persisted_futures(leaf):
+        finished = [future._task.number for future in futures if future.done()]
+        sizes = futures[0]._task._session.rpc("nbytes", tasks=finished) if finished else []
+        return sum(int(size) for _, size in sizes) * len(futures) // len(sizes) if sizes else _PENDING_FRAME_BYTES
     return 0 if operation == "_DelayedExpr" else int(getattr(leaf, "npartitions", 1)) * _UNKNOWN_PARTITION_BYTES
 
 
-def _estimate_file_bytes(paths: list[str]) -> int:
+def _estimate_file_bytes(paths: list[str], filesystem: Any = None) -> int:
     """The total size of the files, from a sample if there are many."""
-    sample = paths[:: len(paths) // (CLIENT_FILES_MAX + 1) + 1]
-    return sum(map(os.path.getsize, sample)) * len(paths) // max(len(sample), 1)
-
-
-def persisted_futures(expr: Expr) -> list[Future]:
-    """The futures of a persisted frame. Empty for any other expression."""
-    values = list(expr.operand("layer").values()) if operation_of(expr) == "FromGraph" else []
-    return values if all(isinstance(value, Future) for value in values) else []
+    is_local = filesystem is None or type(filesystem) is LocalFileSystem
+    sample = paths[:: len(paths) // ((CLIENT_FILES_MAX if is_local else _REMOTE_FILES_MAX) + 1) + 1]
+    sizes = map(os.path.getsize, sample) if is_local else filesystem.sizes(sample)
+    return sum(size or _UNKNOWN_PARTITION_BYTES for size in sizes) * len(paths) // max(len(sample), 1)

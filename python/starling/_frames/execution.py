@@ -9,17 +9,21 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
-from starling._frames import convert
+from starling._frames import convert, failures
 from starling._frames.expressions import Expr
+from starling._frames.finishing import are_built_in
 from starling._frames.fragment import Fragment
 from starling._frames.hash_check import check_hash
 from starling._frames.join_writing import JoinWritePlan, run_join_write
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.planner import Plan, make_plan
+from starling._frames.rules.parquet_tasks import ParquetTasks
+from starling._frames.rules.persisted import PersistedTable
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable, TaskTable
 from starling._frames.writing import run_write
-from starling._sql.arrow_exchange import Partitions, fetch_rows, store_rows
+from starling._sql.arrow_exchange import NumberedFiles, Partitions, fetch_or_store_rows, fetch_rows, store_rows
+from starling.errors import StarlingError
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -93,7 +97,12 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
         return [None]
     fully_matched: set[str] = set()
     while plan.fragments:
-        outcome = _PlanRun(client, plan).run()
+        try:
+            outcome = _PlanRun(client, plan).run()
+        except StarlingError as error:
+            if not _record_failure(plan, error):
+                raise
+            outcome = set()
         if not isinstance(outcome, set):
             return plan.remainder(outcome)
         fully_matched |= outcome
@@ -101,10 +110,26 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
     return plan.roots
 
 
+def _record_failure(plan: Plan, error: StarlingError) -> bool:
+    """Returns true if the engine has refused a Parquet file, which a new plan leaves to Dask's reader."""
+    names = {name for fragment in plan.fragments.values() for name in fragment.names}
+    has_new_refusal = False
+    for table in (table for name, table in plan.translator.tables.items() if name in names):
+        if isinstance(table, (PersistedTable, ParquetTasks)) and convert.MetaMismatch.__name__ in str(error):
+            failures.record_mismatch(table.expr._name, (field for field in table.fields if field.name in names))
+        elif isinstance(table, FileTable) and isinstance(table.source, NumberedFiles) and "Parquet error" in str(error):
+            has_new_refusal |= failures.record_refused_files(table.paths)
+    return has_new_refusal
+
+
+def is_in_client(expr: Expr) -> bool:
+    """True for the result of a fragment whose rows have been fetched."""
+    return isinstance(expr, FromEngine) and hasattr(expr.tables.items[0], "schema")
+
+
 def local_result(expr: Expr) -> Any:
     """Converts a result that is already in the client to pandas. Any other expression is returned unchanged."""
-    is_local = isinstance(expr, FromEngine) and hasattr(expr.tables.items[0], "schema")
-    return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_local else expr
+    return convert.to_pandas(expr.tables.items[0], expr.result_shape) if is_in_client(expr) else expr
 
 
 class _PlanRun:
@@ -172,9 +197,16 @@ class _PlanRun:
                 table.release = not self._readers_left[name]
         return self._client, statement.sql, tables
 
+    def _may_finish_in_client(self) -> bool:
+        plan = self._plan
+        has_partitions = any(fragment.partition_column for fragment in plan.fragments.values())
+        return plan.request.is_result and not has_partitions and are_built_in(plan.roots, plan.fragments)
+
     def _deliver(self, fragment: Fragment, statement: Statement) -> Expr:
         if fragment.goes_to_client:
             tables = [fetch_rows(*self._arguments(statement))]
+        elif self._may_finish_in_client():
+            tables = fetch_or_store_rows(*self._arguments(statement))
         else:
             tables = list(
                 store_rows(*self._arguments(statement), (), fragment.frame.npartitions, fragment.partition_column)

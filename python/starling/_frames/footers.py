@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
@@ -29,6 +29,8 @@ _Summary: TypeAlias = tuple[dict[int, dict[str, Any]], set[tuple[str, bool | Non
 
 _cache: Final[OrderedDict[bytes, tuple[bytes, _Summary]]] = OrderedDict()
 """By the digest of a task's paths: the digest of the files' versions, and their summary."""
+_sampled_nulls: Final[OrderedDict[str, frozenset[str]]] = OrderedDict()
+"""By the version of a dataset."""
 _cache_lock: Final = threading.Lock()
 
 
@@ -66,6 +68,24 @@ def read_footers(inspector: FileInspector, paths: Sequence[str]) -> Footers:
         footers.count_from_zero &= count_from_zero
         first += len(chunk)
     return footers
+
+
+def sample_nulls(version: str, open_file: Callable[[str], Any], paths: Sequence[str]) -> frozenset[str]:
+    """The columns with nulls in the first or the last file, for stores in which each footer costs a request."""
+    if (known := _sampled_nulls.get(version)) is not None:
+        return known
+    names = set()
+    for path in {*paths[:1], *paths[-1:]}:
+        with open_file(path) as file:
+            metadata = pq.read_metadata(file)
+        for group in map(metadata.row_group, range(metadata.num_row_groups)):
+            columns = map(group.column, range(group.num_columns))
+            names |= {it.path_in_schema for it in columns if getattr(it.statistics, "null_count", None)}
+    with _cache_lock:
+        _sampled_nulls[version] = frozenset(names)
+        if len(_sampled_nulls) > _CACHE_LENGTH_MAX:
+            _sampled_nulls.popitem(last=False)
+    return frozenset(names)
 
 
 def _remember(key: bytes, version: bytes | None, summary: _Summary) -> None:

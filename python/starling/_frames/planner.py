@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from starling._frames.convert import Field
-from starling._frames.costs import HEAVY_OPERATIONS, CostModel, persisted_futures
+from starling._frames.costs import HEAVY_OPERATIONS, CostModel
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import (
     Expr,
@@ -22,6 +22,7 @@ from starling._frames.expressions import (
 from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
 from starling._frames.join_writing import JoinWritePlan, plan_join_write
+from starling._frames.rules.persisted import persisted_futures
 from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, PythonTable, Translator
 from starling._frames.writing import WritePlan, plan_write, write_target
 
@@ -154,7 +155,7 @@ class _Planner:
     def run(self) -> Plan:
         plan = self._plan
         try:
-            self._request.costs.check_inputs(plan.roots)
+            self._request.costs.check_plan(plan.roots)
             for _ in range(_ROUNDS_MAX):
                 self._choose_fragments()
                 if not (self._reject_duplicated_work() or self._reject_sample_changes()):
@@ -182,6 +183,7 @@ class _Planner:
     def _fragment(self, expr: Expr, is_result: bool) -> Fragment:
         require(expr._name not in self._rejected, self._rejected.get(expr._name, ""))
         require(is_frame_expr(expr), operation_of(expr))
+        self._request.costs.check_result_width(expr)
         translate = self._plan.translator
         while True:
             try:
@@ -192,6 +194,8 @@ class _Planner:
                 if not translate.try_python_fallback(decline.unsupported):
                     raise
         self._request.costs.check(fragment, translate)
+        futures = (future for item in walk([expr]) for future in persisted_futures(item))
+        require(self._request.may_wait or all(it.done() for it in futures), "the call would wait for Python's tasks")
         if not all(map(_is_repeatable, walk(table.expr for table in fragment.python_tables.values()))):
             require(self._request.may_wait, "the call would wait for Python's tasks")
             require(
@@ -237,6 +241,5 @@ def _is_repeatable(expr: Expr) -> bool:
     if operation == "_DelayedExpr":
         return all(hasattr(node, "value") for node in expr.obj.dask.values())
     if operation == "FromGraph":
-        futures = persisted_futures(expr)
-        return bool(futures) and all(future.done() for future in futures)
+        return bool(persisted_futures(expr))
     return operation in _REPEATABLE

@@ -18,10 +18,12 @@ import fsspec
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.fs
 import pyarrow.parquet as pq
 
 from starling._dask_compat.expressions import FrameBase, FusedIO, RepartitionQuantiles, divisions_cache
 from starling._dask_compat.expressions_known import installed_class
+from starling._dask_compat.parquet_reads import fsspec_parts, fsspec_reader, read_tables
 
 _TASKS: Final = {"shuffle_method": "tasks"}
 
@@ -145,6 +147,29 @@ def _parquet_files() -> contextlib.AbstractContextManager[list[str]]:
 def _read_parquet(paths: list[str], **options: Any) -> Any:
     # By default Dask reads the footers of files that are not local by tasks.
     return dd.read_parquet(paths, metadata_task_size=0, **options)
+
+
+def _read_by_arrow(paths: list[str]) -> Any:
+    filesystem = pyarrow.fs.PyFileSystem(pyarrow.fs.FSSpecHandler(fsspec.filesystem("memory")))
+    return dd.read_parquet(paths[0].removeprefix("memory:/").rpartition("/")[0], filesystem=filesystem).expr
+
+
+def _fuse_by_arrow(paths: list[str]) -> Any:
+    read = _read_by_arrow(paths)
+    # Dask would collect statistics by tasks.
+    read.approx_statistics = lambda: {"columns": []}
+    return installed_class("FusedParquetIO")(read)
+
+
+def _read_tables(paths: list[str]) -> Any:
+    read = _read_parquet(paths, filters=[("s", "!=", "a")]).expr
+    (table,) = read_tables(fsspec_reader(read, ["n"]), fsspec_parts(read)[0])
+    return _one_partition(**table.to_pydict())
+
+
+def _from_graph(_: Any) -> Any:
+    layer = {("a", 0): pd.Series([1.0]), ("b", 0): pd.Series([2.0])}
+    return installed_class("FromGraph")(layer, layer["a", 0][:0], (None,) * 3, [("b", 0), ("a", 0)], "probe")
 
 
 def shuffle_example() -> Any:
@@ -314,6 +339,10 @@ _FILE_PROBES: Final = {
         "i8 | 0:1 1:2 | 0:3 1:4",
         source=_parquet_files,
     ),
+    "Parquet tables": Probe(_read_tables, "i8 | 0:2", source=_parquet_files),
+    "ReadParquetPyarrowFS": Probe(_read_by_arrow, "i8,str | 0:1,a 1:2,- | 0:3,b 1:4,a", source=_parquet_files),
+    "FusedParquetIO": Probe(_fuse_by_arrow, "i8,str | 0:1,a 1:2,- 2:3,b 3:4,a", source=_parquet_files),
+    "FromGraph": Probe(_from_graph, "f8 | 0:2 | 0:1"),
     "FromMapProjectable": Probe(
         dd.read_csv, "i8,f8,str | 0:1,-,a,b 1:2,0.5,-", source=lambda: _files(b'n,x,s\n1,NA,"a,b"\n\n2,0.5,\n')
     ),

@@ -121,6 +121,10 @@ class CteBuilder:
                     reader.prepend(cte)
         return shared[::-1], queries
 
+    def width(self, names: set[str]) -> int:
+        """The greatest number of these columns in one CTE."""
+        return max((len(names.intersection(cte.columns)) for cte in self._ctes if cte.name in names), default=0)
+
     def required_names(self, select: str) -> set[str]:
         """The generated names that this `SELECT` needs, directly or not."""
         return names_in(itertools.chain(*self.statements([select])))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
+import numpy as np
 import pandas as pd
 
 from starling._dask_compat.expressions import InternalsChanged
@@ -176,6 +177,9 @@ class Translator:
         self._translations.clear()
         return True
 
+    def has_fallen_back(self, fallback_input: str) -> bool:
+        return fallback_input in self._python_inputs
+
     def _has_untried_fallback(self, unsupported: UnsupportedColumn) -> bool:
         return unsupported.fallback_input is not None and unsupported.fallback_input not in self._python_inputs
 
@@ -278,8 +282,10 @@ def _require_supported_meta(meta: Any) -> None:
 def lookup(frame: Frame, meta: Any, label: Any) -> Value:
     """The column or the level of the index that has this name."""
     require(isinstance(label, (str, int, tuple)), "a key that is not a name")
-    names = list(meta.columns) if meta.ndim == 2 else []
-    found = [value for name, value in zip(names, frame.columns, strict=False) if name == label]
+    position = meta.columns.get_loc(label) if meta.ndim == 2 and label in meta.columns else None
+    # pandas also finds the prefix of a tuple, and a time by its text.
+    is_column = isinstance(position, (int, np.integer)) and meta.columns[position] == label
+    found = list(frame.columns[position : position + 1]) if position is not None and is_column else []
     found += [value for name, value in zip(meta.index.names, frame.index, strict=False) if name == label]
     require(len(found) == 1, "a key that does not name one column")
     return found[0]

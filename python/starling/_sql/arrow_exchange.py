@@ -149,6 +149,13 @@ def store_rows(
     return take_partitions(client, query, by, count)
 
 
+def fetch_or_store_rows(client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable]) -> list[Any]:
+    """Runs a query, and returns its only partition: a `pyarrow.Table` if it is small, and otherwise a future."""
+    query = start_query(client._session, {"sql": sql, "is_isolated": True, "destination": "by_size"}, tables)
+    rows = receive_rows(query)
+    return list(take_partitions(client, query, count=1)) if rows is None else [rows]
+
+
 def start_write(
     client: ClientBase,
     sql: str,

@@ -1,7 +1,8 @@
-"""`read_parquet` of local files. The engine reads exactly the files that Dask has listed."""
+"""`read_parquet`. The engine reads exactly the local files that Dask has listed, and `parquet_tasks` all others."""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 from collections.abc import Sequence
@@ -13,10 +14,10 @@ from fsspec.implementations.local import LocalFileSystem
 
 from starling._dask_compat.expressions import fusion_buckets
 from starling._dask_compat.frames import ArrowDatasetEngine, parquet_dataset, parquet_part_paths
-from starling._frames import operators, sql
+from starling._frames import failures, operators, sql
 from starling._frames.column import Column, Value, cast_to, literal, require_column, table_column, try_translate
 from starling._frames.convert import ROW_BITS
-from starling._frames.decline import UnsupportedColumn, require
+from starling._frames.decline import Decline, UnsupportedColumn, require
 from starling._frames.dtypes import (
     FLOAT64,
     INT64,
@@ -34,6 +35,7 @@ from starling._frames.expressions import Expr, operation_of, options_of
 from starling._frames.footers import NAT, read_footers
 from starling._frames.frame import Frame
 from starling._frames.partitioning import range_number
+from starling._frames.rules.parquet_tasks import scan_arrow_files, scan_by_tasks
 from starling._frames.translator import FileTable, Translator, rule
 from starling._sql.arrow_exchange import FILE_NUMBER_COLUMN, NumberedFiles
 
@@ -143,19 +145,40 @@ def _read_parquet(translate: Translator, expr: Expr) -> Frame:
 @rule("FusedIO")
 def _read_fused(translate: Translator, expr: Expr) -> Frame:
     read = expr.operand("_expr")
-    require(operation_of(read) == "ReadParquetFSSpec", operation_of(read))
+    if operation_of(read) != "ReadParquetFSSpec":
+        return scan_arrow_files(translate, expr, read, fusion_buckets(expr))
     translate.require_unchanged("ReadParquetFSSpec")
     return _scan(translate, expr, read, fusion_buckets(expr))
 
 
 def _scan(translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]]) -> Frame:
-    options, meta = options_of(expr), expr._meta
-    require(type(parquet_dataset(expr).filesystem) is LocalFileSystem, "files in an object store")
-    is_supported = expr.engine is ArrowDatasetEngine and set(options["kwargs"] or ()) <= {"dtype_backend"}
-    require(is_supported and options["_partitions"] is None, "read_parquet with these options")
+    """Prefers the engine's own reader. Dask's reader takes over if the result needs anything that it lacks."""
+    options = options_of(expr)
+    require(expr.engine is ArrowDatasetEngine, "read_parquet with this engine")
     if options["filters"]:
         translate.require_unchanged("Parquet filters")
-    dataset = _Dataset(translate, expr)
+    is_plain = set(options["kwargs"] or ()) <= {"dtype_backend"} and options["_partitions"] is None
+    nulls, fallback = None, f"reader of {origin._name}"
+    if is_plain and type(parquet_dataset(expr).filesystem) is LocalFileSystem:
+        with contextlib.suppress(Decline):
+            dataset = _Dataset(translate, expr)
+            nulls = {name for name, has_nulls in dataset.footers.has_nulls if has_nulls}
+            if not (translate.has_fallen_back(fallback) or failures.has_refused_files(dataset.paths)):
+                frame = _scan_files(translate, origin, expr, buckets, dataset)
+                return frame.map_values(functools.partial(_with_fallback, fallback))
+    return scan_by_tasks(translate, origin, expr, buckets, nulls)
+
+
+def _with_fallback(fallback: str, value: Value) -> Value:
+    if isinstance(value, UnsupportedColumn) and not value.has_no_fallback:
+        return replace(value, fallback_input=fallback)
+    return value
+
+
+def _scan_files(
+    translate: Translator, origin: Expr, expr: Expr, buckets: Sequence[Sequence[int]], dataset: _Dataset
+) -> Frame:
+    options, meta = options_of(expr), expr._meta
     source = NumberedFiles(dataset.paths, 0, dataset.file_columns, list(dataset.footers.schemas))
     named = zip(labels_of(meta), dtypes_of(meta), strict=True)
     return translate.scan(

@@ -1,0 +1,160 @@
+"""Sources that tasks hand to the engine, the cost model's choice of them, and steps that finish in the client."""
+
+import os
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from fsspec.implementations.dirfs import DirFileSystem
+from fsspec.implementations.local import LocalFileSystem
+from pandas.testing import assert_series_equal
+
+import starling
+from starling._frames import planner
+from starling._frames.compute import outcomes
+
+pytestmark = pytest.mark.full_program
+
+ROWS = pd.DataFrame({"key": np.arange(400) % 7, "id": np.arange(400) % 100, "x": np.arange(400) / 4})
+SECRET = "not-a-real-key"
+
+
+@pytest.fixture(autouse=True)
+def _with_estimates(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 1000}):
+        yield
+
+
+@pytest.fixture
+def folder(tmp_path):
+    for number in range(4):
+        ROWS[number * 100 :][:100].to_parquet(tmp_path / f"{number}.parquet", index=False, row_group_size=50)
+    return tmp_path
+
+
+def read_from_store(folder, **options):
+    """A file system that the engine does not know. Its options, like credentials, are needed to find the files."""
+    return dd.read_parquet(folder.name, filesystem=DirFileSystem(str(folder.parent), LocalFileSystem()), **options)
+
+
+def totals(frame):
+    return frame.groupby("key", observed=True).x.sum()
+
+
+def assert_native(lazy):
+    assert "Python:" not in starling.explain(lazy)
+    actual = lazy.compute()
+    assert outcomes == {"native": 1}
+    assert_series_equal(actual, lazy.compute(scheduler="sync"))
+    outcomes.clear()
+
+
+def test_a_persisted_frame_is_grouped_without_the_optimizer(folder, monkeypatch):
+    persisted = dd.read_parquet(folder).persist()
+    starling.wait(persisted)
+    outcomes.clear()
+    monkeypatch.setattr(planner, "optimize_logical", None)
+    assert_series_equal(totals(persisted[persisted.id > 3]).compute(), totals(ROWS[ROWS.id > 3]))
+    assert persisted.x.sum().compute() == ROWS.x.sum()
+    assert outcomes == {"native": 1, "declined": 1}
+
+
+def test_pending_partitions_go_to_the_engine(client, folder):
+    def waiting(part):
+        assert starling.Event("pending partitions").wait(60)
+        return part
+
+    rows = dd.read_parquet(folder)
+    lazy = totals(rows.map_partitions(waiting, meta=rows._meta).persist())
+    plan = starling.explain(lazy)
+    starling.Event("pending partitions", client).set()
+    assert "4 persisted partitions" in plan
+    assert_series_equal(lazy.compute(), totals(ROWS))
+
+
+@pytest.mark.filterwarnings("ignore::starling.NativeWarning")
+@pytest.mark.parametrize("change", [lambda part: part.astype({"key": float}), lambda part: part[["x", "id", "key"]]])
+def test_partitions_that_contradict_meta_fail_only_once(folder, change):
+    rows = dd.read_parquet(folder)
+    persisted = rows.map_partitions(change, meta=rows._meta, enforce_metadata=False).persist()
+    starling.wait(persisted)
+    outcomes.clear()
+    for _ in range(2):
+        assert_series_equal(totals(persisted).compute(), totals(change(ROWS)))
+    assert outcomes == {"failed": 1, "declined": 1}
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"filters": [("id", "not in", [3, 4])], "split_row_groups": True}, {"index": "key"}]
+)
+def test_parquet_is_read_through_any_file_system(folder, options):
+    assert_native(totals(read_from_store(folder, **options)))
+
+
+@pytest.mark.parametrize("options", [{"filesystem": "arrow"}, {"filters": [("id", "not in", [3])]}])
+def test_dask_reads_local_files_with_options_that_the_engine_lacks(folder, options):
+    rows = dd.read_parquet(str(folder), **options)
+    assert_native(totals(rows[rows.id != 7]))
+
+
+def test_explain_shows_neither_url_nor_options(folder):
+    secret_folder = folder.rename(folder.with_name(f"{folder.name}-{SECRET}"))
+    plan = starling.explain(totals(dd.read_parquet(f"dir://{secret_folder.name}", storage_options=store_of(folder))))
+    assert "Dask's file system" in plan
+    assert SECRET not in plan
+    assert str(folder.parent) not in plan
+
+
+def store_of(folder):
+    return {"path": str(folder.parent), "target_protocol": "file"}
+
+
+def test_integers_with_nulls_in_a_store_are_floats(tmp_path):
+    for number, values in enumerate([[1, 2, None], [3, 4, 5]]):
+        pq.write_table(pa.table({"key": [0, 1, 0], "x": values}), tmp_path / f"{number}.parquet")
+    assert_native(totals(read_from_store(tmp_path)))
+
+
+def test_a_file_that_the_engine_refuses_goes_to_dasks_reader(tmp_path):
+    path = tmp_path / "rows.parquet"
+    ROWS.to_parquet(path, write_page_index=True)
+    # Only the engine reads the page index, which lies between the last column and the footer.
+    metadata, content = pq.read_metadata(path), bytearray(path.read_bytes())
+    last = metadata.row_group(0).column(2)
+    start, end = last.dictionary_page_offset + last.total_compressed_size, len(content) - 8 - metadata.serialized_size
+    content[start:end] = b"\xff" * (end - start)
+    path.write_bytes(content)
+    rows = dd.read_parquet(path)
+    lazy = totals(rows[rows.id > 3])
+    assert "Dask's file system" not in starling.explain(lazy)
+    assert_native(lazy)
+    assert "Dask's file system" in starling.explain(lazy)
+
+
+def test_only_a_selective_filter_returns_rows_from_the_engine(folder):
+    rows = dd.read_parquet(folder)
+    assert_native(rows[rows.id.isin([3, 60]) & (rows.x > 1)].x)
+    for mask in (rows.key == 3, rows.id > 98, (rows.id == 3) | (rows.x > 1)):
+        assert "engine:" not in starling.explain(rows[mask])
+
+
+def test_a_wide_frame_needs_a_larger_input(tmp_path):
+    pd.DataFrame(np.ones((2, 200))).add_prefix("v").to_parquet(tmp_path / "wide.parquet")
+    rows = dd.read_parquet(tmp_path)
+    with dask.config.set({"starling.native-min-size": (tmp_path / "wide.parquet").stat().st_size}):
+        assert "too many columns" in starling.explain(rows.mean())
+        assert "Python:" not in starling.explain(rows.v7.mean())
+
+
+def test_built_in_steps_on_small_results_run_in_the_client(client, folder, monkeypatch):
+    groups = totals(dd.read_parquet(folder))
+    processes = groups.map(lambda _: os.getpid(), meta=("x", "int64")).compute()
+    assert os.getpid() not in set(processes)
+    monkeypatch.setattr(starling.dask, "_get", None)
+    assert_series_equal(groups.cumsum().compute(), totals(ROWS).cumsum())
+    assert outcomes == {"native": 2}
