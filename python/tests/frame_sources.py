@@ -9,6 +9,8 @@ import dask.dataframe as dd
 import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
+from fsspec.implementations.dirfs import DirFileSystem
+from fsspec.implementations.local import LocalFileSystem
 
 NAN, INF = float("nan"), float("inf")
 STRINGS = ["a", "", "ab", " a\t", "Straße", "٣", "it's", "a\nb", "a_b", "a%", "😀x", "\xa0b\x1f", "col1", "{61}", "a\\"]
@@ -65,10 +67,22 @@ def make_sources(folder: Path, seed: int) -> Sources:
         frames["memory"].drop(columns="cat").to_parquet(folder / "hive", partition_on="k")
         frames["hive"] = dd.read_parquet(folder / "hive")
         frames["filtered"] = dd.read_parquet(folder / "files", filters=rng.sample(FILTERS, 2))
+        frames |= sources_read_by_tasks(folder, rng)
         pandas_frames = {name: frame.compute() for name, frame in frames.items()}
         # Dask's tasks may raise for this one.
         frames["late"] = dd.read_csv(folder / "late.csv")
         return frames, pandas_frames | {"late": pd.read_csv(folder / "late.csv", dtype={"s": frames["late"].s.dtype})}
+
+
+def sources_read_by_tasks(folder: Path, rng: random.Random) -> dict[str, dd.DataFrame]:
+    """Parquet in a file system, or with options, that the engine leaves to Dask's reader."""
+    store = {"filesystem": DirFileSystem(str(folder), LocalFileSystem())}
+    return {
+        "store": dd.read_parquet("files", **store),
+        "store_hive": dd.read_parquet("hive", filters=rng.sample(FILTERS[:4], 1), **store),
+        "row_groups": dd.read_parquet(folder / "files", split_row_groups=True),
+        "arrow": dd.read_parquet(str(folder / "files"), filesystem="arrow"),
+    }
 
 
 def write_csv_with_late_anomalies(data: pd.DataFrame, path: Path, rng: random.Random) -> None:

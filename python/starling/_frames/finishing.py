@@ -68,4 +68,4 @@ def _is_built_in(expr: Expr) -> bool:
 def _is_plain(value: Any) -> bool:
     if type(value) in (list, tuple, set, dict):
         return all(map(_is_plain, value.items() if type(value) is dict else value))
-    return isinstance(value, _PLAIN_TYPES)
+    return isinstance(value, _PLAIN_TYPES) or any(value is dtype for dtype in (bool, int, float, str))

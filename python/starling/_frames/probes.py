@@ -157,7 +157,7 @@ def _read_by_arrow(paths: list[str]) -> Any:
 def _fuse_by_arrow(paths: list[str]) -> Any:
     read = _read_by_arrow(paths)
     # Dask would collect statistics by tasks.
-    read.approx_statistics = lambda: {"columns": []}
+    vars(read)["approx_statistics"] = lambda: {"columns": []}
     return installed_class("FusedParquetIO")(read)
 
 
