@@ -5,6 +5,7 @@ Most tests make the client assume workers with little memory, so that small data
 
 import collections
 import os
+import time
 import warnings
 
 import dask
@@ -278,6 +279,36 @@ def test_a_partition_that_may_fit_gets_only_a_warning(reason, client, set_memory
         warnings.simplefilter("always")
         assert len(with_partition_numbers(rows.shuffle("key")).compute()) == ROWS * SOURCES
         until(lambda: any("may not fit in the largest worker" in str(it.message) for it in caught))
+
+
+def consume_with_faults(fault, set_memory, log, npartitions=SOURCES):
+    """Passes a partition that may not fit to a function, which logs each call and runs `fault(calls)`."""
+
+    def consume(part):
+        if len(part):
+            with open(log, "a") as file:
+                file.write("x")
+            fault(len(log.read_text()))
+        return pd.Series([len(part)])
+
+    set_memory(10_000_000)
+    rows = table(lambda number: 30 * ROWS, heavy=1.0)
+    counts = rows.shuffle("key", npartitions=npartitions).map_partitions(consume, meta=(None, "i8"))
+    with Client(n_workers=1, threads_per_worker=1, memory_limit="400MB", set_as_default=False) as small:
+        return counts.compute(scheduler=small).sum()
+
+
+@pytest.mark.filterwarnings("ignore:.*may not fit")
+@pytest.mark.parametrize("npartitions", [SOURCES])
+def test_a_partition_that_does_not_fit_fails_after_one_attempt(set_memory, tmp_path, npartitions):
+    def exceed_the_limit(calls):
+        filler = b"x" * 400_000_000
+        time.sleep(60)
+        return filler
+
+    with pytest.raises(StarlingError, match=r"killed for its memory: .* have \d+.* the key key=7, .*filter out"):
+        consume_with_faults(exceed_the_limit, set_memory, tmp_path / "log", npartitions)
+    assert (tmp_path / "log").read_text() == "x"
 
 
 def test_a_task_may_use_the_memory_that_workers_share(client):

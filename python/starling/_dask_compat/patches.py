@@ -43,6 +43,7 @@ _FRAMES: Final = "dask.dataframe.dask_expr"
 _NO_ENGINE: Final = "`compute` runs data frames as Python tasks, and not on the SQL engine"
 _OTHER_ORDER: Final = "Python tasks may order rows differently from the SQL engine"
 _DASK_FAULT: Final = "Python tasks give Dask's result where that differs from pandas and the SQL engine"
+_STALE_FILES: Final = "`to_parquet` with `partition_on` may double the rows of a random source if a worker is lost"
 _NO_P2P: Final = "the method `p2p` fails, so use `tasks`"
 _NO_DISK: Final = "the shuffle method `disk` is refused unless the cluster is a LocalCluster"
 _STAGES: Final = "data may move in several stages"
@@ -172,6 +173,15 @@ PATCHES: Final[dict[str, Patch]] = {
         "hashes the keys of small partitions faster",
         "shuffles of many small partitions are slower",
         "self, name, index",
+    ),
+    "parquet_task": Patch(
+        f"{_FRAMES}.io.parquet:ToParquetData._task",
+        "lists the files of each attempt of a write with `partition_on`",
+        _STALE_FILES,
+        "self, name, index",
+    ),
+    "parquet_barrier": Patch(
+        f"{_FRAMES}.io.parquet:ToParquetBarrier._layer", "removes the files of earlier attempts", _STALE_FILES, "self"
     ),
     # The methods `p2p` and `disk` mean `tasks`.
     "lower_shuffle": Patch(

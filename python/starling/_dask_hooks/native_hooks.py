@@ -80,6 +80,8 @@ def _attach(_: types.ModuleType) -> None:
         patching.attach(key, functools.partial(_call_task_hook, wrapper))
     patching.attach("shuffle_layer", _shuffle_layer)
     patching.attach("shuffle_targets", _shuffle_targets)
+    patching.attach("parquet_task", functools.partial(_call_write_hook, "write_task"))
+    patching.attach("parquet_barrier", functools.partial(_call_write_hook, "barrier_layer"))
     patching.modify("quantile_seed", _fix_seed)
     patching.attach("tokenize_parquet", tokenize_parquet_read)
 
@@ -108,6 +110,14 @@ def _shuffle_targets(task: Callable[..., Any], expression: Any, /, *args: Any, *
     from starling._frames.exchange.hashing import hashing_task
 
     return hashing_task(expression, *args) or task(expression, *args)
+
+
+def _call_write_hook(wrapper: str, method: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if kwargs or not (_has_clients and expression.partition_on):
+        return method(expression, *args, **kwargs)
+    from starling._frames import stale_files
+
+    return getattr(stale_files, wrapper)(method, expression, *args)
 
 
 def _call_task_hook(wrapper: str, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 __all__ = ["CsvFiles", "Partitions", "StoredRows", "as_partition", "fetch_rows", "store_rows"]
 
 FILE_NUMBER_COLUMN: Final = "__starling_file"
+_NULL_COLUMNS_KEY: Final = b"starling.null_columns"
 
 
 class Partitions:
@@ -105,7 +106,11 @@ class StoredRows(list[Future]):
 
     def __init__(self, futures: Iterable[Future], schema: pyarrow.Schema) -> None:
         super().__init__(futures)
-        self.schema = schema
+        metadata = dict(schema.metadata or {})
+        indices = metadata.pop(_NULL_COLUMNS_KEY, None)
+        self.schema = schema if indices is None else schema.with_metadata(metadata)
+        self.null_columns = None if indices is None else {schema.names[index] for index in json.loads(indices)}
+        """The columns with a NULL, if the engine has reported them."""
 
 
 TemporaryTable: TypeAlias = "list[str] | Table | Partitions | NumberedFiles | CsvFiles"

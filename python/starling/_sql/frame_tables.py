@@ -170,6 +170,9 @@ def _columns_widened_by_nulls(client: Client, rows: StoredRows) -> set[str]:
     from pyarrow import types
 
     names = {it.name for it in rows.schema if it.nullable and (types.is_integer(it.type) or types.is_boolean(it.type))}
+    if rows.null_columns is not None:
+        return names & rows.null_columns
+    # After these results, a source that changes fails the partitions.
     found = client.gather(client.map(_columns_with_nulls, rows), asynchronous=False) if names else []
     return names & set().union(*found)
 

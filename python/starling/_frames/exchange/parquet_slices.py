@@ -12,6 +12,7 @@ from typing import Any
 import pandas as pd
 import pyarrow.parquet as pq
 
+from starling._frames.stale_files import file_name, write_manifest
 from starling._protocol.portable_functions import PortableFunction
 
 
@@ -28,13 +29,13 @@ def write_slice(write: Any, frame: pd.DataFrame, hidden_name: str) -> list[str]:
 
 
 @PortableFunction
-def combine_slices(write: Any, partition: int, *slices: list[str]) -> list[Any]:
-    """Returns what Dask's function would for the whole partition."""
-    number, files = partition + write.i_offset, write.fs
-    name = f"part.{number}.parquet" if write.name_function is None else write.name_function(number)
+def combine_slices(write: Any, partition: int, manifests: str | None, *slices: list[str]) -> list[Any]:
+    """Returns what Dask's function would for the whole partition. For the folder `manifests`, see `stale_files`."""
+    name, files = file_name(write, partition), write.fs
     by_folder: dict[str, list[str]] = {}
     for path in (path for paths in slices for path in paths):
         by_folder.setdefault(posixpath.dirname(path), []).append(files.sep.join([write.path, path]))
+    manifest = [] if manifests is None else [write_manifest(write, partition, manifests, by_folder)]
     collected: list[Any] = []
     for folder, paths in by_folder.items():
         collected.append(_copy_row_groups(write, paths, posixpath.join(folder, name)))
@@ -43,9 +44,9 @@ def combine_slices(write: Any, partition: int, *slices: list[str]) -> list[Any]:
     for metadata in collected[1:]:
         collected[0].append_row_groups(metadata)
     if not write.write_metadata_file:
-        return []
+        return manifest
     result = {"meta": collected[0] if collected else None}
-    return [result | {"schema": write.kwargs_pass["schema"]} if partition == 0 else result]
+    return [result | {"schema": write.kwargs_pass["schema"]} if partition == 0 else result, *manifest]
 
 
 @PortableFunction

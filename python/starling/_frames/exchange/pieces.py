@@ -33,6 +33,7 @@ from starling._dask_compat.frames import (
     frame_from_blocks,
 )
 from starling._frames.exchange.sizes import summarize_sizes
+from starling._frames.exchange.suspects import check_attempts
 from starling._protocol.portable_functions import PortableFunction
 
 TARGETS: Final = "_partitions"
@@ -207,6 +208,8 @@ def join_bundle(targets: Sequence[int], *inputs: Any) -> list[Any]:
 @PortableFunction
 def join_targets(pieces: list[Any], plan: SimpleNamespace, targets: Sequence[int], first_source: int) -> list[Any]:
     """The rows of each target. If the pieces are only those of some sources, :func:`join_ranges` must follow."""
+    for target in targets if plan.suspects and len(pieces) == len(plan.layout_numbers) else ():
+        check_attempts(plan, target)
     by_layout: dict[int, dict[int, Any]] = {}
     for source, piece in enumerate(pieces, first_source):
         if piece is not None:

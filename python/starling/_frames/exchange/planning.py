@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import numpy as np
 
 from starling._dask_compat.graphs import GraphNode, Task, TaskRef, dependents_of, reachable
-from starling._frames.exchange import pieces, sizes
+from starling._frames.exchange import pieces, sizes, suspects
 from starling._frames.exchange.skew import Operations, Region, find_region
 from starling._frames.exchange.tasks import PlanFunction, Shuffle, join_layer
 from starling._frames.expressions import Expr
@@ -186,7 +186,8 @@ class _Planner:
         bundle_totals = sum(sizes.total_sizes(side, len(group[0].bundles)) for side in shares)
         large_bundles = set(np.flatnonzero(bundle_totals > bytes_max).tolist() if width > 1 else ())
         sliced = [self._choose_slots(shuffle, totals, side) for side, shuffle in enumerate(group)]
-        for shuffle, side_shares, slots in zip(group, shares, sliced, strict=True):
+        memory = max(self._capacity.task_bytes, default=math.inf)
+        for shuffle, side_shares, side_totals, slots in zip(group, shares, totals, sliced, strict=True):
             self._limit_sizes(shuffle, slots)
             ranges: dict[int, list[Any]] = {}
             # The sides of a bundle with several targets have one join, so they are split together.
@@ -205,6 +206,19 @@ class _Planner:
                     )
                 if target in sliced_targets:
                     self._slice(self._regions[shuffle.name], key[1], ranges[target])
+                elif target in ranges and side_totals[targets.index(target)] * _MERGE_COPIES > memory:
+                    self._check_attempts(shuffle, key, target)
+
+    def _check_attempts(self, shuffle: Shuffle, output: Any, target: int) -> None:
+        """Makes the tasks that hold a partition of several ranges fail early, as a join of all sources does."""
+        nodes, check = (
+            self._graph.pending_nodes(),
+            Task(None, suspects.check_attempts, TaskRef(shuffle.plan_key), target),
+        )
+        for key in (output, *self._dependents.get(output, ())):
+            node = nodes.get(key)
+            if type(node) is Task and node.func is not pieces.cut_partition:
+                self._graph.update({key: Task(key, suspects.after_check, check, node)})
 
     def _choose_slots(self, shuffle: Shuffle, totals: np.ndarray, side: int) -> list[int]:
         """The slots of the partitions to slice. `totals` has the sizes by side and slot."""

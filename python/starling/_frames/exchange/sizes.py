@@ -126,30 +126,33 @@ def total_sizes(shares: Sequence[Shares], count: int) -> np.ndarray:
 
 
 @PortableFunction
-def check_sizes(sizes: list[dict[str, Any]], targets: Sequence[int], limit: SimpleNamespace) -> None:
+def check_sizes(sizes: list[dict[str, Any]], targets: Sequence[int], limit: SimpleNamespace) -> dict[int, str]:
     """Raises an error if a partition cannot fit in `limit.nbytes`, and warns if `limit.copies` of it would not. It
-    skips `limit.split`."""
+    skips `limit.split`. Returns the targets of the second kind, each with the error for `suspects.check_attempts`."""
     totals = total_sizes([it["slots"] for it in sizes], len(targets))
     totals[list(limit.split)] = 0
-    slot = int(totals.argmax())
-    needed = totals[slot] * min((it["memory_ratio"] for it in sizes if it["memory_ratio"]), default=0)
-    if max(needed, totals[slot] * limit.copies) <= limit.nbytes:
-        return
+    ratio = min((it["memory_ratio"] for it in sizes if it["memory_ratio"]), default=0)
+    largest = np.argsort(-totals, kind="stable")[:_LISTED_MAX].tolist()
+    slots = [slot for slot in largest if totals[slot] * max(ratio, limit.copies) > limit.nbytes]
+    if not slots:
+        return {}
+
+    def describe(slot: int, verb: str) -> str:
+        return (
+            f"partition {targets[slot]} of a shuffle would have {format_bytes(int(totals[slot]))}, and with its "
+            f"temporary copies {verb} fit in the largest worker, which has {format_bytes(limit.nbytes)}. "
+            f"{_remedy(sizes, slot, totals[slot])}"
+        )
+
     # Every release exports the functions that are used here.
     starling = sys.modules["starling"]
-    is_fatal = needed > limit.nbytes and dask.config.get("distributed.worker.memory.terminate", True)
-    if is_fatal:
+    if totals[slots[0]] * ratio > limit.nbytes and dask.config.get("distributed.worker.memory.terminate", True):
         # A larger worker may have joined since the submission.
         workers = starling.get_client().scheduler_info(n_workers=-1)["workers"].values()
-        is_fatal = all((it["memory_limit"] or math.inf) <= limit.announced_bytes for it in workers)
-    message = (
-        f"partition {targets[slot]} of a shuffle would have {format_bytes(int(totals[slot]))}, and with its temporary "
-        f"copies {'cannot' if is_fatal else 'may not'} fit in the largest worker, which has "
-        f"{format_bytes(limit.nbytes)}. {_remedy(sizes, slot, totals[slot])}"
-    )
-    if is_fatal:
-        raise StarlingError(message)
-    starling.warn(message, RuntimeWarning)
+        if all((it["memory_limit"] or math.inf) <= limit.announced_bytes for it in workers):
+            raise StarlingError(describe(slots[0], "cannot"))
+    starling.warn(describe(slots[0], "may not"), RuntimeWarning)
+    return {targets[slot]: f"a task was killed for its memory: {describe(slot, 'does not')}" for slot in slots}
 
 
 @PortableFunction

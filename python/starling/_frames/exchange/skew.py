@@ -20,6 +20,7 @@ from starling._frames.exchange.parquet_slices import combine_slices, write_slice
 from starling._frames.exchange.tasks import Shuffle
 from starling._frames.expressions import Expr, as_list, is_frame_expr, ndim_of, operation_of, walk
 from starling._frames.self_checks import find_signature_change, operation_of_class
+from starling._frames.stale_files import manifest_folder
 from starling._protocol.portable_functions import PortableFunction
 
 _ROW_WISE: Final = frozenset(
@@ -136,7 +137,9 @@ class Region:
                 for file, rows in zip(files, keys[source], strict=True):
                     name = f".{expr._name[-16:]}.{partition}.{file[-1]}.tmp"
                     tasks[file] = Task(file, write_slice, expr.io_func, TaskRef(rows), name)
-                tasks[key] = Task(key, combine_slices, expr.io_func, partition, *map(TaskRef, files))
+                tasks[key] = Task(
+                    key, combine_slices, expr.io_func, partition, manifest_folder(expr), *map(TaskRef, files)
+                )
             else:
                 combine, options = concat_partitions, dict[str, Any]()
                 if operation_of_class(expr.kind) in _REDUCTIONS:

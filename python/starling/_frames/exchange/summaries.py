@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,8 +17,9 @@ from starling._protocol.portable_functions import PortableFunction
 def plan_joins(summaries: list[dict[str, Any]], settings: SimpleNamespace) -> SimpleNamespace:
     """The distinct layouts and record dtypes, and the numbers of each source's. Raises an error if a partition is
     too large, so that no join fetches it. `Shuffle.plan_task` describes the settings."""
+    suspects = {}
     if settings.limit is not None:
-        check_sizes([summary["sizes"] for summary in summaries], settings.targets, settings.limit)
+        suspects = check_sizes([summary["sizes"] for summary in summaries], settings.targets, settings.limit)
     layouts, numbers = _distinct([summary["layout"] for summary in summaries])
     layouts = [SimpleNamespace(**layout) for layout in layouts]
     known = {token: pd.Categorical([], dtype=dtype) for token, dtype in settings.known_categories.items()}
@@ -38,6 +40,8 @@ def plan_joins(summaries: list[dict[str, Any]], settings: SimpleNamespace) -> Si
         records=records,
         record_numbers=record_numbers,
         new_codes=new_codes,
+        suspects=suspects,
+        token=uuid.uuid4().hex if suspects else None,
         label_groups=None if settings.label_groups is None else np.array(settings.label_groups, "i4"),
     )
 
