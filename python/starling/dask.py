@@ -17,7 +17,7 @@ from dask.optimization import cull
 
 from starling._core.garbage_collection import paused_gc
 from starling._core.lazy_exports import lazy_exports
-from starling._core.session import has_token
+from starling._core.session import Task, has_token
 from starling._dask_compat import graphs
 from starling._dask_compat.graphs import Graph
 from starling._dask_hooks import native_hooks
@@ -28,7 +28,7 @@ from starling._graph.graph import layer_of as _name_of
 from starling._graph.options import with_annotations
 from starling._graph.pickling import Runners
 from starling._graph.pipeline import submit_graph
-from starling._graph.stages import submit_in_stages
+from starling._graph.stages import Staging, submit_in_stages
 from starling._graph.target import Target
 from starling._protocol import call_format, serialization
 from starling.errors import ClusterLost, FutureCancelledError, StarlingError
@@ -67,10 +67,9 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
 def _get(client: Client, dsk: Any, keys: Any, sync: bool, options: Mapping[str, Any]) -> Any:
     with paused_gc():
         lowered = graphs.lower(dsk, keys)
-    lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered)])
-    futures = graphs.map_keys(
-        lowered.keys, _submit_lowered(client, lowered, options, keeps_futures=not sync).__getitem__
-    )
+    lowered = lowered._replace(keys=[lowered.keys, repetition.appending_keys(lowered.graph)])
+    staging = Staging.BLOCKING if sync else Staging.NONE
+    futures = graphs.map_keys(lowered.keys, _submit_lowered(client, lowered, options, not sync, staging).__getitem__)
     if not sync:
         return futures[0]
     try:
@@ -106,6 +105,13 @@ def persist(client: Client, collections: Any, optimize_graph: bool = True, **opt
         for position, collection, futures in _submit_together(client, values, optimize_graph, options, finalize=False):
             values[position] = _rebuild(collection, futures)
     return values
+
+
+def submit_unlisted(client: Client, expression: Any) -> list[list[Task]]:
+    """See `Client._submit_unlisted`."""
+    lowered = graphs.lower(expression, expression.__dask_keys__())
+    futures = _submit_lowered(client, lowered, {}, keeps_futures=False, staging=Staging.NONE)
+    return [[futures[key]._task for key in flatten([keys])] for keys in lowered.keys]
 
 
 def _rebuild(collection: Any, futures: dict[Any, Future]) -> Any:
@@ -149,13 +155,13 @@ def _submit_together(
     positions = [position for position, value in enumerate(values) if is_dask_collection(value)]
     with paused_gc():
         lowered, collections = graphs.lower_collections([values[it] for it in positions], optimize_graph, finalize)
-    futures = _submit_lowered(client, lowered, options, keeps_futures=True)
+    futures = _submit_lowered(client, lowered, options, keeps_futures=True, staging=Staging.DEFERRED)
     copies = ({key: Future(futures[key]._task, client, futures[key].key) for key in keys} for keys in lowered.keys)
     return list(zip(positions, collections, copies, strict=True))
 
 
 def _submit_lowered(
-    client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], keeps_futures: bool
+    client: Client, lowered: graphs.Lowered, options: Mapping[str, Any], keeps_futures: bool, staging: Staging
 ) -> dict[Any, Future]:
     # After fusion, the keys no longer show whether the user named a layer.
     has_named_layer = not all(map(has_token, lowered.layer_names))
@@ -168,6 +174,7 @@ def _submit_lowered(
         keeps_futures,
         has_named_layer,
         lowered.expression,
+        staging,
     )
 
 
@@ -180,13 +187,14 @@ def _submit(
     keeps_futures: bool,
     has_named_layer: bool,
     expression: Any = None,
+    staging: Staging = Staging.NONE,
 ) -> dict[Any, Future]:
     """Submits the tasks needed for `keys`, and returns their futures. For the two flags, see :class:`TaskGraph`."""
     options = with_annotations(options)
     client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
     tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
-    return submit_in_stages(tasks, target, lambda stage: submit_graph(stage, target, _RUNNERS), expression)
+    return submit_in_stages(tasks, target, lambda stage: submit_graph(stage, target, _RUNNERS), expression, staging)
 
 
 def _run(node: Any, values: Mapping[Any, Any]) -> Any:

@@ -151,6 +151,7 @@ def dump_with_futures(value: Any, session: Session, first: int) -> tuple[list[Bu
         return _future, (numbers.setdefault(future._task, first + len(numbers)), future.key, future._task.is_named)
 
     pieces, tasks = serialization.dumps_with_futures(value, reduce_future), list(numbers)
+    session.deferrals.submit_now(tasks)
     # The cluster keeps no tasks for a value of a queue or variable that has no futures.
     if (first or tasks) and (holder := session.code.holder_for(session, pieces, tasks)):
         return [bundle_format.with_trailer(pieces[0], b""), *pieces[1:]], [*tasks, holder]

@@ -309,13 +309,13 @@ class Future:
 
     def __dask_tokenize__(self) -> tuple[Any, ...]:
         # Dask caches expressions by token, so a cancelled task or another client's task must get a different one.
-        return "starling.Future", self.key, id(self._task._session), self._task.number
+        return "starling.Future", self.key, id(self._task._session), self._task.serial
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Future) and self._task is other._task
 
     def __hash__(self) -> int:
-        return self._task.number
+        return self._task.serial
 
     def _repr_html_(self) -> str:
         return displays.future_html(self.key, self._task, self._type_name())

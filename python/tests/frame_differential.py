@@ -157,7 +157,7 @@ class Trial:
         with dask.config.set(self.engine):
             plan = starling.explain(self.values[-1])
         by_python = {line for line in plan.splitlines() if line.startswith("Python:")}
-        return "engine:" in plan and by_python <= {"Python: FromPandas", "Python: FromPandas, Projection"}
+        return "engine:" in plan and by_python <= {"Python: from_pandas", "Python: from_pandas, [columns]"}
 
     def dask_differs(self) -> bool:
         """True if the engine matches pandas and the tasks do not, at the last line that pandas can check or a later

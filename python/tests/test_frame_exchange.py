@@ -18,7 +18,7 @@ from dask._task_spec import convert_legacy_graph
 from pandas.testing import assert_frame_equal
 from waiting import until
 
-from starling import Client
+from starling import Client, Event, fire_and_forget, futures_of
 from starling._core.session import Session
 from starling._frames.exchange import planning
 from starling._frames.exchange.tasks import Shuffle, _agrees_with_dask
@@ -163,9 +163,33 @@ def test_labels_are_sent_if_a_delayed_value_shares_the_shuffle_of_a_merge(monkey
     assert_frame_equal(dask.compute(merged, blocks)[1], by_dask(rows, monkeypatch))
 
 
-def test_persist_does_not_wait_for_a_sample(client, bundled, submitted):
-    assert len(table().shuffle("key").persist()) == ROWS * SOURCES
-    assert not submitted["sample"]
+def gated(rows, name):
+    """The rows, once the event of this name is set."""
+    return rows.map_partitions(lambda part: Event(name).wait() and part, meta=rows._meta)
+
+
+def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(client, bundled, submitted):
+    factor = [1]
+    rows = gated(table(), "persist").map_partitions(lambda part: part.assign(x=factor[0]), meta=table()._meta)
+    persisted, independent = client.persist([rows.shuffle("key"), table()])
+    factor[0] = 2
+    assert len(futures_of(independent)) == SOURCES
+    assert all(future._task.is_sent for future in futures_of(independent))
+    total = client.compute(persisted.x.sum())
+    Event("persist", client).set()
+    assert total.result() == ROWS * SOURCES
+    assert submitted["sample"]
+    assert submitted["join"]
+
+
+def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, bundled, tmp_path):
+    future = client.compute(gated(table(log=tmp_path / "log"), "fired").shuffle("key").map_partitions(len).sum())
+    fire_and_forget(future)
+    Event("fired", client).set()
+    assert future.result() == ROWS * SOURCES
+    assert sorted(map(int, (tmp_path / "log").read_text().split())) == list(range(SOURCES))
+    with pytest.raises(ZeroDivisionError):
+        client.compute(table(lambda number: 1 // (number < 0)).shuffle("key")).result()
 
 
 @pytest.mark.usefixtures("bundled")
@@ -197,6 +221,12 @@ def test_a_frequent_key_does_not_fail_a_grouped_join(how, skewed, monkeypatch):
     joined = join(skewed, how)
     result = joined.assign(y=joined.x * joined.rate).groupby("city").agg({"y": "sum", "rate": "mean", "id": "count"})
     assert_frame_equal(result.compute(), by_dask(result, monkeypatch))
+
+
+@needs_expressions
+def test_a_frequent_key_does_not_fail_the_future_of_a_grouped_join(client, skewed, monkeypatch):
+    result = join(skewed, "left inner").groupby("city").rate.sum().to_frame()
+    assert_frame_equal(client.compute(result).result(), by_dask(result, monkeypatch))
 
 
 @needs_expressions

@@ -92,7 +92,7 @@ def test_a_wrong_setting_names_the_right_ones(sales):
 
 def test_require_says_why_nothing_is_native(sales):
     with mode("require"):
-        with pytest.raises(starling.NativeError, match="reason: CumSum"):
+        with pytest.raises(starling.NativeError, match=r"reason: \.cumsum"):
             sales.price.cumsum().compute()
         with pytest.raises(starling.NativeError, match="queries have no retries"):
             sales.price.sum().compute(retries=2)

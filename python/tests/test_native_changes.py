@@ -134,18 +134,18 @@ def test_unchanged_expressions_stay_native_without_a_warning(changed_dask):
 @pytest.mark.parametrize(
     ("case", "step", "reason"),
     [
-        ("parameter", "Clip", "Clip has the new parameter scale"),
-        ("rename", "Round", "no longer defines Round"),
-        ("behaviour", "Abs", "the self-check of Abs gives"),
-        ("function", "FromMapProjectable", "_read_csv is missing"),
-        ("wrapper", "SetIndex", "no longer defines SortIndexBlockwise"),
+        ("parameter", "clip", "Clip has the new parameter scale"),
+        ("rename", "round", "no longer defines Round"),
+        ("behaviour", "abs", "the self-check of Abs gives"),
+        ("function", "from_map", "_read_csv is missing"),
+        ("wrapper", "set_index", "no longer defines SortIndexBlockwise"),
     ],
 )
 def test_only_the_changed_step_runs_as_tasks(changed_dask, case, step, reason):
     seen = changed_dask[case]
     assert (seen["is_right"], seen["outcomes"]) == (True, {"native": 2})
     assert re.search(rf"^Python: .*\b{step}\b", seen["plan"], re.MULTILINE)
-    assert re.search(r"^engine: .*groupby\.Sum", seen["plan"], re.MULTILINE)
+    assert re.search(r"^engine: .*groupby\(\.\.\.\)\.sum", seen["plan"], re.MULTILINE)
     assert reason in seen["plan"]
     ((message, filename),) = seen["warnings"]
     assert reason in message

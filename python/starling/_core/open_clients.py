@@ -206,6 +206,8 @@ _CURRENT_CLIENT: Final = _CurrentClient()
 @atexit.register
 def _close_all() -> None:
     for client in list(_clients):
+        if not client._session._is_forked:
+            client._session.deferrals.abandon_all()
         if client._owned is not None and not client._session._is_forked:
             with event_loop.blocking():
                 client.close()

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from starling import errors
 from starling._code.sender import CodeSender
+from starling._core.deferral import Deferrals
 from starling._protocol import error_format, serialization, wire
 from starling._protocol.call_format import Input, PickledCall
 from starling._protocol.task_keys import TaskKeys, with_key, with_keys
@@ -134,20 +135,27 @@ class Task:
         "is_named",
         "key",
         "number",
+        "serial",
         "sources",
         "status",
+        "submission",
     )
 
     sources: object
     """For queries and their partitions: keeps alive the scattered tables that are needed to recompute them."""
     dataset: str
     """For an output that was read from a dataset or share: its name on the cluster."""
+    submission: Any
+    """For a placeholder: what will submit its task. See `deferral.py`."""
     _successor: Task
     """The newer task with the same key, if any. Graphs that contain a future of this task resolve to the successor."""
 
     def __init__(self, session: Session, number: int, key: Any) -> None:
         self._session = session
         self.number = number
+        """The number under which the cluster knows the task."""
+        self.serial = number
+        """The first `number`, which differs from the current one only after a placeholder has got its task."""
         self.key = key
         self.is_named = False
         """True if the user chose the key, so that it does not identify the value."""
@@ -169,6 +177,11 @@ class Task:
         session._collected_keys.append(self.key)
         if not session._is_forked and session._close_reason is None:
             session._connection.release(self.number)
+
+    @property
+    def is_sent(self) -> bool:
+        """False for a placeholder, which the cluster does not know yet."""
+        return not self._session.deferrals.is_unsent(self)
 
     def when_done(self, callback: Callable[[], None]) -> None:
         """Calls `callback` when the task is done: immediately, or later on the reader thread."""
@@ -246,6 +259,7 @@ class Released(Task):
 
     def __init__(self, task: Task) -> None:
         super().__init__(task._session, task.number, task.key)
+        self.serial = task.serial
         self.status, self.failure = CANCELLED, Failure(errors.CANCELLED, f"{task.key} was released: submit it again")
 
     def __del__(self) -> None:
@@ -414,6 +428,7 @@ class Session:
         self.no_sql_reason: str | None = None
         """Why the `starling` binary cannot run queries, with advice. `None` if it can, or did not report."""
         self.keys = TaskKeys()
+        self.deferrals = Deferrals(self)
         # A task that is about to fail, the number of the dependency that has killed its workers, and its key.
         self._cause: tuple[int, int, Any] = (0, 0, None)
         self.code = CodeSender()
@@ -428,6 +443,8 @@ class Session:
         self, key: Any, call: PickledCall, options: bytes = b"", is_silent: bool = False, is_listed: bool = True
     ) -> Task:
         """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key."""
+        if self.deferrals.unsent and self._has_placeholder(call[1]):
+            return self._buffer_call(key, call, options, is_silent, is_listed)
         pieces, inputs = self.prepare_call(key, call, options)
         self.has_submitted = True
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options
@@ -443,8 +460,41 @@ class Session:
             self.name(key, task)
         return task
 
+    def _has_placeholder(self, inputs: Sequence[Any]) -> bool:
+        return any(map(self.deferrals.is_unsent, inputs))
+
+    def _buffer_call(self, key: Any, call: PickledCall, options: bytes, is_silent: bool, is_listed: bool) -> Task:
+        # The buffers may belong to the program's arrays.
+        copy: Any = [bytes(piece) for piece in call[0]], list(call[1])
+        send = functools.partial(self.submit, key, copy, options, is_silent, is_listed=False)
+        task = self.deferrals.buffer(key, copy[1], send, sum(map(len, copy[0])))
+        if is_listed:
+            self.name(key, task)
+        return task
+
+    def take_over(self, placeholder: Task, task: Task) -> Sequence[Callable[[], None]]:
+        """Gives a placeholder the number and state of a task, which must not be used afterwards. Returns the callbacks
+        to run."""
+        with self._lock:
+            placeholder.number, task.number = task.number, placeholder.number
+            self._by_number[placeholder.number] = weakref.ref(placeholder)
+            self._by_number.pop(task.number, None)
+            placeholder.code, placeholder._has_stale_completion = task.code, task._has_stale_completion
+            if hasattr(task, "sources"):
+                placeholder.sources = task.sources
+            placeholder._callbacks = [*(placeholder._callbacks or ()), *(task._callbacks or ())]
+            return () if task.status == PENDING else placeholder._set_done(task.status, task._value, task.failure)
+
+    def fail_placeholder(self, placeholder: Task, problem: str) -> Sequence[Callable[[], None]]:
+        """Returns the callbacks to run."""
+        failure = Failure(errors.CLUSTER_LOST, f"{placeholder.key} could not be submitted: {problem}")
+        with self._lock:
+            return placeholder._set_done(failure.status, None, failure) if placeholder.status == PENDING else ()
+
     def submit_input_set(self, key: Any, members: Sequence[Task]) -> Task:
         """Submits an input set, which never runs or finishes. `call_format.pickle_join` takes it."""
+        if self.deferrals.unsent and self._has_placeholder(members):
+            return self.deferrals.buffer(key, members, functools.partial(self.submit_input_set, key, members))
         options = b'{"is_input_set": true}'
         prefix = _SUBMIT.pack(len(options), len(members)) + options + self._numbers_of(members)
         # A join needs the modules of the cuts to load their parts.
@@ -493,6 +543,8 @@ class Session:
 
     def _numbers_of(self, inputs: Sequence[Input]) -> bytes:
         self.check_inputs(inputs)
+        if self.deferrals.unsent:
+            self.deferrals.submit_now(inputs)  # type: ignore[arg-type]
         return wire.pack_numbers([dependency.number for dependency in inputs])
 
     def check_inputs(self, inputs: Sequence[Input]) -> None:
@@ -611,6 +663,9 @@ class Session:
 
     def usable(self, tasks: Mapping[Any, Task]) -> dict[Any, Task]:
         """Filters for the tasks whose output is on some worker, or is still expected."""
+        if tasks and (deferral := self.deferrals.current()):
+            # Later tasks may wait for the deferral's own.
+            tasks = {key: task for key, task in tasks.items() if task.serial < deferral.first_serial}
         finished = [task.number for task in tasks.values() if task.status == FINISHED]
         lost = set(finished)
         if finished:
@@ -632,6 +687,7 @@ class Session:
 
     def cancel(self, tasks: Sequence[Task]) -> None:
         """Cancels tasks and their dependents, without waiting."""
+        self.deferrals.submit_now(tasks, is_cancellation=True)
         callbacks: list[Callable[[], None]] = []
         with self._lock:
             self._last_cancellation = next(self._numbers)
@@ -656,6 +712,7 @@ class Session:
 
     def fire_and_forget(self, tasks: Sequence[Task]) -> None:
         """Makes the cluster run tasks to completion. Returns once that no longer depends on this process."""
+        self.deferrals.submit_now(tasks)
         tasks = [task for task in tasks if task.status == PENDING]
         for task in tasks:
             self._fired.add(task)
@@ -671,6 +728,7 @@ class Session:
         """Cancels all tasks, and makes the cluster restart its Python processes."""
         with self._lock:
             tasks = self._tasks()
+        self.deferrals.submit_now(tasks, is_cancellation=True)
         self.rpc("restart", timeout)
         self.code.note_restart()
         failure = Failure(errors.CANCELLED, "the task was dropped by a restart: submit it again")
@@ -696,6 +754,8 @@ class Session:
             return True
         thread = threading.get_ident()
         self.check()
+        if deferral := self.deferrals.current():
+            return deferral.wait(event, timeout)
         with self.waiting(flags) if self.before_waiting else _OUTSIDE_OF_TASKS:
             self._awaited[thread] = event
             try:

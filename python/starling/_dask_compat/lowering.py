@@ -41,14 +41,16 @@ def lower_collections(collections: list[Any], optimize_graph: bool, finalize: bo
             lowered = lower_expression(*optimize_results(roots))
         else:
             optimized = _ExprSequence(*roots).optimize()
-            lowered = _materialize(optimized, optimized.__dask_keys__())
+            lowered = _materialize(optimized, optimized.__dask_keys__())._replace(expression=optimized)
         graph.update(lowered.graph)
         for position, collection_keys in zip(expressions, lowered.keys, strict=True):
             keys[position] = list(flatten([collection_keys]))
         for name, by_key in lowered.annotations.items():
             annotations.setdefault(name, {}).update(by_key)
         layer_names += (name for root in roots for name in _layer_names(root))
-    return Lowered(graph, keys, annotations, layer_names), collections
+    # Only the expressions of frames describe their tasks.
+    expression = lowered.expression if list(by_optimizer) == [(False, None)] else None
+    return Lowered(graph, keys, annotations, layer_names, expression), collections
 
 
 def optimize_results(roots: list[Any]) -> tuple[Any, list[Any]]:

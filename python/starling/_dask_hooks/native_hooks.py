@@ -196,9 +196,9 @@ class Unoptimized:
 def rewritten(
     client: Client | None, collections: list[Any], options: Mapping[str, Any], is_persisted: bool
 ) -> Iterator[list[Any]]:
-    """Runs the SQL fragments, and yields equivalent collections, which must be submitted inside the `with` block."""
+    """Starts the SQL fragments, and yields equivalent collections, which must be submitted inside the `with` block."""
     _last_choice.set(None)
-    if client is None or not (_can_wait(client) and _should_intercept(collections)):
+    if client is None or not _should_intercept(collections):
         yield collections
         return
     from starling._frames import compute

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import dask
 
+from starling._core import event_loop, task_context
 from starling._dask_compat.expressions import (
     ExprSequence,
     FinalizeCompute,
@@ -25,12 +26,14 @@ from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
 from starling._frames.costs import CostModel
 from starling._frames.decline import Decline
+from starling._frames.deferred import defer_plan, placeholders_of
+from starling._frames.deferred_tasks import can_defer
 from starling._frames.execution import is_in_client, local_result, run_plan
 from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
 from starling._frames.file_inspection import FileInspector
 from starling._frames.finishing import Remainder
-from starling._frames.planner import Plan, PlanRequest, make_plan
+from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_plan
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.writing import PartlyWritten
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
@@ -50,6 +53,8 @@ def compute(
 ) -> list[Any]:
     """Computes the root expressions. `compute_with_tasks` is the fallback, which runs them as ordinary Dask tasks."""
     settings = read_settings()
+    if _are_separate_writes(client, roots, settings, options):
+        return [result for root in roots for result in compute(client, [root], options, compute_with_tasks)]
     written_frames = [expr.frame for expr in walk(roots) if operation_of(expr) == "ToParquet"]
     if settings.mode is Mode.COMPARE and written_frames:
         rewrite(client, list(map(new_collection, written_frames)), options, is_persisted=True)
@@ -64,19 +69,37 @@ def compute(
 
 
 def rewrite(client: Client, collections: list[Any], options: Mapping[str, Any], is_persisted: bool) -> list[Any]:
-    """Runs the native fragments, and returns equivalent collections for a caller that submits them as futures."""
-    settings = read_settings()
-    is_default, roots = settings.mode is Mode.ON, [item.expr for item in collections]
-    if is_default and not is_persisted:
-        # `Client.compute` must not block, and running the fragments would.
+    """Starts the native fragments, and returns equivalent collections for a caller that submits them as futures."""
+    settings, roots = read_settings(), [item.expr for item in collections]
+    if client.asynchronous:
+        # The other modes may wait, or raise in released programs.
+        settings = settings._replace(mode=Mode.ON)
+    is_default, is_deferred = settings.mode is Mode.ON, settings.mode is not Mode.COMPARE and can_defer(client)
+    if is_default and not is_deferred and not (is_persisted and task_context.current_slot()):
         return collections
+    if is_deferred and _are_separate_writes(client, roots, settings, options):
+        return [each for item in collections for each in rewrite(client, [item], options, is_persisted)]
+    is_write = is_deferred and [operation_of(root) for root in roots] == ["ToParquet"]
     if not is_persisted:
         roots = [Repartition(root, 1) if ndim_of(root) else root for root in roots]
-    request = PlanRequest(roots, CostModel(settings.nbytes_min), is_persisted=is_persisted, may_wait=not is_default)
-    remainder = _run(client, request, settings, options)
+    request = PlanRequest(roots, CostModel(settings.nbytes_min), is_write, is_persisted, may_wait=not is_default)
+    with event_loop.blocking():
+        remainder = _run(client, request, settings, options, is_deferred)
     if remainder is not None and settings.mode is Mode.COMPARE:
         _compare_partitions(client, remainder, roots)
     return collections if remainder is None else list(map(new_collection, remainder))
+
+
+def _are_separate_writes(client: Client, roots: list[Expr], settings: Settings, options: Mapping[str, Any]) -> bool:
+    """True for several calls of `to_parquet` that the engine can run one by one."""
+    if len(roots) < 2 or any(operation_of(root) != "ToParquet" for root in roots):
+        return False
+    if engine_status() or client._session.no_sql_reason or _find_obstacle(options):
+        return False
+    # The ordinary path reports errors.
+    with contextlib.suppress(Exception):
+        return are_independent_writes(_result_request([root], settings) for root in roots)
+    return False
 
 
 def _compare_partitions(client: Client, native: list[Expr], roots: list[Expr]) -> None:
@@ -134,29 +157,30 @@ def _result_request(roots: list[Expr], settings: Settings) -> PlanRequest:
     return PlanRequest(roots, CostModel(settings.nbytes_min), is_result=True)
 
 
-def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapping[str, Any]) -> list[Expr] | None:
-    """Runs the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
+def _run(
+    client: Client, request: PlanRequest, settings: Settings, options: Mapping[str, Any], is_deferred: bool = False
+) -> list[Expr] | None:
+    """Runs or defers the native fragments. Returns the remaining expressions, or None if tasks must run everything."""
     if reason := engine_status() or client._session.no_sql_reason:
         report_unavailable(request.roots, reason)
         return None
+    plan = None
     try:
-        plan = make_plan(replace(request, inspector=FileInspector(client)))
+        # A call that returns futures must not wait for workers.
+        plan = make_plan(replace(request, inspector=FileInspector(None if is_deferred else client)))
         uses_engine = bool(plan.fragments or plan.write)
-        obstacle = _find_obstacle(client, request, options) if uses_engine else describe(plan)
-        remainder = None if obstacle else _execute(client, plan)
-    except (ClusterLost, FutureCancelledError, PartlyWritten):
+        obstacle = _find_obstacle(options) if uses_engine else None
+        remainder = None
+        if uses_engine and not obstacle:
+            remainder = _defer(client, plan, settings) if is_deferred else _execute(client, plan)
+        elif settings.mode is Mode.REQUIRE and not obstacle:
+            obstacle = describe(plan)
+    except (ClusterLost, FutureCancelledError):
         raise
     except Exception as error:
-        outcomes["failed"] += 1
-        if settings.mode is Mode.REQUIRE:
-            raise NativeError(f"starling.native is require, but the engine failed: {error}") from error
-        logger.info("Python's tasks take over, since the engine failed: %s", error)
-        if isinstance(error, InternalsChanged):
-            fallback.warn_changed([str(error)])
-        else:
-            fallback.warn_failed(error)
+        _handle_failure(client, request.roots, plan, settings, error)
         return None
-    outcomes["declined" if obstacle else "native"] += 1
+    _record(client, "declined" if remainder is None else "native", plan.roots, plan, obstacle if uses_engine else None)
     if obstacle and settings.mode is Mode.REQUIRE:
         if uses_engine or not plan.lacks_layout:
             raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")
@@ -167,21 +191,58 @@ def _run(client: Client, request: PlanRequest, settings: Settings, options: Mapp
     return remainder
 
 
+def _record(client: Client, outcome: str, roots: list[Expr], plan: Plan | None, obstacle: str | None) -> None:
+    """Records the outcome of a computation for which the engine is available. `summary.summarize` takes the last three
+    arguments."""
+    outcomes[outcome] += 1
+
+
+def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settings: Settings, error: Exception) -> None:
+    """Reports an error of the engine. Raises unless tasks may take over."""
+    if isinstance(error, PartlyWritten):
+        raise error
+    _record(client, "failed", roots, plan, f"the engine failed: {type(error).__name__}")
+    if settings.mode is Mode.REQUIRE:
+        raise NativeError(f"starling.native is require, but the engine failed: {error}") from error
+    logger.info("Python's tasks take over, since the engine failed: %s", error)
+    if isinstance(error, InternalsChanged):
+        fallback.warn_changed([str(error)])
+    else:
+        fallback.warn_failed(error)
+
+
+def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
+    """The computation counts as native from now on, unless the engine fails later."""
+
+    def on_failure(error: Exception) -> None:
+        if (count := outcomes.pop("native", 0)) > 1:
+            outcomes["native"] += count - 1
+        _handle_failure(client, plan.roots, plan, settings, error)
+
+    remainder = defer_plan(client, plan, on_failure, is_optional=settings.mode is Mode.ON)
+    if not plan.is_repeatable():
+        # Only `require` has such a plan, and its functions must be pickled before the call returns.
+        client._session.deferrals.wait_until_sent(placeholders_of(remainder))
+    return _check_remainder(remainder, plan.request)
+
+
 def _execute(client: Client, plan: Plan) -> list[Expr]:
     """Also raises if Dask's optimizer rejects the rewritten expressions, while a fallback is still possible."""
     roots = run_plan(client, plan)
     if plan.request.is_result:
         local_names = {expr._name for expr in walk(filter(is_expr, roots)) if is_in_client(expr)}
         return Remainder(list(map(local_result, roots)), local_names)
+    return _check_remainder(roots, plan.request)
+
+
+def _check_remainder(roots: list[Expr], request: PlanRequest) -> list[Expr]:
     sequence = ExprSequence(*roots)
-    (sequence if plan.request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
+    (sequence if request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
     return roots
 
 
-def _find_obstacle(client: Client, request: PlanRequest, options: Mapping[str, Any]) -> str | None:
+def _find_obstacle(options: Mapping[str, Any]) -> str | None:
     unsupported_options = {name for name, value in options.items() if value} - _NEUTRAL_OPTIONS
     if unsupported_options := unsupported_options | set(dask.get_annotations()):
         return f"queries have no {', '.join(sorted(unsupported_options))}"
-    if not request.may_wait and not client.nthreads():
-        return "the call would wait for workers"
     return None

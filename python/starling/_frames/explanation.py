@@ -5,9 +5,11 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Iterable
 
-from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.advice import advice_for
+from starling._frames.expressions import Expr, walk
 from starling._frames.join_writing import JoinWritePlan
 from starling._frames.planner import Plan, make_plan
+from starling._frames.step_names import replace_class_names, step_name
 from starling._frames.translator import FileTable, TaskTable
 
 
@@ -17,7 +19,9 @@ def describe(plan: Plan) -> str:
     for expr in walk(plan.roots, plan.fragments):
         if expr._name in plan.reasons:
             by_reason.setdefault(plan.reasons[expr._name], []).append(expr)
-    lines = [f"Python: {_operations(exprs)}\n  reason: {reason}" for reason, exprs in reversed(by_reason.items())]
+    lines = []
+    for reason, exprs in reversed(by_reason.items()):
+        lines += [f"Python: {_operations(exprs)}", *_reason_lines("reason:", reason, exprs)]
     if isinstance(write := plan.write, JoinWritePlan):
         lines.append(f"engine: {_operations(walk([write.expr]))}")
         lines += [f"  {name}: {_files(table)}" for name, table in write.tables.items()]
@@ -37,13 +41,28 @@ def describe(plan: Plan) -> str:
                 lines.append(f"  {name}: {_files(table)}")
             elif name in fragment.names and isinstance(table, TaskTable):
                 lines.append(f"  {name}: {table.description}")
-        lines += [f"  {name}: from Python, for {table.reason}" for name, table in fragment.python_tables.items()]
+        for name, source in fragment.python_tables.items():
+            lines += _reason_lines(f"{name}: from Python, for", source.reason, [source.expr])
         shared, (last,) = plan.translator.ctes.statements([fragment.select])
         lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
     fields, request = plan.python_sources({name for fragment in plan.fragments.values() for name in fragment.names})
-    text = "\n".join([*lines, describe(make_plan(request))] if fields else lines)
-    # Names and strings come from users' files, and this goes to a terminal.
+    return printable("\n".join([*lines, describe(make_plan(request))] if fields else lines))
+
+
+def explain_reason(reason: str, exprs: list[Expr]) -> str:
+    """The reason why these expressions are declined, in the user's terms. Only a change in Dask names its classes."""
+    return reason if reason.startswith("a change in Dask") else replace_class_names(reason, walk(exprs))
+
+
+def _reason_lines(prefix: str, reason: str, exprs: list[Expr]) -> list[str]:
+    text = explain_reason(reason, exprs)
+    advice = advice_for(text)
+    return [f"  {prefix} {text}", *([f"  advice: {advice}"] if advice else [])]
+
+
+def printable(text: str) -> str:
+    """Names and strings come from users' files, and the text goes to a terminal."""
     return "".join(item if item.isprintable() or item == "\n" else repr(item)[1:-1] for item in text)
 
 
@@ -52,4 +71,4 @@ def _files(table: FileTable) -> str:
 
 
 def _operations(exprs: Iterable[Expr]) -> str:
-    return ", ".join(dict.fromkeys(name for name in map(operation_of, exprs) if not name.startswith("_")))
+    return ", ".join(dict.fromkeys(filter(None, map(step_name, exprs)))) or "internal steps of Dask"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import os
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -23,7 +24,7 @@ from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
 from starling._frames.join_writing import JoinWritePlan, plan_join_write
 from starling._frames.rules.persisted import persisted_futures
-from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, PythonTable, Translator
+from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, FileTable, PythonTable, Translator
 from starling._frames.writing import WritePlan, plan_write, write_target
 
 _ROUNDS_MAX: Final = 32
@@ -42,7 +43,8 @@ class PlanRequest:
     """True for `compute`, where the caller gets the final values. False if it gets futures of the partitions."""
     is_persisted: bool = False
     may_wait: bool = True
-    """False if the caller expects futures at once, so that the call must not block on user-defined functions."""
+    """False if the plan runs in the background. It must then have no function of the user, which would be pickled late,
+    and run again if tasks take over."""
     is_optimized: bool = False
     """True if the roots have been through Dask's logical optimizer."""
     upstream_changes: set[str] = field(default_factory=set)
@@ -67,6 +69,12 @@ class Plan:
     @property
     def roots(self) -> list[Expr]:
         return self.request.roots
+
+    def is_repeatable(self) -> bool:
+        """True if the engine's part takes no rows from the user's functions."""
+        roots = self.roots[0].dependencies() if self.write else [fragment.expr for fragment in self.fragments.values()]
+        tables = {it.expr._name: it.expr for it in self.translator.tables.values() if isinstance(it, PythonTable)}
+        return all(map(_is_repeatable, walk(expr for expr in walk(roots, tables) if expr._name in tables)))
 
     def python_sources(self, names: set[str]) -> tuple[dict[str, list[Field]], PlanRequest]:
         """Returns the needed fields of each Python-computed table, given the `names` in use, and a request that
@@ -105,6 +113,20 @@ def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan
         plan = _find_fragments(plan)
         plan.reasons[plan.roots[0]._name] = str(decline)
     return plan
+
+
+def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
+    """True if the engine runs each `to_parquet`, they share no costly step, and none writes where another reads."""
+    seen, folders, paths = set[str](), list[str](), list[str]()
+    for plan in map(make_plan, requests):
+        tables = list(plan.translator.tables.values())
+        costly = {expr._name for expr in walk(plan.roots) if operation_of(expr) in HEAVY_OPERATIONS}
+        if not plan.write or not seen.isdisjoint(costly) or not all(isinstance(it, FileTable) for it in tables):
+            return False
+        seen |= costly
+        folders.append(os.path.join(os.path.realpath(plan.write.target.folder), ""))
+        paths += {os.path.dirname(path) for it in tables if isinstance(it, FileTable) for path in it.paths}
+    return not any(os.path.join(os.path.realpath(path), "").startswith(tuple(folders)) for path in paths)
 
 
 def _empty_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
@@ -194,10 +216,8 @@ class _Planner:
                 if not translate.try_python_fallback(decline.unsupported):
                     raise
         self._request.costs.check(fragment, translate)
-        futures = (future for item in walk([expr]) for future in persisted_futures(item))
-        require(self._request.may_wait or all(it.done() for it in futures), "the call would wait for Python's tasks")
         if not all(map(_is_repeatable, walk(table.expr for table in fragment.python_tables.values()))):
-            require(self._request.may_wait, "the call would wait for Python's tasks")
+            require(self._request.may_wait, "futures of rows that come from the program's functions")
             require(
                 fragment.names.isdisjoint(translate.unmatched_checks), "integers after an outer join of Python's rows"
             )

@@ -34,7 +34,7 @@ def submit_steps(graph: TaskGraph, target: Target, steps: Iterable[Step]) -> dic
     finally:
         # The traceback of an error refers to this dict.
         submitted.clear()
-    renamed = _register_keys(target.session, tasks, graph.ambiguous) if graph.keeps_futures else {}
+    renamed = register_keys(target.session, tasks, graph.ambiguous) if graph.keeps_futures else {}
     return {key: Future(task, target.client, renamed.get(key, key)) for key, task in tasks.items()}
 
 
@@ -95,7 +95,7 @@ def _keep_alive(tasks: list[Task]) -> None:
     """A callback that holds its tasks until it is called."""
 
 
-def _register_keys(session: Session, tasks: Mapping[Key, Task], ambiguous: set[Key]) -> dict[Key, Key]:
+def register_keys(session: Session, tasks: Mapping[Key, Task], ambiguous: set[Key]) -> dict[Key, Key]:
     """Registers the keys, so that later graphs can find the tasks. Returns new keys for layers that collide with live
     futures."""
     taken = {layer_of(key) for key, task in tasks.items() if key in ambiguous and session.is_taken(key, task)}

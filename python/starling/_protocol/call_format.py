@@ -57,6 +57,7 @@ class Input(Protocol):
 
     key: Any
     number: int
+    serial: int
     is_named: bool
     code: Any
 
@@ -120,7 +121,7 @@ class PickledFunction:
             digest.update(piece)
         for task in inputs:
             # A user-chosen key may refer to different values over time.
-            digest.update(repr((task.key, task.number) if task.is_named else task.key).encode())
+            digest.update(repr((task.key, task.serial) if task.is_named else task.key).encode())
         return f"{self.name}-{digest.hexdigest()}"
 
     def keys(self, pickles: Iterable[bytes]) -> list[str]:

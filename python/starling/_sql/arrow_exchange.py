@@ -203,9 +203,12 @@ def start_query(session: Session, request: Mapping[str, Any], tables: Mapping[st
     """Sends a request with these tables, without waiting."""
     inputs: list[Task] = []
     temporary = {name: _describe_table(name, table, inputs) for name, table in tables.items()}
-    session.check_inputs(inputs)
-    message = {**request, "temporary": temporary, "inputs": [task.number for task in inputs]}
-    query = session.query(json.dumps(message).encode())
+
+    def send() -> Task:
+        message = {**request, "temporary": temporary, "inputs": [task.number for task in inputs]}
+        return session.query(json.dumps(message).encode())
+
+    query = session.deferrals.buffer("query", inputs, send)
     for table in tables.values():
         if isinstance(table, Partitions) and table.release:
             table._futures = None

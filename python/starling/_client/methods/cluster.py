@@ -333,7 +333,9 @@ class ClusterMethods(ClientBase):
         _refuse_workers(workers)
         if n is not None and n < 1:
             raise ValueError(f"n is {n}: give at least 1")
-        self._session.rpc("replicate", tasks=[future._task.number for future in futures_of(futures)], copies=n)
+        tasks = [future._task for future in futures_of(futures)]
+        self._session.deferrals.wait_until_sent(tasks)
+        self._session.rpc("replicate", tasks=[task.number for task in tasks], copies=n)
 
     @awaitable
     def rebalance(self, futures: Any = None, workers: None = None) -> None:
@@ -421,7 +423,7 @@ class ClusterMethods(ClientBase):
 
 
 def _keys_by_number(tasks: dict[Any, Task], status: str) -> dict[int, Any]:
-    return {task.number: key for key, task in tasks.items() if task.status == status}
+    return {task.number: key for key, task in tasks.items() if task.status == status and task.is_sent}
 
 
 def _is_hidden(task: int | str) -> bool:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from starling._client.methods.results import ResultMethods
 from starling._core import event_loop
+from starling._core.session import Task
 from starling._protocol.call_format import StandIn
 
 if TYPE_CHECKING:
@@ -104,6 +105,13 @@ class CollectionMethods(ResultMethods):
         from starling import dask
 
         return dask.persist(cast("Client", self), collections, optimize_graph, **options)
+
+    def _submit_unlisted(self, expression: Any) -> list[list[Task]]:
+        """Submits an optimized sequence of expressions, and returns the tasks of each. It waits for no task, and later
+        graphs do not reuse these."""
+        from starling import dask
+
+        return dask.submit_unlisted(cast("Client", self), expression)
 
     def normalize_collection(self, collection: Any) -> Any:
         """Returns an equivalent collection whose graph has this client's futures in place of their tasks.

@@ -107,7 +107,8 @@ class DebuggingMethods(ClientBase):
         wanted: set[Any] | None = {*(keys or ()), *(task.key for task in tasks)}
         if wanted:
             tasks += session.find_all(wanted).values()
-            numbers = session.rpc("dependencies", tasks=[task.number for task in tasks if task.status == PENDING])
+            pending = [task.number for task in tasks if task.status == PENDING and task.is_sent]
+            numbers = session.rpc("dependencies", tasks=pending)
             known = dict(session.keys.recent.copy())
             # The client forgets the keys of a large graph. Then any task may be a dependency.
             wanted = wanted | {known[number] for number in numbers} if known.keys() >= set(numbers) else None

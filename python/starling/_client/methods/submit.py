@@ -131,7 +131,7 @@ class SubmitMethods(ClientBase):
             task
             and not is_named
             and session.may_fail(task)
-            and any(dependency.number > task.number for dependency in arguments[1])
+            and any(dependency.serial > task.serial for dependency in arguments[1])
         ):
             task = None
         if task is None and arguments[1]:

@@ -1,6 +1,6 @@
 """Adapts the shuffles of a graph to the sizes of their data and the memory of the workers.
 
-A caller that waits for the result anyway can have parts of the graph run first. A sample of the sources then decides
+Parts of the graph run first, while the caller or a deferral waits. A sample of the sources then decides
 how many targets share a bundle, and the summaries of all cuts decide which bundles and partitions are split.
 """
 
@@ -15,11 +15,12 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 
+from starling._dask_compat.expressions import fused_members
 from starling._dask_compat.graphs import GraphNode, Task, TaskRef, dependents_of, reachable
 from starling._frames.exchange import pieces, sizes, suspects
 from starling._frames.exchange.skew import Operations, Region, find_region
 from starling._frames.exchange.tasks import PlanFunction, Shuffle, join_layer
-from starling._frames.expressions import Expr
+from starling._frames.expressions import Expr, is_expr
 
 _PIECES_PER_PARTITION_MAX: Final = 32
 """Up to this many pieces for each source and target cost less than the partitions' own tasks."""
@@ -74,11 +75,6 @@ def _plans_of(nodes: Mapping[Any, GraphNode]) -> list[Any]:
     return [nodes[key] for key in nodes if type(key) is str and type(getattr(nodes[key], "func", None)) is PlanFunction]
 
 
-def plan_shuffles(graph: StagedGraph, expression: Expr | None, find_capacity: Callable[[], Capacity]) -> None:
-    """Rewrites the graph's shuffles. Without the graph's expression, no partition is sliced."""
-    _Planner(graph, expression, find_capacity).run()
-
-
 def choose_width(nbytes: float, source_count: int, target_count: int, capacity: Capacity) -> int:
     """The number of targets in a bundle."""
     target_bytes, bundle_bytes = max(1, nbytes / target_count), _BUNDLE_BYTES_MAX
@@ -89,7 +85,10 @@ def choose_width(nbytes: float, source_count: int, target_count: int, capacity: 
     return int(width) if width >= _WIDTH_MIN else 1
 
 
-class _Planner:
+class Planner:
+    """Rewrites the graph's shuffles. The constructor does what needs no results, and :meth:`run` the rest. The graph is
+    complete whenever it waits. Without the graph's expression, no partition is sliced."""
+
     def __init__(self, graph: StagedGraph, expression: Expr | None, find_capacity: Callable[[], Capacity]) -> None:
         self._graph, self._find_capacity, self._capacity = graph, find_capacity, find_capacity()
         self._operations = None if expression is None else Operations(expression)
@@ -109,6 +108,18 @@ class _Planner:
             self._install([dataclasses.replace(shuffle, label_groups=groups)], rebuild=omits_targets or ignores_labels)
         self._sliced: set[tuple[str, int]] = set()
         """The keys of the tasks that are already replaced by those for slices."""
+
+    def waiting_keys(self) -> set[Any]:
+        """The keys of the tasks that :meth:`run` may replace, except for their dependents."""
+        shuffles = (shuffle for name, shuffle in self._shuffles.items() if self._may_change(name))
+        return {key for shuffle in shuffles for key in (*shuffle.cut_keys, *shuffle.outputs)}
+
+    def drop_regions(self, is_excluded: Callable[[list[Any]], bool]) -> None:
+        """Rules out the slices whose tasks would be built from these operands."""
+        for name, region in list(self._regions.items()):
+            members = (member for expr in region.outermost_expressions() for member in fused_members(expr))
+            if is_excluded([operand for member in members for operand in member.operands if not is_expr(operand)]):
+                del self._regions[name]
 
     def run(self) -> None:
         groups: dict[Any, list[str]] = {}

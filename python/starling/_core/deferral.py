@@ -1,0 +1,249 @@
+"""Placeholders: tasks that have futures, but that the cluster does not know yet.
+
+A *deferral* is a thread that waits for some results, and only then submits the tasks of its placeholders. A call that
+takes a placeholder is *buffered*: it is already pickled, has a placeholder itself, and is sent after its inputs. A
+placeholder takes over the number of its real task, and is an ordinary task from then on.
+
+Any other request needs the numbers at once. :meth:`Deferrals.submit_now` interrupts the waits of the deferrals, which
+then submit tasks that do not depend on the awaited results. See `docs/internals/python.md`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core.durations import deadline
+
+if TYPE_CHECKING:
+    from starling._core.session import Session, Task
+
+DEFERRALS_MAX: Final = 32
+"""Callers submit further computations directly. A queue could deadlock, since a deferral may wait for any task."""
+_BUFFERED_CALLS_MAX: Final = 100_000
+_BUFFERED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Beyond either limit, a call has its inputs submitted at once."""
+_POLL_SECONDS: Final = 0.05
+"""Waits poll, because a finalizer may interrupt them, and cannot take the lock of an event."""
+_EXIT_SECONDS: Final = 5.0
+
+_current: Final = contextvars.ContextVar["Deferral | None"]("deferral", default=None)
+
+
+class Interrupted(BaseException):
+    """Ends a wait inside :meth:`Deferral.interruptible`."""
+
+
+class _BufferedCall(NamedTuple):
+    inputs: Sequence[Task]
+    send: Callable[[], Task]
+    nbytes: int
+
+
+class Deferral:
+    """The state of one thread. It holds its placeholders weakly, so dropping their futures ends the work."""
+
+    def __init__(self, placeholders: Sequence[Task], is_optional: bool) -> None:
+        self.first_serial = placeholders[0].serial
+        self.is_optional = is_optional
+        """False if only a cancellation may interrupt the waits."""
+        self.is_interrupted = False
+        self.is_abandoned = False
+        """True if nobody needs the tasks any more."""
+        self.finished = threading.Event()
+        self._is_interruptible = False
+        self._collected: list[object] = []
+        self.placeholders = [weakref.ref(task, self._on_collected) for task in placeholders]
+
+    def _on_collected(self, reference: object) -> None:
+        self._collected.append(reference)
+        if len(self._collected) == len(self.placeholders):
+            self.abandon()
+
+    def abandon(self) -> None:
+        self.is_abandoned = self.is_interrupted = True
+
+    @contextlib.contextmanager
+    def interruptible(self) -> Iterator[None]:
+        """An interruption leaves the block silently, at its next wait for the cluster."""
+        self._is_interruptible = True
+        try:
+            with contextlib.suppress(Interrupted):
+                yield
+        finally:
+            self._is_interruptible = False
+
+    def wait(self, event: Any, timeout: float | None) -> bool:
+        if not self._is_interruptible:
+            return bool(event.wait(timeout))
+        time_left = deadline(timeout)
+        while not self.is_interrupted:
+            seconds = time_left()
+            if seconds is not None and seconds <= _POLL_SECONDS:
+                return bool(event.wait(seconds))
+            if event.wait(_POLL_SECONDS):
+                return True
+        # Cleanup on the way out may wait again.
+        self._is_interruptible = False
+        raise Interrupted
+
+
+class Deferrals:
+    """The placeholders of a session."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = weakref.proxy(session)
+        self._lock = threading.Lock()
+        self._flush_lock = threading.Lock()
+        self.running: set[Deferral] = set()
+        self.unsent: dict[int, weakref.ref[Task]] = {}
+        """The placeholders by their serial numbers. Each has its deferral or buffered call in `Task.submission`."""
+        self._buffered_bytes = 0
+
+    @staticmethod
+    def current() -> Deferral | None:
+        """The deferral whose thread this is."""
+        return _current.get()
+
+    def has_capacity(self) -> bool:
+        return len(self.running) < DEFERRALS_MAX
+
+    def is_unsent(self, task: Task) -> bool:
+        return task.serial in self.unsent
+
+    def start(
+        self, keys: Sequence[Any], submit: Callable[[Deferral], Sequence[Task]], is_optional: bool = True
+    ) -> list[Task]:
+        """Returns a placeholder for each key, and calls `submit` on a new thread.
+
+        `submit` returns a task for each key, or none if the deferral is abandoned. Nothing else may use these tasks,
+        and they must have been sent.
+        """
+        tasks = [self._session.new_task(key) for key in keys]
+        deferral = Deferral(tasks, is_optional)
+        arguments = (self._run, deferral, submit)
+        thread = threading.Thread(target=contextvars.copy_context().run, args=arguments, name="starling-deferral")
+        thread.daemon = True
+        with self._lock:
+            thread.start()
+            self.running.add(deferral)
+            for task in tasks:
+                self._add(task, deferral)
+        return tasks
+
+    def _add(self, task: Task, submission: Deferral | _BufferedCall) -> None:
+        task.submission = submission
+        self.unsent[task.serial] = weakref.ref(task)
+
+    def _run(self, deferral: Deferral, submit: Callable[[Deferral], Sequence[Task]]) -> None:
+        # The lock is free once `start` has registered the placeholders.
+        with self._lock:
+            _current.set(deferral)
+        tasks: Sequence[Task] = ()
+        problem = "the program is ending"
+        try:
+            tasks = submit(deferral)
+        except BaseException as error:
+            problem = str(error)
+        try:
+            for position, reference in enumerate(deferral.placeholders):
+                if (placeholder := reference()) is not None:
+                    self._resolve(placeholder, tasks[position] if tasks else problem)
+            self._flush()
+        finally:
+            self.running.discard(deferral)
+            deferral.finished.set()
+
+    def _resolve(self, placeholder: Task, outcome: Task | str) -> None:
+        """Gives a placeholder its task, or fails it for this reason."""
+        if isinstance(outcome, str):
+            callbacks = self._session.fail_placeholder(placeholder, outcome)
+        else:
+            callbacks = self._session.take_over(placeholder, outcome)
+        with self._lock:
+            del self.unsent[placeholder.serial], placeholder.submission
+        for callback in callbacks:
+            callback()
+
+    def buffer(self, key: Any, inputs: Sequence[Task], send: Callable[[], Task], nbytes: int = 0) -> Task:
+        """Calls `send` once all inputs are sent, which may be at once. Returns its task, or a placeholder for it."""
+        self._session.check_inputs(inputs)
+        if len(self.unsent) >= _BUFFERED_CALLS_MAX or self._buffered_bytes + nbytes > _BUFFERED_BYTES_MAX:
+            self.submit_now(inputs)
+        with self._lock:
+            if any(map(self.is_unsent, inputs)):
+                task: Task = self._session.new_task(key)
+                self._add(task, _BufferedCall(list(inputs), send, nbytes))
+                self._buffered_bytes += nbytes
+                return task
+        return send()
+
+    def _flush(self) -> None:
+        """Sends the buffered calls whose inputs are sent, and forgets the placeholders that were dropped."""
+        with self._flush_lock:
+            has_progress = True
+            while has_progress:
+                with self._lock:
+                    references, self._buffered_bytes = list(self.unsent.items()), 0
+                has_progress = False
+                for serial, reference in references:
+                    has_progress |= self._try_to_send(serial, reference())
+
+    def _try_to_send(self, serial: int, task: Task | None) -> bool:
+        with self._lock:
+            if task is None:
+                self.unsent.pop(serial, None)
+            if task is None or not isinstance(call := getattr(task, "submission", None), _BufferedCall):
+                return False
+            if any(map(self.is_unsent, call.inputs)):
+                self._buffered_bytes += call.nbytes
+                return False
+        try:
+            outcome: Task | str = call.send()
+        except Exception as error:
+            outcome = str(error)
+        self._resolve(task, outcome)
+        return True
+
+    def submit_now(self, tasks: Iterable[Task], is_cancellation: bool = False) -> None:
+        """Returns once the cluster knows these tasks. It waits for no task, except in deferrals that are not
+        optional."""
+        self._wait_until_sent(tasks, lambda deferral: deferral.is_optional or is_cancellation)
+
+    def wait_until_sent(self, tasks: Iterable[Task]) -> None:
+        """Like :meth:`submit_now`, but lets the deferrals take their time."""
+        self._wait_until_sent(tasks, lambda _: False)
+
+    def _wait_until_sent(self, tasks: Iterable[Task], should_interrupt: Callable[[Deferral], bool]) -> None:
+        unsent = list(tasks) if self.unsent else []
+        while unsent := list(filter(self.is_unsent, unsent)):
+            deferrals = self._deferrals_before(unsent)
+            for deferral in filter(should_interrupt, deferrals):
+                deferral.is_interrupted = True
+            for deferral in deferrals:
+                self._session.wait_for(deferral.finished, flags=None)
+            if not deferrals:
+                self._flush()
+
+    def _deferrals_before(self, tasks: Sequence[Task]) -> set[Deferral]:
+        deferrals, seen, stack = set(), set(tasks), list(tasks)
+        while stack:
+            submission = getattr(stack.pop(), "submission", None)
+            if isinstance(submission, Deferral):
+                deferrals.add(submission)
+            elif submission is not None:
+                stack += set(submission.inputs) - seen
+                seen.update(submission.inputs)
+        return deferrals
+
+    def abandon_all(self) -> None:
+        """Ends the threads before the interpreter does, so that they remove their temporary files."""
+        deferrals, time_left = list(self.running), deadline(_EXIT_SECONDS)
+        for deferral in deferrals:
+            deferral.abandon()
+        for deferral in deferrals:
+            deferral.finished.wait(time_left())

@@ -1,0 +1,89 @@
+"""Copies the functions and arguments of tasks that are pickled later, since the program may change them meanwhile."""
+
+from __future__ import annotations
+
+import io
+import pickle
+import types
+from typing import Any, Final
+
+import cloudpickle
+
+from starling.future import Future
+
+_BYTES_MAX: Final = 64 * 1024 * 1024
+_SHARED_MODULES: Final = (
+    "starling._frames.",
+    "starling._protocol.portable_functions",
+    "starling._dask_compat.exchange",
+)
+"""The passes recognize the objects of these modules by their identity. The program cannot change them."""
+
+
+def _shared(index: int) -> Any:
+    """Stands for `_Unpickler.shared.__getitem__`."""
+    raise NotImplementedError
+
+
+class _Buffer(io.BytesIO):
+    def write(self, data: Any) -> int:
+        if self.tell() + memoryview(data).nbytes > _BYTES_MAX:
+            raise pickle.PicklingError("too large to copy")
+        return super().write(data)
+
+
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    def __init__(self, file: io.BytesIO) -> None:
+        super().__init__(file)
+        self.shared: list[Any] = []
+        self.has_user_functions = False
+
+    def reducer_override(self, obj: Any) -> Any:
+        if obj is _shared:
+            return NotImplemented
+        is_function = isinstance(obj, types.FunctionType)
+        module = (obj.__module__ if is_function else type(obj).__module__) or ""
+        if type(obj) is Future or module.startswith(_SHARED_MODULES):
+            self.shared.append(obj)
+            return _shared, (len(self.shared) - 1,)
+        reduction = super().reducer_override(obj)
+        if reduction is not NotImplemented and isinstance(obj, type) and not _is_of_library(obj):
+            # Loading the class would give the original one, and overwrite its methods.
+            raise pickle.PicklingError("a class that is pickled by value")
+        self.has_user_functions |= is_function and reduction is not NotImplemented and not _is_of_library(obj)
+        return reduction
+
+
+def _is_of_library(obj: Any) -> bool:
+    package = (obj.__module__ or "").partition(".")[0]
+    return package in ("builtins", "dask", "pandas", "numpy", "pyarrow")
+
+
+class _Unpickler(pickle.Unpickler):
+    shared: list[Any]
+
+    def find_class(self, module: str, name: str) -> Any:
+        return self.shared.__getitem__ if (module, name) == (__name__, "_shared") else super().find_class(module, name)
+
+
+def snapshot(value: Any) -> Any | None:
+    """A deep copy, in which functions have copies of the variables that they read. None if the value is too large, or
+    cannot be copied."""
+    file = _Buffer()
+    try:
+        (pickler := _Pickler(file)).dump(value)
+        file.seek(0)
+        unpickler = _Unpickler(file)
+        unpickler.shared = pickler.shared
+        return unpickler.load()
+    except Exception:
+        return None
+
+
+def may_have_user_functions(value: Any) -> bool:
+    """False if the value has no function whose variables travel with it."""
+    try:
+        (pickler := _Pickler(_Buffer())).dump(value)
+    except Exception:
+        return True
+    return pickler.has_user_functions
