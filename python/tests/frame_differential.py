@@ -43,7 +43,7 @@ SMALL_SOURCES = [
     *["file", "typed"] * 5,
     *["arrow"] * 3,
     *["many", "late", "memory", "blocks", "persisted"] * 3,
-    *["csv", "hive", "filtered"] * 2,
+    *["csv", "options0", "options1", "hive", "filtered"] * 2,
     "staged",
     *["store", "store", "store_hive", "row_groups", "arrow"],
 ]

@@ -119,7 +119,24 @@ def make_layouts(folder: Path, seed: int) -> Sources:
         frames["typed"] = dd.read_parquet(folder / "typed", calculate_divisions=True)
         dd.from_pandas(data.assign(u=data.n.abs().astype("uint16")), 3).to_parquet(folder / "arrow", write_index=False)
         frames["arrow"] = dd.read_parquet(folder / "arrow", dtype_backend="pyarrow").drop(columns="t")
+        frames |= {f"options{i}": csv_with_options(data, folder / f"options{i}", rng) for i in range(2)}
         return frames, {name: frame.compute() for name, frame in frames.items()}
+
+
+def csv_with_options(data: pd.DataFrame, folder: Path, rng: random.Random) -> dd.DataFrame:
+    """Two files in a random dialect, with narrow and nullable dtypes, and dates that may not be in ISO 8601."""
+    has_header, is_compressed, missing = rng.random() < 0.6, rng.random() < 0.25, rng.choice(["", "?"])
+    dialect = {"sep": rng.choice(",;\t"), "encoding": rng.choice(["utf-8", "utf-8", "latin1"])}
+    data = data.assign(s=data.s.replace("ab", "é"), t=data.t.dt.floor("D"), gap=data.gap.astype("Int64"))
+    spelling = {"header": has_header, "na_rep": missing, "date_format": rng.choice(["%Y-%m-%d", "%m/%d/%Y"])}
+    folder.mkdir()
+    for number, rows in enumerate((data[:25], data[25:])):
+        rows.to_csv(folder / f"{number}.csv{'.gz' * is_compressed}", index=False, **dialect, **spelling)
+    dtypes = {"n": "int16", "x": float, "gap": "Int32", "tiny": "int8", "flag": bool, "s": rng.choice([str, object])}
+    options = {"dtype": dtypes, "parse_dates": ["t"], "na_values": missing} | (
+        {} if has_header else {"names": list(data)}
+    )
+    return dd.read_csv(folder / "*", None if is_compressed else rng.choice([400, None]), **dialect, **options)
 
 
 def write_files(folder: Path, rng: random.Random, sizes: list[int], padding_bytes: int) -> None:

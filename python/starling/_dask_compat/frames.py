@@ -6,13 +6,14 @@ As in `expressions`, a missing name is a placeholder. The functions raise `Inter
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+import functools
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pandas as pd
 
-from starling._dask_compat.expressions import InternalsChanged, import_private, is_missing
+from starling._dask_compat.expressions import InternalsChanged, Task, import_private, is_missing
 from starling._protocol.portable_functions import PortableFunction
 
 ArrowDatasetEngine: Final = import_private("dask.dataframe.io.parquet.arrow", "ArrowDatasetEngine")
@@ -65,6 +66,8 @@ class CsvBlock(NamedTuple):
     length: int | None
     is_first: bool
     is_last: bool
+    arguments: tuple[Any, ...]
+    """For :attr:`CsvRead.function`. The first is the task that reads the bytes."""
 
 
 class CsvRead(NamedTuple):
@@ -76,6 +79,12 @@ class CsvRead(NamedTuple):
     header: bytes
     sample: pd.DataFrame
     path_column: str | None
+    checks_columns: bool
+    """The option `enforce`."""
+    has_all_blocks: bool
+    """False if the expression selects partitions."""
+    function: Any
+    """It takes a block's arguments and the keyword `columns`, and returns the partition."""
 
 
 def csv_read(from_map: Any) -> CsvRead | None:
@@ -87,12 +96,26 @@ def csv_read(from_map: Any) -> CsvRead | None:
     with _reading("the expression of read_csv"):
         keywords = from_map.func.keywords
         blocks = [
-            CsvBlock(task.args[0], task.args[1], task.args[2], is_first, is_last)
-            for task, (_, is_first, is_last) in zip(*from_map.iterables, strict=True)
+            CsvBlock(task.args[0], task.args[1], task.args[2], part[1], part[2], (task, part))
+            for task, part in zip(*from_map.iterables, strict=True)
         ]
+        selected = from_map.operand("_partitions")
         return CsvRead(
-            blocks, keywords["reader"], keywords["kwargs"], keywords["header"], keywords["head"], keywords["colname"]
+            blocks if selected is None else [blocks[number] for number in selected],
+            *(keywords[name] for name in ("reader", "kwargs", "header", "head", "colname", "enforce")),
+            has_all_blocks=selected is None,
+            function=from_map.func,
         )
+
+
+def csv_task_function(read: CsvRead, reader: Callable[..., pd.DataFrame]) -> Callable[..., pd.DataFrame]:
+    """:attr:`CsvRead.function` with a replacement for `pandas.read_csv`."""
+    return functools.partial(read.function, reader=reader)
+
+
+def with_function(task: Task, function: Callable[..., Any]) -> Task:
+    """A task that calls another function with the same arguments."""
+    return Task(task.key, function, *task.args, **task.kwargs, _data_producer=task.data_producer)
 
 
 def csv_na_strings() -> list[str]:

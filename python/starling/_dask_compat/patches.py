@@ -157,6 +157,13 @@ PATCHES: Final[dict[str, Patch]] = {
         "self",
         since=(2025, 4),
     ),
+    "read_task": Patch(
+        f"{_FRAMES}.io.io:FromMap._filtered_task",
+        "converts only the columns of CSV that a computation needs",
+        "tasks that read CSV are slower",
+        "self, name, index",
+        since=(2025, 4),
+    ),
     "quantile_seed": Patch(
         f"{_FRAMES}._quantiles:RepartitionQuantiles._defaults",
         "seeds the sample of a sort independently of the name of its input",

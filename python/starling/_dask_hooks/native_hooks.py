@@ -82,6 +82,7 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("shuffle_targets", _shuffle_targets)
     patching.attach("parquet_task", functools.partial(_call_write_hook, "write_task"))
     patching.attach("parquet_barrier", functools.partial(_call_write_hook, "barrier_layer"))
+    patching.attach("read_task", _read_task)
     patching.modify("quantile_seed", _fix_seed)
     patching.attach("tokenize_parquet", tokenize_parquet_read)
 
@@ -118,6 +119,19 @@ def _call_write_hook(wrapper: str, method: Callable[..., Any], expression: Any, 
     from starling._frames import stale_files
 
     return getattr(stale_files, wrapper)(method, expression, *args)
+
+
+def _read_task(make_task: Callable[..., Any], expression: Any, /, *args: Any, **kwargs: Any) -> Any:
+    task = make_task(expression, *args, **kwargs)
+    if not _is_planned.get():
+        return task
+    from starling._frames.settings import engine_status
+
+    if engine_status():
+        return task
+    from starling._frames.csv_tasks import narrow_task
+
+    return narrow_task(expression, task)
 
 
 def _call_task_hook(wrapper: str, method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

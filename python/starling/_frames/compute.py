@@ -34,6 +34,7 @@ from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, w
 from starling._frames.file_inspection import FileInspector
 from starling._frames.finishing import Remainder
 from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_plan
+from starling._frames.read_failures import ReadError
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.writing import PartlyWritten
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
@@ -202,6 +203,8 @@ def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settin
     if isinstance(error, PartlyWritten):
         raise error
     _record(client, "failed", roots, plan, f"the engine failed: {type(error).__name__}")
+    if isinstance(error, ReadError):
+        raise error.error from None
     if settings.mode is Mode.REQUIRE:
         raise NativeError(f"starling.native is require, but the engine failed: {error}") from error
     logger.info("Python's tasks take over, since the engine failed: %s", error)

@@ -14,6 +14,7 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
+from starling._frames.csv_tasks import csv_bytes
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, operation_of, walk
 from starling._frames.failures import has_mismatch
@@ -21,7 +22,7 @@ from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
 from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
-from starling._frames.rules.csv import csv_files
+from starling._frames.rules.csv import require_csv
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable, persisted_futures
 from starling._frames.selectivity import estimate_selectivity
@@ -176,7 +177,7 @@ def _estimate_bytes(leaf: Expr) -> int:
         if operation == "ReadParquetPyarrowFS" and all(sizes := arrow_files(leaf).sizes):
             return sum(filter(None, sizes))
         if operation == "FromMapProjectable":
-            return _estimate_file_bytes(csv_files(leaf))
+            return csv_bytes(require_csv(leaf))
         if operation in ("FromPandas", "FromPandasDivisions"):
             return int(np.sum(from_pandas_data(leaf).memory_usage()))
     if futures := persisted_futures(leaf):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import uuid
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -17,13 +18,14 @@ from starling._frames.hash_check import check_hash
 from starling._frames.join_writing import JoinWritePlan, run_join_write
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.planner import Plan, make_plan
+from starling._frames.read_failures import raise_read_error, switch_reader
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable, TaskTable
 from starling._frames.writing import run_write
 from starling._sql.arrow_exchange import NumberedFiles, Partitions, fetch_or_store_rows, fetch_rows, store_rows
-from starling.errors import StarlingError
+from starling.errors import ClusterLost, StarlingError
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -97,12 +99,19 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
         return [None]
     fully_matched: set[str] = set()
     while plan.fragments:
+        run = _PlanRun(client, plan)
         try:
-            outcome = _PlanRun(client, plan).run()
+            outcome = run.run()
+        except ClusterLost:
+            raise
         except StarlingError as error:
-            if not _record_failure(plan, error):
+            if _record_failure(plan, error):
+                outcome = set()
+            elif switch_reader(plan.translator, run.names, error):
+                continue
+            else:
+                raise_read_error(client, plan.translator, error)
                 raise
-            outcome = set()
         if not isinstance(outcome, set):
             return plan.remainder(outcome)
         fully_matched |= outcome
@@ -138,6 +147,11 @@ class _PlanRun:
         files = {name: item.source for name, item in plan.translator.tables.items() if isinstance(item, FileTable)}
         self._tables: dict[str, Any] = files
         self._readers_left: Counter[str] = Counter()
+
+    @property
+    def names(self) -> Collection[str]:
+        """The generated names in the statements."""
+        return self._readers_left.keys()
 
     def run(self) -> dict[str, Expr] | set[str]:
         """Returns the results by fragment name. If some outer join sides have no unmatched rows, returns their ids

@@ -43,7 +43,7 @@ def warn_failed(error: Exception) -> None:
     if _mark_reported([type(error).__name__]):
         _warn(
             f"The SQL engine failed, so Python tasks run the whole computation instead: {type(error).__name__}: {error}"
-            "\nCommon causes are a meta that differs from the partitions, irregular CSV, and integer overflow. "
+            "\nCommon causes are a meta that differs from the partitions, and integer overflow. "
             "The logger starling.native reports further failures at the level INFO."
         )
 

@@ -45,6 +45,9 @@ class FileInspector:
         require(all(result is not None for result in self._results[key]), "a file that the client cannot read")
         return self._results[key]
 
+    def can_run_tasks(self) -> bool:
+        return self._client is None or _can_run_tasks(self._client)
+
     def _call_on_workers(self, function: Callable[..., Any], calls: Sequence[tuple[Any, ...]]) -> list[Any] | None:
         client = self._client
         if client is None or sum(len(call[0]) for call in calls) <= CLIENT_FILES_MAX or not _can_run_tasks(client):

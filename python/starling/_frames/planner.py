@@ -119,7 +119,8 @@ def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
     """True if the engine runs each `to_parquet`, they share no costly step, and none writes where another reads."""
     seen, folders, paths = set[str](), list[str](), list[str]()
     for plan in map(make_plan, requests):
-        tables = list(plan.translator.tables.values())
+        names = plan.write.statement.names if isinstance(plan.write, WritePlan) else plan.translator.tables
+        tables = [table for name, table in plan.translator.tables.items() if name in names]
         costly = {expr._name for expr in walk(plan.roots) if operation_of(expr) in HEAVY_OPERATIONS}
         if not plan.write or not seen.isdisjoint(costly) or not all(isinstance(it, FileTable) for it in tables):
             return False

@@ -9,9 +9,9 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from starling._frames.decline import Decline, require
 
@@ -56,6 +56,17 @@ class Cte:
         )
 
 
+class Shortcut(NamedTuple):
+    """A faster way to some of a CTE's columns, which may fail where the CTE would not."""
+
+    cte: Cte
+    missing_columns: set[str]
+    columns_max: int
+    """For more columns it is not faster."""
+    table: str
+    on_failure: Callable[[], None]
+
+
 @dataclass
 class Statement:
     """A query with the CTEs that it needs."""
@@ -94,6 +105,11 @@ class CteBuilder:
     def __init__(self) -> None:
         self._ctes: list[Cte] = []
         self._numbers = itertools.count()
+        self.shortcuts: dict[str, Shortcut] = {}
+        """By the name of the CTE. One is used if it has all columns that the statements need."""
+        self.uses_shortcuts = True
+        self.prefers_shortcuts = False
+        """True to ignore their `columns_max`."""
 
     def new_name(self, kind: str) -> str:
         return f"{kind}{next(self._numbers)}"
@@ -102,6 +118,21 @@ class CteBuilder:
         columns = [self.new_name("col") for _ in selects[0][0]]
         self._ctes.append(Cte(self.new_name("step"), columns, selects, is_costly, is_nondeterministic))
         return self._ctes[-1]
+
+    def add_shortcut(
+        self, name: str | None, values: Mapping[str, str], table: str, columns_max: int, on_failure: Callable[[], None]
+    ) -> None:
+        """`values` has an expression over the table for some columns of the named CTE."""
+        cte = next(item for item in reversed(self._ctes) if item.name == name)
+        faster = Cte(cte.name, list(values), [(list(values.values()), f"FROM {table}")], is_costly=True)
+        self.shortcuts[cte.name] = Shortcut(faster, set(cte.columns) - set(values), columns_max, table, on_failure)
+
+    def _fastest(self, cte: Cte, readers: Iterable[Statement]) -> Cte:
+        if not (self.uses_shortcuts and (shortcut := self.shortcuts.get(cte.name))):
+            return cte
+        used = names_in(readers).intersection(cte.columns)
+        is_faster = self.prefers_shortcuts or len(used) <= shortcut.columns_max
+        return shortcut.cte if is_faster and used.isdisjoint(shortcut.missing_columns) else cte
 
     def statements(
         self, selects: Sequence[str], materialized: Collection[str] = ()
@@ -112,6 +143,7 @@ class CteBuilder:
         queries = [Statement(select) for select in selects]
         for cte in reversed(self._ctes):
             readers = [item for item in (*queries, *shared) if cte.name in item.names]
+            cte = self._fastest(cte, readers)
             copies = sum(item.names[cte.name] for item in readers)
             is_shared = (cte.is_costly and len(readers) > 1) or (cte.is_nondeterministic and copies > 1)
             if is_shared or cte.name in materialized:

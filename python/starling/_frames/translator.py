@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
@@ -71,6 +72,8 @@ class TaskTable:
     """Given the needed fields: each task's function and arguments. It returns `as_partition` of `schema_of(fields)`."""
     description: str
     """For `explain`, so it must not contain credentials."""
+    failed_call: Callable[[str], tuple[Any, ...] | None] | None = dataclasses.field(default=None, kw_only=True)
+    """Given the error of a query: Dask's own call for the partition that has caused it, if any."""
 
 
 class Translator:
@@ -185,6 +188,8 @@ class Translator:
 
     def _from_python(self, expr: Expr, reason: str) -> Frame:
         if expr._name not in self._python_frames:
+            # If a shortcut failed, the program's functions would run again.
+            self.ctes.uses_shortcuts = False
             fields = self.fields_of(expr._meta)
             self._python_frames[expr._name] = self.scan_fields(expr, PythonTable(expr, fields, reason))
         return self._python_frames[expr._name]

@@ -23,8 +23,8 @@ class PortableFunction:
         self._function = function
         self.__name__, self.__doc__ = function.__name__, function.__doc__
 
-    def __call__(self, *args: Any) -> Any:
-        return self._function(*args)
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return self._function(*args, **kwargs)
 
     def __reduce__(self) -> tuple[Any, ...]:
         if len(self._pickled) < _CACHED_BYTES_MIN:

@@ -1,0 +1,156 @@
+"""`read_csv` with the engine gives the rows, partitions and errors of Dask's own tasks."""
+
+import gzip
+import io
+import logging
+import pickle
+import warnings
+import zipfile
+
+import dask
+import dask.dataframe as dd
+import pandas as pd
+import pytest
+from frame_comparison import strict_difference
+from test_native_pickles import ReleasedUnpickler
+
+import starling
+from starling._dask_compat.frames import csv_read
+from starling._frames import csv_tasks
+from starling._frames.compute import outcomes
+from starling._frames.costs import CostModel
+from starling._frames.file_inspection import FileInspector
+from starling._frames.planner import PlanRequest, make_plan
+from starling._protocol import serialization
+
+pytestmark = pytest.mark.full_program
+
+NAMES = ["k", "n", "x", "word", "flag", "day", "time"]
+HEADER = ",".join(NAMES) + "\n"
+ROWS = "".join(
+    f"{i % 3},{i},{i / 4},{['é', 'b', '', '-'][i % 4]},{i % 2},{i % 12 + 1:02}/0{i % 5 + 1}/2024,2024-01-1{i % 9}\n"
+    for i in range(48)
+)
+PLAIN = "a,b,c\n" + "1,x,2\n" * 30
+
+
+@pytest.fixture(autouse=True)
+def engine(client):
+    outcomes.clear()
+    with dask.config.set({"starling.native": "require", "scheduler": client}), warnings.catch_warnings():
+        warnings.simplefilter("error", starling.NativeWarning)
+        yield
+
+
+def write(folder, text, name="rows.csv", encoding="utf-8"):
+    (folder / name).write_bytes(text.encode(encoding))
+    return folder / name
+
+
+def assert_as_dask(lazy):
+    found = lazy.compute()
+    with dask.config.set({"starling.native": "off"}):
+        assert strict_difference({"rows": found}, {"rows": lazy.compute(scheduler="sync")}) is None
+    assert "Python:" not in starling.explain(lazy)
+
+
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        (ROWS, {"header": None}),
+        (ROWS, {"names": NAMES, "encoding": "latin1", "parse_dates": ["day"], "dayfirst": True}),
+        ("title\n" + HEADER + ROWS, {"skiprows": 1, "usecols": ["k", "word", "day"], "parse_dates": ["day"]}),
+        (HEADER + ROWS, {"dtype": {"k": "uint8", "n": "Int16", "x": "float32", "word": object, "flag": "boolean"}}),
+        (HEADER + ROWS, {"engine": "pyarrow", "parse_dates": ["time"], "assume_missing": True}),
+        (HEADER + ROWS, {"include_path_column": True, "dtype": {"word": pd.CategoricalDtype(["b", "é", "-"])}}),
+    ],
+    ids=lambda value: "-".join(value) if isinstance(value, dict) else "",
+)
+def test_options_keep_the_order_and_labels_of_blocks(tmp_path, text, options):
+    paths = [write(tmp_path, text, name, options.get("encoding", "utf-8")) for name in ("b.csv", "a.csv")]
+    rows = dd.read_csv(paths, blocksize=700, sample=700, **options)
+    assert_as_dask(rows[list(rows.columns[1:])])
+
+
+def test_the_engine_reads_plain_files_without_python_workers(tmp_path, monkeypatch):
+    monkeypatch.setattr(FileInspector, "can_run_tasks", lambda _: False)
+    dtypes = {"k": "uint8", "n": "int16", "x": "float32", "flag": bool}
+    path = write(tmp_path, (HEADER + ROWS).replace(",", "\t"))
+    rows = dd.read_table(path, dtype=dtypes, na_values="-", parse_dates=["time"])
+    groups = rows[rows.flag].groupby(["k", "word"], dropna=False).agg({"n": "max", "x": "min", "time": "max"})
+    assert_as_dask(groups)
+    assert "rows.csv" in starling.explain(groups)
+
+
+def test_compressed_files_in_a_store_do_not_show_their_options(tmp_path):
+    with zipfile.ZipFile(tmp_path / "store.zip", "w") as store:
+        store.writestr("rows.csv.gz", gzip.compress(PLAIN.encode()))
+    options = {"fo": f"{tmp_path}/store.zip"}
+    total = dd.read_csv("zip://rows.csv.gz", blocksize=None, storage_options=options).groupby("b").c.sum()
+    assert_as_dask(total)
+    assert "store.zip" not in starling.explain(total)
+
+
+@pytest.mark.parametrize("tail", ["1,x\n", "1,007,2\n1,1.50,2\n" * 30, "1,TRUE,2\n" * 40, '1,"x"y,2\n'])
+def test_tasks_read_what_the_engine_refuses(tmp_path, caplog, tail):
+    sizes = dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150, assume_missing=True).groupby("b").size()
+    assert "rows.csv" in starling.explain(sizes)
+    with caplog.at_level(logging.INFO, "starling.native"):
+        assert_as_dask(sizes)
+    assert "the engine has refused" in caplog.text
+    assert outcomes == {"native": 1}
+    assert "which tasks parse" in starling.explain(sizes)
+
+
+@pytest.mark.parametrize(
+    ("tail", "error", "message"),
+    [(",x,2\n", ValueError, "Mismatched dtypes"), ("1,x,2\n1,x,y,2\n", pd.errors.ParserError, "Expected 3 fields")],
+)
+def test_a_bad_block_raises_the_error_of_dask(tmp_path, tail, error, message):
+    with pytest.raises(error, match=message):
+        dd.read_csv(write(tmp_path, PLAIN + tail), blocksize=150).a.sum().compute()
+
+
+def test_tasks_skip_other_columns_only_while_the_engine_is_on(tmp_path):
+    doubled = dd.read_csv(write(tmp_path, PLAIN + "1,x,bad\n")).a.map_partitions(lambda part: part * 2)
+    with dask.config.set({"starling.native": "on", "starling.native-min-size": 0}):
+        assert doubled.persist().compute().tolist() == [2] * 31
+    for settings in ({"starling.native": "off"}, {"starling.native": "on"}, {"scheduler": "sync"}):
+        with dask.config.set(settings), pytest.raises(ValueError, match="Mismatched dtypes"):
+            (doubled + 1).compute()
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "columns"),
+    [
+        ("a,a,b\n1,22,333\n", {}, ["a.1"]),
+        (PLAIN + "1,x,y,2\n1,x,3\n", {"on_bad_lines": "skip"}, ["c"]),
+        (PLAIN + "\fa,b,c\n10,20,30,40\n", {"dtype": str}, ["a"]),
+        ("11,22,33\n", {"names": [2, 1, 0]}, [2]),
+        ("11,22,33\n", {"header": None, "usecols": [1, 2]}, [2]),
+        (PLAIN, {"dtype": {0: "int8"}, "dtype_backend": "pyarrow"}, ["a", "b"]),
+        (PLAIN, {"engine": "pyarrow"}, []),
+        ("d,n\n" + "13/01/2024,1\n,2\n02/01/2024,3\n" * 20, {"parse_dates": ["d"]}, ["d"]),
+        ("d,n\n" + "01.02.24,1\n" * 20, {"parse_dates": ["d"], "date_format": {"d": "%d.%m.%y"}}, ["d", "n"]),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:Parsing dates")
+def test_a_narrow_reader_gives_the_partitions_of_dask(tmp_path, text, options, columns):
+    """A form feed separates files."""
+    paths = [write(tmp_path, part, f"{number}.csv") for number, part in enumerate(text.split("\f"))]
+    read = csv_read(next(it for it in dd.read_csv(paths, 100, **options).expr.walk() if not it.dependencies()))
+    narrow = csv_tasks.block_reader(read, columns)
+    for block in read.blocks:
+        task, part = block.arguments
+        found, expected = (function(task(), part, columns=columns) for function in (narrow, read.function))
+        pd.testing.assert_frame_equal(found, expected, check_exact=True)
+
+
+def test_workers_of_protocol_10_can_read_blocks(tmp_path):
+
+    total = dd.read_csv(write(tmp_path, HEADER + ROWS), parse_dates=["day"]).day.max()
+    table, *_ = make_plan(PlanRequest([total.expr], CostModel(0), is_result=True)).translator.tables.values()
+    ((function, number, task, part),) = table.calls([field for field in table.fields if field.key == "day"])
+    head, *buffers = serialization.dumps(function)
+    partition = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()(number, task(), part)
+    assert pickle.loads(pickle.dumps(partition, 5)).column(0)[1].as_py() == pd.Timestamp("2024-02-02")
