@@ -162,6 +162,12 @@ PATCHES: Final[dict[str, Patch]] = {
         "converts only the columns of CSV that a computation needs",
         "tasks that read CSV are slower",
         "self, name, index",
+    ),
+    "merge_meta": Patch(
+        f"{_FRAMES}._merge:Merge._meta.func",
+        "finds the columns of a plain merge without running one",
+        "building and optimizing joins is slower",
+        "self",
         since=(2025, 4),
     ),
     "quantile_seed": Patch(

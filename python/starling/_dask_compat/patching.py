@@ -156,6 +156,8 @@ def _wrap(owner: Any, name: str, wrapper: Wrapper, in_place: bool) -> None:
     if isinstance(owner, type):
         original = function if name in vars(owner) else _inherited(owner, name)
         setattr(owner, name, _bind(wrapper, original, function))
+    elif isinstance(owner, functools.cached_property):
+        setattr(owner, name, _bind(wrapper, function, function))
     elif in_place and isinstance(function, types.FunctionType) and function.__closure__ is None:
         _replace_code(function, wrapper)
     else:

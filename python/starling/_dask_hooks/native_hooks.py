@@ -85,6 +85,15 @@ def _attach(_: types.ModuleType) -> None:
     patching.attach("read_task", _read_task)
     patching.modify("quantile_seed", _fix_seed)
     patching.attach("tokenize_parquet", tokenize_parquet_read)
+    patching.attach("merge_meta", _merge_meta)
+
+
+def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
+    if not _has_clients:
+        return by_dask(merge)
+    from starling._dask_compat.merge_meta import merge_meta
+
+    return merge_meta(by_dask, merge)
 
 
 def _fix_seed(defaults: dict[str, Any]) -> None:
