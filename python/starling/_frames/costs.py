@@ -16,7 +16,7 @@ from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
 from starling._frames.csv_tasks import csv_bytes
 from starling._frames.decline import Decline, require
-from starling._frames.expressions import Expr, operation_of, walk
+from starling._frames.expressions import Expr, ndim_of, operation_of, walk
 from starling._frames.failures import has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
@@ -79,9 +79,9 @@ class CostModel:
 
     def check_result_width(self, expr: Expr) -> None:
         """:meth:`check` for the number of columns alone, which saves the translation of a wide frame."""
-        if self._nbytes_min:
-            meta = expr.frame._meta if operation_of(expr) in REDUCTIONS else expr._meta
-            self._check_width(expr, len(meta.columns) if getattr(meta, "ndim", 0) == 2 else 1)
+        rows = expr.frame if operation_of(expr) in REDUCTIONS else expr
+        if self._nbytes_min and ndim_of(rows) == 2:
+            self._check_width(expr, len(rows._meta.columns))
 
     def _check_width(self, expr: Expr, columns: int) -> None:
         # DataFusion finds columns by a linear search, so the time to plan a query grows with their square.

@@ -201,6 +201,8 @@ class _Planner:
                 plan.fragments[expr._name] = self._fragment(expr, is_result)
             except Decline as decline:
                 plan.reasons[expr._name] = str(decline)
+                if str(decline) == NEEDS_OPTIMIZER.reason and not self._request.is_optimized:
+                    return
                 read_by_python.update(item._name for item in expr.dependencies())
 
     def _fragment(self, expr: Expr, is_result: bool) -> Fragment:
