@@ -45,7 +45,7 @@ SMALL_SOURCES = [
     *["many", "late", "memory", "blocks", "persisted"] * 3,
     *["csv", "options0", "options1", "hive", "filtered"] * 2,
     "staged",
-    *["store", "store", "store_hive", "row_groups", "arrow"],
+    *["store", "store", "store_hive", "row_groups", "arrow_fs"],
 ]
 LARGE_SOURCES = [*["padded"] * 5, "padded_many"]
 OUTCOMES = ["WRONG", "Dask differs", "fell back", "native", "declined", "refused by Dask"]

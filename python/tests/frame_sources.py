@@ -81,7 +81,7 @@ def sources_read_by_tasks(folder: Path, rng: random.Random) -> dict[str, dd.Data
         "store": dd.read_parquet("files", **store),
         "store_hive": dd.read_parquet("hive", filters=rng.sample(FILTERS[:4], 1), **store),
         "row_groups": dd.read_parquet(folder / "files", split_row_groups=True),
-        "arrow": dd.read_parquet(str(folder / "files"), filesystem="arrow"),
+        "arrow_fs": dd.read_parquet(str(folder / "files"), filesystem="arrow"),
     }
 
 

@@ -162,6 +162,7 @@ PATCHES: Final[dict[str, Patch]] = {
         "converts only the columns of CSV that a computation needs",
         "tasks that read CSV are slower",
         "self, name, index",
+        since=(2025, 4),
     ),
     "merge_meta": Patch(
         f"{_FRAMES}._merge:Merge._meta.func",
