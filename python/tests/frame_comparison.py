@@ -57,6 +57,9 @@ def strict_difference(actual: Any, expected: Any) -> Difference | None:
 
 def difference_from_pandas(actual: Any, expected: Any, has_column_order: bool, has_late_blanks: bool) -> str | None:
     """Like `difference_in_any_order`, but allows for what Dask does not promise."""
+    if expected is pd.NA:
+        # Dask's reductions of nullable columns give NaN.
+        expected = np.nan
     if not has_column_order and expected.ndim == 2 and set(actual) == set(expected):
         expected = expected[list(actual)]
     if TOLERANCES["float64"] == TOLERANCES["float32"]:

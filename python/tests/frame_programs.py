@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
+from frame_aggregations import AGGREGATIONS
 from frame_templates import TEMPLATES, WORDS
 
 AGGREGATES = ["min", "max", "count", "size", "sum", "mean", "std", "var", "median"]
@@ -93,6 +94,9 @@ class Generator:
             return self.apply([self.assign, self.assign, self.filter], attempts=3)
         if random.Random(f"written join {self.seed}").random() < 0.1:
             return self.written_join()
+        if random.Random(f"aggregation {self.seed}").random() < 0.15:
+            before = self.rng.choices([self.assign, self.filter, self.merge, self.sort], k=self.pick(0, 0, 1))
+            return self.apply([*before, lambda: self.pick(*AGGREGATIONS)(self)], attempts=5)
         steps = [self.assign, self.filter, self.merge, self.group] * 3 + [self.other, self.distinct, self.sort] * 2
         steps += [self.materialize] * 2 + [self.repartition, self.number_rows, self.use_index, self.concat]
         first = [self.narrow] if self.chance(0.8) else []

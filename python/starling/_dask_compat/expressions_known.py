@@ -17,10 +17,12 @@ class Signature(NamedTuple):
 
 _BINARY: Final = "Add Sub Mul Div FloorDiv Mod Pow And Or XOr LT LE GT GE EQ NE"
 _GROUP_OPTIONS: Final = "chunk_kwargs aggregate_kwargs _slice split_every split_out sort shuffle_method"
+_RESAMPLINGS: Final = "Sum Count Size NUnique Mean Median Min Max First Last Var Std"
 _MERGE: Final = "left right how left_on right_on left_index right_index suffixes indicator"
 
 _CLASSES: Final[dict[str, dict[str, str]]] = {
     "_accessor": {"PropertyMap": "frame accessor attr", "FunctionMap": "frame accessor attr args kwargs"},
+    "_categorical": {"Categorize": "frame categories index", "GetCategories": "frame columns index split_every"},
     "_concat": {"Concat": "join ignore_order axis ignore_unknown_divisions interleave_partitions _kwargs"},
     "_expr": {
         "Elemwise": "",
@@ -50,6 +52,7 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
     },
     "_groupby": {
         "Sum Mean Min Max Count Size NUnique Head Tail": f"frame observed dropna {_GROUP_OPTIONS}; by need_to_shuffle",
+        "First Last IdxMin IdxMax ValueCounts": f"frame observed dropna {_GROUP_OPTIONS}; by need_to_shuffle",
         "Var Std": "frame ddof numeric_only split_out split_every sort dropna observed shuffle_method; by",
         "Median": "frame observed dropna _slice group_keys func meta args kwargs shuffle_method split_every; by",
         "GroupbyAggregation": (
@@ -66,6 +69,8 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
     "_reductions": {
         "Len Size": "frame",
         "Sum Mean Min Max": "frame skipna numeric_only split_every axis",
+        "IdxMin IdxMax": "frame skipna numeric_only split_every",
+        "PivotTable": "frame columns index values aggfunc",
         "Any All": "frame skipna split_every",
         "Count": "frame numeric_only split_every",
         "Var": "frame skipna ddof numeric_only split_every",
@@ -94,6 +99,9 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
             "frame partitioning_index npartitions_out ignore_index options original_partitioning_index _partitions; "
             "_filtered"
         ),
+    },
+    "dask.dataframe.tseries.resample": {
+        " ".join(f"Resample{name}" for name in _RESAMPLINGS.split()): "frame rule kwargs how_args how_kwargs"
     },
     "io.io": {
         "FromGraph": "layer _meta divisions keys name_prefix",
@@ -132,7 +140,10 @@ def operation_name(module: str, name: str) -> str:
 
 SIGNATURES: Final = {
     operation_name(f"{PACKAGE}.{module}", name): Signature(
-        f"{PACKAGE}.{module}", name, text.partition(";")[0].split(), text.partition(";")[2].split()
+        module if module.startswith("dask.") else f"{PACKAGE}.{module}",
+        name,
+        text.partition(";")[0].split(),
+        text.partition(";")[2].split(),
     )
     for module, classes in _CLASSES.items()
     for names, text in classes.items()

@@ -25,6 +25,10 @@ def tolerance_for(roots: list[Expr]) -> float:
 
 def difference(native: Any, expected: Any, tolerance: float) -> str | None:
     """Describes the first difference in values, dtypes, names, labels or order. None if there is none."""
+    if type(expected) is tuple and expected and type(expected[0]) is dict:
+        # The values that `categorize` has found, and goes on to sort.
+        pairs = ([pd.Index(it[0][label]).sort_values() for it in (native, expected)] for label in expected[0])
+        return next(filter(None, (difference(left, right, tolerance) for left, right in pairs)), None)
     if not isinstance(expected, (pd.DataFrame, pd.Series, pd.Index)):
         return difference(pd.Series([native]), pd.Series([expected]), tolerance)
     if type(native) is not type(expected):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal, NamedTuple
@@ -78,7 +79,7 @@ class Shape:
     columns."""
 
     meta: Any
-    """Dask's `meta` of the result, which provides the names."""
+    """Dask's `meta` of the result, which provides the names. For the query of `categorize`, a tuple of them."""
     dtypes: list[Dtype]
     index_dtypes: list[Dtype]
     row_labels: pd.Index | None = None
@@ -87,10 +88,15 @@ class Shape:
     """The sort to apply during conversion, if the query did not sort the rows."""
     has_group_keys: bool = False
     """True if the index may come from a grouping."""
+    frequency: Any = None
+    """The `freq` of an index of times, unless rows are missing from it."""
 
 
 def to_pandas(table: pa.Table, shape: Shape) -> Any:
     meta, count = shape.meta, len(shape.dtypes)
+    if type(meta) is tuple:
+        columns = zip(meta, table.columns, shape.dtypes, strict=True)
+        return {label: pd.Series(_values(it.drop_null(), dtype), name=label) for label, it, dtype in columns}, None
     if shape.sort_by:
         table = _sort(table, shape.sort_by)
     arrays = [_values(table.column(i), dtype) for i, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]
@@ -105,6 +111,9 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
         # Clients of protocol 10 omit an index that the program cannot observe.
         is_range = not levels or _is_range(levels[0], meta)
         index = pd.Index(range(len(table)) if is_range else levels[0], name=meta.index.name, copy=False)
+        if shape.frequency:
+            with contextlib.suppress(ValueError):
+                index.freq = shape.frequency
     if meta.ndim == 1:
         return pd.Series(arrays[0], index, name=meta.name, copy=False)
     return pd.DataFrame(dict(enumerate(arrays[:count])), index).set_axis(meta.columns, axis=1)

@@ -21,15 +21,19 @@ from starling._frames.failures import has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
-from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS
+from starling._frames.rules.aggregates import GROUPINGS
 from starling._frames.rules.csv import require_csv
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable, persisted_futures
+from starling._frames.rules.reductions import REDUCTIONS
+from starling._frames.rules.resample import RESAMPLINGS
 from starling._frames.selectivity import estimate_selectivity
 from starling._frames.translator import Translator
 
-_GROUPING: Final = {*GROUPINGS, "ValueCounts", "DropDuplicates", "Unique"}
-_REDUCING: Final = {*_GROUPING, *REDUCTIONS, "Len", "Size", "NLargest", "NSmallest", "NFirst", "TopK", "Head"}
+_DISTINCT: Final = {"ValueCounts", "groupby.ValueCounts", "DropDuplicates", "Unique", "GetCategories"}
+_GROUPING: Final = {*GROUPINGS, *RESAMPLINGS, *_DISTINCT, "PivotTable"}
+_TOP_K: Final = {"NLargest", "NSmallest", "NFirst", "TopK", "Head", "IdxMin", "IdxMax"}
+_REDUCING: Final = {*_GROUPING, *REDUCTIONS, *_TOP_K, "Len", "Size"}
 _HASHING: Final = {*_GROUPING, "Merge"}
 HEAVY_OPERATIONS: Final = {*_REDUCING, "Merge", "SortValues", "SetIndex"}
 """The operations that make the engine worth using."""

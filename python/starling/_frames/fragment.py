@@ -10,7 +10,9 @@ from starling._frames.convert import Shape
 from starling._frames.decline import Decline, require, unsupported_layout
 from starling._frames.expressions import Expr, divisions_of, ndim_of, operation_of, walk
 from starling._frames.frame import Frame, Shuffle
-from starling._frames.rules.aggregates import GROUPINGS, REDUCTIONS, reduce_to_row, reduced_labels
+from starling._frames.rules.aggregates import GROUPINGS
+from starling._frames.rules.reductions import REDUCTIONS, reduce_to_row, reduced_labels
+from starling._frames.rules.resample import index_frequency
 from starling._frames.translator import PythonTable, Translator
 
 
@@ -41,6 +43,9 @@ def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragmen
     require(values, "a frame without columns")
     labels = reduced_labels(expr) if reduces_frame else None
     meta = 0 if operation_of(expr) == "Len" else expr._meta
+    if operation_of(expr) == "GetCategories":
+        require(is_result, "categories that tasks read")
+        meta = tuple(expr.operand("columns"))
     shape = Shape(meta, [item.dtype for item in values], [item.dtype for item in index], labels)
     outputs = [column.sql for column in (*values, *index)]
 
@@ -58,7 +63,9 @@ def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragmen
     if partition_column and frame.shuffle is not Shuffle.GROUPS and not names.isdisjoint(translate.unmatched_checks):
         raise Decline(unsupported_layout("integers that are floats only in the partitions with a gap"))
     tables = {name: item for name, item in translate.tables.items() if name in names and isinstance(item, PythonTable)}
-    shape = replace(shape, has_group_keys=bool(tables) or any(operation_of(item) in GROUPINGS for item in walk([expr])))
+    exprs = list(walk([expr]))
+    has_group_keys = bool(tables) or any(operation_of(item) in GROUPINGS for item in exprs)
+    shape = replace(shape, has_group_keys=has_group_keys, frequency=index_frequency(frame, exprs))
     return Fragment(expr, frame, goes_to_client, select, shape, partition_column, divisions, names, tables)
 
 

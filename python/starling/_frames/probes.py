@@ -51,6 +51,8 @@ class Probe(NamedTuple):
 def render(partitions: Sequence[Any]) -> str:
     """The dtypes, and then the rows of each partition as `label:value,value`. `-` is a missing value."""
     first = partitions[0]
+    if isinstance(first, tuple):
+        return " ".join(f"{label}:{_render_value(tuple(sorted(values)))}" for label, values in first[0].items())
     if isinstance(first, pd.Index):
         return " | ".join(" ".join(map(_render_value, index)) for index in partitions)
     if not isinstance(first, (pd.DataFrame, pd.Series)):
@@ -90,6 +92,24 @@ def _table() -> Any:
         "s": pd.array(["ab", None, "ba", "a"], "string[pyarrow]"),
         "t": np.array([0, 1, 3, 4], "datetime64[D]").astype("datetime64[us]"),
     }
+    return dd.from_pandas(pd.DataFrame(columns), npartitions=2)
+
+
+def _resampled(name: str, expected: str) -> Probe:
+    """The weeks end on Sundays, and the second is empty."""
+
+    def make_collection(_: Any) -> Any:
+        hours = np.array([1, 73, 74, 75, 300], "datetime64[h]").astype("datetime64[us]")
+        series = dd.from_pandas(pd.Series([4.0, 1.0, 1.0, np.nan, 2.0], hours), npartitions=1)
+        return getattr(series.resample("W"), name)()
+
+    dtype, *values = expected.split()
+    rows = (f"1970-01-{day} 00:00:00:{value}" for day, value in zip(("04", "11", "18"), values, strict=True))
+    return Probe(make_collection, f"{dtype} | {' '.join(rows)}")
+
+
+def _categories() -> Any:
+    columns = {"k": [1, 0, 1], "c": pd.Categorical(["c", "a", "c"], ["a", "b", "c"]), "x": [1.0, 2.0, 4.0]}
     return dd.from_pandas(pd.DataFrame(columns), npartitions=2)
 
 
@@ -254,12 +274,24 @@ _AGGREGATE_PROBES: Final = {
     "Var": Probe(lambda t: t.x.var(), "f8 23.5833"),
     "Any": Probe(lambda t: t.b.any(), "b1 T"),
     "All": Probe(lambda t: t.b.all(), "b1 F"),
+    "std": Probe(lambda t: t.x.std(), "f8 4.85627"),
+    "IdxMin": Probe(lambda t: t.k.idxmin(), "i8 0"),
+    "IdxMax": Probe(lambda t: t.k.idxmax(), "i8 1"),
     "Len": Probe(lambda t: installed_class("Len")(t.x), "i8 4", classes=["Index"]),
     "Size": Probe(lambda t: t.x.size, "i8 4"),
     "groupby.Sum": Probe(lambda t: t.groupby("g").x.sum(), "f8 | 0:-2 1:7", _GROUPS),
     "groupby.Min": Probe(lambda t: t.groupby("k").x.min(), "f8 | 0:-2.5 1:7", _GROUPS),
     "groupby.Max": Probe(lambda t: t.groupby("k").x.max(), "f8 | 0:0.5 1:7", _GROUPS),
     "groupby.Count": Probe(lambda t: t.groupby("k").x.count(), "i8 | 0:2 1:1", _GROUPS),
+    "groupby.First": Probe(lambda t: t.groupby("k").x.first(), "f8 | 0:0.5 1:7", _GROUPS),
+    "groupby.Last": Probe(lambda t: t.groupby("k").x.last(), "f8 | 0:-2.5 1:7", _GROUPS),
+    "groupby.IdxMin": Probe(
+        lambda t: _one_partition(k=[0] * 3, n=[2, 1, 1]).groupby("k").n.idxmin(), "i8 | 0:1", _GROUPS
+    ),
+    "groupby.IdxMax": Probe(
+        lambda t: _one_partition(k=[0] * 3, n=[1, 2, 2]).groupby("k").n.idxmax(), "i8 | 0:1", _GROUPS
+    ),
+    "groupby.ValueCounts": Probe(lambda t: t.groupby("k").g.value_counts(), "i8 | 0,0:2 1,1:1", _GROUPS),
     "groupby.Size": Probe(lambda t: t.groupby("g").size(), "i8 | 0:2 1:1", _GROUPS),
     "groupby.Mean": Probe(lambda t: t[["k", "x"]].groupby("k").mean(), "f8 | 0:-1 1:7", _GROUPS_WITH_DROPNA),
     "groupby.Var": Probe(lambda t: t[["k", "x"]].groupby("k").var(), "f8 | 0:4.5 1:-", _GROUPS_WITH_DROPNA),
@@ -272,6 +304,36 @@ _AGGREGATE_PROBES: Final = {
         lambda t: t.groupby("g").agg({"x": ["sum", "mean"], "n": "min"}), "f8,f8,i8 | 0:-2,-1,2 1:7,7,7", _GROUPS
     ),
     "ValueCounts": Probe(lambda t: t.g.value_counts(split_out=1), "i8 | 0:2 1:1"),
+    "normalized value_counts": Probe(
+        lambda t: t.g.value_counts(normalize=True, split_out=1), "f8 | 0:0.666667 1:0.333333"
+    ),
+    "value_counts of categories": Probe(lambda t: _categories().c.value_counts(sort=False), "i8 | a:1 b:0 c:2"),
+    "known categories": Probe(
+        lambda t: t.s.astype(pd.CategoricalDtype(["ba", "a", "ab"])).cat.codes, "i1 | 0:2 1:-1 | 2:0 3:1"
+    ),
+    "Categorize": Probe(
+        lambda t: installed_class("Categorize")(t[["k"]], {"k": pd.Series([1, 0])}, None),
+        "category | 0:0 1:1 | 2:0 3:1",
+    ),
+    "GetCategories": Probe(lambda t: installed_class("GetCategories")(t, ["s", "k"], False, None), "s:a,ab,ba k:0,1"),
+    "PivotTable": Probe(lambda t: _categories().pivot_table("k", "c", "x", "sum"), "f8,f8,f8 | 0:2,0,0 1:0,0,5"),
+    **{
+        f"Resample{name}": _resampled(name.lower(), expected)
+        for name, expected in {
+            "Sum": "f8 6 0 2",
+            "Count": "i8 3 0 1",
+            "Size": "i8 4 0 1",
+            "NUnique": "i8 2 0 1",
+            "Mean": "f8 2 - 2",
+            "Median": "f8 1 - 2",
+            "Min": "f8 1 - 2",
+            "Max": "f8 4 - 2",
+            "First": "f8 4 - 2",
+            "Last": "f8 1 - 2",
+            "Var": "f8 3 - -",
+            "Std": "f8 1.73205 - -",
+        }.items()
+    },
     "Unique": Probe(lambda t: t.x.unique(split_out=1), "f8 | 0:0.5 1:- 2:-2.5 3:7"),
     "DropDuplicates": Probe(lambda t: t.g.drop_duplicates(keep="last", split_out=1), "f8 | 1:- 2:0 3:1"),
     "sorted value_counts": Probe(

@@ -114,7 +114,8 @@ def _has_sortable_groups(expr: Expr) -> bool:
     if options_of(expr).get("sort", False) is False or not is_pandas(expr):
         return False
     index = expr._meta.index
-    return index.nlevels == len(expr.by) and all(map(kind_of, index_dtypes(index)))
+    levels = len(expr.by) + (operation_of(expr) == "groupby.ValueCounts")
+    return index.nlevels == levels and all(map(kind_of, index_dtypes(index)))
 
 
 def lower_sort(lower: Any, sort: Expr) -> Expr:

@@ -25,6 +25,7 @@ from starling._frames.sql import CteBuilder
 Rule: TypeAlias = Callable[["Translator", Expr], Frame]
 
 RULES: Final[dict[str, Rule]] = {}
+_SPECIAL_RULES: Final[dict[str, list[tuple[Callable[[Expr], bool], Rule]]]] = {}
 
 NEEDS_OPTIMIZER: Final = UnsupportedColumn(
     "labels, order or partitions that Dask's optimizer chooses", has_no_fallback=True
@@ -38,6 +39,16 @@ def rule(*operations: str) -> Callable[[Rule], Rule]:
 
     def register(function: Rule) -> Rule:
         RULES.update(dict.fromkeys(operations, function))
+        return function
+
+    return register
+
+
+def special_rule(operation: str, applies: Callable[[Expr], bool]) -> Callable[[Rule], Rule]:
+    """Registers the translation of some expressions of a class, which takes precedence over the class's rule."""
+
+    def register(function: Rule) -> Rule:
+        _SPECIAL_RULES.setdefault(operation, []).append((applies, function))
         return function
 
     return register
@@ -123,9 +134,10 @@ class Translator:
 
     def _apply_rule(self, expr: Expr) -> Frame:
         operation = operation_of(expr)
-        require(operation in RULES, operation)
+        special = next((rule for applies, rule in _SPECIAL_RULES.get(operation, ()) if applies(expr)), None)
+        require(special or operation in RULES, operation)
         self.require_unchanged(operation)
-        frame = RULES[operation](self, expr)
+        frame = (special or RULES[operation])(self, expr)
         if ndim_of(expr):
             _require_supported_meta(expr._meta)
             require(len(frame.columns) == len(labels_of(expr._meta)), f"{operation} with these columns")

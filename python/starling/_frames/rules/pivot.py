@@ -1,0 +1,49 @@
+"""The rule for `pivot_table`, whose columns are the known categories of a column."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from pandas.api.types import is_scalar
+
+from starling._frames.aggregate_functions import Scope, aggregate
+from starling._frames.column import Column, cast, require_column
+from starling._frames.decline import require
+from starling._frames.dtypes import FLOAT64, INT64, Kind, same_dtype
+from starling._frames.expressions import Expr, options_of
+from starling._frames.frame import Frame, SortKey
+from starling._frames.grouping import group_rows, with_group_keys
+from starling._frames.translator import Translator, lookup, rule
+
+_CATEGORIES_MAX: Final = 256
+_ONE_PARTITION: Final = Frame(None, ())
+
+
+@rule("PivotTable")
+def _pivot_table(translate: Translator, expr: Expr) -> Frame:
+    options, frame = options_of(expr), translate.input(expr.frame)
+    name, labels = options["aggfunc"], [options[item] for item in ("index", "columns", "values")]
+    require(name in ("sum", "mean", "count") and is_scalar(labels[2]), "pivot_table with these arguments")
+    key, code, value = (require_column(lookup(frame, expr.frame._meta, label)) for label in labels)
+    is_supported = key.kind is not Kind.CATEGORY and value.dtype in (INT64, FLOAT64) and len(set(labels)) == 3
+    require(is_supported and same_dtype(code.dtype, expr._meta.columns.dtype), "pivot_table of these columns")
+    require(len(code.dtype.categories) <= _CATEGORIES_MAX, f"pivot_table with more than {_CATEGORIES_MAX} categories")
+
+    rows = with_group_keys(translate, replace(frame, columns=(value,)), [key, code])
+    key, code = map(require_column, rows.index)
+    # Drops missing keys. A missing category would be another column, so it fails the query (division by zero).
+    condition = f"(1 / CAST({code.sql} IS NOT NULL AS INT) = CAST({key.sql} IS NOT NULL AS INT))"
+    rows = replace(rows, filters=(condition,) if key.may_be_null or code.may_be_null else ())
+    cell = aggregate(name, Scope.PARTIAL_GROUPS, require_column(rows.columns[0]))
+    cells = group_rows(translate, expr, rows, _ONE_PARTITION, [cell], drops_missing=False)
+
+    cell, key, code = map(require_column, (*cells.columns, *cells.index))
+    cell = cast(cell, FLOAT64) if name == "count" else cell
+    texts = (f"max({cell.sql}) FILTER (WHERE {code.sql} = {number})" for number in range(len(code.dtype.categories)))
+    columns = [
+        Column(text if name == "mean" else f"coalesce({text}, 0)", cell.dtype, name == "mean", cell.may_be_nan)
+        for text in texts
+    ]
+    table = group_rows(translate, expr, replace(cells, index=(key,)), _ONE_PARTITION, columns, drops_missing=True)
+    return replace(table, order=(SortKey(table.index[0]),))

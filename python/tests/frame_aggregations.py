@@ -1,0 +1,71 @@
+"""The steps of random programs that aggregate in less common ways. Each takes a `frame_programs.Generator`, and returns
+a line with the changes to the flags of its program."""
+
+ONLY_TASKS = {"has_values": False}
+"""For results that pandas does not determine."""
+CATEGORIES = "pd.CategoricalDtype(['b', 'unused', 'a', 'ab'])"
+
+
+def first_or_last(generator):
+    column, name = generator.names()[0], generator.pick("first", "last")
+    call = generator.pick(f"{name}({generator.splits()[2:]})", f"agg([{name!r}, 'count'])")
+    return f"{generator.groups()}[{column!r}].{call}", generator.if_ordered()
+
+
+def label_of_extreme(generator):
+    column, name = generator.names("number")[0], generator.pick("idxmin", "idxmax")
+    return generator.pick(
+        (f"f[{column!r}].{name}()", ONLY_TASKS),
+        (f"f.groupby({generator.keys()})[{column!r}].max().{name}()", ONLY_TASKS),
+        (f"repartition(f, 1).groupby({generator.keys()})[{column!r}].{name}()", ONLY_TASKS),
+    )
+
+
+def after_reduction(generator):
+    columns = [*generator.names("number", 3), *(["flag"] if "flag" in generator.program.model else [])]
+    reduction = generator.pick("sum()", "mean()", "count()", "isna().sum()", "max()", "std()", "var(ddof=0)")
+    step = generator.pick("* 2", "/ f.index.size", "> 0", ".isna()", ".to_frame('value').reset_index()", ".count()")
+    return f"f[{columns}].{reduction}{step}", {}
+
+
+def by_series(generator):
+    key = generator.pick(f"f[{generator.names('time')[0]!r}].dt.month", generator.expression("boolean", 1), "f.n % 3")
+    name = generator.pick("sum()", "mean()", "count()", "nunique()", "std(ddof=0)", "agg([np.sum, np.max])")
+    return f"f[{generator.names('number')[0]!r}].groupby({key}).{name}", {}
+
+
+def counts_by_group(generator):
+    return f"f.groupby({generator.keys(2)})[{generator.names()[0]!r}].value_counts()", {}
+
+
+def most_frequent(generator):
+    step = generator.pick(".nlargest(2)", ".nsmallest(2)", ".idxmax()", " * 100 / 7", " - 2", ".max()")
+    return generator.value_counts() + step, ONLY_TASKS
+
+
+def resample(generator):
+    time, columns = generator.names("time")[0], generator.names("number", 2)
+    rule = generator.pick("h", "90min", "D", "W", "W-WED", "ME", "MS", "QE", "QS", "YE", "YS", "5D")
+    rows = f"f[f[{time!r}] < {generator.pick('1970-02-01', '2100-01-01') if rule[0] in 'WMQY' else '1970-02-01'!r}]"
+    name = generator.pick(*generator.aggregates(), "sum", "nunique", "first", "last")
+    flags = generator.if_ordered() if name in ("first", "last") else {}
+    return f"{rows}[{[time, *columns]}].set_index({time!r}).resample({rule!r}).{name}()", flags
+
+
+def categories(generator):
+    rows, value = f"f.astype({{'s': {CATEGORIES}}})", generator.names("number")[0]
+    pivot = f"index={generator.keys()[0]!r}, columns='s', values={value!r}"
+    return generator.pick(
+        (f"{rows}.s.cat.codes.sum()", {}),
+        (f"{rows}.s.value_counts({generator.options(dropna=[False], sort=[False], normalize=[True])[2:]})", {}),
+        (f"{rows}.groupby('s', observed=True)[{value!r}].max()", {}),
+        (
+            f"{rows}.dropna(subset=['s']).pivot_table({pivot}, aggfunc={generator.pick('sum', 'mean', 'count')!r})",
+            ONLY_TASKS,
+        ),
+    )
+
+
+AGGREGATIONS = [
+    *(first_or_last, label_of_extreme, after_reduction, by_series, counts_by_group, most_frequent, resample, categories)
+]

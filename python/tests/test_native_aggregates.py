@@ -1,0 +1,129 @@
+"""Aggregations that run wholly on the engine, and give exactly the result of Python's tasks."""
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+from frame_comparison import strict_difference
+
+import starling
+from starling._frames import execution, pandas_quirks
+from starling._frames.compute import outcomes
+
+pytestmark = pytest.mark.full_program
+
+TASKS = {"scheduler": "sync", "starling.native": "off", "dataframe.shuffle.method": "tasks"}
+INTEGERS = ["int8", "uint8", "UInt8", "uint16", "uint32", "uint64", "Int16", "Int32", "int64[pyarrow]"]
+NUMBERS = [*INTEGERS, "Float64", "double[pyarrow]"]
+BOOLEANS = ["bool", "boolean", "bool[pyarrow]"]
+IS_OLD_PANDAS = pandas_quirks.RANKS_BY_QUICKSORT
+
+
+@pytest.fixture(autouse=True)
+def _on_for_small_inputs(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+@pytest.fixture(scope="module")
+def rows(tmp_path_factory):
+    random, folder = np.random.default_rng(0), tmp_path_factory.mktemp("rows")
+    numbers = pd.Series(random.integers(0, 10, 120))
+    data = pd.DataFrame({"k": np.arange(120) * 7 % 5, "n": numbers, "x": (numbers / 4).where(numbers != 3)})
+    data["s"] = pd.array(random.choice(np.array(["b", "a", "c", "d", None]), 120), "string[pyarrow]")
+    data["t"] = np.datetime64("1969-11-20", "us") + random.integers(0, 200 * 24, 120).astype("m8[h]")
+    data["large"] = np.uint8(200)
+    for dtype in [*NUMBERS, *BOOLEANS]:
+        column = (numbers > 4 if dtype in BOOLEANS else numbers // 2).astype(dtype)
+        data[dtype] = column if isinstance(column.dtype, np.dtype) else column.where((data.k != 4) & (numbers != 3))
+    with dask.config.set(TASKS):
+        dd.from_pandas(data, 3).to_parquet(folder, write_index=False)
+    return dd.read_parquet(folder)
+
+
+def check(*results, is_native=True):
+    """With an older pandas, some of the steps stay in Python."""
+    plan = starling.explain(*results)
+    outcomes.clear()
+    actual = dask.compute(*results)
+    assert not outcomes["failed"]
+    assert IS_OLD_PANDAS or ("Python:" not in plan) == is_native, plan
+    with dask.config.set(TASKS):
+        expected = dask.compute(*results)
+    assert strict_difference(dict(enumerate(actual)), dict(enumerate(expected))) is None
+    return actual, expected
+
+
+@pytest.mark.parametrize("name", ["sum", "mean", "min", "count", "first", "last", "var", "std", "median"])
+def test_groups_of_narrow_unsigned_and_nullable_columns(rows, name):
+    # Dask's variance overflows for 8 bits, and its mean refuses Arrow's booleans.
+    columns = {"var": NUMBERS[3:], "std": NUMBERS[3:], "median": NUMBERS, "mean": [*NUMBERS, *BOOLEANS[:2]]}
+    check(getattr(rows.groupby("k")[columns.get(name, [*NUMBERS, *BOOLEANS])], name)())
+
+
+def test_reductions_of_unsigned_and_nullable_columns(rows):
+    columns = [rows[dtype] for dtype in ("uint8", "UInt8", "int64[pyarrow]", "Float64", "boolean")]
+    check(*(getattr(column, name)() for column in columns for name in ("sum", "max")), columns[1].mean())
+
+
+def test_narrow_sums_widen_only_if_a_group_needs_it(rows):
+    (sums,), _ = check(rows.groupby("k").agg({"large": np.sum, "uint8": "sum"}))
+    assert list(sums.dtypes) == ["uint64", "uint8"]
+
+
+def test_value_counts_of_strings(rows):
+    shares = rows.s.value_counts(normalize=True, dropna=False)
+    check(rows.s.value_counts().nlargest(2) * 100, shares, rows.s.value_counts(sort=True).head(2, compute=False))
+    check(rows.groupby("k").s.value_counts(), rows.s.value_counts().idxmax())
+
+
+def test_labels_of_extremes(rows):
+    check(rows.x.idxmax(), rows.groupby(rows.t.dt.month).x.mean().idxmin(), rows.x.std(), rows.size)
+    check(rows.repartition(npartitions=1).groupby("k").x.idxmax())
+    check(rows.groupby("k").x.idxmax(), is_native=False)
+    with pytest.raises(ValueError, match="empty sequence"), pytest.warns(starling.NativeWarning):
+        rows[rows.k > 9].x.idxmax().compute()
+
+
+def test_steps_after_the_reduction_of_a_frame(rows):
+    some = rows[["n", "x", "bool", "uint8"]]
+    check(rows.isnull().sum() / rows.index.size * 100, some.sum(), some.std(ddof=0).nlargest(2), some.mean().sum())
+
+
+@pytest.mark.parametrize(
+    ("rule", "name"), [("6h", "sum"), ("D", "mean"), ("W", "count"), ("ME", "max"), ("QS", "size")]
+)
+def test_resample_has_the_empty_bins(rows, rule, name):
+    with dask.config.set(TASKS):
+        lazy = getattr(rows[["t", "x"]].set_index("t").resample(rule), name)()
+    (actual,), (expected,) = check(lazy)
+    assert actual.index.freq == expected.index.freq
+
+
+def test_categorize_and_its_uses(rows):
+    known = rows[["k", "n", "s", "x"]].categorize(["s", "n"])
+    assert outcomes == {"native": 1}
+    assert (list(known.s.cat.categories), list(known.n.cat.categories)) == (list("abcd"), list(range(10)))
+    some = known[known.s != "b"]
+    check(some.s.value_counts(dropna=False), some.groupby(some.s.cat.codes).x.sum())
+    check(*(some.dropna(subset=["s"]).pivot_table("k", "s", "x", name) for name in ("sum", "mean", "count")))
+    with dask.config.set({"starling.native": "compare"}):
+        assert rows.categorize(["s"]).s.dtype == known.s.dtype
+
+
+@pytest.mark.parametrize("is_filtered", [False, True])
+def test_a_join_hashes_all_of_its_keys(rows, monkeypatch, is_filtered):
+    joins, fetch_rows = [], execution.fetch_rows
+
+    def explain_and_fetch(client, sql, tables):
+        plan = "\n".join(fetch_rows(client, f"EXPLAIN {sql}", tables).columns[-1].to_pylist())
+        joins.extend(line for line in plan.splitlines() if "JoinExec" in line)
+        return fetch_rows(client, sql, tables)
+
+    monkeypatch.setattr(execution, "fetch_rows", explain_and_fetch)
+    joined = rows[["k", "s", "n"]].merge(rows[["k", "s", "n"]], on=["k", "s"])
+    check((joined[joined.n_x == joined.n_y] if is_filtered else joined).n_x.sum())
+    assert joins
+    assert all("HashJoinExec" in line and "filter=" not in line for line in joins), joins
