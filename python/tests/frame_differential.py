@@ -41,7 +41,7 @@ TASKS = {"starling.native": "off", "dataframe.shuffle.method": "tasks"}
 SMALL_SOURCES = [
     *["files", "pair"] * 8,
     *["file", "typed"] * 5,
-    *["arrow"] * 3,
+    *["arrow", "categories"] * 3,
     *["many", "late", "memory", "blocks", "persisted"] * 3,
     *["csv", "options0", "options1", "hive", "filtered"] * 2,
     "staged",
@@ -188,6 +188,10 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
         # Dask's `meta` has integers for a column with nulls, and the engine refuses such partitions.
         frames["persisted"] = frames["files"].astype({"gap": float}).persist()
         pandas_frames["persisted"] = pandas_frames["files"].astype({"gap": float})
+        # Persisted with unknown categories. Those of `s` are usually the same in both partitions.
+        unknown = more_frames["pair"].astype({"gap": float, "s": "category", 'S "1"': "category"})
+        frames["categories"] = unknown[["k", "n", "x", "s", 'S "1"', "flag"]].persist()
+        pandas_frames["categories"] = frames["categories"].compute()
     return frames | more_frames, pandas_frames | more_pandas_frames
 
 

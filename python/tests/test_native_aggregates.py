@@ -43,14 +43,14 @@ def rows(tmp_path_factory):
     return dd.read_parquet(folder)
 
 
-def check(*results, is_native=True):
+def check(*results, is_native=True, scheduler="sync"):
     """With an older pandas, some of the steps stay in Python."""
     plan = starling.explain(*results)
     outcomes.clear()
     actual = dask.compute(*results)
     assert not outcomes["failed"]
     assert IS_OLD_PANDAS or ("Python:" not in plan) == is_native, plan
-    with dask.config.set(TASKS):
+    with dask.config.set(TASKS | {"scheduler": scheduler}):
         expected = dask.compute(*results)
     assert strict_difference(dict(enumerate(actual)), dict(enumerate(expected))) is None
     return actual, expected
@@ -106,11 +106,33 @@ def test_categorize_and_its_uses(rows):
     known = rows[["k", "n", "s", "x"]].categorize(["s", "n"])
     assert outcomes == {"native": 1}
     assert (list(known.s.cat.categories), list(known.n.cat.categories)) == (list("abcd"), list(range(10)))
+    with dask.config.set({"starling.native": "compare"}):
+        known = rows[["k", "s", "x"]].categorize(["s"])
     some = known[known.s != "b"]
     check(some.s.value_counts(dropna=False), some.groupby(some.s.cat.codes).x.sum())
     check(*(some.dropna(subset=["s"]).pivot_table("k", "s", "x", name) for name in ("sum", "mean", "count")))
-    with dask.config.set({"starling.native": "compare"}):
-        assert rows.categorize(["s"]).s.dtype == known.s.dtype
+
+
+def test_unknown_categories_of_a_persisted_frame(client):
+    words = pd.array([*"dbdbcac", None, *"ebeb"], "string[pyarrow]")
+    data = pd.DataFrame({"mixed": words, "same": pd.array([*"yx"] * 6, "string[pyarrow]"), "n": range(12)})
+    rows = dd.from_pandas(data, 3).astype({"mixed": "category", "same": "category"}).persist()
+    starling.wait(rows)
+    by_mixed, by_both = (
+        rows.groupby("mixed", observed=True),
+        rows.groupby(["same", "mixed"], observed=True, dropna=False),
+    )
+    (sums, *_), _ = check(
+        by_mixed.n.sum(), by_both.agg({"n": "mean"}), rows[rows.same == "x"].same.value_counts(), scheduler=client
+    )
+    assert list(sums.index) == list(sums.index.categories) == list("bdace")
+    # Without the first partition, or after a shuffle, the categories have another order.
+    check(
+        rows[rows.n > 3].groupby("mixed", observed=True).n.sum(),
+        by_mixed.n.sum(split_out=2),
+        is_native=False,
+        scheduler=client,
+    )
 
 
 @pytest.mark.parametrize("is_filtered", [False, True])

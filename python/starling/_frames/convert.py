@@ -95,8 +95,7 @@ class Shape:
 def to_pandas(table: pa.Table, shape: Shape) -> Any:
     meta, count = shape.meta, len(shape.dtypes)
     if type(meta) is tuple:
-        columns = zip(meta, table.columns, shape.dtypes, strict=True)
-        return {label: pd.Series(_values(it.drop_null(), dtype), name=label) for label, it, dtype in columns}, None
+        return dict(zip(meta, map(_present_values, meta, table.columns, shape.dtypes), strict=True)), None
     if shape.sort_by:
         table = _sort(table, shape.sort_by)
     arrays = [_values(table.column(i), dtype) for i, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]
@@ -117,6 +116,10 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     if meta.ndim == 1:
         return pd.Series(arrays[0], index, name=meta.name, copy=False)
     return pd.DataFrame(dict(enumerate(arrays[:count])), index).set_axis(meta.columns, axis=1)
+
+
+def _present_values(name: Any, column: pa.ChunkedArray, dtype: Dtype) -> pd.Series:
+    return pd.Series(_values(column.cast(arrow_type(dtype)).drop_null(), dtype), name=name)
 
 
 def _is_range(labels: Any, meta: Any) -> bool:

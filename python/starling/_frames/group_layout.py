@@ -34,7 +34,7 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
     if options.get("sort"):
         # Dask computes a median by sorting the rows.
         return groups if is_decomposable(expr) else groups.partitioned(DEPENDS_ON_SAMPLE, count)
-    if count == 1 and (options["split_out"] is not True or rows.npartitions == 1):
+    if _is_tree_reduction(expr, count, rows):
         return groups
     bucket, bucket_count = (
         (unsupported, count)
@@ -45,6 +45,17 @@ def group_layout(translate: Translator, expr: Expr, rows: Frame) -> Frame:
     return replace(groups, order=(SortKey(bucket),)).partitioned(
         merge_partitions(bucket, bucket_count, count), count, Shuffle.GROUPS
     )
+
+
+def may_shuffle(translate: Translator, expr: Expr, rows: Frame) -> bool:
+    """False if Dask concatenates the partial groups of all partitions."""
+    if operation_of(expr) == "groupby.Median" or not is_decomposable(expr):
+        return True
+    return not (expr.operand("sort") or _is_tree_reduction(expr, _split_out(translate, expr, rows.npartitions), rows))
+
+
+def _is_tree_reduction(expr: Expr, count: int, rows: Frame) -> bool:
+    return count == 1 and (expr.operand("split_out") is not True or rows.npartitions == 1)
 
 
 def _split_out(translate: Translator, expr: Expr, inputs: int) -> int:

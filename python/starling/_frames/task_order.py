@@ -25,7 +25,7 @@ from starling._dask_compat.expressions import (
 from starling._dask_compat.expressions_known import SIGNATURES
 from starling._dask_compat.frames import concat_partitions
 from starling._frames.by_value import pickled_by_value
-from starling._frames.dtypes import INT64, Dtype, index_dtypes, is_narrow_integer, kind_of
+from starling._frames.dtypes import INT64, Dtype, has_unknown_categories, index_dtypes, is_narrow_integer, kind_of
 from starling._frames.expressions import Expr, operation_of, options_of, walk
 from starling._frames.self_checks import find_change, find_signature_change
 
@@ -115,7 +115,7 @@ def _has_sortable_groups(expr: Expr) -> bool:
         return False
     index = expr._meta.index
     levels = len(expr.by) + (operation_of(expr) == "groupby.ValueCounts")
-    return index.nlevels == levels and all(map(kind_of, index_dtypes(index)))
+    return index.nlevels == levels and all(kind_of(it) or has_unknown_categories(it) for it in index_dtypes(index))
 
 
 def lower_sort(lower: Any, sort: Expr) -> Expr:

@@ -17,12 +17,13 @@ from starling._frames.aggregate_functions import (
     label_of_extreme,
     may_widen_sum,
 )
+from starling._frames.categories import merge_key_categories
 from starling._frames.column import Column, Value, cast, require_column, try_translate
 from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
 from starling._frames.dtypes import INT64, Dtype, Kind, labels_of
 from starling._frames.expressions import Expr, as_list, is_expr, operation_of, options_of
 from starling._frames.frame import Frame, SortKey
-from starling._frames.group_layout import group_layout
+from starling._frames.group_layout import group_layout, may_shuffle
 from starling._frames.grouping import group_rows, with_group_keys
 from starling._frames.partitioning import position
 from starling._frames.translator import Translator, lookup, rule
@@ -54,8 +55,8 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     }
     is_supported = extras <= {("numeric_only", True), ("numeric_only", False), ("skipna", True)}
     require(is_supported and options.get("ddof", 1) in (0, 1), "a grouping with these arguments")
-    keys = group_keys(translate, expr, frame)
-    require(options["observed"] or all(require_column(key).kind is not Kind.CATEGORY for key in keys), "observed=False")
+    keys = merge_key_categories(expr, frame, group_keys(translate, expr, frame), may_shuffle(translate, expr, frame))
+    require(options["observed"] or all(key.kind is not Kind.CATEGORY for key in keys), "observed=False")
     # The labels of the rows become their last column, for `idxmin` and `idxmax`.
     labels = frame.index[0] if len(frame.index) == 1 else UnsupportedColumn("labels with several levels")
     rows = with_group_keys(translate, replace(frame, columns=(*frame.columns, labels)), keys)

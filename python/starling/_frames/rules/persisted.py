@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from starling._frames.by_value import pickled_by_value
+from starling._frames.categories import find_categories, mark_categories, unite_categories
 from starling._frames.convert import Field, MetaMismatch, to_arrow
 from starling._frames.decline import require
 from starling._frames.dtypes import labels_of
@@ -36,11 +37,24 @@ def _persisted(translate: Translator, expr: Expr) -> Frame:
     require(ndim_of(expr) and len(futures) == expr.npartitions, "a collection that is built from a graph")
     require(all(future.status not in ("error", "cancelled") for future in futures), "a partition that has failed")
     fields, ndim, labels = translate.fields_of(expr._meta), expr.ndim, labels_of(expr._meta)
+    found = find_categories(translate, expr, futures)
+    fields = [
+        it._replace(dtype=found[it.key].dtype) if it.source == "column" and it.key in found else it for it in fields
+    ]
 
     def calls(needed: list[Field]) -> list[tuple[Any, ...]]:
-        return [(_hand_over, future, number, needed, ndim, labels) for number, future in enumerate(futures)]
+        keys = [field.key for field in needed if field.source == "column"]
+        mixed = {key: found[key].dtype for key in keys if key in found and not found[key].is_uniform}
+        hand_over = (_hand_over_united, mixed) if mixed else (_hand_over,)
+        return [(*hand_over, future, number, needed, ndim, labels) for number, future in enumerate(futures)]
 
-    return translate.scan_fields(expr, PersistedTable(fields, calls, f"{len(futures)} persisted partitions", expr))
+    table = PersistedTable(fields, calls, f"{len(futures)} persisted partitions", expr)
+    return mark_categories(expr, translate.scan_fields(expr, table), found)
+
+
+@pickled_by_value
+def _hand_over_united(dtypes: dict[Any, Any], partition: Any, *arguments: Any) -> object:
+    return _hand_over(unite_categories(partition, dtypes), *arguments)
 
 
 @pickled_by_value
