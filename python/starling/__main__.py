@@ -11,12 +11,19 @@ from typing import Final
 from starling._distributed import as_distributed
 
 _USAGE: Final = """\
-usage: python -m starling (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]
+usage: python -m starling [--resume DIR [RESUME_OPTION ...]] (SCRIPT | -m MODULE | -c CODE) [ARGUMENT ...]
        python -m starling (scheduler | worker) [OPTION ...]
+       python -m starling --describe-journal DIR
        python -m starling --doctor
 
 Runs a program as `python` does. In the program and its tasks, `dask.distributed`, `distributed` and `dask_jobqueue`
 are Starling.
+
+--resume DIR saves results in a shared folder or an object store, and skips the tasks that an earlier run has finished.
+Exit code 0 empties the journal. --describe-journal says what it holds.
+  --resume-limit SIZE  the maximum size of the journal, such as 100GB
+  --resume-anyway      keeps the saved results, although packages or modules have changed
+  --start-over         discards them
 
 scheduler and worker take the options of `dask scheduler` and `dask worker`.
 
@@ -26,6 +33,15 @@ scheduler and worker take the options of `dask scheduler` and `dask worker`.
 def main() -> None:
     """Runs the script, module or code given on the command line."""
     as_distributed()
+    if sys.argv[1:] and sys.argv[1].startswith(("--resume", "--start-over", "--describe-journal")):
+        from starling._client import resume_command
+
+        resume_command.run(_run_program)
+    else:
+        _run_program()
+
+
+def _run_program() -> None:
     match sys.argv[1:]:
         case ["-h" | "--help", *_]:
             print(_USAGE)

@@ -19,6 +19,7 @@ from starling._client.methods.collections import CollectionMethods
 from starling._client.methods.datasets import DatasetMethods
 from starling._client.methods.debugging import DebuggingMethods
 from starling._client.methods.logs import LogMethods
+from starling._client.methods.resume import ResumeMethods
 from starling._client.methods.run import RunMethods
 from starling._client.methods.scatter import ScatterMethods
 from starling._client.methods.scatter import _take_handed as _take_handed
@@ -68,6 +69,7 @@ class Client(
     DebuggingMethods,
     LogMethods,
     StateMethods,
+    ResumeMethods,
 ):
     """A connection to a cluster. Without `address` or `scheduler_file`, it starts a new one on this machine.
 
@@ -100,6 +102,14 @@ class Client(
     environment
         `"installed"`, or the path of a `uv.lock`, `pylock.toml` or `requirements.txt`: workers build that environment
         with uv, and run this client's tasks in it. The default is Dask's setting `starling.environment`.
+    resume
+        The folder of a journal, which the workers can see, or its URL in an object store. Results are saved there, and
+        a later run of the program skips the finished tasks. Call :meth:`finish_resume` when the job is done.
+    resume_limit
+        The journal's maximum size, in bytes or as a string like `"100 GB"`. Beyond it, nothing more is saved.
+    resume_anyway, start_over
+        True to keep, or to discard, the saved results. Otherwise changed packages or modules raise
+        :class:`ResumeError`.
     loop
         Accepted for compatibility with Dask, and ignored.
     **options
@@ -143,6 +153,10 @@ class Client(
         *,
         send_modules: bool | None = None,
         environment: str | os.PathLike[str] | bool | None = None,
+        resume: str | os.PathLike[str] | None = None,
+        resume_limit: int | str | None = None,
+        resume_anyway: bool = False,
+        start_over: bool = False,
         **options: Any,
     ) -> None:
         self.cluster: Cluster | None = None
@@ -193,6 +207,7 @@ class Client(
             self._subscriptions.add_defaults()
         try:
             code_options.apply(self)
+            self._open_journal(resume, resume_limit, resume_anyway, start_over)
             self._teardowns = client_settings.apply(self, settings)
         except BaseException:
             self.__exit__(None, None, None)
@@ -384,8 +399,11 @@ class Client(
         finally:
             open_clients.remove(self)
             self._subscriptions.close()
-            if self._owned is not None:
-                self._owned.close()
+            try:
+                if self._owned is not None:
+                    self._owned.close()
+            finally:
+                self._close_journal()
 
     @awaitable
     def shutdown(self, timeout: float | str | None = None) -> None:
@@ -541,6 +559,7 @@ def get_client(address: str | None = None, timeout: float | None = None, resolve
     >>> client.submit(total, [-1, -2]).result()
     3
     """
+    task_context.note_client_use()
     client = open_clients.find()
     if address and (client is None or not (client._address == address or _is_at(client, address))):
         return open_clients.connected_to(address) or Client(address, timeout=timeout or 60)

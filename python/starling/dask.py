@@ -55,6 +55,9 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
         try:
             return _get(client, dsk, keys, sync, options)
         except StarlingError as error:
+            is_unreadable = client._job is not None and client._job.hits.drop_unreadable(error)
+            if is_unreadable and repetition.can_restart(graphs.lower(dsk, keys), client._session):
+                continue
             if not repetition.is_source_change(error):
                 raise
             failure = str(error)
@@ -194,7 +197,15 @@ def _submit(
     client._check_task_timeout(options.get("task_timeout") or annotations.get("task_timeout") or None)
     tasks = TaskGraph(graph, dict.fromkeys(keys), annotations, options, keeps_futures, has_named_layer)
     target = Target(client, is_local=type(client.cluster) is LocalCluster)
-    return submit_in_stages(tasks, target, lambda stage: submit_graph(stage, target, _RUNNERS), expression, staging)
+    if (job := client._active_job()) is not None:
+        from starling._graph.resume.planning import ResumePlan
+
+        with paused_gc():
+            tasks.resume_plan = ResumePlan(job, tasks, target)
+    futures = submit_in_stages(tasks, target, lambda stage: submit_graph(stage, target, _RUNNERS), expression, staging)
+    if tasks.resume_plan is not None:
+        tasks.resume_plan.label_futures(futures)
+    return futures
 
 
 def _run(node: Any, values: Mapping[Any, Any]) -> Any:

@@ -45,6 +45,10 @@ class TaskError(StarlingError):
     """The task failed with an exception that could not be serialized. The message is that exception's text."""
 
 
+class ResumeError(StarlingError):
+    """A journal cannot be used: another run has it, other users can write to it, or its environment was another."""
+
+
 class VersionMismatch(StarlingError):
     """The client and a worker run different Python versions, `Client.get_versions` found mismatched packages, or the
     installed Dask or xarray lacks something that the operation needs."""

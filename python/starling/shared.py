@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from starling import _shared_values
-from starling._core import event_loop, open_clients, shared_names
+from starling._core import event_loop, open_clients, shared_names, task_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
 from starling._core.lazy_exports import lazy_exports
@@ -42,6 +42,7 @@ class _Shared:
         return self._client
 
     def _resolved_client(self) -> Client:
+        task_context.note_client_use()
         self._client = self._client or open_clients.for_primitive(self)
         return self._client
 

@@ -48,6 +48,8 @@ class CodeSender:
         """True in a worker process, where any thread may submit for a task."""
         self.version = b""
         """Changes with each reload and environment, so that calls of different code get different keys."""
+        self.reloads = b""
+        """Changes with each reload of a module that was edited."""
         self.has_holders = False
         """True once a task may have a holder."""
         self.local_path: Sequence[str] | None = None
@@ -109,7 +111,7 @@ class CodeSender:
             self._function_references.clear()
             self._bundles.clear()
             if changed:
-                self.version = os.urandom(8)
+                self.version = self.reloads = os.urandom(8)
         for name in changed:
             if warns and name.partition(".")[0] in shared:
                 advice = "the workers keep the version that they have imported: call client.restart()"

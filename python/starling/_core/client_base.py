@@ -7,13 +7,14 @@ import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from starling._core import event_loop
+from starling._core import event_loop, task_context
 from starling._core.assignable import assignable_property
 from starling._core.durations import seconds
 from starling._core.key_scope import KeyScope
 from starling._core.session import Session
 
 if TYPE_CHECKING:
+    from starling._core.resume.job import Job
     from starling.cluster import Cluster
 
 
@@ -24,6 +25,8 @@ class ClientBase:
     cluster: Cluster | None
     _session: Session
     _key_scope = KeyScope()
+    _job: Job | None = None
+    """The resumable job, if the client has a journal."""
     _is_async = False
     """True for a client that was created with `asynchronous=True`."""
 
@@ -31,6 +34,11 @@ class ClientBase:
     def _runs_in_threads(self) -> bool:
         """True if this program started the cluster with `processes=False`."""
         return self.cluster is not None and self.cluster._runs_in_threads
+
+    def _active_job(self) -> Job | None:
+        """The job to which new tasks belong. Those that tasks submit belong to none."""
+        job = self._job
+        return job if job is not None and job.is_open and task_context.current_slot() is None else None
 
     def _check_task_timeout(self, task_timeout: object) -> None:
         if task_timeout is not None and self._runs_in_threads:

@@ -26,7 +26,7 @@ from starling import errors
 from starling._code.sender import CodeSender
 from starling._core.deferral import Deferrals
 from starling._protocol import error_format, serialization, wire
-from starling._protocol.call_format import Input, PickledCall
+from starling._protocol.call_format import Input, PickledCall, with_ticket
 from starling._protocol.task_keys import TaskKeys, with_key, with_keys
 from starling._protocol.wire import Buffer, Connection, Frame, Received, Value
 
@@ -132,6 +132,7 @@ class Task:
         "code",
         "dataset",
         "failure",
+        "fingerprint",
         "is_named",
         "key",
         "number",
@@ -143,6 +144,8 @@ class Task:
 
     sources: object
     """For queries and their partitions: keeps alive the scattered tables that are needed to recompute them."""
+    fingerprint: bytes | str | tuple[bytes, Any]
+    """In a resumable job: what identifies the value across runs. See `resume.hashing.fingerprint_of`."""
     dataset: str
     """For an output that was read from a dataset or share: its name on the cluster."""
     submission: Any
@@ -440,12 +443,19 @@ class Session:
     # Submitting.
 
     def submit(
-        self, key: Any, call: PickledCall, options: bytes = b"", is_silent: bool = False, is_listed: bool = True
+        self,
+        key: Any,
+        call: PickledCall,
+        options: bytes = b"",
+        is_silent: bool = False,
+        is_listed: bool = True,
+        ticket: bytes | None = None,
     ) -> Task:
-        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key."""
+        """Submits a call without waiting. With `is_listed`, :meth:`find` can look it up by key. A ticket asks
+        the worker to save the result in a journal."""
         if self.deferrals.unsent and self._has_placeholder(call[1]):
-            return self._buffer_call(key, call, options, is_silent, is_listed)
-        pieces, inputs = self.prepare_call(key, call, options)
+            return self._buffer_call(key, call, options, is_silent, is_listed, ticket)
+        pieces, inputs = self.prepare_call(key, call, options, ticket)
         self.has_submitted = True
         prefix = _SUBMIT.pack(len(options), len(inputs)) + options
         if inputs:
@@ -463,10 +473,12 @@ class Session:
     def _has_placeholder(self, inputs: Sequence[Any]) -> bool:
         return any(map(self.deferrals.is_unsent, inputs))
 
-    def _buffer_call(self, key: Any, call: PickledCall, options: bytes, is_silent: bool, is_listed: bool) -> Task:
+    def _buffer_call(
+        self, key: Any, call: PickledCall, options: bytes, is_silent: bool, is_listed: bool, ticket: bytes | None
+    ) -> Task:
         # The buffers may belong to the program's arrays.
         copy: Any = [bytes(piece) for piece in call[0]], list(call[1])
-        send = functools.partial(self.submit, key, copy, options, is_silent, is_listed=False)
+        send = functools.partial(self.submit, key, copy, options, is_silent, is_listed=False, ticket=ticket)
         task = self.deferrals.buffer(key, copy[1], send, sum(map(len, copy[0])))
         if is_listed:
             self.name(key, task)
@@ -504,9 +516,13 @@ class Session:
         self._connection.send(*wire.value_frame(wire.SUBMIT, task.number, [], wire.SILENT, prefix))
         return task
 
-    def prepare_call(self, key: Any, call: PickledCall, options: bytes = b"") -> PickledCall:
+    def prepare_call(
+        self, key: Any, call: PickledCall, options: bytes = b"", ticket: bytes | None = None
+    ) -> PickledCall:
         """Returns the call as :meth:`submit` would send it, for callers that must keep all of its inputs alive."""
         pieces, inputs = self.code.attach(self, call) if self.code.is_needed() else call
+        if ticket is not None:
+            pieces = [with_ticket(pieces[0], ticket), *pieces[1:]]
         if pieces:
             pieces = with_key(pieces, key, options, self.keys.are_sent)
         if sum(map(len, pieces)) >= _SCATTERED_MIN:

@@ -5,6 +5,7 @@ A slot is a process or thread that runs one task at a time for a worker.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
 
 functions_by_thread: Final[dict[int, Callable[..., Any]]] = {}
 """The function of each running task."""
+client_threads: Final[set[int]] = set()
+"""The threads whose tasks have used a client, a queue, a variable or an event. Such tasks are never resumed."""
 process_slot: Slot | None = None
 """Set in a process that a node has started to run tasks."""
 is_forked = False
@@ -24,6 +27,12 @@ is_forked = False
 def current_slot() -> Slot | None:
     """This thread's slot, or else this process's."""
     return thread_context.slot.get() or process_slot
+
+
+def note_client_use() -> None:
+    """Adds the task on this thread, if any, to `client_threads`."""
+    if (thread := threading.get_ident()) in functions_by_thread:
+        client_threads.add(thread)
 
 
 def is_waiting_for_tasks() -> bool:

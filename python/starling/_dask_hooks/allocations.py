@@ -34,11 +34,13 @@ def _optimize(optimize: Callable[..., Any], /, dsk: Any, keys: Any, *args: Any, 
 
 
 def _has_requests(graph: Any) -> bool:
-    """True if a layer requests cores, or devices from a cluster that has some."""
+    """True if a layer requests cores, or devices from a cluster that has some, or has advice for a journal."""
     annotations = [layer.annotations for layer in getattr(graph, "layers", {}).values() if layer.annotations]
     if not annotations or (client := open_clients.find()) is None:
         return False
     if any("cores" in each or "task_cores" in each for each in annotations):
+        return True
+    if client._active_job() is not None and any("resume" in each for each in annotations):
         return True
     resources = (each.get("resources") or () for each in annotations)
     if not any(callable(each) or "GPU" in each for each in resources):

@@ -208,11 +208,10 @@ class Unoptimized:
             return client.get(*optimize_results(roots), sync=sync, **options)
 
         with _mark_planned():
-            return (
-                compute.compute(client, self.roots, options, compute_with_tasks)
-                if sync
-                else compute_with_tasks(self.roots)
-            )
+            if not sync:
+                return compute_with_tasks(self.roots)
+            run = functools.partial(compute.compute, client, self.roots, options, compute_with_tasks)
+            return run() if client._job is None else client._compute_frames(self.roots, run)
 
 
 @contextlib.contextmanager

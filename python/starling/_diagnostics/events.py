@@ -27,7 +27,7 @@ Handler: TypeAlias = Callable[[Event], object]
 
 _KEYS_TOPIC: Final = "starling.python.keys"
 """An internal topic whose last event says whether any plugin needs task keys."""
-_INTERNAL_TOPICS: Final = (_KEYS_TOPIC, NOTICE_TOPIC, COMPUTATIONS_TOPIC, RESUME_TOPIC)
+_INTERNAL_TOPICS: Final = (_KEYS_TOPIC, NOTICE_TOPIC, COMPUTATIONS_TOPIC, RESUME_TOPIC, event_format.JOURNAL_TOPIC)
 _EVENTS_MAX: Final = 1000
 _CLOSE_SECONDS: Final = 3.0
 """How long a closing client may spend handling the remaining events."""

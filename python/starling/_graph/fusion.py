@@ -48,7 +48,9 @@ def fuse_tasks(graph: TaskGraph, target: Target) -> None:
     inputs = _inputs_of_tasks(graph)
     with_parts = graph.splits.keys() | graph.exchanges.keys()
     fusible -= {key for key, sources in inputs.items() if len(sources) == 1 and next(iter(sources)) in with_parts}
-    graph.groups = find_groups(inputs, fusible, graph.outputs, functools.cache(target.expected_threads))
+    graph.groups = find_groups(
+        inputs, fusible, graph.outputs | graph.checkpoints, functools.cache(target.expected_threads)
+    )
 
 
 def _inputs_of_tasks(graph: TaskGraph) -> dict[Any, Collection[Any]]:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection, Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from starling._core.session import Task
 from starling._dask_compat.graphs import Alias, GraphNode
 from starling._dask_compat.lazy_tasks import ChainTask
+
+if TYPE_CHECKING:
+    from starling._graph.resume.planning import ResumePlan
 
 Key: TypeAlias = Any
 Item: TypeAlias = int | tuple[tuple[int, int], ...]
@@ -61,6 +64,8 @@ class TaskGraph:
     """The tasks that only a later stage needs, with the numbers of their parts, which all stages must agree on."""
     scattered: list[Task] = dataclasses.field(default_factory=list)
     """The large values that this and earlier stages have sent."""
+    resume_plan: ResumePlan | None = None
+    """The fingerprints of the tasks, if the client has a journal."""
 
     existing: dict[Key, Task] = dataclasses.field(default_factory=dict)
     """The keys that stand for tasks on the cluster. Set by `look_up_futures`, and extended by `bind_inputs`."""
@@ -70,6 +75,8 @@ class TaskGraph:
     """The requested keys with aliases resolved. The cluster reports completion only for these. Set by `cull_tasks`."""
     actors: set[Key] = dataclasses.field(default_factory=set)
     """The tasks that construct actors. Set by `cull_tasks`."""
+    checkpoints: set[Key] = dataclasses.field(default_factory=set)
+    """The tasks that stay unfused, so that a journal can save their results. Set by `find_checkpoints`."""
     splits: dict[Key, dict[Item, int]] = dataclasses.field(default_factory=dict)
     """The tasks whose outputs have parts, with the part number of each item. Set by `split_outputs`."""
     exchanges: dict[Key, Exchange] = dataclasses.field(default_factory=dict)

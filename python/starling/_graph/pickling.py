@@ -262,7 +262,9 @@ class _Pickler:
         task_key = self._graph.task_key(key)
         output = self._values[key] = Output()
         is_silent = key not in self._graph.outputs or key in self._graph.retained
-        return SubmitCall(output, task_key, call[0], call[1], self._options.encode(task_key, part), is_silent)
+        plan = self._graph.resume_plan
+        ticket = None if plan is None else plan.ticket(key, self._graph.groups.get(key))
+        return SubmitCall(output, task_key, call[0], call[1], self._options.encode(task_key, part), is_silent, ticket)
 
 
 def _as_argument(value: Any) -> Any:

@@ -31,10 +31,16 @@ def warn_of_disk_shuffles(graph: TaskGraph, target: Target) -> None:
         p2p.check_disk_shuffles(graph.nodes)
 
 
+def find_checkpoints(graph: TaskGraph, target: Target) -> None:
+    if graph.resume_plan is not None:
+        graph.checkpoints = graph.resume_plan.find_checkpoints(graph)
+
+
 PASSES: Final[tuple[Pass, ...]] = (
     look_up_futures,
     cull_tasks,
     warn_of_disk_shuffles,
+    find_checkpoints,
     inline_joins,
     split_outputs,
     find_exchanges,

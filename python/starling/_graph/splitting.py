@@ -32,7 +32,10 @@ def split_outputs(graph: TaskGraph, target: Target) -> None:
     graph.splits = {
         key: {item: part for part, item in enumerate(sorted(items, key=lambda item: (type(item) is int, item)))}
         for key, items in selected.items()
-        if len(items) > 1 and key not in graph.outputs and _is_splittable(graph.nodes.get(key))
+        if len(items) > 1
+        and key not in graph.outputs
+        and _is_splittable(graph.nodes.get(key))
+        and not (graph.resume_plan and graph.resume_plan.is_saved_whole(key))
     }
     graph.splits.update((key, parts) for key, parts in graph.retained.items() if parts is not None)
 

@@ -221,7 +221,7 @@ class _Stages:
         graph = self._graph
         copy = TaskGraph(self._nodes, dict.fromkeys(wanted), graph.annotations, graph.options)
         copy.has_named_layer, copy.earlier = graph.has_named_layer, graph.earlier
-        copy.retained, copy.scattered = graph.retained, graph.scattered
+        copy.retained, copy.scattered, copy.resume_plan = graph.retained, graph.scattered, graph.resume_plan
         return copy
 
     def _culled(self, wanted: Collection[Key]) -> TaskGraph:

@@ -47,6 +47,8 @@ class SubmitCall:
     options: bytes
     is_silent: bool
     """True if the cluster need not report the task's completion."""
+    ticket: bytes | None = None
+    """Asks the worker to save the result in a journal."""
 
 
 @dataclasses.dataclass(slots=True)

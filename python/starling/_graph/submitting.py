@@ -49,7 +49,9 @@ def _send_steps(
     for step in steps:
         if isinstance(step, SubmitCall):
             call = step.pieces, [submitted.get(source, source) for source in step.inputs]
-            submitted[step.output] = session.submit(step.key, call, step.options, step.is_silent, is_listed=False)
+            submitted[step.output] = session.submit(
+                step.key, call, step.options, step.is_silent, is_listed=False, ticket=step.ticket
+            )
         elif isinstance(step, SendTemplate):
             submitted[step.output] = _submit_template(session, step)
             templates.append(step.output)

@@ -19,6 +19,7 @@ _FLAGS_AT: Final = 2
 _AS_INPUT: Final = 32
 _AS_TRAILER: Final = 64
 _SETS_UP: Final = 128
+HAS_BUNDLE: Final = _AS_INPUT | _AS_TRAILER
 
 
 class Attachment(NamedTuple):
@@ -63,7 +64,7 @@ def attachment_of(call: Received, inputs: list[Received]) -> Attachment | None:
         # A large call comes as the last input.
         call, end = inputs[-1], end - 1
         flags = wire.pieces_of(call)[0][_FLAGS_AT]
-    if not flags & (_AS_INPUT | _AS_TRAILER):
+    if not flags & HAS_BUNDLE:
         return None
     first = wire.pieces_of(call)[0]
     if flags & _AS_TRAILER:

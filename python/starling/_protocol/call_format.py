@@ -28,6 +28,9 @@ that pickle, which is 0 if the function is an input."""
 _CACHEABLE: Final = 1
 _AS_DISTRIBUTED: Final = 2
 """The flag of a client that has called `as_distributed`."""
+HAS_TICKET: Final = 4
+HAS_URGENT_TICKET: Final = 8
+"""The flags of a call whose result may be saved in a journal. See `journal/tickets.py`."""
 GUARDED: Final = 16
 """The flag of :data:`GUARD`. `call_bundles.py` has the higher flags."""
 _PYTHON: Final = sys.version_info[:2]
@@ -141,6 +144,11 @@ class PickledFunction:
 
 PickledCall: TypeAlias = tuple[list[Buffer], list[Input]]
 """The buffers of a serialized call, and its input tasks."""
+
+
+def with_ticket(piece: Buffer, ticket: bytes) -> bytes:
+    """Appends a ticket to the first buffer of a call. Its first byte has the flags that announce it."""
+    return b"%b%c%b%b" % (piece[:2], piece[2] | ticket[0], piece[3:], ticket)
 
 
 class Parts:

@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from starling._protocol import plain_pickles
 
+JOURNAL_TOPIC: Final = "starling.python.journal"
+"""The topic on which a worker reports that it has stopped saving results."""
 _BATCH: Final = "starling.python"
 _MESSAGE_BYTES_MAX: Final = 48_000
 _TOPIC_BYTES_MAX: Final = 256

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import ctypes
+import functools
 import json
 import os
 import platform
@@ -43,6 +44,7 @@ from starling.plugins._preload import Preload
 
 if TYPE_CHECKING:
     from starling._worker.environment_processes import EnvironmentProcesses
+    from starling._worker.saving import Recording
     from starling.client import Client
 _SLOT_FRAME_KINDS: Final = (wire.HELLO, wire.CANCEL, wire.INPUT, wire.INPUTS, wire.RUN, wire.INVOKE, wire.UNPIN)
 """The frame kinds addressed to the slot itself, rather than to a client inside it."""
@@ -203,7 +205,8 @@ class Slot:
         if job_signals.received and len(self._running) == 1:
             job_signals.received.clear()
         try:
-            if (inputs or type(call) is not bytes) and (attachment := call_bundles.attachment_of(call, inputs)):
+            flags = whole_call[2] if isinstance(whole_call, bytes) else whole_call.peek(2) or 0
+            if flags & call_bundles.HAS_BUNDLE and (attachment := call_bundles.attachment_of(call, inputs)):
                 bundle = received_bundles.resolve(attachment.encoded)
                 if bundle.environment is not None and "first_number" not in self._hello:
                     if attachment.input_index is not None:
@@ -212,10 +215,11 @@ class Slot:
                 self._uses[thread] = [importer.Use(bundle, notify_sender, attachment.sets_up)]
             elif importer.has_unused:
                 importer.hide_unused()
+            recording = _recording_class()(whole_call, flags) if flags & call_format.HAS_TICKET else None
             if plugin_host.observers and (key := task_keys.observed_key(whole_call)) is not None:
                 with plugin_host.observed(key):
-                    return _run(number, call, inputs, thread)
-            return _run(number, call, inputs, thread)
+                    return _run(number, call, inputs, thread, recording)
+            return _run(number, call, inputs, thread, recording)
         except BaseException as error:
             job_signals.end_process_if_received()
             if thread in self._uses:
@@ -347,7 +351,16 @@ def _next_call(calls: queue.SimpleQueue[Call | None]) -> Call | None:
         return calls.get()
 
 
-def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tuple[bytes, int]:
+@functools.cache
+def _recording_class() -> type[Recording]:
+    from starling._worker.saving import Recording
+
+    return Recording
+
+
+def _run(
+    number: int, call: Received, inputs: list[Received], thread: int, recording: Recording | None
+) -> tuple[bytes, int]:
     """Runs a call on this thread. Returns the frame with its result, and the frame's descriptor."""
     try:
         function, (args, kwargs) = call_format.load_call(call, inputs, input_cache.load)
@@ -380,9 +393,13 @@ def _run(number: int, call: Received, inputs: list[Received], thread: int) -> tu
         reason = f"the result of {call_format.name_of(function)}: {error}"
         if isinstance(result, call_format.Parts):
             raise TypeError(reason) from error.__cause__
+        if recording is not None:
+            recording.finish_unpicklable()
         result = result.value if isinstance(result, ReadOnly) else result
         return wire.value_frame(wire.RETURN, number, [pinned_results.pin(result, reason, get_worker().id)])
     del result
+    if recording is not None:
+        recording.finish(() if flags else pieces)
     return wire.value_frame(wire.RETURN, number, pieces, flags, b"", shared_arrays.share)
 
 

@@ -104,6 +104,7 @@ def worker_client(timeout: float | None = None, separate_thread: bool = True) ->
     >>> client.submit(total, [-1, -2]).result()
     3
     """
+    task_context.note_client_use()
     client = open_clients.get()
     before_waiting = client._session.before_waiting
     if before_waiting is None or not separate_thread:

@@ -85,6 +85,14 @@ class ScatterMethods(SubmitMethods):
         return futures
 
     def _scatter(self, value: Any, options: bytes, may_share: bool, key: Any = None) -> Future:
+        future = self._send_value(value, options, may_share, key)
+        if (job := self._active_job()) is not None and not hasattr(future._task, "fingerprint"):
+            from starling._core.resume.calls import describe_data
+
+            describe_data(job, future._task, value)
+        return future
+
+    def _send_value(self, value: Any, options: bytes, may_share: bool, key: Any) -> Future:
         try:
             pieces = serialization.dumps(value)
         except TypeError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from starling._client import foreign_futures
 from starling._core import open_clients
@@ -19,6 +19,9 @@ from starling._protocol.read_only import ReadOnly
 from starling.actor import submit_actor
 from starling.errors import ClusterLost
 from starling.future import Future
+
+if TYPE_CHECKING:
+    from starling._core.resume.calls import ResumableCalls
 
 _SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
@@ -95,7 +98,16 @@ class SubmitMethods(ClientBase):
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         if actor or actors:
             return submit_actor(self, func, args, kwargs, options, key)
-        return self._submit(function, args, kwargs, key, pure, options)
+        resumable = self._job and self._resumable_calls(func, function, kwargs, pure)
+        return self._submit(function, args, kwargs, key, pure, options, resumable)
+
+    def _resumable_calls(
+        self, func: Callable[..., Any], function: call_format.PickledFunction, kwargs: Any, pure: bool
+    ) -> ResumableCalls | None:
+        # The engine's own calls inspect files, or have effects.
+        is_internal = str(getattr(func, "__module__", "")).startswith(("starling._frames", "starling._sql"))
+        job = None if is_internal else self._active_job()
+        return job and _resumable_calls_class()(job, self._session, func, function, kwargs, pure)
 
     def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
         """Pickles a function, whose calls get new keys after a module has been reloaded. Raises `ClusterLost` if the
@@ -109,7 +121,14 @@ class SubmitMethods(ClientBase):
         return function
 
     def _submit(
-        self, function: call_format.PickledFunction, args: Any, kwargs: Any, key: Any, pure: bool, options: bytes
+        self,
+        function: call_format.PickledFunction,
+        args: Any,
+        kwargs: Any,
+        key: Any,
+        pure: bool,
+        options: bytes,
+        resumable: ResumableCalls | None = None,
     ) -> Future:
         session = self._session
         session.check()
@@ -137,7 +156,10 @@ class SubmitMethods(ClientBase):
         if task is None and arguments[1]:
             task = session.cancelled_by(key, arguments[1])
         if task is None:
-            task = session.submit(key, function.call(arguments), options)
+            if resumable is None:
+                task = session.submit(key, function.call(arguments), options)
+            else:
+                task = resumable.submit(key, args, arguments, options)
             if is_named:
                 self._key_scope.add(task)
         return Future(task, self)
@@ -202,6 +224,7 @@ class SubmitMethods(ClientBase):
                 submit_actor(self, func, args, kwargs, options, actor_key)
                 for args, actor_key in zip(calls, keys, strict=True)
             ]
+        resumable = self._job and self._resumable_calls(func, function, kwargs, pure)
         if _should_share(func, function, len(calls)):
             self._share_function(function, options_of("function"))
         elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:
@@ -211,15 +234,21 @@ class SubmitMethods(ClientBase):
             kwargs = {name: share(value) for name, value in kwargs.items()}
         has_keys = key is not None and not isinstance(key, str)
         with paused_gc():
-            futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options)
+            futures = [] if has_keys else self._submit_plain(function, calls, kwargs, pure, options, resumable)
         # One transfer for all calls is much faster than one for each.
         foreign_futures.adopt(self, [it._task for args in calls[len(futures) :] for it in args if type(it) is Future])
         for index in range(len(futures), len(calls)):
-            futures.append(self._submit(function, calls[index], kwargs, keys[index], pure, options))
+            futures.append(self._submit(function, calls[index], kwargs, keys[index], pure, options, resumable))
         return futures
 
     def _submit_plain(
-        self, function: call_format.PickledFunction, calls: Iterable[Any], kwargs: Any, pure: bool, options: bytes
+        self,
+        function: call_format.PickledFunction,
+        calls: list[Any],
+        kwargs: Any,
+        pure: bool,
+        options: bytes,
+        resumable: ResumableCalls | None,
     ) -> list[Future]:
         """Fast path, three times as fast: submits the leading calls in bulk, while their arguments are plain data."""
         session = self._session
@@ -234,6 +263,9 @@ class SubmitMethods(ClientBase):
         for pickles in serialization.dumps_plain(zip(calls, itertools.repeat(kwargs))):
             if needs_code and session.code.may_refer(pickles):
                 break
+            if resumable is not None:
+                args_of = dict(zip(pickles, calls[len(futures) : len(futures) + len(pickles)], strict=True))
+                submit = functools.partial(resumable.submit_all, head, inputs, options, args_of)
             if pure:
                 keys = function.keys(pickles)
                 by_key = session.find_all(keys)
@@ -276,6 +308,13 @@ class SubmitMethods(ClientBase):
         key = f"function-{function.name}"
         function.holder = self._session.submit(key, call, options, is_silent=True, is_listed=False)
         function.holder.code = self._session.code.holder_for(self._session, [function_pickle(function.head)])
+
+
+@functools.cache
+def _resumable_calls_class() -> type[ResumableCalls]:
+    from starling._core.resume.calls import ResumableCalls
+
+    return ResumableCalls
 
 
 def _should_share(func: Callable[..., Any], function: call_format.PickledFunction, call_count: int) -> bool:

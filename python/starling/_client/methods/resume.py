@@ -1,0 +1,85 @@
+"""`Client` methods for resumable jobs. The rest is imported only if a program asks for a journal."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from starling._core import task_context
+from starling._core.client_base import ClientBase
+from starling._core.event_loop import awaitable
+from starling._diagnostics.events import Subscriptions
+from starling._protocol.event_format import JOURNAL_TOPIC
+from starling.local_cluster import LocalCluster
+
+if TYPE_CHECKING:
+    from starling._core.resume.job import Job
+
+
+class ResumeMethods(ClientBase):
+    """A mixin of :class:`starling.Client`."""
+
+    _subscriptions: Subscriptions
+    _launcher_job: ClassVar[Job | None] = None
+    """The job of `python -m starling --resume`, which all clients of the program share."""
+
+    @property
+    def is_resuming(self) -> bool:
+        """True if this client continues an unfinished job. A script must then keep that job's outputs."""
+        return self._job is not None and self._job.is_resuming
+
+    @awaitable
+    def finish_resume(self) -> None:
+        """Declares the job finished, and empties its journal, so that the next run starts afresh. Later tasks are not
+        saved. Without a journal, this does nothing.
+
+        Examples
+        --------
+        >>> with Client(cluster, resume="journal") as job:
+        ...     job.is_resuming, job.submit(abs, -1).result()
+        ...     job.finish_resume()
+        (False, 1)
+        """
+        if self._job is not None:
+            self._job.finish()
+
+    def _open_journal(
+        self, location: str | os.PathLike[str] | None, limit: int | str | None, resume_anyway: bool, start_over: bool
+    ) -> None:
+        job = None if task_context.current_slot() else self._launcher_job
+        if location is None and (limit is not None or resume_anyway or start_over):
+            raise TypeError("resume_limit, resume_anyway and start_over need a journal: give resume=FOLDER")
+        if location is None and (job is None or not job.belongs_to_process()):
+            return
+        from starling._core.resume.job import Job, Options
+        from starling._protocol.journal.folder import open_folder
+
+        if location is not None and (job is None or open_folder(location).location != job.root.location):
+            job = Job(Options(location, limit, resume_anyway, start_over))
+        assert job is not None
+        self._job, job.has_client = job, True
+        self._subscriptions.add(JOURNAL_TOPIC, job.handle_event)
+        if (environment := self._session.code.environment) is not None:
+            job.note_setup("the environment of the workers", environment)
+        if type(self.cluster) is not LocalCluster:
+            job.watch_workers(self._session)
+
+    def _close_journal(self) -> None:
+        if self._job is not None and self._job is not self._launcher_job:
+            self._job.close()
+
+    def _fingerprint_collections(self, collections: Sequence[Any]) -> bytes | None:
+        """For the layers below `_graph`. The client must have an active job."""
+        from starling._graph.resume import whole_results
+
+        assert self._job is not None
+        return whole_results.fingerprint_collections(self._job, self._session, collections)
+
+    def _compute_frames(self, roots: list[Any], compute: Callable[[], Any]) -> Any:
+        """Returns `compute()`, or the result that the engine has given for these expressions in an earlier run."""
+        if (job := self._active_job()) is None or self._session.no_sql_reason:
+            return compute()
+        from starling._graph.resume import whole_results
+
+        return whole_results.compute_frames(job, self._session, roots, compute)

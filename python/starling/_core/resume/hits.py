@@ -1,0 +1,147 @@
+"""Decides whether the records of earlier runs still hold, and turns saved results into calls that load them."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from starling._core import plain_results
+from starling._core.resume.hashing import looks_like_path
+from starling._core.session import Session
+from starling._core.task_options import _PRIORITY_MAX, _options
+from starling._protocol import call_format
+from starling._protocol.journal import loading, stamps
+from starling._protocol.journal.contents import StampHistory
+from starling._protocol.journal.records import Extent, digest
+from starling._protocol.journal.tickets import Outputs
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from starling._core.resume.job import Job
+
+_VERIFIED_BYTES_PER_TASK: Final = 256 * 1024 * 1024
+_VERIFIED_VALUES_PER_TASK: Final = 64
+
+
+def in_epoch(fingerprint: bytes, epoch: int) -> bytes:
+    """Makes a fingerprint differ from that of the same task before its files changed, or before it was drawn again."""
+    return fingerprint if epoch == 1 else digest(b"%b epoch %d" % (fingerprint, epoch))
+
+
+class Loader(NamedTuple):
+    """A call that returns a saved result."""
+
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class Hits:
+    """The view of a run on the records of the earlier ones."""
+
+    def __init__(self, job: Job) -> None:
+        self._job, self._contents = job, job.contents
+        self._verified: set[bytes] = set()
+        self._has_verified_all = False
+        # The tasks of this run change shared outputs, which would hide that they were deleted.
+        self._first_sizes: dict[str, int | None] = {}
+
+    def find_epoch(self, key: bytes, paths: Mapping[str, bool], outputs: Sequence[Outputs]) -> tuple[int, str | None]:
+        """The epoch of a task's files. If they have changed, also the field of the summary that counts this."""
+        if (history := self._contents.stamps.get(key)) is None:
+            return self._job.run if outputs or any(map(looks_like_path, paths)) else 1, None
+        if not all(self._is_intact(path, stamp) for path, stamp in history.inputs):
+            return self._job.run, "changed_inputs"
+        return (history.epoch, None) if self._are_intact(history, outputs) else (self._job.run, "changed_outputs")
+
+    def _are_intact(self, history: StampHistory, outputs: Sequence[Outputs]) -> bool:
+        if not all(self._is_intact(path, stamp) for path, stamp in history.outputs.items()):
+            return False
+        try:
+            return all(each.is_intact(saved) for each, saved in zip(outputs, history.writes, strict=True))
+        except Exception:
+            return False
+
+    def _is_intact(self, path: str, saved: str) -> bool:
+        is_folder = saved in (stamps.FOLDER, stamps.FILLED_FOLDER)
+        if not is_folder and self._contents.writer_counts[path] < 2:
+            return stamps.stamp(path) == saved
+        if path not in self._first_sizes:
+            stamp = stamps.stamp(path)
+            size = None if stamp is None else stamps.size_in(stamp)
+            self._first_sizes[path] = int(stamps.has_entries(path)) if size == -1 else size
+        # A file that several tasks change, such as a log, may have grown.
+        size_min = int(saved == stamps.FILLED_FOLDER) if is_folder else stamps.size_in(saved)
+        return (size := self._first_sizes[path]) is not None and size >= size_min
+
+    def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Loader]:
+        """The calls for those saved results that can be read. The others are dropped from the job's contents.
+
+        This waits while workers verify the large ones. With `expects_more`, they verify all at once, in parallel.
+        """
+        values = self._contents.values
+        decoded = {key: saved.decode() for key in keys if (saved := values.get(key)) is not None}
+        extents = {key: it for key, (_, it) in decoded.items() if isinstance(it, Extent) and key not in self._verified}
+        if extents and expects_more and not self._has_verified_all:
+            self._has_verified_all = True
+            others = ((key, saved.decode()[1]) for key, saved in list(values.items()) if key not in self._verified)
+            extents = {key: place for key, place in others if isinstance(place, Extent)}
+        if extents:
+            self._verify(session, extents)
+        found = {}
+        for key, (info, place) in decoded.items():
+            if key in values and (loader := self._loader(place, info.modules)) is not None:
+                found[key] = loader
+            else:
+                values.pop(key, None)
+        return found
+
+    def _loader(self, place: list[bytes] | Extent, module_names: Sequence[str]) -> Loader | None:
+        classes = self._job.classes
+        if isinstance(place, Extent):
+            modules = [sys.modules[name] for name in module_names if name in sys.modules]
+            return Loader(loading.load, (self._job.folder.location, place, dict(classes), modules), {})
+        head, buffers = place[0], list(map(bytearray, place[1:]))
+        if loading.CLASS_BY_VALUE not in head or not classes:
+            return Loader(pickle.loads, (head,), {"buffers": buffers} if buffers else {})
+        if self._job.has_old_workers:
+            return None
+        return Loader(loading.unpickle, ([head, *buffers], dict(classes)), {})
+
+    def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
+        """Workers read the values, since they must be able to, and together are faster than the client."""
+        batches: list[list[bytes]] = []
+        batch_bytes = 0
+        for key in sorted(extents, key=lambda key: extents[key][:2]):
+            if not batches or batch_bytes > _VERIFIED_BYTES_PER_TASK or len(batches[-1]) == _VERIFIED_VALUES_PER_TASK:
+                batches.append([])
+                batch_bytes = 0
+            batches[-1].append(key)
+            batch_bytes += sum(extents[key].lengths)
+        function = call_format.pickle_function(loading.find_intact)
+        options = _options(None, None, None, _PRIORITY_MAX, False, "verify-journal")
+        arguments = ((self._job.folder.location, [extents[key] for key in batch]) for batch in batches)
+        calls = (call_format.pickle_call(function, args, {}) for args in arguments)
+        tasks = [session.submit("verify-journal", call, options, is_listed=False) for call in calls]
+        for batch, task in zip(batches, tasks, strict=True):
+            task.wait()
+            verdicts = [False] * len(batch) if task.failure else plain_results.load(task)
+            self._verified.update(key for key, is_intact in zip(batch, verdicts, strict=True) if is_intact)
+        self._job.check_workers(session)
+        if self._job.has_old_workers:
+            self._verified.clear()
+        damaged = [key for key in extents if key not in self._verified and self._contents.values.pop(key, None)]
+        self._job.count(damaged=0 if self._job.has_old_workers else len(damaged))
+
+    def drop_unreadable(self, error: Exception) -> bool:
+        """True for the error of a verified value that has become unreadable, as when the journal was deleted. No large
+        value is used after that."""
+        if not isinstance(error, ResumeError) or not str(error).startswith(loading.LOAD_FAILURE):
+            return False
+        values = self._contents.values
+        for key in [key for key, saved in list(values.items()) if isinstance(saved.decode()[1], Extent)]:
+            values.pop(key, None)
+        self._job.count(damaged=1)
+        return True

@@ -1,0 +1,345 @@
+"""`Job`: one run's hold on a journal, from its opening until the job is finished or the run ends."""
+
+from __future__ import annotations
+
+import atexit
+import collections
+import contextlib
+import errno
+import os
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from starling._core import plain_results
+from starling._core.resume.hashing import Facts, Hasher
+from starling._core.resume.hits import Hits
+from starling._core.resume.lease import Lease
+from starling._core.resume.manifest import Manifest
+from starling._core.resume.summary import Summary, counted
+from starling._core.session import Session, _show_warning
+from starling._core.sizes import parse_bytes
+from starling._protocol import call_format
+from starling._protocol.error_format import CONTROL_ESCAPES
+from starling._protocol.journal import contents, records
+from starling._protocol.journal.contents import Contents
+from starling._protocol.journal.folder import Folder, open_folder
+from starling._protocol.journal.records import Kind, digest
+from starling._protocol.journal.writer import SYNC_SECONDS, Destination, Writer
+from starling.errors import ResumeError, StarlingError
+
+_DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_SUMMARY_INTERVAL_SECONDS: Final = 60.0
+_DIFFERENCES_MAX: Final = 10
+_SAMPLES_PER_LABEL: Final = 4
+_CAN_SAVE: Final = "__import__('importlib.util').util.find_spec('starling._worker.saving') is not None"
+_PROBE_SECONDS: Final = 30.0
+
+
+class Options(NamedTuple):
+    location: str | os.PathLike[str]
+    limit: int | str | None = None
+    resume_anyway: bool = False
+    start_over: bool = False
+
+
+def announce(text: str) -> None:
+    print(f"starling: {text.translate(CONTROL_ESCAPES)}", file=sys.stderr, flush=True)
+
+
+class Job:
+    """Opens a journal. Raises `ResumeError` if that is in use or unsafe, or if its environment was another."""
+
+    def __init__(self, options: Options) -> None:
+        if options.resume_anyway and options.start_over:
+            raise ValueError("resuming anyway and starting over exclude each other: choose one")
+        limit = parse_bytes(options.limit) if isinstance(options.limit, str) else options.limit
+        if limit is not None and (isinstance(limit, bool) or not limit >= 1):
+            raise ValueError(f"the journal's limit is {options.limit!r}: give a size above 0, such as '100 GB'")
+        self.root, self._options, self._pid = open_folder(options.location), options, os.getpid()
+        self.lock = threading.RLock()
+        """Held while fingerprints are assigned, so that no two tasks get the same occurrence number."""
+        self.occurrences: dict[int, int] = {}
+        """How often this run has submitted each impure or wanted task, by a hash that is valid only in this process."""
+        self.classes: dict[str, type] = {}
+        """The classes that are sent with their code, by name."""
+        self.functions: dict[bytes, Any] = {}
+        """The hashes of recent functions, by their pickles."""
+        self.finish_callbacks: list[Callable[[], None]] = []
+        """Called when the job is finished, before the journal is emptied."""
+        self.is_open, self.is_saving, self.has_old_workers, self.has_client = True, True, False, False
+        self._is_finished = False
+        self._counting, self._probing, self._closed = threading.Lock(), threading.Lock(), threading.Event()
+        self._remote_sessions: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
+        self._samples: collections.Counter[str] = collections.Counter()
+        self._setup_counts: collections.Counter[str] = collections.Counter()
+        self._differences: list[str] = []
+        self._printed: list[str] = []
+        self.local_files, self.local_folders = _list_working_directory()
+        with self._explaining_errors():
+            self._lease = self._acquire()
+            try:
+                self._begin_run(None if limit is None else int(limit))
+            except BaseException:
+                self._lease.release()
+                raise
+        atexit.register(self.close)
+        threading.Thread(target=self._serve, name="starling-journal", daemon=True).start()
+
+    @contextlib.contextmanager
+    def _explaining_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            advice = "give a folder that this program and its workers can write to"
+            raise ResumeError(f"the journal {self.root.location} cannot be used ({error}): {advice}") from error
+
+    def _acquire(self) -> Lease:
+        try:
+            self.root.create()
+        except OSError as error:
+            if error.errno not in _DISK_FULL:
+                raise
+        lease = Lease(self.root, announce, lambda: self.stop_saving("its lease was removed, or taken by another run"))
+        if lease.write_error is not None and lease.write_error.errno not in _DISK_FULL:
+            raise lease.write_error
+        return lease
+
+    def _begin_run(self, limit: int | None) -> None:
+        self.folder, self.contents = self._read_or_discard()
+        self.run = self.contents.last_run + 1
+        self.is_resuming = self.contents.manifest is not None
+        self.summary = Summary(self.run, damaged=len(self.contents.damaged_files))
+        self.hits, self._manifest = Hits(self), Manifest(self.contents.manifest)
+        self._destination = Destination(self.folder.location, self.run, limit)
+        self.destination = self._destination.encode()
+        self.writer = Writer(self._destination, self.stop_saving)
+        self._check(self._manifest.compare())
+        if self.is_resuming:
+            saved = counted(len(self.contents.values), "saved result")
+            announce(f"resuming from {self.root.location}: run {self.run}, {saved}")
+            announce("databases, URLs and paths that are built inside a task are not checked for changes")
+        try:
+            if self._lease.write_error is not None:
+                raise self._lease.write_error
+            self.folder.create()
+        except OSError as error:
+            self.stop_saving(error.strerror or str(error))
+        self._save_manifest()
+
+    def _read_or_discard(self) -> tuple[Folder, Contents]:
+        found = None
+        for folder in contents.job_folders(self.root):
+            # This checks who can write to it.
+            folder.create()
+            saved = Contents() if self._options.start_over or found else contents.read_job(folder)
+            if saved.manifest is not None:
+                found = folder, saved
+                continue
+            if saved.damaged_files:
+                announce(f"the manifest of the journal {self.root.location} is damaged, so the job starts over")
+            contents.remove_job(folder)
+        return found or (self.root.child(f"starling-job-{os.urandom(8).hex()}"), Contents())
+
+    # The manifest.
+
+    def check_environment(self) -> None:
+        """Call this before using fingerprints. Raises `ResumeError` if code has changed that they know only by name."""
+        if self._manifest.has_new_modules() or self._differences or not self._manifest.is_saved:
+            with self.lock:
+                self._check(self._manifest.add_imported_modules())
+                self._save_manifest()
+
+    def note_imports(self, names: Iterable[str]) -> None:
+        with self.lock:
+            self._differences += self._manifest.add_imports(names)
+
+    def note_setup(self, name: str, value: Any) -> None:
+        """Adds what prepares the workers. Raises `ResumeError` if it has changed."""
+        fingerprint = digest(Hasher(self).encode([value], Facts()))
+        with self.lock:
+            self._setup_counts[name] += 1
+            number = f" number {self._setup_counts[name]}" if self._setup_counts[name] > 1 else ""
+            self._check(self._manifest.add_setup(name + number, fingerprint))
+            self._save_manifest()
+
+    def note_class(self, cls: type) -> None:
+        self.classes[cls.__name__] = cls
+
+    def _check(self, differences: list[str]) -> None:
+        # They stay, so that a program that catches the error still gets no saved result.
+        self._differences += differences
+        if not self._differences:
+            return
+        more = len(self._differences) - _DIFFERENCES_MAX
+        text = "; ".join(self._differences[:_DIFFERENCES_MAX] + [f"and {more} more"] * (more > 0))
+        if not self._options.resume_anyway:
+            raise ResumeError(
+                f"the journal {self.root.location} was written in another environment: "
+                f"{text.translate(CONTROL_ESCAPES)}. Use --resume-anyway (resume_anyway=True) to keep its results, "
+                "or --start-over (start_over=True) to discard them"
+            )
+        announce(f"resuming anyway, although {text}")
+        self._differences.clear()
+
+    def _save_manifest(self) -> None:
+        if self._manifest.is_saved:
+            return
+        self._manifest.is_saved, name = True, f"{self.run}.manifest"
+        body = records.encode_json({**self._manifest.entries, "program": sys.argv[0], "time": time.time()})
+        record = records.encode(records.checksum_seed(name), Kind.MANIFEST, records.NO_KEY, body)
+        try:
+            if self.is_saving:
+                self.folder.write(name, records.header() + record)
+        except OSError as error:
+            self.stop_saving(error.strerror or str(error))
+
+    # Records of the client.
+
+    def read_note(self, name: str) -> bytes | None:
+        """The latest note of this name, from an earlier run or from this one."""
+        return self.contents.notes.get(digest(name.encode(errors="surrogatepass")))
+
+    def write_note(self, name: str, value: bytes) -> bool:
+        """Stores a few bytes durably. False if that failed, because the saving has stopped."""
+        key = digest(name.encode(errors="surrogatepass"))
+        self.contents.notes[key] = value
+        self.append(Kind.NOTE, key, value)
+        self.writer.sync()
+        return self.is_saving
+
+    def append(self, kind: Kind, key: bytes, body: bytes) -> None:
+        """Adds a record whose loss costs only time."""
+        if self.is_saving:
+            self.writer.append(kind, key, body)
+
+    def compare_sample(self, label: str, fingerprint: bytes) -> bool:
+        """Records one of the first tasks with this label. True if that of the previous run was another."""
+        self._samples[label] += 1
+        if self._samples[label] > _SAMPLES_PER_LABEL:
+            return False
+        key = digest(f"sample {self._samples[label]} {label}".encode(errors="replace"))
+        if (before := self.contents.notes.get(key)) != fingerprint:
+            self.append(Kind.NOTE, key, fingerprint)
+        return before not in (None, fingerprint)
+
+    # What the run reports.
+
+    def count(self, reasons: Mapping[str, int] | None = None, **counts: int) -> None:
+        """Adds to the fields of the summary. `reasons` has the number of tasks for each, or 0."""
+        with self._counting:
+            self.summary = self.summary.plus(reasons or {}, counts)
+
+    def report_difference(self, label: str) -> None:
+        """Names the first task that is not the same as in the previous run."""
+        if not any(reason.startswith("the first task") for reason in self.summary.reasons):
+            causes = "its code or arguments have changed, or contain the time or an unseeded random number"
+            self.count({f"the first task that differs from the previous run is `{label}`: {causes}": 0})
+
+    def stop_saving(self, reason: str) -> None:
+        """Warns once. The job continues."""
+        with self._counting:
+            was_saving, self.is_saving = self.is_saving, False
+        if was_saving and not self._is_finished:
+            text = f"no more results are saved in the journal {self.root.location}: {reason}. The job continues"
+            _show_warning(text.translate(CONTROL_ESCAPES))
+
+    def handle_event(self, event: tuple[float, Any]) -> None:
+        """Handles an event of `JOURNAL_TOPIC`, which the workers of all jobs send."""
+        location, run, reason = event[1]
+        if (location, run) == self._destination[:2]:
+            is_missing = reason == os.strerror(errno.ENOENT)
+            self.stop_saving("a worker cannot see the folder, which must be shared" if is_missing else str(reason))
+
+    def watch_workers(self, session: Session) -> None:
+        """For a cluster whose workers may have another release."""
+        self._remote_sessions.setdefault(session, set())
+
+    def check_workers(self, session: Session) -> None:
+        """Asks the workers that have joined since the last call whether they can use a journal."""
+        if (known := self._remote_sessions.get(session)) is None or session.is_over:
+            return
+        python = "{}.{}".format(*sys.version_info)
+        with self._probing, contextlib.suppress(StarlingError, TimeoutError):
+            probes = {}
+            for worker in session.rpc("workers", _PROBE_SECONDS):
+                if worker["python"] == python and worker["address"] not in known:
+                    known.add(worker["address"])
+                    call = call_format.pickle_call(call_format.pickle_function(eval), (_CAN_SAVE, {}), {})
+                    probes[worker["name"]] = session.run_on("run", call, {"workers": [worker["address"]]})
+            for name, probe in probes.items():
+                probe.wait(_PROBE_SECONDS)
+                if probe.failure is None and plain_results.load(probe) is False and not self.has_old_workers:
+                    self.has_old_workers = True
+                    text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
+                    _show_warning(text)
+
+    def _serve(self) -> None:
+        next_summary = 0.0
+        while not self._closed.is_set():
+            for session in list(self._remote_sessions):
+                self.check_workers(session)
+            session = None
+            if self._closed.wait(SYNC_SECONDS):
+                return
+            self.writer.sync()
+            if time.monotonic() >= next_summary and self.summary.tasks and self._print_summary():
+                next_summary = time.monotonic() + _SUMMARY_INTERVAL_SECONDS
+
+    def _print_summary(self) -> bool:
+        with self._counting:
+            lines = self.summary.lines()
+            new, self._printed = [line for line in lines if line not in self._printed], lines
+        for line in new:
+            announce(line)
+        return bool(new)
+
+    # The end.
+
+    def belongs_to_process(self) -> bool:
+        """False in a forked child."""
+        return os.getpid() == self._pid
+
+    def close(self) -> None:
+        """Ends the run, and keeps the journal."""
+        if self._end_run():
+            self._lease.release()
+
+    def _end_run(self) -> bool:
+        if not self.is_open or not self.belongs_to_process():
+            return False
+        self.is_open = False
+        self._closed.set()
+        atexit.unregister(self.close)
+        self.writer.end_segment()
+        self.is_saving = False
+        self._print_summary()
+        return True
+
+    def finish(self) -> None:
+        """Ends the run, and deletes the job's files."""
+        if self._is_finished or not self.belongs_to_process():
+            return
+        for callback in self.finish_callbacks:
+            callback()
+        self._is_finished = True
+        with self._explaining_errors():
+            lease = self._lease if self._end_run() else self._acquire()
+            try:
+                if not lease.is_taken_over():
+                    contents.remove_job(self.folder)
+            finally:
+                lease.release()
+
+
+def _list_working_directory() -> tuple[set[str], set[str]]:
+    """The names of its files, and of its folders."""
+    files: set[str] = set()
+    folders: set[str] = set()
+    with contextlib.suppress(OSError), os.scandir() as entries:
+        for entry in entries:
+            (folders if entry.is_dir() else files).add(entry.name)
+    return files, folders

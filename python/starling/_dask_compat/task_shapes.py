@@ -1,0 +1,85 @@
+"""The calls of a Dask task in a canonical order, which depends neither on keys nor on the order of a subgraph."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any, NamedTuple
+
+from dask._task_spec import GraphNode, NestedContainer, TaskRef
+
+from starling._dask_compat import flat_tasks, lazy_tasks
+from starling._dask_compat.flat_tasks import Call, FlatTask, Kind, Operand, Structure
+
+
+class Shape(NamedTuple):
+    """A structure whose calls, literals and inputs are numbered in the order of their first use."""
+
+    calls: tuple[Call, ...]
+    result: Operand
+    literals: tuple[int, ...]
+    """For each literal, its index in the flat task."""
+    inputs: tuple[int, ...]
+
+
+@functools.lru_cache(1024)
+def shape_of(structure: Structure) -> Shape:
+    numbers: dict[int, dict[int, int]] = {Kind.INPUT: {}, Kind.LITERAL: {}, Kind.CALL: {}}
+    calls: list[Call] = []
+
+    def renumber(operand: Operand) -> Operand:
+        kind, index = structure.resolve(operand)
+        if kind == Kind.CALL and index not in numbers[kind]:
+            operands, keywords = structure.calls[index]
+            calls.append((tuple(map(renumber, operands)), keywords))
+        return int(kind), numbers[kind].setdefault(index, len(numbers[kind]))
+
+    result = renumber(structure.result)
+    return Shape(tuple(calls), result, tuple(numbers[Kind.LITERAL]), tuple(numbers[Kind.INPUT]))
+
+
+def flatten_with_keys(node: GraphNode) -> tuple[FlatTask, list[GraphNode]]:
+    """Like `flatten_task`, but a future counts as an input. Also returns the nodes that Dask has fused into the task.
+
+    Raises `ValueError` for a node of an unknown class.
+    """
+    flattener = _Flattener()
+    try:
+        result = flattener.add(node, None)
+    except (flat_tasks._UnknownNodeError, KeyError, RecursionError) as error:
+        raise ValueError("the task has an unknown form") from error
+    structure = Structure(tuple(flattener.calls), tuple(flattener.bindings), result)
+    return FlatTask(structure, flattener.literals, tuple(flattener.inputs)), flattener.fused_nodes
+
+
+class _Flattener(flat_tasks._Flattener):
+    __slots__ = ("fused_nodes",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.fused_nodes: list[GraphNode] = []
+
+    def add(self, value: Any, scope: flat_tasks._Scope) -> Operand:
+        if isinstance(value, TaskRef):
+            return self._add_reference(value.key, scope)
+        return flat_tasks._Flattener.add(self, value, scope)
+
+    def _add_subgraph(self, outer: Any, nodes: dict[Any, Any], output: Any, names: Any, *arguments: Any) -> Operand:
+        self.fused_nodes += nodes.values()
+        return super()._add_subgraph(outer, nodes, output, names, *arguments)
+
+
+def is_subgraph(function: Any) -> bool:
+    return function is flat_tasks._EXECUTE_SUBGRAPH
+
+
+def is_container(function: Any) -> bool:
+    """True for the function of a task that only builds a list, tuple, set or dict."""
+    return function is NestedContainer.to_container
+
+
+def describe_literal(literal: Any) -> Any:
+    """For a literal of a layer's pattern: itself, or if it varies with the block, what determines it from the block's
+    index."""
+    if type(literal) is not lazy_tasks._Variable:
+        return literal
+    return "variable", literal.source, [[it.number] if type(it) is lazy_tasks._Axis else it for it in literal.index]

@@ -1,0 +1,1 @@
+"""Resumes graphs from a journal. `_core/resume/` has the part that does not need Dask."""

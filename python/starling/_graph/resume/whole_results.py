@@ -1,0 +1,123 @@
+"""Fingerprints of whole collections, and the reuse of whole results of the SQL engine."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from dask.core import flatten
+
+from starling._core.resume import identity
+from starling._core.resume.hashing import Hasher
+from starling._core.resume.identity import Traits
+from starling._core.resume.job import Job
+from starling._core.resume.rules import NotResumableError
+from starling._core.session import Session
+from starling._dask_compat import graphs
+from starling._graph.resume.describing import NOT_A_TASK, Describer
+from starling._protocol import serialization
+from starling._protocol.journal import loading, stamps
+from starling._protocol.journal.records import Extent, ValueInfo, digest
+
+_SAVED_SECONDS_MIN: Final = 0.1
+_SAVED_BYTES_PER_SECOND: Final = 10e6
+"""A result is saved if the computation took a second for so many of its bytes."""
+
+
+def fingerprint_collections(job: Job, session: Session, collections: Sequence[Any]) -> bytes | None:
+    """A hash of what computes these collections, without the stamps of their input files and without the draws of
+    their impure tasks. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
+    lowered, _ = graphs.lower_collections(list(collections), optimize_graph=False, finalize=False)
+    traits = Traits()
+    fingerprint = _fingerprint_graph(job, session, lowered.graph, list(flatten(lowered.keys)), traits)
+    return None if traits.obstacle else fingerprint
+
+
+def _fingerprint_graph(job: Job, session: Session, nodes: graphs.Graph, keys: list[Any], traits: Traits) -> bytes:
+    """Adds the traits of all tasks to `traits`."""
+    tasks = Describer(job, session, nodes, {}).describe_all(keys)
+    numbers = {key: number for number, key in enumerate(tasks)}
+    parts = []
+    for local, inputs, task_traits in tasks.values():
+        parts.append(b"%b %a" % (local or b"", inputs is NOT_A_TASK or [numbers[name] for name in inputs]))
+        if task_traits is not None:
+            traits.merge(task_traits)
+    return digest(b"\n".join([*parts, b"%a" % [numbers[key] for key in keys]]))
+
+
+def compute_frames(job: Job, session: Session, roots: list[Any], compute: Callable[[], Any]) -> Any:
+    """Returns `compute()`, which may use the engine, or its result in an earlier run.
+
+    The rows of a query need not have the same partitions in each run, so nothing less than the whole can be reused.
+    """
+    try:
+        key = _find_key(job, session, roots)
+    except Exception:
+        # The computation reports what is wrong with the expressions. Its Python tasks may still be resumed.
+        return compute()
+    job.check_environment()
+    if (saved := job.contents.values.get(key)) is not None:
+        place = saved.decode()[1]
+        try:
+            if isinstance(place, Extent):
+                results = loading.load(job.folder.location, place, job.classes)
+            else:
+                results = loading.unpickle([place[0], *map(bytearray, place[1:])], job.classes)
+        except Exception:
+            job.count(damaged=1)
+        else:
+            job.count(tasks=1, resumed=1)
+            return results
+    started = time.perf_counter()
+    results = compute()
+    seconds = time.perf_counter() - started
+    job.count(tasks=1)
+    if job.is_saving and seconds >= (0 if identity.current_annotation() else _SAVED_SECONDS_MIN):
+        _save(job, key, results, seconds)
+    return results
+
+
+def _save(job: Job, key: bytes, results: Any, seconds: float) -> None:
+    from dask.sizeof import sizeof
+
+    if not identity.current_annotation() and sizeof(results) > seconds * _SAVED_BYTES_PER_SECOND:
+        return
+    try:
+        pieces = serialization.dumps_result(results)
+    except TypeError:
+        return
+    job.writer.append_value(key, ValueInfo("dataframe", seconds), pieces)
+    job.writer.flush()
+
+
+def _find_key(job: Job, session: Session, roots: list[Any]) -> bytes:
+    """Hashes the operations, and the tasks of the sources, which name their files."""
+    hasher, traits = Hasher(job), Traits()
+    hashes: dict[int, str] = {}
+
+    def visit(expression: Any) -> str:
+        if id(expression) not in hashes:
+            inputs = set(map(id, expression.dependencies()))
+            if type(expression).__name__ == "FromPandas":
+                raise NotResumableError("hashing the data would cost as much as most queries")
+            if inputs:
+                operands = ((True, visit(it)) if id(it) in inputs else (False, it) for it in expression.operands)
+                hashed = digest(hasher.encode([type(expression), *operands], traits))
+            else:
+                source = expression.lower_completely()
+                lowered = graphs.lower(source.__dask_graph__(), source.__dask_keys__())
+                hashed = _fingerprint_graph(job, session, lowered.graph, list(flatten(lowered.keys)), traits)
+            hashes[id(expression)] = hashed.hex()
+        return hashes[id(expression)]
+
+    fingerprint = digest(" ".join(["frames", *map(visit, roots)]).encode() + session.code.reloads)
+    if traits.obstacle or traits.is_impure or traits.outputs or identity.current_annotation() in (False,):
+        raise NotResumableError(traits.obstacle)
+    with job.lock:
+        occurrence = job.occurrences[hash(fingerprint)] = job.occurrences.get(hash(fingerprint), -1) + 1
+    traits.input_stamps += repr([(path, stamps.stamp(path)) for path in sorted(traits.paths)]).encode()
+    traits.paths = {}
+    key, _, change = identity.locate(job, digest(b"%b %d" % (fingerprint, occurrence)), traits)
+    job.count(**({change: 1} if change else {}))
+    return key

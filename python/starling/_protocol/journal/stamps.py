@@ -1,0 +1,55 @@
+"""Stamps of the local files that a task's arguments, or the variables of its function, may name."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Mapping
+from typing import Final
+
+FOLDER: Final = "folder"
+FILLED_FOLDER: Final = "filled folder"
+"""The stamp of a folder to which the task has added files."""
+
+
+def stamp(path: str) -> str | None:
+    """The size and the time of the last change. The size of a folder is -1. `None` if it is neither kind."""
+    try:
+        status = os.stat(os.path.expanduser(path))
+    except (OSError, ValueError):
+        return None
+    if stat.S_ISREG(status.st_mode):
+        return f"{status.st_size}:{status.st_mtime_ns}"
+    return f"-1:{status.st_mtime_ns}" if stat.S_ISDIR(status.st_mode) else None
+
+
+def size_in(file_stamp: str) -> int:
+    return int(file_stamp.partition(":")[0])
+
+
+def has_entries(path: str) -> bool:
+    try:
+        with os.scandir(os.path.expanduser(path)) as entries:
+            return any(entries)
+    except OSError:
+        return False
+
+
+def classify(paths: Mapping[str, bool], before: Mapping[str, str | None]) -> dict[str, dict[str, str]]:
+    """After a task, returns the stamps of its `inputs`, and of its `outputs`: the files that have changed meanwhile.
+
+    `paths` says whether each is an argument. The others count only as inputs, and only if they have contents, since
+    the variables of a script also name flags, and `logs`, which are never verified.
+    """
+    inputs, outputs, logs = {}, {}, {}
+    for path, is_argument in paths.items():
+        if (after := stamp(path)) is None:
+            continue
+        if not is_argument:
+            if size_in(after) > 0:
+                (inputs if after == before[path] else logs)[path] = after
+        elif size_in(after) < 0:
+            outputs[path] = FILLED_FOLDER if after != before[path] and has_entries(path) else FOLDER
+        else:
+            (inputs if after == before[path] else outputs)[path] = after
+    return {"inputs": inputs, "outputs": outputs, "logs": logs}
