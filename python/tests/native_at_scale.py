@@ -51,10 +51,13 @@ def test_workers_divide_the_lookup_of_many_files(tmp_path, monkeypatch):
 def test_many_csv_files(tmp_path):
     count = 600
     for number in range(count):
-        rows = "".join(f"{file},{group}\n" for file, group, _ in zip(*rows_of(number).values(), strict=True))
-        (tmp_path / f"{'long name ' * 20}{number}.csv").write_text(f"file,group\n{rows}")
-    total = dd.read_csv(tmp_path / "*.csv").groupby("group").file.sum()
+        text = "".join(f"{file},{group}\n" for file, group, _ in zip(*rows_of(number).values(), strict=True))
+        (tmp_path / f"{'long name ' * 20}{number}.csv").write_text(f"file,group\n{text}")
+    rows = dd.read_csv(tmp_path / "*.csv")
+    total = rows.groupby("group").file.sum()
     assert_series_equal(total.compute().sort_index(), all_rows(count).groupby("group").file.sum())
+    largest = rows.file.max()
+    assert "and 599 more" in starling.explain(largest)
     with open(tmp_path / max(os.listdir(tmp_path)), "a") as file:
         file.write("1,1\n")
-    assert "a file that has changed since read_csv" in starling.explain(total)
+    assert "600 blocks of CSV, which tasks parse" in starling.explain(largest)

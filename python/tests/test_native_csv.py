@@ -102,6 +102,12 @@ def test_tasks_read_what_the_engine_refuses(tmp_path, caplog, tail):
     assert "which tasks parse" in starling.explain(sizes)
 
 
+def test_tasks_write_numbers_among_text(tmp_path):
+    paths = [write(tmp_path, PLAIN), write(tmp_path, "a,b,c\n1,007,2\n1,1.50,2\n", "numbers.csv")]
+    dd.read_csv(paths).to_parquet(tmp_path / "out", write_index=False)
+    assert pd.read_parquet(tmp_path / "out").b.tolist()[-3:] == ["x", "7.0", "1.5"]
+
+
 @pytest.mark.parametrize(
     ("tail", "error", "message"),
     [(",x,2\n", ValueError, "Mismatched dtypes"), ("1,x,2\n1,x,y,2\n", pd.errors.ParserError, "Expected 3 fields")],

@@ -23,7 +23,7 @@ _ADVICE: Final = (
     ("a regular expression that", "pass regex=False if the pattern is a plain string"),
     ("value_counts with normalize", "leave out normalize, and divide the counts by their sum"),
     ("further steps on the reduction of a frame", "compute the reduction first, or reduce single columns"),
-    ("has changed since read_csv", "call read_csv again"),
+    ("read_csv with functions", "list the names in usecols, and convert the columns after reading"),
     ("Python computes the same input", "persist the input that both parts share"),
     ("come from the program's functions", "persist those rows first, or call compute on the collection"),
     ("many results of one table", "combine the aggregations in one call of agg"),

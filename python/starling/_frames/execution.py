@@ -19,6 +19,7 @@ from starling._frames.join_writing import JoinWritePlan, run_join_write
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.planner import Plan, make_plan
 from starling._frames.read_failures import raise_read_error, switch_reader
+from starling._frames.rules.csv_files import LITERAL_AMONG_TEXT
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable
 from starling._frames.sql import Statement, names_in
@@ -95,7 +96,12 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
         is_written = run_join_write(client, plan.write)
         return [None] if is_written else run_plan(client, make_plan(replace(plan.request, may_write_join=False)))
     if plan.write:
-        run_write(client, plan.write)
+        try:
+            run_write(client, plan.write)
+        except StarlingError as error:
+            if LITERAL_AMONG_TEXT not in str(error):
+                raise
+            return plan.roots
         return [None]
     fully_matched: set[str] = set()
     while plan.fragments:

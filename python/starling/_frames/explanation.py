@@ -36,10 +36,12 @@ def describe(plan: Plan) -> str:
         lines.append(
             f"engine: {_operations(item for item in walk([fragment.expr], sources) if item._name not in sources)}"
         )
+        # A later fragment may have ruled out a shortcut.
+        names = plan.translator.ctes.required_names(fragment.select)
         for name, table in plan.translator.tables.items():
-            if name in fragment.names and isinstance(table, FileTable):
+            if name in names and isinstance(table, FileTable):
                 lines.append(f"  {name}: {_files(table)}")
-            elif name in fragment.names and isinstance(table, TaskTable):
+            elif name in names and isinstance(table, TaskTable):
                 lines.append(f"  {name}: {table.description}")
         for name, source in fragment.python_tables.items():
             lines += _reason_lines(f"{name}: from Python, for", source.reason, [source.expr])

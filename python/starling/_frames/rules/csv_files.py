@@ -37,6 +37,8 @@ _OPTIONS: Final = {
     *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
     *("na_values", "keep_default_na", "encoding", "engine", "low_memory"),
 }
+LITERAL_AMONG_TEXT: Final = "is a literal among text"
+"""A part of the engine's error for a value that Dask might convert."""
 _SAMPLE_ROWS: Final = 20
 _ISO_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:\d\d:\d\d(\.\d+)?)?")
 _LITERALS: Final = ("true", "TRUE", "false", "FALSE", "Inf", "INF", "infinity", "Infinity", "INFINITY")
@@ -127,7 +129,6 @@ def _field(name: str, column: Column, read: CsvRead, label: Any, sample: list[st
     if column.kind is Kind.STRING:
         # Booleans with blanks and very large integers are objects too.
         require(not is_inferred or infer_dtype(read.sample[label]) == "string", "objects")
-        require(not is_inferred or not any(_is_number(it) or it in _LITERALS for it in sample), "numbers among text")
         return pa.string(), _without_literals(name) if is_inferred else name
     if column.kind in (Kind.INTEGER, Kind.UNSIGNED) and not (is_numpy(dtype) and dtype == np.uint64):
         value = Column(name, dtype)
@@ -147,7 +148,7 @@ def _field(name: str, column: Column, read: CsvRead, label: Any, sample: list[st
 
 def _without_literals(text: str) -> str:
     """Fails for a number or a boolean. If a block has only such values, Dask gives `7.0` for `007`."""
-    refusal = f"CAST(CAST(concat({text}, ' is not text') AS BIGINT) AS VARCHAR)"
+    refusal = f"CAST(CAST(concat({text}, ' {LITERAL_AMONG_TEXT}') AS BIGINT) AS VARCHAR)"
     words = ", ".join(f"'{word}'" for word in _LITERALS)
     is_number = (
         f"CASE WHEN {text} < ':' THEN TRY_CAST(btrim({text}) AS DOUBLE) IS NOT NULL ELSE {text} IN ({words}) END"
