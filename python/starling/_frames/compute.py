@@ -22,6 +22,7 @@ from starling._dask_compat.expressions import (
     Repartition,
     new_collection,
 )
+from starling._diagnostics import summaries
 from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
 from starling._frames.costs import CostModel
@@ -36,6 +37,7 @@ from starling._frames.finishing import Remainder
 from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_plan
 from starling._frames.read_failures import ReadError
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
+from starling._frames.summary import summarize
 from starling._frames.writing import PartlyWritten
 from starling.errors import ClusterLost, FutureCancelledError, NativeError, NativeWarning
 
@@ -193,9 +195,11 @@ def _run(
 
 
 def _record(client: Client, outcome: str, roots: list[Expr], plan: Plan | None, obstacle: str | None) -> None:
-    """Records the outcome of a computation for which the engine is available. `summary.summarize` takes the last three
-    arguments."""
+    """Records the outcome of a computation for which the engine is available. The dashboard shows it, unless the
+    computation was too small or too simple to be translated."""
     outcomes[outcome] += 1
+    if plan is None or plan.translator.tables:
+        summaries.publish_computation(client._session, *summarize(roots, plan, obstacle))
 
 
 def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settings: Settings, error: Exception) -> None:

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from starling._core import task_context
 from starling._core.client_base import ClientBase
 from starling._core.event_loop import awaitable
+from starling._diagnostics import summaries
 from starling._diagnostics.events import Subscriptions
 from starling._protocol.event_format import JOURNAL_TOPIC
 from starling.local_cluster import LocalCluster
 
 if TYPE_CHECKING:
     from starling._core.resume.job import Job
+    from starling._core.session import Session
 
 
 class ResumeMethods(ClientBase):
@@ -59,6 +63,7 @@ class ResumeMethods(ClientBase):
             job = Job(Options(location, limit, resume_anyway, start_over))
         assert job is not None
         self._job, job.has_client = job, True
+        job.publish = functools.partial(_publish_summary, self._session)
         self._subscriptions.add(JOURNAL_TOPIC, job.handle_event)
         if (environment := self._session.code.environment) is not None:
             job.note_setup("the environment of the workers", environment)
@@ -83,3 +88,13 @@ class ResumeMethods(ClientBase):
         from starling._graph.resume import whole_results
 
         return whole_results.compute_frames(job, self._session, roots, compute)
+
+
+def _publish_summary(session: Session, job: Job) -> None:
+    summary = job.summary
+    # A URL may have credentials before its host, or in its query.
+    journal = re.sub(r"(://)[^/]*@", r"\1", job.root.location)
+    journal = journal.partition("?")[0] if "://" in journal else journal
+    run = f"{job.folder.location[-16:]}-{summary.run}"
+    notes = [line.partition("; ")[2] if line.startswith("resumed ") else line for line in summary.lines()]
+    summaries.publish_resumed_run(session, run, journal, summary.tasks, summary.resumed, list(filter(None, notes)))

@@ -70,6 +70,8 @@ class Job:
         """The hashes of recent functions, by their pickles."""
         self.finish_callbacks: list[Callable[[], None]] = []
         """Called when the job is finished, before the journal is emptied."""
+        self.publish: Callable[[Job], None] | None = None
+        """Called every few seconds if the summary has changed."""
         self.is_open, self.is_saving, self.has_old_workers, self.has_client = True, True, False, False
         self._is_finished = False
         self._counting, self._probing, self._closed = threading.Lock(), threading.Lock(), threading.Event()
@@ -278,7 +280,7 @@ class Job:
                     _show_warning(text)
 
     def _serve(self) -> None:
-        next_summary = 0.0
+        next_summary, published = 0.0, None
         while not self._closed.is_set():
             for session in list(self._remote_sessions):
                 self.check_workers(session)
@@ -286,6 +288,9 @@ class Job:
             if self._closed.wait(SYNC_SECONDS):
                 return
             self.writer.sync()
+            if self.publish is not None and published is not self.summary:
+                published = self.summary
+                self.publish(self)
             if time.monotonic() >= next_summary and self.summary.tasks and self._print_summary():
                 next_summary = time.monotonic() + _SUMMARY_INTERVAL_SECONDS
 
