@@ -46,7 +46,17 @@ def client_compute(lazy: Any, context: Context) -> Observed:
 
 
 def persist(lazy: Any, context: Context) -> Observed:
+    return _observe_persisted(lazy, lazy.persist(), context)
+
+
+def fired_persist(lazy: Any, context: Context) -> Observed:
+    """With `on`, tasks take over the fragments, and must give the partitions that the plan has announced."""
     stored = lazy.persist()
+    starling.fire_and_forget(stored)
+    return _observe_persisted(lazy, stored, context)
+
+
+def _observe_persisted(lazy: Any, stored: Any, context: Context) -> Observed:
     with dask.config.set({"starling.native": "off"}):
         if not lazy.ndim:
             return compute(stored, context)
@@ -110,7 +120,7 @@ def _two_results(lazy: Any, rng: random.Random) -> list[Any]:
     return [columns[0], rng.choice([*columns[1:3], lazy.index])]
 
 
-FULL_RESULT_OBSERVATIONS: list[Observation] = [*[compute] * 4, *[persist] * 2, client_compute]
+FULL_RESULT_OBSERVATIONS: list[Observation] = [*[compute] * 4, *[persist] * 2, client_compute, fired_persist]
 ROW_OBSERVATIONS: list[Observation] = [
     *[to_parquet, map_partitions] * 2,
     *(head, to_dask_array, separate_results, joint_results, paired_by_position),

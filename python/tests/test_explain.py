@@ -54,7 +54,7 @@ def test_a_reason_names_the_step_and_the_remedy(rows):
     assert "  advice: leave out sort=False" in starling.explain(rows.groupby("k", sort=False).x.sum())
 
 
-def test_the_summary_counts_steps_and_names_the_first_in_python(rows):
+def test_the_summary_counts_steps_and_names_the_first_in_python(client, rows):
     def summary(lazy, obstacle=None):
         return summarize([lazy.expr], make_plan(PlanRequest([lazy.expr], CostModel(0), is_result=True)), obstacle)
 

@@ -75,6 +75,15 @@ def test_a_filter_before_the_join_may_repeat_an_expression(sides, tmp_path):
     assert outcomes == {"native": 1}
 
 
+def test_the_inputs_may_come_from_python(sides, tmp_path):
+    left = sides[0].map_partitions(lambda part: part[part.key > 3], meta=sides[0]._meta)
+    sides[1].to_csv(tmp_path / "right", index=False, compute_kwargs={"scheduler": "sync"})
+    joined = left.merge(dd.read_csv(tmp_path / "right" / "*"), "left", "key")
+    assert "each of 5 partitions" in starling.explain(joined.to_parquet(tmp_path / "explained", compute=False))
+    assert_written_as_by_tasks(joined, tmp_path)
+    assert outcomes == {"native": 1}
+
+
 def test_steps_that_need_other_partitions_are_left_to_tasks(sides, tmp_path):
     joined = sides[0].merge(sides[1], "left", "key")
     for number, lazy in enumerate(

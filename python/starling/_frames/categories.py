@@ -57,7 +57,7 @@ def find_categories(translate: Translator, expr: Expr, futures: Sequence[Future]
     if expr._name in known or not translate.has_fallen_back(_request(expr)):
         return known.get(expr._name, {})
     client = futures[0].client
-    if client.asynchronous or not all(future.status == "finished" for future in futures):
+    if not translate.inspector.may_run_tasks or not all(future.status == "finished" for future in futures):
         return {}
     labels = [label for label, dtype in expr._meta.dtypes.items() if has_unknown_categories(dtype)]
     count_max = _CATEGORIES_MAX // len(futures)

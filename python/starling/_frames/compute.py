@@ -224,7 +224,9 @@ def _defer(client: Client, plan: Plan, settings: Settings) -> list[Expr]:
     def on_failure(error: Exception) -> None:
         if (count := outcomes.pop("native", 0)) > 1:
             outcomes["native"] += count - 1
-        _handle_failure(client, plan.roots, plan, settings, error)
+        # Dask's own task raises a `ReadError`'s exception again, and can be retried.
+        with contextlib.suppress(type(error.error)) if isinstance(error, ReadError) else contextlib.nullcontext():
+            _handle_failure(client, plan.roots, plan, settings, error)
 
     remainder = defer_plan(client, plan, on_failure, is_optional=settings.mode is Mode.ON)
     if not plan.is_repeatable():

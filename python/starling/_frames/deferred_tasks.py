@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 
 def can_defer(client: Client) -> bool:
-    """False in a task, where only the task's own thread can yield its slot while it waits, and in `atexit` handlers,
-    which cannot start threads."""
+    """False in a task, where only the task's own thread can yield its slot while it waits, in `atexit` handlers, which
+    cannot start threads, and in a resumable job, whose futures need the fingerprints of their tasks."""
     deferrals = client._session.deferrals
-    if not threading.main_thread().is_alive():
+    if not threading.main_thread().is_alive() or client._active_job() is not None:
         return False
     return deferrals.has_capacity() and deferrals.current() is None and task_context.current_slot() is None
 

@@ -93,7 +93,7 @@ class ToEngine(Blockwise):  # type: ignore[misc]
 def run_plan(client: Client, plan: Plan) -> list[Expr]:
     """Waits for the fragments. Returns the roots with the fragments replaced by their results."""
     if isinstance(plan.write, JoinWritePlan):
-        is_written = run_join_write(client, plan.write)
+        is_written = run_join_write(client, plan.write, _PlanRun(client, plan).submit_tables)
         return [None] if is_written else run_plan(client, make_plan(replace(plan.request, may_write_join=False)))
     if plan.write:
         try:
@@ -185,6 +185,16 @@ class _PlanRun:
         return fully_matched or {
             fragment.expr._name: self._deliver(fragment, statement) for fragment, statement in pairs
         }
+
+    def submit_tables(self, names: set[str]) -> dict[str, Any]:
+        """Submits the sources among these names, and returns their tables for a single query."""
+        self._submit_reads(names)
+        self._submit_sources(names)
+        tables = {name: table for name, table in self._tables.items() if name in names}
+        for table in tables.values():
+            if isinstance(table, Partitions):
+                table.release = True
+        return tables
 
     def _submit_reads(self, names: set[str]) -> None:
         for name, table in self._plan.translator.tables.items():

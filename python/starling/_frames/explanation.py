@@ -10,7 +10,7 @@ from starling._frames.expressions import Expr, walk
 from starling._frames.join_writing import JoinWritePlan
 from starling._frames.planner import Plan, make_plan
 from starling._frames.step_names import replace_class_names, step_name
-from starling._frames.translator import FileTable, TaskTable
+from starling._frames.translator import FileTable, PythonTable
 
 
 def describe(plan: Plan) -> str:
@@ -23,8 +23,7 @@ def describe(plan: Plan) -> str:
     for reason, exprs in reversed(by_reason.items()):
         lines += [f"Python: {_operations(exprs)}", *_reason_lines("reason:", reason, exprs)]
     if isinstance(write := plan.write, JoinWritePlan):
-        lines.append(f"engine: {_operations(walk([write.expr]))}")
-        lines += [f"  {name}: {_files(table)}" for name, table in write.tables.items()]
+        lines += _source_lines(plan, write.expr, write.used_names)
         for name, item in write.inputs.items():
             lines += [f"  {name}: partitioned by {item.partition}", textwrap.indent(f"{item.sql};", "    ")]
         lines += [f"  each of {len(write.names)} partitions:", textwrap.indent(f"{write.statement.sql};", "    ")]
@@ -32,24 +31,25 @@ def describe(plan: Plan) -> str:
         lines += [f"engine: {_operations(walk([write.expr]))}", f"  {write.table_name}: each of {_files(write.table)}"]
         lines.append(textwrap.indent(f"{write.statement.sql};", "    "))
     for fragment in plan.fragments.values():
-        sources = {table.expr._name for table in fragment.python_tables.values()}
-        lines.append(
-            f"engine: {_operations(item for item in walk([fragment.expr], sources) if item._name not in sources)}"
-        )
-        # A later fragment may have ruled out a shortcut.
-        names = plan.translator.ctes.required_names(fragment.select)
-        for name, table in plan.translator.tables.items():
-            if name in names and isinstance(table, FileTable):
-                lines.append(f"  {name}: {_files(table)}")
-            elif name in names and isinstance(table, TaskTable):
-                lines.append(f"  {name}: {table.description}")
-        for name, source in fragment.python_tables.items():
-            lines += _reason_lines(f"{name}: from Python, for", source.reason, [source.expr])
+        lines += _source_lines(plan, fragment.expr, fragment.names)
         shared, (last,) = plan.translator.ctes.statements([fragment.select])
         lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
-    fields, request = plan.python_sources({name for fragment in plan.fragments.values() for name in fragment.names})
+    fields, request = plan.python_sources(set())
     return printable("\n".join([*lines, describe(make_plan(request))] if fields else lines))
+
+
+def _source_lines(plan: Plan, root: Expr, names: set[str]) -> list[str]:
+    """The steps of a query that has these generated names, and its tables."""
+    tables = {name: table for name, table in plan.translator.tables.items() if name in names}
+    sources = {table.expr._name for table in tables.values() if isinstance(table, PythonTable)}
+    lines = [f"engine: {_operations(item for item in walk([root], sources) if item._name not in sources)}"]
+    for name, table in tables.items():
+        if isinstance(table, PythonTable):
+            lines += _reason_lines(f"{name}: from Python, for", table.reason, [table.expr])
+        else:
+            lines.append(f"  {name}: {_files(table) if isinstance(table, FileTable) else table.description}")
+    return lines
 
 
 def explain_reason(reason: str, exprs: list[Expr]) -> str:

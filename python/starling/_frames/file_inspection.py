@@ -32,6 +32,11 @@ class FileInspector:
         self._client = client
         self._results: dict[Hashable, list[Any]] = {}
 
+    @property
+    def may_run_tasks(self) -> bool:
+        """False if planning must not wait for workers."""
+        return self._client is not None
+
     def inspect(self, key: Hashable, function: Callable[..., Any], calls: Sequence[tuple[Any, ...]]) -> list[Any]:
         """The result of each call, whose first argument is a list of files. Later requests with this key get the same.
 

@@ -3,8 +3,9 @@ task joins its partitions and streams them into their files."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 
@@ -15,7 +16,7 @@ from starling._frames.expressions import Expr
 from starling._frames.hash_check import check_hash
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.sql import Statement, names_in
-from starling._frames.translator import FileTable, Translator
+from starling._frames.translator import FileTable, PythonTable, TaskTable, Translator
 from starling._frames.writing import WriteTarget, file_column, temporary_folder, write_target
 from starling._sql.arrow_exchange import JoinInput, write_join
 from starling.errors import StarlingError
@@ -34,7 +35,9 @@ class JoinWritePlan:
     statement: Statement
     """The query for the rows of any set of partitions. Its last column is their partition."""
     inputs: dict[str, JoinInput]
-    tables: dict[str, FileTable]
+    tables: dict[str, FileTable | TaskTable | PythonTable]
+    used_names: set[str]
+    """The generated names in all queries."""
     target: WriteTarget
     names: list[str]
 
@@ -43,7 +46,8 @@ def plan_join_write(translate: Translator, expr: Expr) -> JoinWritePlan:
     """Declines unless the engine can write the same files as the tasks of this optimized `ToParquet`."""
     target, frame, meta = write_target(translate, expr), translate(expr.frame), expr.frame._meta
     partitions = translate.shuffled_joins.get(frame.origin, {})
-    require(partitions and frame.partition, "to_parquet of rows from several files, except those of a shuffled join")
+    # Without a shuffle to save, numbering and sorting the rows costs what the engine gains elsewhere.
+    require(partitions and frame.partition, "tasks write a join without a shuffle as fast as the engine")
     columns = dict(zip(labels_of(meta), frame.columns, strict=True))
     outputs = [_file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
     outputs += [require_column(partition).sql for partition in filter(None, [frame.partition])]
@@ -55,11 +59,9 @@ def plan_join_write(translate: Translator, expr: Expr) -> JoinWritePlan:
     names = names_in([statement, *shared])
     require(names.isdisjoint(translate.unmatched_checks), "integers that are floats only in the partitions with a gap")
     tables = {name: table for name, table in translate.tables.items() if name in names}
-    files = {name: table for name, table in tables.items() if isinstance(table, FileTable)}
-    require(len(files) == len(tables), "to_parquet of a join of Python's rows")
     queries = {item.stored_as: item.sql for item in shared}
     inputs = {name: JoinInput(queries[name], Statement(require_column(it).sql).sql) for name, it in partitions.items()}
-    return JoinWritePlan(expr, statement, inputs, files, target, target.file_names(frame.npartitions))
+    return JoinWritePlan(expr, statement, inputs, tables, names, target, target.file_names(frame.npartitions))
 
 
 def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
@@ -72,14 +74,14 @@ def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
     return f"({integers} / CAST({integers} BETWEEN {-_EXACT_FLOAT_MAX} AND {_EXACT_FLOAT_MAX} AS BIGINT))"
 
 
-def run_join_write(client: Client, write: JoinWritePlan) -> bool:
+def run_join_write(client: Client, write: JoinWritePlan, submit_tables: Callable[[set[str]], dict[str, Any]]) -> bool:
     """Returns false, without writing anything, if some workers are of an earlier release."""
-    target, tables = write.target, {name: table.source for name, table in write.tables.items()}
+    target = write.target
     try:
         check_hash(client)
         with temporary_folder(target.folder, write.names) as folder:
             files = folder, len(write.names), target.schema, target.compression
-            write_join(client, write.statement.sql, write.inputs, tables, *files)
+            write_join(client, write.statement.sql, write.inputs, submit_tables(write.used_names), *files)
     except StarlingError as error:
         if any(text in str(error) for text in _OLD_WORKERS):
             return False

@@ -31,6 +31,7 @@ _ROUNDS_MAX: Final = 32
 """The limit on planning rounds, each of which rejects conflicting fragments. Beyond it, Python tasks run everything."""
 _REPEATABLE: Final = {*RULES, "FromPandas"} - HEAVY_OPERATIONS - {"FromMapProjectable"}
 """Cheap operations without side effects."""
+_USER_FUNCTIONS: Final = "futures of rows that come from the program's functions"
 
 
 @dataclass(frozen=True)
@@ -70,16 +71,20 @@ class Plan:
     def roots(self) -> list[Expr]:
         return self.request.roots
 
+    @property
+    def python_tables(self) -> dict[str, PythonTable]:
+        if isinstance(self.write, JoinWritePlan):
+            return {name: table for name, table in self.write.tables.items() if isinstance(table, PythonTable)}
+        return {name: table for fragment in self.fragments.values() for name, table in fragment.python_tables.items()}
+
     def is_repeatable(self) -> bool:
         """True if the engine's part takes no rows from the user's functions."""
-        roots = self.roots[0].dependencies() if self.write else [fragment.expr for fragment in self.fragments.values()]
-        tables = {it.expr._name: it.expr for it in self.translator.tables.values() if isinstance(it, PythonTable)}
-        return all(map(_is_repeatable, walk(expr for expr in walk(roots, tables) if expr._name in tables)))
+        return all(map(_is_repeatable, walk(table.expr for table in self.python_tables.values())))
 
     def python_sources(self, names: set[str]) -> tuple[dict[str, list[Field]], PlanRequest]:
         """Returns the needed fields of each Python-computed table, given the `names` in use, and a request that
         computes the tables."""
-        tables = {name: table for fragment in self.fragments.values() for name, table in fragment.python_tables.items()}
+        tables = self.python_tables
         # Even `count(*)` needs at least one column.
         fields = {
             name: [item for item in source.fields if item.name in names] or source.fields[-1:]
@@ -108,7 +113,7 @@ def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan
         return _find_fragments(plan)
     try:
         request.costs.check_size(plan.roots)
-        plan.write = _plan_write(plan)
+        return _plan_write(plan)
     except (Decline, RecursionError) as decline:
         plan = _find_fragments(plan)
         plan.reasons[plan.roots[0]._name] = str(decline)
@@ -118,10 +123,11 @@ def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan
 def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
     """True if the engine runs each `to_parquet`, they share no costly step, and none writes where another reads."""
     seen, folders, paths = set[str](), list[str](), list[str]()
-    for plan in map(make_plan, requests):
+    for request in requests:
+        plan = make_plan(request)
         names = plan.write.statement.names if isinstance(plan.write, WritePlan) else plan.translator.tables
         tables = [table for name, table in plan.translator.tables.items() if name in names]
-        costly = {expr._name for expr in walk(plan.roots) if operation_of(expr) in HEAVY_OPERATIONS}
+        costly = {expr._name for expr in walk(request.roots) if operation_of(expr) in HEAVY_OPERATIONS}
         if not plan.write or not seen.isdisjoint(costly) or not all(isinstance(it, FileTable) for it in tables):
             return False
         seen |= costly
@@ -139,15 +145,23 @@ def _optimize(request: PlanRequest) -> PlanRequest:
     return replace(request, roots=optimize_logical(request.roots, request.is_result), is_optimized=True)
 
 
-def _plan_write(plan: Plan) -> WritePlan | JoinWritePlan:
+def _plan_write(plan: Plan) -> Plan:
     (root,) = plan.roots
     write_target(plan.translator, root)
     origin = plan.translator(root.frame).origin
     is_join = any(expr._name == origin and operation_of(expr) == "Merge" for expr in walk([root]))
     if not (is_join and plan.request.may_write_join):
-        return plan_write(plan.translator, root)
-    optimized = plan if plan.request.is_optimized else _empty_plan(_optimize(plan.request))
-    return plan_join_write(optimized.translator, optimized.roots[0])
+        return replace(plan, write=plan_write(plan.translator, root))
+    # The fragments must not inherit the inputs that this plan leaves to Python.
+    plan = _empty_plan(plan.request if plan.request.is_optimized else _optimize(plan.request))
+    while not plan.write:
+        try:
+            plan.write = plan_join_write(plan.translator, plan.roots[0])
+        except Decline as decline:
+            if not plan.translator.try_python_fallback(decline.unsupported):
+                raise
+    require(plan.request.may_wait or plan.is_repeatable(), _USER_FUNCTIONS)
+    return plan
 
 
 def _find_fragments(plan: Plan) -> Plan:
@@ -220,7 +234,7 @@ class _Planner:
                     raise
         self._request.costs.check(fragment, translate)
         if not all(map(_is_repeatable, walk(table.expr for table in fragment.python_tables.values()))):
-            require(self._request.may_wait, "futures of rows that come from the program's functions")
+            require(self._request.may_wait, _USER_FUNCTIONS)
             require(
                 fragment.names.isdisjoint(translate.unmatched_checks), "integers after an outer join of Python's rows"
             )

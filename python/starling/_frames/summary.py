@@ -32,10 +32,9 @@ def summarize(roots: list[Expr], plan: Plan | None, obstacle: str | None = None)
     name = next(reversed(names.values()), "data frame")
     if plan is None or obstacle:
         return Summary(printable(name), len(names), 0, obstacle and printable(obstacle))
-    if plan.write:
-        return Summary(printable(name), len(names), len(names), None)
-    tables = {it.expr._name: it for fragment in plan.fragments.values() for it in fragment.python_tables.values()}
-    native = {expr._name for expr in walk((it.expr for it in plan.fragments.values()), tables)} - tables.keys()
+    tables = {table.expr._name: table for table in plan.python_tables.values()}
+    native_roots = roots if plan.write else [fragment.expr for fragment in plan.fragments.values()]
+    native = {expr._name for expr in walk(native_roots, tables)} - tables.keys()
     causes = [(table.reason, list(walk([table.expr]))) for table in tables.values()]
     causes += [(plan.reasons[it._name], [it]) for it in walk(roots, plan.fragments) if it._name in plan.reasons]
     cause = min(causes, key=lambda cause: cause[0] in _CONSEQUENCES, default=None)
