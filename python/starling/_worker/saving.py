@@ -42,6 +42,8 @@ _PARTIAL_BYTES_MAX: Final = 1024 * 1024
 _FLUSH_AFTER_SECONDS: Final = 0.002
 """The record of a task that took so long is written before the task is reported as finished."""
 _TICK_SECONDS: Final = 0.25
+_BACKLOG_SECONDS_MAX: Final = _RECORD_SECONDS / _OVERHEAD
+_BACKLOG_CALL_BYTES_MAX: Final = 16 * 1024
 _BACKLOG_PER_TICK: Final = 250
 _BACKLOG_AT_EXIT: Final = 1000
 _BACKLOG_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -61,8 +63,8 @@ class Saver:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._writers: dict[bytes, Writer] = {}
-        # A call, the pickle of its result, and its duration.
-        self._backlog: collections.deque[tuple[Received, bytes, float]] = collections.deque()
+        # The first buffer of a call, the pickle of its result, and its duration.
+        self._backlog: collections.deque[tuple[bytes, Buffer, float]] = collections.deque()
         self._backlog_bytes = 0
         self._credit_seconds = _DRAW_CREDIT_SECONDS
         self._has_thread = self._was_used = False
@@ -82,16 +84,16 @@ class Saver:
 
     def offer(self, call: Received, pieces: Sequence[Buffer], seconds: float) -> None:
         """Called with the result of a task that has an ordinary ticket."""
-        size = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
-        is_small = size <= records.INLINE_BYTES_MAX and len(pieces) == 1
-        if is_small and seconds < _RECORD_SECONDS / _OVERHEAD and type(call) is bytes and not _has_bundle():
-            if self._backlog_bytes < _BACKLOG_BYTES_MAX:
-                self._backlog_bytes += len(call) + size + _BACKLOG_ENTRY_BYTES
-                self._backlog.append((call, pieces[0], seconds))  # type: ignore[arg-type]
-            if not self._has_thread:
-                self._start_thread()
-        else:
-            self._save_if_worthwhile(tickets.read(call), call, pieces, seconds)
+        if seconds >= _BACKLOG_SECONDS_MAX or len(pieces) > 1 or len(pieces[0]) > records.INLINE_BYTES_MAX:
+            return self._save_if_worthwhile(tickets.read(call), call, pieces, seconds)
+        first = call if isinstance(call, bytes) else call.pieces()[0]
+        if type(first) is not bytes or len(first) > _BACKLOG_CALL_BYTES_MAX:
+            return self._save_if_worthwhile(tickets.read(call), call, pieces, seconds)
+        if self._backlog_bytes < _BACKLOG_BYTES_MAX:
+            self._backlog_bytes += len(first) + len(pieces[0]) + _BACKLOG_ENTRY_BYTES
+            self._backlog.append((first, pieces[0], seconds))
+        if not self._has_thread:
+            self._start_thread()
 
     def complete(self, preparation: Preparation, call: Received, pieces: Sequence[Buffer], seconds: float) -> None:
         """Called after a task that has an urgent ticket. Without pieces, only its stamps are saved."""
@@ -172,7 +174,7 @@ class Saver:
             now, writers = time.monotonic(), list(self._writers.values())
             last_use, self._was_used = now if self._was_used else last_use, False
             for writer in writers:
-                writer.sync() if now - last_sync >= SYNC_SECONDS else writer.flush()
+                (writer.sync if now - last_sync >= SYNC_SECONDS else writer.flush)()
             last_sync = now if now - last_sync >= SYNC_SECONDS else last_sync
             if now - last_use >= _IDLE_SECONDS:
                 # The job may have finished, and open files would keep their space. A late record starts a new thread.
@@ -185,11 +187,14 @@ class Saver:
         with contextlib.suppress(IndexError):
             for _ in range(count):
                 call, pickled, seconds = self._backlog.popleft()
-                self._backlog_bytes -= len(call) + len(pickled) + _BACKLOG_ENTRY_BYTES  # type: ignore[arg-type]
+                self._backlog_bytes -= len(call) + len(pickled) + _BACKLOG_ENTRY_BYTES
                 if (ticket := tickets.read(call)).priority != Priority.NEVER:
                     self._writer(ticket.destination).append_value(
                         ticket.key, ValueInfo(_label_of(call), seconds), [pickled]
                     )
+        if not self._backlog:
+            # Threads update the sum without a lock.
+            self._backlog_bytes = 0
 
     def sync(self, backlog_count: int = _BACKLOG_AT_EXIT) -> None:
         """Called when the process ends."""
@@ -198,7 +203,6 @@ class Saver:
             writer.sync()
 
 
-_has_bundle: Final = bundle_format.running.get
 saver = Saver()
 
 
@@ -229,7 +233,8 @@ class Recording:
 
 
 def _label_of(call: Received) -> str:
-    key = task_keys.key_and_options(call)[0]
+    """Empty if the call is only the first buffer, and its key is in another."""
+    key = task_keys.key_and_options(call)[0] or ""
     return _TOKEN.sub("", str(key[0] if type(key) is tuple and key else key))
 
 

@@ -27,6 +27,7 @@ _SHARED_FUNCTION_BYTES_MIN: Final = 1024
 """The pickle size from which `map` sends its function once, rather than with every call."""
 _SHARED_FUNCTION_CALLS_MIN: Final = 32
 """The number of calls from which that is worth an extra task. A smaller function is compressed instead."""
+_ENGINE_PACKAGES: Final = ("starling._frames", "starling._sql")
 
 
 class SubmitMethods(ClientBase):
@@ -105,7 +106,7 @@ class SubmitMethods(ClientBase):
         self, func: Callable[..., Any], function: call_format.PickledFunction, kwargs: Any, pure: bool
     ) -> ResumableCalls | None:
         # The engine's own calls inspect files, or have effects.
-        is_internal = str(getattr(func, "__module__", "")).startswith(("starling._frames", "starling._sql"))
+        is_internal = str(getattr(func, "__module__", "")).startswith(_ENGINE_PACKAGES)
         job = None if is_internal else self._active_job()
         return job and _resumable_calls_class()(job, self._session, func, function, kwargs, pure)
 

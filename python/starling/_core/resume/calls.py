@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import itertools
+import pickle
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from starling._core.resume import identity, rules
 from starling._core.resume.hashing import NUMBERS, Facts, Hasher
@@ -22,11 +23,12 @@ from starling._protocol.journal.tickets import Priority
 from starling._protocol.wire import Buffer
 
 _FUNCTIONS_MAX: Final = 256
-_FUNCTION_BYTES_MAX: Final = 64 * 1024
 _PLAIN_BYTES_MAX: Final = 8 * 1024
 _PLAIN_DEPTH_MAX: Final = 4
 _NOT_PLAIN: Final = re.compile(rb"[\x93\x8f\x91](?:(?<=\x94\x93)|(?<=h.\x93)|(?<=j....\x93)|\x94)", re.DOTALL)
 """Matches the opcodes of a class, a function or a set in a pickle, and rarely a number."""
+_NO_TRAITS: Final = Traits()
+_NEVER, _WANTED, _SHARED_DRAW = map(int, (Priority.NEVER, Priority.WANTED, Priority.SHARED_DRAW))
 
 
 def describe_data(job: Job, task: Task, value: Any) -> None:
@@ -36,8 +38,19 @@ def describe_data(job: Job, task: Task, value: Any) -> None:
     task.fingerprint = (hashed, facts) if facts else hashed
 
 
+class _Function(NamedTuple):
+    """What the calls of one function with the same keyword arguments have in common."""
+
+    prefix: bytes
+    facts: Facts
+    has_rule: bool
+    has_numeric_keywords: bool
+
+
 class ResumableCalls:
     """The calls of one function with the same keyword arguments."""
+
+    __slots__ = ("_call", "_common", "_function", "_has_sample", "_hasher", "_is_pure", "_job", "_priority", "_session")
 
     def __init__(
         self,
@@ -49,85 +62,97 @@ class ResumableCalls:
         is_pure: bool,
     ) -> None:
         self._job, self._session, self._function, self._is_pure = job, session, function, is_pure
-        self._hasher, self._facts = Hasher(job), Facts()
-        self._ruled = (func, kwargs) if identity.has_rule(func) else None
-        if (known := job.functions.get(function.head)) is None:
-            known = self._hasher.encode([func], facts := Facts()), facts
-            # An object may have a rule that stamps its files.
-            if function.is_cacheable and len(function.head) <= _FUNCTION_BYTES_MAX:
-                if len(job.functions) >= _FUNCTIONS_MAX:
-                    job.functions.clear()
-                job.functions[function.head] = known
-        self._facts.update(known[1])
-        keywords = self._hasher.encode(kwargs.items(), self._facts) if kwargs else b""
-        self._prefix = digest(b"%b%b%d%b" % (known[0], keywords, is_pure, session.code.reloads))
-        self._has_numeric_keywords = not kwargs or set(map(type, kwargs.values())) <= NUMBERS
-        self._priority = Priority.WANTED if is_pure else Priority.SHARED_DRAW
+        self._call = func, kwargs
+        self._hasher: Hasher | None = None
+        self._priority = _WANTED if is_pure else _SHARED_DRAW
+        common = None if kwargs else job.functions.get(cache_key := (function.head, is_pure, session.code.reloads))
+        self._has_sample = common is not None and not job.wants_sample(function.name)
+        self._common: _Function = common or self._describe_function()
+        # The rule of an object in a function's state may stamp files.
+        if common is None and not kwargs and function.is_cacheable:
+            if len(job.functions) >= _FUNCTIONS_MAX:
+                job.functions.clear()
+            job.functions[cache_key] = self._common
         if (annotation := identity.current_annotation()) is not None:
-            self._priority = Priority.ALWAYS
-            self._facts.obstacle = self._facts.obstacle if annotation else identity.OPTED_OUT
-        self._has_sample = False
+            self._priority = Priority.ALWAYS if annotation else Priority.NEVER
         job.check_environment()
+
+    def _describe_function(self) -> _Function:
+        (func, kwargs), facts, hasher = self._call, Facts(), self._get_hasher()
+        encoded = hasher.encode([func], facts) + hasher.encode(kwargs.items(), facts)
+        prefix = digest(b"%b%d%b" % (encoded, self._is_pure, self._session.code.reloads))
+        return _Function(prefix, facts, identity.has_rule(func), set(map(type, kwargs.values())) <= NUMBERS)
+
+    def _get_hasher(self) -> Hasher:
+        self._hasher = self._hasher or Hasher(self._job)
+        return self._hasher
 
     def submit(self, key: Any, args: Sequence[Any], arguments: PickledCall, options: bytes) -> Task:
         """Like `Session.submit`, for a call with these pickled arguments."""
-        pieces = arguments[0]
-        is_plain = len(pieces) == 1 and len(pieces[0]) <= _PLAIN_BYTES_MAX and not arguments[1]
-        return self._submit(key, args, bytes(pieces[0]) if is_plain else None, arguments, options)
-
-    def _submit(
-        self, key: Any, args: Sequence[Any], pickled: bytes | None, arguments: PickledCall, options: bytes
-    ) -> Task:
-        job, session, traits = self._job, self._session, Traits()
-        local = self._encode(args, pickled, traits)
-        if not traits.obstacle:
+        job, session, prefix = self._job, self._session, self._common.prefix
+        local, traits = self._encode(args, arguments)
+        obstacle = identity.OPTED_OUT if self._priority == _NEVER else traits.obstacle
+        check = change = None
+        if not obstacle:
+            token = hash(prefix) ^ hash(local)
             with job.lock:
-                token = hash(self._prefix) ^ hash(local)
                 occurrence = job.occurrences[token] = job.occurrences.get(token, -1) + 1
-            fingerprint = digest(self._prefix + local + (b" %d" % occurrence if occurrence else b""))
-            record_key, check, change = identity.locate(job, fingerprint, traits)
-            traits.obstacle = job.contents.volatile.get(record_key)
-        if traits.obstacle:
+            record_key = digest(prefix + local + b" %d" % occurrence if occurrence else prefix + local)
+            if job.is_resuming or traits is not _NO_TRAITS:
+                record_key, check, change = identity.locate(job, record_key, traits)
+                obstacle = job.contents.volatile.get(record_key)
+        if obstacle:
             task = session.submit(key, self._function.call(arguments), options)
-            task.fingerprint = traits.obstacle
-            job.count({traits.obstacle: 1}, tasks=1)
+            task.fingerprint = obstacle
+            job.count({obstacle: 1}, tasks=1)
             return task
         saved = job.contents.values.get(record_key)
         if saved is not None and (loader := job.hits.loaders(session, [record_key], True).get(record_key)):
             call = call_format.pickle_call(call_format.pickle_function(loader.function), loader.args, loader.kwargs)
             task = session.submit(key, call, options)
+            job.count(tasks=1, resumed=1)
         else:
-            saved, ticket = None, None
-            if job.is_saving:
-                priority = Priority.ALWAYS if traits.outputs else self._priority
-                ticket = tickets.encode(record_key, priority, job.destination, [check] if check else ())
-            task = session.submit(key, self._function.call(arguments), options, ticket=ticket)
+            saved, priority = None, Priority.ALWAYS if traits.outputs else self._priority
+            ticket = tickets.encode(record_key, priority, job.destination, [check] if check else ())
+            task = session.submit(
+                key, self._function.call(arguments), options, ticket=ticket if job.is_saving else None
+            )
+            job.count(tasks=1)
+            if change:
+                job.count(None, **{change: 1})
         # Only the dependents of the same draw may be resumed.
         task.fingerprint = record_key if self._is_pure else in_epoch(record_key, saved.run if saved else job.run)
-        self._compare_sample(local, is_hit=saved is not None)
-        job.count(tasks=1, resumed=saved is not None, **({change: 1} if change else {}))
+        if not self._has_sample:
+            self._compare_sample(local, is_hit=saved is not None)
         return task
 
-    def _encode(self, args: Sequence[Any], pickled: bytes | None, traits: Traits) -> bytes:
-        if self._ruled is not None:
+    def _encode(self, args: Sequence[Any], arguments: PickledCall) -> tuple[bytes, Traits]:
+        """What identifies the arguments. If possible that is their pickle, from which a worker can derive the key."""
+        (pieces, inputs), common = arguments, self._common
+        is_plain = not inputs and len(pieces) == 1 and len(pieces[0]) <= _PLAIN_BYTES_MAX
+        is_ordinary = not (common.has_rule or common.facts.paths or common.facts.obstacle)
+        if is_plain and is_ordinary and common.has_numeric_keywords and NUMBERS.issuperset(map(type, args)):
+            return bytes(pieces[0]), _NO_TRAITS
+        hasher, traits = self._get_hasher(), Traits()
+        if common.has_rule:
+            futures = [it for it in args if hasattr(type(it), "_task")]
             values = [rules.COMPUTED if hasattr(type(it), "_task") else it for it in args]
-            call = Call(self._ruled[0], values, self._ruled[1])
-            if (encoded := identity.apply_rule(self._job, self._hasher, call, traits)) is not None:
-                return encoded + self._hasher.encode([it for it in args if hasattr(type(it), "_task")], traits)
-        if self._facts:
-            traits.update(self._facts)
-        if pickled is not None and self._has_numeric_keywords and set(map(type, args)) <= NUMBERS:
-            return pickled
-        encoded = self._hasher.encode(args, traits)
-        return pickled if pickled is not None and not _NOT_PLAIN.search(pickled) else encoded
+            call = Call(self._call[0], values, self._call[1])
+            if (encoded := identity.apply_rule(self._job, hasher, call, traits)) is not None:
+                return encoded + hasher.encode(futures, traits), traits
+        if not is_ordinary:
+            traits.update(common.facts)
+        encoded = hasher.encode(args, traits)
+        if is_plain and not _NOT_PLAIN.search(pieces[0]):
+            encoded = bytes(pieces[0])
+        return encoded, traits or _NO_TRAITS
 
     def _compare_sample(self, local: bytes, is_hit: bool) -> None:
-        if not self._has_sample:
-            self._has_sample, name = True, self._function.name
-            # The hash of a call with futures also changes with the draws of its inputs.
-            is_plain = local.startswith(b"\x80")
-            if self._job.compare_sample(name, digest(self._prefix + local * is_plain)) and not is_hit:
-                self._job.report_difference(name)
+        self._has_sample, name = True, self._function.name
+        # The hash of a call with futures also changes with the draws of its inputs.
+        sample = self._common.prefix + local * local.startswith(pickle.PROTO)
+        if self._job.compare_sample(name, digest(sample)) and not is_hit:
+            self._job.report_difference(name)
 
     def submit_all(
         self,
@@ -140,28 +165,27 @@ class ResumableCalls:
     ) -> list[Task]:
         """Like `Session.submit_all`. In the common case of a first run, nothing is hashed here: a worker does that if
         it saves a result, and the client if a future gets a dependent."""
-        job = self._job
-        is_simple = not (job.is_resuming or self._facts or self._ruled or self._priority == Priority.ALWAYS)
+        job, (prefix, facts, has_rule, _) = self._job, self._common
+        is_simple = not (job.is_resuming or facts or has_rule) and self._priority in (_WANTED, _SHARED_DRAW)
         if keys and is_simple and self._are_plain(args_of.values(), pickles) and self._claim_first_occurrences(pickles):
             tails = pickles
             if job.is_saving:
-                ticket = tickets.encode(self._prefix, self._priority, job.destination, is_prefix=True)
+                ticket = tickets.encode(prefix, self._priority, job.destination, is_prefix=True)
                 head, tails = tickets.announce(head), [pickled + ticket for pickled in pickles]
             tasks = self._session.submit_all(head, inputs, options, keys, tails)
-            for task, fingerprint in zip(tasks, zip(itertools.repeat(self._prefix), pickles), strict=True):
-                task.fingerprint = fingerprint
-            self._compare_sample(pickles[0], is_hit=False)
+            for task, pickled in zip(tasks, pickles, strict=True):
+                task.fingerprint = prefix + pickled
+            if not self._has_sample:
+                self._compare_sample(pickles[0], is_hit=False)
             job.count(tasks=len(tasks))
             return tasks
-        return [
-            self._submit(key, args_of[pickled], pickled, ([pickled], []), options)
-            for key, pickled in zip(keys, pickles, strict=True)
-        ]
+        calls = zip(keys, pickles, strict=True)
+        return [self.submit(key, args_of[pickled], ([pickled], []), options) for key, pickled in calls]
 
     def _are_plain(self, calls: Iterable[Sequence[Any]], pickles: Sequence[bytes]) -> bool:
         """True if the pickles identify the arguments, and these name no file."""
         values = list(itertools.chain.from_iterable(calls))
-        if self._has_numeric_keywords and set(map(type, values)) <= NUMBERS:
+        if self._common.has_numeric_keywords and NUMBERS.issuperset(map(type, values)):
             return True
         if any(map(_NOT_PLAIN.search, pickles)):
             return False
@@ -169,7 +193,7 @@ class ResumableCalls:
             kinds = set(map(type, values))
             if not kinds <= serialization.PLAIN | {tuple, list, dict} or len(values) > _PLAIN_BYTES_MAX * 2:
                 return False
-            if str in kinds and any(map(self._hasher.may_be_path, [it for it in values if type(it) is str])):
+            if str in kinds and any(map(self._get_hasher().may_be_path, [it for it in values if type(it) is str])):
                 return False
             containers = (
                 [] if kinds <= serialization.PLAIN else [it for it in values if type(it) not in serialization.PLAIN]
@@ -180,7 +204,7 @@ class ResumableCalls:
         return False
 
     def _claim_first_occurrences(self, pickles: Sequence[bytes]) -> bool:
-        tokens = dict.fromkeys(map(hash(self._prefix).__xor__, map(hash, pickles)), 0)
+        tokens = dict.fromkeys(map(hash(self._common.prefix).__xor__, map(hash, pickles)), 0)
         with self._job.lock:
             if len(tokens) < len(pickles) or not self._job.occurrences.keys().isdisjoint(tokens):
                 return False

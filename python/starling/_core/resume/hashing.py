@@ -86,17 +86,16 @@ def looks_like_path(text: str) -> bool:
 
 def fingerprint_of(task: Task, facts: Facts) -> bytes:
     """The fingerprint of a future's value. Adds the reason to `facts` if it has none."""
-    found = getattr(task, "fingerprint", UNKNOWN_INPUT)
+    found: bytes | str | tuple[bytes, Facts] = getattr(task, "fingerprint", UNKNOWN_INPUT)
     if isinstance(found, bytes):
-        return found
+        # `map` leaves the hashing to the first dependent.
+        return found if len(found) == KEY_BYTES else digest(found)
     if isinstance(found, str):
         facts.obstacle = facts.obstacle or found
         return b""
-    first, second = found
-    if isinstance(second, Facts):
-        facts.update(second)
-        return first  # type: ignore[no-any-return]
-    return digest(first + second)
+    hashed, value_facts = found
+    facts.update(value_facts)
+    return hashed
 
 
 class Hasher:
@@ -134,6 +133,8 @@ class Hasher:
                 tokens.append((..., "dict", self._tokens((*value, *value.values()), facts, depth + 1)))
             elif kind is slice:
                 tokens.append((..., "slice", self._tokens((value.start, value.stop, value.step), facts, depth + 1)))
+            elif kind.__name__ == "Future" and _method_for(kind) is Hasher._hash_future:
+                tokens.append(fingerprint_of(value._task, facts))
             else:
                 tokens.append(self._hash(value, facts))
         return tokens
@@ -216,6 +217,12 @@ class Hasher:
     def _hash_method(self, value: Any, facts: Facts) -> bytes:
         return digest(self.encode(("method", value.__func__, value.__self__), facts))
 
+    def _hash_cached_function(self, value: Any, facts: Facts) -> bytes:
+        """It is pickled by its name, even if it belongs to the script."""
+        if _is_imported(value):
+            return self._hash_name(value, facts)
+        return digest(self.encode(("cached", value.__wrapped__), facts))
+
     def _hash_name(self, value: Any, facts: Facts) -> bytes:
         """For an imported function or class. The manifest covers its code."""
         facts.obstacle = rules.OBSTACLES.get(rules.name_of(value))
@@ -290,6 +297,7 @@ _METHODS: Final[dict[str, _Method]] = {
     "builtins:function": Hasher._hash_function,
     "builtins:type": Hasher._hash_class,
     "builtins:method": Hasher._hash_method,
+    "functools:_lru_cache_wrapper": Hasher._hash_cached_function,
     "pathlib:PurePath": Hasher._hash_path,
     "starling:Future": Hasher._hash_future,
     "starling:FutureList": Hasher._hash_future_list,

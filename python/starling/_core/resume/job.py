@@ -66,8 +66,8 @@ class Job:
         """How often this run has submitted each impure or wanted task, by a hash that is valid only in this process."""
         self.classes: dict[str, type] = {}
         """The classes that are sent with their code, by name."""
-        self.functions: dict[bytes, Any] = {}
-        """The hashes of recent functions, by their pickles."""
+        self.functions: dict[Any, Any] = {}
+        """A cache of `calls.py`."""
         self.finish_callbacks: list[Callable[[], None]] = []
         """Called when the job is finished, before the journal is emptied."""
         self.publish: Callable[[Job], None] | None = None
@@ -78,6 +78,7 @@ class Job:
         self._remote_sessions: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
         self._samples: collections.Counter[str] = collections.Counter()
         self._setup_counts: collections.Counter[str] = collections.Counter()
+        self._ambiguous_classes: set[str] = set()
         self._differences: list[str] = []
         self._printed: list[str] = []
         self.local_files, self.local_folders = _list_working_directory()
@@ -169,7 +170,10 @@ class Job:
             self._save_manifest()
 
     def note_class(self, cls: type) -> None:
-        self.classes[cls.__name__] = cls
+        """A pickle has only the name of a class, so one that is ambiguous is of no use."""
+        if cls.__name__ not in self._ambiguous_classes and self.classes.setdefault(cls.__name__, cls) is not cls:
+            self._ambiguous_classes.add(cls.__name__)
+            self.classes.pop(cls.__name__, None)
 
     def _check(self, differences: list[str]) -> None:
         # They stay, so that a program that catches the error still gets no saved result.
@@ -218,11 +222,14 @@ class Job:
         if self.is_saving:
             self.writer.append(kind, key, body)
 
+    def wants_sample(self, label: str) -> bool:
+        return self._samples.get(label, 0) < _SAMPLES_PER_LABEL
+
     def compare_sample(self, label: str, fingerprint: bytes) -> bool:
         """Records one of the first tasks with this label. True if that of the previous run was another."""
-        self._samples[label] += 1
-        if self._samples[label] > _SAMPLES_PER_LABEL:
+        if not self.wants_sample(label):
             return False
+        self._samples[label] += 1
         key = digest(f"sample {self._samples[label]} {label}".encode(errors="replace"))
         if (before := self.contents.notes.get(key)) != fingerprint:
             self.append(Kind.NOTE, key, fingerprint)
@@ -233,7 +240,7 @@ class Job:
     def count(self, reasons: Mapping[str, int] | None = None, **counts: int) -> None:
         """Adds to the fields of the summary. `reasons` has the number of tasks for each, or 0."""
         with self._counting:
-            self.summary = self.summary.plus(reasons or {}, counts)
+            self.summary.add(reasons, counts)
 
     def report_difference(self, label: str) -> None:
         """Names the first task that is not the same as in the previous run."""

@@ -31,6 +31,8 @@ def read_leases(root: Folder) -> dict[str, dict[str, Any]]:
     names = [name for name in root.sizes() if _NAME.fullmatch(name) and not name.endswith(".tmp")]
     leases = {}
     for name, data in zip(names, root.read_all(names), strict=True):
+        if data is None and root.has(name):
+            raise OSError(f"{name} cannot be read")
         try:
             lease = json.loads(data or b"")
             leases[name] = {it: kind(lease[it]) for it, kind in _FIELDS.items()}

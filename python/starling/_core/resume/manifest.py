@@ -47,6 +47,7 @@ class Manifest:
         }
         self.is_saved = False
         self._seen: set[str] = set()
+        self._searched: set[str] = set()
         self._module_count = 0
 
     def compare(self) -> list[str]:
@@ -75,9 +76,10 @@ class Manifest:
     def add_imports(self, names: Iterable[str]) -> list[str]:
         """Adds the modules that a function imports when it runs, which the client may never import."""
         found = []
-        for name in names:
+        for name in set(names) - self._searched:
+            self._searched.add(name)
             search_path, parts = None, name.split(".")
-            for prefix in (".".join(parts[: count + 1]) for count in range(len(parts) * (name not in self._seen))):
+            for prefix in (".".join(parts[: count + 1]) for count in range(len(parts))):
                 spec = None
                 with contextlib.suppress(ImportError, KeyError, AttributeError, ValueError):
                     spec = PathFinder.find_spec(prefix, search_path)
@@ -85,7 +87,6 @@ class Manifest:
                     break
                 found += self._add_module(prefix, spec.origin)
                 search_path = list(spec.submodule_search_locations or ())
-            self._seen.add(name)
         return found
 
     def add_setup(self, name: str, fingerprint: bytes) -> list[str]:

@@ -9,9 +9,9 @@ from typing import Final
 _REASONS_MAX: Final = 20
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclasses.dataclass
 class Summary:
-    """The counts of one run. `Job.count` is the only place that replaces it."""
+    """The counts of one run. `Job.count` is the only place that changes it."""
 
     run: int = 1
     tasks: int = 0
@@ -24,15 +24,16 @@ class Summary:
     """The tasks whose output files have changed, or are missing."""
     damaged: int = 0
     """The files and saved results that could not be read."""
-    reasons: Mapping[str, int] = dataclasses.field(default_factory=dict)
+    reasons: dict[str, int] = dataclasses.field(default_factory=dict)
     """Why tasks could not be resumed, with their number, which is 0 if it is unknown."""
 
-    def plus(self, reasons: Mapping[str, int], counts: Mapping[str, int]) -> Summary:
-        merged = dict(self.reasons)
-        for reason, count in reasons.items():
-            if reason in merged or len(merged) < _REASONS_MAX:
-                merged[reason] = merged.get(reason, 0) + count
-        return Summary(**{**vars(self), "reasons": merged, **{it: vars(self)[it] + counts[it] for it in counts}})
+    def add(self, reasons: Mapping[str, int] | None, counts: Mapping[str, int]) -> None:
+        fields = vars(self)
+        for name in counts:
+            fields[name] += counts[name]
+        for reason, count in reasons.items() if reasons else ():
+            if reason in self.reasons or len(self.reasons) < _REASONS_MAX:
+                self.reasons = {**self.reasons, reason: self.reasons.get(reason, 0) + count}
 
     def lines(self) -> list[str]:
         """Empty if there is nothing to say, as in most first runs."""

@@ -52,7 +52,7 @@ def compute_frames(job: Job, session: Session, roots: list[Any], compute: Callab
     The rows of a query need not have the same partitions in each run, so nothing less than the whole can be reused.
     """
     try:
-        key = _find_key(job, session, roots)
+        key, file_stamps = _find_key(job, session, roots)
     except Exception:
         # The computation reports what is wrong with the expressions. Its Python tasks may still be resumed.
         return compute()
@@ -73,7 +73,14 @@ def compute_frames(job: Job, session: Session, roots: list[Any], compute: Callab
     results = compute()
     seconds = time.perf_counter() - started
     job.count(tasks=1)
-    if job.is_saving and seconds >= (0 if identity.current_annotation() else _SAVED_SECONDS_MIN):
+    if (
+        job.is_saving
+        and seconds >= (0 if identity.current_annotation() else _SAVED_SECONDS_MIN)
+        and (
+            # Otherwise the computation has outputs, which only the records of its tasks can verify.
+            all(stamps.stamp(path) == stamp for path, stamp in file_stamps.items())
+        )
+    ):
         _save(job, key, results, seconds)
     return results
 
@@ -91,8 +98,8 @@ def _save(job: Job, key: bytes, results: Any, seconds: float) -> None:
     job.writer.flush()
 
 
-def _find_key(job: Job, session: Session, roots: list[Any]) -> bytes:
-    """Hashes the operations, and the tasks of the sources, which name their files."""
+def _find_key(job: Job, session: Session, roots: list[Any]) -> tuple[bytes, dict[str, str | None]]:
+    """Hashes the operations, and the tasks of the sources, which name their files. Also returns their stamps."""
     hasher, traits = Hasher(job), Traits()
     hashes: dict[int, str] = {}
 
@@ -116,8 +123,9 @@ def _find_key(job: Job, session: Session, roots: list[Any]) -> bytes:
         raise NotResumableError(traits.obstacle)
     with job.lock:
         occurrence = job.occurrences[hash(fingerprint)] = job.occurrences.get(hash(fingerprint), -1) + 1
-    traits.input_stamps += repr([(path, stamps.stamp(path)) for path in sorted(traits.paths)]).encode()
+    file_stamps = {path: stamps.stamp(path) for path in sorted(traits.paths)}
+    traits.input_stamps += repr(file_stamps).encode()
     traits.paths = {}
     key, _, change = identity.locate(job, digest(b"%b %d" % (fingerprint, occurrence)), traits)
     job.count(**({change: 1} if change else {}))
-    return key
+    return key, file_stamps
