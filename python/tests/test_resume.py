@@ -1,0 +1,460 @@
+"""Resuming from a journal. A run that ends without `finish_resume` stands for one that has died."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import importlib
+import os
+import random
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import dask
+import dask.array as da
+import dask.bag as db
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+import resume_kills
+from waiting import until
+
+import starling
+from starling import Client, LocalCluster, ResumeError
+from starling._core.resume import lease
+from starling._core.resume.description import describe
+from starling._protocol.journal import records
+
+PACKAGE = Path(starling.__file__).parent.parent
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster:
+        yield cluster
+
+
+class Counted:
+    """A costly function that returns its first argument. Its log is not a path to Starling, since it is bytes."""
+
+    def __init__(self, log: Path) -> None:
+        self.log = os.fsencode(log)
+        log.touch()
+
+    def __call__(self, value: Any, *others: Any) -> Any:
+        time.sleep(0.004)
+        with open(self.log, "ab") as log:
+            log.write(b".")
+        return value
+
+
+@dataclasses.dataclass
+class Runs:
+    cluster: LocalCluster
+    journal: Path
+    work: Counted
+    calls: int = 0
+    """Those of `work` in the last run."""
+    summary: Any = None
+
+    @contextlib.contextmanager
+    def start(self, **options: Any) -> Iterator[Client]:
+        before = os.path.getsize(self.work.log)
+        with Client(self.cluster, resume=self.journal, **options) as client:
+            yield client
+        self.calls, self.summary = os.path.getsize(self.work.log) - before, client._job.summary  # type: ignore[union-attr]
+
+    def __call__(self, program: Callable[[Client], Any], **options: Any) -> Any:
+        with self.start(**options) as client:
+            return program(client)
+
+    def files(self, pattern: str) -> list[Path]:
+        return sorted(self.journal.glob(f"*/{pattern}"))
+
+
+@pytest.fixture
+def run(cluster: LocalCluster, tmp_path: Path) -> Runs:
+    return Runs(cluster, tmp_path / "journal", Counted(tmp_path / "calls"))
+
+
+def mapped(work: Counted, values: Any) -> Callable[[Client], Any]:
+    return lambda client: client.gather(client.map(work, values))
+
+
+def test_only_new_and_changed_futures_run_again(run: Runs, capsys: pytest.CaptureFixture[str]) -> None:
+    values = [1, "two", (3, {"four"}), b"5" * 10_000]
+    assert run(mapped(run.work, values[:3])) == values[:3]
+    assert (run(mapped(run.work, values)), run.calls) == (values, 1)
+    assert (run(mapped(run.work, [True, *values])), run.calls) == ([True, *values], 1)
+    assert "starling: resumed 4 of 5 tasks" in capsys.readouterr().err
+
+
+def test_a_dependent_of_mapped_futures_and_scattered_data_is_resumed(run: Runs) -> None:
+    def program(client: Client, scale: int = 2) -> Any:
+        return client.submit(run.work, client.map(run.work, range(3)), client.scatter(np.full(3, scale))).result()
+
+    assert (run(program), run.calls, run(program), run.calls) == ([0, 1, 2], 4, [0, 1, 2], 0)
+    assert (run(lambda client: program(client, 3)), run.calls) == ([0, 1, 2], 1)
+
+
+def test_finishing_deletes_only_the_files_of_the_journal(run: Runs) -> None:
+    with run.start() as client:
+        assert not client.is_resuming
+        client.submit(run.work, bytes(10_000)).result()
+    assert run.journal.stat().st_mode & 0o777 == 0o700
+    foreign = [run.journal / "1.index", run.files("*.index")[0].parent / "notes.txt"]
+    for file in foreign:
+        file.touch()
+    with run.start() as client:
+        assert client.is_resuming
+        client.finish_resume()
+    assert sorted(file for file in run.journal.rglob("*") if file.is_file()) == sorted(foreign)
+    assert not run(lambda client: client.is_resuming)
+
+
+def make_function(source: str) -> Any:
+    names: dict[str, Any] = {"__name__": "__main__"}
+    exec(source, names)
+    return names["f"]
+
+
+def test_a_function_is_known_by_what_it_does_and_not_by_its_position(run: Runs) -> None:
+    source = "N = 1\ndef g(): return N\ndef f(work): return work(g() + 1)"
+    cases = [(source, 2, 1), ("\n\n# moved\n" + source, 2, 0), (source.replace("N = 1", "N = 5"), 6, 1)]
+    for text, result, calls in [*cases, (source.replace("return N", "return -N"), 0, 1)]:
+        assert (run(lambda client, text=text: client.submit(make_function(text), run.work).result()), run.calls) == (
+            result,
+            calls,
+        )
+    assert "the first task that differs from the previous run is `f`" in run.summary.lines()[1]
+
+
+@pytest.mark.parametrize("size", [1, 10_000])
+def test_a_loaded_object_has_the_class_of_this_run(run: Runs, size: int) -> None:
+    for calls in (1, 0):
+        function = make_function("class P: pass\ndef f(work, n):\n p = P(); p.data = bytes(n); return work(p)")
+        result = run(lambda client, function=function: client.submit(function, run.work, size).result())
+        assert (type(result), run.calls) == (function.__globals__["P"], calls)
+
+
+def draw(work: Counted, size: int = 0) -> Any:
+    return work((random.random(), bytes(size)))
+
+
+def test_equal_impure_calls_stay_distinct(run: Runs) -> None:
+    def program(client: Client) -> Any:
+        futures = client.map(draw, [run.work] * 3, pure=False)
+        calls = [dask.delayed(draw)(run.work) for _ in range(3)]
+        blocks = da.zeros(3, chunks=1).map_blocks(lambda block: block + draw(run.work)[0], meta=np.zeros(0))
+        return [*client.gather(futures), *dask.compute(*calls), *dask.compute(*calls), *blocks.compute()]
+
+    with dask.annotate(resume=True):
+        first = run(program)
+        assert (len(set(first)), run(program), run.calls) == (12, first, 0)
+
+
+@pytest.mark.parametrize("is_delayed", [False, True])
+def test_dependents_of_a_lost_draw_run_again(run: Runs, is_delayed: bool) -> None:
+    def program(client: Client, count: int) -> Any:
+        submit = (
+            (lambda f, *args: dask.delayed(f)(*args))
+            if is_delayed
+            else (lambda *args: client.submit(*args, pure=False))
+        )
+        source = submit(draw, run.work, 10_000)
+        parts = [submit(lambda pair, work, _: work(pair[0]), source, run.work, it) for it in range(count)]
+        return set(dask.compute(*parts) if is_delayed else client.gather(parts))
+
+    first = run(lambda client: program(client, 2))
+    assert (run(lambda client: program(client, 3)), run.calls) == (first, 1)
+    for file in run.files("*.data"):
+        file.write_bytes(b"")
+    second = run(lambda client: program(client, 4))
+    assert (len(second), second == first, run.calls) == (1, False, 5)
+    assert (run(lambda client: program(client, 4)), run.calls) == (second, 0)
+
+
+def read_large(path: str) -> bytes:
+    return Path(path).read_bytes() * 5_000_000
+
+
+def test_a_changed_input_revokes_the_dependents_of_an_unsaved_task(run: Runs, tmp_path: Path) -> None:
+    paths = [tmp_path / f"{name}.txt" for name in "ab"]
+    for path in paths:
+        path.write_text("1")
+
+    def program(client: Client) -> Any:
+        first_byte = dask.delayed(lambda data, work: work(data[:1]))
+        return dask.compute(*[first_byte(dask.delayed(read_large)(str(path)), run.work) for path in paths])
+
+    assert (run(program), run(program), run.calls) == ((b"1", b"1"), (b"1", b"1"), 0)
+    paths[1].write_text("22")
+    assert (run(program), run.calls, run.summary.changed_inputs) == ((b"1", b"2"), 1, 1)
+    assert (run(program), run.calls) == ((b"1", b"2"), 0)
+
+
+def test_a_deleted_output_is_written_again_and_a_shared_log_may_grow(run: Runs, tmp_path: Path) -> None:
+    def write(path: Path, log: Path, work: Counted) -> None:
+        path.write_text(work("done"))
+        with log.open("a") as file:
+            file.write("written\n")
+
+    paths = [tmp_path / name for name in "abc"]
+
+    def program(client: Client) -> Any:
+        return client.gather(client.map(write, paths, log=tmp_path / "log", work=run.work))
+
+    run(program)
+    paths[1].unlink()
+    run(program)
+    assert (paths[1].read_text(), run.calls, run.summary.changed_outputs) == ("done", 1, 1)
+
+
+class Target:
+    def __init__(self, work: Counted) -> None:
+        self.work = work
+
+    def __setitem__(self, index: Any, value: Any) -> None:
+        self.work(None)
+
+
+def test_writes_that_cannot_be_verified_always_run(run: Runs, tmp_path: Path) -> None:
+    frame = dd.from_pandas(pd.DataFrame({"x": range(4)}), npartitions=2)
+    for _ in range(2):
+        with run.start(), dask.annotate(resume=True):
+            da.store(da.ones(3, chunks=1), Target(run.work), lock=False)
+            frame.to_csv(tmp_path / "all.csv", single_file=True)
+            db.from_sequence("ab", npartitions=2).to_textfiles(str(tmp_path / "text-*"))
+        assert (run.calls, len(pd.read_csv(tmp_path / "all.csv"))) == (3, 4)
+    assert [reason.split()[0] for reason in run.summary.reasons] == ["store,", "to_csv", "to_textfiles"]
+
+
+def use_client(work: Counted) -> Any:
+    return work(starling.get_client().submit(abs, -1).result())
+
+
+def test_opted_out_tasks_those_with_a_client_and_their_dependents_always_run(run: Runs) -> None:
+    def program(client: Client) -> Any:
+        with dask.annotate(resume=False):
+            call, future = dask.delayed(run.work)(1), client.submit(run.work, 2)
+            blocks = da.ones(2, chunks=2).map_blocks(run.work, meta=np.zeros(0))
+        futures = client.map(run.work, [future, client.submit(use_client, run.work)])
+        return dask.delayed(run.work)(call).compute(), (blocks + 1).sum().compute(), client.gather(futures)
+
+    assert [(run(program), run.calls) for _ in range(2)] == [((1, 4, [2, 1]), 7)] * 2
+
+
+def test_a_large_cheap_result_is_saved_only_if_annotated(run: Runs) -> None:
+    run(lambda client: starling.wait(client.submit(np.zeros, 3_000_000)))
+    assert run.files("*.data") == []
+    with dask.annotate(resume=True):
+        run(lambda client: starling.wait(client.submit(np.zeros, 3_000_000)))
+    assert [file.stat().st_size // 10**6 for file in run.files("*.data")] == [24]
+
+
+def test_collections_with_shuffles_are_resumed(run: Runs) -> None:
+    def program(client: Client) -> Any:
+        array = da.arange(16, chunks=4).reshape(4, 4).rechunk((4, 1)).map_blocks(run.work, meta=np.zeros((0, 0), int))
+        groups = db.range(8, npartitions=2).groupby(lambda x: x % 2).map_partitions(run.work)
+        frame = dd.from_pandas(pd.DataFrame({"x": range(8)}), npartitions=2).shuffle("x")
+        return (
+            array.sum().compute(),
+            sorted(groups.compute()),
+            frame.map_partitions(run.work, meta=frame).x.sum().compute(),
+        )
+
+    with dask.annotate(resume=True):
+        first = run(program)
+        assert (run.calls, run(program), run.calls) == (8, first, 0)
+
+
+def test_damaged_files_cost_only_time(run: Runs) -> None:
+    values, generator = [0, 1, b"2" * 5000, b"3" * 5000], random.Random(0)
+    for pattern in ("*.index", "*.data", "*.manifest") * 2:
+        with dask.annotate(resume=True):
+            run(mapped(run.work, values), start_over=True)
+        for file in run.files(pattern):
+            data = bytearray(file.read_bytes())
+            data[generator.randrange(len(data))] ^= 1 << generator.randrange(8)
+            file.write_bytes(data[: generator.choice([len(data), len(data) // 2])])
+        assert run(mapped(run.work, values)) == values
+        assert run.calls > 0
+
+
+def test_a_computation_continues_if_a_verified_value_vanishes(run: Runs, monkeypatch: pytest.MonkeyPatch) -> None:
+    call = dask.delayed(run.work)(bytes(5000))
+    with dask.annotate(resume=True):
+        run(lambda _: call.compute())
+    with run.start() as client:
+        monkeypatch.setattr(client._job, "check_workers", lambda _: [file.unlink() for file in run.files("*.data")])
+        assert call.compute() == bytes(5000)
+    assert (run.calls, run.summary.damaged) == (1, 1)
+
+
+def test_no_mutation_of_an_index_yields_a_wrong_record() -> None:
+    generator, seed = random.Random(1), records.checksum_seed("name")
+    written = [(1, generator.randbytes(16), generator.randbytes(generator.randrange(40))) for _ in range(8)]
+    file = records.header() + b"".join(records.encode(seed, *record) for record in written)
+    assert records.decode("name", file) == (written, False)
+    assert records.decode("another name", file) == ([], True)
+    for _ in range(2000):
+        at = generator.randrange(16, len(file))
+        found, is_damaged = records.decode(
+            "name", file[:at] + bytes([file[at] ^ generator.randint(1, 255)]) + file[at + 1 :]
+        )
+        assert (len(found), is_damaged, set(found) <= set(written)) == (7, True, True)
+        assert (found := records.decode("name", file[:at])[0]) == written[: len(found)]
+
+
+def test_a_journal_of_a_later_format_is_refused_and_kept(run: Runs) -> None:
+    run(mapped(run.work, [1]))
+    run.files("*.manifest")[0].write_bytes(records.header(records.VERSION + 1))
+    with pytest.raises(ResumeError, match="upgrade Starling"):
+        run(repr)
+    assert run.files("*.index")
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_the_limit_or_a_full_disk_gives_one_warning(run: Runs, is_full: bool) -> None:
+    def limit_files(size: int) -> None:
+        import resource
+
+        resource.setrlimit(resource.RLIMIT_FSIZE, (size, resource.getrlimit(resource.RLIMIT_FSIZE)[1]))
+
+    values = [bytes([it]) * 20_000 for it in range(12)]
+    with pytest.warns(RuntimeWarning, match="no more results are saved") as warned:  # noqa: PT031, SIM117
+        with run.start(resume_limit=None if is_full else "100 kB") as client, dask.annotate(resume=True):
+            client.run(limit_files, 50_000 if is_full else -1)
+            try:
+                assert mapped(run.work, values)(client) == values
+            finally:
+                client.run(limit_files, -1)
+    assert len(warned) == 1
+    assert sum(file.stat().st_size for file in run.files("*")) < 130_000
+    assert run(mapped(run.work, values)) == values
+    assert 0 < run.calls < 12
+
+
+def test_a_changed_module_or_plugin_stops_the_run_with_a_choice(
+    run: Runs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "resumed_module.py").write_text("RATE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    importlib.invalidate_caches()
+    function = make_function("def f(work, imports=False):\n if imports: import resumed_module\n return work(1)")
+
+    def program(client: Client) -> Any:
+        return client.submit(function, run.work).result()
+
+    def register(client: Client, rate: int) -> None:
+        client.register_worker_callbacks(lambda: rate, name="rates")
+        client.unregister_worker_plugin("rates")
+
+    run(program)
+    (tmp_path / "resumed_module.py").write_text("RATE = 2")
+    with pytest.raises(ResumeError, match=r"the module resumed_module has changed.*--resume-anyway.*--start-over"):
+        run(repr)
+    assert (run(program, resume_anyway=True), run.calls) == (1, 0)
+    assert (run(program, start_over=True), run.calls) == (1, 1)
+    for _ in range(2):
+        run(lambda client: register(client, 1))
+    with pytest.raises(ResumeError, match="the plugin Callback has changed"):
+        run(lambda client: register(client, 2))
+
+
+def test_a_live_lease_refuses_and_that_of_a_dead_run_expires(run: Runs, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lease, "RENEWAL_SECONDS", 0.01)
+    with run.start():
+        with pytest.raises(ResumeError, match=f"in use by process {os.getpid()}"):
+            run(repr)
+        (file,) = run.journal.glob("starling-lease-" + "?" * 16)
+        text = file.read_text()
+    file.write_text(text.replace('"pid_space": "', '"pid_space": "another host '))
+    monkeypatch.setattr(lease, "EXPIRY_SECONDS", 0.1)
+    assert run(lambda client: client.is_resuming)
+    assert not file.exists()
+
+
+def test_a_folder_that_others_can_write_is_refused(run: Runs) -> None:
+    run.journal.mkdir()
+    run.journal.chmod(0o777)
+    with pytest.raises(ResumeError, match="other users can write"):
+        run(repr)
+
+
+def test_sigterm_saves_the_backlog(run: Runs) -> None:
+    def stop_saving_in_background() -> None:
+        importlib.import_module("starling._worker.saving")._BACKLOG_PER_TICK = 0
+
+    with Client(n_workers=1, threads_per_worker=1, resume=run.journal) as client:
+        pid = client.submit(lambda: stop_saving_in_background() or os.getpid()).result()
+        client.gather(client.map(abs, range(300)))
+        os.kill(pid, signal.SIGTERM)
+        until(lambda: "301 saved results" in str(describe(str(run.journal))))
+
+
+def test_a_journal_in_an_object_store(tmp_path: Path) -> None:
+    work, values = Counted(tmp_path / "calls"), [1, bytes(10_000)]
+    for _ in range(2):
+        with Client(processes=False, n_workers=1, resume="memory://journal") as client, dask.annotate(resume=True):
+            assert mapped(work, values)(client) == values
+            sys.modules["starling._worker.saving"].saver.sync()
+    assert os.path.getsize(work.log) == 2
+    client.finish_resume()
+    assert describe("memory://journal") is None
+
+
+def test_the_launcher_keeps_the_journal_until_exit_code_0(tmp_path: Path) -> None:
+    def launch(*arguments: str) -> subprocess.CompletedProcess[str]:
+        command, environment = (
+            [sys.executable, "-m", "starling", *arguments],
+            {**os.environ, "PYTHONPATH": str(PACKAGE)},
+        )
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100)
+
+    code = (
+        "import starling, sys, random; c = starling.Client(n_workers=1); "
+        "print(c.submit(lambda: random.random(), key='draw\\x1b').result()); sys.exit(int(sys.argv[1]))"
+    )
+    first = launch("--resume", "journal", "-c", code, "3")
+    description = launch("--describe-journal", "journal").stdout
+    assert "1 saved result," in description
+    assert "draw\\x1b" in description
+    second = launch("--resume=journal", "--resume-limit", "1GB", "-c", code, "0")
+    assert (first.returncode, second.returncode, second.stdout) == (3, 0, first.stdout)
+    assert "starling: resumed 1 of 1 task\n" in second.stderr
+    assert os.listdir(tmp_path / "journal") == []
+    assert "needs --resume DIR" in launch("--start-over", "-c", "").stderr
+    check = "import sys; print([it for it in sys.modules if '.resume.' in it or '.journal' in it])"
+    assert launch("-c", check).stdout == "[]\n"
+
+
+@pytest.mark.full_program
+def test_a_result_of_the_engine_is_reused_whole_until_its_file_changes(
+    run: Runs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from starling._frames.compute import outcomes
+
+    def program(client: Client) -> Any:
+        before = outcomes["native"]
+        return dd.read_parquet(tmp_path / "rows.parquet").groupby("k").x.sum().compute().to_dict(), outcomes[
+            "native"
+        ] - before
+
+    monkeypatch.setattr("starling._graph.resume.whole_results._SAVED_SECONDS_MIN", 0)
+    with dask.config.set({"starling.native": "require"}):
+        for count in (2, 3):
+            pd.DataFrame({"k": 0, "x": [1] * count}).to_parquet(tmp_path / "rows.parquet")
+            assert [run(program), run(program)] == [({0: count}, 1), ({0: count}, 0)]
+
+
+@pytest.mark.full_program
+@pytest.mark.linux_only
+def test_a_job_survives_three_kills_of_all_its_processes(tmp_path: Path) -> None:
+    resume_kills.check("futures", 0, tmp_path / "killed", resume_kills.run_unbroken("futures", tmp_path / "unbroken"))
