@@ -61,6 +61,7 @@ nav:
       - python-limits.md
       - native-frames.md
       - libraries.md
+      - resume.md
       - python-state.md
       - python-setup.md
       - gpus.md
@@ -117,4 +118,5 @@ nav:
       - internals/arrays.md
       - internals/python.md
       - internals/native-frames.md
+      - internals/resume.md
       - internals/decisions.md

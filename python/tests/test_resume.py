@@ -148,10 +148,12 @@ def draw(work: Counted, size: int = 0) -> Any:
 
 
 def test_equal_impure_calls_stay_distinct(run: Runs) -> None:
+    work = run.work
+
     def program(client: Client) -> Any:
         futures = client.map(draw, [run.work] * 3, pure=False)
         calls = [dask.delayed(draw)(run.work) for _ in range(3)]
-        blocks = da.zeros(3, chunks=1).map_blocks(lambda block: block + draw(run.work)[0], meta=np.zeros(0))
+        blocks = da.zeros(3, chunks=1).map_blocks(lambda block: block + draw(work)[0], meta=np.zeros(0))
         return [*client.gather(futures), *dask.compute(*calls), *dask.compute(*calls), *blocks.compute()]
 
     with dask.annotate(resume=True):
@@ -411,12 +413,14 @@ def test_a_journal_in_an_object_store(tmp_path: Path) -> None:
 
 
 def test_the_launcher_keeps_the_journal_until_exit_code_0(tmp_path: Path) -> None:
-    def launch(*arguments: str) -> subprocess.CompletedProcess[str]:
+    def launch(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         command, environment = (
             [sys.executable, "-m", "starling", *arguments],
             {**os.environ, "PYTHONPATH": str(PACKAGE)},
         )
-        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=100)
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment | variables, capture_output=True, text=True, timeout=100
+        )
 
     code = (
         "import starling, sys, random; c = starling.Client(n_workers=1); "
@@ -430,6 +434,9 @@ def test_the_launcher_keeps_the_journal_until_exit_code_0(tmp_path: Path) -> Non
     assert (first.returncode, second.returncode, second.stdout) == (3, 0, first.stdout)
     assert "starling: resumed 1 of 1 task\n" in second.stderr
     assert os.listdir(tmp_path / "journal") == []
+    assert launch("--resume", "journal", "-c", code, "3", SLURM_STEP_NUM_TASKS="2").returncode == 3
+    assert launch("--resume", "journal", "-c", "pass", SLURM_STEP_NUM_TASKS="2").returncode == 0
+    assert os.listdir(tmp_path / "journal"), "a rank without a client must leave the journal alone"
     assert "needs --resume DIR" in launch("--start-over", "-c", "").stderr
     check = "import sys; print([it for it in sys.modules if '.resume.' in it or '.journal' in it])"
     assert launch("-c", check).stdout == "[]\n"

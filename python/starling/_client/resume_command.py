@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import os
 import sys
 from collections.abc import Callable
 from typing import Final, NoReturn
@@ -13,6 +15,7 @@ from starling.errors import ResumeError
 
 _WITH_VALUE: Final = ("--resume", "--resume-limit", "--describe-journal")
 _SWITCHES: Final = ("--resume-anyway", "--start-over")
+_RANK_COUNTS: Final = ("SLURM_STEP_NUM_TASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
 
 
 def run(run_program: Callable[[], None]) -> None:
@@ -25,18 +28,28 @@ def run(run_program: Callable[[], None]) -> None:
             _fail(f"{next(iter(options))} needs --resume DIR")
         if len(sys.argv) < 2 or (sys.argv[1].startswith("-") and sys.argv[1] not in ("-m", "-c")):
             _fail("give a script, -m MODULE or -c CODE after the options of --resume DIR")
-        job = Job(Options(options["--resume"], options.get("--resume-limit"), *(it in options for it in _SWITCHES)))
+        switches = (name in options for name in _SWITCHES)
+        open_job = functools.partial(_open, Options(options["--resume"], options.get("--resume-limit"), *switches))
+        if any(os.environ.get(name, "1") != "1" for name in _RANK_COUNTS) or "PMIX_RANK" in os.environ:
+            # All ranks run the script, and most become workers.
+            ResumeMethods._open_launcher_job = open_job
+        else:
+            open_job()
     except (ResumeError, ValueError, OSError) as error:
         _fail(str(error))
-    ResumeMethods._launcher_job = job
     try:
         run_program()
     except SystemExit as ending:
         if ending.code in (None, 0):
-            _finish(job)
+            _finish()
         raise
     else:
-        _finish(job)
+        _finish()
+
+
+def _open(options: Options) -> Job:
+    job = ResumeMethods._launcher_job = Job(options)
+    return job
 
 
 def _take_options() -> dict[str, str]:
@@ -64,8 +77,12 @@ def _describe(options: dict[str, str]) -> None:
     sys.exit(0 if text else 1)
 
 
-def _finish(job: Job) -> None:
-    if not job.has_client and not job.is_resuming:
+def _finish() -> None:
+    if (job := ResumeMethods._launcher_job) is None:
+        return
+    if not job.has_client and job.is_resuming:
+        return announce("the program has created no Client, so the journal is kept")
+    if not job.has_client:
         announce("the program has created no Client, so --resume had no effect")
     try:
         job.finish()

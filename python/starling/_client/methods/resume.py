@@ -27,6 +27,8 @@ class ResumeMethods(ClientBase):
     _subscriptions: Subscriptions
     _launcher_job: ClassVar[Job | None] = None
     """The job of `python -m starling --resume`, which all clients of the program share."""
+    _open_launcher_job: ClassVar[Callable[[], Job] | None] = None
+    """Sets that job, if the launcher leaves this to the first client."""
 
     @property
     def is_resuming(self) -> bool:
@@ -51,7 +53,10 @@ class ResumeMethods(ClientBase):
     def _open_journal(
         self, location: str | os.PathLike[str] | None, limit: int | str | None, resume_anyway: bool, start_over: bool
     ) -> None:
-        job = None if task_context.current_slot() else self._launcher_job
+        job = None
+        if not task_context.current_slot():
+            open_job = ResumeMethods._open_launcher_job
+            job = self._launcher_job or (open_job() if open_job else None)
         if location is None and (limit is not None or resume_anyway or start_over):
             raise TypeError("resume_limit, resume_anyway and start_over need a journal: give resume=FOLDER")
         if location is None and (job is None or not job.belongs_to_process()):

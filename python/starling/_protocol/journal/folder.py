@@ -170,11 +170,10 @@ class StoreFolder:
             store.pipe_file(f"{prefix}/{name}", data)
 
     def remove(self, names: Iterable[str]) -> None:
-        with self._connect() as (store, prefix):
-            paths = [f"{prefix}/{name}" for name in names]
-            with contextlib.suppress(FileNotFoundError):
-                if paths:
-                    store.rm(paths)
+        # Some stores delete nothing if one of the objects is missing.
+        if (names := set(names)) and (present := names & self.sizes().keys()):
+            with contextlib.suppress(FileNotFoundError), self._connect() as (store, prefix):
+                store.rm([f"{prefix}/{name}" for name in present])
 
     def remove_if_empty(self) -> None:
         """A prefix disappears with its last object."""
