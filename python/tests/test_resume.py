@@ -429,7 +429,7 @@ def test_the_launcher_keeps_the_journal_until_exit_code_0(tmp_path: Path) -> Non
     first = launch("--resume", "journal", "-c", code, "3")
     description = launch("--describe-journal", "journal").stdout
     assert "1 saved result," in description
-    assert "draw\\x1b" in description
+    assert "draw\\u001b" in description
     second = launch("--resume=journal", "--resume-limit", "1GB", "-c", code, "0")
     assert (first.returncode, second.returncode, second.stdout) == (3, 0, first.stdout)
     assert "starling: resumed 1 of 1 task\n" in second.stderr
