@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
+import importlib.util
 import random
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -138,7 +140,75 @@ def frames(client: Any) -> Any:
     return totals.sort_index().to_dict()
 
 
-if __name__ == "__main__":
+def create_once(name: str, create: Callable[[str], Any]) -> None:
+    """Creates what exists before the job, and so outside of the journal's view."""
+    if not Path(name).exists():
+        subprocess.run([sys.executable, __file__, create.__name__, f"{name}.new"], check=True)
+        Path(f"{name}.new").rename(name)
+
+
+def write_old_rows(path: str) -> None:
+    import dask.dataframe as dd
+    import pandas as pd
+
+    rows = pd.DataFrame({"x": range(-8, 0), "key": [0, 1] * 4}, range(-8, 0))
+    dd.from_pandas(rows, npartitions=2).to_parquet(path, write_metadata_file=True)
+
+
+@job()
+def parquet(client: Any) -> Any:
+    import dask.dataframe as dd
+    import pandas as pd
+    import pyarrow.parquet as pq
+
+    def costly(frame: Any) -> Any:
+        return frame.map_partitions(work, meta=frame)
+
+    create_once("appended", write_old_rows)
+    rows = dd.from_pandas(pd.DataFrame({"x": range(80), "key": [x % 3 for x in range(80)]}), npartitions=8)
+    costly(rows).to_parquet("replaced", overwrite=True)
+    costly(dd.read_parquet("replaced")).to_parquet("partitioned", partition_on="key", write_metadata_file=True)
+    costly(rows).to_csv("text/*.csv", index=False)
+    costly(dd.read_csv("text/*.csv")).to_parquet("appended", append=True)
+    folders = "replaced", "partitioned", "text", "appended"
+    files = sorted(file for folder in folders for file in Path(folder).rglob("*") if file.is_file())
+    return [(str(file), checksum(file.read_bytes())) for file in files], pq.read_metadata("appended/_metadata").num_rows
+
+
+def write_old_steps(path: str) -> None:
+    import numpy as np
+    import xarray as xr
+
+    old = xr.Dataset({"v": (("t", "x"), np.ones((4, 6)))}, {"t": range(4)})
+    old.to_zarr(path, encoding={"v": {"chunks": (2, 3)}}, zarr_format=2)
+
+
+if importlib.util.find_spec("zarr"):
+
+    @job()
+    def zarr(client: Any) -> Any:
+        import dask.array as da
+        import xarray as xr
+
+        def costly(array: Any, start: int = 0) -> Any:
+            values = array.map_blocks(work, meta=array._meta)
+            return xr.Dataset({"v": (("t", "x"), values)}, {"t": range(start, start + len(array))})
+
+        create_once("appended", write_old_steps)
+        costly(da.random.default_rng(1).random((8, 6), chunks=(2, 3))).v.data.to_zarr("array", mode="w")
+        costly(da.from_zarr("array")).to_zarr("dataset", encoding={"v": {"chunks": (1, 3), "shards": (2, 3)}})
+        for start in (4, 8):
+            costly(xr.open_zarr("dataset").v.chunk(t=2).data[start - 4 : start], start).to_zarr(
+                "appended", append_dim="t"
+            )
+        files = sorted(file for name in ("array", "dataset", "appended") for file in Path(name).rglob("*"))
+        values = xr.open_zarr("appended", chunks=None)
+        return list(map(str, files)), values.t.values.tolist(), checksum(values.v.values.tobytes())
+
+
+if __name__ == "__main__" and sys.argv[1] not in JOBS:
+    globals()[sys.argv[1]](sys.argv[2])
+elif __name__ == "__main__":
     from dask.distributed import Client
 
     with Client(n_workers=int(sys.argv[2]), threads_per_worker=1, dashboard_address=None) as client:

@@ -55,6 +55,10 @@ _LOST_REQUESTS: Final = "Dask drops annotations that request cores or devices, u
 _NO_NETCDF: Final = "writing chunked data to netCDF on a cluster is refused"
 _NO_SCIPY: Final = "xarray refuses to write chunked data with the engine `scipy`"
 _UNGUARDED: Final = "it writes without a cluster-wide lock, which may corrupt the file"
+_REPEATS_WRITE: Final = "lets a resumed job keep the finished files, and append at the same place"
+_GUARDS_APPEND: Final = "keeps a resumed job from appending twice"
+_APPENDS_TWICE: Final = "a resumed job writes everything again, and may append twice"
+_TO_ZARR_PARAMETERS: Final = "dataset, ..., store, mode, group, append_dim, region, storage_options"
 _NETCDF_LOCKS: Final = ("xarray_scheduler", "xarray_scheduler_private", "xarray_lock_maker")
 
 
@@ -355,6 +359,54 @@ PATCHES: Final[dict[str, Patch]] = {
         "dataset, ..., compute",
         before=(2025, 9, 1),
     ),
+    # A resumed job repeats its writes.
+    "array_to_zarr": Patch(
+        "dask.array.core:to_zarr",
+        _REPEATS_WRITE,
+        "a resumed job writes the whole array again",
+        "arr, url, ..., component, storage_options, region",
+        in_place=True,
+    ),
+    "xarray_to_zarr": Patch(
+        "xarray.backends.writers:to_zarr", _REPEATS_WRITE, _APPENDS_TWICE, _TO_ZARR_PARAMETERS, since=(2025, 9, 1)
+    ),
+    "xarray_api_to_zarr": Patch(
+        "xarray.backends.api:to_zarr", _REPEATS_WRITE, _APPENDS_TWICE, _TO_ZARR_PARAMETERS, before=(2025, 9, 1)
+    ),
+    "to_parquet": Patch(
+        f"{_FRAMES}.io.parquet:to_parquet",
+        _REPEATS_WRITE,
+        _APPENDS_TWICE,
+        "df, path, ..., append, overwrite, compute, compute_kwargs, filesystem, storage_options, write_metadata_file",
+        in_place=True,
+    ),
+    "partitioned_write": Patch(
+        "dask.dataframe.io.parquet.arrow:_write_partitioned",
+        "notes the files of each task for a resumed job",
+        "a resumed job writes all files of `to_parquet(partition_on=...)` again",
+        "table, df, root_path, filename, partition_cols, fs, ...",
+    ),
+    "to_csv": Patch(
+        "dask.dataframe.io.csv:to_csv",
+        _GUARDS_APPEND,
+        _APPENDS_TWICE,
+        "df, filename, ..., single_file, mode, name_function, compute, storage_options",
+        in_place=True,
+    ),
+    "to_hdf": Patch(
+        "dask.dataframe.io.hdf:to_hdf",
+        _GUARDS_APPEND,
+        _APPENDS_TWICE,
+        "df, path, key, ..., mode, append, compute",
+        in_place=True,
+    ),
+    "to_sql": Patch(
+        "dask.dataframe.io.sql:to_sql",
+        _GUARDS_APPEND,
+        _APPENDS_TWICE,
+        "df, name, uri, ..., schema, if_exists, compute, engine_kwargs",
+        in_place=True,
+    ),
     # Changes that are not wrappers of Dask's or xarray's functions.
     "settings": Patch(
         "dask.config:config",
@@ -391,6 +443,9 @@ PATCHES: Final[dict[str, Patch]] = {
         "threading:Thread.start",
         "tracks the threads that tasks start, while a cluster with `processes=False` is open",
         applied_by="_worker",
+    ),
+    "zarr_setters": Patch(
+        "sys:meta_path", "notes the tasks of resumable jobs that write to Zarr arrays themselves", applied_by="_worker"
     ),
     "numpy_allocator": Patch(
         "numpy:ndarray", "allocates large arrays in shared memory in workers", applied_by="_worker"

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from starling import errors
 from starling._dask_compat import import_hooks, releases
-from starling._dask_hooks import allocations, entry_points, file_locks, native_hooks, p2p
+from starling._dask_hooks import allocations, entry_points, file_locks, native_hooks, p2p, writer_hooks
 from starling._dask_hooks.exchanges import hooks as exchange_hooks
 from starling._dask_hooks.scheduler import _Scheduler as _Scheduler
 from starling._settings import config, nodes
@@ -49,6 +49,7 @@ def update_overrides(scheduler: Client | _Scheduler | None, has_clients: bool) -
         entry_points.install()
         exchange_hooks.install()
         file_locks.install()
+        writer_hooks.install()
 
 
 def worker_environment(overrides: Mapping[str, Any] | None = None) -> dict[str, str]:

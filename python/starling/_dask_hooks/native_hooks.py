@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.parquet_tokens import tokenize_parquet_read
 from starling._dask_compat.private_members import frame_class
-from starling._dask_hooks.scheduler import client_of, is_starling
+from starling._dask_hooks.scheduler import client_of, find_resumable_client, is_starling
 
 if TYPE_CHECKING:
     from starling.client import Client
@@ -244,6 +244,9 @@ def _can_wait(client: Client | None) -> bool:
 def _should_intercept(collections: list[Any]) -> bool:
     frame = frame_class()
     if _is_planned.get() or not collections or not all(isinstance(each, frame) for each in collections):
+        return False
+    # Only tasks record their files in a journal.
+    if any(type(each.expr).__name__ == "ToParquet" for each in collections) and find_resumable_client():
         return False
     # The samples from which Dask chooses divisions must come from its own partitions.
     return not any(type(each.expr).__name__ == "RepartitionQuantiles" for each in collections) and _is_engine_enabled()

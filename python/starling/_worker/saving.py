@@ -26,7 +26,7 @@ from starling._protocol.journal.records import Kind, ValueInfo
 from starling._protocol.journal.tickets import FileCheck, Priority, Ticket
 from starling._protocol.journal.writer import SYNC_SECONDS, Destination, Writer
 from starling._protocol.wire import Buffer, Received
-from starling._worker import events
+from starling._worker import events, zarr_writes
 
 _OVERHEAD: Final = 0.05
 """The share of a task's time that saving its result may take."""
@@ -216,6 +216,8 @@ class Recording:
         self._preparation = saver.prepare(call) if self._is_urgent else None
         if task_context.client_threads:
             task_context.client_threads.discard(threading.get_ident())
+        if zarr_writes.writing_threads:
+            zarr_writes.writing_threads.discard(threading.get_ident())
         self._started = time.perf_counter()
 
     def finish(self, pieces: Sequence[Buffer]) -> None:
@@ -223,10 +225,16 @@ class Recording:
         seconds = time.perf_counter() - self._started
         if task_context.client_threads and threading.get_ident() in task_context.client_threads:
             saver.mark_volatile(self._call, "a task uses a client, a queue, a variable or an event")
+        elif zarr_writes.writing_threads and self._has_unverified_write():
+            saver.mark_volatile(self._call, zarr_writes.REASON)
         elif self._preparation is not None:
             saver.complete(self._preparation, self._call, pieces, seconds)
         elif pieces and not self._is_urgent:
             saver.offer(self._call, pieces, seconds)
+
+    def _has_unverified_write(self) -> bool:
+        checks = self._preparation[1] if self._preparation is not None else ()
+        return threading.get_ident() in zarr_writes.writing_threads and not any(it[0].outputs for it in checks)
 
     def finish_unpicklable(self) -> None:
         saver.mark_volatile(self._call, "the result of a task cannot be pickled")
@@ -270,5 +278,6 @@ def _after_fork() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
+zarr_writes.observe()
 os.register_at_fork(after_in_child=_after_fork)
 atexit.register(lambda: saver.sync())

@@ -62,11 +62,14 @@ class ResumeMethods(ClientBase):
         if location is None and (job is None or not job.belongs_to_process()):
             return
         from starling._core.resume.job import Job, Options
+        from starling._dask_hooks.resume import rule_tables
         from starling._protocol.journal.folder import open_folder
 
         if location is not None and (job is None or open_folder(location).location != job.root.location):
             job = Job(Options(location, limit, resume_anyway, start_over))
         assert job is not None
+        if job.files is None:
+            rule_tables.install(job)
         self._job, job.has_client = job, True
         job.publish = functools.partial(_publish_summary, self._session)
         self._subscriptions.add(JOURNAL_TOPIC, job.handle_event)
@@ -79,12 +82,12 @@ class ResumeMethods(ClientBase):
         if self._job is not None and self._job is not self._launcher_job:
             self._job.close()
 
-    def _fingerprint_collections(self, collections: Sequence[Any]) -> bytes | None:
+    def _fingerprint_collections(self, collections: Sequence[Any], with_stamps: bool = False) -> bytes | None:
         """For the layers below `_graph`. The client must have an active job."""
         from starling._graph.resume import whole_results
 
         assert self._job is not None
-        return whole_results.fingerprint_collections(self._job, self._session, collections)
+        return whole_results.fingerprint_collections(self._job, self._session, collections, with_stamps)
 
     def _compute_frames(self, roots: list[Any], compute: Callable[[], Any]) -> Any:
         """Returns `compute()`, or the result that the engine has given for these expressions in an earlier run."""

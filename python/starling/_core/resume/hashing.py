@@ -103,6 +103,8 @@ class Hasher:
 
     def __init__(self, job: Job) -> None:
         self._job = job
+        if job.files is not None:
+            job.files.begin_submission()
         self._known: dict[int, tuple[Any, bytes, Facts]] = {}
         # The depth of each object that is being hashed, and the least depth to which a cycle has led.
         self._open: dict[int, int] = {}

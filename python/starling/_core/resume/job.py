@@ -12,7 +12,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core import plain_results
 from starling._core.resume.hashing import Facts, Hasher
@@ -30,6 +30,9 @@ from starling._protocol.journal.folder import Folder, open_folder
 from starling._protocol.journal.records import Kind, digest
 from starling._protocol.journal.writer import SYNC_SECONDS, Destination, Writer
 from starling.errors import ResumeError, StarlingError
+
+if TYPE_CHECKING:
+    from starling._dask_hooks.resume.tracker import FileTracker
 
 _DISK_FULL: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 _SUMMARY_INTERVAL_SECONDS: Final = 60.0
@@ -72,6 +75,9 @@ class Job:
         """Called when the job is finished, before the journal is emptied."""
         self.publish: Callable[[Job], None] | None = None
         """Called every few seconds if the summary has changed."""
+        self.files: FileTracker | None = None
+        """Set by the first client."""
+        self.has_lost_notes = False
         self.is_open, self.is_saving, self.has_old_workers, self.has_client = True, True, False, False
         self._is_finished = False
         self._counting, self._probing, self._closed = threading.Lock(), threading.Lock(), threading.Event()
@@ -139,6 +145,7 @@ class Job:
             # This checks who can write to it.
             folder.create()
             saved = Contents() if self._options.start_over or found else contents.read_job(folder)
+            self.has_lost_notes |= bool(saved.damaged_files)
             if saved.manifest is not None:
                 found = folder, saved
                 continue

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._protocol.journal.tickets import Outputs
+from starling._protocol.portable_functions import PortableFunction
 
 if TYPE_CHECKING:
     from starling._core.resume.job import Job
@@ -79,6 +80,8 @@ OBSTACLES: Final[dict[str, str]] = {
 def name_of(value: Any) -> str:
     """The package and the qualified name of a function or class, or of the class of any other object, such as
     `dask:load_store_chunk`. Libraries move their functions between modules more often than they rename them."""
+    if type(value) is PortableFunction:
+        value = value._function
     is_named = isinstance(value, (type, types.FunctionType, types.MethodType, types.BuiltinFunctionType))
     # NumPy's functions are instances of one class.
     if not is_named and type(value).__name__ != "_ArrayFunctionDispatcher":

@@ -177,6 +177,10 @@ class ResumePlan:
             needed, lost_hits = self._load_hits()
             running = [key for key in running if key in needed]
             reasons.update({_REDRAWN: lost_hits} if lost_hits else {})
+        if job.files is not None:
+            writes = {key: it.outputs for key, (_, _, it) in self._tasks.items() if it is not None and it.outputs}
+            pending = [output for key in (running if writes else ()) for output in writes.pop(key, ())]
+            job.files.prepare_writes(pending, list(itertools.chain.from_iterable(writes.values())))
         reasons.update(obstacles[key] for key in (running if obstacles else ()) if key in obstacles)
         if (differing := set(filter(self._differs, samples))) and (keys := [it for it in running if it in differing]):
             job.report_difference(key_split(layer_of(keys[0])))

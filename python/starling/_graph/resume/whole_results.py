@@ -25,12 +25,15 @@ _SAVED_BYTES_PER_SECOND: Final = 10e6
 """A result is saved if the computation took a second for so many of its bytes."""
 
 
-def fingerprint_collections(job: Job, session: Session, collections: Sequence[Any]) -> bytes | None:
-    """A hash of what computes these collections, without the stamps of their input files and without the draws of
-    their impure tasks. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
+def fingerprint_collections(job: Job, session: Session, collections: Sequence[Any], with_stamps: bool) -> bytes | None:
+    """A hash of what computes these collections, without the draws of their impure tasks, and with or without the
+    stamps of their input files. `None` if they cannot be resumed. Nothing is submitted, except by Dask's optimizer."""
     lowered, _ = graphs.lower_collections(list(collections), optimize_graph=False, finalize=False)
     traits = Traits()
     fingerprint = _fingerprint_graph(job, session, lowered.graph, list(flatten(lowered.keys)), traits)
+    if with_stamps:
+        paths = [(path, stamps.stamp(path)) for path, is_argument in sorted(traits.paths.items()) if is_argument]
+        fingerprint = digest(fingerprint + traits.input_stamps + repr(paths).encode())
     return None if traits.obstacle else fingerprint
 
 

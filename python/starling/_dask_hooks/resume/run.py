@@ -1,0 +1,34 @@
+"""`Run`: what the wrappers of writers need from a client that has a journal."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from starling._core.resume.hashing import Facts, Hasher
+from starling._dask_hooks.resume.tracker import FileTracker, tracker_of
+from starling._protocol.journal.records import digest
+
+if TYPE_CHECKING:
+    from starling._core.resume.job import Job
+
+
+class Run(NamedTuple):
+    job: Job
+    fingerprint_collections: Callable[[Sequence[Any], bool], bytes | None]
+
+    @property
+    def files(self) -> FileTracker:
+        return tracker_of(self.job)
+
+    def hash(self, values: Sequence[Any]) -> str | None:
+        """None if the values cannot be recognized in a later run."""
+        hashed = digest(Hasher(self.job).encode(values, facts := Facts()))
+        return None if facts.obstacle else hashed.hex()
+
+    def fingerprint(
+        self, collections: Sequence[Any], values: Sequence[Any] = (), with_stamps: bool = False
+    ) -> str | None:
+        """The same for the data of a write."""
+        lazy = self.fingerprint_collections(collections, with_stamps) if collections else b""
+        return None if lazy is None else self.hash([lazy, *values])

@@ -1,0 +1,126 @@
+"""`FileTracker`: what a run has read and written so far."""
+
+from __future__ import annotations
+
+import collections
+import posixpath
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from starling._dask_hooks.resume import location
+from starling._dask_hooks.resume.location import Location, Stamp, submission
+from starling._dask_hooks.resume.outputs import NO_RECORD, Files, PartitionedFiles, ZarrChunks
+from starling._dask_hooks.resume.targets import Notes, Target, Targets
+from starling.errors import ResumeError
+
+if TYPE_CHECKING:
+    from starling._core.resume.job import Job
+
+_OVERWRITES_INPUT: Final = "overwrites input"
+_MANIFEST_FOLDER: Final = "manifests in "
+READ_AFTER_CALL: Final = "read after call {}"
+START_OVER: Final = "then run with --start-over (start_over=True)"
+
+
+class FileTracker:
+    def __init__(self, notes: Notes, has_lost_notes: bool) -> None:
+        self.targets = Targets(notes)
+        self.has_lost_notes = has_lost_notes
+        """True if the journal was damaged, so that an earlier run may have begun a write of which nothing is known."""
+        self._read_urls: set[str] = set()
+
+    begin_submission = staticmethod(location.begin_submission)
+
+    def stamp_inputs(self, folder: Location, names: Iterable[str]) -> list[Stamp | None]:
+        """The stamps of files that a task will read."""
+        names, url = list(names), folder.url.rstrip("/")
+        self._read_urls.update(f"{url}/{name}" for name in names)
+        for target, prefix in self.targets.containing(url):
+            target.set_flag(READ_AFTER_CALL.format(target.call_count))
+            if target.is_recreated and target.earlier_files:
+                # An unbroken run would find fill values there.
+                target.remove_leftovers(_join(prefix, name) for name in names)
+        return [submission.stamps.stamp(folder, name) for name in names]
+
+    def prepare_writes(self, running: Sequence[Any], skipped: Sequence[Any]) -> None:
+        """Takes the outputs of a graph's tasks before any is submitted. Records them, and removes the files of earlier
+        runs that would be in their way."""
+        chunks: dict[Target, list[str]] = collections.defaultdict(list)
+        for outputs, is_skipped in ((skipped, True), (running, False)):
+            for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
+                containing = list(self.targets.containing(files.folder.url))
+                if not any(target.is_recreated or target.pending_call for target, _ in containing):
+                    self._check_in_place_write(files)
+                for target, prefix in containing:
+                    names = [_join(prefix, name) for name in files.names]
+                    if isinstance(files, PartitionedFiles) and not is_skipped:
+                        names = []
+                        if files.manifest_folder is not None:
+                            target.set_flag(_MANIFEST_FOLDER + _join(prefix, files.manifest_folder))
+                    chunks[target] += names if isinstance(files, ZarrChunks) else ()
+                    if not (is_skipped or files.is_verifiable):
+                        target.remove_leftovers(names)
+                    for name in names:
+                        target.leftovers.pop(name, None)
+        for target, names in chunks.items():
+            target.record_pending_call()
+            target.record_files(names)
+            target.remove_leftovers(target.expiring)
+            target.expiring = set()
+
+    def _check_in_place_write(self, files: Files) -> None:
+        url = files.folder.url.rstrip("/")
+        if not self._read_urls.isdisjoint(f"{url}/{name}" for name in files.names):
+            if _OVERWRITES_INPUT in (target := self.targets.open(files.folder)).earlier_flags:
+                raise _overwritten_input(url)
+            target.set_flag(_OVERWRITES_INPUT)
+
+    def refuse_replacing_input(self, target: Target) -> None:
+        """Raises `ResumeError` if this run has read from a target that an earlier run has replaced."""
+        prefix = f"{target.url}/"
+        if target.call_count == 0 and target.earlier_calls and any(it.startswith(prefix) for it in self._read_urls):
+            raise _overwritten_input(target.url)
+
+    def refuse_reading(self, target: Target, names: Iterable[str]) -> None:
+        """The same for these files, which an earlier run has added to the target."""
+        if not self._read_urls.isdisjoint(f"{target.url}/{name}" for name in names):
+            raise _overwritten_input(target.url)
+
+    def refuse_unknown_append(self, target: Target, name: str) -> None:
+        if self.has_lost_notes and target.earlier_call is None and not target.is_recreated:
+            raise ResumeError(
+                f"the journal is damaged, so it is unknown whether an earlier run has appended to {name}: "
+                f"remove any rows that it has added, {START_OVER}"
+            )
+
+    def finish(self) -> None:
+        """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""
+        for target in self.targets:
+            target.remove_leftovers(earlier_manifests(target))
+            if target.is_recreated:
+                # No graph has claimed these, so another scheduler of Dask may have written them.
+                target.remove_leftovers(target.leftovers.keys() - target.expiring)
+
+
+def earlier_manifests(target: Target) -> list[str]:
+    """The leftovers in which the tasks of an unfinished `to_parquet(partition_on=...)` have listed their files."""
+    folders = {
+        flag.removeprefix(_MANIFEST_FOLDER) for flag in target.earlier_flags if flag.startswith(_MANIFEST_FOLDER)
+    }
+    return [name for name in target.leftovers if posixpath.dirname(name) in folders] if folders else []
+
+
+def tracker_of(job: Job) -> FileTracker:
+    assert job.files is not None
+    return job.files
+
+
+def _join(prefix: str, name: str) -> str:
+    return f"{prefix}/{name}" if prefix else name
+
+
+def _overwritten_input(url: str) -> ResumeError:
+    return ResumeError(
+        f"the job writes over its own input {url}, which an earlier run has already changed: "
+        f"restore the input, {START_OVER}. A job that writes to another place can be resumed"
+    )

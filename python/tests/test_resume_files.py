@@ -1,0 +1,308 @@
+"""Resumed writes, and changed input files. `resume_stores.py` has those of Zarr, and repeats these in S3."""
+
+from __future__ import annotations
+
+import io
+import sqlite3
+import uuid
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import dask
+import dask.array as da
+import dask.bag as db
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pyarrow.parquet as pq
+import pytest
+import resumed_runs
+import xarray as xr
+from resumed_runs import Runs, Store
+
+from starling import ResumeError
+
+PARTS = 4
+cluster, runs, store = resumed_runs.cluster, resumed_runs.runs, resumed_runs.store
+
+
+def rows(start: int = 0, parts: int = PARTS) -> pd.DataFrame:
+    numbers = np.arange(start, start + 2 * parts)
+    return pd.DataFrame({"x": numbers, "key": numbers % 2}, numbers)
+
+
+def costly(runs: Runs, frame: Any) -> Any:
+    if isinstance(frame, pd.DataFrame):
+        frame = dd.from_pandas(frame, npartitions=len(frame) // 2)
+    return frame.map_partitions(runs.work, meta=frame._meta)
+
+
+def write(store: Store, frame: Any, **options: Any) -> Any:
+    return frame.to_parquet(store / "out", storage_options=store.options, **options)
+
+
+def numbers_in(store: Store) -> list[int]:
+    """Reads each file, whatever the metadata says."""
+    names = [name for name in store.files("out") if not name.startswith("_")]
+    tables = (pq.ParquetFile(io.BytesIO(store.fs.cat_file(store / f"out/{name}"))).read() for name in names)
+    return sorted(number for table in tables for number in table["x"].to_pylist())
+
+
+def rows_in_metadata(store: Store) -> int:
+    return pq.read_metadata(io.BytesIO(store.fs.cat_file(store / "out/_metadata"))).num_rows
+
+
+def write_inputs(store: Store, kind: str, numbers: Any = range(PARTS), key: int = 0) -> None:
+    for number in numbers:
+        frame = pd.DataFrame({"x": [2 * number, 2 * number + 1], "key": key})
+        text = frame.to_csv(index=False) if kind == "csv" else frame.to_json(orient="records", lines=True)
+        content = frame.to_parquet() if kind == "parquet" else text.encode()
+        store.write(f"in/{number}.{kind}", content)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"overwrite": True, "write_metadata_file": True, "name_function": "data-{}.parquet".format},
+        {"overwrite": True, "partition_on": "key", "write_metadata_file": True},
+        {"append": True, "ignore_divisions": True},
+        {"append": True, "partition_on": "key", "compute": False},
+    ],
+    ids=lambda options: "-".join(options),
+)
+def test_a_half_finished_to_parquet_continues(runs: Runs, store: Store, options: dict[str, Any]) -> None:
+    old = list(range(-4, 0)) if options else []
+    if old:
+        frame = dd.from_pandas(rows(-4, 2), npartitions=2)
+        write(store, frame, write_metadata_file=True, partition_on=options.get("partition_on"), compute=False).compute(
+            scheduler="sync"
+        )
+
+    def program() -> None:
+        dask.compute(write(store, costly(runs, rows()), **options))
+
+    expected = old * ("append" in options) + list(range(2 * PARTS))
+    runs.crash(program, 2)
+    assert runs.run(program) == PARTS - 2
+    assert runs.summary.reasons == {}
+    # The write has finished, but the job has not.
+    store.fs.rm_file(store / f"out/{[name for name in store.files('out') if name[0] not in '._'][-1]}")
+    assert runs.run(program, finish=True) == 1
+    assert numbers_in(store) == expected
+    assert not old or rows_in_metadata(store) == len(expected)
+
+
+def test_a_deleted_dataset_and_a_changed_file_are_written_again(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        write(store, costly(runs, rows()), overwrite=True)
+
+    runs.run(program)
+    store.fs.rm(store / "out", recursive=True)
+    assert runs.run(program) == PARTS
+    store.write("out/part.1.parquet", b"torn")
+    store.write("out/other.parquet", rows(100).to_parquet())
+    assert (runs.run(program), runs.summary.changed_outputs) == (1, 1)
+    assert numbers_in(store) == list(range(2 * PARTS))
+
+
+@pytest.mark.parametrize("options", [{}, {"overwrite": True}, {"append": True}], ids=lambda it: "-".join(it))
+def test_rows_that_move_to_another_partition_are_not_doubled(runs: Runs, store: Store, options: Any) -> None:
+    def program() -> None:
+        frame = dd.read_csv(store / "in/*.csv", blocksize=None, storage_options=store.options)
+        write(store, costly(runs, frame), partition_on="key", **options)
+
+    write_inputs(store, "csv")
+    runs.run(program)
+    write_inputs(store, "csv", [2], key=7)
+    if not options:
+        store.write("out/key=9/part.2.parquet", pd.DataFrame({"x": [99]}).to_parquet())
+    assert runs.run(program, finish=True) == 1
+    assert numbers_in(store) == list(range(2 * PARTS)) + [99] * (not options)
+
+
+def test_files_with_random_names_are_not_doubled(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        write(store, costly(runs, rows()), name_function=lambda _: f"{uuid.uuid4().hex}.parquet")
+
+    runs.crash(program, 2)
+    runs.run(program)
+    assert numbers_in(store) == list(range(2 * PARTS))
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_a_series_of_appends_continues(runs: Runs, store: Store, reads: bool) -> None:
+    def program() -> list[int]:
+        sums = []
+        for step in range(3):
+            options = {"append": True} if step else {"overwrite": True, "write_metadata_file": True}
+            write(store, costly(runs, rows(4 * step, 2)), **options)
+            if reads:
+                frame = dd.read_parquet(store / "out", ignore_metadata_file=True, storage_options=store.options)
+                sums.append(frame.x.sum().compute())
+        return sums
+
+    runs.crash(program, 5)
+    assert runs.run(program, finish=True) == (4 if reads else 1)
+    assert (numbers_in(store), rows_in_metadata(store)) == (list(range(12)), 12)
+    assert runs.result == [6, 28, 66] * reads
+
+
+@pytest.mark.parametrize("options", [{"append": True}, {"partition_on": "key"}], ids=lambda it: "-".join(it))
+def test_other_data_never_replaces_a_finished_write(runs: Runs, store: Store, options: dict[str, Any]) -> None:
+    runs.run(lambda: write(store, costly(runs, rows()), **options))
+    with pytest.raises(ResumeError, match=r"an earlier run has written .*part\.0\.parquet"):
+        runs.run(lambda: write(store, costly(runs, rows(100)), **options))
+    assert numbers_in(store) == list(range(2 * PARTS))
+
+
+def test_an_append_is_refused_if_its_record_may_be_lost(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        write(store, costly(runs, rows()), append=True)
+
+    runs.crash(program, 2)
+    for file in runs.journal.rglob("*.index"):
+        file.write_bytes(file.read_bytes()[:30])
+    with pytest.raises(ResumeError, match="the journal is damaged"):
+        runs.run(program)
+
+
+def test_a_write_over_its_own_input_is_not_repeated(runs: Runs, store: Store) -> None:
+    def program() -> None:
+        write(store, costly(runs, dd.read_parquet(store / "out", storage_options=store.options) + 1), write_index=False)
+
+    for number in range(PARTS):
+        store.write(f"out/part.{number}.parquet", rows(2 * number, 1).to_parquet(index=False))
+    runs.crash(program, 2)
+    before = numbers_in(store)
+    with pytest.raises(ResumeError, match="writes over its own input"):
+        runs.run(program)
+    assert numbers_in(store) == before
+
+
+READERS: dict[str, tuple[str, Callable[..., Any]]] = {
+    "read_parquet": ("parquet", dd.read_parquet),
+    "read_csv": ("csv", dd.read_csv),
+    "read_json": ("json", lambda path, **options: dd.read_json(path, meta=rows().iloc[:0], **options)),
+    "read_text": ("json", db.read_text),
+}
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_only_the_tasks_of_changed_files_run_again(runs: Runs, store: Store, reader: str) -> None:
+    kind, read = READERS[reader]
+
+    def program() -> str:
+        data = read(store / f"in/*.{kind}", storage_options=store.options)
+        parts = (dask.delayed(runs.work, pure=True)(dask.delayed(str, pure=True)(it)) for it in data.to_delayed())
+        return " ".join(dask.compute(*parts))
+
+    write_inputs(store, kind)
+    assert (runs.run(program), runs.run(program)) == (PARTS, 0)
+    write_inputs(store, kind, [0], key=9)
+    assert (runs.run(program), runs.summary.changed_inputs, runs.result.count("9")) == (1, 1, 2)
+    write_inputs(store, kind, [PARTS], key=9)
+    assert runs.run(program) == 1
+    store.fs.rm_file(store / f"in/{PARTS}.{kind}")
+    assert (runs.run(program), runs.result.count("9")) == (0, 2)
+
+
+def test_the_files_of_the_arrow_reader_are_stamped(runs: Runs, tmp_path: Path) -> None:
+    def program() -> int:
+        return costly(runs, dd.read_parquet(store / "in", filesystem="arrow")).key.sum().compute()
+
+    write_inputs(store := Store(str(tmp_path)), "parquet")
+    assert runs.run(program) > 1
+    assert runs.run(program) == 0
+    write_inputs(store, "parquet", [1], key=9)
+    assert (runs.run(program), runs.result) == (1, 18)
+
+
+@pytest.mark.parametrize("reader", ["open_mfdataset", "from_npy_stack", "hdf5", "memmap"])
+def test_the_files_of_arrays_are_stamped(runs: Runs, tmp_path: Path, reader: str) -> None:
+    import h5py
+
+    def save(number: int, value: int) -> None:
+        np.save(tmp_path / f"{number}.npy", np.full(2, value))
+        xr.Dataset({"v": ("x", np.full(2, value))}).to_netcdf(tmp_path / "new", engine="h5netcdf")
+        (tmp_path / "new").replace(tmp_path / f"{number}.nc")
+
+    def program() -> int:
+        paths = [tmp_path / f"{number}.nc" for number in range(2)]
+        if reader == "open_mfdataset":
+            array = xr.open_mfdataset(paths, combine="nested", concat_dim="x", engine="h5netcdf").v.data
+        elif reader == "from_npy_stack":
+            array = da.from_npy_stack(tmp_path)
+        elif reader == "hdf5":
+            array = da.concatenate([da.from_array(h5py.File(path, "r")["v"]) for path in paths])
+        else:
+            array = da.concatenate([da.from_array(np.load(path.with_suffix(".npy"), "r")) for path in paths])
+        return array.map_blocks(runs.work, meta=np.ones(0, int)).sum().compute()
+
+    with dask.config.set(scheduler="sync"):
+        da.to_npy_stack(tmp_path, da.zeros(4, chunks=2, dtype=int))
+    save(0, 1)
+    save(1, 2)
+    assert (runs.run(program), runs.run(program)) == (2, 0)
+    save(1, 5)
+    xr.backends.file_manager.FILE_CACHE.clear()
+    assert (runs.run(program), runs.result) == (1, 12)
+
+
+@pytest.mark.parametrize("writer", ["to_csv", "to_json", "to_textfiles"])
+def test_text_files_continue(runs: Runs, store: Store, writer: str) -> None:
+    def program() -> None:
+        data = costly(runs, rows())
+        data = data.x.to_bag().map(str) if writer == "to_textfiles" else data
+        getattr(data, writer)(store / "out/*.txt", storage_options=store.options)
+
+    runs.crash(program, 2)
+    store.fs.rm_file(store / f"out/{store.files('out')[0]}")
+    # The input of the deleted file may have been saved.
+    assert runs.run(program) in (PARTS - 2, PARTS - 1)
+    assert [store.fs.size(store / f"out/{name}") > 0 for name in store.files("out")] == [True] * PARTS
+
+
+def test_single_files_start_over(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        array = da.arange(8, chunks=2).map_blocks(runs.work, meta=np.ones(0, int))
+        xr.Dataset({"v": ("x", array)}).to_netcdf(tmp_path / "out.nc")
+        costly(runs, rows()).to_csv(tmp_path / "out.csv", single_file=True)
+
+    runs.crash(program, 7)
+    runs.run(program)
+    assert xr.load_dataset(tmp_path / "out.nc").v.values.tolist() == list(range(8))
+    assert pd.read_csv(tmp_path / "out.csv").x.tolist() == list(range(8))
+
+
+def test_an_append_to_a_csv_file_is_skipped_or_refused(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        costly(runs, rows()).x.to_csv(file, single_file=True, mode="a", header=False, index=False)
+
+    (file := tmp_path / "out.csv").write_text("-1\n")
+    assert (runs.run(program), runs.run(program)) == (PARTS, 0)
+    file.write_text("-1\n0\n")
+    with pytest.raises(ResumeError, match=r"a part of the data to .*out.csv.*\(it had 3 bytes\)"):
+        runs.run(program)
+    file.write_text("-1\n")
+    runs.run(program)
+    assert list(map(int, file.read_text().split())) == list(range(-1, 2 * PARTS))
+
+
+def test_to_sql_starts_over_or_is_refused(runs: Runs, tmp_path: Path) -> None:
+    def program(table: str, if_exists: str) -> Callable[[], None]:
+        return lambda: costly(runs, rows()).to_sql(table, f"sqlite:///{tmp_path}/db", if_exists=if_exists)
+
+    def execute(query: str) -> list[Any]:
+        with sqlite3.connect(tmp_path / "db") as connection:
+            return connection.execute(query).fetchall()
+
+    runs.crash(program("a", "replace"), 2)
+    runs.run(program("a", "replace"))
+    runs.run(program("b", "append"))
+    assert runs.run(program("b", "append")) == 0
+    assert execute("SELECT count(*) FROM a UNION ALL SELECT count(*) FROM b") == [(2 * PARTS,)] * 2
+    execute("DELETE FROM b WHERE x > 3")
+    with pytest.raises(ResumeError, match="a part of the data to the table 'b'"):
+        runs.run(program("b", "append"))
