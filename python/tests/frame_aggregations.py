@@ -49,7 +49,7 @@ def resample(generator):
     rows = f"f[f[{time!r}] < {generator.pick('1970-02-01', '2100-01-01') if rule[0] in 'WMQY' else '1970-02-01'!r}]"
     name = generator.pick(*generator.aggregates(), "sum", "nunique", "first", "last")
     flags = generator.if_ordered() if name in ("first", "last") else {}
-    return f"{rows}[{[time, *columns]}].set_index({time!r}).resample({rule!r}).{name}()", flags
+    return f"repartition({rows}[{[time, *columns]}], 2).set_index({time!r}).resample({rule!r}).{name}()", flags
 
 
 def categories(generator):

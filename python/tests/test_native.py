@@ -152,7 +152,7 @@ def test_separate_results_of_a_join_have_the_same_order(sales, items):
 
 def test_groups_are_not_paired_with_those_of_python(sales):
     groups, expected = sales.groupby("item").price, SALES.groupby("item").price
-    assert difference((groups.max() > groups.first()).compute(), expected.max() > expected.first()) is None
+    assert difference((groups.max() > groups.prod()).compute(), expected.max() > expected.prod()) is None
 
 
 def test_a_function_that_both_sides_need_runs_once(sales):

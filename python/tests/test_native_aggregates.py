@@ -45,9 +45,8 @@ def rows(tmp_path_factory):
 
 def check(*results, is_native=True, scheduler="sync"):
     """With an older pandas, some of the steps stay in Python."""
-    plan = starling.explain(*results)
     outcomes.clear()
-    actual = dask.compute(*results)
+    actual, plan = dask.compute(*results), starling.explain(*results)
     assert not outcomes["failed"]
     assert IS_OLD_PANDAS or ("Python:" not in plan) == is_native, plan
     with dask.config.set(TASKS | {"scheduler": scheduler}):
@@ -87,6 +86,12 @@ def test_labels_of_extremes(rows):
         rows[rows.k > 9].x.idxmax().compute()
 
 
+def test_first_and_last_pay_only_beside_other_work(rows):
+    with dask.config.set({"starling.native-min-size": 1}):
+        assert "faster in Python" in starling.explain(rows.groupby("k").agg({"x": "last"}))
+        assert "Python" not in starling.explain(rows.merge(rows[["n"]], how="left").groupby("k").x.first())
+
+
 def test_steps_after_the_reduction_of_a_frame(rows):
     some = rows[["n", "x", "bool", "uint8"]]
     check(rows.isnull().sum() / rows.index.size * 100, some.sum(), some.std(ddof=0).nlargest(2), some.mean().sum())
@@ -108,7 +113,9 @@ def test_categorize_and_its_uses(rows):
     assert (list(known.s.cat.categories), list(known.n.cat.categories)) == (list("abcd"), list(range(10)))
     with dask.config.set({"starling.native": "compare"}):
         known = rows[["k", "s", "x"]].categorize(["s"])
-    some = known[known.s != "b"]
+    check(known.groupby("s", observed=True).x.sum())
+    # Dask's optimizer raises for many other steps after `categorize`.
+    some = rows[rows.s != "b"].astype({"s": known.s.dtype})
     check(some.s.value_counts(dropna=False), some.groupby(some.s.cat.codes).x.sum())
     check(*(some.dropna(subset=["s"]).pivot_table("k", "s", "x", name) for name in ("sum", "mean", "count")))
 
@@ -117,7 +124,6 @@ def test_unknown_categories_of_a_persisted_frame(client):
     words = pd.array([*"dbdbcac", None, *"ebeb"], "string[pyarrow]")
     data = pd.DataFrame({"mixed": words, "same": pd.array([*"yx"] * 6, "string[pyarrow]"), "n": range(12)})
     rows = dd.from_pandas(data, 3).astype({"mixed": "category", "same": "category"}).persist()
-    starling.wait(rows)
     by_mixed, by_both = (
         rows.groupby("mixed", observed=True),
         rows.groupby(["same", "mixed"], observed=True, dropna=False),

@@ -211,10 +211,10 @@ def test_two_writes_give_distinct_rows_the_same_ids(tmp_path):
 
 def test_persisted_groups_combine_with_those_of_tasks(bills):
     groups, expected = bills.groupby("shop"), BILLS.groupby("shop")
-    parts = [groups.cost.sum(split_out=4).persist(), groups.tip.first(split_out=4).persist()]
+    parts = [groups.cost.sum(split_out=4).persist(), groups.tip.prod(split_out=4).persist()]
     both = dd.concat(parts, axis=1, ignore_unknown_divisions=True).compute().sort_index()
     assert_series_equal(both.cost, expected.cost.sum())
-    assert_series_equal(both.tip, expected.tip.first())
+    assert_series_equal(both.tip, expected.tip.prod())
     assert "engine:" in starling.explain(groups.cost.sum(split_out=4))
 
 

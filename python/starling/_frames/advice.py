@@ -21,7 +21,11 @@ _ADVICE: Final = (
     ("ties in a sort|ties of nlargest", "add a second column to the keys"),
     ("the sample of a sort", "sort as the last step"),
     ("a regular expression that", "pass regex=False if the pattern is a plain string"),
-    ("value_counts with normalize", "leave out normalize, and divide the counts by their sum"),
+    (
+        "categories that differ|unknown categories",
+        "call categorize, or give astype a CategoricalDtype with the categories",
+    ),
+    ("of which Dask uses only the first", "find the extreme of each group, and merge it with the frame"),
     ("further steps on the reduction of a frame", "compute the reduction first, or reduce single columns"),
     ("read_csv with functions", "list the names in usecols, and convert the columns after reading"),
     ("Python computes the same input", "persist the input that both parts share"),

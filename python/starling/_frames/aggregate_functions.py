@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 import pandas as pd
 
-from starling._frames.column import Column, Value, cast, cast_to, dtype_in_pandas
+from starling._frames.column import Column, Value, cast, cast_to, dtype_in_pandas, require_key
 from starling._frames.decline import require
 from starling._frames.dtypes import FLOAT64, INT64, NUMBERS, Dtype, Kind, is_arrow, is_nullable_float, is_numpy
 from starling._frames.frame import Frame, SortKey
@@ -73,7 +73,9 @@ def _count(name: str, scope: Scope, column: Column) -> Column:
     dtype = INT64 if scope is Scope.COLUMN or is_numpy(column.dtype) else _grouped_dtype(name, column)
     # Integers from Python may contain nulls despite their meta, so count the column and not `*`.
     counted = column.null_test_sql if name == "count" else "*"
-    return Column(f"count({f'DISTINCT {column.without_nan}' if name == 'nunique' else counted})", dtype, False)
+    if name == "nunique":
+        counted = f"DISTINCT {require_key(column).without_nan}"
+    return Column(f"count({counted})", dtype, may_be_null=False)
 
 
 def _grouped_dtype(name: str, column: Column) -> Dtype:

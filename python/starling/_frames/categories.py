@@ -52,16 +52,18 @@ _cache: Final[weakref.WeakKeyDictionary[Future, dict[str, dict[Any, Categories]]
 
 def find_categories(translate: Translator, expr: Expr, futures: Sequence[Future]) -> dict[Any, Categories]:
     """The categories of the frame's columns, by label. They take a round of tasks, so this is empty until a result has
-    needed one of the columns, and while partitions are pending."""
+    needed one of the columns, and if planning must not wait."""
     known = _cache.get(futures[0], {})
     if expr._name in known or not translate.has_fallen_back(_request(expr)):
         return known.get(expr._name, {})
-    client = futures[0].client
-    if not translate.inspector.may_run_tasks or not all(future.status == "finished" for future in futures):
+    if not translate.inspector.may_run_tasks:
         return {}
+    client = futures[0].client
     labels = [label for label, dtype in expr._meta.dtypes.items() if has_unknown_categories(dtype)]
     count_max = _CATEGORIES_MAX // len(futures)
     tasks = [client.submit(_describe, it, labels, count_max, pure=False, priority=_PRIORITY) for it in futures]
+    if any(task.exception() for task in tasks):
+        return {}
     by_column = zip(labels, zip(*client.gather(tasks), strict=True), strict=True)
     found = {label: categories for label, partitions in by_column if (categories := _combine(partitions))}
     _cache[futures[0]] = known | {expr._name: found}

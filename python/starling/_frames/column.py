@@ -22,6 +22,8 @@ from starling._frames.dtypes import (
     Kind,
     arrow_type,
     can_hold_missing,
+    has_unknown_categories,
+    is_arrow,
     is_nullable_float,
     kind_of,
     same_dtype,
@@ -104,6 +106,13 @@ def require_column(value: Value) -> Column:
     return value
 
 
+def require_key(value: Value) -> Column:
+    """:func:`require_column` for values that pandas hashes. In Arrow's floats it tells -0.0 from 0.0."""
+    column = require_column(value)
+    require(not (column.kind is Kind.FLOAT and is_arrow(column.dtype)), f"keys of {column.dtype}")
+    return column
+
+
 def try_translate(function: Callable[..., Value], *values: Value) -> Value:
     """Applies a translation function. Returns an `UnsupportedColumn` if it declines, or an operand is unsupported."""
     try:
@@ -115,7 +124,9 @@ def try_translate(function: Callable[..., Value], *values: Value) -> Value:
 def table_column(name: str, dtype: Dtype, may_be_null: bool = True) -> Value:
     """A reference to a table's column, which is unsupported if the engine cannot hold its dtype."""
     if kind_of(dtype) is None:
-        return UnsupportedColumn(f"the dtype {dtype}", has_no_fallback=True)
+        return UnsupportedColumn(
+            "unknown categories" if has_unknown_categories(dtype) else f"the dtype {dtype}", has_no_fallback=True
+        )
     if is_nullable_float(dtype):
         # A stored NaN is neither missing nor a number for pandas, so it fails the query (division by zero).
         return Column(f"({name} * CAST(1 / CAST(NOT isnan({name}) AS INT) AS DOUBLE))", dtype, may_be_null)

@@ -21,7 +21,7 @@ from starling._frames.failures import has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
-from starling._frames.rules.aggregates import GROUPINGS
+from starling._frames.rules.aggregates import GROUPINGS, picks_rows
 from starling._frames.rules.csv import require_csv
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable, persisted_futures
@@ -126,6 +126,12 @@ class CostModel:
         shuffles = any(_shuffles(expr, translate) for expr in native)
         reduces = bool(operations & _REDUCING)
         require(shuffles or reduces, _LARGE_RESULT)
+        # The engine takes twice as long as pandas to pick rows by their order. Only other work makes up for that.
+        hashing = [expr for expr in native if operation_of(expr) in _HASHING]
+        require(
+            len(hashing) != 1 or not picks_rows(hashing[0]),
+            "first, last, idxmin and idxmax by group are faster in Python",
+        )
 
         def is_most_input(exprs: Iterable[Expr]) -> bool:
             return 2 * self._input_bytes(exprs) > self._input_bytes([fragment.expr])

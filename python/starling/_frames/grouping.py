@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from starling._frames import operators
 from starling._frames.aggregate_functions import has_rounding_error
-from starling._frames.column import Column, Value, require_column
+from starling._frames.column import Column, Value, require_column, require_key
 from starling._frames.decline import require
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
@@ -17,7 +17,7 @@ from starling._frames.translator import Translator
 def with_group_keys(translate: Translator, frame: Frame, keys: Sequence[Value]) -> Frame:
     """Wraps the frame in a new CTE, with the group keys as its index."""
     require(keys, "grouping without keys")
-    index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(require_column, keys))
+    index = tuple(Column(key.without_nan, key.dtype, key.may_be_missing) for key in map(require_key, keys))
     return translate.select(replace(frame, index=index))
 
 

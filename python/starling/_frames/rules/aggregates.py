@@ -81,6 +81,13 @@ def group_keys(translate: Translator, expr: Expr, frame: Frame) -> list[Value]:
     return [_series_key(translate, expr, frame, by) if is_expr(by) else lookup(frame, meta, by) for by in expr.by]
 
 
+def picks_rows(expr: Expr) -> bool:
+    """True for a grouping with a function that depends on the order of the rows."""
+    if operation_of(expr) == "groupby.GroupbyAggregation":
+        return any(function in ("first", "last") for _, function, _ in expr.spec)
+    return operation_of(expr) in ("groupby.First", "groupby.Last", "groupby.IdxMin", "groupby.IdxMax")
+
+
 def _series_key(translate: Translator, expr: Expr, frame: Frame, by: Expr) -> Value:
     key = translate(by)
     is_aligned = by.ndim == 1 and key.relation == frame.relation and key.includes(translate(expr.frame))

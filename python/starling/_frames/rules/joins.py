@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from starling._frames import pandas_quirks
-from starling._frames.column import Column, Value, cast, cast_to, require_column, try_translate
+from starling._frames.column import Column, Value, cast, cast_to, require_column, require_key, try_translate
 from starling._frames.decline import UnsupportedColumn, require, unsupported_layout
 from starling._frames.dtypes import FLOAT64, INT64, Kind, can_hold_missing, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, divisions_of, is_expr, ndim_of, operation_of, walk
@@ -35,7 +35,7 @@ class _JoinSide:
         keys = frame.index if on_index else [lookup(self.frame, expr._meta, label) for label in self.on]
         require(keys and all(label in self.labels for label in self.on), "a merge on these levels of the index")
         require(len(set(self.on)) == len(self.on), "a merge that names a key twice")
-        self.keys = [require_column(key) for key in keys]
+        self.keys = [require_key(key) for key in keys]
 
     def allow_unmatched(self, translate: Translator, side_id: str, join: str) -> None:
         """Makes this side's columns nullable. pandas upcasts integers to float if any row is unmatched. This assumes

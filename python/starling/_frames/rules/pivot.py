@@ -30,11 +30,10 @@ def _pivot_table(translate: Translator, expr: Expr) -> Frame:
     require(is_supported and same_dtype(code.dtype, expr._meta.columns.dtype), "pivot_table of these columns")
     require(len(code.dtype.categories) <= _CATEGORIES_MAX, f"pivot_table with more than {_CATEGORIES_MAX} categories")
 
+    if code.may_be_null:
+        # A missing category would be another column, so it fails the query (division by zero).
+        code = Column(f"({code.sql} * (1 / CAST({code.sql} IS NOT NULL AS BIGINT)))", code.dtype)
     rows = with_group_keys(translate, replace(frame, columns=(value,)), [key, code])
-    key, code = map(require_column, rows.index)
-    # Drops missing keys. A missing category would be another column, so it fails the query (division by zero).
-    condition = f"(1 / CAST({code.sql} IS NOT NULL AS INT) = CAST({key.sql} IS NOT NULL AS INT))"
-    rows = replace(rows, filters=(condition,) if key.may_be_null or code.may_be_null else ())
     cell = aggregate(name, Scope.PARTIAL_GROUPS, require_column(rows.columns[0]))
     cells = group_rows(translate, expr, rows, _ONE_PARTITION, [cell], drops_missing=False)
 
@@ -45,5 +44,8 @@ def _pivot_table(translate: Translator, expr: Expr) -> Frame:
         Column(text if name == "mean" else f"coalesce({text}, 0)", cell.dtype, name == "mean", cell.may_be_nan)
         for text in texts
     ]
-    table = group_rows(translate, expr, replace(cells, index=(key,)), _ONE_PARTITION, columns, drops_missing=True)
-    return replace(table, order=(SortKey(table.index[0]),))
+    # A filter on the key itself would move before the check of the categories.
+    columns.append(aggregate("count", Scope.COLUMN, key))
+    table = group_rows(translate, expr, replace(cells, index=(key,)), _ONE_PARTITION, columns, drops_missing=False)
+    has_key = f"({require_column(table.columns[-1]).sql} > 0)"
+    return replace(table, columns=table.columns[:-1], filters=(has_key,), order=(SortKey(table.index[0]),))
