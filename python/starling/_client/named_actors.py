@@ -26,6 +26,7 @@ def start(client: Client, name: str, make: Callable[..., Any], args: Any, kwargs
         return None
     task = submit_actor(client, make, args, kwargs, options, name=name, kept_as=_dataset_name(name))._task
     try:
+        client._session.deferrals.submit_now([task])
         client._session.rpc("publish", name=_dataset_name(name), tasks=[task.number])
     except errors.StarlingError:
         if task.failure is not None:

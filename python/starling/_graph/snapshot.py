@@ -9,15 +9,7 @@ from typing import Any, Final
 
 import cloudpickle
 
-from starling.future import Future
-
 _BYTES_MAX: Final = 64 * 1024 * 1024
-_SHARED_MODULES: Final = (
-    "starling._frames.",
-    "starling._protocol.portable_functions",
-    "starling._dask_compat.exchange",
-)
-"""The passes recognize the objects of these modules by their identity. The program cannot change them."""
 
 
 def _shared(index: int) -> Any:
@@ -43,7 +35,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         is_function = isinstance(obj, types.FunctionType)
         module = (obj.__module__ if is_function else type(obj).__module__) or ""
-        if type(obj) is Future or module.startswith(_SHARED_MODULES):
+        # Futures must stay the same, and the passes recognize other objects of this package by their identity.
+        if module.startswith("starling."):
             self.shared.append(obj)
             return _shared, (len(self.shared) - 1,)
         reduction = super().reducer_override(obj)
