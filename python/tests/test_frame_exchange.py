@@ -183,10 +183,10 @@ def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(
 
 
 def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, bundled, tmp_path):
-    future = client.compute(gated(table(log=tmp_path / "log"), "fired").shuffle("key").map_partitions(len).sum())
+    future = client.compute(gated(table(log=tmp_path / "log"), "fired").shuffle("key"))
     fire_and_forget(future)
     Event("fired", client).set()
-    assert future.result() == ROWS * SOURCES
+    assert len(future.result()) == ROWS * SOURCES
     assert sorted(map(int, (tmp_path / "log").read_text().split())) == list(range(SOURCES))
     with pytest.raises(ZeroDivisionError):
         client.compute(table(lambda number: 1 // (number < 0)).shuffle("key")).result()
