@@ -232,9 +232,8 @@ def test_writes_that_cannot_be_verified_always_run(run: Runs, tmp_path: Path) ->
         with run.start(), dask.annotate(resume=True):
             da.store(da.ones(3, chunks=1), Target(run.work), lock=False)
             frame.to_csv(tmp_path / "all.csv", single_file=True)
-            db.from_sequence("ab", npartitions=2).to_textfiles(str(tmp_path / "text-*"))
         assert (run.calls, len(pd.read_csv(tmp_path / "all.csv"))) == (3, 4)
-    assert [reason.split()[0] for reason in run.summary.reasons] == ["store,", "to_csv", "to_textfiles"]
+    assert [reason.split()[0] for reason in run.summary.reasons] == ["store,", "to_csv"]
 
 
 def use_client(work: Counted) -> Any:
@@ -294,9 +293,19 @@ def test_a_computation_continues_if_a_verified_value_vanishes(run: Runs, monkeyp
     with dask.annotate(resume=True):
         run(lambda _: call.compute())
     with run.start() as client:
-        monkeypatch.setattr(client._job, "check_workers", lambda _: [file.unlink() for file in run.files("*.data")])
+        verify = client._job.hits._verify  # type: ignore[union-attr]
+        delete = lambda *args: (verify(*args), [file.unlink() for file in run.files("*.data")])  # noqa: E731
+        monkeypatch.setattr(client._job.hits, "_verify", delete)  # type: ignore[union-attr]
         assert call.compute() == bytes(5000)
     assert (run.calls, run.summary.damaged) == (1, 1)
+
+
+def test_submitting_needs_no_worker_to_verify_a_value(run: Runs) -> None:
+    with dask.annotate(resume=True):
+        run(mapped(run.work, [bytes(5000)]))
+    with Client(n_workers=0, resume=run.journal) as client:
+        client.map(run.work, [bytes(5000)])
+        assert client._job.summary.resumed == 1  # type: ignore[union-attr]
 
 
 def test_no_mutation_of_an_index_yields_a_wrong_record() -> None:

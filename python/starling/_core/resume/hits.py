@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import pickle
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -10,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from starling._core import plain_results
 from starling._core.resume.hashing import looks_like_path
 from starling._core.session import Session
-from starling._core.task_options import _PRIORITY_MAX, _options
 from starling._protocol import call_format
 from starling._protocol.journal import loading, stamps
 from starling._protocol.journal.contents import StampHistory
@@ -21,8 +21,9 @@ from starling.errors import ResumeError
 if TYPE_CHECKING:
     from starling._core.resume.job import Job
 
-_VERIFIED_BYTES_PER_TASK: Final = 256 * 1024 * 1024
-_VERIFIED_VALUES_PER_TASK: Final = 64
+PYTHON: Final = "{}.{}".format(*sys.version_info)
+_CALLS_PER_WORKER: Final = 4
+_VALUES_PER_CALL: Final = 2000
 
 
 def in_epoch(fingerprint: bytes, epoch: int) -> bytes:
@@ -111,29 +112,36 @@ class Hits:
         return Loader(loading.unpickle, ([head, *buffers], dict(classes)), {})
 
     def _verify(self, session: Session, extents: Mapping[bytes, Extent]) -> None:
-        """Workers read the values, since they must be able to, and together are faster than the client."""
-        batches: list[list[bytes]] = []
-        batch_bytes = 0
-        for key in sorted(extents, key=lambda key: extents[key][:2]):
-            if not batches or batch_bytes > _VERIFIED_BYTES_PER_TASK or len(batches[-1]) == _VERIFIED_VALUES_PER_TASK:
-                batches.append([])
-                batch_bytes = 0
-            batches[-1].append(key)
-            batch_bytes += sum(extents[key].lengths)
-        function = call_format.pickle_function(loading.find_intact)
-        options = _options(None, None, None, _PRIORITY_MAX, False, "verify-journal")
-        arguments = ((self._job.folder.location, [extents[key] for key in batch]) for batch in batches)
-        calls = (call_format.pickle_call(function, args, {}) for args in arguments)
-        tasks = [session.submit("verify-journal", call, options, is_listed=False) for call in calls]
-        for batch, task in zip(batches, tasks, strict=True):
+        """Workers read the values, since they must be able to, and together are faster than the client. These calls
+        bypass the queue: the program may add workers, or let their tasks finish, only after this submission."""
+        job, keys = self._job, sorted(extents, key=lambda key: extents[key][:2])
+        job.check_workers(session)
+        if job.has_old_workers:
+            # They cannot load the values.
+            for key in keys:
+                self._contents.values.pop(key, None)
+            return
+        workers = [worker for worker in session.rpc("workers") if worker["python"] == PYTHON]
+        addresses = [it["address"] for at in range(_CALLS_PER_WORKER) for it in workers if at < it["nthreads"]]
+        count = max(1, len(addresses)) * _VALUES_PER_CALL
+        for start in range(0, len(keys), count):
+            self._verify_round(session, {key: extents[key] for key in keys[start : start + count]}, addresses)
+        job.count(
+            damaged=sum(self._contents.values.pop(key, None) is not None for key in keys if key not in self._verified)
+        )
+
+    def _verify_round(self, session: Session, extents: Mapping[bytes, Extent], addresses: Sequence[str]) -> None:
+        keys, location = list(extents), self._job.folder.location
+        if not addresses:
+            return self._verified.update(itertools.compress(keys, loading.find_intact(location, [*extents.values()])))
+        function, calls = call_format.pickle_function(loading.find_intact), []
+        for at, address in enumerate(addresses[: len(keys)]):
+            batch = keys[at :: len(addresses)]
+            call = call_format.pickle_call(function, (location, [extents[key] for key in batch]), {})
+            calls.append((batch, session.run_on("run", call, {"workers": [address]})))
+        for batch, task in calls:
             task.wait()
-            verdicts = [False] * len(batch) if task.failure else plain_results.load(task)
-            self._verified.update(key for key, is_intact in zip(batch, verdicts, strict=True) if is_intact)
-        self._job.check_workers(session)
-        if self._job.has_old_workers:
-            self._verified.clear()
-        damaged = [key for key in extents if key not in self._verified and self._contents.values.pop(key, None)]
-        self._job.count(damaged=0 if self._job.has_old_workers else len(damaged))
+            self._verified.update(() if task.failure else itertools.compress(batch, plain_results.load(task)))
 
     def drop_unreadable(self, error: Exception) -> bool:
         """True for the error of a verified value that has become unreadable, as when the journal was deleted. No large

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core import plain_results
 from starling._core.resume.hashing import Facts, Hasher
-from starling._core.resume.hits import Hits
+from starling._core.resume.hits import PYTHON, Hits
 from starling._core.resume.lease import Lease
 from starling._core.resume.manifest import Manifest
 from starling._core.resume.summary import Summary, counted
@@ -278,11 +278,10 @@ class Job:
         """Asks the workers that have joined since the last call whether they can use a journal."""
         if (known := self._remote_sessions.get(session)) is None or session.is_over:
             return
-        python = "{}.{}".format(*sys.version_info)
         with self._probing, contextlib.suppress(StarlingError, TimeoutError):
             probes = {}
             for worker in session.rpc("workers", _PROBE_SECONDS):
-                if worker["python"] == python and worker["address"] not in known:
+                if worker["python"] == PYTHON and worker["address"] not in known:
                     known.add(worker["address"])
                     call = call_format.pickle_call(call_format.pickle_function(eval), (_CAN_SAVE, {}), {})
                     probes[worker["name"]] = session.run_on("run", call, {"workers": [worker["address"]]})
@@ -311,6 +310,8 @@ class Job:
     def _print_summary(self) -> bool:
         with self._counting:
             lines = self.summary.lines()
+            if self.is_open and self.is_resuming:
+                lines[0] = f"so far, {lines[0]}"
             new, self._printed = [line for line in lines if line not in self._printed], lines
         for line in new:
             announce(line)

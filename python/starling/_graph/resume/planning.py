@@ -43,7 +43,13 @@ class ResumePlan:
             look_up_futures(graph, target)
         existing, graph.existing = graph.existing, {}
         describer = Describer(job, target.session, graph.nodes, existing)
-        self._tasks = describer.describe_all(graph.wanted)
+        try:
+            self._tasks = describer.describe_all(graph.wanted)
+        except Exception as error:
+            # The graph can still be computed.
+            unknown = Traits()
+            unknown.obstacle = f"the graph cannot be hashed ({error!r})"
+            self._tasks = dict.fromkeys(graph.wanted, (b"", (), unknown))
         self._has_user_code = describer.hasher.has_user_code
         job.check_environment()
         self._outputs = set(map(graph.resolve, graph.wanted))

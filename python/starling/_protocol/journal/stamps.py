@@ -41,7 +41,7 @@ def classify(paths: Mapping[str, bool], before: Mapping[str, str | None]) -> dic
     `paths` says whether each is an argument. The others count only as inputs, and only if they have contents, since
     the variables of a script also name flags, and `logs`, which are never verified.
     """
-    inputs, outputs, logs = {}, {}, {}
+    inputs, outputs, logs = dict[str, str](), dict[str, str](), dict[str, str]()
     for path, is_argument in paths.items():
         if (after := stamp(path)) is None:
             continue
