@@ -182,6 +182,18 @@ def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(
     assert submitted["join"]
 
 
+def test_a_deferred_shuffle_starts_over_if_its_sizes_keep_the_scheduler_from_repeating(client, bundled, tmp_path):
+    def fail_once(part):
+        if not (tmp_path / "failed").exists():
+            (tmp_path / "failed").touch()
+            raise StarlingError("a source changed, and the program has already received a result of the earlier output")
+        return part
+
+    rows = table().shuffle("key")
+    with pytest.warns(RuntimeWarning, match="the computation starts over"):
+        assert len(client.compute(rows.map_partitions(fail_once, meta=rows._meta)).result()) == ROWS * SOURCES
+
+
 def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, bundled, tmp_path):
     future = client.compute(gated(table(log=tmp_path / "log"), "fired").shuffle("key"))
     fire_and_forget(future)
