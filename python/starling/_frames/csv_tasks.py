@@ -148,7 +148,7 @@ def _find_slow_dates(reader: Any, text: Any, options: dict[str, Any], dates: lis
 @PortableFunction
 def _parse_dates(strings: pd.Series, options: dict[str, Any]) -> np.ndarray:
     """Parses each distinct string once. They keep their order, since pandas infers the format from the first."""
-    codes, distinct = pd.factorize(strings.array)
+    codes, distinct = pd.factorize(strings)
     formats = options.get("date_format")
     date_format = formats.get(strings.name) if isinstance(formats, dict) else formats
     times = pd.to_datetime(np.asarray(distinct, object), format=date_format, dayfirst=options.get("dayfirst", False))
