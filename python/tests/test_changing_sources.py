@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import operator
+import os
 import random
 import time
 import warnings
@@ -20,10 +21,11 @@ from dask.delayed import Delayed
 from nodes import Nodes
 from waiting import TIMEOUT_SECONDS, until
 
-from starling import Client, get_worker, wait
+from starling import Client, get_task_stream, get_worker, wait
 from starling._dask_compat.exchange import exchange_tasks
 from starling._dask_compat.graphs import Task, TaskRef
 from starling._protocol.fingerprints import of_parts
+from starling._sql.arrow_exchange import store_rows
 from starling.errors import StarlingError
 
 SOURCES, TARGETS, ROWS = 4, 6, 20_000
@@ -203,14 +205,62 @@ def test_a_shuffled_frame_has_each_row_once(cluster: Cluster, tmp_path: Path, ca
 def test_a_shuffle_on_the_engine_has_each_row_once(cluster: Cluster, tmp_path: Path, caught: Callable[[], str]) -> None:
     count = 2_000_000
     for number, ids in enumerate(np.split(np.arange(count), 8)):
-        # For integers, `to_dask` would receive whether they have NULLs, after which nothing is repeated.
-        pd.DataFrame({"id": ids.astype(float)}).to_parquet(tmp_path / f"{number}.parquet")
+        # `to_dask` has to find out whether these integers have NULLs.
+        pd.DataFrame({"id": ids}).to_parquet(tmp_path / f"{number}.parquet")
     keyed = f"SELECT id, CAST(random() * 1e9 AS BIGINT) AS k FROM '{tmp_path}/*.parquet'"
     rows = cluster.client.sql(f"SELECT id, count(*) OVER (PARTITION BY k) AS n FROM ({keyed})").to_dask()
     wait(rows, TIMEOUT_SECONDS)
     cluster.kill_victim()
     assert np.array_equal(np.sort(rows.id.compute(scheduler=cluster.client)), np.arange(count))
     assert "gave a different output" in caught()
+
+
+@pytest.mark.full_program
+def test_a_measured_join_on_the_engine_is_repeated(cluster: Cluster, tmp_path: Path, caught: Callable[[], str]) -> None:
+    count = 200_000
+    for number, ids in enumerate(np.split(np.arange(count), 8)):
+        pd.DataFrame({"id": ids}).to_parquet(tmp_path / f"{number}.parquet")
+    # With so little memory on one worker, the client waits for the sizes of the join's parts.
+    cluster.nodes.start_worker("small", options=("--memory-limit", "10MB"))
+    until(lambda: "small" in cluster.names())
+    files = f"'{tmp_path}/*.parquet'"
+    keyed = f"SELECT id, CAST(floor(random() * {count}) AS BIGINT) AS k FROM {files}"
+    with get_task_stream(cluster.client) as tasks:
+        join = f"SELECT a.id, b.id AS k FROM ({keyed}) a FULL JOIN {files} b ON a.k = b.id"
+        partitions = store_rows(cluster.client, join, {})
+    cluster.nodes.kill("small")
+    keys = str([record["key"] for record in tasks.data])
+    assert ("measure outputs" in keys, "gather_metrics" in keys) == (True, False)
+    wait(partitions, TIMEOUT_SECONDS)
+    cluster.kill_victim()
+    ids = cluster.client.submit(lambda tables: np.concatenate([it["id"].drop_null() for it in tables]), partitions[:])
+    assert np.array_equal(np.sort(ids.result(TIMEOUT_SECONDS)), np.arange(count))
+    assert "gave a different output" in caught()
+
+
+def keyed_by_attempt(number: int, folder: Path) -> pd.DataFrame:
+    """Each call gives the rows a new key."""
+    meet(folder, "cut")
+    return pd.DataFrame({"id": np.arange(ROWS) + number * ROWS, "key": random.SystemRandom().randrange(10**9)})
+
+
+@pytest.mark.full_program
+def test_a_partitioned_write_keeps_no_files_of_an_earlier_attempt(cluster: Cluster, tmp_path: Path) -> None:
+    import dask.dataframe as dd
+
+    (other := tmp_path / "out" / "key=0" / "part.0.parquet").parent.mkdir(parents=True)
+    pd.DataFrame({"id": [-1]}).to_parquet(other)
+    meta = pd.DataFrame({"id": [0], "key": [0]})[:0]
+    rows = dd.from_map(keyed_by_attempt, range(SOURCES), folder=tmp_path, meta=meta).shuffle(["id", "key"])
+    rows = rows.map_partitions(lambda part: pause(tmp_path, part), meta=meta)
+    write = rows.to_parquet(tmp_path / "out", partition_on="key", write_index=False, compute=False)
+    with dask.config.set({"starling.native": "off"}):
+        kill_halfway(cluster, tmp_path, lambda: write.compute(scheduler=cluster.client))
+    files = list((tmp_path / "out").rglob("*.parquet"))
+    assert sorted(pd.concat(map(pd.read_parquet, files)).id) == [-1, *ALL_ROWS]
+    folders = list((tmp_path / "out").iterdir())
+    assert all(folder.name.startswith("key=") for folder in folders)
+    assert not all(map(os.listdir, folders)), "no source has run twice"
 
 
 def test_harmless_differences_keep_the_fingerprint() -> None:
