@@ -16,6 +16,8 @@ PANDAS = {
     "head": lambda data, n: data.head(n),
     "sort": lambda data, *args, **kwargs: data.sort_values(*args, kind="stable", **kwargs),
     "concat": pd.concat,
+    "to_numeric": pd.to_numeric,
+    "to_datetime": pd.to_datetime,
     "unique": lambda data: data.drop_duplicates(),
     "leftsemi": lambda left, right, on: left.merge(right[on].drop_duplicates(), on=on),
     "only_dask": lambda **options: {},
@@ -25,6 +27,8 @@ DASK = {
     "head": lambda data, n: data.head(n, compute=False),
     "sort": lambda data, *args, **kwargs: data.sort_values(*args, **kwargs),
     "concat": dd.concat,
+    "to_numeric": dd.to_numeric,
+    "to_datetime": dd.to_datetime,
     "unique": lambda data, **options: data.unique(**options),
     "leftsemi": lambda left, right, on, **options: left.merge(right, on=on, how="leftsemi", **options),
     "only_dask": dict,
@@ -120,6 +124,8 @@ class Generator:
             value = eval(line, {**SCOPE, **PANDAS, **self.pandas_frames, "f": program.model})
         except (TypeError, ValueError, IndexError, KeyError, AttributeError, OverflowError, NotImplementedError):
             return False
+        except pd.errors.UndefinedVariableError:
+            return False
         if np.size(value) >= 8_000:
             return False
         vars(program).update(lines=[*program.lines, line], model=value, **step_flags)
@@ -190,6 +196,9 @@ class Generator:
         return f"f.assign(new{len(self.program.lines)}={self.pick(*[value] * 12, '1', '0.5', repr('c'))})", {}
 
     def filter(self):
+        if self.chance(0.1):
+            test = f"`{self.names('number')[0]}` {self.pick(*WORDS['compares'])} 1"
+            return f"f.query({test + self.pick('', ' | s == ' + repr('a'), ' and n % 2 != 0')!r})", {}
         return f"f[{self.expression('boolean')}]", {}
 
     def narrow(self):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import pickle
+from functools import partial
 from typing import Any
 
 import dask
@@ -15,7 +16,7 @@ import pytest
 from test_pickle_names import RELEASED, pickles_of
 
 from starling._dask_compat.exchange import bundle_of, cuts_of
-from starling._frames import convert
+from starling._frames import convert, step_tasks
 from starling._frames.execution import ToEngine
 from starling._protocol import serialization
 
@@ -68,6 +69,16 @@ def serialized(partitions: Any) -> list[Any]:
         it.to_csv() if isinstance(it, (pd.DataFrame, pd.Series)) else b"".join(serialization.dumps(it))
         for it in partitions
     ]
+
+
+def test_workers_of_protocol_10_can_run_steps() -> None:
+    call = partial(step_tasks.call_with_operands, np.negative, [None], {}, [0])
+    shapes = {"x": convert.Shape(ROWS.x[:0], [ROWS.x.dtype], [])}
+    compute = partial(step_tasks.compute_columns, [("y", call, ["x"], True)], shapes, ["x"], [], ["y"])
+    others = step_tasks.describe_columns, step_tasks.cast_columns, step_tasks.call_on_frame, step_tasks.call_on_column
+    head, *buffers = serialization.dumps((partial(step_tasks.append_columns, compute), others))
+    append, _ = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
+    assert pickle.loads(pickle.dumps(append(pa.table({"x": [2.0, 1.0]})), 5)).to_pydict() == {"y": [-1.0, -2.0]}
 
 
 def test_tasks_of_protocol_10_can_hand_partitions_to_the_engine() -> None:

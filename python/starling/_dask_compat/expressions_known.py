@@ -21,8 +21,11 @@ _RESAMPLINGS: Final = "Sum Count Size NUnique Mean Median Min Max First Last Var
 _MERGE: Final = "left right how left_on right_on left_index right_index suffixes indicator"
 
 _CLASSES: Final[dict[str, dict[str, str]]] = {
-    "_accessor": {"PropertyMap": "frame accessor attr", "FunctionMap": "frame accessor attr args kwargs"},
     "_categorical": {"Categorize": "frame categories index", "GetCategories": "frame columns index split_every"},
+    "_accessor": {
+        "PropertyMap": "frame accessor attr",
+        "FunctionMap": "frame accessor attr args kwargs; operation _args _kwargs",
+    },
     "_concat": {"Concat": "join ignore_order axis ignore_unknown_divisions interleave_partitions _kwargs"},
     "_expr": {
         "Elemwise": "",
@@ -33,7 +36,23 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
         "Where Mask": "frame cond other",
         "AddPrefix": "frame prefix",
         "AddSuffix": "frame suffix",
+        "Apply": "frame function args meta kwargs",
         "AsType": "frame dtypes",
+        "CaseWhen": "frame",
+        "CombineFirst": "frame other",
+        "Map": "frame arg na_action meta is_monotonic",
+        "MapPartitions": (
+            "frame func meta enforce_metadata transform_divisions clear_divisions align_dataframes parent_meta token "
+            "kwargs; args"
+        ),
+        "MethodOperator": "name left right axis level fill_value",
+        "Query Eval": "frame _expr expr_kwargs",
+        "Replace": "frame to_replace value regex; _defaults",
+        "ToDatetime": "frame kwargs meta",
+        "ToNumeric": "frame errors downcast meta",
+        "ToTimedelta": "frame unit errors",
+        "UFuncElemwise": "frame func meta transform_divisions kwargs; args",
+        "VarColumns": "frame skipna ddof numeric_only",
         "Between": "frame left right inclusive",
         "Clip": "frame lower upper axis",
         "Drop": "frame columns errors",
@@ -103,6 +122,7 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
     "dask.dataframe.tseries.resample": {
         " ".join(f"Resample{name}" for name in _RESAMPLINGS.split()): "frame rule kwargs how_args how_kwargs"
     },
+    "_str_accessor": {"SplitMap": "frame accessor attr args kwargs", "CatBlockwise": "frame sep na_rep"},
     "io.io": {
         "FromGraph": "layer _meta divisions keys name_prefix",
         "FusedIO FusedParquetIO": "_expr; _fusion_buckets",
@@ -129,8 +149,8 @@ _CLASSES: Final[dict[str, dict[str, str]]] = {
 }
 """By module and by class names: the parameters in their order, and after a semicolon the other members."""
 
-_CACHE_PARAMETERS: Final = {"_pq_length_stats"}
-"""Only some releases have these, and they do not affect the result."""
+_CACHE_PARAMETERS: Final = {"_pq_length_stats", "required_columns", "nargs"}
+"""Only some releases have these, and they do not affect the results that the engine computes."""
 
 
 def operation_name(module: str, name: str) -> str:

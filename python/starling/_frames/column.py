@@ -187,12 +187,12 @@ def dtype_in_pandas(operation: Callable[..., Any], *operands: Column) -> Dtype:
 def _example(column: Column) -> Any:
     if column.constant is not None:
         return column.constant
-    series = _example_series(column.dtype)
+    series = example_series(column.dtype)
     return series.iloc[0] if column.is_scalar else series
 
 
 @functools.lru_cache(maxsize=256, typed=True)
-def _example_series(dtype: Dtype) -> pd.Series:
+def example_series(dtype: Dtype) -> pd.Series:
     kind = kind_of(dtype)
     if kind is Kind.CATEGORY:
         return pd.Series(pd.Categorical.from_codes([0], dtype=dtype))

@@ -21,6 +21,7 @@ from starling._frames.failures import has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
+from starling._frames.python_steps import Evaluation
 from starling._frames.rules.aggregates import GROUPINGS, picks_rows
 from starling._frames.rules.csv import require_csv
 from starling._frames.rules.parquet_tasks import ParquetTasks
@@ -114,6 +115,7 @@ class CostModel:
             is_worthwhile = fragment.goes_to_client and (not self._nbytes_min or self._is_selective(fragment.expr))
             has_tasks = any(isinstance(it, ParquetTasks if self._nbytes_min else PersistedTable) for it in tables)
             require(is_worthwhile and not has_tasks, "only a scan")
+            require(not self._nbytes_min or not translate.python_steps.steps_for(fragment.names), _HANDOVER)
         if not self._nbytes_min:
             return
         self.check_size([fragment.expr])
@@ -136,8 +138,12 @@ class CostModel:
         def is_most_input(exprs: Iterable[Expr]) -> bool:
             return 2 * self._input_bytes(exprs) > self._input_bytes([fragment.expr])
 
-        if is_most_input(sources.values()):
+        steps = translate.python_steps.steps_for(fragment.names, Evaluation.ALL_ROWS, Evaluation.USER_FUNCTION)
+        if is_most_input([*sources.values(), *(step.expr for step in steps)]):
             require(shuffles and reduces, _HANDOVER)
+        # With many distinct values, a round trip through Python costs about as much as the engine gains in a grouping.
+        if is_most_input(step.expr for step in translate.python_steps.steps_for(fragment.names)):
+            require(operations & _HASHING, _HANDOVER)
         # pandas reduces a column in memory, or finds its largest values, in less time than it takes to hand it over.
         if is_most_input(table.expr for table in tables if isinstance(table, PersistedTable)):
             require(reduces and operations & _HASHING, _HANDOVER)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
 import uuid
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
 from starling._frames import convert, failures
@@ -23,6 +22,7 @@ from starling._frames.rules.csv_files import LITERAL_AMONG_TEXT
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable
 from starling._frames.sql import Statement, names_in
+from starling._frames.step_execution import OtherDtype, StageRun, stage_runs
 from starling._frames.translator import FileTable, TaskTable
 from starling._frames.writing import run_write
 from starling._sql.arrow_exchange import NumberedFiles, Partitions, fetch_or_store_rows, fetch_rows, store_rows
@@ -30,6 +30,9 @@ from starling.errors import ClusterLost, StarlingError
 
 if TYPE_CHECKING:
     from starling.client import Client
+
+_OLD_WORKERS: Final = "the workers lack the functions of pandas"
+"""In the engine's error if a query needs a function that a node of protocol 10 does not have."""
 
 
 class FromEngine(BlockwiseIO):  # type: ignore[misc]
@@ -92,6 +95,17 @@ class ToEngine(Blockwise):  # type: ignore[misc]
 
 def run_plan(client: Client, plan: Plan) -> list[Expr]:
     """Waits for the fragments. Returns the roots with the fragments replaced by their results."""
+    try:
+        return _run_plan(client, plan)
+    except StarlingError as error:
+        if _OLD_WORKERS not in str(error):
+            raise
+        return plan.roots
+    finally:
+        plan.request.step_results.partitions.clear()
+
+
+def _run_plan(client: Client, plan: Plan) -> list[Expr]:
     if isinstance(plan.write, JoinWritePlan):
         is_written = run_join_write(client, plan.write, _PlanRun(client, plan).submit_tables)
         return [None] if is_written else run_plan(client, make_plan(replace(plan.request, may_write_join=False)))
@@ -108,6 +122,8 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
         run = _PlanRun(client, plan)
         try:
             outcome = run.run()
+        except OtherDtype:
+            outcome = set()
         except ClusterLost:
             raise
         except StarlingError as error:
@@ -120,9 +136,14 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
                 raise
         if not isinstance(outcome, set):
             return plan.remainder(outcome)
+        run.keep_reads()
         fully_matched |= outcome
         plan = make_plan(plan.request, fully_matched)
     return plan.roots
+
+
+def _pending(statements: list[Statement], stages: dict[str | None, StageRun]) -> list[Statement]:
+    return [item for item in statements if item.stored_as not in stages or not stages[item.stored_as].has_run]
 
 
 def _record_failure(plan: Plan, error: StarlingError) -> bool:
@@ -153,11 +174,13 @@ class _PlanRun:
         files = {name: item.source for name, item in plan.translator.tables.items() if isinstance(item, FileTable)}
         self._tables: dict[str, Any] = files
         self._readers_left: Counter[str] = Counter()
+        self._names: set[str] = set()
+        self._read_keys: dict[str, tuple[str, ...]] = {}
 
     @property
     def names(self) -> Collection[str]:
         """The generated names in the statements."""
-        return self._readers_left.keys()
+        return self._names
 
     def run(self) -> dict[str, Expr] | set[str]:
         """Returns the results by fragment name. If some outer join sides have no unmatched rows, returns their ids
@@ -168,16 +191,7 @@ class _PlanRun:
             for name, check in translator.unmatched_checks.items()
             if any(name in item.names for item in fragments)
         )
-        shared, queries = translator.ctes.statements([*checks.values(), *(fragment.select for fragment in fragments)])
-        if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *queries)):
-            check_hash(self._client)
-        self._readers_left.update(name for statement in (*shared, *queries) for name in statement.names)
-        names = names_in(itertools.chain(shared, queries))
-        self._submit_reads(names)
-        self._submit_sources(names)
-        for statement in shared:
-            rows = store_rows(*self._arguments(statement))
-            self._tables[statement.stored_as or ""] = Partitions(rows, rows.schema)
+        queries = self._store_tables([*checks.values(), *(fragment.select for fragment in fragments)])
         fully_matched = {
             side for side, item in zip(checks, queries, strict=False) if not len(fetch_rows(*self._arguments(item)))
         }
@@ -196,11 +210,47 @@ class _PlanRun:
                 table.release = True
         return tables
 
+    def _store_tables(self, selects: list[str]) -> list[Statement]:
+        """Submits the sources, and stores the tables that these queries read. Returns their statements."""
+        shared, queries, stages = self._statements(selects)
+        if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *queries)):
+            check_hash(self._client)
+        names = self._names = names_in(_pending([*shared, *queries], stages))
+        self._submit_reads(names)
+        self._submit_sources(names)
+        for name in list(stages):
+            if stages[name].try_formulas(self._tables):
+                shared, queries, stages = self._statements(selects)
+        self._readers_left.update(name for item in _pending([*shared, *queries], stages) for name in item.names)
+        for statement in shared:
+            if statement.stored_as in stages:
+                table = stages[statement.stored_as].run(self._arguments)
+            else:
+                rows = store_rows(*self._arguments(statement))
+                table = Partitions(rows, rows.schema)
+            self._tables[statement.stored_as or ""] = table
+        return queries
+
+    def _statements(self, selects: list[str]) -> tuple[list[Statement], list[Statement], dict[str | None, StageRun]]:
+        translator, fragments = self._plan.translator, list(self._plan.fragments.values())
+        shared, queries = translator.ctes.statements(selects)
+        return shared, queries, stage_runs(self._client, translator.python_steps, shared, fragments)
+
+    def keep_reads(self) -> None:
+        """Lets the next plan use the sources that have been read, but not consumed."""
+        for name, key in self._read_keys.items():
+            if not self._tables[name].release:
+                self._plan.request.step_results.partitions[key] = self._tables[name]
+
     def _submit_reads(self, names: set[str]) -> None:
         for name, table in self._plan.translator.tables.items():
             if name in names and isinstance(table, TaskTable):
                 # Even `count(*)` needs at least one column.
                 fields = [field for field in table.fields if field.name in names] or table.fields[-1:]
+                key = self._read_keys[name] = name, table.description, repr(fields)
+                if kept := self._plan.request.step_results.partitions.pop(key, None):
+                    self._tables[name] = kept
+                    continue
                 layer = f"read_arrow-{uuid.uuid4().hex}"
                 graph = {(layer, i): Task((layer, i), *call) for i, call in enumerate(table.calls(fields))}
                 futures = self._client.get(graph, list(graph), sync=False)

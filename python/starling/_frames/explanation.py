@@ -32,6 +32,8 @@ def describe(plan: Plan) -> str:
         lines.append(textwrap.indent(f"{write.statement.sql};", "    "))
     for fragment in plan.fragments.values():
         lines += _source_lines(plan, fragment.expr, fragment.names)
+        steps = plan.translator.python_steps
+        lines += [f"  {name}: {steps.steps[name].describe()}" for name in steps.needed_for(fragment.names)]
         shared, (last,) = plan.translator.ctes.statements([fragment.select])
         lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))

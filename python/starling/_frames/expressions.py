@@ -15,6 +15,7 @@ from starling._dask_compat.expressions import (
     optimize_until,
     would_fuse,
 )
+from starling._frames.decline import require
 from starling._frames.self_checks import operation_of_class
 
 Expr: TypeAlias = Any
@@ -44,6 +45,13 @@ def options_of(expr: Expr) -> dict[str, Any]:
 
 def ndim_of(expr: Expr) -> int:
     return 0 if operation_of(expr) in ("_DelayedExpr", "DelayedsExpr") else int(getattr(expr, "ndim", 0))
+
+
+def delayed_value(expr: Expr) -> Any:
+    """The value of a `_DelayedExpr`. Declines if a task computes it."""
+    nodes = list(expr.obj.dask.values())
+    require(len(nodes) == 1 and hasattr(nodes[0], "value"), "an argument that tasks compute")
+    return nodes[0].value
 
 
 def as_list(value: Any) -> list[Any]:

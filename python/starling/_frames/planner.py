@@ -23,13 +23,15 @@ from starling._frames.expressions import (
 from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
 from starling._frames.join_writing import JoinWritePlan, plan_join_write
+from starling._frames.python_steps import Evaluation, StepResults
 from starling._frames.rules.persisted import persisted_futures
+from starling._frames.rules.python_calls import MAY_CALL_USERS
 from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, FileTable, PythonTable, Translator
 from starling._frames.writing import WritePlan, plan_write, write_target
 
 _ROUNDS_MAX: Final = 32
 """The limit on planning rounds, each of which rejects conflicting fragments. Beyond it, Python tasks run everything."""
-_REPEATABLE: Final = {*RULES, "FromPandas"} - HEAVY_OPERATIONS - {"FromMapProjectable"}
+_REPEATABLE: Final = {*RULES, "FromPandas"} - HEAVY_OPERATIONS - {"FromMapProjectable", *MAY_CALL_USERS}
 """Cheap operations without side effects."""
 _USER_FUNCTIONS: Final = "futures of rows that come from the program's functions"
 
@@ -53,6 +55,7 @@ class PlanRequest:
     inspector: FileInspector = field(default_factory=FileInspector)
     may_write_join: bool = True
     """False if some workers are of an earlier release."""
+    step_results: StepResults = field(default_factory=StepResults)
 
 
 @dataclass
@@ -138,7 +141,10 @@ def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
 
 def _empty_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
     changes, inspector = request.upstream_changes, request.inspector
-    return Plan(request, Translator(request.roots, request.is_optimized, changes, inspector, fully_matched))
+    return Plan(
+        request,
+        Translator(request.roots, request.is_optimized, changes, inspector, fully_matched, request.step_results),
+    )
 
 
 def _optimize(request: PlanRequest) -> PlanRequest:
@@ -233,12 +239,26 @@ class _Planner:
                 if not translate.try_python_fallback(decline.unsupported):
                     raise
         self._request.costs.check(fragment, translate)
+        self._check_steps(fragment)
         if not all(map(_is_repeatable, walk(table.expr for table in fragment.python_tables.values()))):
             require(self._request.may_wait, _USER_FUNCTIONS)
             require(
                 fragment.names.isdisjoint(translate.unmatched_checks), "integers after an outer join of Python's rows"
             )
         return fragment
+
+    def _check_steps(self, fragment: Fragment) -> None:
+        steps = self._plan.translator.python_steps
+        if not self._request.is_optimized and any(step.needs_layout for step in steps.steps_for(fragment.names)):
+            raise Decline(NEEDS_OPTIMIZER)
+        fragments = [fragment, *self._plan.fragments.values()]
+        if calls := steps.steps_for({name for item in fragments for name in item.names}, Evaluation.USER_FUNCTION):
+            require(self._request.may_wait, "futures of rows that come from the program's functions")
+            sources = {expr._name for expr in walk(it.expr for item in fragments for it in item.python_tables.values())}
+            runs_once = len({step.key for step in calls}) == len(calls) and sources.isdisjoint(
+                it.expr._name for it in calls
+            )
+            require(runs_once, "Python computes the same input")
 
     def _reject_duplicated_work(self) -> bool:
         """Rejects fragments that share an input with Python tasks. That input would run twice, possibly with different

@@ -19,6 +19,8 @@ from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, o
 from starling._frames.file_inspection import FileInspector
 from starling._frames.frame import Frame, SortKey
 from starling._frames.partitioning import row_number
+from starling._frames.python_steps import PythonSteps, StepResults
+from starling._frames.repetition import RepetitionLimit
 from starling._frames.self_checks import find_change
 from starling._frames.sql import CteBuilder
 
@@ -97,21 +99,25 @@ class Translator:
         upstream_changes: set[str],
         inspector: FileInspector,
         fully_matched: Collection[str] = (),
+        step_results: StepResults | None = None,
     ) -> None:
         self.roots = roots
-        self.inspector = inspector
+        self.roots, self.inspector = roots, inspector
         self._upstream_changes = upstream_changes
         """Collects the changes in Dask or pandas that forced an operation to fall back to Python tasks."""
         self.is_optimized = is_optimized
         """True if the roots have been through Dask's logical optimizer."""
         self.ctes = CteBuilder()
+        self.python_steps = PythonSteps(self.ctes, step_results or StepResults())
+        self.repetition = RepetitionLimit()
         self.tables: dict[str, FileTable | PythonTable | TaskTable] = {}
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
-        """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one."""
+        """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one. Likewise
+        for times that are assumed to have no NaT, with a `SELECT` that returns a row if that holds."""
         self.shuffled_joins: dict[str, dict[str, Value]] = {}
         """For each join whose inputs Dask shuffles: the CTE of each input, with the partition of its rows."""
         self.fully_matched = fully_matched
-        """The ids of the join sides that turned out to have no unmatched rows."""
+        """The ids of the join sides that turned out to have no unmatched rows, and of the times that have NaT."""
         filters = () if is_optimized else (expr for expr in walk(roots) if operation_of(expr) == "Filter")
         self._filtered = {expr._name for expr in walk(filters)}
         self._python_inputs: dict[str, str] = {}

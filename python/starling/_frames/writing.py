@@ -96,6 +96,7 @@ def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     shared, (statement,) = translate.ctes.statements([select])
     scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
     require(len(scans) == 1 and not shared, "to_parquet of rows from several files")
+    require(statement.names.keys().isdisjoint(translate.unmatched_checks), "to_parquet of parts of times with NaT")
     table = translate.tables[scans[0]]
     if not (isinstance(table, FileTable) and table.is_file_by_file):
         raise Decline("to_parquet of partitions that are not whole files")

@@ -2,20 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, KeysView
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 import numpy as np
+import pandas as pd
+from pandas.api.extensions import ExtensionArray
+from pandas.api.types import is_scalar
 
 from starling._frames import accessors, operators
-from starling._frames.column import Column, Value, cast, dtype_in_pandas, literal, require_column, try_translate
-from starling._frames.decline import Decline, require
-from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
-from starling._frames.expressions import Expr, as_list, is_expr, ndim_of, operation_of, options_of
+from starling._frames.column import (
+    Column,
+    Value,
+    cast,
+    cast_to,
+    dtype_in_pandas,
+    literal,
+    require_column,
+    try_translate,
+)
+from starling._frames.decline import require
+from starling._frames.dtypes import FLOAT64, NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
+from starling._frames.expressions import Expr, as_list, delayed_value, is_expr, ndim_of, operation_of, options_of
 from starling._frames.frame import Frame
+from starling._frames.python_steps import Evaluation
 from starling._frames.rules.csv import ObjectStrings
+from starling._frames.rules.python_calls import row_reduction, row_wise_rule
 from starling._frames.translator import NEEDS_OPTIMIZER, Translator, lookup, rule
 
 _BINARY: Final = {
@@ -34,6 +48,21 @@ _ON_ALL_OPERANDS: Final[dict[str, Callable[..., Column]]] = {
     "Where": operators.where,
     "Mask": operators.mask,
 }
+_METHODS: Final = {name: name for name in ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow")} | {
+    "div": "truediv"
+}
+_VALUE_COLLECTIONS: Final = (
+    list,
+    tuple,
+    set,
+    frozenset,
+    range,
+    KeysView,
+    np.ndarray,
+    pd.Index,
+    pd.Series,
+    ExtensionArray,
+)
 _ALIGNMENT: Final = "alignment by the index"
 
 
@@ -71,71 +100,139 @@ def _by_column(translate: Translator, expr: Expr, function: Callable[[Any, Colum
     return replace(frame, columns=tuple(columns))
 
 
-@rule(*_BINARY)
+@row_wise_rule(*_BINARY)
 def _binary(translate: Translator, expr: Expr) -> Frame:
     options = options_of(expr)
     require(options.get("level") is None and options.get("fill_value") is None, "level or fill_value")
     return _elementwise(translate, expr, partial(operators.binary, _BINARY[operation_of(expr)]), expr.left, expr.right)
 
 
-@rule(*_ON_ALL_OPERANDS)
+@row_wise_rule("MethodOperator")
+def _binary_method(translate: Translator, expr: Expr) -> Frame:
+    options = options_of(expr)
+    name = _METHODS.get(options["name"])
+    require(
+        name and options["level"] is None and options["fill_value"] is None, f"{options['name']} with these arguments"
+    )
+    return _elementwise(translate, expr, partial(operators.binary, str(name)), expr.left, expr.right)
+
+
+@row_wise_rule(*_ON_ALL_OPERANDS)
 def _on_all_operands(translate: Translator, expr: Expr) -> Frame:
     return _elementwise(translate, expr, _ON_ALL_OPERANDS[operation_of(expr)], *expr.operands)
 
 
-@rule("Between")
+@row_wise_rule("Between")
 def _between(translate: Translator, expr: Expr) -> Frame:
     return _elementwise(translate, expr, partial(operators.between, expr.inclusive), expr.frame, expr.left, expr.right)
 
 
-@rule("Clip")
+@row_wise_rule("Clip")
 def _clip(translate: Translator, expr: Expr) -> Frame:
     return _elementwise(translate, expr, partial(operators.clip, expr.lower, expr.upper), expr.frame)
 
 
-@rule("AsType")
+@row_wise_rule("AsType")
 def _as_type(translate: Translator, expr: Expr) -> Frame:
     dtypes = expr.operand("dtypes")
     return _by_column(translate, expr, operators.as_type, dict(dtypes) if hasattr(dtypes, "keys") else dtypes)
 
 
-@rule("Round")
+@row_wise_rule("Round")
 def _round(translate: Translator, expr: Expr) -> Frame:
     return _by_column(translate, expr, operators.round_half_even, expr.decimals)
 
 
-@rule("Fillna")
+@row_wise_rule("Fillna")
 def _fill_missing(translate: Translator, expr: Expr) -> Frame:
     if is_expr(expr.value):
         return _elementwise(translate, expr, operators.fill_missing, expr.frame, expr.value)
     return _by_column(translate, expr, lambda value, item: operators.fill_missing(item, literal(value)), expr.value)
 
 
-@rule("Isin")
+@row_wise_rule("Replace")
+def _replace(translate: Translator, expr: Expr) -> Frame:
+    options = options_of(expr)
+    old, new = options["to_replace"], options["value"]
+    require(options["regex"] is False, "replace with a regular expression")
+    if type(old) is dict:
+        # With a value, the keys of the dict would be columns.
+        require(new is expr._defaults["value"] and all(map(is_scalar, old.values())), "replace with this dict")
+        replacements = old
+    else:
+        require(
+            all(map(is_scalar, [*as_list(old), new])) and new is not expr._defaults["value"], "replace of these values"
+        )
+        replacements = dict.fromkeys(as_list(old), new)
+        require(len(replacements) == len(as_list(old)), "replace of equal values")
+    return _elementwise(translate, expr, partial(operators.replace_values, replacements), expr.frame)
+
+
+@row_wise_rule("MapPartitions")
+def _reduce_rows(translate: Translator, expr: Expr) -> Frame:
+    name, kwargs = row_reduction(expr)
+    frame = translate(expr.frame)
+    require(
+        frame.columns and kwargs.get("skipna", True) and not kwargs.get("min_count"), f"{name} with these arguments"
+    )
+    require(name != "count" or not kwargs.get("numeric_only"), "count with numeric_only")
+    return replace(frame, columns=(try_translate(partial(operators.reduce_row, name), *frame.columns),))
+
+
+@row_wise_rule("Isin")
 def _is_in(translate: Translator, expr: Expr) -> Frame:
     operand = expr.operand("values")
     if operation_of(operand) == "_DelayedExpr":
-        nodes = list(operand.obj.dask.values())
-        values = getattr(nodes[0], "value", None) if len(nodes) == 1 else None
-        if not isinstance(values, (list, tuple, set, np.ndarray)):
-            raise Decline("isin with these values")
-        return _elementwise(translate, expr, partial(operators.is_in, values), expr.frame)
-    other = translate.select(translate.input(operand))
-    is_in_other = partial(operators.is_in_query, require_column(other.columns[0]), other.from_clause())
+        operand = delayed_value(operand)
+    if not is_expr(operand):
+        require(isinstance(operand, _VALUE_COLLECTIONS) and getattr(operand, "ndim", 1) == 1, "isin with these values")
+        return _elementwise(translate, expr, partial(operators.is_in, operand), expr.frame)
+    is_index = operation_of(operand) == "Index"
+    other = translate.select(translate.input(operand.frame if is_index else operand))
+    values = other.index if is_index else other.columns
+    require(len(values) == 1, "isin with several levels")
+    is_in_other = partial(operators.is_in_query, require_column(values[0]), other.from_clause())
     return _elementwise(translate, expr, is_in_other, expr.frame)
 
 
-@rule("PropertyMap")
+@row_wise_rule("PropertyMap")
 def _property(translate: Translator, expr: Expr) -> Frame:
-    require(expr.accessor == "dt", f"{expr.accessor}.{expr.attr}")
-    return _elementwise(translate, expr, partial(accessors.date_part, expr.attr), expr.frame)
+    require(expr.accessor == "dt" and expr.ndim == 1, f"{expr.accessor}.{expr.attr}")
+    frame = translate(expr.frame)
+    return replace(frame, columns=(try_translate(partial(_date_part, translate, expr, frame), *frame.columns),))
 
 
-@rule("FunctionMap")
+def _date_part(translate: Translator, expr: Expr, frame: Frame, times: Column) -> Column:
+    """pandas gives floats if any time is NaT. This assumes that none is, and registers a query that checks it."""
+    part = accessors.date_part(expr.attr, times)
+    if part.has_fixed_dtype:
+        return part
+    # Its tasks find the dtype without another query.
+    require(not translate.python_steps.producer(frame, times), f"dt.{expr.attr} of times that may be missing")
+    check, times_id = translate.ctes.new_name("gaps"), f"times of {expr.frame._name}"
+    if times_id in translate.fully_matched:
+        translate.unmatched_checks[check] = times_id, "SELECT 1 AS one"
+        return Column(cast_to(f"{part.sql} /* {check} */", FLOAT64), FLOAT64)
+    select = f"SELECT count(*) AS n {frame.from_clause()} HAVING count(*) = count({times.sql})"
+    translate.unmatched_checks[check] = times_id, select
+    return Column(f"({part.sql} /* {check} */)", part.dtype, may_be_null=False)
+
+
+@row_wise_rule("FunctionMap")
 def _method(translate: Translator, expr: Expr) -> Frame:
-    require(expr.accessor == "str" and expr.ndim == 1, f"{expr.accessor}.{expr.attr}")
-    method = partial(accessors.string_method, expr.attr, expr.operand("args"), expr.operand("kwargs"))
-    return _elementwise(translate, expr, method, expr.frame)
+    require(expr.accessor in ("str", "dt") and expr.ndim == 1, f"{expr.accessor}.{expr.attr}")
+    frame = translate(expr.frame)
+    if step := translate.python_steps.producer(frame, frame.columns[0]):
+        if expr.attr == "total_seconds" and operation_of(step.expr) == "Sub" and len(step.operands) == 2:
+            return replace(frame, columns=(try_translate(accessors.seconds_between, *step.operands),))
+        # The same tasks go on with the distinct values, and a later step needs no stage of its own.
+        require(
+            step.evaluation is not Evaluation.DISTINCT_VALUES, f"{expr.accessor}.{expr.attr} after a step in Python"
+        )
+    function = accessors.string_method if expr.accessor == "str" else accessors.time_method
+    return _elementwise(
+        translate, expr, partial(function, expr.attr, expr.operand("args"), expr.operand("kwargs")), expr.frame
+    )
 
 
 @rule("RenameFrame", "ColumnsSetter", "ToFrame", "RenameAxis", "AddPrefix", "AddSuffix", "ClearDivisions", "_DeepCopy")
@@ -185,7 +282,8 @@ def _project(translate: Translator, expr: Expr) -> Frame:
 @rule("Assign")
 def _assign(translate: Translator, expr: Expr) -> Frame:
     frame = translate(expr.frame)
-    require(frame.columns, "assigning to a frame without columns")
+    are_series = all(is_expr(value) and ndim_of(value) == 1 for value in expr.vals)
+    require(frame.columns or are_series, "assigning a constant to a frame without columns")
     columns = dict(zip(labels_of(expr.frame._meta), frame.columns, strict=True))
     for label, value in zip(expr.keys, expr.vals, strict=True):
         columns[label] = try_translate(partial(_assigned_column, translate, frame, value))

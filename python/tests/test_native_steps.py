@@ -1,0 +1,151 @@
+"""Row-wise steps of dask.dataframe on the engine: in SQL, or by tasks in the middle of a query."""
+
+import re
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+from frame_comparison import strict_difference
+
+import starling
+from starling._frames import execution, step_execution
+from starling._frames.compute import outcomes
+
+pytestmark = pytest.mark.full_program
+
+ROWS = np.arange(60)
+DATA = pd.DataFrame(
+    {
+        "k": ROWS % 4,
+        "n": ROWS - 20,
+        "x": np.where(ROWS % 7 == 0, np.nan, ROWS / 8 - 3),
+        "unit price": ROWS / 4,
+        "s": pd.array(["a-1", "Straße-2", None, "", "b-3"] * 12, "string"),
+        "amount": pd.array(["1", "none", "3"] * 19 + ["1.5"] * 3, "string"),
+        # The first file suggests that the month comes first, and the second that the day does.
+        "day": pd.array(["01/02/2020"] * 30 + ["13/02/2020", "01/02/2020"] * 15, "string"),
+        "t": pd.to_datetime(ROWS * 1_000_003 - 10**7, unit="s").as_unit("us").where(ROWS != 5),
+        "u": (ROWS * 4).astype("uint8"),
+    }
+)
+SQL = {
+    "query": lambda f: f.query("0 < n <= @most & `unit price` > 6 | s != 'a-1' and k in [1]", local_dict={"most": 9}).n,
+    "eval": lambda f: f.eval("y = n * 2 - x\nz = y / 4").z,
+    "round": lambda f: 1 / (f.x / 4).round().clip(upper=1),
+    "floor division": lambda f: f.n // 7 + f.n % 7 + f.n**2,
+    "isin": lambda f: f.k.isin(pd.Index([1])) | f.x.isin(pd.Series([0.5])) | f.s.isin({"b-3"}),
+    "replace": lambda f: f[["s", "n"]].replace({"": np.nan, 1: 2, 2: 3}),
+    "rows": lambda f: f[["k", "n", "x"]].mean(axis=1) + f[["n", "x"]].max(axis=1),
+    "NaT": lambda f: f.t.dt.floor("min").dt.minute + f.t.dt.second,
+    "no NaT": lambda f: f[f.n > 0].t.dt.hour,
+    "NaT in a dropped row": lambda f: f.assign(hour=f.t.dt.hour).query("n > 0").hour,
+    "duration": lambda f: (f.t - f.t.dt.normalize()).dt.total_seconds(),
+    "text": lambda f: f.s.fillna("?") + "/" + f.n.astype("string"),
+    "unsigned": lambda f: (f.u + f.u)[f.u > 100],
+}
+BY_TASKS = {
+    "chain": lambda f: f.s.str.upper().str.strip().str.replace("-", ""),
+    "periods": lambda f: f.t.dt.to_period("M").astype("string"),
+    "frame": lambda f: f[f.n > 0].t.dt.isocalendar(),
+    "after a filter": lambda f: f[f.amount != "none"].amount.astype(float),
+    "before a filter": lambda f: f[f.s.str.lower() != "a-1"].s.str.title(),
+    "format of each file": lambda f: f.assign(day=dd.to_datetime(f.day, errors="coerce")),
+    "dtype of one file": lambda f: f.n.where(f.n < 30),
+    "map": lambda f: f.k.map({0: 10, 1: 20}, meta=("k", "int64")),
+    "labels": lambda f: f[["n", "k"]].apply(lambda row: row.n * row.name, axis=1, meta=(None, "int64")),
+    "after a join": lambda f: (lambda it: it.n.groupby(it.s.str.upper()).sum())(f.merge(f[["k"]], on="k")),
+}
+
+
+@pytest.fixture(autouse=True)
+def _on_for_small_inputs(client):
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+@pytest.fixture(scope="module")
+def rows(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("rows")
+    for number in range(2):
+        DATA[number * 30 :][:30].to_parquet(folder / f"{number}.parquet", index=False)
+    return dd.read_parquet(folder)
+
+
+@pytest.mark.filterwarnings("ignore:Parsing dates")
+@pytest.mark.parametrize("name", [*SQL, *BY_TASKS])
+def test_a_step_stays_native(rows, name, monkeypatch):
+    lazy = (SQL | BY_TASKS)[name](rows)
+    plan = starling.explain(lazy)
+    assert "Python" not in plan
+    assert ("by pandas" in plan) == (name in BY_TASKS)
+    expected = lazy.compute(scheduler="sync")
+    assert strict_difference(lazy.compute(), expected) is None
+    if name in BY_TASKS:
+        monkeypatch.setattr(step_execution, "_CASES_MAX", 0)
+        assert strict_difference(lazy.compute(), expected) is None
+    assert set(outcomes) == {"native"}
+
+
+def test_few_distinct_values_need_no_tasks(rows, client, monkeypatch):
+    monkeypatch.setattr(client, "map", lambda *_, **__: pytest.fail("the step has run as tasks"))
+    assert rows[rows.s.str.upper() == "B-3"].k.count().compute() == 12
+    assert outcomes == {"native": 1}
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        lambda x: (x * 1.1).round(2),
+        lambda x: (x + 1).clip(0, 5),
+        lambda x: (x / 2).fillna(1),
+        lambda x: (x.astype("int64") // 3 % 5) ** 2 / 2,
+        lambda x: x.where(x > 0, 0),
+        lambda x: x.between(0, 1).astype(float),
+        lambda x: x * x,
+    ],
+)
+def test_sql_grows_no_faster_than_the_expression(rows, step):
+    values = rows.x
+    for _ in range(12):
+        values = step(values)
+    assert len(re.findall(r"\bcol\d+", starling.explain(values.sum()))) < 40
+
+
+def test_a_function_gets_each_row_once_also_if_its_meta_is_wrong(rows, tmp_path):
+    def half(number):
+        with (tmp_path / "calls").open("a") as file:
+            file.write(f"{number}\n")
+        return number / 2
+
+    halves = rows.assign(half=rows.k.apply(half, meta=("k", "int64")))
+    results = dask.compute(halves.half.sum(), halves[halves.half > 1].groupby("k").half.max())
+    assert (results[0], results[1].to_dict(), outcomes) == (45, {3: 1.5}, {"native": 1})
+    assert len((tmp_path / "calls").read_text().split()) == len(DATA)
+
+
+def test_the_name_of_a_result_is_that_of_its_partitions(rows):
+    assert rows.k.map({0: 1.5}, meta=("other", "float64")).compute().name == "k"
+
+
+def test_steps_on_the_same_rows_share_their_tasks(rows):
+    lazy = rows.assign(a=rows.s.str.upper(), b=rows.t.dt.day_name()).groupby(["a", "b"]).n.sum()
+    plan = starling.explain(lazy)
+    assert (plan.count("CREATE TABLE"), plan.count("on the distinct values")) == (1, 2)
+    assert "by pandas" not in starling.explain(rows.assign(a=rows.s.str.upper()).n.sum())
+
+
+def test_an_error_is_that_of_pandas(rows):
+    with pytest.raises(ValueError, match="none"):
+        rows.amount.astype(float).sum().compute()
+
+
+def test_tasks_take_over_if_workers_lack_a_function(rows, monkeypatch):
+    def refuse(*_):
+        raise starling.StarlingError("the workers lack the functions of pandas: a node speaks protocol 10")
+
+    monkeypatch.setattr(execution, "fetch_rows", refuse)
+    assert rows.x.round().sum().compute() == DATA.x.round().sum()
+    assert not outcomes["failed"]
