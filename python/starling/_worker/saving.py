@@ -167,7 +167,8 @@ class Saver:
                 threading.Thread(target=self._serve, name="starling-journal", daemon=True).start()
 
     def _serve(self) -> None:
-        last_sync = last_use = time.monotonic()
+        # The first upload imports a library and connects, for which there may be no time when the process ends.
+        last_sync, last_use = time.monotonic() - SYNC_SECONDS, time.monotonic()
         while True:
             time.sleep(_TICK_SECONDS)
             self._save_backlog(_BACKLOG_PER_TICK)
