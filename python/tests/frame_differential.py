@@ -1,9 +1,11 @@
 """Differential testing of random dask.dataframe programs, on the engine and as Python tasks:
-`frame_differential.py SEED COUNT [--seconds N] [--matching PATTERN]`.
+`frame_differential.py SEED COUNT [--seconds N] [--matching PATTERN] [--timing]`.
 
 Whatever a program observes must be the same for both: values, dtypes, labels, order and partitions. A program that is
 native as a whole must also have pandas' values. The one exception is "Dask differs": the engine has pandas' values,
 and the tasks do not.
+
+A program is also flagged if its SQL grows faster than its expression, and with `--timing` if it is slow on the engine.
 """
 
 import argparse
@@ -25,6 +27,7 @@ from typing import Any, NamedTuple
 import dask
 from dask.dataframe.dask_expr._shuffle import divisions_lru
 from frame_comparison import difference_from_pandas, misalignment, single_precision, strict_difference
+from frame_growth import excess_growth, recorded_statements
 from frame_observations import COMPUTING_LINES, Context, Observation, Observed, choose_observations, compute
 from frame_programs import PANDAS, Generator, Program, evaluate
 from frame_sources import Sources, make_layouts, make_sources
@@ -48,7 +51,8 @@ SMALL_SOURCES = [
     *["store", "store", "store_hive", "row_groups", "arrow_fs"],
 ]
 LARGE_SOURCES = [*["padded"] * 5, "padded_many"]
-OUTCOMES = ["WRONG", "Dask differs", "fell back", "native", "declined", "refused by Dask"]
+FLAGGED = ("WRONG", "SQL GROWS", "SLOW")
+OUTCOMES = [*FLAGGED, "Dask differs", "fell back", "native", "declined", "refused by Dask"]
 """In order of precedence: a program's outcome is the first of these among its observations."""
 SEEDS_PER_DATA_SET = 100
 
@@ -110,7 +114,8 @@ class Trial:
     def check(self, observation: Observation) -> tuple[Verdict, Any]:
         """Observes the latest line. Also returns the collection that was stored, if any."""
         before = outcomes.copy()
-        actual = self.observe(observation, self.values[-1], self.engine)
+        with recorded_statements() as statements:
+            actual = self.observe(observation, self.values[-1], self.engine)
         counted = outcomes - before
         if isinstance(actual, starling.NativeError) and not counted["failed"]:
             if counted["native"]:
@@ -119,7 +124,10 @@ class Trial:
             elif observation not in COMPUTING_LINES.values():
                 return Verdict("declined"), None
         expected = self.observe(observation, self.values[-1], self.tasks)
-        verdict = self.judge(actual, expected, counted)._replace(observation=observation.__name__)
+        verdict = self.judge(actual, expected, counted)
+        if verdict.outcome != "WRONG" and (growth := excess_growth(self.values[-1], statements)):
+            verdict = Verdict("SQL GROWS", details=growth)
+        verdict = verdict._replace(observation=observation.__name__)
         return verdict, next((each.stored for each in (actual, expected) if isinstance(each, Observed)), None)
 
     def judge(self, actual: Observed | Exception, expected: Observed | Exception, counted: Counter[str]) -> Verdict:
@@ -195,15 +203,24 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
     return frames | more_frames, pandas_frames | more_pandas_frames
 
 
-def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources, pattern: str) -> list[str]:
+def run_seed(
+    client: starling.Client, folder: Path, seed: int, sources: Sources, pattern: str, is_timed: bool
+) -> list[str]:
     """Runs one seed, and returns its outcome labels. Prints the program if it is wrong or falls back."""
     mode = random.Random(f"mode {seed}").choice(["require", "require", "on", "on", "default"])
     program = Generator(seed, sources[1], LARGE_SOURCES if mode == "default" else SMALL_SOURCES).generate()
     if not re.search(pattern, "\n".join(program.lines), re.DOTALL):
         return []
     has_float32 = any(word in line for line in program.lines for word in ("half", "float32", "f4"))
-    with single_precision() if has_float32 else contextlib.nullcontext():
-        verdict = Trial(client, folder, seed, program, mode).run(sources)
+    if is_timed:
+        # It needs psutil, which not every environment has.
+        from frame_timing import time_program
+
+        outcome, details = time_program(client, folder, program, sources)
+        mode, verdict = "on", Verdict(outcome, details=details, observation="compute")
+    else:
+        with single_precision() if has_float32 else contextlib.nullcontext():
+            verdict = Trial(client, folder, seed, program, mode).run(sources)
     title = f"{verdict.outcome} ({verdict.kind})" if verdict.kind else verdict.outcome
     if verdict.details:
         heading = f"seed {seed}: {title}, mode {mode}, observation {verdict.observation}"
@@ -212,7 +229,9 @@ def run_seed(client: starling.Client, folder: Path, seed: int, sources: Sources,
     return ["programs", *{verdict.outcome, title}, *[f"{verdict.outcome} at default settings"] * is_by_default]
 
 
-def run(client: starling.Client, folder: Path, seeds: Iterable[int], pattern: str = "") -> Counter[str]:
+def run(
+    client: starling.Client, folder: Path, seeds: Iterable[int], pattern: str = "", is_timed: bool = False
+) -> Counter[str]:
     """Counts the `OUTCOMES`, and also the kinds of wrong results. "native" means that the engine ran, and was right."""
     counts: Counter[str] = Counter()
     with warnings.catch_warnings():
@@ -221,7 +240,7 @@ def run(client: starling.Client, folder: Path, seeds: Iterable[int], pattern: st
             (data := folder / str(number)).mkdir()
             sources = load_sources(client, data, number)
             for seed in batch:
-                counts.update(run_seed(client, data, seed, sources, pattern))
+                counts.update(run_seed(client, data, seed, sources, pattern, is_timed))
             shutil.rmtree(data)
     return counts
 
@@ -233,19 +252,20 @@ def main() -> bool:
     parser.add_argument("count", type=int, help="the number of seeds")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="start no program after this time")
     parser.add_argument("--matching", default="", help="run only programs in which this regular expression occurs")
+    parser.add_argument("--timing", action="store_true", help="compare CPU time over large tables, and not results")
     arguments = parser.parse_args()
     deadline = time.monotonic() + arguments.seconds
     seeds = takewhile(lambda _: time.monotonic() < deadline, range(arguments.seed, arguments.seed + arguments.count))
     # For the workers.
     os.environ["PYTHONWARNINGS"] = "ignore"
     with starling.Client(n_workers=2, threads_per_worker=1) as client, tempfile.TemporaryDirectory() as folder:
-        found = run(client, Path(folder), seeds, arguments.matching)
+        found = run(client, Path(folder), seeds, arguments.matching, arguments.timing)
     print(dict(sorted(found.items())))
     print(
         f"{found['programs']} programs from seed {arguments.seed} on, with {outcomes['native']} computations on the "
         f"engine, {outcomes['declined']} declined and {outcomes['failed']} that fell back to tasks"
     )
-    return found["WRONG"] > 0
+    return any(found[outcome] for outcome in FLAGGED)
 
 
 if __name__ == "__main__":

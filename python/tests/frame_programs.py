@@ -8,6 +8,7 @@ import dask.dataframe as dd
 import numpy as np
 import pandas as pd
 from frame_aggregations import AGGREGATIONS
+from frame_growth import nested_step
 from frame_templates import TEMPLATES, WORDS
 
 AGGREGATES = ["min", "max", "count", "size", "sum", "mean", "std", "var", "median"]
@@ -98,6 +99,8 @@ class Generator:
             return self.apply([self.assign, self.assign, self.filter], attempts=3)
         if random.Random(f"written join {self.seed}").random() < 0.1:
             return self.written_join()
+        if random.Random(f"nested {self.seed}").random() < 0.04:
+            return self.apply([lambda: nested_step(self), self.finish], attempts=3)
         if random.Random(f"aggregation {self.seed}").random() < 0.15:
             before = self.rng.choices([self.assign, self.filter, self.merge, self.sort], k=self.pick(0, 0, 1))
             return self.apply([*before, lambda: self.pick(*AGGREGATIONS)(self)], attempts=5)
@@ -181,15 +184,19 @@ class Generator:
     def expression(self, kind, depth=2):
         if depth == 0 or kind not in TEMPLATES or (depth == 1 and self.rng.random() < 0.6):
             return f"f[{self.names(kind)[0]!r}]"
+        return self.fill(self.pick(*TEMPLATES[kind]), depth - 1)
+
+    def fill(self, template, depth):
+        """A template with random words, and operands of this depth."""
         generator = self
 
         class Parts(dict):
             def __missing__(self, name):
                 if name in WORDS:
                     return generator.pick(*WORDS[name])
-                return generator.expression(None if name == "any" else name, depth - 1)
+                return generator.expression(None if name == "any" else name, depth)
 
-        return f"({self.pick(*TEMPLATES[kind]).format_map(Parts())})"
+        return f"({template.format_map(Parts())})"
 
     def assign(self):
         value = self.expression(self.pick("number", "number", "boolean", "string"))

@@ -58,7 +58,7 @@ def revenue(joined):
 
 def test_random_programs_agree_with_pandas(client, tmp_path):
     found = frame_differential.run(client, tmp_path, SEEDS)
-    assert found["WRONG"] == 0
+    assert [outcome for outcome in frame_differential.FLAGGED if found[outcome]] == []
     assert found["native"] >= len(SEEDS) * 3 // 10
 
 
