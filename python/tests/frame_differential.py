@@ -44,7 +44,7 @@ TASKS = {"starling.native": "off", "dataframe.shuffle.method": "tasks"}
 SMALL_SOURCES = [
     *["files", "pair"] * 8,
     *["file", "typed"] * 5,
-    *["arrow", "categories"] * 3,
+    *["arrow", "persisted_categories"] * 3,
     *["many", "late", "memory", "blocks", "persisted"] * 3,
     *["csv", "options0", "options1", "hive", "filtered"] * 2,
     "staged",
@@ -198,8 +198,8 @@ def load_sources(client: starling.Client, folder: Path, seed: int) -> Sources:
         pandas_frames["persisted"] = pandas_frames["files"].astype({"gap": float})
         # Persisted with unknown categories. Those of `s` are usually the same in both partitions.
         unknown = more_frames["pair"].astype({"gap": float, "s": "category", 'S "1"': "category"})
-        frames["categories"] = unknown[["k", "n", "x", "s", 'S "1"', "flag"]].persist()
-        pandas_frames["categories"] = frames["categories"].compute()
+        frames["persisted_categories"] = unknown[["k", "n", "x", "s", 'S "1"', "flag"]].persist()
+        pandas_frames["persisted_categories"] = frames["persisted_categories"].compute()
     return frames | more_frames, pandas_frames | more_pandas_frames
 
 
