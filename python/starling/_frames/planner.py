@@ -82,6 +82,9 @@ class Plan:
 
     def is_repeatable(self) -> bool:
         """True if the engine's part takes no rows from the user's functions."""
+        names = {name for fragment in self.fragments.values() for name in fragment.names}
+        if self.translator.python_steps.steps_for(names, Evaluation.USER_FUNCTION):
+            return False
         return all(map(_is_repeatable, walk(table.expr for table in self.python_tables.values())))
 
     def python_sources(self, names: set[str]) -> tuple[dict[str, list[Field]], PlanRequest]:
@@ -253,7 +256,7 @@ class _Planner:
             raise Decline(NEEDS_OPTIMIZER)
         fragments = [fragment, *self._plan.fragments.values()]
         if calls := steps.steps_for({name for item in fragments for name in item.names}, Evaluation.USER_FUNCTION):
-            require(self._request.may_wait, "futures of rows that come from the program's functions")
+            require(self._request.may_wait, _USER_FUNCTIONS)
             sources = {expr._name for expr in walk(it.expr for item in fragments for it in item.python_tables.values())}
             runs_once = len({step.key for step in calls}) == len(calls) and sources.isdisjoint(
                 it.expr._name for it in calls
