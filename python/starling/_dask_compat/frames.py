@@ -83,7 +83,7 @@ class CsvRead(NamedTuple):
     """The option `enforce`."""
     has_all_blocks: bool
     """False if the expression selects partitions."""
-    function: Any
+    function: Callable[..., pd.DataFrame]
     """It takes a block's arguments and the keyword `columns`, and returns the partition."""
 
 
@@ -102,7 +102,12 @@ def csv_read(from_map: Any) -> CsvRead | None:
         selected = from_map.operand("_partitions")
         return CsvRead(
             blocks if selected is None else [blocks[number] for number in selected],
-            *(keywords[name] for name in ("reader", "kwargs", "header", "head", "colname", "enforce")),
+            reader=keywords["reader"],
+            options=keywords["kwargs"],
+            header=keywords["header"],
+            sample=keywords["head"],
+            path_column=keywords["colname"],
+            checks_columns=keywords["enforce"],
             has_all_blocks=selected is None,
             function=from_map.func,
         )
