@@ -13,7 +13,7 @@ use super::listing::{FileEntry, Found};
 use super::stamp::{modified, same_time};
 
 /// The largest number of files in a node's listing.
-pub const FILES_MAX: usize = 100_000;
+pub const FILES_MAX: usize = 250_000;
 /// The largest number of directory entries that a node checks for one listing.
 const ENTRIES_MAX: usize = 10 * FILES_MAX;
 /// The largest depth of directories. Deeper ones are probably a loop of symbolic links.
