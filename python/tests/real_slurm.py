@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import time
@@ -153,3 +154,41 @@ with SLURMRunner() as runner, Client(runner) as client:
     command = ["srun", "--nodes=2", "--ntasks=4", sys.executable, "-m", "starling", "-c", script]
     job = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_SECONDS)
     assert (job.returncode, job.stdout, list(Path().glob("*.json"))) == (3, "[2, 3]\n", [])
+
+
+RESUMED_PROGRAM = """
+import os, time, dask.dataframe as dd, pandas as pd
+from dask.distributed import Client
+
+def costly(part):
+    # Four partitions use up an allocation, however fast the machine is.
+    with open("allocation-" + os.environ["SLURM_ARRAY_TASK_ID"], "a") as log:
+        if log.tell() == 4:
+            time.sleep(600)
+        log.write(".")
+    return part * 2
+
+if __name__ == "__main__":
+    with Client(n_workers=1, threads_per_worker=1, dashboard_address=None):
+        frame = dd.from_pandas(pd.DataFrame({"x": range(24)}), npartitions=12)
+        frame.map_partitions(costly, meta=frame).to_parquet("out", overwrite=True)
+"""
+
+
+def test_a_write_continues_after_two_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    import pandas as pd
+
+    manual = (Path(__file__).parents[2] / "docs/resume.md").read_text()
+    Path("job").write_text(next(block for block in re.findall(r"```sh\n(.*?)```", manual, re.S) if "#SBATCH" in block))
+    Path("analysis.py").write_text(RESUMED_PROGRAM)
+    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    job = run("sbatch", "--parsable", "--time=1", "job")
+    # Slurm checks the wall time every 30 s.
+    deadline = time.monotonic() + 600
+    while jobs() and time.monotonic() < deadline:
+        time.sleep(2)
+    logs = [file.read_text() for file in sorted(Path().glob(f"slurm-{job}_*.out"))]
+    assert ["DUE TO TIME LIMIT" in log for log in logs] == [True, True, False], logs
+    assert [file.read_text() for file in sorted(Path().glob("allocation-*"))] == ["...."] * 3, logs
+    assert sorted(pd.read_parquet("out").x) == list(range(0, 48, 2))
+    assert os.listdir("journal") == []

@@ -39,7 +39,7 @@ def s3_options() -> Iterator[dict[str, Any]]:
     server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
     url = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
-    yield {"key": "test", "secret": "test", "endpoint_url": url, "client_kwargs": {"region_name": "us-east-1"}}
+    yield {"key": "test", "secret": "test", "endpoint_url": url, "client_kwargs": {"region_name": "eu-west-1"}}
     server.stop()
 
 

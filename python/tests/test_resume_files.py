@@ -108,12 +108,14 @@ def test_a_deleted_dataset_and_a_changed_file_are_written_again(runs: Runs, stor
 
 
 @pytest.mark.parametrize("options", [{}, {"overwrite": True}, {"append": True}], ids=lambda it: "-".join(it))
+@pytest.mark.full_program
 def test_rows_that_move_to_another_partition_are_not_doubled(runs: Runs, store: Store, options: Any) -> None:
     def program() -> None:
         frame = dd.read_csv(store / "in/*.csv", blocksize=None, storage_options=store.options)
         write(store, costly(runs, frame), partition_on="key", **options)
 
     write_inputs(store, "csv")
+    store.write("out/_SUCCESS", b"")
     runs.run(program)
     write_inputs(store, "csv", [2], key=7)
     if not options:
@@ -132,6 +134,7 @@ def test_files_with_random_names_are_not_doubled(runs: Runs, store: Store) -> No
 
 
 @pytest.mark.parametrize("reads", [False, True])
+@pytest.mark.full_program
 def test_a_series_of_appends_continues(runs: Runs, store: Store, reads: bool) -> None:
     def program() -> list[int]:
         sums = []
@@ -190,6 +193,7 @@ READERS: dict[str, tuple[str, Callable[..., Any]]] = {
 
 
 @pytest.mark.parametrize("reader", READERS)
+@pytest.mark.full_program
 def test_only_the_tasks_of_changed_files_run_again(runs: Runs, store: Store, reader: str) -> None:
     kind, read = READERS[reader]
 
@@ -208,6 +212,7 @@ def test_only_the_tasks_of_changed_files_run_again(runs: Runs, store: Store, rea
     assert (runs.run(program), runs.result.count("9")) == (0, 2)
 
 
+@pytest.mark.full_program
 def test_the_files_of_the_arrow_reader_are_stamped(runs: Runs, tmp_path: Path) -> None:
     def program() -> int:
         return costly(runs, dd.read_parquet(store / "in", filesystem="arrow")).key.sum().compute()
@@ -220,6 +225,7 @@ def test_the_files_of_the_arrow_reader_are_stamped(runs: Runs, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("reader", ["open_mfdataset", "from_npy_stack", "hdf5", "memmap"])
+@pytest.mark.full_program
 def test_the_files_of_arrays_are_stamped(runs: Runs, tmp_path: Path, reader: str) -> None:
     import h5py
 
@@ -251,6 +257,7 @@ def test_the_files_of_arrays_are_stamped(runs: Runs, tmp_path: Path, reader: str
 
 
 @pytest.mark.parametrize("writer", ["to_csv", "to_json", "to_textfiles"])
+@pytest.mark.full_program
 def test_text_files_continue(runs: Runs, store: Store, writer: str) -> None:
     def program() -> None:
         data = costly(runs, rows())
@@ -264,6 +271,7 @@ def test_text_files_continue(runs: Runs, store: Store, writer: str) -> None:
     assert [store.fs.size(store / f"out/{name}") > 0 for name in store.files("out")] == [True] * PARTS
 
 
+@pytest.mark.full_program
 def test_single_files_start_over(runs: Runs, tmp_path: Path) -> None:
     def program() -> None:
         array = da.arange(8, chunks=2).map_blocks(runs.work, meta=np.ones(0, int))
@@ -290,6 +298,7 @@ def test_an_append_to_a_csv_file_is_skipped_or_refused(runs: Runs, tmp_path: Pat
     assert list(map(int, file.read_text().split())) == list(range(-1, 2 * PARTS))
 
 
+@pytest.mark.full_program
 def test_to_sql_starts_over_or_is_refused(runs: Runs, tmp_path: Path) -> None:
     def program(table: str, if_exists: str) -> Callable[[], None]:
         return lambda: costly(runs, rows()).to_sql(table, f"sqlite:///{tmp_path}/db", if_exists=if_exists)

@@ -68,9 +68,8 @@ def select_chunks(array: Any, index: Any) -> Chunks | None:
     if len(index) > array.ndim or not all(isinstance(it, (slice, numbers.Integral)) for it in index):
         return None
     axes, are_whole, ranges = [], True, []
-    for item, length, width in itertools.zip_longest(
-        index, array.shape, array.shards or array.chunks, fillvalue=slice(None)
-    ):
+    index += (slice(None),) * (array.ndim - len(index))
+    for item, length, width in zip(index, array.shape, array.shards or array.chunks, strict=True):
         ranges.append(item.indices(length) if isinstance(item, slice) else int(item))
         if not isinstance(item, slice):
             item = slice(item, item + 1 or None)

@@ -167,6 +167,8 @@ def _undo_append(target: Target, earlier: WriteCall, source: str | None, shapes:
             f"an earlier run has appended to {target.url}, and {cause}: "
             f"to undo that append, resize the arrays to {before}, {START_OVER}"
         )
+    if target.location.fs is None:
+        target.location.remove_files([name for name, _ in target.location.walk() if name.endswith(".partial")])
     for name in before:
         if now[name] != before[name]:
             zarr_layout.write_shape(target.location.join(name), before[name])
