@@ -90,7 +90,7 @@ def _is_naive_time(column: Column) -> bool:
 
 
 def _tick_ns(column: Column) -> int:
-    return int(np.timedelta64(1, np.datetime_data(column.dtype)[0]) // np.timedelta64(1, "ns"))
+    return int(pd.Timedelta(1, np.datetime_data(column.dtype)[0]).value)
 
 
 def _count_periods(column: Column, period_ns: int) -> str:

@@ -235,6 +235,7 @@ def clip(low: Any, high: Any, column: Column) -> Column:
     bounds = [bound for bound in (low, high) if bound is not None]
     require(not any(literal_like(column, bound).may_be_null for bound in bounds), "clip with NaN")
     require(bounds == sorted(bounds), "clip with reversed bounds")
+    wide: Dtype
     if column.kind is Kind.FLOAT:
         wide, limits = FLOAT64, [literal(-math.inf).sql, literal(math.inf).sql]
     else:

@@ -110,7 +110,7 @@ class PythonSteps:
         """Returns the step's column, which is valid for the frame's rows and for any subset of them."""
         layout = _layout_of(frame) if step.needs_layout and has_layout else None
         stage = self._stage_for(frame, step, layout)
-        name, needed = self._ctes.new_name("col"), {}
+        name, needed = self._ctes.new_name("col"), dict[str, str]()
         self.operand_names[name] = []
         for operand in step.operands:
             source = self._name_of(operand)

@@ -73,7 +73,7 @@ class StageRun:
         shows_dtypes = self._shows_partitions and any(step.needs_layout for step in steps)
         if self.has_run or not is_by_value or shows_dtypes or statement.is_costly or self._reads_stored_table:
             return False
-        stage, formulas = self._steps.stages[self._names[0]], {}
+        stage, formulas = self._steps.stages[self._names[0]], dict[str, str]()
         texts, shapes = {alias: text for text, alias in stage.inputs.items()}, self._shapes(self._names)
         if any(kind_of(shape.dtypes[0]) not in _KEY_KINDS for shape in shapes.values()):
             return False

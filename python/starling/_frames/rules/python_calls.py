@@ -224,7 +224,7 @@ class _StepBuilder:
         if source.ndim == 2:
             require(labels_of(source) == labels_of(expr._meta), "a step that changes the columns")
             label, dtypes = source.columns[position], expr.operand("dtypes") if self._operation == "AsType" else None
-            if hasattr(dtypes, "keys"):
+            if dtypes is not None and hasattr(dtypes, "keys"):
                 require(label in dtypes, "an unchanged column")
                 function = operator.methodcaller("astype", dtypes[label])
             else:
