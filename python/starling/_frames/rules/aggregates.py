@@ -35,7 +35,7 @@ GROUPINGS: Final = tuple(
         *("First", "Last", "IdxMin", "IdxMax", "GroupbyAggregation"),
     )
 )
-_FUNCTION_NAMES: Final = {
+_FUNCTION_NAMES: Final[dict[Any, str]] = {
     np.sum: "sum",
     np.mean: "mean",
     np.min: "min",

@@ -24,7 +24,7 @@ RESAMPLINGS: Final = tuple(
 )
 _FILLED_WITH_ZERO: Final = ("sum", "count", "size", "nunique")
 _MONTHS: Final = {"MS": 1, "ME": 1, "QS-JAN": 3, "QE-DEC": 3, "YS-JAN": 12, "YE-DEC": 12}
-_DAY: Final = np.timedelta64(1, "D")
+_DAY_NS: Final = 86_400 * 10**9
 _EPOCH_WEEKDAY: Final = 3
 
 
@@ -75,18 +75,18 @@ def _resample(translate: Translator, expr: Expr) -> Frame:
 
 
 def _bins(offset: pd.DateOffset, dtype: Dtype) -> _Bins:
-    tick = np.timedelta64(1, np.datetime_data(dtype)[0])
-    day = int(_DAY // tick)
+    tick = int(pd.Timedelta(1, np.datetime_data(dtype)[0]).value)
+    day = _DAY_NS // tick
 
     def floor(time: str, step: int) -> str:
         ticks = f"arrow_cast({time}, 'Int64')"
         return f"({ticks} / {step} - CAST({ticks} % {step} < 0 AS BIGINT))"
 
     if isinstance(offset, (pd.offsets.Tick, pd.offsets.Day)):
-        length = np.timedelta64(offset.nanos, "ns")
+        length = int(offset.nanos)
         # Otherwise the bins depend on the first day, and so in Dask on the partitions.
-        if offset.n > 0 and not _DAY % length and not length % tick:
-            step = int(length // tick)
+        if offset.n > 0 and not _DAY_NS % length and not length % tick:
+            step = length // tick
             return _Bins(lambda time: floor(time, step), lambda number: f"({number} * {step})")
     elif type(offset) is pd.offsets.Week and offset.n == 1 and offset.weekday is not None:
         end = (offset.weekday - _EPOCH_WEEKDAY) % 7
