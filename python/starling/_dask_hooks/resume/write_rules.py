@@ -34,6 +34,8 @@ def _store_block(job: Job, call: Call) -> Effect | None:
         index = fuse_slice(region, index) if index else region
     if (chunks := zarr_layout.select_chunks(array, index)) is None:
         return None
+    if not chunks.are_whole:
+        job.count({"tasks write parts of Zarr chunks or shards: use chunks that are multiples of these": 0})
     options = without_computed((), {name: arguments.get(name) for name in ("x", "return_stored", "load_stored")})
     identity = source.identity, chunks.ranges, options
     # With `return_stored`, the result may be the array, which holds the credentials of its store.
@@ -74,12 +76,14 @@ def _close_store(job: Job, call: Call) -> Effect | None:
 
 
 def _write_open_file(job: Job, call: Call) -> Effect | None:
-    """For `to_csv`, `to_json` and `to_textfiles`. A task that appends always runs."""
+    """For `to_csv`, `to_json` and `to_textfiles`."""
     if len(call.args) < 2 or not read_rules.is_open_file(file := call.args[1]):
         return None
+    if "a" in file.mode:
+        raise rules.NotResumableError("to_csv appends to a file, as with single_file=True")
     folder, name = Location.of(file.path, file.fs).split()
     args = call.args[0], read_rules.describe_open_file(file), *call.args[2:]
-    return Effect(without_computed(args, call.kwargs), outputs=Files(folder, [name], "a" not in file.mode))
+    return Effect(without_computed(args, call.kwargs), outputs=Files(folder, [name]))
 
 
 def _save_array(job: Job, call: Call) -> Effect | None:
