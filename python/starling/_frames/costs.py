@@ -190,8 +190,8 @@ def _estimate_bytes(leaf: Expr) -> int:
         if operation == "ReadParquetFSSpec":
             info = parquet_dataset(leaf)
             return _estimate_file_bytes(info.dataset.files, info.filesystem)
-        if operation == "ReadParquetPyarrowFS" and all(sizes := arrow_files(leaf).sizes):
-            return sum(filter(None, sizes))
+        if operation == "ReadParquetPyarrowFS" and all(file_sizes := arrow_files(leaf).sizes):
+            return sum(filter(None, file_sizes))
         if operation == "FromMapProjectable":
             return csv_bytes(require_csv(leaf))
         if operation in ("FromPandas", "FromPandasDivisions"):

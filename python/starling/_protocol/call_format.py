@@ -148,7 +148,7 @@ PickledCall: TypeAlias = tuple[list[Buffer], list[Input]]
 
 def with_ticket(piece: Buffer, ticket: bytes) -> bytes:
     """Appends a ticket to the first buffer of a call. Its first byte has the flags that announce it."""
-    return b"%b%c%b%b" % (piece[:2], piece[2] | ticket[0], piece[3:], ticket)
+    return b"".join((piece[:2], bytes((piece[2] | ticket[0],)), piece[3:], ticket))
 
 
 class Parts:

@@ -99,7 +99,7 @@ class SubmitMethods(ClientBase):
         options = _options(workers, resources, retries, priority, allow_other_workers, function.name, timeout_ms=limit)
         if actor or actors:
             return submit_actor(self, func, args, kwargs, options, key)
-        resumable = self._job and self._resumable_calls(func, function, kwargs, pure)
+        resumable = self._resumable_calls(func, function, kwargs, pure) if self._job else None
         return self._submit(function, args, kwargs, key, pure, options, resumable)
 
     def _resumable_calls(
@@ -108,7 +108,7 @@ class SubmitMethods(ClientBase):
         # The engine's own calls inspect files, or have effects.
         is_internal = str(getattr(func, "__module__", "")).startswith(_ENGINE_PACKAGES)
         job = None if is_internal else self._active_job()
-        return job and _resumable_calls_class()(job, self._session, func, function, kwargs, pure)
+        return _resumable_calls_class()(job, self._session, func, function, kwargs, pure) if job else None
 
     def _pickle_function(self, func: Callable[..., Any]) -> call_format.PickledFunction:
         """Pickles a function, whose calls get new keys after a module has been reloaded. Raises `ClusterLost` if the
@@ -225,7 +225,7 @@ class SubmitMethods(ClientBase):
                 submit_actor(self, func, args, kwargs, options, actor_key)
                 for args, actor_key in zip(calls, keys, strict=True)
             ]
-        resumable = self._job and self._resumable_calls(func, function, kwargs, pure)
+        resumable = self._resumable_calls(func, function, kwargs, pure) if self._job else None
         if _should_share(func, function, len(calls)):
             self._share_function(function, options_of("function"))
         elif len(calls) >= _SHARED_FUNCTION_CALLS_MIN:

@@ -54,5 +54,5 @@ def _describe_job(job: Contents) -> Iterator[str]:
     yield f"{counted(len(job.values) - truncated, 'saved result')}, and the files of {counted(len(job.stamps), 'task')}"
     yield from [f"damaged: {counted(truncated, 'result')} in truncated files"] * bool(truncated)
     yield from [f"{'results':>10} {'bytes':>16} {'task seconds':>14}  task"] * bool(totals)
-    for label, (count, size, seconds) in sorted(totals.items(), key=lambda item: -item[1][2])[:_LABELS_MAX]:
-        yield f"{count:>10,} {size:>16,} {seconds:>14,.1f}  {label}"
+    for label, (count, nbytes, seconds) in sorted(totals.items(), key=lambda item: -item[1][2])[:_LABELS_MAX]:
+        yield f"{count:>10,} {nbytes:>16,} {seconds:>14,.1f}  {label}"

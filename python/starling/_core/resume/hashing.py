@@ -288,7 +288,7 @@ class _Pickler(serialization._CustomPickler):
             if self._hasher.may_be_path(value):
                 self._facts.paths[value] = True
             # Unlike the string, a new object is never replaced by a reference to an earlier one.
-            return b"s" + value.encode(errors="surrogatepass")
+            return b"s" + str.encode(value, errors="surrogatepass")
         if value is self._root or kind is bytes or _method_for(kind) is None:
             return None
         return b"h" + self._hasher._hash(value, self._facts)
@@ -313,8 +313,7 @@ _EXACT_METHODS: Final[dict[type, _Method]] = {
 }
 
 
-@functools.lru_cache(4096)
-def _method_for(kind: type) -> _Method | None:
+def _find_method(kind: type) -> _Method | None:
     """How the instances of a class are hashed, unless it is by their pickles."""
     if kind in _EXACT_METHODS:
         return _EXACT_METHODS[kind]
@@ -330,6 +329,9 @@ def _method_for(kind: type) -> _Method | None:
         if name.partition(":")[2] in _OPAQUE_CLASSES and str(kind.__module__).startswith(_OPAQUE_PACKAGES):
             return Hasher._hash_buffers
     return None
+
+
+_method_for: Final[Callable[[type], _Method | None]] = functools.lru_cache(4096)(_find_method)
 
 
 def _apply_rule(name: str, hasher: Hasher, value: Any, facts: Facts) -> bytes:

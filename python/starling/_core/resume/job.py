@@ -292,12 +292,14 @@ class Job:
                     text = f"the worker {name!r} has an older release, and saves no results in the journal: upgrade it"
                     _show_warning(text)
 
+    def _check_all_workers(self) -> None:
+        for session in list(self._remote_sessions):
+            self.check_workers(session)
+
     def _serve(self) -> None:
         next_summary, published = 0.0, None
         while not self._closed.is_set():
-            for session in list(self._remote_sessions):
-                self.check_workers(session)
-            session = None
+            self._check_all_workers()
             if self._closed.wait(SYNC_SECONDS):
                 return
             self.writer.sync()

@@ -38,7 +38,7 @@ def write_parquet(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
     arguments = call.arguments
     if arguments["overwrite"] and arguments["append"]:
         return write(*call.args, **call.kwargs)
-    options = arguments["filesystem"], {}, {}, arguments["storage_options"]
+    options: tuple[Any, ...] = arguments["filesystem"], {}, {}, arguments["storage_options"]
     fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
     target = run.files.targets.open(Location.of(path, fs))
     if target.call_count == 0 and target.earlier_calls:

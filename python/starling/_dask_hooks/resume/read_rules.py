@@ -96,7 +96,8 @@ def _read_open_file(job: Job, call: Call) -> Effect | None:
 
 def _parse_csv(job: Job, call: Call) -> Effect | None:
     """Each task has the first rows of the first file, and uses only their types."""
-    if not hasattr(head := call.kwargs.get("head"), "iloc"):
+    head: Any = call.kwargs.get("head")
+    if not hasattr(head, "iloc"):
         return None
     empty = once_per_submission("head", head, lambda: head.iloc[:0].copy())
     return Effect(without_computed(call.args, {**call.kwargs, "head": empty}))

@@ -227,7 +227,7 @@ class Planner:
             Task(None, suspects.check_attempts, TaskRef(shuffle.plan_key), target),
         )
         for key in (output, *self._dependents.get(output, ())):
-            node = nodes.get(key)
+            node: Any = nodes.get(key)
             if type(node) is Task and node.func is not pieces.cut_partition:
                 self._graph.update({key: Task(key, suspects.after_check, check, node)})
 

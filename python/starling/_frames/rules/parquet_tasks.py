@@ -164,7 +164,7 @@ def _layout(fields: list[Field], schema: pa.Schema, nulls: Collection[str], is_p
         if field.source != "column" or isinstance(field.dtype, pd.CategoricalDtype) or field.key not in stored:
             return False
         is_widened = field.key in floats and pa.types.is_integer(stored[field.key])
-        return is_widened or normalize_type(stored[field.key]) == arrow_type(field.dtype)
+        return bool(is_widened or normalize_type(stored[field.key]) == arrow_type(field.dtype))
 
     is_direct = is_plain and all(map(is_unchanged, columns))
     types = {it.key: (stored[it.key], can_hold_missing(it.dtype)) for it in columns} if is_direct else None

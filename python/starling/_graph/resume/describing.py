@@ -166,7 +166,8 @@ class Describer:
             function = self._functions[id(node.func)] = self._describe_function(key, node)
         if function is None:
             return None
-        literals, inputs = [], []
+        literals: list[Any] = []
+        inputs = []
         for argument in (*node.args, *node.kwargs.values()) if node.kwargs else node.args:
             if type(argument) is TaskRef:
                 inputs.append(argument.key)
@@ -221,7 +222,8 @@ class Describer:
         data = [self._data_node(name) for name in inputs]
         values = {Kind.LITERAL: literals, Kind.INPUT: [rules.COMPUTED if it is None else it.value for it in data]}
         values[Kind.CALL] = []
-        identities, described, others = [], set(), {shape.result}
+        described: set[Any] = set()
+        identities, others = [], {shape.result}
         for operands, keywords in shape.calls:
             function, *arguments = (values[Kind(kind)][at] for kind, at in operands)
             count, encoded = len(arguments) - len(keywords), None
@@ -236,7 +238,7 @@ class Describer:
         return [*(None if (Kind.LITERAL, at) in omitted else it for at, it in enumerate(literals)), *identities], kept
 
     def _data_node(self, key: Key) -> DataNode | None:
-        node = self._nodes.get(key)
+        node: Any = self._nodes.get(key)
         node = self._nodes.get(node.target) if type(node) is Alias else node
         return node if type(node) is DataNode and key not in self._existing else None
 

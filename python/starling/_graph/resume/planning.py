@@ -114,7 +114,8 @@ class ResumePlan:
                 in_graph = seen[fingerprint] = seen.get(fingerprint, -1) + 1
                 in_run = 0
                 if (traits is not None and traits.is_impure) or key in outputs:
-                    in_run = occurrences[token] = occurrences.get(token := hash(fingerprint) + in_graph, -1) + 1
+                    token = hash(fingerprint) + in_graph
+                    in_run = occurrences[token] = occurrences.get(token, -1) + 1
                 if in_graph or in_run:
                     self._suffixes[key] = b" %d %d" % (in_graph, in_run)
                     fingerprint = digest(fingerprint + self._suffixes[key])
@@ -238,7 +239,8 @@ class ResumePlan:
 
     def _protect_draws(self, uses: collections.Counter[Key]) -> None:
         """Prefers the first result after each impure task that several tasks take, or that later graphs may take."""
-        graph, unprotected = self._graph, set()
+        graph = self._graph
+        unprotected: set[Key] = set()
         for key, (local, inputs, _) in self._tasks.items():
             if key in self._impure or not unprotected.isdisjoint(inputs):
                 if uses[key] + (key in self._outputs) * (1 + graph.keeps_futures) < 2:

@@ -130,5 +130,5 @@ def _find_key(job: Job, session: Session, roots: list[Any]) -> tuple[bytes, dict
     traits.input_stamps += repr(file_stamps).encode()
     traits.paths = {}
     key, _, change = identity.locate(job, digest(b"%b %d" % (fingerprint, occurrence)), traits)
-    job.count(**({change: 1} if change else {}))
+    job.count(None, **({change: 1} if change else {}))
     return key, file_stamps

@@ -150,7 +150,8 @@ class Writer:
             # The folder is never created here: it is missing once the job has finished.
             path = os.path.join(self._folder.location, name)
             segment.descriptors[name] = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        for rest in map(memoryview, pieces):
+        for piece in pieces:
+            rest = memoryview(piece)
             while rest:
                 rest = rest[os.write(segment.descriptors[name], rest) :]
 
