@@ -102,6 +102,11 @@ def test_tasks_read_what_the_engine_refuses(tmp_path, caplog, tail):
     assert "which tasks parse" in starling.explain(sizes)
 
 
+@pytest.mark.parametrize("text", ["\n" + PLAIN, '"a\na"' + PLAIN[1:]], ids=["blank line", "quoted newline"])
+def test_the_header_need_not_be_the_first_line(tmp_path, text):
+    assert_as_dask(dd.read_csv(write(tmp_path, text)).c.sum())
+
+
 def test_tasks_write_numbers_among_text(tmp_path):
     paths = [write(tmp_path, PLAIN), write(tmp_path, "a,b,c\n1,007,2\n1,1.50,2\n", "numbers.csv")]
     dd.read_csv(paths).to_parquet(tmp_path / "out", write_index=False)
@@ -152,8 +157,15 @@ def test_a_narrow_reader_gives_the_partitions_of_dask(tmp_path, text, options, c
         pd.testing.assert_frame_equal(found, expected, check_exact=True)
 
 
-def test_workers_of_protocol_10_can_read_blocks(tmp_path):
+def test_a_date_parser_of_pandas_2_gets_the_dates(tmp_path):
+    rows = dd.read_csv(write(tmp_path, "d\n01/02/2024\n"), parse_dates=["d"])
+    read = csv_read(next(it for it in rows.expr.walk() if not it.dependencies()))
+    assert csv_tasks.block_reader(read, ["d"]) is not read.function
+    read = read._replace(options=read.options | {"date_parser": pd.to_datetime})
+    assert csv_tasks.block_reader(read, ["d"]) is read.function
 
+
+def test_workers_of_protocol_10_can_read_blocks(tmp_path):
     total = dd.read_csv(write(tmp_path, HEADER + ROWS), parse_dates=["day"]).day.max()
     table, *_ = make_plan(PlanRequest([total.expr], CostModel(0), is_result=True)).translator.tables.values()
     ((function, number, task, part),) = table.calls([field for field in table.fields if field.key == "day"])

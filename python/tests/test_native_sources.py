@@ -14,7 +14,7 @@ from fsspec.implementations.local import LocalFileSystem
 from pandas.testing import assert_series_equal
 
 import starling
-from starling._frames import planner
+from starling._frames import fallback, planner
 from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
@@ -24,7 +24,8 @@ SECRET = "not-a-real-key"
 
 
 @pytest.fixture(autouse=True)
-def _with_estimates(client):
+def _with_estimates(client, monkeypatch):
+    monkeypatch.setattr(fallback, "warn_failed", lambda error: pytest.fail(f"a warning about {error}"))
     outcomes.clear()
     with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 1000}):
         yield
@@ -77,7 +78,6 @@ def test_pending_partitions_go_to_the_engine(client, folder):
     assert_series_equal(lazy.compute(), totals(ROWS))
 
 
-@pytest.mark.filterwarnings("ignore::starling.NativeWarning")
 @pytest.mark.parametrize("change", [lambda part: part.astype({"key": float}), lambda part: part[["x", "id", "key"]]])
 def test_partitions_that_contradict_meta_fail_only_once(folder, change):
     rows = dd.read_parquet(folder)
@@ -118,6 +118,17 @@ def test_integers_with_nulls_in_a_store_are_floats(tmp_path):
     for number, values in enumerate([[1, 2, None], [3, 4, 5]]):
         pq.write_table(pa.table({"key": [0, 1, 0], "x": values}), tmp_path / f"{number}.parquet")
     assert_native(totals(read_from_store(tmp_path)))
+
+
+@pytest.mark.parametrize(("null_file", "partitions"), [(1, None), (0, [1, 2]), (0, [0, 1])])
+def test_integers_are_floats_only_if_a_selected_file_has_nulls(tmp_path, null_file, partitions):
+    for number in range(3):
+        values = [1, 2, None if number == null_file else 3]
+        pq.write_table(pa.table({"key": [0, 1, 0], "x": values}), tmp_path / f"{number}.parquet")
+    rows = read_from_store(tmp_path)
+    lazy = totals(rows.partitions[partitions] if partitions else rows)
+    assert_series_equal(lazy.compute(), lazy.compute(scheduler="sync"))
+    assert outcomes == {"native" if partitions == [1, 2] else "failed": 1}
 
 
 def test_a_file_that_the_engine_refuses_goes_to_dasks_reader(tmp_path):

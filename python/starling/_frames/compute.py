@@ -25,6 +25,7 @@ from starling._dask_compat.expressions import (
 from starling._diagnostics import summaries
 from starling._frames import fallback, self_checks
 from starling._frames.compare import difference, difference_of_partitions, tolerance_for
+from starling._frames.convert import MetaMismatch
 from starling._frames.costs import CostModel
 from starling._frames.decline import Decline
 from starling._frames.deferred import defer_plan, placeholders_of
@@ -214,7 +215,8 @@ def _handle_failure(client: Client, roots: list[Expr], plan: Plan | None, settin
     logger.info("Python's tasks take over, since the engine failed: %s", error)
     if isinstance(error, InternalsChanged):
         fallback.warn_changed([str(error)])
-    else:
+    # Dask's own `meta` is often wrong. A program notices that only if its functions run again.
+    elif not (MetaMismatch.__name__ in str(error) and plan and plan.is_repeatable()):
         fallback.warn_failed(error)
 
 

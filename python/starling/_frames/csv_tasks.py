@@ -30,6 +30,8 @@ _COMPRESSION_RATIO: Final = 4
 _REMOTE_SIZES_MAX: Final = 4
 """Each size may cost a request."""
 _DATE_SAMPLE_ROWS: Final = 20
+_DATE_OPTIONS: Final = frozenset(("date_parser", "dtype_backend"))
+"""They affect dates, and `_parse_dates` lacks them."""
 
 
 def narrow_task(expr: Expr, task: Task) -> Task:
@@ -80,7 +82,7 @@ def block_reader(read: CsvRead, columns: Collection[Any]) -> Callable[..., Any]:
         dtypes = dtype if isinstance(dtype, dict) else {} if dtype is None else dict.fromkeys(kept, dtype)
         numbers = set(read.sample.select_dtypes("number").columns) if pandas_quirks.PARSES_CSV_SLOWLY else set()
         changes["dtype"] = dtypes | {label: _SKIPPED for label in skipped if label not in numbers}
-        has_plain_dates = "dtype_backend" not in options and all(label in labels for label in dtypes)
+        has_plain_dates = _DATE_OPTIONS.isdisjoint(options) and all(label in labels for label in dtypes)
         dates = [it for it in dates if has_plain_dates and it not in dtypes and _is_naive_time(read.sample[it].dtype)]
     if not skipped and not dates:
         return read.function

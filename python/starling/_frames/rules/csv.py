@@ -97,5 +97,6 @@ def block_to_arrow(
     try:
         partition = read_block(*block, columns=columns)
     except Exception as error:
-        raise RuntimeError(f"cannot read block {number} of {name}: {error!r}") from error
+        # The `repr` of a `UnicodeDecodeError` has the text of the file.
+        raise RuntimeError(f"cannot read block {number} of {name}: {type(error).__name__}: {error}") from error
     return frame_to_arrow(partition.astype(strings) if strings else partition, number, fields, columns)

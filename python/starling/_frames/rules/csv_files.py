@@ -53,7 +53,7 @@ def add_shortcut(translate: Translator, read: CsvRead, frame: Frame, labels: Seq
     with contextlib.suppress(Decline):
         paths, delimiter, nulls = _require_plain_files(read), _require_delimiter(read), _require_nulls(read)
         _require_same_files(translate, read)
-        names = list(pd.read_csv(pa.BufferReader(read.header), sep=delimiter).columns)
+        names = _require_names(read.header, delimiter)
         # With one column, a line of spaces is blank for pandas, and a value for the engine.
         require(len(names) > 1, "CSV with one column")
         rows, positions = _first_rows(paths[0], delimiter, len(names)), {name: i for i, name in enumerate(names)}
@@ -93,6 +93,13 @@ def _require_delimiter(read: CsvRead) -> str:
     delimiter = read.options.get("delimiter") or read.options.get("sep", "," if read.reader is pd.read_csv else "\t")
     require(delimiter in tuple(",;|\t"), "this delimiter")
     return str(delimiter)
+
+
+def _require_names(header: bytes, delimiter: str) -> list[str]:
+    try:
+        return list(pd.read_csv(pa.BufferReader(header), sep=delimiter).columns)
+    except ValueError:
+        raise Decline("a header that is not exactly the first line") from None
 
 
 def _require_nulls(read: CsvRead) -> list[str]:

@@ -59,7 +59,7 @@ def scan_by_tasks(
     fields, schema = translate.fields_of(read._meta), info.dataset.schema
     if nulls is None:
         # pandas has not written nulls into columns that it has described as NumPy's integers.
-        is_unknown = schema.pandas_metadata is None and _may_hide_nulls(fields, schema)
+        is_unknown = schema.pandas_metadata is None and _should_sample_nulls(read, fields, schema)
         nulls = sample_nulls(dataset_version(read), info.filesystem.open, info.dataset.files) if is_unknown else ()
     is_plain = set(read.operand("kwargs") or ()) <= _READ_OPTIONS
 
@@ -96,7 +96,7 @@ def scan_arrow_files(translate: Translator, origin: Expr, read: Expr, buckets: S
     example = first.to_pandas(files.schema.remove_metadata().empty_table().select(names), **first.options)
     require(example.index.names == read._meta.index.names, "the labels of these files")
     fields = translate.fields_of(example)
-    is_unknown = _may_hide_nulls(fields, files.schema)
+    is_unknown = _should_sample_nulls(read, fields, files.schema)
     nulls = sample_nulls(dataset_version(read), files.filesystem.open_input_file, files.paths) if is_unknown else ()
 
     def calls(needed: list[Field]) -> list[tuple[Any, ...]]:
@@ -141,7 +141,10 @@ def _scan(
     )
 
 
-def _may_hide_nulls(fields: list[Field], schema: pa.Schema) -> bool:
+def _should_sample_nulls(read: Expr, fields: list[Field], schema: pa.Schema) -> bool:
+    if read.operand("_partitions") is not None:
+        # The nulls of a sampled file might not be in these partitions.
+        return False
     optional = {item.name for item in schema if item.nullable}
     return any(it.source == "column" and it.key in optional and not can_hold_missing(it.dtype) for it in fields)
 
