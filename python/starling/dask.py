@@ -15,6 +15,7 @@ from dask.core import flatten
 from dask.delayed import delayed
 from dask.optimization import cull
 
+from starling._core import source_changes
 from starling._core.garbage_collection import paused_gc
 from starling._core.lazy_exports import lazy_exports
 from starling._core.session import Task, has_token
@@ -51,19 +52,19 @@ def get(client: Client, dsk: Any, keys: Any, optimize_graph: bool = True, sync: 
     """
     if isinstance(dsk, native_hooks.Unoptimized):
         return dsk.compute(client, sync, options)
-    for _ in range(repetition.RESTARTS_MAX):
+    for _ in range(source_changes.RESTARTS_MAX):
         try:
             return _get(client, dsk, keys, sync, options)
         except StarlingError as error:
             is_unreadable = client._job is not None and client._job.hits.drop_unreadable(error)
             if is_unreadable and repetition.can_restart(graphs.lower(dsk, keys), client._session):
                 continue
-            if not repetition.is_source_change(error):
+            if not source_changes.is_source_change(error):
                 raise
             failure = str(error)
         if not repetition.can_restart(graphs.lower(dsk, keys), client._session):
             raise StarlingError(failure)
-        warnings.warn(repetition.restart_warning(failure), RuntimeWarning, stacklevel=2)
+        warnings.warn(source_changes.restart_warning(failure), RuntimeWarning, stacklevel=2)
     return _get(client, dsk, keys, sync, options)
 
 

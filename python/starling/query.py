@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import threading
+import warnings
 import weakref
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
+from starling._core import source_changes
 from starling._core.durations import deadline
 from starling._core.session import FINISHED, PENDING, Task
 from starling._sql.arrow_exchange import (
+    Partitions,
     StoredRows,
     has_stored_rows,
     receive_rows,
@@ -24,6 +27,7 @@ from starling._sql.file_tables import locations_of
 from starling._sql.frame_tables import frame_to_table, is_frame, partitions_to_dask, scatter_table
 from starling._sql.parameters import Parameters, encode_parameters
 from starling._sql.storage_options import describe_storage, encode_storage_options
+from starling.errors import StarlingError
 
 if TYPE_CHECKING:
     import dask.dataframe
@@ -83,6 +87,11 @@ class Query:
         self._is_prefetched = not frames
         # The current holder of the rows. Each holder replaces the previous one, whose memory is then freed.
         self._rows: Task | StoredRows
+        # The query releases the partitions of a Dask DataFrame, and so cannot read them again.
+        self._restarts_left = 0 if any(it.release for it in frames.values()) else source_changes.RESTARTS_MAX
+        self._request = request
+        # Only a statement without side effects leaves rows on the workers.
+        self._is_fetching = False
         self._follow(start_query(client._session, request, frames), frames)
 
     def _follow(self, task: Task, sources: object) -> None:
@@ -102,10 +111,29 @@ class Query:
             rows = self._rows
             if isinstance(rows, Task) and rows.status != PENDING:
                 if not has_stored_rows(rows):
-                    rows.sources = None
+                    if rows.status == FINISHED or not self._can_restart():
+                        rows.sources = None
                 elif is_wanted or self._is_prefetched:
+                    self._is_fetching = True
                     self._follow(request_rows(rows), rows.sources)
             return self._rows
+
+    def _can_restart(self) -> bool:
+        return self._is_fetching and self._restarts_left > 0
+
+    def _restart(self, failed: Task, error: StarlingError) -> bool:
+        """Runs the query again if a source has changed while its rows were fetched. Returns False if it cannot."""
+        with self._lock:
+            if self._rows is not failed:
+                # Another thread has done so.
+                return True
+            if not (self._can_restart() and source_changes.is_source_change(error)):
+                return False
+            self._restarts_left -= 1
+            frames = cast("Mapping[str, Partitions]", failed.sources)
+            self._follow(start_query(self._client._session, self._request, frames), frames)
+        warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=3)
+        return True
 
     def to_arrow(self, timeout: float | str | None = None) -> pyarrow.Table:
         """Waits for the query, and returns the result as a `pyarrow.Table`.
@@ -119,8 +147,12 @@ class Query:
 
         time_left = deadline(timeout)
         while isinstance(rows := self._advance(is_wanted=True), Task):
-            if (table := receive_rows(rows, time_left())) is not None:
-                return table
+            try:
+                if (table := receive_rows(rows, time_left())) is not None:
+                    return table
+            except StarlingError as error:
+                if not self._restart(rows, error):
+                    raise
         for future in rows:
             future._task.wait(time_left())
         fetches = [future._task.fetch() for future in rows]

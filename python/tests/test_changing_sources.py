@@ -25,8 +25,9 @@ from starling import Client, get_task_stream, get_worker, wait
 from starling._dask_compat.exchange import exchange_tasks
 from starling._dask_compat.graphs import Task, TaskRef
 from starling._protocol.fingerprints import of_parts
-from starling._sql.arrow_exchange import store_rows
+from starling._sql.arrow_exchange import receive_rows, request_rows, store_rows
 from starling.errors import StarlingError
+from starling.query import Query
 
 SOURCES, TARGETS, ROWS = 4, 6, 20_000
 ALL_ROWS = list(range(SOURCES * ROWS))
@@ -213,6 +214,25 @@ def test_a_shuffle_on_the_engine_has_each_row_once(cluster: Cluster, tmp_path: P
     cluster.kill_victim()
     assert np.array_equal(np.sort(rows.id.compute(scheduler=cluster.client)), np.arange(count))
     assert "gave a different output" in caught()
+
+
+@pytest.mark.full_program
+def test_a_query_starts_over_while_its_rows_are_fetched(
+    cluster: Cluster, tmp_path: Path, caught: Callable[[], str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    count = 200_000
+    for number, ids in enumerate(np.split(np.arange(count), 8)):
+        pd.DataFrame({"id": ids}).to_parquet(tmp_path / f"{number}.parquet")
+    keyed = f"SELECT id, CAST(random() * 1e9 AS BIGINT) AS k FROM '{tmp_path}/*.parquet'"
+    # The rows stay on the workers until they are wanted, as for a query of data frames.
+    monkeypatch.setattr(Query, "_is_prefetched", property(lambda _: False, lambda *_: None), raising=False)
+    query = cluster.client.sql(f"SELECT id, count(*) OVER (PARTITION BY k) AS n FROM ({keyed})")
+    until(lambda: "finished" in repr(query))
+    # A fetch that is interrupted leaves such receipts.
+    receive_rows(request_rows(query._rows))
+    cluster.kill_victim()
+    assert np.array_equal(np.sort(query.to_arrow(TIMEOUT_SECONDS)["id"]), np.arange(count))
+    assert "the computation starts over" in caught()
 
 
 @pytest.mark.full_program

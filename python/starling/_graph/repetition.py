@@ -12,12 +12,7 @@ from dask.core import flatten
 
 from starling._core.session import Session
 from starling._dask_compat.graphs import Graph, Lowered
-from starling.errors import StarlingError
 
-RESTARTS_MAX: Final = 3
-
-_RECEIVED: Final = "the program has already received a result of the earlier output"
-"""A phrase of the scheduler's error, which has no code of its own."""
 _APPENDING_PREFIXES: Final = ("to_sql-", "_write_csv-")
 
 
@@ -25,15 +20,6 @@ def appending_keys(graph: Graph) -> list[str]:
     """The keys of Dask's tasks that may append to a table or a file, and so would double rows if they ran again. The
     client receives their results, which keeps the scheduler from repeating them."""
     return [key for key in graph if type(key) is str and key.startswith(_APPENDING_PREFIXES)]
-
-
-def is_source_change(error: BaseException) -> bool:
-    """True if a computation has failed only because the client had received some of its results."""
-    return type(error) is StarlingError and _RECEIVED in str(error)
-
-
-def restart_warning(failure: str) -> str:
-    return failure.replace(_RECEIVED, "the computation starts over")
 
 
 def can_restart(lowered: Lowered, session: Session) -> bool:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from starling import _os
-from starling._core import session
+from starling._core import session, source_changes
 from starling._core.deferral import Deferral
 from starling._core.session import RpcRequest
 from starling._dask_compat.exchange import bundle_of
@@ -190,9 +190,9 @@ class _Stages:
                     wait_for(list(futures.values()), None, 1)
                 errors = filter(None, (future._exception() for future in futures.values()))
                 has_output = any(future.status == session.FINISHED for future in futures.values())
-                if not has_output and (error := next(errors, None)) and repetition.is_source_change(error):
+                if not has_output and (error := next(errors, None)) and source_changes.is_source_change(error):
                     futures = self._submit(restart)
-                    warnings.warn(repetition.restart_warning(str(error)), RuntimeWarning, stacklevel=1)
+                    warnings.warn(source_changes.restart_warning(str(error)), RuntimeWarning, stacklevel=1)
             return [futures[key]._task for key in graph.wanted]
         finally:
             for each in filter(None, (graph, restart)):

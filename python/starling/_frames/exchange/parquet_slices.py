@@ -12,7 +12,7 @@ from typing import Any
 import pandas as pd
 import pyarrow.parquet as pq
 
-from starling._frames.stale_files import file_name, write_manifest
+from starling._frames.stale_files import file_name, mark_end, write_manifest
 from starling._protocol.portable_functions import PortableFunction
 
 
@@ -35,10 +35,14 @@ def combine_slices(write: Any, partition: int, manifests: str | None, *slices: l
     by_folder: dict[str, list[str]] = {}
     for path in (path for paths in slices for path in paths):
         by_folder.setdefault(posixpath.dirname(path), []).append(files.sep.join([write.path, path]))
-    manifest = [] if manifests is None else [write_manifest(write, partition, manifests, by_folder)]
+    manifest = [] if manifests is None else [write_manifest(write, partition, manifests, name, by_folder)]
     collected: list[Any] = []
-    for folder, paths in by_folder.items():
-        collected.append(_copy_row_groups(write, paths, posixpath.join(folder, name)))
+    try:
+        for folder, paths in by_folder.items():
+            collected.append(_copy_row_groups(write, paths, posixpath.join(folder, name)))
+    finally:
+        if manifest:
+            mark_end(write, manifest[0])
     for paths in by_folder.values():
         files.rm(paths)
     for metadata in collected[1:]:
