@@ -4,6 +4,8 @@ a line with the changes to the flags of its program."""
 ONLY_TASKS = {"has_values": False}
 """For results that pandas does not determine."""
 CATEGORIES = "pd.CategoricalDtype(['b', 'unused', 'a', 'ab'])"
+SORTED_CATEGORIES = "pd.CategoricalDtype(['a', 'ab', 'b', 'unused'])"
+"""`pivot_table` runs on the engine only for sorted categories."""
 
 
 def first_or_last(generator):
@@ -44,23 +46,27 @@ def most_frequent(generator):
 
 
 def resample(generator):
-    time, columns = generator.names("time")[0], generator.names("number", 2)
+    """The sources have so few distinct times that Dask raises for their divisions, so these come from `n`."""
     rule = generator.pick("h", "90min", "D", "W", "W-WED", "ME", "MS", "QE", "QS", "YE", "YS", "5D")
-    rows = f"f[f[{time!r}] < {generator.pick('1970-02-01', '2100-01-01') if rule[0] in 'WMQY' else '1970-02-01'!r}]"
+    hours = {"W": 55, "M": 235, "Q": 700, "Y": 2_800}.get(rule[0], 7)
+    times = f"to_datetime(f.n * {hours}, unit='h').astype('datetime64[{generator.pick('s', 'us', 'ns')}]')"
     name = generator.pick(*generator.aggregates(), "sum", "nunique", "first", "last")
+    columns = generator.names("number", 2)
+    rows = f"f[{columns}]{generator.pick('', *['.astype(float)'] * 2)}.assign(time={times})"
     flags = generator.if_ordered() if name in ("first", "last") else {}
-    return f"repartition({rows}[{[time, *columns]}], 2).set_index({time!r}).resample({rule!r}).{name}()", flags
+    return f"{rows}.set_index('time').resample({rule!r}).{name}()", flags
 
 
 def categories(generator):
     rows, value = f"f.astype({{'s': {CATEGORIES}}})", generator.names("number")[0]
+    complete_rows = f"f.astype({{'s': {SORTED_CATEGORIES}}}).dropna(subset=['s'])"
     pivot = f"index={generator.keys()[0]!r}, columns='s', values={value!r}"
     return generator.pick(
         (f"{rows}.s.cat.codes.sum()", {}),
         (f"{rows}.s.value_counts({generator.options(dropna=[False], sort=[False], normalize=[True])[2:]})", {}),
         (f"{rows}.groupby('s', observed=True)[{value!r}].max()", {}),
         (
-            f"{rows}.dropna(subset=['s']).pivot_table({pivot}, aggfunc={generator.pick('sum', 'mean', 'count')!r})",
+            f"{complete_rows}.pivot_table({pivot}, aggfunc={generator.pick('sum', 'mean', 'count')!r})",
             ONLY_TASKS,
         ),
     )

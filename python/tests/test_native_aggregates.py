@@ -107,6 +107,19 @@ def test_resample_has_the_empty_bins(rows, rule, name):
     assert actual.index.freq == expected.index.freq
 
 
+def test_resample_leaves_the_bins_of_given_divisions_to_dask(rows):
+    divisions = list(pd.to_datetime(["1969-09-01", "1970-02-01", "1970-09-01"]).as_unit("us"))
+    (counts,), _ = check(rows.set_index("t", divisions=divisions).x.resample("MS").count(), is_native=False)
+    assert len(counts) == 13
+
+
+def test_resample_picks_rows_of_unsorted_partitions_by_time(tmp_path):
+    times = pd.to_datetime(["2020-01-02", "2020-01-01", "2020-01-03", "2020-02-03"]).rename("t")
+    pd.DataFrame({"x": [2.0, 1.0, 3.0, 4.0]}, times).to_parquet(tmp_path / "0.parquet")
+    (first,), _ = check(dd.read_parquet(tmp_path, calculate_divisions=True).x.resample("MS").first())
+    assert list(first) == [1.0, 4.0]
+
+
 def test_categorize_and_its_uses(rows):
     known = rows[["k", "n", "s", "x"]].categorize(["s", "n"])
     assert outcomes == {"native": 1}

@@ -49,7 +49,9 @@ def _resample(translate: Translator, expr: Expr) -> Frame:
     values: list[Value] = [ROW_COUNT]
     if name != "size":
         require(labels_of(expr._meta) == labels_of(expr.frame._meta), "resample of these columns")
-        values = [try_translate(partial(_aggregate, name, rows), value) for value in rows.columns]
+        # Known divisions do not imply sorted partitions, and pandas takes the first and last row by time.
+        by_time = replace(rows, order=(SortKey(time), *rows.order))
+        values = [try_translate(partial(_aggregate, name, by_time), value) for value in rows.columns]
     number = bins.number(time.sql)
     if time.may_be_null:
         # NaT disturbs Dask's divisions, so it fails the query (division by zero).
@@ -119,6 +121,7 @@ def _all_bins(expr: Expr, groups: Frame, bins: _Bins) -> str:
     while operation_of(source) in ("Projection", "Assign", "Drop", "RenameFrame", "AsType", "Fillna", "ToFrame"):
         source = source.frame
     require(operation_of(source) == "SetIndex", "resample with other steps between it and set_index")
+    require(source.operand("user_divisions") is None, "resample after set_index with divisions")
     number = require_column(groups.index[0]).sql
     return f"SELECT unnest(range(min({number}), max({number}) + 1)) AS bin {groups.from_clause()}"
 
