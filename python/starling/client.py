@@ -402,6 +402,8 @@ class Client(
             try:
                 if self._owned is not None:
                     self._owned.close()
+                    if not self._session._is_forked:
+                        self._session.deferrals.abandon_all()
             finally:
                 self._close_journal()
 

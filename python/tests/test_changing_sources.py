@@ -203,6 +203,24 @@ def test_a_shuffled_frame_has_each_row_once(cluster: Cluster, tmp_path: Path, ca
 
 
 @pytest.mark.full_program
+def test_a_persisted_frame_is_replaced_although_its_shuffle_has_many_pieces(
+    cluster: Cluster, tmp_path: Path, caught: Callable[[], str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import dask.dataframe as dd
+
+    monkeypatch.setattr("starling._frames.exchange.planning._PIECES_PER_PARTITION_MAX", 1)
+    monkeypatch.setattr("starling._frames.exchange.planning.choose_width", lambda *_: 2)
+    meta = pd.DataFrame({"id": [0], "key": [0]})[:0]
+    rows = dd.from_map(drawn_frame, range(SOURCES), folder=tmp_path, meta=meta).shuffle("key", npartitions=TARGETS)
+    with dask.config.set({"starling.native": "off", "scheduler": cluster.client}):
+        rows = rows.map_partitions(lambda part: meet(tmp_path, "join") or part, meta=meta).persist()
+        wait(rows, TIMEOUT_SECONDS)
+        cluster.kill_victim()
+        assert sorted(rows.id.compute()) == ALL_ROWS
+    assert "gave a different output" in caught()
+
+
+@pytest.mark.full_program
 def test_a_shuffle_on_the_engine_has_each_row_once(cluster: Cluster, tmp_path: Path, caught: Callable[[], str]) -> None:
     count = 2_000_000
     for number, ids in enumerate(np.split(np.arange(count), 8)):

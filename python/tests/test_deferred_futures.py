@@ -111,6 +111,29 @@ def test_cancel_reaches_dependents_and_can_be_retried(client, totals, engine):
     assert_series_equal(future.result(TIMEOUT_SECONDS), TOTALS)
 
 
+def test_cancelling_a_finished_input_reaches_a_buffered_call(client, totals, engine):
+    starling.wait(factor := client.submit(abs, -2, pure=False))
+    product = client.submit(np.multiply, client.compute(totals), factor)
+    factor.cancel()
+    engine.start.set()
+    with pytest.raises(FutureCancelledError):
+        product.result(TIMEOUT_SECONDS)
+
+
+def test_a_pending_future_has_a_progress_bar(client, totals, engine, capsys):
+    future = client.compute(totals)
+    threading.Timer(0.1, engine.start.set).start()
+    starling.progress(future)
+    assert "1 of 1 tasks" in capsys.readouterr().err
+
+
+def test_closing_the_client_waits_until_a_write_has_removed_its_temporary_files(nodes, sales, tmp_path):
+    with nodes.client() as client:
+        future = client.compute(sales.to_parquet(tmp_path / "out", compute=False))
+        until(lambda: list((tmp_path / "out").iterdir()))
+    assert (future.status, list((tmp_path / "out").iterdir())) == ("lost", [])
+
+
 def test_releasing_the_futures_ends_the_work(client, totals, engine):
     future = client.compute(totals.cumsum())
     assert client._session.deferrals.running

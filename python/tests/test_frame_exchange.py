@@ -18,7 +18,7 @@ from dask._task_spec import convert_legacy_graph
 from pandas.testing import assert_frame_equal
 from waiting import until
 
-from starling import Client, Event, fire_and_forget, futures_of
+from starling import Client, Event, fire_and_forget, futures_of, wait
 from starling._core.session import Session
 from starling._frames.exchange import planning
 from starling._frames.exchange.tasks import Shuffle, _agrees_with_dask
@@ -63,6 +63,12 @@ def set_memory(monkeypatch):
 @pytest.fixture
 def bundled(monkeypatch):
     monkeypatch.setattr(planning, "_PIECES_PER_PARTITION_MAX", 1)
+
+
+@pytest.fixture
+def deferred(bundled, monkeypatch):
+    """Stages futures although the tests' sources are functions."""
+    monkeypatch.setattr(stages, "is_deterministic", lambda nodes: True)
 
 
 def table(rows=lambda number: ROWS, heavy=0.0, log=None):
@@ -168,7 +174,7 @@ def gated(rows, name):
     return rows.map_partitions(lambda part: Event(name).wait() and part, meta=rows._meta)
 
 
-def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(client, bundled, submitted):
+def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(client, deferred, submitted):
     factor = [1]
     rows = gated(table(), "persist").map_partitions(lambda part: part.assign(x=factor[0]), meta=table()._meta)
     persisted, independent = client.persist([rows.shuffle("key"), table()])
@@ -182,7 +188,19 @@ def test_persist_returns_at_once_and_gets_bundles_and_the_variables_of_the_call(
     assert submitted["join"]
 
 
-def test_a_deferred_shuffle_starts_over_if_its_sizes_keep_the_scheduler_from_repeating(client, bundled, tmp_path):
+def test_persist_measures_only_sources_that_cannot_change(client, bundled, submitted, tmp_path):
+    table().to_parquet(tmp_path / "parquet")
+    table().to_csv(tmp_path / "csv", index=False)
+    files = dd.read_parquet(tmp_path / "parquet")
+    for rows in (table(), files.map_partitions(pd.DataFrame.sample, frac=1), files.persist()):
+        wait(rows.shuffle("key").persist())
+        assert not submitted["sample"]
+    for rows in (files[files.key > 0], dd.read_csv(tmp_path / "csv" / "*"), dd.from_pandas(files.compute(), SOURCES)):
+        wait(rows.shuffle("key").persist())
+        assert submitted.pop("sample")
+
+
+def test_a_deferred_shuffle_starts_over_if_its_sizes_keep_the_scheduler_from_repeating(client, deferred, tmp_path):
     def fail_once(part):
         if not (tmp_path / "failed").exists():
             (tmp_path / "failed").touch()
@@ -194,7 +212,7 @@ def test_a_deferred_shuffle_starts_over_if_its_sizes_keep_the_scheduler_from_rep
         assert len(client.compute(rows.map_partitions(fail_once, meta=rows._meta)).result()) == ROWS * SOURCES
 
 
-def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, bundled, tmp_path):
+def test_a_deferred_shuffle_runs_each_function_once_if_it_is_fired_or_fails(client, deferred, tmp_path):
     future = client.compute(gated(table(log=tmp_path / "log"), "fired").shuffle("key"))
     fire_and_forget(future)
     Event("fired", client).set()

@@ -202,8 +202,10 @@ class Deferrals:
             if any(map(self.is_unsent, call.inputs)):
                 self._buffered_bytes += call.nbytes
                 return False
+        # The cluster does not know a placeholder that has failed.
+        is_lost = any(it.status == "lost" for it in call.inputs)
         try:
-            outcome: Task | str = call.send()
+            outcome: Task | str = "one of its inputs is lost" if is_lost else call.send()
         except Exception as error:
             outcome = str(error)
         self._resolve(task, outcome)

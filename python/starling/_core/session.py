@@ -478,7 +478,15 @@ class Session:
     ) -> Task:
         # The buffers may belong to the program's arrays.
         copy: Any = [bytes(piece) for piece in call[0]], list(call[1])
-        send = functools.partial(self.submit, key, copy, options, is_silent, is_listed=False, ticket=ticket)
+
+        def send() -> Task:
+            task = self.submit(key, copy, options, is_silent, is_listed=False, ticket=ticket)
+            # The cluster did not know this dependent when one of its finished inputs was cancelled.
+            if any(it.status == CANCELLED and it in self._cancelled_results for it in uncancelled):
+                self.cancel([task])
+            return task
+
+        uncancelled = [task for task in copy[1] if task.status != CANCELLED]
         task = self.deferrals.buffer(key, copy[1], send, sum(map(len, copy[0])))
         if is_listed:
             self.name(key, task)
@@ -647,7 +655,7 @@ class Session:
     def name(self, key: Any, task: Task) -> None:
         """Registers the task under this key for :meth:`find`."""
         with self._lock:
-            if key in self._by_key and (previous := self.find(key)) and previous.number < task.number:
+            if key in self._by_key and (previous := self.find(key)) and previous.serial < task.serial:
                 previous._successor = task
             self._by_key[key] = weakref.ref(task)
 
@@ -675,7 +683,7 @@ class Session:
 
     def may_fail(self, task: Task) -> bool:
         """True if the task has failed, or may be about to because a dependency was cancelled."""
-        return task.status == ERROR or (task.status == PENDING and task.number < self._last_cancellation)
+        return task.status == ERROR or (task.status == PENDING and task.serial < self._last_cancellation)
 
     def usable(self, tasks: Mapping[Any, Task]) -> dict[Any, Task]:
         """Filters for the tasks whose output is on some worker, or is still expected."""

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import inspect
 import io
 import pickle
+import re
 import types
 from typing import Any, Final
 
 import cloudpickle
+from dask.utils import methodcaller
+
+from starling._dask_compat.graphs import GraphNode, Task
 
 _BYTES_MAX: Final = 64 * 1024 * 1024
+_DETERMINISTIC_MODULES: Final = re.compile(
+    r"(?!.*\.(?:random|sql)\b)_?(?:builtins|cloudpickle|collections|copyreg|datetime|functools|operator|pathlib|re|types"
+    r"|dateutil|pytz|zoneinfo|cytoolz|toolz|dask|numpy|pandas|pyarrow|adlfs|fsspec|gcsfs|s3fs|starling)(?:\.|$)"
+)
 
 
 def _shared(index: int) -> Any:
@@ -37,6 +46,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         module = (obj.__module__ if is_function else type(obj).__module__) or ""
         # Futures must stay the same, and the passes recognize other objects of this package by their identity.
         if module.startswith("starling."):
+            if isinstance(obj, GraphNode) and not isinstance(obj, Task):
+                raise pickle.PicklingError("a lazy task, which would hide its function")
             self.shared.append(obj)
             return _shared, (len(self.shared) - 1,)
         reduction = super().reducer_override(obj)
@@ -45,6 +56,17 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             raise pickle.PicklingError("a class that is pickled by value")
         self.has_user_functions |= is_function and reduction is not NotImplemented and not _is_of_library(obj)
         return reduction
+
+
+class _DeterminismCheck(_Pickler):
+    def reducer_override(self, obj: Any) -> Any:
+        is_named = isinstance(obj, type) or inspect.isroutine(obj)
+        module = getattr(obj if is_named else type(obj), "__module__", None) or "builtins"
+        # Dask's `M.sample` has the name in `method`.
+        name = obj.method if isinstance(obj, methodcaller) else getattr(obj, "__name__", "") if is_named else ""
+        if name == "sample" or not _DETERMINISTIC_MODULES.match(module):
+            raise pickle.PicklingError("may give another result")
+        return super().reducer_override(obj)
 
 
 def _is_of_library(obj: Any) -> bool:
@@ -80,3 +102,12 @@ def may_have_user_functions(value: Any) -> bool:
     except Exception:
         return True
     return pickler.has_user_functions
+
+
+def is_deterministic(nodes: list[GraphNode]) -> bool:
+    """True if these tasks call only known libraries, and neither draw random numbers nor query a database."""
+    try:
+        _DeterminismCheck(_Buffer()).dump(nodes)
+    except Exception:
+        return False
+    return True

@@ -27,7 +27,7 @@ from starling._graph.culling import cull_tasks
 from starling._graph.exchanges import find_exchanges
 from starling._graph.graph import Key, TaskGraph
 from starling._graph.lookup import look_up_futures
-from starling._graph.snapshot import may_have_user_functions, snapshot
+from starling._graph.snapshot import is_deterministic, may_have_user_functions, snapshot
 from starling._graph.splitting import selection_of, split_outputs
 from starling._graph.submitting import register_keys
 from starling._graph.target import Target
@@ -142,7 +142,7 @@ class _Stages:
 
     def defer(self, planner: Planner) -> dict[Key, Future] | None:
         """Returns the graph's futures, and runs the planner on another thread. Returns None without submitting
-        anything if the planner needs no results, or if the tasks cannot be pickled later."""
+        anything if the planner needs no results, if the tasks cannot be pickled later, or if a source may change."""
         graph, client = self._graph, self._target.client
         planner.drop_regions(may_have_user_functions)
         if not (waiting := planner.waiting_keys()) or not can_defer(client):  # type: ignore[arg-type]
@@ -152,14 +152,19 @@ class _Stages:
         # The program may drop the futures of these inputs meanwhile.
         names = {name for node in nodes.values() for name in node.dependencies} - nodes.keys() - graph.earlier.keys()
         inputs = self._target.session.find_all(names)
+        early, late = ([key for key in graph.wanted if (key in waiting) is flag] for flag in (False, True))
+        # Results of a failed run must not appear beside those of a new one.
+        may_restart = not early and not repetition.appending_keys(nodes)
+        # A restart protects a single future until its result exists, and without slices it might never exist.
+        if not (may_restart and len(late) == 1 and planner.may_slice()):
+            sources = reachable(planner.source_keys(), {key: node.dependencies for key, node in nodes.items()})
+            if names or graph.earlier or not is_deterministic([nodes[key] for key in sources & nodes.keys()]):
+                return None
         if len(inputs) < len(names) or (copies := snapshot(nodes)) is None:
             return None
         self.update(copies)
         graph.earlier |= inputs
         graph.keeps_futures = False
-        early, late = ([key for key in graph.wanted if (key in waiting) is flag] for flag in (False, True))
-        # Results of a failed run must not appear beside those of a new one.
-        may_restart = not early and not repetition.appending_keys(copies)
         restart = self._copy(late) if may_restart else None
         if restart:
             restart.nodes, restart.earlier, restart.retained, restart.scattered = copies, dict(graph.earlier), {}, []

@@ -114,6 +114,12 @@ class Planner:
         shuffles = (shuffle for name, shuffle in self._shuffles.items() if self._may_change(name))
         return {key for shuffle in shuffles for key in (*shuffle.cut_keys, *shuffle.outputs)}
 
+    def source_keys(self) -> list[Any]:
+        return [key for shuffle in self._shuffles.values() for key in shuffle.sources]
+
+    def may_slice(self) -> bool:
+        return bool(self._regions and self._capacity.task_bytes)
+
     def drop_regions(self, is_excluded: Callable[[list[Any]], bool]) -> None:
         """Rules out the slices whose tasks would be built from these operands."""
         for name, region in list(self._regions.items()):
