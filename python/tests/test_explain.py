@@ -62,4 +62,6 @@ def test_the_summary_counts_steps_and_names_the_first_in_python(client, rows):
     assert summary(totals) == ("groupby(...).sum", 3, 3, None)
     assert summary(totals.cumsum()) == (".cumsum", 4, 3, ".cumsum: the engine lacks this step")
     assert summary(totals, "queries have no retries") == ("groupby(...).sum", 3, 0, "queries have no retries")
+    upper = summary(rows.x.groupby(rows.s.str.upper()).sum())
+    assert (upper.steps - upper.engine_steps, upper.reason.split(":")[0]) == (1, ".str.upper")
     assert summary(rows.x.cumsum().max()).reason == ".cumsum: the engine lacks this step"

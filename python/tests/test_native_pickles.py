@@ -24,6 +24,7 @@ IN_TASKS_OF_FRAMES = {
     "_frames.convert": ("Field", "MetaMismatch", "Shape", "to_arrow", "to_pandas"),
     "_frames.dtypes": ("index_dtypes", "is_numpy"),
     "_frames.shuffle": ("_Part", "join", "split"),
+    "_protocol.partitions": ("as_partition",),
 }
 """What the tasks of data frames may name, since c9d0f61 has it. Other functions are pickled by value."""
 LOADABLE = RELEASED | pickles_of(IN_TASKS_OF_FRAMES)

@@ -79,14 +79,46 @@ def rows(tmp_path_factory):
 def test_a_step_stays_native(rows, name, monkeypatch):
     lazy = (SQL | BY_TASKS)[name](rows)
     plan = starling.explain(lazy)
-    assert "Python" not in plan
-    assert ("by pandas" in plan) == (name in BY_TASKS)
+    assert plan.count("Python") == plan.count("within the query")
+    assert ("Python:" in plan) == (name in BY_TASKS)
     expected = lazy.compute(scheduler="sync")
     assert strict_difference(lazy.compute(), expected) is None
     if name in BY_TASKS:
         monkeypatch.setattr(step_execution, "_CASES_MAX", 0)
         assert strict_difference(lazy.compute(), expected) is None
     assert set(outcomes) == {"native"}
+
+
+@pytest.mark.parametrize(
+    ("label", "step"),
+    [
+        ("t", lambda f: f.t.dt.hour.astype("string")),
+        ("t", lambda f: f.t.dt.hour.apply(lambda hour: len(str(hour)), meta=("t", "int64"))),
+        ("t", lambda f: f.t.where(f.n > 30, f.t.dt.normalize()).astype("string")),
+        ("k", lambda f: f.k.where(f.n < 30).fillna(0).astype("string")),
+        ("amount", lambda f: dd.to_numeric(f.amount.replace("none", "2")).astype("string")),
+        ("x", lambda f: f.x.fillna({5: 200.0, 7: 300.0})),
+    ],
+)
+def test_a_step_sees_the_dtypes_neighbours_and_labels_of_its_partition(tmp_path, label, step):
+    # Dask would fuse the files if they had unused columns.
+    for number in range(2):
+        DATA[["n", label]][number * 30 :][:30].to_parquet(tmp_path / f"{number}.parquet", index=False)
+    rows = dd.read_parquet(tmp_path)
+    rows = rows[rows.n > -19]
+    lazy = rows.n.groupby(step(rows)).sum()
+    assert lazy.compute().to_dict() == lazy.compute(scheduler="sync").to_dict()
+
+
+def test_tasks_run_a_cheap_step_on_many_distinct_values(rows, client, monkeypatch):
+    monkeypatch.setattr(step_execution, "_CASES_MAX", 2)
+    monkeypatch.setattr(client, "map", lambda *_, **__: pytest.fail("the rows have made a round trip"))
+    lazy = rows.assign(s=rows.s.str.swapcase()).groupby("s").n.sum()
+    with dask.config.set({"starling.native-min-size": 1}):
+        assert "engine:" in starling.explain(lazy)
+        assert strict_difference(lazy.compute(), lazy.compute(scheduler="sync")) is None
+        assert "engine:" not in starling.explain(lazy)
+    assert outcomes == {"declined": 1}
 
 
 def test_few_distinct_values_need_no_tasks(rows, client, monkeypatch):
@@ -148,4 +180,4 @@ def test_tasks_take_over_if_workers_lack_a_function(rows, monkeypatch):
 
     monkeypatch.setattr(execution, "fetch_rows", refuse)
     assert rows.x.round().sum().compute() == DATA.x.round().sum()
-    assert not outcomes["failed"]
+    assert outcomes == {"declined": 1}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import logging
+import operator
 import warnings
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -184,7 +185,11 @@ def _run(
     except Exception as error:
         _handle_failure(client, request.roots, plan, settings, error)
         return None
-    _record(client, "declined" if remainder is None else "native", plan.roots, plan, obstacle if uses_engine else None)
+    if remainder is not None and all(map(operator.is_, remainder, plan.roots)):
+        _record(client, "declined", plan.roots, plan, "tasks have taken over from the engine")
+    else:
+        outcome = "declined" if remainder is None else "native"
+        _record(client, outcome, plan.roots, plan, obstacle if uses_engine else None)
     if obstacle and settings.mode is Mode.REQUIRE:
         if uses_engine or not plan.lacks_layout:
             raise NativeError(f"starling.native is require, but nothing runs on the engine:\n{obstacle}")

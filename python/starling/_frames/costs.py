@@ -14,14 +14,15 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
+from starling._frames.column import Column
 from starling._frames.csv_tasks import csv_bytes
 from starling._frames.decline import Decline, require
 from starling._frames.expressions import Expr, ndim_of, operation_of, walk
-from starling._frames.failures import has_mismatch
+from starling._frames.failures import has_many_values, has_mismatch
 from starling._frames.file_inspection import CLIENT_FILES_MAX
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
-from starling._frames.python_steps import Evaluation
+from starling._frames.python_steps import KEY_KINDS, Evaluation, Step
 from starling._frames.rules.aggregates import GROUPINGS, picks_rows
 from starling._frames.rules.csv import require_csv
 from starling._frames.rules.parquet_tasks import ParquetTasks
@@ -54,6 +55,7 @@ _REMOTE_FILES_MAX: Final = 8
 _ROWS_OF_JOIN: Final = "all rows of a join are faster in Python"
 _LARGE_RESULT: Final = "too little work for the size of the result"
 _HANDOVER: Final = "too little work for handing the partitions over"
+_MANY_VALUES: Final = "a cheap step in Python on many distinct values"
 
 
 class CostModel:
@@ -142,8 +144,12 @@ class CostModel:
         if is_most_input([*sources.values(), *(step.expr for step in steps)]):
             require(shuffles and reduces, _HANDOVER)
         # With many distinct values, a round trip through Python costs about as much as the engine gains in a grouping.
-        if is_most_input(step.expr for step in translate.python_steps.steps_for(fragment.names)):
+        steps = translate.python_steps.steps_for(fragment.names)
+        if is_most_input(step.expr for step in steps):
             require(operations & _HASHING, _HANDOVER)
+            if all(step.is_cheap for step in steps) and not (shuffles and reduces):
+                require(all(map(_may_be_lookup, steps)), _MANY_VALUES)
+                translate.python_steps.needs_lookup.update(steps)
         # pandas reduces a column in memory, or finds its largest values, in less time than it takes to hand it over.
         if is_most_input(table.expr for table in tables if isinstance(table, PersistedTable)):
             require(reduces and operations & _HASHING, _HANDOVER)
@@ -169,6 +175,11 @@ class CostModel:
         leaves = _leaves(roots)
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
+
+
+def _may_be_lookup(step: Step) -> bool:
+    has_keys = all(value.kind in KEY_KINDS for value in step.operands if isinstance(value, Column))
+    return has_keys and not has_many_values(step.expr._name)
 
 
 def _leaves(roots: Iterable[Expr]) -> list[Expr]:

@@ -22,7 +22,7 @@ from starling._frames.rules.csv_files import LITERAL_AMONG_TEXT
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable
 from starling._frames.sql import Statement, names_in
-from starling._frames.step_execution import OtherDtype, StageRun, stage_runs
+from starling._frames.step_execution import PlanOutdated, StageRun, stage_runs
 from starling._frames.translator import FileTable, TaskTable
 from starling._frames.writing import run_write
 from starling._sql.arrow_exchange import NumberedFiles, Partitions, fetch_or_store_rows, fetch_rows, store_rows
@@ -117,12 +117,12 @@ def _run_plan(client: Client, plan: Plan) -> list[Expr]:
                 raise
             return plan.roots
         return [None]
-    fully_matched: set[str] = set()
+    roots, fully_matched = plan.roots, set[str]()
     while plan.fragments:
         run = _PlanRun(client, plan)
         try:
             outcome = run.run()
-        except OtherDtype:
+        except PlanOutdated:
             outcome = set()
         except ClusterLost:
             raise
@@ -139,7 +139,7 @@ def _run_plan(client: Client, plan: Plan) -> list[Expr]:
         run.keep_reads()
         fully_matched |= outcome
         plan = make_plan(plan.request, fully_matched)
-    return plan.roots
+    return roots
 
 
 def _pending(statements: list[Statement], stages: dict[str | None, StageRun]) -> list[Statement]:

@@ -22,6 +22,8 @@ def describe(plan: Plan) -> str:
     lines = []
     for reason, exprs in reversed(by_reason.items()):
         lines += [f"Python: {_operations(exprs)}", *_reason_lines("reason:", reason, exprs)]
+    for title, reason in dict.fromkeys((step.title, step.reason) for step in reversed(plan.python_steps)):
+        lines += [f"Python: {title}", f"  reason: {reason}"]
     if isinstance(write := plan.write, JoinWritePlan):
         lines += _source_lines(plan, write.expr, write.used_names)
         for name, item in write.inputs.items():
@@ -33,7 +35,7 @@ def describe(plan: Plan) -> str:
     for fragment in plan.fragments.values():
         lines += _source_lines(plan, fragment.expr, fragment.names)
         steps = plan.translator.python_steps
-        lines += [f"  {name}: {steps.steps[name].describe()}" for name in steps.needed_for(fragment.names)]
+        lines += [f"  {name}: {steps.steps[name].title} by pandas" for name in steps.needed_for(fragment.names)]
         shared, (last,) = plan.translator.ctes.statements([fragment.select])
         lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
@@ -45,7 +47,8 @@ def _source_lines(plan: Plan, root: Expr, names: set[str]) -> list[str]:
     """The steps of a query that has these generated names, and its tables."""
     tables = {name: table for name, table in plan.translator.tables.items() if name in names}
     sources = {table.expr._name for table in tables.values() if isinstance(table, PythonTable)}
-    lines = [f"engine: {_operations(item for item in walk([root], sources) if item._name not in sources)}"]
+    in_python = sources | {step.expr._name for step in plan.python_steps}
+    lines = [f"engine: {_operations(item for item in walk([root], sources) if item._name not in in_python)}"]
     for name, table in tables.items():
         if isinstance(table, PythonTable):
             lines += _reason_lines(f"{name}: from Python, for", table.reason, [table.expr])

@@ -35,6 +35,15 @@ def has_mismatch(source: str, fields: Iterable[Field]) -> bool:
     return any(keys <= _keys(fields) for keys in recorded)
 
 
+def record_many_values(step: str) -> None:
+    """Records that the operand of the expression with this name has too many distinct values for a lookup."""
+    _record(step)
+
+
+def has_many_values(step: str) -> bool:
+    return step in _failures
+
+
 def _keys(fields: Iterable[Field]) -> frozenset[str]:
     return frozenset(repr(field.key) for field in fields if field.source != "position")
 

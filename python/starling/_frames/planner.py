@@ -23,7 +23,7 @@ from starling._frames.expressions import (
 from starling._frames.file_inspection import FileInspector
 from starling._frames.fragment import Fragment, make_fragment
 from starling._frames.join_writing import JoinWritePlan, plan_join_write
-from starling._frames.python_steps import Evaluation, StepResults
+from starling._frames.python_steps import Evaluation, Step, StepResults
 from starling._frames.rules.persisted import persisted_futures
 from starling._frames.rules.python_calls import MAY_CALL_USERS
 from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, FileTable, PythonTable, Translator
@@ -80,10 +80,15 @@ class Plan:
             return {name: table for name, table in self.write.tables.items() if isinstance(table, PythonTable)}
         return {name: table for fragment in self.fragments.values() for name, table in fragment.python_tables.items()}
 
+    @property
+    def python_steps(self) -> list[Step]:
+        """The steps that pandas computes within the queries."""
+        names = {name for fragment in self.fragments.values() for name in fragment.names}
+        return self.translator.python_steps.steps_for(names)
+
     def is_repeatable(self) -> bool:
         """True if the engine's part takes no rows from the user's functions."""
-        names = {name for fragment in self.fragments.values() for name in fragment.names}
-        if self.translator.python_steps.steps_for(names, Evaluation.USER_FUNCTION):
+        if any(step.evaluation is Evaluation.USER_FUNCTION for step in self.python_steps):
             return False
         return all(map(_is_repeatable, walk(table.expr for table in self.python_tables.values())))
 
@@ -255,8 +260,11 @@ class _Planner:
         if not self._request.is_optimized and any(step.needs_layout for step in steps.steps_for(fragment.names)):
             raise Decline(NEEDS_OPTIMIZER)
         fragments = [fragment, *self._plan.fragments.values()]
-        if calls := steps.steps_for({name for item in fragments for name in item.names}, Evaluation.USER_FUNCTION):
+        names = {name for item in fragments for name in item.names}
+        if calls := steps.steps_for(names, Evaluation.USER_FUNCTION):
             require(self._request.may_wait, _USER_FUNCTIONS)
+            # If a check failed, the functions would run again.
+            require(names.isdisjoint(self._plan.translator.unmatched_checks), "integers that may be missing")
             sources = {expr._name for expr in walk(it.expr for item in fragments for it in item.python_tables.values())}
             runs_once = len({step.key for step in calls}) == len(calls) and sources.isdisjoint(
                 it.expr._name for it in calls

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from starling._frames.column import Column, Value, require_column, table_column
 from starling._frames.decline import UnsupportedColumn, require
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, kind_of
-from starling._frames.expressions import Expr
+from starling._frames.expressions import Expr, operation_of
 from starling._frames.frame import Frame
 from starling._frames.self_checks import probing
 from starling._frames.sql import CteBuilder, Extension, generated_names
@@ -23,6 +23,8 @@ from starling._frames.step_names import step_name
 
 RESULT_KINDS: Final = {*NUMBERS, Kind.BOOLEAN, Kind.UNSIGNED, Kind.STRING, Kind.TIMESTAMP, Kind.DATE}
 """A step's categories may depend on the partition."""
+KEY_KINDS: Final = {Kind.STRING, Kind.INTEGER, Kind.TIMESTAMP, Kind.CATEGORY}
+"""A `CASE` can look values of these kinds up."""
 
 
 class Evaluation(enum.Enum):
@@ -65,9 +67,20 @@ class Step:
     def title(self) -> str:
         return step_name(self.expr) or "a step"
 
-    def describe(self) -> str:
+    @property
+    def is_cheap(self) -> bool:
+        """True if pandas computes it for all rows in less time than their round trip takes."""
+        operation = operation_of(self.expr)
+        if operation == "FunctionMap":
+            return self.expr.accessor == "str" and self.expr.attr not in ("extract", "split", "rsplit")
+        if operation == "AsType":
+            return kind_of(self.example.dtype) is not Kind.STRING
+        return operation in ("Isin", "Replace", "Map")
+
+    @property
+    def reason(self) -> str:
         rows = "the distinct values" if self.evaluation is Evaluation.DISTINCT_VALUES else "all rows"
-        return f"{self.title} by pandas, on {rows}"
+        return f"the engine lacks this step, so pandas computes it within the query, on {rows}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -104,6 +117,8 @@ class PythonSteps:
         self.stages: dict[str, Stage] = {}
         self.operand_names: dict[str, list[str]] = {}
         """For each step, its operands as names of inputs or of other steps."""
+        self.needs_lookup: set[Step] = set()
+        """The steps for which tasks are faster than the query, unless a `CASE` replaces their stage."""
         self._outputs: dict[Column, str] = {}
 
     def add(self, frame: Frame, step: Step, has_layout: bool) -> Value:

@@ -10,14 +10,14 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from starling._frames import step_tasks
+from starling._frames import failures, step_tasks
 from starling._frames.column import cast_to, literal, require_column
 from starling._frames.convert import MetaMismatch, Shape
 from starling._frames.decline import Decline
 from starling._frames.dtypes import NUMBERS, Dtype, Kind, arrow_type, kind_of, same_dtype
 from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
-from starling._frames.python_steps import Evaluation, PythonSteps
+from starling._frames.python_steps import KEY_KINDS, Evaluation, PythonSteps
 from starling._frames.sql import Statement
 from starling._sql.arrow_exchange import Partitions, fetch_rows, store_rows
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 _CASES_MAX: Final = 512
 """The engine takes about 75 µs to plan each."""
-_KEY_KINDS: Final = {Kind.STRING, Kind.INTEGER, Kind.TIMESTAMP, Kind.CATEGORY}
 
 
-class OtherDtype(Exception):
-    """A step has another dtype than its example. It has been recorded, and the computation must be planned again."""
+class PlanOutdated(Exception):
+    """A step has another dtype than its example, or too many distinct values. That has been recorded, and the
+    computation must be planned again."""
 
 
 def stage_runs(
@@ -73,9 +73,14 @@ class StageRun:
         shows_dtypes = self._shows_partitions and any(step.needs_layout for step in steps)
         if self.has_run or not is_by_value or shows_dtypes or statement.is_costly or self._reads_stored_table:
             return False
+        operands = {operand for name in self._names for operand in self._steps.operand_names[name]}
+        for name in operands.intersection(self._names):
+            # A later step may tell the integers of one partition from the floats of another.
+            if self._steps.steps[name].needs_layout and kind_of(self._steps.dtype_of(name)) in NUMBERS:
+                return False
         stage, formulas = self._steps.stages[self._names[0]], dict[str, str]()
         texts, shapes = {alias: text for text, alias in stage.inputs.items()}, self._shapes(self._names)
-        if any(kind_of(shape.dtypes[0]) not in _KEY_KINDS for shape in shapes.values()):
+        if any(kind_of(shape.dtypes[0]) not in KEY_KINDS for shape in shapes.values()):
             return False
         for source in shapes:
             select = f"SELECT DISTINCT {source} FROM ({statement.select}) LIMIT {_CASES_MAX + 1}"
@@ -84,6 +89,12 @@ class StageRun:
                 self._client, select, {name: it for name, it in tables.items() if name in statement.names}
             )
             if len(values) > _CASES_MAX:
+                # Tasks would repeat the work for tables that are already in memory.
+                has_started = any(isinstance(table, Partitions) for table in tables.values())
+                if self._steps.needs_lookup.issuperset(steps) and not has_started:
+                    for step in steps:
+                        failures.record_many_values(step.expr._name)
+                    raise PlanOutdated
                 return False
             added = [name for name in statement.added if source in self._shapes(self._steps.needed_for([name]))]
             results, dtypes = self._computation(added, [], [source])(values)
@@ -154,7 +165,7 @@ class StageRun:
                 found[step.key] = dtype
         if found:
             known.update(found)
-            raise OtherDtype
+            raise PlanOutdated
 
     def _common_dtype(self, reports: Sequence[tuple[int, Dtype]]) -> Dtype:
         """The dtype after Dask has concatenated partitions of these lengths and dtypes. `object` is unsupported."""

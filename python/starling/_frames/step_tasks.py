@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from starling._frames import convert
 from starling._frames.by_value import pickled_by_value
+from starling._sql.arrow_exchange import as_partition
 
 _SAMPLE_ROWS: Final = 10_000
 _DISTINCT_SHARE_MAX: Final = 0.97
@@ -22,7 +23,7 @@ _DISTINCT_SHARE_MAX: Final = 0.97
 def append_columns(compute: Callable[[pa.Table], tuple[pa.Table, list[Any]]], table: pa.Table) -> object:
     """Makes a partition of the result of :func:`compute_columns`, with the dtypes in its metadata."""
     table, dtypes = compute(table)
-    return _as_partition(table.replace_schema_metadata({"dtypes": pickle.dumps(dtypes).hex()}))
+    return as_partition(table.replace_schema_metadata({"dtypes": pickle.dumps(dtypes).hex()}))
 
 
 @pickled_by_value
@@ -73,12 +74,6 @@ def compute_columns(
 
 
 @pickled_by_value
-def _as_partition(table: pa.Table) -> object:
-    # Workers of protocol 10 define the function in another module, but have it under this name too.
-    return vars(convert)["as_partition"](table)
-
-
-@pickled_by_value
 def _in_order(table: pa.Table, keys: Sequence[str]) -> pa.Table:
     if len(keys) == 1 and pa.types.is_integer(table[keys[0]].type):
         positions = table[keys[0]].to_numpy()
@@ -119,7 +114,7 @@ def cast_columns(types: Mapping[str, pa.DataType], table: pa.Table) -> object:
     for name, arrow_type in types.items():
         is_missing = columns[name].null_count == len(table)
         columns[name] = pa.nulls(len(table), arrow_type) if is_missing else columns[name].cast(arrow_type)
-    return _as_partition(pa.table(columns))
+    return as_partition(pa.table(columns))
 
 
 @pickled_by_value

@@ -35,10 +35,12 @@ def summarize(roots: list[Expr], plan: Plan | None, obstacle: str | None = None)
     tables = {table.expr._name: table for table in plan.python_tables.values()}
     native_roots = roots if plan.write else [fragment.expr for fragment in plan.fragments.values()]
     native = {expr._name for expr in walk(native_roots, tables)} - tables.keys()
+    native -= {step.expr._name for step in plan.python_steps}
     causes = [(table.reason, list(walk([table.expr]))) for table in tables.values()]
     causes += [(plan.reasons[it._name], [it]) for it in walk(roots, plan.fragments) if it._name in plan.reasons]
     cause = min(causes, key=lambda cause: cause[0] in _CONSEQUENCES, default=None)
     reason = cause and printable(_describe_cause(*cause))
+    reason = reason or next((printable(f"{step.title}: {step.reason}") for step in plan.python_steps), None)
     return Summary(printable(name), len(names), len(native & names.keys()), reason)
 
 

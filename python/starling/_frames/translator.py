@@ -101,7 +101,6 @@ class Translator:
         fully_matched: Collection[str] = (),
         step_results: StepResults | None = None,
     ) -> None:
-        self.roots = roots
         self.roots, self.inspector = roots, inspector
         self._upstream_changes = upstream_changes
         """Collects the changes in Dask or pandas that forced an operation to fall back to Python tasks."""

@@ -18,7 +18,7 @@ from starling._dask_compat.expressions import Elemwise
 from starling._frames import accessors, step_tasks
 from starling._frames.column import Column, Value, example_series, require_column
 from starling._frames.decline import Decline, UnsupportedColumn, require
-from starling._frames.dtypes import Dtype, Kind, can_hold_missing, dtypes_of, kind_of, labels_of, same_dtype
+from starling._frames.dtypes import NUMBERS, Dtype, Kind, can_hold_missing, dtypes_of, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, delayed_value, is_expr, ndim_of, operation_of, walk
 from starling._frames.frame import Frame
 from starling._frames.python_steps import RESULT_KINDS, Evaluation, Step, try_on_examples
@@ -173,10 +173,12 @@ def _call_of(expr: Expr) -> _Call:
     if operation in _ACCESSORS:
         arguments = _accessor_arguments(expr)
     has_function = operation == "Apply" or (operation != "AsType" and any(map(_may_run_user_code, arguments)))
-    if operation not in ("Apply", "Isin", "Map", "Replace"):
-        # A list may have an item for each row of a partition.
-        are_scalars = not any(isinstance(it, (list, np.ndarray, pd.Index, pd.Series, pd.DataFrame)) for it in arguments)
-        require(are_scalars, operation)
+    # A function in `where` or `case_when` gets whole partitions, with their labels.
+    require(not has_function or operation in ("Apply", "Map", *_ACCESSORS), operation)
+    require(not any(_may_refer_to_rows(expr, item) for item in arguments), operation)
+    if operation == "Replace" and expr.operand("value") is expr._defaults["value"]:
+        # Otherwise pandas 2 takes the value of the previous row.
+        require(dict in (type(expr.operand("to_replace")), type(expr.operand("regex"))), operation)
     require(not any(map(dask.is_dask_collection, arguments)) and not any(map(is_expr, arguments)), operation)
     evaluation = Evaluation.DISTINCT_VALUES if operation in _BY_VALUE else Evaluation.ALL_ROWS
     function = partial(step_tasks.call_with_operands, function, constants, dict(kwargs), slots)
@@ -195,6 +197,18 @@ def _accessor_arguments(expr: Expr) -> list[Any]:
         "inference from other rows",
     )
     return arguments
+
+
+def _may_refer_to_rows(expr: Expr, argument: Any) -> bool:
+    """True for a collection that pandas may match with the positions or labels of a partition."""
+    operation = operation_of(expr)
+    if operation in ("Apply", "Isin", "Map", "Replace", "AsType"):
+        return False
+    if operation in _ACCESSORS and expr.attr in ("startswith", "endswith", "translate"):
+        return False
+    if type(argument) is dict and expr.ndim == 2 and operation in ("Fillna", "Round"):
+        return any(map(pd.api.types.is_list_like, argument.values()))
+    return bool(pd.api.types.is_list_like(argument))
 
 
 def _may_run_user_code(argument: Any) -> bool:
@@ -256,11 +270,32 @@ class _StepBuilder:
             example, has_fixed_dtype = self._meta(position), False
             # A column of objects is usually the end of the native part, and the function must not run twice.
             require(kind_of(example.dtype) in RESULT_KINDS, f"the dtype {example.dtype}")
-        # Without a format, pandas infers one from the first string.
+        makes_text = self._operation == "AsType" and kind_of(example.dtype) not in (*NUMBERS, Kind.TIMESTAMP)
+        if makes_text or evaluation is Evaluation.USER_FUNCTION:
+            require(not self._may_be_integers(operands), "floats that may be integers in some partitions")
+        # Without a format, pandas infers one from the first string. It prints times as precisely as any of them needs.
         needs_order = self._operation == "ToDatetime" and not self._expr.operand("kwargs").get("format")
-        needs = not has_fixed_dtype, needs_order
+        needs_order |= makes_text and self._example(operands[0]).dtype.kind in "mM"
+        needs = needs_order or not has_fixed_dtype, needs_order
         step = Step(self._expr, position, function, operands, evaluation, example, *needs)
         return translate.python_steps.add(self._frame, step, has_layout=translate.is_optimized)
+
+    def _may_be_integers(self, operands: Sequence[Value]) -> bool:
+        """True if an operand has floats on the engine, but for Dask only in the partitions with missing values."""
+        steps = self._translate.python_steps
+        declared = [
+            dtype
+            for item, frame in zip(self._call.inputs, self._frames, strict=True)
+            for dtype, value in zip(dtypes_of(item._meta), frame.columns, strict=True)
+            if isinstance(value, Column) and value.kind is Kind.FLOAT and value in operands
+            # The tasks of a stage pass such a result on as it is.
+            if not steps.producer(self._frame, value)
+        ]
+        varying = {step.expr._name for step in steps.steps.values() if step.needs_layout}
+        return any(kind_of(dtype) is not Kind.FLOAT for dtype in declared) or any(
+            item._name in varying or (operation_of(item) == "Merge" and item.how != "inner")
+            for item in walk(self._call.inputs if declared else [])
+        )
 
     def _try(self, position: int, function: Callable[..., Any], operands: Sequence[Value]) -> tuple[Any, bool]:
         """A result of the function, and whether all results have its dtype."""
