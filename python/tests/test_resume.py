@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import importlib
 import os
 import random
@@ -29,7 +30,9 @@ import starling
 from starling import Client, LocalCluster, ResumeError
 from starling._core.resume import lease
 from starling._core.resume.description import describe
+from starling._core.resume.hashing import Facts, Hasher
 from starling._protocol.journal import records
+from starling._protocol.journal.folder import LocalFolder
 
 PACKAGE = Path(starling.__file__).parent.parent
 
@@ -182,6 +185,24 @@ def test_dependents_of_a_lost_draw_run_again(run: Runs, is_delayed: bool) -> Non
     assert (run(lambda client: program(client, 4)), run.calls) == (second, 0)
 
 
+@pytest.mark.parametrize("name", [None, "source"])
+def test_a_draw_that_dask_has_fused_is_not_seen_in_two_versions(run: Runs, name: str | None) -> None:
+    def take_first(block: Any, number: int) -> Any:
+        time.sleep(0.004)
+        return block[:1]
+
+    def program(client: Client, count: int) -> Any:
+        source = dask.delayed(lambda: np.full(1000, random.random()))(dask_key_name=name)
+        array = da.from_delayed(source, (1000,), float) + 1
+        first = [array.map_blocks(take_first, it, chunks=(1,), meta=np.zeros(0)) for it in range(count)]
+        return set(da.concatenate(first).compute())
+
+    run(lambda client: program(client, 2))
+    for file in run.files("*.data"):
+        file.write_bytes(b"")
+    assert len(run(lambda client: program(client, 3))) == 1
+
+
 def read_large(path: str) -> bytes:
     return Path(path).read_bytes() * 5_000_000
 
@@ -216,6 +237,110 @@ def test_a_deleted_output_is_written_again_and_a_shared_log_may_grow(run: Runs, 
     paths[1].unlink()
     run(program)
     assert (paths[1].read_text(), run.calls, run.summary.changed_outputs) == ("done", 1, 1)
+
+
+def test_a_shared_output_that_was_overwritten_is_written_again(run: Runs, tmp_path: Path) -> None:
+    def write(path: Path, text: str, work: Counted) -> None:
+        path.write_text(work(text))
+
+    def program(client: Client, text: str, reads: bool = True) -> Any:
+        client.submit(write, tmp_path / "text", text, run.work).result()
+        return reads and client.submit(lambda path, work: work(path.read_text()), tmp_path / "text", run.work).result()
+
+    assert run(lambda client: program(client, "a")) == "a"
+    run(lambda client: program(client, "bb", reads=False))
+    assert [run(functools.partial(program, text=text)) for text in ("bb", "a")] == ["bb", "a"]
+
+
+def test_a_file_that_the_script_allocates_again_has_no_holes(run: Runs, tmp_path: Path) -> None:
+    def fill(at: int, path: Path, work: Counted) -> None:
+        with path.open("r+b") as file:
+            os.pwrite(file.fileno(), work(b"x"), 2000 + at)
+
+    for _ in range(2):
+        (tmp_path / "array").write_bytes(bytes(4000))
+        run(lambda client: client.gather(client.map(fill, range(3), path=tmp_path / "array", work=run.work)))
+        assert (tmp_path / "array").read_bytes().count(b"x") == 3
+
+
+def test_new_inputs_and_paths_in_arrays_are_noticed(run: Runs, tmp_path: Path) -> None:
+    def read(paths: Any, work: Counted) -> str:
+        return work("".join(Path(it).read_text() for it in np.ravel(paths) if os.path.exists(it)))
+
+    paths = np.array([str(tmp_path / "old.txt")])
+    arguments = [paths, paths[0], pd.Series(paths), str(tmp_path / "new.txt")]
+
+    def program(client: Client) -> Any:
+        return client.gather(client.map(read, arguments, work=run.work))
+
+    (tmp_path / "old.txt").write_text("1")
+    assert (run(program), run(program), run.calls) == (["1", "1", "1", ""], ["1", "1", "1", ""], 0)
+    for name in ("old.txt", "new.txt"):
+        (tmp_path / name).write_text("22")
+    assert run(program) == ["22"] * 4
+
+
+def test_similar_values_have_different_hashes(run: Runs) -> None:
+    def define(source: str, **names: Any) -> Any:
+        exec(source, names)
+        return names["f"]
+
+    matrix = np.arange(4).reshape(2, 2)
+    sources = [f"class f:\n x = {it}" for it in (1, 2)] + ["def f(): pass", "def g(): pass\nf = g"]
+    sources += [f"def f(x={it}): pass" for it in ("1", "1.0", "True")] + [f"f = lambda: {it}" for it in ("1", "1.0")]
+    sources += [f"f = (lambda x: lambda: x)({it})" for it in (1, 2)] + [f"x = {it}\nf = lambda: x" for it in (1, 2)]
+    values = [1, 1.0, True, 0.0, -0.0, "1", b"1", (1,), [1], {1}, [1] * 40, [1.0] * 40, np.int64(1), np.str_("1")]
+    values += [matrix, matrix.T, matrix[::-1], matrix.ravel(), matrix.view("u8"), matrix.view("M8[s]")]
+    values += [np.ma.masked_equal(matrix, it) for it in (0, 1)] + [pd.Series([1], name=it) for it in (1, True)]
+    values += [pd.Series([1], [it], "category") for it in (0, 1)] + [pd.DataFrame(it) for it in (matrix, matrix.T)]
+    values += [functools.partial(dict, a=1, b=2), functools.partial(dict, b=2, a=1), "a".upper, "b".upper]
+    values += map(define, sources)
+    with run.start() as client:
+        facts = Facts()
+        hashes = {Hasher(client._job).encode([it], facts) for it in values}  # type: ignore[arg-type]
+    assert (len(hashes), facts.obstacle) == (len(values), None)
+
+
+def test_an_impure_task_for_one_worker_always_runs(run: Runs) -> None:
+    def program(client: Client) -> Any:
+        worker = min(client.nthreads())
+        futures = [client.submit(run.work, 1, workers=worker, pure=is_pure) for is_pure in (False, True)]
+        return client.gather(futures + client.map(run.work, [2], workers=worker, pure=False))
+
+    assert [(run(program), run.calls) for _ in range(2)] == [([1, 1, 2], 3), ([1, 1, 2], 2)]
+
+
+def test_a_loaded_result_is_not_confused_with_a_future_that_has_its_key(run: Runs) -> None:
+    def program(client: Client) -> Any:
+        key = "work-" + "a1" * 16
+        return client.gather([client.get({"x": it, key: (run.work, "x")}, key, sync=False) for it in (1, 2)])
+
+    assert (run(program), run(program), run.calls) == ([1, 2], [1, 2], 0)
+
+
+def test_an_unreadable_manifest_keeps_the_job(run: Runs, monkeypatch: pytest.MonkeyPatch) -> None:
+    run(mapped(run.work, [1]))
+    with monkeypatch.context() as patch:
+        read = LocalFolder.read_all
+        patch.setattr(
+            LocalFolder, "read_all", lambda it, names: read(it, [name.replace("manifest", "lost") for name in names])
+        )
+        with pytest.raises(ResumeError, match="cannot be read: try again"):
+            run(repr)
+    assert (run(mapped(run.work, [1])), run.calls) == ([1], 0)
+
+
+def test_a_package_that_was_installed_again_stops_the_run(
+    run: Runs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (metadata := tmp_path / "model-1.0.dist-info").mkdir()
+    (metadata / "direct_url.json").touch()
+    (metadata / "RECORD").write_text("model.py,sha256=a,1")
+    monkeypatch.syspath_prepend(tmp_path)
+    run(repr)
+    (metadata / "RECORD").write_text("model.py,sha256=b,1")
+    with pytest.raises(ResumeError, match=r"model was 1\.0 \(build"):
+        run(repr)
 
 
 class Target:
@@ -259,6 +384,7 @@ def test_a_large_cheap_result_is_saved_only_if_annotated(run: Runs) -> None:
     assert [file.stat().st_size // 10**6 for file in run.files("*.data")] == [24]
 
 
+@pytest.mark.full_program
 def test_collections_with_shuffles_are_resumed(run: Runs) -> None:
     def program(client: Client) -> Any:
         array = da.arange(16, chunks=4).reshape(4, 4).rechunk((4, 1)).map_blocks(run.work, meta=np.zeros((0, 0), int))
@@ -275,6 +401,7 @@ def test_collections_with_shuffles_are_resumed(run: Runs) -> None:
         assert (run.calls, run(program), run.calls) == (8, first, 0)
 
 
+@pytest.mark.full_program
 def test_damaged_files_cost_only_time(run: Runs) -> None:
     values, generator = [0, 1, b"2" * 5000, b"3" * 5000], random.Random(0)
     for pattern in ("*.index", "*.data", "*.manifest") * 2:
@@ -300,6 +427,7 @@ def test_a_computation_continues_if_a_verified_value_vanishes(run: Runs, monkeyp
     assert (run.calls, run.summary.damaged) == (1, 1)
 
 
+@pytest.mark.full_program
 def test_submitting_needs_no_worker_to_verify_a_value(run: Runs) -> None:
     with dask.annotate(resume=True):
         run(mapped(run.work, [bytes(5000)]))
@@ -332,6 +460,7 @@ def test_a_journal_of_a_later_format_is_refused_and_kept(run: Runs) -> None:
 
 
 @pytest.mark.parametrize("is_full", [False, True])
+@pytest.mark.full_program
 def test_the_limit_or_a_full_disk_gives_one_warning(run: Runs, is_full: bool) -> None:
     def limit_files(size: int) -> None:
         import resource
@@ -352,6 +481,7 @@ def test_the_limit_or_a_full_disk_gives_one_warning(run: Runs, is_full: bool) ->
     assert 0 < run.calls < 12
 
 
+@pytest.mark.full_program
 def test_a_changed_module_or_plugin_stops_the_run_with_a_choice(
     run: Runs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -399,6 +529,7 @@ def test_a_folder_that_others_can_write_is_refused(run: Runs) -> None:
         run(repr)
 
 
+@pytest.mark.full_program
 def test_sigterm_saves_the_backlog(run: Runs) -> None:
     def stop_saving_in_background() -> None:
         importlib.import_module("starling._worker.saving")._BACKLOG_PER_TICK = 0
@@ -421,6 +552,7 @@ def test_a_journal_in_an_object_store(tmp_path: Path) -> None:
     assert describe("memory://journal") is None
 
 
+@pytest.mark.full_program
 def test_the_launcher_keeps_the_journal_until_exit_code_0(tmp_path: Path) -> None:
     def launch(*arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
         command, environment = (

@@ -72,6 +72,7 @@ def write_inputs(store: Store, kind: str, numbers: Any = range(PARTS), key: int 
     ],
     ids=lambda options: "-".join(options),
 )
+@pytest.mark.full_program
 def test_a_half_finished_to_parquet_continues(runs: Runs, store: Store, options: dict[str, Any]) -> None:
     old = list(range(-4, 0)) if options else []
     if old:

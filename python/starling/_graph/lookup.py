@@ -14,7 +14,7 @@ def look_up_futures(graph: TaskGraph, target: Target) -> None:
     session = target.session
     found = session.find_all(graph.nodes)
     if found or graph.keeps_futures:
-        graph.ambiguous = set(graph.nodes) if graph.has_named_layer else _ambiguous_keys(graph, session)
+        graph.ambiguous |= set(graph.nodes) if graph.has_named_layer else _ambiguous_keys(graph, session)
     graph.existing = session.usable({key: task for key, task in found.items() if key not in graph.ambiguous})
     graph.existing |= graph.earlier
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import pickle
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -27,6 +28,7 @@ _PLAIN_BYTES_MAX: Final = 8 * 1024
 _PLAIN_DEPTH_MAX: Final = 4
 _NOT_PLAIN: Final = re.compile(rb"[\x93\x8f\x91](?:(?<=\x94\x93)|(?<=h.\x93)|(?<=j....\x93)|\x94)", re.DOTALL)
 """Matches the opcodes of a class, a function or a set in a pickle, and rarely a number."""
+_ON_ONE_WORKER: Final = "an impure task is restricted to one worker, whose state it may read or set"
 _NO_TRAITS: Final = Traits()
 _NEVER, _WANTED, _SHARED_DRAW = map(int, (Priority.NEVER, Priority.WANTED, Priority.SHARED_DRAW))
 
@@ -92,6 +94,8 @@ class ResumableCalls:
         job, session, prefix = self._job, self._session, self._common.prefix
         local, traits = self._encode(args, arguments)
         obstacle = identity.OPTED_OUT if self._priority == _NEVER else traits.obstacle
+        if self._is_for_one_worker(options):
+            obstacle = _ON_ONE_WORKER
         check = change = None
         if not obstacle:
             token = hash(prefix) ^ hash(local)
@@ -125,6 +129,12 @@ class ResumableCalls:
         if not self._has_sample:
             self._compare_sample(local, is_hit=saved is not None)
         return task
+
+    def _is_for_one_worker(self, options: bytes) -> bool:
+        if self._priority != _SHARED_DRAW or b'"workers"' not in options:
+            return False
+        decoded = json.loads(options)
+        return len(decoded.get("workers", ())) == 1 and not decoded.get("allow_other_workers")
 
     def _encode(self, args: Sequence[Any], arguments: PickledCall) -> tuple[bytes, Traits]:
         """What identifies the arguments. If possible that is their pickle, from which a worker can derive the key."""
@@ -167,6 +177,7 @@ class ResumableCalls:
         it saves a result, and the client if a future gets a dependent."""
         job, (prefix, facts, has_rule, _) = self._job, self._common
         is_simple = not (job.is_resuming or facts or has_rule) and self._priority in (_WANTED, _SHARED_DRAW)
+        is_simple = is_simple and not self._is_for_one_worker(options)
         if keys and is_simple and self._are_plain(args_of.values(), pickles) and self._claim_first_occurrences(pickles):
             tails = pickles
             if job.is_saving:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import itertools
 import marshal
 import os
 import re
@@ -194,7 +195,19 @@ class Hasher:
         for piece in [value] if type(value) is bytes else serialization.dumps_result(value):
             sink.write(b"%b %d " % (type(value).__name__.encode(), len(piece)))
             sink.write(piece)
+        if getattr(value, "ndim", 0) == 1 and value.dtype.kind in "OTU":
+            self._find_paths(value, facts)
         return sink.digest()
+
+    def _find_paths(self, items: Iterable[Any], facts: Facts) -> None:
+        """For an array or a series. Most of them hold other text, so the first items decide."""
+        first = (str(it) for it in itertools.islice(items, _PATHS_MAX) if isinstance(it, (str, os.PathLike)))
+        if any(self.may_be_path(it) and os.path.isfile(os.path.expanduser(it)) for it in first):
+            texts = (str(it) for it in items if isinstance(it, (str, os.PathLike)))
+            facts.paths.update(dict.fromkeys(filter(self.may_be_path, texts), True))
+
+    def _hash_numpy_string(self, value: Any, facts: Facts) -> bytes:
+        return digest(self.encode((type(value), str.__str__(value)), facts))
 
     def _hash_set(self, value: Any, facts: Facts) -> bytes:
         return digest(b"".join([type(value).__name__.encode(), *sorted(self.encode([it], facts) for it in value)]))
@@ -213,7 +226,10 @@ class Hasher:
         return digest(self.encode([value.value], facts))
 
     def _hash_partial(self, value: Any, facts: Facts) -> bytes:
-        keywords = sorted(value.keywords.items(), key=lambda item: item[0])
+        keywords = list(value.keywords.items())
+        # Their order may depend on the hash seed in these libraries, and matters to functions such as `assign`.
+        if rules.name_of(value.func).startswith(("dask:", "xarray:")):
+            keywords.sort(key=lambda item: item[0])
         return digest(self.encode(("partial", value.func, value.args, *keywords), facts))
 
     def _hash_method(self, value: Any, facts: Facts) -> bytes:
@@ -248,12 +264,13 @@ class Hasher:
             package = function.__globals__.get("__package__") or ""
             self._job.note_imports(references._function_imports(function.__code__, package))
         facts.update(found, are_arguments=False)
-        return digest(code_hash + state)
+        return digest(code_hash + state + function.__name__.encode())
 
     def _hash_class(self, cls: type, facts: Facts) -> bytes:
         if _is_imported(cls):
             return self._hash_name(cls, facts)
-        if cls.__module__ == "builtins":
+        # `exec` gives the same module to classes that have code.
+        if cls.__module__ == "builtins" and "__module__" not in vars(cls):
             return digest(f"type {cls.__qualname__}".encode())
         self._job.note_class(cls)
         members, found = [(it, vars(cls)[it]) for it in sorted(vars(cls)) if it not in _CLASS_CACHES], Facts()
@@ -300,6 +317,7 @@ _METHODS: Final[dict[str, _Method]] = {
     "builtins:type": Hasher._hash_class,
     "builtins:method": Hasher._hash_method,
     "functools:_lru_cache_wrapper": Hasher._hash_cached_function,
+    "numpy:str_": Hasher._hash_numpy_string,
     "pathlib:PurePath": Hasher._hash_path,
     "starling:Future": Hasher._hash_future,
     "starling:FutureList": Hasher._hash_future_list,

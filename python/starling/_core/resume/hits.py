@@ -13,7 +13,7 @@ from starling._core.resume.hashing import looks_like_path
 from starling._core.session import Session
 from starling._protocol import call_format
 from starling._protocol.journal import loading, stamps
-from starling._protocol.journal.contents import StampHistory
+from starling._protocol.journal.contents import Prefix, StampHistory
 from starling._protocol.journal.records import Extent, digest
 from starling._protocol.journal.tickets import Outputs
 from starling.errors import ResumeError
@@ -47,35 +47,51 @@ class Hits:
         self._verified: set[bytes] = set()
         self._has_verified_all = False
         # The tasks of this run change shared outputs, which would hide that they were deleted.
-        self._first_sizes: dict[str, int | None] = {}
+        self._folders: dict[str, str | None] = {}
+        self._prefixes: dict[str, set[Prefix]] = {}
+        self._logs: set[str] = set()
 
     def find_epoch(self, key: bytes, paths: Mapping[str, bool], outputs: Sequence[Outputs]) -> tuple[int, str | None]:
         """The epoch of a task's files. If they have changed, also the field of the summary that counts this."""
         if (history := self._contents.stamps.get(key)) is None:
             return self._job.run if outputs or any(map(looks_like_path, paths)) else 1, None
-        if not all(self._is_intact(path, stamp) for path, stamp in history.inputs):
+        if not all(self._is_input_intact(path, stamp) for path, stamp in history.inputs):
             return self._job.run, "changed_inputs"
         return (history.epoch, None) if self._are_intact(history, outputs) else (self._job.run, "changed_outputs")
 
     def _are_intact(self, history: StampHistory, outputs: Sequence[Outputs]) -> bool:
-        if not all(self._is_intact(path, stamp) for path, stamp in history.outputs.items()):
+        if not all(self._is_output_intact(path, history) for path in history.outputs):
             return False
         try:
             return all(each.is_intact(saved) for each, saved in zip(outputs, history.writes, strict=True))
         except Exception:
             return False
 
-    def _is_intact(self, path: str, saved: str) -> bool:
-        is_folder = saved in (stamps.FOLDER, stamps.FILLED_FOLDER)
-        if not is_folder and self._contents.writer_counts[path] < 2:
-            return stamps.stamp(path) == saved
-        if path not in self._first_sizes:
-            stamp = stamps.stamp(path)
-            size = None if stamp is None else stamps.size_in(stamp)
-            self._first_sizes[path] = int(stamps.has_entries(path)) if size == -1 else size
-        # A file that several tasks change, such as a log, may have grown.
-        size_min = int(saved == stamps.FILLED_FOLDER) if is_folder else stamps.size_in(saved)
-        return (size := self._first_sizes[path]) is not None and size >= size_min
+    def _is_input_intact(self, path: str, saved: str) -> bool:
+        now = stamps.stamp(path)
+        if saved == stamps.MISSING:
+            return now is None or stamps.size_in(now) < 0 or path in self._contents.changes
+        return now == saved or (bool(self._intact_prefixes(path)) and path in self._logs)
+
+    def _is_output_intact(self, path: str, history: StampHistory) -> bool:
+        if (saved := history.outputs[path]) not in (stamps.FOLDER, stamps.FILLED_FOLDER):
+            return history.prefixes.get(path) in self._intact_prefixes(path) or stamps.stamp(path) == saved
+        if path not in self._folders:
+            kind = stamps.FILLED_FOLDER if stamps.has_entries(path) else stamps.FOLDER
+            self._folders[path] = stamps.stamp(path) and kind
+        return self._folders[path] in (saved, stamps.FILLED_FOLDER)
+
+    def _intact_prefixes(self, path: str) -> Collection[Prefix]:
+        """For a file that several tasks have made longer, such as a log: the earlier states that it still begins with.
+        Any other change to a shared file may have destroyed what a task has written, or replaced what one has read."""
+        changes = self._contents.changes.get(path, ())
+        if len(changes) > 1 and path not in self._prefixes:
+            prefixes = {it for it in changes if it is not None and it[1] is not None}
+            intact = {it for it in prefixes if stamps.prefix_checksum(path, it[0]) == it[1]}
+            self._prefixes[path] = set() if None in changes else intact
+            if self._prefixes[path].issuperset(changes):
+                self._logs.add(path)
+        return self._prefixes.get(path, ())
 
     def loaders(self, session: Session, keys: Collection[bytes], expects_more: bool = False) -> dict[bytes, Loader]:
         """The calls for those saved results that can be read. The others are dropped from the job's contents.

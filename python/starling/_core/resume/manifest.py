@@ -133,5 +133,16 @@ def _installed_packages() -> dict[str, str]:
             for entry in sorted(os.listdir(folder or os.curdir)):
                 if entry.endswith(".dist-info"):
                     name, _, version = entry.removesuffix(".dist-info").partition("-")
-                    versions.setdefault(name.lower(), version)
+                    versions.setdefault(name.lower(), version + _build_of(os.path.join(folder, entry)))
     return versions
+
+
+def _build_of(metadata: str) -> str:
+    """For a package that was installed from a folder or a repository, and so may change while its version stays."""
+    with contextlib.suppress(OSError):
+        if os.path.exists(os.path.join(metadata, "direct_url.json")):
+            with open(os.path.join(metadata, "RECORD"), "rb") as file:
+                # Scripts and metadata contain the paths of the installation.
+                code = [line for line in file if not line.startswith(b"..") and (b".py," in line or b".so," in line)]
+            return f" (build {digest(b''.join(sorted(code))).hex()[:8]})"
+    return ""

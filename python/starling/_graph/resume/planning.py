@@ -39,7 +39,8 @@ class ResumePlan:
 
     def __init__(self, job: Job, graph: TaskGraph, target: Target) -> None:
         self._job, self._graph, self._session = job, graph, target.session
-        if target.session.find_all(graph.nodes):
+        # A loading task has no inputs, so whether its key is ambiguous must be known before.
+        if (job.is_resuming and graph.keeps_futures) or target.session.find_all(graph.nodes):
             look_up_futures(graph, target)
         existing, graph.existing = graph.existing, {}
         describer = Describer(job, target.session, graph.nodes, existing)

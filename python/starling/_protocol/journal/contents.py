@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import collections
 import dataclasses
 import json
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from starling._protocol.journal import records
 from starling._protocol.journal.folder import IS_FOLDER, Folder
 from starling._protocol.journal.records import Kind, SavedValue
+from starling.errors import ResumeError
 
 _REMOVAL_ATTEMPTS: Final = 3
 """Workers may still add files while a job's folder is being removed."""
+Prefix: TypeAlias = tuple[int, int | None]
+"""The size of a file that a task has made longer, and its `prefix_checksum`."""
 
 
 @dataclasses.dataclass
@@ -24,6 +26,7 @@ class StampHistory:
     """The paths and stamps. A file has several if it changed between executions of the task."""
     outputs: dict[str, str] = dataclasses.field(default_factory=dict)
     logs: set[str] = dataclasses.field(default_factory=set)
+    prefixes: dict[str, Prefix] = dataclasses.field(default_factory=dict)
     writes: list[Any] = dataclasses.field(default_factory=list)
     """What the task's `Outputs` have returned."""
 
@@ -40,8 +43,8 @@ class Contents:
     """The last run that has submitted each impure task of a graph, unless that is the first."""
     volatile: dict[bytes, str] = dataclasses.field(default_factory=dict)
     notes: dict[bytes, bytes] = dataclasses.field(default_factory=dict)
-    writer_counts: collections.Counter[str] = dataclasses.field(default_factory=collections.Counter)
-    """For each file, the number of tasks that have changed it."""
+    changes: dict[str, list[Prefix | None]] = dataclasses.field(default_factory=dict)
+    """For each file, an item for each task that has changed it, which is `None` unless the file has grown."""
     sizes: dict[str, int] = dataclasses.field(default_factory=dict)
     damaged_files: set[str] = dataclasses.field(default_factory=set)
 
@@ -63,15 +66,20 @@ def read_job(folder: Folder) -> Contents:
     for suffix in ("manifest", "index"):
         files = sorted(item for item in names[suffix] if suffix == "manifest" or item[0] in runs)
         for (run, name), data in zip(files, folder.read_all([name for _, name in files]), strict=True):
+            if data is None and suffix == "manifest" and folder.has(name):
+                # The failure may be temporary, and a job without a manifest is discarded.
+                raise ResumeError(
+                    f"{folder.location}/{name} cannot be read: try again, or discard the job with --start-over"
+                )
             intact, is_damaged = ([], True) if data is None else records.decode(name, data)
             if is_damaged or (suffix == "manifest" and not intact):
                 contents.damaged_files.add(name)
             for kind, key, body in intact:
                 runs.add(run)
                 _add_record(contents, run, name, kind, key, body)
-    contents.writer_counts.update(
-        path for history in contents.stamps.values() for path in (*history.outputs, *history.logs)
-    )
+    for history in contents.stamps.values():
+        for path in (*history.outputs, *history.logs):
+            contents.changes.setdefault(path, []).append(history.prefixes.get(path))
     return contents
 
 
@@ -86,6 +94,7 @@ def _add_record(contents: Contents, run: int, name: str, kind: int, key: bytes, 
             history.inputs.update(stamps["inputs"].items())
             history.outputs.update(stamps["outputs"])
             history.logs.update(stamps["logs"])
+            history.prefixes.update((path, (size, crc)) for path, (size, crc) in stamps["prefixes"].items())
             history.writes = stamps["writes"]
     elif kind == Kind.DRAWS:
         size = records.KEY_BYTES

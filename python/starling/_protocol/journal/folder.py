@@ -17,7 +17,7 @@ _CONCURRENT_READS: Final = 256
 
 def open_folder(location: str | os.PathLike[str]) -> Folder:
     """The folder at a path or URL. It need not exist."""
-    text = os.fspath(location).removeprefix("file://")
+    text = os.fspath(location).removeprefix("file://").removeprefix("local://")
     if not text:
         raise ValueError("the folder of the journal is empty text: give a path or a URL")
     return StoreFolder(text.rstrip("/")) if "://" in text else LocalFolder(os.path.abspath(os.path.expanduser(text)))
