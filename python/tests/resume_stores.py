@@ -1,4 +1,5 @@
-"""Resumed writes to Zarr stores, and the tests of `test_resume_files.py` in S3. It needs zarr, s3fs and moto[server]:
+"""Resumed writes to Zarr stores, and the tests of `test_resume_files.py` in S3. It needs zarr, tables, s3fs and
+moto[server]. `upstream/check --quick` runs a few cases, which need only the first two.
 
 pytest tests/resume_stores.py
 """
@@ -13,11 +14,12 @@ from typing import Any
 import dask
 import dask.array as da
 import numpy as np
+import pandas as pd
 import pytest
 import resumed_runs
+import test_resume_files
 import xarray as xr
 import zarr
-from moto.server import ThreadedMotoServer
 from resumed_runs import Runs, Store
 from test_resume_files import (  # noqa: F401
     test_a_deleted_dataset_and_a_changed_file_are_written_again,
@@ -36,6 +38,8 @@ pytestmark = pytest.mark.filterwarnings("ignore:Consolidated metadata")
 
 @pytest.fixture(scope="module")
 def s3_options() -> Iterator[dict[str, Any]]:
+    from moto.server import ThreadedMotoServer
+
     server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
     url = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
@@ -211,6 +215,52 @@ def test_regions_of_a_template_continue(runs: Runs, store: Store) -> None:
     assert values_in(store) == list(range(8))
     assert runs.run(lambda: program((4,)), finish=True) == 0
     assert values_in(store) == [-1] * 4 + [4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("is_lazy", [True, False])
+def test_a_read_between_two_writes_finds_only_the_first(runs: Runs, store: Store, is_lazy: bool) -> None:
+    def program() -> list[list[float]]:
+        save(dataset(da.zeros(4, chunks=2)), store, mode="w", compute=False)
+        found = []
+        for start in (0, 2):
+            found.append(values_in(store))
+            values = costly(runs, start, start + 2) if is_lazy else np.arange(start, start + 2.0)
+            save(dataset(values, start), store, region="auto")
+        return [*found, values_in(store)]
+
+    runs.run(program)
+    assert runs.run(program, finish=True) == 0
+    assert runs.result == [[-1] * 4, [0, 1, -1, -1], [0, 1, 2, 3]]
+    assert not any("hidden" in name for name in store.files("out"))
+
+
+def test_a_variable_appears_with_its_own_write(runs: Runs, store: Store) -> None:
+    def program() -> list[list[str]]:
+        found = []
+        for name in "ab":
+            save(dataset(costly(runs, 0, 2)).rename(v=name), store, mode="a")
+            found.append(sorted(xr.open_zarr(store / "out", storage_options=store.options).data_vars))
+        return found
+
+    save(dataset(np.ones(2)), store)
+    runs.run(program)
+    assert (runs.run(program, finish=True), runs.result) == (0, [["a", "v"], ["a", "b", "v"]])
+    assert not any("hidden" in name for name in store.files("out"))
+
+
+def test_to_hdf_starts_over_or_appends_once(runs: Runs, tmp_path: Path) -> None:
+    def program(**options: Any) -> Any:
+        return lambda: test_resume_files.costly(runs, test_resume_files.rows()).to_hdf(file, "/rows", **options)
+
+    file = tmp_path / "out.h5"
+    runs.crash(program(), 2)
+    runs.run(program())
+    assert len(pd.read_hdf(file)) == 8
+    runs.run(program(append=True))
+    assert (runs.run(program(append=True)), len(pd.read_hdf(file))) == (0, 16)
+    file.unlink()
+    runs.run(program(append=True))
+    assert len(pd.read_hdf(file)) == 8
 
 
 def test_tasks_that_write_regions_themselves_run_again(runs: Runs, store: Store) -> None:

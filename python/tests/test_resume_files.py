@@ -21,7 +21,7 @@ import resumed_runs
 import xarray as xr
 from resumed_runs import Runs, Store
 
-from starling import ResumeError
+from starling import Client, ResumeError
 
 PARTS = 4
 cluster, runs, store = resumed_runs.cluster, resumed_runs.runs, resumed_runs.store
@@ -134,23 +134,39 @@ def test_files_with_random_names_are_not_doubled(runs: Runs, store: Store) -> No
     assert numbers_in(store) == list(range(2 * PARTS))
 
 
-@pytest.mark.parametrize("reads", [False, True])
+@pytest.mark.parametrize("first", [{"overwrite": True}, {"append": True}], ids=lambda it: "-".join(it))
 @pytest.mark.full_program
-def test_a_series_of_appends_continues(runs: Runs, store: Store, reads: bool) -> None:
+def test_a_series_of_appends_continues(runs: Runs, store: Store, first: dict[str, Any]) -> None:
     def program() -> list[int]:
         sums = []
         for step in range(3):
-            options = {"append": True} if step else {"overwrite": True, "write_metadata_file": True}
+            options = {"append": True} if step else {**first, "write_metadata_file": True}
             write(store, costly(runs, rows(4 * step, 2)), **options)
-            if reads:
-                frame = dd.read_parquet(store / "out", ignore_metadata_file=True, storage_options=store.options)
-                sums.append(frame.x.sum().compute())
+            frame = dd.read_parquet(store / "out", ignore_metadata_file=True, storage_options=store.options)
+            sums += [frame.x.sum().compute(), pd.read_parquet(store / "out", storage_options=store.options).x.sum()]
         return sums
 
+    store.write("out/_SUCCESS", b"")
     runs.crash(program, 5)
-    assert runs.run(program, finish=True) == (4 if reads else 1)
+    # This run ends while the files of the last append are hidden.
+    runs.run(lambda: write(store, costly(runs, rows(0, 2)), **first, write_metadata_file=True))
+    assert runs.run(program, finish=True) == 1
     assert (numbers_in(store), rows_in_metadata(store)) == (list(range(12)), 12)
-    assert runs.result == [6, 28, 66] * reads
+    assert runs.result == [6, 6, 28, 28, 66, 66]
+
+
+def test_an_append_that_the_journal_forgets_is_named(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        dd.from_pandas(rows(), npartitions=1).to_parquet(tmp_path / "out", append=True, ignore_divisions=True)
+
+    runs.run(program)
+    with pytest.warns(RuntimeWarning, match="the discarded job has appended to .*out: unless"):
+        client = Client(runs.cluster, resume=runs.journal, start_over=True)
+    with client:
+        with pytest.warns(RuntimeWarning, match="no more results are saved"):
+            client._job.writer._fail("No space left on device")
+        with pytest.warns(RuntimeWarning, match="cannot record the append to .*out: remove"):
+            program()
 
 
 @pytest.mark.parametrize("options", [{"append": True}, {"partition_on": "key"}], ids=lambda it: "-".join(it))
@@ -272,6 +288,23 @@ def test_text_files_continue(runs: Runs, store: Store, writer: str) -> None:
     assert [store.fs.size(store / f"out/{name}") > 0 for name in store.files("out")] == [True] * PARTS
 
 
+def test_files_that_only_an_earlier_run_has_written_are_named(runs: Runs, tmp_path: Path) -> None:
+    runs.run(lambda: costly(runs, rows(parts=2)).to_csv(tmp_path / "out/*.csv"))
+    with pytest.warns(RuntimeWarning, match=r"only an earlier run has written [^,]*out/1\.csv: remove"):
+        runs.run(lambda: costly(runs, rows(parts=1)).to_csv(tmp_path / "out/*.csv"), finish=True)
+
+
+def test_to_npy_stack_continues(runs: Runs, tmp_path: Path) -> None:
+    def program() -> None:
+        da.to_npy_stack(tmp_path / "out", da.arange(8, chunks=2).map_blocks(runs.work, meta=np.ones(0, int)))
+
+    runs.crash(program, 2)
+    assert runs.run(program) == 2
+    (tmp_path / "out/1.npy").write_bytes(b"torn")
+    assert runs.run(program) <= 1
+    assert da.from_npy_stack(tmp_path / "out").compute(scheduler="sync").tolist() == list(range(8))
+
+
 @pytest.mark.full_program
 def test_single_files_start_over(runs: Runs, tmp_path: Path) -> None:
     def program() -> None:
@@ -297,6 +330,9 @@ def test_an_append_to_a_csv_file_is_skipped_or_refused(runs: Runs, tmp_path: Pat
     file.write_text("-1\n")
     runs.run(program)
     assert list(map(int, file.read_text().split())) == list(range(-1, 2 * PARTS))
+    runs.run(lambda: (program(), program()))
+    with pytest.raises(ResumeError, match="appended several times"):
+        runs.run(program)
 
 
 @pytest.mark.full_program

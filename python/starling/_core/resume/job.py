@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from starling._core import plain_results
+from starling._core.resume import appends
 from starling._core.resume.hashing import Facts, Hasher
 from starling._core.resume.hits import PYTHON, Hits
 from starling._core.resume.lease import Lease
@@ -144,6 +145,8 @@ class Job:
         for folder in contents.job_folders(self.root):
             # This checks who can write to it.
             folder.create()
+            if self._options.start_over:
+                appends.warn_before_discarding(folder)
             saved = Contents() if self._options.start_over or found else contents.read_job(folder)
             self.has_lost_notes |= bool(saved.damaged_files)
             if saved.manifest is not None:

@@ -1,11 +1,13 @@
 """Guards the appends that cannot be undone: to CSV files, HDF5 files and SQL tables.
 
-A finished append is skipped, one that has added nothing is repeated, and any other is refused.
+A finished append is skipped if it was the last, one that has added nothing is repeated, and any other is refused.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import fnmatch
+import glob
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -21,9 +23,8 @@ if TYPE_CHECKING:
 
 class _Output(NamedTuple):
     target: Target
-    name: str
-    measure: Callable[[], int | None]
-    """Returns a size that grows with each append, -1 if there is no output, or None if that is unknown."""
+    measure: Callable[[], int]
+    """Returns a size that grows with each append, or -1 if there is no output."""
     unit: str
 
 
@@ -42,7 +43,7 @@ def write_csv(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
         fs, _, paths = get_fs_token_paths(filename, mode, count, arguments["name_function"], options)
         files = [Location.of(path, fs) for path in paths]
     if "a" in mode:
-        output = _Output(target, target.url, lambda: sum((it.stamp() or (0,))[0] for it in files), "bytes")
+        output = _Output(target, lambda: sum((it.stamp() or (0,))[0] for it in files), "bytes")
         return _append_once(run, output, write, call)
     if "x" in mode and "created" in target.earlier_flags and not target.is_truncated:
         arguments["mode"] = mode.replace("x", "w")
@@ -56,8 +57,19 @@ def write_hdf(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
     arguments = call.arguments
     file = Location.of(str(getattr(arguments["path"], "filename", arguments["path"])))
     target = run.files.targets.open(file.join(str(arguments["key"])))
+
+    def count_rows() -> int:
+        import pandas as pd
+
+        counts, pattern = [], "/" + glob.escape(arguments["key"].strip("/")).replace("[*]", "*")
+        for path in glob.glob(glob.escape(file.path).replace("[*]", "*")):
+            # PyTables refuses a second mode for a file that the program has open.
+            with pd.HDFStore(path, "a" if isinstance(arguments["path"], pd.HDFStore) else "r") as store:
+                counts += [store.get_storer(key).nrows or 0 for key in fnmatch.filter(store.keys(), pattern)]
+        return int(sum(counts)) if counts else -1
+
     if arguments["append"] and arguments["mode"] != "w":
-        return _append_once(run, _Output(target, target.url, lambda: None, "rows"), write, call)
+        return _append_once(run, _Output(target, count_rows, "rows"), write, call)
     target.is_truncated = True
     return write(*call.args, **call.kwargs)
 
@@ -83,28 +95,32 @@ def write_sql(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
 
     # The password may be renewed, and this form leaves it out.
     target = run.files.targets.open(Location(f"{sqlalchemy.make_url(uri)!r} {schema} {name}"))
+    target.label = f"the table {name!r}"
     if arguments["if_exists"] == "replace":
         target.is_truncated = True
         return write(*call.args, **call.kwargs)
-    return _append_once(run, _Output(target, f"the table {name!r}", count_rows, "rows"), write, call)
+    return _append_once(run, _Output(target, count_rows, "rows"), write, call)
 
 
 def _append_once(run: Run, output: _Output, write: Callable[..., Any], call: BoundArguments) -> Any:
     target = output.target
     if target.is_truncated:
         return write(*call.args, **call.kwargs)
-    run.files.refuse_unknown_append(target, output.name)
+    run.files.refuse_unknown_append(target)
     earlier, size = target.earlier_call, output.measure()
     source = run.fingerprint([call.arguments["df"]], with_stamps=True)
-    if earlier is not None and (size is None or size > earlier.details["size"]):
-        is_finished = "result" in earlier.details and (size is None or size >= earlier.details["final_size"])
-        if is_finished and earlier.has_source(source):
+    if earlier is not None and size > earlier.details["size"]:
+        is_finished = "result" in earlier.details and size >= earlier.details["final_size"]
+        is_repeated = is_finished and earlier.has_source(source)
+        # The program may read the output before its next append, and must not find the rows of that.
+        if is_repeated and (len(target.remaining_calls) == 1 or size == earlier.details["final_size"]):
             target.record_call(earlier)
             return earlier.details["result"]
         before = earlier.details["size"]
-        state = "" if size is None else " (it did not exist)" if before < 0 else f" (it had {before:,} {output.unit})"
+        state = " (it did not exist)" if before < 0 else f" (it had {before:,} {output.unit})"
+        data = "several times" if is_repeated else "other data" if is_finished else "a part of the data"
         raise ResumeError(
-            f"an earlier run has appended {'other data' if is_finished else 'a part of the data'} to {output.name}, "
+            f"an earlier run has appended {data} to {target.label}, "
             f"and appending again would repeat rows: restore its state before that{state}, {START_OVER}"
         )
     record = WriteCall(Mode.APPEND, source, {"size": size})

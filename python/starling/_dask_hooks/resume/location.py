@@ -18,6 +18,7 @@ Stamp: TypeAlias = tuple[int, int | str]
 _VERSION_FIELDS: Final = ("ETag", "etag", "generation", "mtime", "LastModified", "last_modified", "created", "CRC")
 _OBJECT_STORES: Final = frozenset(("s3", "gs", "gcs", "abfs"))
 _LOOKUPS_BEFORE_LISTING: Final = 8
+_HIDDEN_SUFFIX: Final = ".starling-hidden"
 
 
 class NoStampError(OSError):
@@ -124,6 +125,16 @@ class Location(NamedTuple):
                 while self.fs is None and (name := posixpath.dirname(name)):
                     os.rmdir(self.join(name).path)
 
+    def move_files(self, new_names: Mapping[str, str]) -> None:
+        """Renames files, each within its folder. A local file keeps its stamp."""
+        paths = {self.join(old).path: self.join(new).path for old, new in new_names.items()}
+        if self.fs is None:
+            for old, new in paths.items():
+                os.replace(old, new)
+        elif paths:
+            self.fs.copy(list(paths), list(paths.values()), on_error="raise")
+            self.remove_files(new_names)
+
     def remove_folder(self) -> None:
         with contextlib.suppress(FileNotFoundError):
             if self.fs is None:
@@ -184,6 +195,20 @@ submission: Final = _Submission()
 def begin_submission() -> None:
     """Forgets the stamps of the previous one."""
     submission.stamps, submission.values = StampCache(), {}
+
+
+def hidden_name(name: str) -> str:
+    """The name under which readers do not find a file."""
+    folder, base = posixpath.split(name)
+    return posixpath.join(folder, f".{base}{_HIDDEN_SUFFIX}")
+
+
+def visible_name(name: str) -> str:
+    """The inverse of `hidden_name`. Other names are returned unchanged."""
+    if not name.endswith(_HIDDEN_SUFFIX):
+        return name
+    folder, base = posixpath.split(name)
+    return posixpath.join(folder, base[1 : -len(_HIDDEN_SUFFIX)])
 
 
 def _protocol_of(fs: Any) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from starling._dask_compat import partitioned_writes
-from starling._dask_hooks.resume.location import Location, submission
+from starling._dask_hooks.resume.location import Location, hidden_name, submission
 
 
 class Files:
@@ -16,6 +16,8 @@ class Files:
 
     def __init__(self, folder: Location, names: Sequence[str], is_verifiable: bool = True) -> None:
         self.folder, self.names, self.is_verifiable = folder, list(names), is_verifiable
+        self.hidden_names: list[str] = []
+        """Those that `is_intact` has found under their hidden names. They must be restored if the task is skipped."""
 
     def before(self) -> Any:
         return None
@@ -27,7 +29,18 @@ class Files:
 
     def is_intact(self, stamps: Any) -> bool:
         find = functools.partial(submission.stamps.stamp, self.folder)
-        return all(find(name) == (stamp and tuple(stamp)) for name, stamp in stamps["files"].items())
+        saved = {name: stamp and tuple(stamp) for name, stamp in stamps["files"].items()}
+        differing = [name for name in saved if find(name) != saved[name]]
+        is_intact = all(find(name) is None and find(hidden_name(name)) == saved[name] for name in differing)
+        self.hidden_names = differing if is_intact else []
+        return is_intact
+
+
+class NumberedFiles(Files):
+    """One file of a writer that never deletes, such as `to_csv`. A run with fewer partitions leaves some behind."""
+
+    def after(self, state: Any) -> Any:
+        return (stamps := super().after(state)) and {**stamps, "folder": dataset_id(self.folder)}
 
 
 class ZarrChunks(Files):

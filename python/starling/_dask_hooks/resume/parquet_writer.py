@@ -23,7 +23,7 @@ from starling._dask_hooks.resume.location import Location
 from starling._dask_hooks.resume.outputs import dataset_id
 from starling._dask_hooks.resume.run import Run
 from starling._dask_hooks.resume.targets import Mode, Target, WriteCall
-from starling._dask_hooks.resume.tracker import READ_AFTER_CALL, START_OVER, earlier_manifests
+from starling._dask_hooks.resume.tracker import START_OVER, earlier_manifests, enumerate_files
 from starling._dask_hooks.resume.write_rules import parquet_file_name
 from starling.errors import ResumeError
 
@@ -42,13 +42,14 @@ def write_parquet(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
     fs, (path, *_), *_ = ArrowDatasetEngine.extract_filesystem(stringify_path(arguments["path"]), *options)
     target = run.files.targets.open(Location.of(path, fs))
     if target.call_count == 0 and target.earlier_calls:
-        target.leftovers = dict(target.location.walk())
+        target.set_leftovers(dict(target.location.walk()))
     should_compute, arguments["compute"] = arguments["compute"], False
     begin = _overwrite if arguments["overwrite"] else _append if arguments["append"] else _add_files
+    earlier = target.earlier_call
     lazy_write = begin(run, target, lambda: write(*call.args, **call.kwargs), arguments)
-    if READ_AFTER_CALL.format(target.call_count) in target.earlier_flags:
-        # The program reads the dataset before its next write, and must not find the files of that.
-        target.remove_leftovers(_files_of(target, target.remaining_calls))
+    # Otherwise the program may be skipping the calls that have finished.
+    if target.is_recreated or (earlier and earlier.has_source(target.earlier_calls[target.call_count - 1].source)):
+        target.hide_leftovers(_files_of(target, target.remaining_calls))
     if not should_compute:
         return lazy_write
     result = lazy_write.compute(**(arguments["compute_kwargs"] or {}))
@@ -64,7 +65,7 @@ def _overwrite(run: Run, target: Target, write: Callable[[], Any], arguments: di
     run.files.refuse_replacing_input(target)
     if not target.can_keep_files:
         target.forget_remaining_calls()
-        target.leftovers = {}
+        target.set_leftovers({})
         return _record(target, write(), WriteCall(Mode.REPLACE), (), ())
     arguments["overwrite"] = False
     later_files = _files_of(target, target.earlier_calls[1:])
@@ -72,10 +73,11 @@ def _overwrite(run: Run, target: Target, write: Callable[[], Any], arguments: di
 
 
 def _append(run: Run, target: Target, write: Callable[[], Any], arguments: dict[str, Any]) -> Any:
-    run.files.refuse_unknown_append(target, target.url)
+    run.files.refuse_unknown_append(target)
     earlier, source = target.earlier_call, None if target.is_recreated else run.fingerprint([arguments["df"]])
     files = dict(target.location.walk())
-    added = {name for name in _files_of(target, target.remaining_calls) if files.get(name) == target.leftovers[name]}
+    remaining = _files_of(target, target.remaining_calls)
+    added = {name for name in remaining if name in target.hidden or files.get(name) == target.leftovers[name]}
     run.files.refuse_reading(target, added if target.call_count == 0 else ())
     base = files.keys() - added
     offset = sum(not any(part.startswith((".", "_")) for part in name.split("/")) for name in base)
@@ -89,7 +91,7 @@ def _append(run: Run, target: Target, write: Callable[[], Any], arguments: dict[
     if added and not target.is_recreated:
         raise ResumeError(
             f"an earlier run has written to {target.url}, and this run would append other data or at another place: "
-            f"remove {_enumerate(added)}, and any `_metadata` that lists them, {START_OVER}"
+            f"remove {enumerate_files(added)}, and any `_metadata` that lists them, {START_OVER}"
         )
     target.remove_leftovers(added)
     lazy_write = write()
@@ -127,7 +129,7 @@ def _add_files(run: Run, target: Target, write: Callable[[], Any], arguments: di
     if not is_repeated and (stale := own - set(_file_names(lazy_write))):
         raise ResumeError(
             f"an earlier run has written other data to {target.url}, which this run would leave beside its own: "
-            f"remove {_enumerate(stale)}, or pass overwrite=True. To keep them, use --start-over (start_over=True)"
+            f"remove {enumerate_files(stale)}, or pass overwrite=True. To keep them, use --start-over (start_over=True)"
         )
     return _record(target, lazy_write, WriteCall(Mode.UPDATE, source, {"is_running": True}), base, own)
 
@@ -203,8 +205,3 @@ def _earlier_partitions(run: Run, target: Target) -> set[str]:
         with contextlib.suppress(ValueError):
             files += json.loads(target.location.join(name).read() or b"")
     return set(map(posixpath.dirname, files))
-
-
-def _enumerate(files: Collection[str]) -> str:
-    names = sorted(files, key=lambda name: (len(name), name))
-    return ", ".join(names) if len(names) <= 4 else f"the {len(names)} files from {names[0]} to {names[-1]}"

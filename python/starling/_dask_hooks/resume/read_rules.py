@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from starling._core.resume.rules import COMPUTED, Call, Effect, NotResumableError
 from starling._dask_hooks.resume import zarr_layout
-from starling._dask_hooks.resume.location import Location, NoStampError, submission
+from starling._dask_hooks.resume.location import Location, NoStampError, submission, visible_name
 from starling._dask_hooks.resume.tracker import tracker_of
 
 if TYPE_CHECKING:
@@ -186,7 +186,8 @@ def _read_block(job: Job, call: Call) -> Effect | None:
 
 def _stamp_all_chunks(job: Job, source: ZarrSource) -> Any:
     def stamp() -> Any:
-        names = sorted(name for name in submission.stamps.listing(source.folder) if not zarr_layout.is_metadata(name))
+        files = submission.stamps.listing(source.folder)
+        names = sorted(name for name in files if not zarr_layout.is_metadata(name) and visible_name(name) == name)
         return _HashedOnce(repr([names, tracker_of(job).stamp_inputs(source.folder, names)]).encode())
 
     return once_per_submission("chunks", source.array, stamp)

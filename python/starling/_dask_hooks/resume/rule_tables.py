@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+
 from starling._core.resume import rules
 from starling._core.resume.job import Job
 from starling._dask_hooks.resume import read_rules, write_rules
@@ -14,4 +16,4 @@ def install(job: Job) -> None:
     rules.OBJECT_RULES.update(read_rules.OBJECT_RULES)
     rules.OBSTACLES.update(read_rules.OBSTACLES)
     job.files = FileTracker(job, job.has_lost_notes)
-    job.finish_callbacks.append(job.files.finish)
+    job.finish_callbacks += [job.files.finish, functools.partial(job.files.warn_of_stale_files, job)]

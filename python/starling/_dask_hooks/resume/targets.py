@@ -8,10 +8,13 @@ import hashlib
 import json
 import posixpath
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
-from starling._dask_hooks.resume.location import Location, Stamp
+from starling._core.resume import appends
+from starling._core.session import _show_warning
+from starling._dask_hooks.resume.location import Location, Stamp, StampCache, hidden_name, visible_name
+from starling._protocol.error_format import CONTROL_ESCAPES
 
 
 class Notes(Protocol):
@@ -19,7 +22,7 @@ class Notes(Protocol):
 
     def read_note(self, name: str) -> bytes | None: ...
 
-    def write_note(self, name: str, value: bytes) -> object: ...
+    def write_note(self, name: str, value: bytes) -> bool: ...
 
 
 class Mode(str, enum.Enum):
@@ -49,6 +52,8 @@ class Target:
 
     def __init__(self, notes: Notes, location: Location) -> None:
         self.location, self.url = location, location.url
+        self.label = self.url
+        """Its name in messages."""
         self.earlier_calls: list[WriteCall] = []
         self.earlier_files: set[str] = set()
         """The files for which this or an earlier run has submitted writes to a Zarr array."""
@@ -59,12 +64,14 @@ class Target:
         """The same for a file or table whose writer has no calls to record."""
         self.leftovers: dict[str, Stamp] = {}
         """Files of earlier runs that no write of this run has claimed yet."""
+        self.hidden: set[str] = set()
+        """The leftovers that have their hidden names, since an unbroken run would not have written them yet."""
         self.expiring: set[str] = set()
         """The leftovers that are removed unless the next graph that writes to the target claims them."""
         self.pending_call: Callable[[], None] | None = None
         """Records the current call. It runs before the first of the call's tasks is submitted."""
         self.flags: set[str] = set()
-        self._notes, self._note_count = notes, 0
+        self._notes, self._note_count, self._is_durable, self._has_warned = notes, 0, True, False
         self._name = hashlib.sha256(self.url.encode(errors="surrogatepass")).hexdigest()[:32]
         while (note := notes.read_note(f"target-{self._name}-{self._note_count}")) is not None:
             self._apply(json.loads(zlib.decompress(note)))
@@ -81,7 +88,8 @@ class Target:
         self.flags.update(entry.get("flags", ()))
 
     def _log(self, **entry: Any) -> None:
-        self._notes.write_note(f"target-{self._name}-{self._note_count}", zlib.compress(json.dumps(entry).encode()))
+        note = zlib.compress(json.dumps(entry).encode())
+        self._is_durable &= self._notes.write_note(f"target-{self._name}-{self._note_count}", note)
         self._note_count += 1
         self._apply(entry)
 
@@ -105,8 +113,20 @@ class Target:
         """Counts a call of this run, and makes it durable."""
         if call != self.earlier_call:
             self._log(number=self.call_count, call=dataclasses.asdict(call))
+            if call.mode is Mode.APPEND and not self.is_recreated:
+                self.report_append()
         self.call_count += 1
         self.is_recreated |= call.mode is Mode.REPLACE
+
+    def report_append(self) -> None:
+        """Makes sure that the user hears of an append whose record is lost, now or by starting over."""
+        if "has appends" not in self.flags:
+            self._notes.write_note(f"target-{self._name}-append", appends.encode(self.label))
+            self.set_flag("has appends")
+        if not self._is_durable and not self._has_warned:
+            self._has_warned = True
+            text = f"the journal cannot record the append to {self.label}: remove its rows before running the job again"
+            _show_warning(text.translate(CONTROL_ESCAPES))
 
     def amend_call(self, call: WriteCall) -> None:
         """Replaces the record of this run's last call."""
@@ -126,9 +146,41 @@ class Target:
         if new := set(names) - self.earlier_files:
             self._log(files=sorted(new))
 
+    def set_leftovers(self, files: Mapping[str, Stamp]) -> None:
+        """Takes a listing, in which an earlier run may have hidden some files."""
+        hidden = {visible_name(name): stamp for name, stamp in files.items() if visible_name(name) != name}
+        visible = {name: stamp for name, stamp in files.items() if visible_name(name) == name}
+        self.location.remove_files(map(hidden_name, hidden.keys() & visible.keys()))
+        self.leftovers, self.hidden = {**hidden, **visible}, hidden.keys() - visible.keys()
+
+    def hide_leftovers(self, names: Iterable[str]) -> None:
+        """For those of later writes: the program may read the target before these, by means that cannot be seen."""
+        stamps = {name: self.leftovers[name] for name in names if name not in self.hidden}
+        cache = StampCache()
+        unchanged = [name for name, stamp in stamps.items() if cache.stamp(self.location, name) == stamp]
+        self.location.move_files({name: hidden_name(name) for name in unchanged})
+        self.hidden.update(unchanged)
+        for name in stamps.keys() - self.hidden:
+            del self.leftovers[name]
+
+    def restore_leftovers(self, names: Iterable[str]) -> None:
+        """Gives hidden files their names back, unless something has written them again."""
+        missing = (name for name in names if self.location.join(name).stamp() is None)
+        new_names = {hidden_name(name): name for name in missing if self.location.join(hidden_name(name)).stamp()}
+        self.location.move_files(new_names)
+
+    def remove_hidden(self, names: Iterable[str]) -> None:
+        """Removes the hidden leftovers of these names."""
+        hidden = self.hidden.intersection(names)
+        self.location.remove_files(map(hidden_name, hidden))
+        self.hidden -= hidden
+        for name in hidden:
+            self.leftovers.pop(name, None)
+
     def remove_leftovers(self, names: Iterable[str]) -> None:
         """Removes those of these files that are leftovers, unless something has written them again."""
-        stamps = {name: self.leftovers.pop(name) for name in list(names) if name in self.leftovers}
+        self.remove_hidden(names := list(names))
+        stamps = {name: self.leftovers.pop(name) for name in names if name in self.leftovers}
         self.location.remove_files(name for name, stamp in stamps.items() if self.location.join(name).stamp() == stamp)
 
     def set_flag(self, flag: str) -> None:

@@ -4,13 +4,22 @@ from __future__ import annotations
 
 import collections
 import posixpath
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from starling._core.session import _show_warning
 from starling._dask_hooks.resume import location
-from starling._dask_hooks.resume.location import Location, Stamp, submission
-from starling._dask_hooks.resume.outputs import NO_RECORD, Files, PartitionedFiles, ZarrChunks
+from starling._dask_hooks.resume.location import Location, Stamp, hidden_name, submission
+from starling._dask_hooks.resume.outputs import (
+    NO_RECORD,
+    Files,
+    NumberedFiles,
+    PartitionedFiles,
+    ZarrChunks,
+    dataset_id,
+)
 from starling._dask_hooks.resume.targets import Notes, Target, Targets
+from starling._protocol.error_format import CONTROL_ESCAPES
 from starling.errors import ResumeError
 
 if TYPE_CHECKING:
@@ -18,7 +27,6 @@ if TYPE_CHECKING:
 
 _OVERWRITES_INPUT: Final = "overwrites input"
 _MANIFEST_FOLDER: Final = "manifests in "
-READ_AFTER_CALL: Final = "read after call {}"
 START_OVER: Final = "then run with --start-over (start_over=True)"
 
 
@@ -28,6 +36,7 @@ class FileTracker:
         self.has_lost_notes = has_lost_notes
         """True if the journal was damaged, so that an earlier run may have begun a write of which nothing is known."""
         self._read_urls: set[str] = set()
+        self._numbered_files: dict[str, tuple[Location, set[str]]] = {}
 
     begin_submission = staticmethod(location.begin_submission)
 
@@ -35,19 +44,17 @@ class FileTracker:
         """The stamps of files that a task will read."""
         names, url = list(names), folder.url.rstrip("/")
         self._read_urls.update(f"{url}/{name}" for name in names)
-        for target, prefix in self.targets.containing(url):
-            target.set_flag(READ_AFTER_CALL.format(target.call_count))
-            if target.is_recreated and target.earlier_files:
-                # An unbroken run would find fill values there.
-                target.remove_leftovers(_join(prefix, name) for name in names)
         return [submission.stamps.stamp(folder, name) for name in names]
 
     def prepare_writes(self, running: Sequence[Any], skipped: Sequence[Any]) -> None:
         """Takes the outputs of a graph's tasks before any is submitted. Records them, and removes the files of earlier
         runs that would be in their way."""
+        _restore_hidden(skipped)
         chunks: dict[Target, list[str]] = collections.defaultdict(list)
         for outputs, is_skipped in ((skipped, True), (running, False)):
             for files in (it for it in outputs if isinstance(it, Files) and it is not NO_RECORD):
+                if isinstance(files, NumberedFiles):
+                    self._numbered_files.setdefault(files.folder.url, (files.folder, set()))[1].update(files.names)
                 containing = list(self.targets.containing(files.folder.url))
                 if not any(target.is_recreated or target.pending_call for target, _ in containing):
                     self._check_in_place_write(files)
@@ -60,6 +67,9 @@ class FileTracker:
                     chunks[target] += names if isinstance(files, ZarrChunks) else ()
                     if not (is_skipped or files.is_verifiable):
                         target.remove_leftovers(names)
+                    if is_skipped:
+                        target.hidden.difference_update(_join(prefix, name) for name in files.hidden_names)
+                    target.remove_hidden(names)
                     for name in names:
                         target.leftovers.pop(name, None)
         for target, names in chunks.items():
@@ -86,12 +96,28 @@ class FileTracker:
         if not self._read_urls.isdisjoint(f"{target.url}/{name}" for name in names):
             raise _overwritten_input(target.url)
 
-    def refuse_unknown_append(self, target: Target, name: str) -> None:
+    def refuse_unknown_append(self, target: Target) -> None:
         if self.has_lost_notes and target.earlier_call is None and not target.is_recreated:
             raise ResumeError(
-                f"the journal is damaged, so it is unknown whether an earlier run has appended to {name}: "
+                f"the journal is damaged, so it is unknown whether an earlier run has appended to {target.label}: "
                 f"remove any rows that it has added, {START_OVER}"
             )
+
+    def warn_of_stale_files(self, job: Job) -> None:
+        """They are not removed, since the program may have skipped the calls that wrote them."""
+        folders = {dataset_id(folder): (folder, names) for folder, names in self._numbered_files.values()}
+        stale: set[str] = set()
+        for write in (it for history in job.contents.stamps.values() for it in history.writes) if folders else ():
+            if write.get("folder") in folders:
+                folder, names = folders[write["folder"]]
+                files = [(folder.join(name), stamp) for name, stamp in write["files"].items() if name not in names]
+                stale.update(file.url for file, stamp in files if file.stamp() == tuple(stamp))
+        if stale:
+            text = (
+                f"only an earlier run has written {enumerate_files(stale)}: "
+                "remove these if the number of partitions has changed, since their rows are then repeated or outdated"
+            )
+            _show_warning(text.translate(CONTROL_ESCAPES))
 
     def finish(self) -> None:
         """Removes what earlier runs have written, and this one has not, from the targets that the job has replaced."""
@@ -100,6 +126,19 @@ class FileTracker:
             if target.is_recreated:
                 # No graph has claimed these, so another scheduler of Dask may have written them.
                 target.remove_leftovers(target.leftovers.keys() - target.expiring)
+            else:
+                # The program has skipped the calls that wrote these.
+                target.restore_leftovers(target.hidden - target.expiring)
+            target.remove_hidden(target.hidden)
+
+
+def _restore_hidden(skipped: Sequence[Any]) -> None:
+    folders: dict[str, tuple[Location, dict[str, str]]] = {}
+    for files in (it for it in skipped if isinstance(it, Files) and it.hidden_names):
+        _, new_names = folders.setdefault(files.folder.url, (files.folder, {}))
+        new_names.update((hidden_name(name), name) for name in files.hidden_names)
+    for folder, new_names in folders.values():
+        folder.move_files(new_names)
 
 
 def earlier_manifests(target: Target) -> list[str]:
@@ -113,6 +152,11 @@ def earlier_manifests(target: Target) -> list[str]:
 def tracker_of(job: Job) -> FileTracker:
     assert job.files is not None
     return job.files
+
+
+def enumerate_files(files: Collection[str]) -> str:
+    names = sorted(files, key=lambda name: (len(name), name))
+    return ", ".join(names) if len(names) <= 4 else f"the {len(names)} files from {names[0]} to {names[-1]}"
 
 
 def _join(prefix: str, name: str) -> str:

@@ -10,7 +10,7 @@ from starling._core.resume import rules
 from starling._core.resume.rules import COMPUTED, Call, Effect
 from starling._dask_hooks.resume import read_rules, zarr_layout
 from starling._dask_hooks.resume.location import Location
-from starling._dask_hooks.resume.outputs import NO_RECORD, Files, PartitionedFiles, ZarrChunks
+from starling._dask_hooks.resume.outputs import NO_RECORD, Files, NumberedFiles, PartitionedFiles, ZarrChunks
 from starling._dask_hooks.resume.read_rules import describe_location, without_computed
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def _write_open_file(job: Job, call: Call) -> Effect | None:
         raise rules.NotResumableError("to_csv appends to a file, as with single_file=True")
     folder, name = Location.of(file.path, file.fs).split()
     args = call.args[0], read_rules.describe_open_file(file), *call.args[2:]
-    return Effect(without_computed(args, call.kwargs), outputs=Files(folder, [name]))
+    return Effect(without_computed(args, call.kwargs), outputs=NumberedFiles(folder, [name]))
 
 
 def _save_array(job: Job, call: Call) -> Effect | None:

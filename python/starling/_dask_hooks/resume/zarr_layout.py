@@ -29,6 +29,13 @@ def is_zarr_array(value: Any) -> bool:
     return isinstance(value, getattr(sys.modules.get("zarr"), "Array", ()))
 
 
+def is_supported() -> bool:
+    """False for zarr 2, whose writes are never skipped."""
+    import zarr
+
+    return hasattr(zarr, "AsyncArray")
+
+
 def is_metadata(name: str) -> bool:
     return posixpath.basename(name) in METADATA_FILES
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from starling._dask_hooks.resume import zarr_layout
-from starling._dask_hooks.resume.location import Location
+from starling._dask_hooks.resume.location import Location, visible_name
 from starling._dask_hooks.resume.run import Run
 from starling._dask_hooks.resume.targets import Mode, Target, WriteCall
 from starling._dask_hooks.resume.tracker import START_OVER
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from inspect import BoundArguments
 
 _LAYOUT_OPTIONS: Final = ("encoding", "zarr_format", "zarr_version", "write_empty_chunks", "align_chunks")
+_WRITTEN_BY_CLIENT: Final = "the client writes "
 
 
 def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> Any:
@@ -39,14 +40,21 @@ def write_dataset(run: Run, write: Callable[..., Any], call: BoundArguments) -> 
         for name, it in dataset.variables.items()
     }
     layout = run.hash([sorted(variables.items()), *(repr(arguments.get(name)) for name in _LAYOUT_OPTIONS)])
+    eager = [str(name) for name, it in dataset.variables.items() if it.chunks is None]
     if mode in ("w", "w-") and append_dim is None and arguments["region"] is None:
         if _begin_creation(run, target, layout, overwrites=mode == "w"):
             arguments["mode"] = "a"
             # The client writes these again, in chunks whose shape Zarr may choose differently.
-            for name in (name for name, it in dataset.variables.items() if it.chunks is None):
-                target.location.join(str(name)).remove_folder()
+            flags = (flag for flag in target.earlier_flags if flag.startswith(_WRITTEN_BY_CLIENT))
+            names = {*eager, *(flag.removeprefix(_WRITTEN_BY_CLIENT) for flag in flags)}
+            target.remove_leftovers(name for name in target.leftovers if name.partition("/")[0] in names)
+            for name in names:
+                target.location.join(name).remove_folder()
     elif mode in ("a", "a-"):
         _begin_update(run, target, layout, dataset, append_dim)
+    if target.is_recreated and arguments["region"] is not None:
+        for name in eager:
+            target.set_flag(_WRITTEN_BY_CLIENT + name)
     return _write(target, write, call)
 
 
@@ -77,6 +85,8 @@ def _write(target: Target, write: Callable[..., Any], call: BoundArguments) -> A
         target.record_pending_call()
     finally:
         target.pending_call = None
+    if target.is_recreated and len(target.leftovers) > len(target.hidden):
+        target.hide_leftovers(target.leftovers)
     return result
 
 
@@ -92,13 +102,13 @@ def _begin_creation(run: Run, target: Target, layout: str | None, overwrites: bo
     is_repeated = target.call_count == 0 and target.earlier_calls and target.earlier_calls[0].mode is Mode.REPLACE
     if is_repeated:
         run.files.refuse_replacing_input(target)
-    if target.can_keep_files and target.earlier_call == call and layout is not None:
+    if target.can_keep_files and target.earlier_call == call and layout is not None and zarr_layout.is_supported():
         files = dict(folder.walk())
         _remove_metadata(folder, files)
-        target.leftovers = {name: stamp for name, stamp in files.items() if name in target.earlier_files}
+        target.set_leftovers({name: it for name, it in files.items() if visible_name(name) in target.earlier_files})
         target.record_call(call)
         return True
-    target.leftovers = {}
+    target.set_leftovers({})
     if overwrites:
         # A record must not exist while the old chunks do, or a later run would keep them.
         target.forget_remaining_calls()
@@ -119,7 +129,7 @@ def _begin_update(run: Run, target: Target, layout: str | None, dataset: Any, ap
     names = list(map(str, dataset.variables))
     source = None
     if append_dim is not None and not target.is_recreated:
-        run.files.refuse_unknown_append(target, target.url)
+        run.files.refuse_unknown_append(target)
         variables = dataset.variables.values()
         eager = [(name, it.values) for name, it in dataset.variables.items() if it.chunks is None]
         source = run.fingerprint([it.data for it in variables if it.chunks is not None], eager)
@@ -131,12 +141,22 @@ def _begin_update(run: Run, target: Target, layout: str | None, dataset: Any, ap
                 _remove_metadata(folder.join(name), dict(folder.join(name).walk()))
             else:
                 folder.join(name).remove_folder()
+        if target.call_count == 0 and earlier.details.get("layout") == layout:
+            _hide_later_variables(target, names)
     shapes = _read_shapes(folder, names)
     new = [name for name in names if name not in shapes]
     if target.is_recreated and (earlier is None or earlier.details["layout"] != layout):
         target.remove_leftovers(name for name in target.leftovers if name.partition("/")[0] in new)
     details = {"layout": layout, "new": new, "shapes": shapes, "length": dataset.sizes.get(append_dim, 0)}
     target.record_call(WriteCall(Mode.UPDATE if append_dim is None else Mode.APPEND, source, details))
+
+
+def _hide_later_variables(target: Target, names: Iterable[str]) -> None:
+    """Without its metadata, an array does not exist."""
+    later = {name for call in target.remaining_calls[1:] for name in call.details.get("new", ())}.difference(names)
+    files = {f"{name}/{file}": stamp for name in later for file, stamp in target.location.join(name).walk()}
+    target.set_leftovers({name: it for name, it in files.items() if zarr_layout.is_metadata(visible_name(name))})
+    target.hide_leftovers(target.leftovers)
 
 
 def _remove_metadata(folder: Location, names: Iterable[str]) -> None:
@@ -188,3 +208,5 @@ def _refuse_second_append(run: Run, store: Any) -> None:
             f"remove what it has added, {START_OVER}"
         )
     target.set_flag("appended")
+    target.label = f"a {name}"
+    target.report_append()
