@@ -98,6 +98,18 @@ def test_only_new_and_changed_futures_run_again(run: Runs, capsys: pytest.Captur
     assert "starling: resumed 4 of 5 tasks" in capsys.readouterr().err
 
 
+def test_a_function_with_very_many_files_runs_again_and_says_why(run: Runs, tmp_path: Path) -> None:
+    work, files = run.work, [str(tmp_path / f"{number}.txt") for number in range(501)]
+    for file in files:
+        Path(file).write_text("text")
+
+    def read(number: int) -> str:
+        return work(Path(files[number]).read_text())
+
+    assert [(run(mapped(read, range(2))), run.calls) for _ in range(2)] == [(["text"] * 2, 2)] * 2
+    assert "pass each task its own files" in " ".join(run.summary.reasons)
+
+
 def test_a_dependent_of_mapped_futures_and_scattered_data_is_resumed(run: Runs) -> None:
     def program(client: Client, scale: int = 2) -> Any:
         return client.submit(run.work, client.map(run.work, range(3)), client.scatter(np.full(3, scale))).result()

@@ -123,6 +123,11 @@ def fused_members(expr: Any) -> list[Any]:
     return [member for each in expr.operand("exprs") for member in fused_members(each)]
 
 
+def blockwise_call(expr: Any) -> tuple[Any, list[Any], dict[str, Any]]:
+    """The function that a blockwise expression calls for each partition, with its arguments and keywords."""
+    return expr.operation, expr._args, expr._kwargs
+
+
 def selected_partitions(expr: Any) -> list[int]:
     """The numbers of the partitions that remain of an expression into which Dask has pushed a selection."""
     return list(expr._partitions)

@@ -37,6 +37,8 @@ _LITERAL_BYTES_MAX: Final = 256
 _PATH_CHARACTERS_MAX: Final = 1024
 _PATHS_MAX: Final = 64
 """In a value with more strings that look like paths, only those of existing files count."""
+_VARIABLE_FILES_MAX: Final = 500
+"""Each task of a function stamps all files that its variables name, which takes quadratic time."""
 _PATH_START: Final = ("/", "./", "../", "~/")
 _EXTENSION: Final = re.compile(r"[^\s/.]\.[A-Za-z][A-Za-z0-9]{0,7}\Z")
 _CLASS_CACHES: Final = frozenset(
@@ -76,6 +78,12 @@ class Facts:
 
     def update(self, other: Facts, are_arguments: bool = True) -> None:
         self.obstacle = self.obstacle or other.obstacle
+        if not are_arguments and len(other.paths) > _VARIABLE_FILES_MAX:
+            self.obstacle = (
+                f"the variables of a function name more than {_VARIABLE_FILES_MAX} files, "
+                "and each task would have to check them all: pass each task its own files"
+            )
+            return
         for path, is_argument in other.paths.items():
             self.paths[path] = self.paths.get(path, False) or (is_argument and are_arguments)
 

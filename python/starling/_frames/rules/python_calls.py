@@ -14,7 +14,7 @@ import numpy as np
 import pandas as pd
 from dask.utils import M
 
-from starling._dask_compat.expressions import Elemwise
+from starling._dask_compat.expressions import Elemwise, blockwise_call
 from starling._frames import accessors, step_tasks
 from starling._frames.column import Column, Value, example_series, require_column
 from starling._frames.decline import Decline, UnsupportedColumn, require
@@ -163,7 +163,7 @@ def _call_of(expr: Expr) -> _Call:
         function, args, kwargs = expr.func, expr.args, expr.operand("kwargs") or {}
         require(isinstance(function, np.ufunc) and getattr(np, function.__name__, None) is function, operation)
     else:
-        function, args, kwargs = expr.operation, expr._args, expr._kwargs
+        function, args, kwargs = blockwise_call(expr)
     args = [delayed_value(item) if operation_of(item) == "_DelayedExpr" else item for item in args]
     slots = [i for i, item in enumerate(args) if is_expr(item)]
     inputs, constants = [args[i] for i in slots], [None if is_expr(item) else item for item in args]
