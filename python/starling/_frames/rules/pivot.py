@@ -34,7 +34,7 @@ def _pivot_table(translate: Translator, expr: Expr) -> Frame:
         # A missing category would be another column, so it fails the query (division by zero).
         code = Column(f"({code.sql} * (1 / CAST({code.sql} IS NOT NULL AS BIGINT)))", code.dtype)
     rows = with_group_keys(translate, replace(frame, columns=(value,)), [key, code])
-    cell = aggregate(name, Scope.PARTIAL_GROUPS, require_column(rows.columns[0]))
+    cell = _aggregate_cell(name, require_column(rows.columns[0]))
     cells = group_rows(translate, expr, rows, _ONE_PARTITION, [cell], drops_missing=False)
 
     cell, key, code = map(require_column, (*cells.columns, *cells.index))
@@ -49,3 +49,11 @@ def _pivot_table(translate: Translator, expr: Expr) -> Frame:
     table = group_rows(translate, expr, replace(cells, index=(key,)), _ONE_PARTITION, columns, drops_missing=False)
     has_key = f"({require_column(table.columns[-1]).sql} > 0)"
     return replace(table, columns=table.columns[:-1], filters=(has_key,), order=(SortKey(table.index[0]),))
+
+
+def _aggregate_cell(name: str, value: Column) -> Column:
+    if name != "mean" or value.dtype != INT64:
+        return aggregate(name, Scope.PARTIAL_GROUPS, value)
+    # Dask sums the integers before it divides, so large ones cancel exactly.
+    total, count = (cast(aggregate(item, Scope.PARTIAL_GROUPS, value), FLOAT64) for item in ("sum", "count"))
+    return Column(f"({total.sql} / {count.sql})", FLOAT64, may_be_null=True, may_be_nan=True)
