@@ -124,13 +124,20 @@ class Trial:
             elif observation not in COMPUTING_LINES.values():
                 return Verdict("declined"), None
         expected = self.observe(observation, self.values[-1], self.tasks)
-        verdict = self.judge(actual, expected, counted)
+        verdict = self.judge(actual, expected, counted, may_be_tasks=observation.__name__ == "fired_persist")
         if verdict.outcome != "WRONG" and (growth := excess_growth(self.values[-1], statements)):
             verdict = Verdict("SQL GROWS", details=growth)
         verdict = verdict._replace(observation=observation.__name__)
         return verdict, next((each.stored for each in (actual, expected) if isinstance(each, Observed)), None)
 
-    def judge(self, actual: Observed | Exception, expected: Observed | Exception, counted: Counter[str]) -> Verdict:
+    def judge(
+        self,
+        actual: Observed | Exception,
+        expected: Observed | Exception,
+        counted: Counter[str],
+        may_be_tasks: bool = False,
+    ) -> Verdict:
+        """With `may_be_tasks`, tasks may have taken over a native plan, and give Dask's values instead of pandas'."""
         if isinstance(actual, Exception):
             if isinstance(expected, Exception):
                 return Verdict("refused by Dask")
@@ -139,6 +146,8 @@ class Trial:
             return Verdict("fell back", details=str(actual)) if counted["failed"] else Verdict("declined")
         if counted["native"] and (problem := self.wrong_values(actual)):
             is_shared = isinstance(expected, Observed) and not strict_difference(actual.comparable, expected.comparable)
+            if is_shared and may_be_tasks:
+                return Verdict("fell back", details=problem)
             return Verdict("WRONG", "values, as in the tasks" if is_shared else "values", problem)
         if isinstance(expected, Exception):
             return Verdict("refused by Dask")

@@ -95,6 +95,9 @@ def test_first_and_last_pay_only_beside_other_work(rows):
 def test_steps_after_the_reduction_of_a_frame(rows):
     some = rows[["n", "x", "bool", "uint8"]]
     check(rows.isnull().sum() / rows.index.size * 100, some.sum(), some.std(ddof=0).nlargest(2), some.mean().sum())
+    with dask.config.set({"starling.native": "off"}):
+        divisions = (some.count() * 2).persist().divisions
+    assert (some.count() * 2).persist().divisions == divisions
 
 
 @pytest.mark.parametrize(

@@ -57,13 +57,15 @@ def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragmen
     if frame.partition and not goes_to_client:
         partition_column, order = output(require_column(frame.partition).sql), ""
         shape = replace(shape, sort_by=[(output(text), direction) for text, direction in _arrow_order(frame)])
-    divisions = None if is_result or reduces_frame else _output_divisions(expr)
+    exprs = list(walk([expr]))
+    # Dask forgets the divisions of a frame's reduction when it lowers it.
+    has_reduced_rows = any(item._name == frame.origin and operation_of(item) in REDUCTIONS for item in exprs)
+    divisions = None if is_result or reduces_frame or has_reduced_rows else _output_divisions(expr)
     select = f"SELECT {', '.join(f'{item} AS out{i}' for i, item in enumerate(outputs))} {frame.from_clause()} {order}"
     names = translate.ctes.required_names(select)
     if partition_column and frame.shuffle is not Shuffle.GROUPS and not names.isdisjoint(translate.unmatched_checks):
         raise Decline(unsupported_layout("integers that are floats only in the partitions with a gap"))
     tables = {name: item for name, item in translate.tables.items() if name in names and isinstance(item, PythonTable)}
-    exprs = list(walk([expr]))
     has_group_keys = bool(tables) or any(operation_of(item) in GROUPINGS for item in exprs)
     shape = replace(shape, has_group_keys=has_group_keys, frequency=index_frequency(frame, exprs))
     return Fragment(expr, frame, goes_to_client, select, shape, partition_column, divisions, names, tables)
