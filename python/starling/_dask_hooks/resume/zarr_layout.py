@@ -31,7 +31,7 @@ def is_zarr_array(value: Any) -> bool:
 
 def is_supported() -> bool:
     """False for zarr 2, whose writes are never skipped."""
-    import zarr
+    import zarr  # type: ignore[import-not-found, unused-ignore]
 
     return hasattr(zarr, "AsyncArray")
 
