@@ -8,7 +8,7 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
-from starling._frames import execution, pandas_quirks
+from starling._frames import execution, fallback, pandas_quirks
 from starling._frames.compute import outcomes
 
 pytestmark = pytest.mark.full_program
@@ -78,7 +78,8 @@ def test_value_counts_of_strings(rows):
     check(rows.groupby("k").s.value_counts(), rows.s.value_counts().idxmax())
 
 
-def test_labels_of_extremes(rows):
+def test_labels_of_extremes(rows, monkeypatch):
+    monkeypatch.setattr(fallback, "_warned", set())
     check(rows.x.idxmax(), rows.groupby(rows.t.dt.month).x.mean().idxmin(), rows.x.std(), rows.size)
     check(rows.repartition(npartitions=1).groupby("k").x.idxmax())
     check(rows.groupby("k").x.idxmax(), is_native=False)
