@@ -33,27 +33,17 @@ def scheduler_task_count() -> Any:
     return client.run_on_scheduler(lambda dask_scheduler: len(dask_scheduler.tasks))
 
 
-def make_matrix(
-    rows: int,
-    columns: int,
-    row_step: int = 31,
-    column_step: int = 17,
-    chunks: Any = "auto",
-) -> da.Array:
+def make_matrix(rows: int, columns: int, row_step: int = 31, column_step: int = 17, chunks: Any = "auto") -> da.Array:
     def element(row: np.ndarray, column: np.ndarray) -> np.ndarray:
         return (row * row_step + column * column_step) % 1009 / 1009
 
-    return persist(
-        da.fromfunction(element, chunks=chunks, shape=(rows, columns), dtype=float)
-    )
+    return persist(da.fromfunction(element, chunks=chunks, shape=(rows, columns), dtype=float))
 
 
 def stencil_step(padded: np.ndarray) -> np.ndarray:
     """One stencil step on a block with its halo. `map_overlap` trims the halo afterwards."""
     result = np.empty_like(padded)
-    neighbours = (
-        padded[:-2, 1:-1] + padded[2:, 1:-1] + padded[1:-1, :-2] + padded[1:-1, 2:]
-    )
+    neighbours = padded[:-2, 1:-1] + padded[2:, 1:-1] + padded[1:-1, :-2] + padded[1:-1, 2:]
     result[1:-1, 1:-1] = padded[1:-1, 1:-1] / 2 + neighbours / 8
     return result
 
@@ -86,21 +76,12 @@ def normal(n: int) -> list[Any]:
 
 
 def svd_compressed(x: da.Array) -> np.ndarray:
-    singular = da.linalg.svd_compressed(
-        x, 10, iterator="QR", n_power_iter=2, n_oversamples=10, seed=1
-    )[1]
+    singular = da.linalg.svd_compressed(x, 10, iterator="QR", n_power_iter=2, n_oversamples=10, seed=1)[1]
     return singular.compute()[:1]
 
 
 def write_zarr(x: da.Array, path: str) -> Any:
-    stored = zarr.create_array(
-        path,
-        shape=x.shape,
-        dtype=x.dtype,
-        chunks=x.chunksize,
-        compressors=None,
-        overwrite=True,
-    )
+    stored = zarr.create_array(path, shape=x.shape, dtype=x.dtype, chunks=x.chunksize, compressors=None, overwrite=True)
     da.store(x, stored, lock=False)
     return da.from_zarr(path)
 
@@ -119,9 +100,7 @@ def beyond_memory(path: str, n: int) -> tuple[Any, ...]:
     # Blocks of 32 MB: several of them fit into a worker.
     rows = max((32 << 20) // (8 * n), 1)
     chunks = da.core.normalize_chunks((rows, n), shape=(n, n))
-    x = da.map_blocks(
-        read_block, path, chunks=chunks, dtype=float, meta=np.empty((0, 0))
-    )
+    x = da.map_blocks(read_block, path, chunks=chunks, dtype=float, meta=np.empty((0, 0)))
     largest = abs(x - x.mean(axis=0)).max(axis=0).compute()
     return largest[1], largest[-1]
 
@@ -139,9 +118,7 @@ def tall_input(request: protocol.Request) -> tuple[da.Array]:
 
 
 def matmul_inputs(request: protocol.Request) -> tuple[da.Array, da.Array]:
-    return make_matrix(request["n"], request["n"]), make_matrix(
-        request["n"], request["n"], 7, 23
-    )
+    return make_matrix(request["n"], request["n"]), make_matrix(request["n"], request["n"], 7, 23)
 
 
 def with_zarr_path(run: protocol.Case) -> protocol.Case:
@@ -163,9 +140,7 @@ def zarr_read_inputs(request: protocol.Request) -> tuple[str]:
     return (request["zarr"],)
 
 
-def case(
-    prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]
-) -> protocol.Case:
+def case(prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
     """Builds a case that times only `compute`. `prepare` creates its arguments; `answer` summarizes its last result."""
 
     def run(request: protocol.Request) -> protocol.Answer:
@@ -182,10 +157,7 @@ def case(
             last_result = compute(*arguments)
             return True, time.perf_counter() - before
 
-        return {
-            **protocol.timed(request, run_once),
-            "answer": answer(request, last_result),
-        }
+        return {**protocol.timed(request, run_once), "answer": answer(request, last_result)}
 
     return run
 
@@ -197,17 +169,9 @@ def setup() -> None:
 
 
 CASES = {
-    "chain-sum": case(
-        square_input, lambda x: [((x * 2 + 1) * x - 0.5).sum().compute()], as_floats
-    ),
-    "sin2-cos2": case(
-        square_input,
-        lambda x: [(da.sin(x) ** 2 + da.cos(x) ** 2).sum().compute()],
-        as_floats,
-    ),
-    "transpose-mean": case(
-        square_input, lambda x: [(x + x.T).mean().compute()], as_floats
-    ),
+    "chain-sum": case(square_input, lambda x: [((x * 2 + 1) * x - 0.5).sum().compute()], as_floats),
+    "sin2-cos2": case(square_input, lambda x: [(da.sin(x) ** 2 + da.cos(x) ** 2).sum().compute()], as_floats),
+    "transpose-mean": case(square_input, lambda x: [(x + x.T).mean().compute()], as_floats),
     "mean-std": case(square_input, mean_std, as_floats),
     "stencil-10": case(square_input, stencil, sample_elements),
     "normal-mean": case(lambda request: (request["n"],), normal, as_floats),
@@ -215,21 +179,11 @@ CASES = {
     "qr-tall": case(tall_input, lambda x: persist(da.linalg.qr(x)[0]), square_sum),
     "svd-tall": case(tall_input, lambda x: persist(da.linalg.svd(x)[0]), square_sum),
     "svd-compressed": case(square_input, svd_compressed, as_floats),
-    "rechunk": case(
-        rows, lambda x: persist(x.rechunk({0: -1, 1: "auto"})), sample_elements
-    ),
+    "rechunk": case(rows, lambda x: persist(x.rechunk({0: -1, 1: "auto"})), sample_elements),
     "zarr-write": with_zarr_path(case(zarr_write_inputs, write_zarr, sample_elements)),
-    "zarr-read": with_zarr_path(
-        case(
-            zarr_read_inputs,
-            lambda path: [da.from_zarr(path).sum().compute()],
-            as_floats,
-        )
-    ),
+    "zarr-read": with_zarr_path(case(zarr_read_inputs, lambda path: [da.from_zarr(path).sum().compute()], as_floats)),
     "small-blocks": case(lambda request: (request["n"],), small_blocks, as_floats),
-    "beyond-memory": case(
-        lambda request: (request["path"], request["n"]), beyond_memory, as_floats
-    ),
+    "beyond-memory": case(lambda request: (request["path"], request["n"]), beyond_memory, as_floats),
 }
 
 

@@ -19,9 +19,7 @@ import zarr
 import protocol
 
 
-def make_matrix(
-    rows: int, columns: int, row_step: int = 31, column_step: int = 17
-) -> np.ndarray:
+def make_matrix(rows: int, columns: int, row_step: int = 31, column_step: int = 17) -> np.ndarray:
     offsets = np.arange(rows)[:, None] * row_step + np.arange(columns) * column_step
     return offsets % 1009 / 1009
 
@@ -29,16 +27,7 @@ def make_matrix(
 def stencil(x: np.ndarray) -> np.ndarray:
     for _ in range(10):
         padded = np.pad(x, 1, "wrap")
-        x = (
-            padded[1:-1, 1:-1] / 2
-            + (
-                padded[:-2, 1:-1]
-                + padded[2:, 1:-1]
-                + padded[1:-1, :-2]
-                + padded[1:-1, 2:]
-            )
-            / 8
-        )
+        x = padded[1:-1, 1:-1] / 2 + (padded[:-2, 1:-1] + padded[2:, 1:-1] + padded[1:-1, :-2] + padded[1:-1, 2:]) / 8
     return x
 
 
@@ -61,9 +50,7 @@ def mean_std(x: np.ndarray) -> tuple[Any, ...]:
 
 def svd_compressed(x: np.ndarray) -> np.ndarray:
     """Randomized SVD, which NumPy lacks. As in the other systems, it uses 20 samples and two power iterations."""
-    basis = np.linalg.qr(
-        x @ np.random.default_rng(1).standard_normal((x.shape[1], 20))
-    )[0]
+    basis = np.linalg.qr(x @ np.random.default_rng(1).standard_normal((x.shape[1], 20)))[0]
     for _ in range(2):
         basis = np.linalg.qr(x @ np.linalg.qr(x.T @ basis)[0])[0]
     return np.linalg.svd(basis.T @ x, full_matrices=False)[1][:1]
@@ -71,12 +58,7 @@ def svd_compressed(x: np.ndarray) -> np.ndarray:
 
 def write_zarr(x: np.ndarray, path: str) -> Any:
     stored = zarr.create_array(
-        path,
-        shape=x.shape,
-        dtype=x.dtype,
-        chunks=(2048, 2048),
-        compressors=None,
-        overwrite=True,
+        path, shape=x.shape, dtype=x.dtype, chunks=(2048, 2048), compressors=None, overwrite=True
     )
     stored[...] = x
     return stored
@@ -91,9 +73,7 @@ def tall_input(request: protocol.Request) -> tuple[np.ndarray]:
 
 
 def matmul_inputs(request: protocol.Request) -> tuple[np.ndarray, np.ndarray]:
-    return make_matrix(request["n"], request["n"]), make_matrix(
-        request["n"], request["n"], 7, 23
-    )
+    return make_matrix(request["n"], request["n"]), make_matrix(request["n"], request["n"], 7, 23)
 
 
 def with_zarr_path(run: protocol.Case) -> protocol.Case:
@@ -115,9 +95,7 @@ def zarr_read_inputs(request: protocol.Request) -> tuple[str]:
     return (request["zarr"],)
 
 
-def case(
-    prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]
-) -> protocol.Case:
+def case(prepare: Callable[..., Any], compute: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
     """Builds a case that times only `compute`. `prepare` creates its arguments; `answer` summarizes its last result."""
 
     def run(request: protocol.Request) -> protocol.Answer:
@@ -130,43 +108,28 @@ def case(
             last_result = compute(*arguments)
             return True
 
-        return {
-            **protocol.timed(request, run_once),
-            "answer": answer(request, last_result),
-        }
+        return {**protocol.timed(request, run_once), "answer": answer(request, last_result)}
 
     return run
 
 
 CASES = {
-    "chain-sum": case(
-        square_input, lambda x: [((x * 2 + 1) * x - 0.5).sum()], as_floats
-    ),
-    "sin2-cos2": case(
-        square_input, lambda x: [(np.sin(x) ** 2 + np.cos(x) ** 2).sum()], as_floats
-    ),
+    "chain-sum": case(square_input, lambda x: [((x * 2 + 1) * x - 0.5).sum()], as_floats),
+    "sin2-cos2": case(square_input, lambda x: [(np.sin(x) ** 2 + np.cos(x) ** 2).sum()], as_floats),
     "transpose-mean": case(square_input, lambda x: [(x + x.T).mean()], as_floats),
     "mean-std": case(square_input, mean_std, as_floats),
     "stencil-10": case(square_input, stencil, sample_elements),
     "normal-mean": case(
-        lambda request: (request["n"],),
-        lambda n: [np.random.default_rng().standard_normal((n, n)).mean()],
-        as_floats,
+        lambda request: (request["n"],), lambda n: [np.random.default_rng().standard_normal((n, n)).mean()], as_floats
     ),
     "matmul": case(matmul_inputs, lambda x, y: x @ y, sample_elements),
     "qr-tall": case(tall_input, lambda x: np.linalg.qr(x)[0], square_sum),
-    "svd-tall": case(
-        tall_input, lambda x: np.linalg.svd(x, full_matrices=False)[0], square_sum
-    ),
+    "svd-tall": case(tall_input, lambda x: np.linalg.svd(x, full_matrices=False)[0], square_sum),
     "svd-compressed": case(square_input, svd_compressed, as_floats),
     "rechunk": case(square_input, np.asfortranarray, sample_elements),
     "zarr-write": with_zarr_path(case(zarr_write_inputs, write_zarr, sample_elements)),
     "zarr-read": with_zarr_path(
-        case(
-            zarr_read_inputs,
-            lambda path: [zarr.open_array(path, mode="r")[...].sum()],
-            as_floats,
-        )
+        case(zarr_read_inputs, lambda path: [zarr.open_array(path, mode="r")[...].sum()], as_floats)
     ),
 }
 

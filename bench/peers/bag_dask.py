@@ -31,11 +31,7 @@ def words_answer(counts: list[tuple[str, int]]) -> dict[str, int]:
     checksum = 0
     for word, count in sorted(counts):
         checksum = zlib.crc32(f"{word} {count}\n".encode(), checksum)
-    return {
-        "words": sum(count for _, count in counts),
-        "distinct": len(counts),
-        "crc32": checksum,
-    }
+    return {"words": sum(count for _, count in counts), "distinct": len(counts), "crc32": checksum}
 
 
 def matches_filter(account: dict[str, Any]) -> Any:
@@ -48,9 +44,7 @@ def name_of(account: dict[str, Any]) -> Any:
 
 def add(sums: tuple[int, int], account: dict[str, Any]) -> tuple[int, int]:
     transactions = account["transactions"]
-    return sums[0] + len(transactions), sums[1] + sum(
-        transaction["amount"] for transaction in transactions
-    )
+    return sums[0] + len(transactions), sums[1] + sum(transaction["amount"] for transaction in transactions)
 
 
 def combine(left: tuple[int, int], right: tuple[int, int]) -> tuple[int, int]:
@@ -59,15 +53,11 @@ def combine(left: tuple[int, int], right: tuple[int, int]) -> tuple[int, int]:
 
 def accounts(path: str) -> list[tuple[str, tuple[int, int]]]:
     filtered = read(path).map(json.loads).filter(matches_filter)
-    return list(
-        client.compute(filtered.foldby(name_of, add, (0, 0), combine, (0, 0))).result()
-    )
+    return list(client.compute(filtered.foldby(name_of, add, (0, 0), combine, (0, 0))).result())
 
 
 def accounts_answer(groups: list[tuple[str, tuple[int, int]]]) -> list[list[Any]]:
-    return sorted(
-        ([name, list(sums)] for name, sums in groups), key=lambda group: group[0]
-    )
+    return sorted(([name, list(sums)] for name, sums in groups), key=lambda group: group[0])
 
 
 def case(job: Callable[..., Any], answer: Callable[..., Any]) -> protocol.Case:
@@ -92,8 +82,5 @@ def setup() -> None:
 
 
 if __name__ == "__main__":
-    cases = {
-        "words": case(words, words_answer),
-        "accounts": case(accounts, accounts_answer),
-    }
+    cases = {"words": case(words, words_answer), "accounts": case(accounts, accounts_answer)}
     protocol.serve(cases, setup, lambda: client.close())

@@ -33,10 +33,7 @@ def by_type(rows: Iterable[tuple[Any, ...]]) -> dict[str, Any]:
 
 def top_tags(rows: Iterable[tuple[Any, ...]]) -> dict[str, Any]:
     """The answer from rows of (tag, count) in any order."""
-    rows = sorted(
-        ((str(tag), int(number)) for tag, number in rows),
-        key=lambda row: (-row[1], row[0]),
-    )
+    rows = sorted(((str(tag), int(number)) for tag, number in rows), key=lambda row: (-row[1], row[0]))
     return {"top_tags": [list(row) for row in rows[:20]]}
 
 

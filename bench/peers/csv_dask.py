@@ -18,18 +18,8 @@ client: Client
 
 
 def read(path: str, *columns: str) -> dd.DataFrame:
-    types = {
-        "PostTypeId": "int64",
-        "Score": "int64",
-        "Tags": "string",
-        "CreationDate": "string",
-    }
-    return dd.read_csv(
-        path,
-        blocksize=64_000_000,
-        usecols=list(columns),
-        dtype={name: types[name] for name in columns},
-    )
+    types = {"PostTypeId": "int64", "Score": "int64", "Tags": "string", "CreationDate": "string"}
+    return dd.read_csv(path, blocksize=64_000_000, usecols=list(columns), dtype={name: types[name] for name in columns})
 
 
 def compute(frame: Any) -> Any:
@@ -37,29 +27,17 @@ def compute(frame: Any) -> Any:
 
 
 def count(path: str) -> dict[str, Any]:
-    return csv_answers.count(
-        compute(read(path, "PostTypeId").map_partitions(len, meta=("n", "int64")).sum())
-    )
+    return csv_answers.count(compute(read(path, "PostTypeId").map_partitions(len, meta=("n", "int64")).sum()))
 
 
 def by_type(path: str) -> dict[str, Any]:
-    groups = compute(
-        read(path, "PostTypeId", "Score")
-        .groupby("PostTypeId")
-        .Score.agg(["count", "sum"])
-    )
+    groups = compute(read(path, "PostTypeId", "Score").groupby("PostTypeId").Score.agg(["count", "sum"]))
     return csv_answers.by_type(groups.itertuples())
 
 
 def top_tags(path: str) -> dict[str, Any]:
     posts = read(path, "PostTypeId", "Tags")
-    tags = (
-        posts[posts.PostTypeId == 1]
-        .Tags.dropna()
-        .str.strip("<>")
-        .str.split("><")
-        .explode()
-    )
+    tags = posts[posts.PostTypeId == 1].Tags.dropna().str.strip("<>").str.split("><").explode()
     return csv_answers.top_tags(compute(tags.value_counts()).items())
 
 
@@ -76,8 +54,4 @@ def setup() -> None:
 
 
 if __name__ == "__main__":
-    protocol.serve(
-        protocol.queries(count, by_type, top_tags, months),
-        setup,
-        lambda: client.close(),
-    )
+    protocol.serve(protocol.queries(count, by_type, top_tags, months), setup, lambda: client.close())

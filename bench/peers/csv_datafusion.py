@@ -16,29 +16,20 @@ import csv_answers
 import protocol
 
 SCHEMA = pyarrow.schema(
-    [
-        (name, pyarrow.int64() if name in csv_answers.NUMBERS else pyarrow.string())
-        for name in csv_answers.COLUMNS
-    ]
+    [(name, pyarrow.int64() if name in csv_answers.NUMBERS else pyarrow.string()) for name in csv_answers.COLUMNS]
 )
 
 
-def run_query(
-    path: str, query: str, has_quoted_newlines: bool
-) -> list[tuple[Any, ...]]:
+def run_query(path: str, query: str, has_quoted_newlines: bool) -> list[tuple[Any, ...]]:
     context = SessionContext(SessionConfig().with_target_partitions(int(sys.argv[2])))
-    options = CsvReadOptions(
-        schema=SCHEMA, has_header=True, newlines_in_values=has_quoted_newlines
-    )
+    options = CsvReadOptions(schema=SCHEMA, has_header=True, newlines_in_values=has_quoted_newlines)
     context.register_csv("posts", path, options=options)
     batches = context.sql(query).collect()
     return [tuple(row.values()) for batch in batches for row in batch.to_pylist()]
 
 
 def count(path: str, has_quoted_newlines: bool) -> dict[str, Any]:
-    return csv_answers.count(
-        run_query(path, "select count(*) from posts", has_quoted_newlines)[0][0]
-    )
+    return csv_answers.count(run_query(path, "select count(*) from posts", has_quoted_newlines)[0][0])
 
 
 def by_type(path: str, has_quoted_newlines: bool) -> dict[str, Any]:

@@ -19,10 +19,7 @@ connection: duckdb.DuckDBPyConnection
 def run_query(path: str, query: str) -> Any:
     # The dialect and the columns are given, since detecting them takes half of the time. `max_line_size` keeps its
     # default: a larger one would make the parallel reader's buffers too large to share.
-    types = {
-        name: "BIGINT" if name in csv_answers.NUMBERS else "VARCHAR"
-        for name in csv_answers.COLUMNS
-    }
+    types = {name: "BIGINT" if name in csv_answers.NUMBERS else "VARCHAR" for name in csv_answers.COLUMNS}
     source = (
         f"read_csv('{path}', header = true, delim = ',', quote = '\"', escape = '\"', auto_detect = false, "
         f"columns = {types})"
@@ -35,11 +32,7 @@ def count(path: str) -> dict[str, Any]:
 
 
 def by_type(path: str) -> dict[str, Any]:
-    return csv_answers.by_type(
-        run_query(
-            path, "select PostTypeId, count(*), sum(Score) from {posts} group by 1"
-        )
-    )
+    return csv_answers.by_type(run_query(path, "select PostTypeId, count(*), sum(Score) from {posts} group by 1"))
 
 
 def top_tags(path: str) -> dict[str, Any]:

@@ -22,10 +22,7 @@ def collect(frame: pl.LazyFrame) -> Any:
 
 
 def scan(path: str) -> pl.LazyFrame:
-    schema = {
-        name: pl.Int64 if name in csv_answers.NUMBERS else pl.String
-        for name in csv_answers.COLUMNS
-    }
+    schema = {name: pl.Int64 if name in csv_answers.NUMBERS else pl.String for name in csv_answers.COLUMNS}
     return pl.scan_csv(path, schema=schema)
 
 
@@ -43,12 +40,8 @@ def by_type(path: str) -> dict[str, Any]:
 
 
 def top_tags(path: str) -> dict[str, Any]:
-    tags = questions(path).select(
-        pl.col("Tags").str.strip_chars("<>").str.split("><").explode().alias("tag")
-    )
-    return csv_answers.top_tags(
-        collect(tags.drop_nulls().group_by("tag").agg(pl.len()))
-    )
+    tags = questions(path).select(pl.col("Tags").str.strip_chars("<>").str.split("><").explode().alias("tag"))
+    return csv_answers.top_tags(collect(tags.drop_nulls().group_by("tag").agg(pl.len())))
 
 
 def months(path: str) -> dict[str, Any]:

@@ -23,20 +23,14 @@ ROW_GROUPS = 8
 
 
 def table(request: protocol.Request, name: str, *columns: str) -> dd.DataFrame:
-    return dd.read_parquet(
-        request["tables"][name],
-        columns=list(columns) or None,
-        split_row_groups=ROW_GROUPS,
-    )
+    return dd.read_parquet(request["tables"][name], columns=list(columns) or None, split_row_groups=ROW_GROUPS)
 
 
 def compute(frame: Any) -> Any:
     return client.compute(frame).result()
 
 
-def aggregate(
-    request: protocol.Request, keys: list[str], aggregations: dict[str, str]
-) -> pd.DataFrame:
+def aggregate(request: protocol.Request, keys: list[str], aggregations: dict[str, str]) -> pd.DataFrame:
     frame = table(request, "x", *keys, *aggregations)
     return compute(frame.groupby(keys).agg(aggregations)).reset_index()
 
@@ -79,27 +73,19 @@ def squared_correlation(group: pd.DataFrame) -> pd.Series:
 
 def q09(request: protocol.Request) -> pd.DataFrame:
     frame = table(request, "x", "id2", "id4", "v1", "v2")
-    groups = frame.groupby(["id2", "id4"]).apply(
-        squared_correlation, meta={"r2": "float64"}
-    )
+    groups = frame.groupby(["id2", "id4"]).apply(squared_correlation, meta={"r2": "float64"})
     return compute(groups).reset_index()
 
 
 def q10(request: protocol.Request) -> pd.DataFrame:
     keys = ["id1", "id2", "id3", "id4", "id5", "id6"]
     frame = table(request, "x", *keys, "v1", "v3")
-    return compute(
-        frame.groupby(keys).agg({"v3": "sum", "v1": "size"}, split_out=8)
-    ).reset_index()
+    return compute(frame.groupby(keys).agg({"v3": "sum", "v1": "size"}, split_out=8)).reset_index()
 
 
-def join(
-    request: protocol.Request, right: str, key: str, how: str = "inner"
-) -> pd.DataFrame:
+def join(request: protocol.Request, right: str, key: str, how: str = "inner") -> pd.DataFrame:
     left = table(request, "lhs")
-    return compute(
-        left.merge(table(request, right), on=key, how=how, suffixes=("", "_right"))
-    )
+    return compute(left.merge(table(request, right), on=key, how=how, suffixes=("", "_right")))
 
 
 def join01(request: protocol.Request) -> pd.DataFrame:
@@ -122,22 +108,7 @@ def join05(request: protocol.Request) -> pd.DataFrame:
     return join(request, "big", "id3")
 
 
-QUERIES = [
-    q01,
-    q02,
-    q03,
-    q04,
-    q05,
-    q06,
-    q07,
-    q09,
-    q10,
-    join01,
-    join02,
-    join03,
-    join04,
-    join05,
-]
+QUERIES = [q01, q02, q03, q04, q05, q06, q07, q09, q10, join01, join02, join03, join04, join05]
 
 
 def write(frame: Any, path: str) -> None:

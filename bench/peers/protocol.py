@@ -22,9 +22,7 @@ Case = Callable[[Request], Answer]
 
 
 def serve(
-    cases: Mapping[str, Case],
-    setup: Callable[[], object] | None = None,
-    teardown: Callable[[], object] | None = None,
+    cases: Mapping[str, Case], setup: Callable[[], object] | None = None, teardown: Callable[[], object] | None = None
 ) -> None:
     """Answers requests until standard input ends. `cases` maps a case's name to a function of the request."""
     replies = os.fdopen(os.dup(1), "w", buffering=1)
@@ -97,12 +95,7 @@ def timed_trips(request: Request, round_trip: Callable[[int], object]) -> Answer
         if total_elapsed + total_elapsed / len(runs) > request["budget_s"]:
             break
     p99s.sort()
-    return {
-        "seconds": runs,
-        "ok": ok,
-        "note": "",
-        "extra": {"p99_us": round(p99s[len(p99s) // 2] * 1e6, 1)},
-    }
+    return {"seconds": runs, "ok": ok, "note": "", "extra": {"p99_us": round(p99s[len(p99s) // 2] * 1e6, 1)}}
 
 
 def queries(
@@ -121,23 +114,14 @@ def queries(
 
             def run_once(_: int) -> bool:
                 nonlocal last_result
-                last_result = (
-                    query(request["path"], request["quoted"])
-                    if tell_quoted
-                    else query(request["path"])
-                )
+                last_result = query(request["path"], request["quoted"]) if tell_quoted else query(request["path"])
                 return True
 
             return {**timed(request, run_once), "answer": last_result}
 
         return run
 
-    return {
-        "count": case(count),
-        "by-type": case(by_type),
-        "top-tags": case(top_tags),
-        "months": case(months),
-    }
+    return {"count": case(count), "by-type": case(by_type), "top-tags": case(top_tags), "months": case(months)}
 
 
 def spin(micros: float, value: Any) -> Any:

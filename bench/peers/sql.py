@@ -27,9 +27,5 @@ def case(execute: Callable[..., Any], write: Callable[..., Any]) -> protocol.Cas
     return run
 
 
-def serve(
-    execute: Callable[..., Any],
-    write: Callable[..., Any],
-    setup: Callable[[], object] | None = None,
-) -> None:
+def serve(execute: Callable[..., Any], write: Callable[..., Any], setup: Callable[[], object] | None = None) -> None:
     protocol.serve({"sql": case(execute, write)}, setup)

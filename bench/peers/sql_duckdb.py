@@ -20,9 +20,7 @@ registered: set[str] = set()
 def execute(request: protocol.Request) -> pyarrow.Table:
     for name, path in request["tables"].items():
         if name not in registered:
-            connection.execute(
-                f"create view {name} as select * from read_parquet('{path}')"
-            )
+            connection.execute(f"create view {name} as select * from read_parquet('{path}')")
             registered.add(name)
     return connection.execute(request["sql"]).to_arrow_table()
 

@@ -17,9 +17,7 @@ import sql
 
 
 def execute(request: protocol.Request) -> polars.DataFrame:
-    context = polars.SQLContext(
-        {name: polars.scan_parquet(path) for name, path in request["tables"].items()}
-    )
+    context = polars.SQLContext({name: polars.scan_parquet(path) for name, path in request["tables"].items()})
     return context.execute(request["sql"]).collect(engine="streaming")
 
 

@@ -43,13 +43,7 @@ def run(rows: list[list[Any]], micros: float) -> Any:
     for row in rows:
         submitted = []
         for seed, columns, is_checked in row:
-            future = client.submit(
-                cell,
-                micros,
-                seed,
-                [previous_row[column] for column in columns],
-                pure=False,
-            )
+            future = client.submit(cell, micros, seed, [previous_row[column] for column in columns], pure=False)
             submitted.append(future)
             if is_checked:
                 checked.append(future)
@@ -61,12 +55,7 @@ def interpolate_metg(points: list[tuple[float, float]]) -> float:
     """Interpolates the granularity at which efficiency last falls below the target. `points` are ordered from the
     largest kernel down. `metg` in `src/taskbench/metg.rs` does the same."""
     last_above = max(
-        (
-            index
-            for index, (_, efficiency) in enumerate(points)
-            if efficiency >= TARGET_EFFICIENCY
-        ),
-        default=None,
+        (index for index, (_, efficiency) in enumerate(points) if efficiency >= TARGET_EFFICIENCY), default=None
     )
     if last_above is None:
         raise RuntimeError("no kernel was large enough for an efficiency of 50%")

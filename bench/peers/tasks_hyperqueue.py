@@ -55,9 +55,7 @@ def tree(n: int) -> tuple[bool, float]:
     job = Job()
     level = [add_noop(job) for _ in range(n)]
     while len(level) > 2:
-        level = [
-            add_noop(job, pair) for pair in zip(level[::2], level[1::2], strict=False)
-        ]
+        level = [add_noop(job, pair) for pair in zip(level[::2], level[1::2], strict=False)]
     return run(job, level)
 
 
@@ -82,9 +80,7 @@ def setup() -> None:
     from hyperqueue.job import Job
 
     # The progress bar would be part of the measured time.
-    hq_client.tqdm = lambda *args, **kwargs: tqdm.tqdm(
-        *args, **{**kwargs, "disable": True}
-    )
+    hq_client.tqdm = lambda *args, **kwargs: tqdm.tqdm(*args, **{**kwargs, "disable": True})
     directory = tempfile.TemporaryDirectory(prefix="bench-hq-")
     cluster = LocalCluster(directory.name)
     for _ in range(int(sys.argv[2])):

@@ -39,17 +39,13 @@ def spin_task(micros: float, value: int) -> Any:
 
 
 def merge(n: int) -> bool:
-    return bool(
-        ray.get(total.remote(*[noop.remote(i) for i in range(n)])) == n * (n - 1) // 2
-    )
+    return bool(ray.get(total.remote(*[noop.remote(i) for i in range(n)])) == n * (n - 1) // 2)
 
 
 def tree(n: int) -> bool:
     level = [noop.remote(i) for i in range(n)]
     while len(level) > 1:
-        level = [
-            add.remote(a, b) for a, b in zip(level[::2], level[1::2], strict=False)
-        ]
+        level = [add.remote(a, b) for a, b in zip(level[::2], level[1::2], strict=False)]
     return bool(ray.get(level[0]) == n * (n - 1) // 2)
 
 
@@ -62,16 +58,11 @@ def chain(n: int) -> bool:
 
 def shuffle(n: int) -> bool:
     producers = [noop.remote(i) for i in range(n)]
-    return bool(
-        ray.get([total.remote(*producers) for _ in range(n)]) == [n * (n - 1) // 2] * n
-    )
+    return bool(ray.get([total.remote(*producers) for _ in range(n)]) == [n * (n - 1) // 2] * n)
 
 
 def spin(n: int) -> bool:
-    return bool(
-        ray.get(total.remote(*[spin_task.remote(1000, i) for i in range(n)]))
-        == n * (n - 1) // 2
-    )
+    return bool(ray.get(total.remote(*[spin_task.remote(1000, i) for i in range(n)])) == n * (n - 1) // 2)
 
 
 def round_trip(number: int) -> Any:

@@ -30,12 +30,8 @@ def consume_bytes(value: bytes) -> tuple[int, int, int]:
 
 def make_arrow(nbytes: int) -> pyarrow.Table:
     rows = nbytes // 8
-    column = pyarrow.py_buffer(
-        bytearray(os.getpid().to_bytes(8, "little") + bytes(rows * 8 - 8))
-    )
-    return pyarrow.table(
-        {"value": pyarrow.Array.from_buffers(pyarrow.int64(), rows, [None, column])}
-    )
+    column = pyarrow.py_buffer(bytearray(os.getpid().to_bytes(8, "little") + bytes(rows * 8 - 8)))
+    return pyarrow.table({"value": pyarrow.Array.from_buffers(pyarrow.int64(), rows, [None, column])})
 
 
 def consume_arrow(value: pyarrow.Table) -> tuple[int, int, int]:
@@ -53,9 +49,7 @@ def time_transfer(
         value = client.submit(produce, nbytes, pure=False, workers=[workers[0]])
         wait(value)
         before = time.perf_counter()
-        producer, consumer, size = client.submit(
-            consume, value, pure=False, workers=[workers[1]]
-        ).result()
+        producer, consumer, size = client.submit(consume, value, pure=False, workers=[workers[1]]).result()
         seconds.append(time.perf_counter() - before)
         ok = ok and producer != consumer and size == nbytes
         del value

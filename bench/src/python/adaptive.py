@@ -34,9 +34,7 @@ def bursty(client: Any, log: Path) -> list[Any]:
     futures: list[Any] = []
     for pause, count, seconds in ((0, 64, 1.0), (12, 8, 8.0), (12, 256, 0.25)):
         time.sleep(pause)
-        futures += client.map(
-            work, range(len(futures), len(futures) + count), seconds=seconds, log=log
-        )
+        futures += client.map(work, range(len(futures), len(futures) + count), seconds=seconds, log=log)
         while not all(future.done() for future in futures):
             time.sleep(SAMPLE_SECONDS)
     return futures
@@ -60,15 +58,10 @@ def measure(system: Any, load: Any, log: Path) -> dict[str, Any]:
         while not stop_sampling.wait(SAMPLE_SECONDS):
             samples.append((time.monotonic(), len(client.nthreads())))
 
-    cluster = system.LocalCluster(
-        n_workers=0, threads_per_worker=1, dashboard_address=None, silence_logs=50
-    )
+    cluster = system.LocalCluster(n_workers=0, threads_per_worker=1, dashboard_address=None, silence_logs=50)
     with cluster, system.Client(cluster) as client:
         cluster.adapt(minimum=0, maximum=MAXIMUM)
-        sampler, started = (
-            threading.Thread(target=sample, daemon=True),
-            time.monotonic(),
-        )
+        sampler, started = threading.Thread(target=sample, daemon=True), time.monotonic()
         sampler.start()
         results = client.gather(load(client, log))
         finished = time.monotonic()
@@ -76,18 +69,12 @@ def measure(system: Any, load: Any, log: Path) -> dict[str, Any]:
             time.sleep(SAMPLE_SECONDS)
         stop_sampling.set()
         sampler.join()
-    steps = [
-        (end - begin, size, after - size)
-        for (begin, size), (end, after) in itertools.pairwise(samples)
-    ]
+    steps = [(end - begin, size, after - size) for (begin, size), (end, after) in itertools.pairwise(samples)]
     return {
         "seconds": round(finished - started, 1),
         "worker_seconds": round(sum(seconds * size for seconds, size, _ in steps)),
         "workers_started": sum(max(change, 0) for _, _, change in steps),
-        "reversals": len(
-            list(itertools.groupby(change > 0 for _, _, change in steps if change))
-        )
-        - 1,
+        "reversals": len(list(itertools.groupby(change > 0 for _, _, change in steps if change))) - 1,
         "repeated_tasks": len(log.read_text().split()) - len(results),
         "ok": all(result[0] == number % 256 for number, result in enumerate(results)),
     }
@@ -101,14 +88,4 @@ if __name__ == "__main__":
     for workload in (bursty, steady):
         with tempfile.TemporaryDirectory() as folder:
             metrics = measure(module, workload, Path(folder, "runs"))
-        print(
-            json.dumps(
-                {
-                    "bench": "adaptive",
-                    "case": workload.__name__,
-                    "system": name,
-                    **metrics,
-                }
-            ),
-            flush=True,
-        )
+        print(json.dumps({"bench": "adaptive", "case": workload.__name__, "system": name, **metrics}), flush=True)

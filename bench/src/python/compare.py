@@ -41,18 +41,11 @@ BUSY_CORES = 0.25
 def main() -> int:
     options = parse_options()
     if options.goals:
-        print(
-            format_goals(
-                result for path in options.goals for result in read_results(path)
-            )
-        )
+        print(format_goals(result for path in options.goals for result in read_results(path)))
         return 0
     groups = list(select_groups(options))
     if not groups:
-        print(
-            "no workload is selected: bench/README.md lists their names",
-            file=sys.stderr,
-        )
+        print("no workload is selected: bench/README.md lists their names", file=sys.stderr)
         return 0
     try:
         make_data(options.data, options.size)
@@ -62,18 +55,11 @@ def main() -> int:
     for group in groups:
         comparison = Comparison(group, options)
         for system in PACKAGES:
-            if system in options.systems and (
-                group.has_frames or system != "starling-off"
-            ):
+            if system in options.systems and (group.has_frames or system != "starling-off"):
                 comparison.run_system(system)
         results += comparison.results
     print(f"\n{format_goals(results)}", file=sys.stderr)
-    return int(
-        any(
-            result.wrong or (result.system.startswith("starling") and not result.ok)
-            for result in results
-        )
-    )
+    return int(any(result.wrong or (result.system.startswith("starling") and not result.ok) for result in results))
 
 
 class Comparison:
@@ -104,30 +90,18 @@ class Comparison:
         while not usages or self._should_repeat(result):
             try:
                 self._session = self._session or self._start_session(system)
-                seconds, usage, answer = self._session.run(
-                    function, self._options.timeout
-                )
+                seconds, usage, answer = self._session.run(function, self._options.timeout)
             except RunFailed as error:
                 self._close_session()
-                return dataclasses.replace(
-                    result, seconds=[], note=" ".join(str(error).split())
-                )
+                return dataclasses.replace(result, seconds=[], note=" ".join(str(error).split()))
             result.seconds.append(round(seconds, 6))
             usages.append(usage)
             source, expected = self._references.setdefault(function, (system, answer))
             if (difference := find_difference(answer, expected)) is not None:
-                result.wrong, result.note = (
-                    True,
-                    f"the answer DIFFERS from that of {source}: {difference}",
-                )
+                result.wrong, result.note = True, f"the answer DIFFERS from that of {source}: {difference}"
             else:
-                result.note = (
-                    "first answer" if source == system else f"same answer as {source}"
-                )
-        result.usage = {
-            name: round(statistics.mean(usage[name] for usage in usages), 3)
-            for name in usages[0]
-        }
+                result.note = "first answer" if source == system else f"same answer as {source}"
+        result.usage = {name: round(statistics.mean(usage[name] for usage in usages), 3) for name in usages[0]}
         # The kernel counts CPU time too coarsely for runs that are much shorter than a second.
         if result.usage["others_s"] > BUSY_CORES * max(result.median, 1):
             result.note += "; the machine was busy"
@@ -164,28 +138,17 @@ def read_results(path: Path) -> list[Result]:
     try:
         return [Result(**json.loads(line)) for line in path.read_text().splitlines()]
     except (OSError, TypeError, ValueError) as error:
-        sys.exit(
-            f"error: --goals needs the standard output of this script, and cannot read {path}: {error}"
-        )
+        sys.exit(f"error: --goals needs the standard output of this script, and cannot read {path}: {error}")
 
 
 def select_groups(options: argparse.Namespace) -> Iterator[Group]:
     def is_selected(case: str) -> bool:
-        return any(text in case for text in options.only) and not any(
-            text in case for text in options.skip
-        )
+        return any(text in case for text in options.only) and not any(text in case for text in options.skip)
 
     for group in GROUPS:
-        selected = tuple(
-            function
-            for function in group.functions
-            if is_selected(group.name_case(function))
-        )
+        selected = tuple(function for function in group.functions if is_selected(group.name_case(function)))
         if options.fresh:
-            yield from (
-                dataclasses.replace(group, functions=(function,))
-                for function in selected
-            )
+            yield from (dataclasses.replace(group, functions=(function,)) for function in selected)
         elif selected:
             yield dataclasses.replace(group, functions=selected)
 
@@ -197,77 +160,20 @@ def split_commas(text: str) -> list[str]:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add(
-        "--systems",
-        type=split_commas,
-        default="starling,starling-off",
-        help=f"some of {','.join(PACKAGES)}",
-    )
-    add(
-        "--baseline",
-        nargs=2,
-        metavar=("PYTHONPATH", "PROGRAM"),
-        help="also measure this other version of Starling",
-    )
-    add(
-        "--only",
-        type=split_commas,
-        default=[""],
-        help="only the workloads whose name contains one of these",
-    )
-    add(
-        "--skip",
-        type=split_commas,
-        default=[],
-        help="leave out the workloads whose name contains one of these",
-    )
-    add(
-        "--size",
-        type=float,
-        default=1.0,
-        help="the factor for the amount of data, and TPC-H's scale factor (1)",
-    )
-    add(
-        "--data", type=Path, help="the folder for the data of this size (one in .bench)"
-    )
-    add(
-        "--native",
-        choices=["on", "require", "compare"],
-        default="on",
-        help="starling.native for `starling` (on)",
-    )
-    add(
-        "--runs",
-        type=int,
-        default=1,
-        help=f"the runs of each workload, as far as they fit in {REPEAT_BUDGET_S} s (1)",
-    )
-    add(
-        "--timeout",
-        type=float,
-        default=120,
-        help="the seconds after which a run fails (120)",
-    )
-    add(
-        "--fresh",
-        action="store_true",
-        help="take turns, with new clusters, at each workload instead of each group",
-    )
+    add("--systems", type=split_commas, default="starling,starling-off", help=f"some of {','.join(PACKAGES)}")
+    add("--baseline", nargs=2, metavar=("PYTHONPATH", "PROGRAM"), help="also measure this other version of Starling")
+    add("--only", type=split_commas, default=[""], help="only the workloads whose name contains one of these")
+    add("--skip", type=split_commas, default=[], help="leave out the workloads whose name contains one of these")
+    add("--size", type=float, default=1.0, help="the factor for the amount of data, and TPC-H's scale factor (1)")
+    add("--data", type=Path, help="the folder for the data of this size (one in .bench)")
+    add("--native", choices=["on", "require", "compare"], default="on", help="starling.native for `starling` (on)")
+    add("--runs", type=int, default=1, help=f"the runs of each workload, as far as they fit in {REPEAT_BUDGET_S} s (1)")
+    add("--timeout", type=float, default=120, help="the seconds after which a run fails (120)")
+    add("--fresh", action="store_true", help="take turns, with new clusters, at each workload instead of each group")
     add("--workers", type=int, default=2, help="the number of workers (2)")
     add("--threads", type=int, default=1, help="the threads of each worker (1)")
-    add(
-        "--memory-limit",
-        type=int,
-        default=2_000_000_000,
-        help="the bytes of each worker (2 GB)",
-    )
-    add(
-        "--goals",
-        type=Path,
-        nargs="+",
-        metavar="FILE",
-        help="only print the table of goals for saved output",
-    )
+    add("--memory-limit", type=int, default=2_000_000_000, help="the bytes of each worker (2 GB)")
+    add("--goals", type=Path, nargs="+", metavar="FILE", help="only print the table of goals for saved output")
     options = parser.parse_args()
     for name in ("size", "runs", "timeout", "workers", "threads", "memory_limit"):
         if not 0 < getattr(options, name) < math.inf:
@@ -276,16 +182,12 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"{min(unknown)!r} is not a system: use {', '.join(PACKAGES)}")
     if options.baseline:
         if not Path(options.baseline[0], "starling", "__init__.py").exists():
-            parser.error(
-                "the first value of --baseline must be the folder that has the package `starling`"
-            )
+            parser.error("the first value of --baseline must be the folder that has the package `starling`")
         options.systems.append("baseline")
     elif "baseline" in options.systems:
         parser.error("the system `baseline` needs --baseline")
     repository = Path(__file__).resolve().parents[3]
-    options.data = (
-        options.data or repository / ".bench" / f"workloads-{options.size:g}"
-    ).resolve()
+    options.data = (options.data or repository / ".bench" / f"workloads-{options.size:g}").resolve()
     return options
 
 

@@ -51,9 +51,7 @@ def time_block_transfer(
     block_future = client.submit(make_block, n, pure=False, workers=producer_workers)
     block_future.exception()
     started = time.perf_counter()
-    summary = client.submit(
-        consume_block, block_future, pure=False, workers=consumer_workers
-    ).result()
+    summary = client.submit(consume_block, block_future, pure=False, workers=consumer_workers).result()
     return tuple(summary) == (n // 8, 1.0), time.perf_counter() - started
 
 
@@ -70,9 +68,7 @@ def moved_block(n: int) -> tuple[bool, float]:
 def start(_: int) -> tuple[bool, float]:
     """Starts a new cluster and computes one task. Shutdown is not timed."""
     started = time.perf_counter()
-    with type(client)(
-        n_workers=1, threads_per_worker=1, set_as_default=False
-    ) as local_client:
+    with type(client)(n_workers=1, threads_per_worker=1, set_as_default=False) as local_client:
         is_correct = local_client.submit(noop, 1).result() == 1
         elapsed = time.perf_counter() - started
     return is_correct, elapsed
@@ -86,30 +82,19 @@ def blocks(n: int) -> bool:
 def make_partition(number: int, rows: int, keys: int) -> pd.DataFrame:
     """One partition of a frame of `rows` rows. `x` is a permutation of `range(rows)`, spread over all partitions."""
     # A prime that does not divide the number of rows.
-    x = (
-        np.arange(number * rows // PARTITIONS, (number + 1) * rows // PARTITIONS)
-        * 1_000_003
-        % rows
-    )
+    x = np.arange(number * rows // PARTITIONS, (number + 1) * rows // PARTITIONS) * 1_000_003 % rows
     return pd.DataFrame({"id": x % keys, "x": x})
 
 
 def frame(rows: int, keys: int) -> dd.DataFrame:
     """A frame generated on the workers, so that the client sends no data."""
     meta = pd.DataFrame({"id": [0], "x": [0]}).iloc[:0]
-    return dd.from_map(
-        make_partition, range(PARTITIONS), rows=rows, keys=keys, meta=meta
-    )
+    return dd.from_map(make_partition, range(PARTITIONS), rows=rows, keys=keys, meta=meta)
 
 
 def merge(rows: int) -> bool:
     keys = rows // 10
-    sums = (
-        frame(rows, keys)
-        .merge(frame(keys, keys), on="id")[["x_x", "x_y"]]
-        .sum()
-        .compute()
-    )
+    sums = frame(rows, keys).merge(frame(keys, keys), on="id")[["x_x", "x_y"]].sum().compute()
     return list(sums) == [rows * (rows - 1) // 2, rows * (keys - 1) // 2]
 
 
@@ -123,20 +108,14 @@ def count_if_sorted(part: pd.DataFrame) -> pd.Series:
 
 
 def set_index(rows: int) -> bool:
-    counts = (
-        frame(rows, rows // 10)
-        .set_index("x")
-        .map_partitions(count_if_sorted, meta=(None, "int64"))
-    )
+    counts = frame(rows, rows // 10).set_index("x").map_partitions(count_if_sorted, meta=(None, "int64"))
     return int(counts.sum().compute()) == rows
 
 
 def columns(elements: int) -> da.Array:
     """A random square matrix, chunked by columns. Constant blocks would take no memory."""
     side = math.isqrt(elements)
-    return da.random.default_rng(1).random(
-        (side, side), chunks=(side, side // PARTITIONS)
-    )
+    return da.random.default_rng(1).random((side, side), chunks=(side, side // PARTITIONS))
 
 
 def mean(elements: int) -> bool:
@@ -166,18 +145,7 @@ def timed(run: Callable[[int], bool | tuple[bool, float]]) -> protocol.Case:
 
 
 if __name__ == "__main__":
-    graphs = (
-        tasks,
-        start,
-        block,
-        moved_block,
-        blocks,
-        merge,
-        groupby,
-        set_index,
-        mean,
-        rechunk,
-    )
+    graphs = (tasks, start, block, moved_block, blocks, merge, groupby, set_index, mean, rechunk)
     cases = {run.__name__: timed(run) for run in graphs}
     cases["trip"] = lambda request: protocol.timed_trips(request, trip)
     protocol.serve(cases, setup, lambda: client.close())

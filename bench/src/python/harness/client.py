@@ -60,9 +60,7 @@ def main() -> None:
 def serve(connection: Connection, cleanup: ExitStack) -> None:
     setup: Setup = connection.recv()
     context = start_cluster(setup, cleanup)
-    import_workloads(
-        "frames" if setup.group.has_frames else setup.group.module
-    ).warm_up(context)
+    import_workloads("frames" if setup.group.has_frames else setup.group.module).warm_up(context)
     connection.send(None)
     while True:
         workload = find_workload(setup.group, connection.recv())
@@ -89,24 +87,13 @@ def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
         memory_limit=setup.memory_limit,
         processes=True,
         dashboard_address="127.0.0.1:0",
-        **(
-            {}
-            if is_frisky
-            else {"host": "127.0.0.1", "scheduler_kwargs": {"dashboard": False}}
-        ),
+        **({} if is_frisky else {"host": "127.0.0.1", "scheduler_kwargs": {"dashboard": False}}),
     )
     cleanup.callback(cluster.close)
     client = cluster.get_client() if is_frisky else package.Client(cluster)
     cleanup.callback(client.close)
     pids = import_everywhere(client, setup)
-    return Context(
-        client,
-        package.as_completed,
-        pids,
-        setup.size,
-        setup.data,
-        Path.cwd() / "output",
-    )
+    return Context(client, package.as_completed, pids, setup.size, setup.data, Path.cwd() / "output")
 
 
 def import_everywhere(client: Any, setup: Setup) -> list[int]:
@@ -116,10 +103,7 @@ def import_everywhere(client: Any, setup: Setup) -> list[int]:
     pids: set[int] = set()
     numbers = itertools.count()
     while len(pids) < processes:
-        futures = client.map(
-            partial(import_in_task, setup.group.module),
-            list(itertools.islice(numbers, 2 * threads)),
-        )
+        futures = client.map(partial(import_in_task, setup.group.module), list(itertools.islice(numbers, 2 * threads)))
         import_workloads(setup.group.module)
         pids.update(client.gather(futures))
     return sorted(pids)
@@ -139,7 +123,5 @@ def import_workloads(module: str) -> Any:
 def find_workload(group: Group, function: str) -> Callable[[Context], Any]:
     if group.module == "tpch":
         return partial(import_workloads("frames").run_query, function)
-    workload: Callable[[Context], Any] = getattr(
-        import_workloads(group.module), function
-    )
+    workload: Callable[[Context], Any] = getattr(import_workloads(group.module), function)
     return workload

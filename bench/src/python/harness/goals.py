@@ -44,41 +44,26 @@ GOALS = (
 def format_goals(results: Iterable[Result]) -> str:
     """A Markdown table of the goals, then the other ratios. For repeated results the last one counts."""
     latest = {(result.case, result.system): result for result in results}
-    other_systems = dict.fromkeys(
-        system for _, system in latest if system != "starling"
-    )
+    other_systems = dict.fromkeys(system for _, system in latest if system != "starling")
     with_goal = {(goal.prefix, goal.other) for goal in GOALS}
     unbounded_goals = [
-        Goal(group.name, other)
-        for group in GROUPS
-        for other in other_systems
-        if (group.name, other) not in with_goal
+        Goal(group.name, other) for group in GROUPS for other in other_systems if (group.name, other) not in with_goal
     ]
     header = ["workloads", "ratio", "cases", "geometric mean", "lowest", "goal", "met"]
-    rows = [
-        header,
-        ["---"] * len(header),
-        *(judge_goal(goal, latest) for goal in (*GOALS, *unbounded_goals)),
-    ]
+    rows = [header, ["---"] * len(header), *(judge_goal(goal, latest) for goal in (*GOALS, *unbounded_goals))]
     return "\n".join(f"| {' | '.join(row)} |" for row in rows if row)
 
 
 def judge_goal(goal: Goal, results: Mapping[tuple[str, str], Result]) -> list[str]:
     """Returns the cells of a goal's table row, or an empty list if it has neither a bound nor a ratio."""
     cases = [case for case in CASES if case.startswith(goal.prefix)]
-    starling_results = [
-        results[case, "starling"] for case in cases if (case, "starling") in results
-    ]
+    starling_results = [results[case, "starling"] for case in cases if (case, "starling") in results]
     ratios = {}
     for ours in starling_results:
         theirs = results.get((ours.case, goal.other))
         if theirs and theirs.ok and ours.ok and theirs.size == ours.size:
             ratios[ours.case] = goal.read_figure(theirs) / goal.read_figure(ours)
-    bounds = [
-        f"{name} {bound:.3g}"
-        for name, bound in (("mean", goal.mean_min), ("each", goal.each_min))
-        if bound
-    ]
+    bounds = [f"{name} {bound:.3g}" for name, bound in (("mean", goal.mean_min), ("each", goal.each_min)) if bound]
     if not bounds and not ratios:
         return []
 
@@ -94,11 +79,4 @@ def judge_goal(goal: Goal, results: Mapping[tuple[str, str], Result]) -> list[st
         verdict = f"no: {failures} failed"
     ratio = f"{'peak memory' if goal.is_memory else 'time'}, {goal.other} / starling"
     count = f"{len(ratios)} of {len(cases)}"
-    return [
-        goal.prefix or "all",
-        ratio,
-        count,
-        *figures,
-        ", ".join(bounds),
-        verdict if bounds else "",
-    ]
+    return [goal.prefix or "all", ratio, count, *figures, ", ".join(bounds), verdict if bounds else ""]

@@ -42,10 +42,7 @@ class Result:
         if self.seconds:
             cpu_s = self.usage["cpu_s"]
             parts = ("kernel", "nodes", "client")
-            shares = ", ".join(
-                f"{part} {self.usage[f'{part}_s'] / (cpu_s or 1):4.0%}"
-                for part in parts
-            )
+            shares = ", ".join(f"{part} {self.usage[f'{part}_s'] / (cpu_s or 1):4.0%}" for part in parts)
             figures = f"{self.median:7.3f} s  CPU {cpu_s:6.2f} s ({shares})  {self.usage['peak_mb']:5.0f} MB"
         return f"{self.case:26} {self.system:12} {figures}  {self.note}".rstrip()
 
@@ -68,9 +65,5 @@ def assert_equal(answer: Any, expected: Any) -> None:
     elif isinstance(expected, pd.Series):
         pd.testing.assert_series_equal(answer, expected, rtol=TOLERANCE, atol=TOLERANCE)
     else:
-        tolerance = (
-            FLOAT32_TOLERANCE if np.asarray(expected).dtype == np.float32 else TOLERANCE
-        )
-        np.testing.assert_allclose(
-            answer, expected, rtol=tolerance, atol=tolerance, strict=True
-        )
+        tolerance = FLOAT32_TOLERANCE if np.asarray(expected).dtype == np.float32 else TOLERANCE
+        np.testing.assert_allclose(answer, expected, rtol=tolerance, atol=tolerance, strict=True)

@@ -29,20 +29,13 @@ class Session:
     """A client process and its cluster, with extra environment `variables`. After a `RunFailed`, only `close` works."""
 
     def __init__(self, setup: Setup, variables: Mapping[str, str]) -> None:
-        self._folder = tempfile.TemporaryDirectory(
-            prefix="starling-bench-", ignore_cleanup_errors=True
-        )
+        self._folder = tempfile.TemporaryDirectory(prefix="starling-bench-", ignore_cleanup_errors=True)
         self._log = Path(self._folder.name, "log")
         self._foreign_shared_bytes = read_shared_bytes()
         self._connection, child_connection = Pipe()
         with child_connection, self._log.open("w") as log:
             self._process = psutil.Popen(
-                [
-                    sys.executable,
-                    "-c",
-                    "from harness.client import main; main()",
-                    str(child_connection.fileno()),
-                ],
+                [sys.executable, "-c", "from harness.client import main; main()", str(child_connection.fileno())],
                 env=make_environment(self._folder.name, variables),
                 cwd=self._folder.name,
                 pass_fds=[child_connection.fileno()],
@@ -60,9 +53,7 @@ class Session:
             self.close()
             raise
 
-    def run(
-        self, function: str, timeout_s: float
-    ) -> tuple[float, dict[str, float], Any]:
+    def run(self, function: str, timeout_s: float) -> tuple[float, dict[str, float], Any]:
         """Runs a workload once, and returns its seconds, resource usage and answer."""
         wait_until_idle(self._process)
         meter = Meter(self._process, self._foreign_shared_bytes)
@@ -81,12 +72,7 @@ class Session:
         psutil.wait_procs(processes, CLOSE_TIMEOUT_S)
         self._folder.cleanup()
 
-    def _request(
-        self,
-        request: object,
-        timeout_s: float,
-        while_waiting: Callable[[], None] = lambda: None,
-    ) -> Any:
+    def _request(self, request: object, timeout_s: float, while_waiting: Callable[[], None] = lambda: None) -> Any:
         deadline = time.monotonic() + timeout_s
         try:
             self._connection.send(request)
@@ -96,12 +82,8 @@ class Session:
                     raise RunFailed(f"no answer within {timeout_s:g} s")
             reply = self._connection.recv()
         except (EOFError, ConnectionError) as error:
-            last_line = (
-                self._log.read_text(errors="replace").strip().rpartition("\n")[2]
-            )
-            raise RunFailed(
-                f"the client has ended: {last_line[:300] or 'no output'}"
-            ) from error
+            last_line = self._log.read_text(errors="replace").strip().rpartition("\n")[2]
+            raise RunFailed(f"the client has ended: {last_line[:300] or 'no output'}") from error
         if isinstance(reply, RunFailed):
             raise reply
         return reply
@@ -110,20 +92,11 @@ class Session:
 def make_environment(folder: str, variables: Mapping[str, str]) -> dict[str, str]:
     """The environment of a client that has `folder` as its working, home and temporary directory."""
     environment = {**os.environ, **variables, "HOME": folder, "TMPDIR": folder}
-    environment |= dict.fromkeys(
-        ["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"], "1"
-    )
-    paths = [
-        str(Path(__file__).parents[1]),
-        *environment.get("PYTHONPATH", "").split(os.pathsep),
-    ]
-    environment["PYTHONPATH"] = os.pathsep.join(
-        os.path.abspath(path) for path in paths if path
-    )
+    environment |= dict.fromkeys(["OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"], "1")
+    paths = [str(Path(__file__).parents[1]), *environment.get("PYTHONPATH", "").split(os.pathsep)]
+    environment["PYTHONPATH"] = os.pathsep.join(os.path.abspath(path) for path in paths if path)
     if os.sep in environment.get("STARLING_PROGRAM", ""):
-        environment["STARLING_PROGRAM"] = os.path.abspath(
-            environment["STARLING_PROGRAM"]
-        )
+        environment["STARLING_PROGRAM"] = os.path.abspath(environment["STARLING_PROGRAM"])
     return environment
 
 
@@ -132,10 +105,5 @@ def require_loopback(processes: list[psutil.Process]) -> None:
     for process in processes:
         with suppress(psutil.NoSuchProcess):
             for socket in process.net_connections("tcp"):
-                if (
-                    socket.status == psutil.CONN_LISTEN
-                    and not ipaddress.ip_address(socket.laddr.ip).is_loopback
-                ):
-                    raise RunFailed(
-                        f"the cluster listens on {socket.laddr.ip}, which is not a loopback address"
-                    )
+                if socket.status == psutil.CONN_LISTEN and not ipaddress.ip_address(socket.laddr.ip).is_loopback:
+                    raise RunFailed(f"the cluster listens on {socket.laddr.ip}, which is not a loopback address")

@@ -35,16 +35,12 @@ def wait_until_idle(root: psutil.Process) -> None:
 
 def read_counters(processes: list[psutil.Process]) -> dict[str, float]:
     """Totals since the processes started, including exited children. The first process is the client."""
-    totals = dict.fromkeys(
-        ["cpu_s", "kernel_s", "client_s", "nodes_s", "written_mb"], 0.0
-    )
+    totals = dict.fromkeys(["cpu_s", "kernel_s", "client_s", "nodes_s", "written_mb"], 0.0)
     for process in processes:
         with suppress(psutil.Error):
             times = process.cpu_times()
             process_cpu_s = times.user + times.system
-            totals["cpu_s"] += (
-                process_cpu_s + times.children_user + times.children_system
-            )
+            totals["cpu_s"] += process_cpu_s + times.children_user + times.children_system
             totals["kernel_s"] += times.system + times.children_system
             totals["written_mb"] += process.io_counters().write_bytes / 1e6
             if process is processes[0]:
@@ -52,9 +48,7 @@ def read_counters(processes: list[psutil.Process]) -> dict[str, float]:
             elif process.exe() != processes[0].exe():
                 totals["nodes_s"] += process_cpu_s
     machine = psutil.cpu_times()
-    totals["others_s"] = (
-        machine.user + machine.nice + machine.system + machine.steal - totals["cpu_s"]
-    )
+    totals["others_s"] = machine.user + machine.nice + machine.system + machine.steal - totals["cpu_s"]
     return totals
 
 
@@ -79,14 +73,8 @@ class Meter:
         """Returns the metrics, keyed by their output names."""
         self.sample()
         after = read_counters(list_tree(self._root))
-        used = {
-            name: max(0.0, after[name] - before)
-            for name, before in self._before.items()
-        }
-        return used | {
-            "base_mb": self._base_bytes / 1e6,
-            "peak_mb": self._peak_bytes / 1e6,
-        }
+        used = {name: max(0.0, after[name] - before) for name, before in self._before.items()}
+        return used | {"base_mb": self._base_bytes / 1e6, "peak_mb": self._peak_bytes / 1e6}
 
     def _read_memory(self) -> int:
         nbytes = max(0, read_shared_bytes() - self._foreign_shared_bytes)

@@ -49,17 +49,9 @@ class Group:
 
 
 GROUPS = (
+    Group("tpch", "tpch", tuple(f"q{number:02}" for number in range(1, 23)), has_frames=True),
     Group(
-        "tpch",
-        "tpch",
-        tuple(f"q{number:02}" for number in range(1, 23)),
-        has_frames=True,
-    ),
-    Group(
-        "frames",
-        "frames",
-        ("groupby_many", "groupby_csv", "parquet_etl", "align", "shuffle", "join"),
-        has_frames=True,
+        "frames", "frames", ("groupby_many", "groupby_csv", "parquet_etl", "align", "shuffle", "join"), has_frames=True
     ),
     Group(
         "everyday",
@@ -77,27 +69,12 @@ GROUPS = (
         ),
         has_frames=True,
     ),
-    Group(
-        "mixed", "mixed", ("join_function", "persisted", "generated"), has_frames=True
-    ),
+    Group("mixed", "mixed", ("join_function", "persisted", "generated"), has_frames=True),
     Group(
         "arrays",
         "arrays",
-        (
-            "quadratic_mean",
-            "anom_mean",
-            "double_diff",
-            "basic_sum",
-            "dot",
-            "map_overlap",
-            "columns_to_rows",
-            "climate",
-        ),
+        ("quadratic_mean", "anom_mean", "double_diff", "basic_sum", "dot", "map_overlap", "columns_to_rows", "climate"),
     ),
-    Group(
-        "futures",
-        "futures",
-        ("roundtrip", "noops", "shared_inputs", "pipeline", "uneven", "straggler"),
-    ),
+    Group("futures", "futures", ("roundtrip", "noops", "shared_inputs", "pipeline", "uneven", "straggler")),
     Group("low-memory", "arrays", ("large_anom_mean",), memory_limit=400_000_000),
 )

@@ -44,12 +44,8 @@ def make_data(folder: Path, size: float) -> None:
     if not marker.exists():
         marker.write_text(str(size))
     if float(marker.read_text()) != size:
-        raise ValueError(
-            f"{folder} has data of size {marker.read_text()}: use that size, or another folder"
-        )
-    writers: dict[str, Callable[[Path], None]] = {
-        table: partial(write_table, table, size) for table in TABLE_FILES
-    }
+        raise ValueError(f"{folder} has data of size {marker.read_text()}: use that size, or another folder")
+    writers: dict[str, Callable[[Path], None]] = {table: partial(write_table, table, size) for table in TABLE_FILES}
     writers["lineitem-csv"] = partial(write_csv, folder / "lineitem")
     writers["orders-export"] = partial(write_export, folder / "orders")
     writers["temperature.zarr"] = partial(write_temperatures, size)
@@ -67,28 +63,14 @@ def write_table(table: str, scale_factor: float, target: Path) -> None:
     if files > 1:
         files *= math.ceil(scale_factor)
     generator = Path(sys.executable).with_name("tpchgen-cli")
-    options = [
-        f"--scale-factor={scale_factor}",
-        f"--tables={table}",
-        f"--parts={files}",
-        "--quiet",
-    ]
+    options = [f"--scale-factor={scale_factor}", f"--tables={table}", f"--parts={files}", "--quiet"]
     with tempfile.TemporaryDirectory(dir=target.parent) as raw:
-        subprocess.run(
-            [generator, "parquet", *options, f"--output-dir={raw}"], check=True
-        )
-        paths = sorted(
-            Path(raw).rglob("*.parquet"), key=lambda path: (len(path.name), path.name)
-        )
+        subprocess.run([generator, "parquet", *options, f"--output-dir={raw}"], check=True)
+        paths = sorted(Path(raw).rglob("*.parquet"), key=lambda path: (len(path.name), path.name))
         for number, path in enumerate(paths):
             rows = pq.read_table(path)
-            rows = pa.table(
-                [cast_for_pandas(column) for column in rows.columns],
-                names=rows.column_names,
-            )
-            pq.write_table(
-                rows, target / f"{number:04}.parquet", row_group_size=ROW_GROUP_ROWS
-            )
+            rows = pa.table([cast_for_pandas(column) for column in rows.columns], names=rows.column_names)
+            pq.write_table(rows, target / f"{number:04}.parquet", row_group_size=ROW_GROUP_ROWS)
 
 
 def cast_for_pandas(column: pa.ChunkedArray) -> pa.ChunkedArray:
@@ -117,10 +99,7 @@ def write_export(orders: Path, target: Path) -> None:
 
 def read_with_dates(path: Path) -> pa.Table:
     rows = pq.read_table(path)
-    columns = [
-        c.cast(pa.date32()) if pa.types.is_timestamp(c.type) else c
-        for c in rows.columns
-    ]
+    columns = [c.cast(pa.date32()) if pa.types.is_timestamp(c.type) else c for c in rows.columns]
     return pa.table(columns, names=rows.column_names)
 
 
@@ -131,15 +110,6 @@ def write_temperatures(size: float, target: Path) -> None:
     # An anomaly needs more than a year, so small sizes have fewer latitudes instead.
     time = pd.date_range("2018-01-01", periods=max(400, round(2191 * size)))
     shape = (len(time), max(1, round(180 * size * 2191 / len(time))), 360)
-    values = (
-        da.random.default_rng(0)
-        .uniform(0, 30, shape, chunks=(30, -1, -1))
-        .round(1)
-        .astype("float32")
-    )
-    dataset = xr.Dataset(
-        {"temperature": (("time", "lat", "lon"), values)}, coords={"time": time}
-    )
-    dataset.to_zarr(target, mode="w", consolidated=False, compute=False).compute(
-        scheduler="sync"
-    )
+    values = da.random.default_rng(0).uniform(0, 30, shape, chunks=(30, -1, -1)).round(1).astype("float32")
+    dataset = xr.Dataset({"temperature": (("time", "lat", "lon"), values)}, coords={"time": time})
+    dataset.to_zarr(target, mode="w", consolidated=False, compute=False).compute(scheduler="sync")

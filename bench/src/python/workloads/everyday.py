@@ -12,37 +12,19 @@ import pandas as pd
 from . import Context
 from .frames import read_table
 
-ORDER_COLUMNS = [
-    "order",
-    "customer",
-    "status",
-    "total",
-    "day",
-    "priority",
-    "clerk",
-    "urgency",
-    "comment",
-]
+ORDER_COLUMNS = ["order", "customer", "status", "total", "day", "priority", "clerk", "urgency", "comment"]
 
 
 def read_items(context: Context, **options: Any) -> dd.DataFrame:
     """1.5 million rows of CSV."""
-    return dd.read_csv(
-        sorted(map(str, (context.data / "lineitem-csv").iterdir()))[::2], **options
-    )
+    return dd.read_csv(sorted(map(str, (context.data / "lineitem-csv").iterdir()))[::2], **options)
 
 
 def read_export(context: Context) -> dd.DataFrame:
     """1.5 million rows of compressed CSV without a header."""
     files = str(context.data / "orders-export" / "*.csv.gz")
     return dd.read_csv(
-        files,
-        sep=";",
-        header=None,
-        names=ORDER_COLUMNS,
-        encoding="latin-1",
-        parse_dates=["day"],
-        blocksize=None,
+        files, sep=";", header=None, names=ORDER_COLUMNS, encoding="latin-1", parse_dates=["day"], blocksize=None
     )
 
 
@@ -54,19 +36,11 @@ def sort_counts(counts: pd.Series) -> pd.Series:
 def first_look(context: Context) -> tuple[Any, ...]:
     items = read_items(context, parse_dates=["l_shipdate"])
     modes = sort_counts(items.l_shipmode.value_counts().compute())
-    return (
-        len(items),
-        items.isna().sum().compute(),
-        modes,
-        items.l_quantity.max().compute(),
-    )
+    return (len(items), items.isna().sum().compute(), modes, items.l_quantity.max().compute())
 
 
 def narrow_types(context: Context) -> tuple[Any, ...]:
-    items = read_items(
-        context,
-        dtype={"l_linenumber": "uint8", "l_suppkey": "int32", "l_shipmode": "category"},
-    )
+    items = read_items(context, dtype={"l_linenumber": "uint8", "l_suppkey": "int32", "l_shipmode": "category"})
     lines = items.groupby("l_linenumber").l_extendedprice.mean().compute().sort_index()
     by_air = items[items.l_shipmode == "AIR"]
     return lines, by_air.groupby("l_suppkey").l_extendedprice.sum().idxmax().compute()
@@ -74,49 +48,29 @@ def narrow_types(context: Context) -> tuple[Any, ...]:
 
 def compressed_export(context: Context) -> pd.DataFrame:
     orders = read_export(context)
-    by_year = (
-        orders.assign(year=orders.day.dt.year)
-        .groupby(["year", "status"])
-        .total.agg(["count", "mean"])
-    )
+    by_year = orders.assign(year=orders.day.dt.year).groupby(["year", "status"]).total.agg(["count", "mean"])
     return by_year.compute().sort_index()
 
 
 def query_strings(context: Context) -> tuple[Any, ...]:
-    items = read_table(context, "lineitem").query(
-        "l_discount > 0.05 and l_quantity < 24"
-    )
+    items = read_table(context, "lineitem").query("l_discount > 0.05 and l_quantity < 24")
     items["weekday"] = items.l_shipdate.dt.dayofweek
     by_ground = items[items.l_shipmode.isin({"RAIL", "TRUCK"})]
-    totals = dask.compute(
-        items.groupby("weekday").l_extendedprice.sum(),
-        by_ground.groupby("l_shipmode").size(),
-    )
+    totals = dask.compute(items.groupby("weekday").l_extendedprice.sum(), by_ground.groupby("l_shipmode").size())
     return tuple(total.sort_index() for total in totals)
 
 
 def cleaning(context: Context) -> pd.DataFrame:
     orders = read_table(context, "orders")
-    orders["status"] = orders.o_orderstatus.replace(
-        {"F": "finished", "O": "open", "P": "partial"}
-    )
+    orders["status"] = orders.o_orderstatus.replace({"F": "finished", "O": "open", "P": "partial"})
     orders["urgency"] = orders.o_orderpriority.str.slice(2).str.title()
     orders["thousands"] = (orders.o_totalprice / 1000).round(1).clip(1, 400)
-    return (
-        orders.groupby(["status", "urgency"])
-        .thousands.agg(["min", "mean"])
-        .compute()
-        .sort_index()
-    )
+    return orders.groupby(["status", "urgency"]).thousands.agg(["min", "mean"]).compute().sort_index()
 
 
 def monthly(context: Context) -> tuple[Any, ...]:
     orders = read_table(context, "orders")
-    months = (
-        orders.assign(month=orders.o_orderdate.dt.to_period("M").astype(str))
-        .groupby("month")
-        .o_totalprice.sum()
-    )
+    months = orders.assign(month=orders.o_orderdate.dt.to_period("M").astype(str)).groupby("month").o_totalprice.sum()
     weeks = orders.set_index("o_orderdate").o_totalprice.resample("W").sum()
     return months.compute().sort_index(), weeks.compute()
 
@@ -125,9 +79,7 @@ def lookup_join(context: Context) -> pd.Series:
     suppliers = read_table(context, "supplier").merge(
         read_table(context, "nation"), left_on="s_nationkey", right_on="n_nationkey"
     )
-    items = read_items(context).merge(
-        suppliers, left_on="l_suppkey", right_on="s_suppkey"
-    )
+    items = read_items(context).merge(suppliers, left_on="l_suppkey", right_on="s_suppkey")
     return items.groupby("n_name").l_extendedprice.sum().nlargest(5).compute()
 
 
@@ -145,9 +97,5 @@ def notebook(context: Context) -> tuple[Any, ...]:
 
 def convert(context: Context) -> Callable[[], pd.Series]:
     """Converts CSV to Parquet."""
-    read_items(context, parse_dates=["l_shipdate"]).to_parquet(
-        str(context.output), write_index=False
-    )
-    return lambda: (
-        pd.read_parquet(context.output).groupby("l_shipdate").l_extendedprice.sum()
-    )
+    read_items(context, parse_dates=["l_shipdate"]).to_parquet(str(context.output), write_index=False)
+    return lambda: pd.read_parquet(context.output).groupby("l_shipdate").l_extendedprice.sum()

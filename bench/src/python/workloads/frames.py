@@ -35,9 +35,7 @@ def generate_readings(days: int, seed: int, start: str = "2024-01-01") -> dd.Dat
     """50 columns of floats between -1 and 1, with a partition of 18 MB for each day."""
     end = pd.Timestamp(start) + pd.Timedelta(days=days)
     sensors = dict.fromkeys((f"s{number}" for number in range(50)), float)
-    return dask.datasets.timeseries(
-        start=start, end=end, freq="2s", dtypes=sensors, seed=seed
-    )
+    return dask.datasets.timeseries(start=start, end=end, freq="2s", dtypes=sensors, seed=seed)
 
 
 def generate_keyed(days: int, seed: int) -> dd.DataFrame:
@@ -48,15 +46,7 @@ def generate_keyed(days: int, seed: int) -> dd.DataFrame:
 
 
 def count_partition(rows: pd.DataFrame) -> pd.DataFrame:
-    return pd.DataFrame(
-        [
-            {
-                "cells": rows.size,
-                "positive": (rows.iloc[:, 1] > 0).sum(),
-                "keys": rows.key.nunique(),
-            }
-        ]
-    )
+    return pd.DataFrame([{"cells": rows.size, "positive": (rows.iloc[:, 1] > 0).sum(), "keys": rows.key.nunique()}])
 
 
 def count_partitions(frame: dd.DataFrame) -> pd.Series:
@@ -68,20 +58,14 @@ def count_partitions(frame: dd.DataFrame) -> pd.Series:
 def groupby_many(context: Context) -> pd.Series:
     """6 million rows in 800,000 groups."""
     aggregates = {"l_quantity": "sum", "l_extendedprice": "mean", "l_tax": "max"}
-    offers = (
-        read_table(context, "lineitem")
-        .groupby(["l_partkey", "l_suppkey"])
-        .agg(aggregates, split_out=4)
-    )
+    offers = read_table(context, "lineitem").groupby(["l_partkey", "l_suppkey"]).agg(aggregates, split_out=4)
     return offers.sum().compute()
 
 
 def groupby_csv(context: Context) -> pd.DataFrame:
     """3 million rows of CSV in 21 groups."""
     items = dd.read_csv(str(context.data / "lineitem-csv" / "*.csv"))
-    modes = items.groupby(["l_shipmode", "l_returnflag"]).agg(
-        {"l_quantity": "sum", "l_extendedprice": "mean"}
-    )
+    modes = items.groupby(["l_shipmode", "l_returnflag"]).agg({"l_quantity": "sum", "l_extendedprice": "mean"})
     return modes.compute().sort_index()
 
 
@@ -102,9 +86,7 @@ def parquet_etl(context: Context) -> Callable[[], pd.DataFrame]:
 def align(context: Context) -> pd.Series:
     """The difference of frames of 1.4 and 0.7 GB whose divisions are half a day apart."""
     days = context.scale(40)
-    difference = generate_readings(2 * days, seed=1) - generate_readings(
-        days, seed=2, start="2024-01-02 12:00"
-    )
+    difference = generate_readings(2 * days, seed=1) - generate_readings(days, seed=2, start="2024-01-02 12:00")
     return difference.mean().compute()
 
 

@@ -35,21 +35,14 @@ def roundtrip(context: Context) -> int:
 
 def noops(context: Context) -> Any:
     """10,000 independent tasks."""
-    return context.client.gather(
-        context.client.map(increment, range(context.scale(10_000)))
-    )
+    return context.client.gather(context.client.map(increment, range(context.scale(10_000))))
 
 
 def shared_inputs(context: Context) -> Any:
     """1,500 tasks that need the same five futures."""
     client = context.client
     inputs = client.map(abs, range(5))
-    return client.gather(
-        [
-            client.submit(add_all, number, inputs)
-            for number in range(context.scale(1500))
-        ]
-    )
+    return client.gather([client.submit(add_all, number, inputs) for number in range(context.scale(1500))])
 
 
 def load_signal(seed: int) -> np.ndarray:
@@ -72,11 +65,7 @@ def pipeline(context: Context) -> list[float]:
         stage = context.client.map(step, stage)
     ready = context.as_completed(stage)
     del stage
-    return sorted(
-        context.client.gather(
-            [context.client.submit(take_last, future) for future in ready]
-        )
-    )
+    return sorted(context.client.gather([context.client.submit(take_last, future) for future in ready]))
 
 
 def sleep(seconds: float, slow_pid: int | None = None) -> float:
@@ -87,16 +76,10 @@ def sleep(seconds: float, slow_pid: int | None = None) -> float:
 def uneven(context: Context) -> list[float]:
     """200 sleeping tasks with log-normal durations. Two threads need at least 3 s."""
     weights = np.random.default_rng(7).lognormal(sigma=1.3, size=context.scale(200))
-    return list(
-        dask.compute(
-            *map(dask.delayed(sleep), (0.03 * weights / weights.mean()).tolist())
-        )
-    )
+    return list(dask.compute(*map(dask.delayed(sleep), (0.03 * weights / weights.mean()).tolist())))
 
 
 def straggler(context: Context) -> list[float]:
     """180 sleeping tasks that take five times as long in one process. Two threads need at least 3 s."""
     task = dask.delayed(sleep)
-    return list(
-        dask.compute(*(task(0.02, context.pids[0]) for _ in range(context.scale(180))))
-    )
+    return list(dask.compute(*(task(0.02, context.pids[0]) for _ in range(context.scale(180)))))
