@@ -49,7 +49,7 @@ export function ResumedRuns() {
   if (all.length === 0) return null;
   return (
     <Card title="Resumable runs" note="latest first">
-      <ul class="jobs resumed">
+      <ul class="plain resumed">
         {all.slice(0, RUNS_SHOWN).map(({ run, at_ms, journal, tasks, resumed_tasks, notes }) => (
           <li key={run}>
             <div class="row">
