@@ -30,6 +30,7 @@ PACKAGES = {
     "baseline": "starling",
     "starling-off": "starling",
     "starling": "starling",
+    "starling-resume": "starling",
     "frisky": "frisky",
 }
 # A workload is repeated only while its total run time stays within this budget.
@@ -115,7 +116,8 @@ class Comparison:
         options = self._options
         setup = Setup(
             package=PACKAGES[system],
-            native={"starling": options.native, "baseline": "on"}.get(system, "off"),
+            native={"starling": options.native, "starling-resume": "on", "baseline": "on"}.get(system, "off"),
+            has_journal=system == "starling-resume",
             workers=options.workers,
             threads=options.threads,
             memory_limit=self._group.memory_limit or options.memory_limit,

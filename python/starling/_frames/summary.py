@@ -29,7 +29,8 @@ def summarize(roots: list[Expr], plan: Plan | None, obstacle: str | None = None)
     """
     roots = plan.roots if plan else roots
     names = {expr._name: name for expr in walk(roots) if (name := step_name(expr))}
-    name = next(reversed(names.values()), "data frame")
+    # Dask's optimizer often ends a plan with a selection of columns.
+    name = max(reversed(names.values()), key=lambda name: name != "[columns]", default="data frame")
     if plan is None or obstacle:
         return Summary(printable(name), len(names), 0, obstacle and printable(obstacle))
     tables = {table.expr._name: table for table in plan.python_tables.values()}

@@ -37,6 +37,7 @@ class Setup:
     package: str
     # The value of Dask's setting `starling.native`.
     native: str
+    has_journal: bool
     workers: int
     threads: int
     memory_limit: int
@@ -90,7 +91,8 @@ def start_cluster(setup: Setup, cleanup: ExitStack) -> Context:
         **({} if is_frisky else {"host": "127.0.0.1", "scheduler_kwargs": {"dashboard": False}}),
     )
     cleanup.callback(cluster.close)
-    client = cluster.get_client() if is_frisky else package.Client(cluster)
+    journal = {"resume": "journal"} if setup.has_journal else {}
+    client = cluster.get_client() if is_frisky else package.Client(cluster, **journal)
     cleanup.callback(client.close)
     pids = import_everywhere(client, setup)
     return Context(client, package.as_completed, pids, setup.size, setup.data, Path.cwd() / "output")
