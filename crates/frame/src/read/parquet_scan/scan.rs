@@ -9,7 +9,7 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::memory::DataSourceExec;
 use datafusion::datasource::physical_plan::parquet::ParquetFileMetrics;
-use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, FileSource};
+use datafusion::datasource::physical_plan::{FileGroup, FileScanConfig, FileScanConfigBuilder, FileSource};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::parquet::arrow::arrow_reader::ArrowReaderOptions;
@@ -35,6 +35,8 @@ pub(super) struct ScanRun {
     partition: usize,
     files: VecDeque<PartitionedFile>,
     current_file: Option<FileReader>,
+    /// The scan without its files, so that a fallback does not copy them all.
+    fallback_config: FileScanConfig,
     /// The table's columns that any expression names.
     used_schema: SchemaRef,
     predicates: Vec<RowPredicate>,
@@ -85,7 +87,10 @@ impl ScanRun {
         let output_columns = columns_of(&spec.outputs, &used_schema)?;
         let outputs = spec.outputs.iter().map(|expr| reassign_expr_columns(Arc::clone(expr), &output_columns.schema));
         let rows = context.session_config().batch_size();
+        let mut fallback_config = spec.config.clone();
+        fallback_config.file_groups = Vec::new();
         Ok(ScanRun {
+            fallback_config,
             outputs: outputs.collect::<Result<_>>()?,
             output_columns,
             batches: BatchCoalescer::new(schema, rows).with_biggest_coalesce_batch_size(Some(rows / 2)),
@@ -255,7 +260,7 @@ impl ScanRun {
     fn fall_back(&self, partitioned_file: PartitionedFile, reason: &DataFusionError) -> Result<FileReader> {
         tracing::debug!(file = %partitioned_file.object_meta.location, %reason, "DataFusion reads the rest of a file");
         MetricBuilder::new(self.spec.source.metrics()).counter(FALLBACK_METRIC, self.partition).add(1);
-        let scan = FileScanConfigBuilder::from(self.spec.config.clone());
+        let scan = FileScanConfigBuilder::from(self.fallback_config.clone());
         let scan = scan.with_file_groups(vec![FileGroup::new(vec![partitioned_file])]).with_output_partitioning(None);
         let mut plan: Arc<dyn ExecutionPlan> = DataSourceExec::from_data_source(scan.build());
         if let Some(filter) = &self.spec.filter {
