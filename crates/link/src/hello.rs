@@ -59,6 +59,10 @@ pub enum Hello {
     /// From a worker to a client's node: requests a secret that the client's tasks need. The answer is an optional
     /// string.
     Secret { id: u64 },
+    /// To the leader: a node asks for the routes of entities, and offers to host them.
+    EntitySession,
+    /// To any node but a client: messages to entities and topics follow.
+    Entities,
 }
 
 impl Hello {
@@ -77,6 +81,8 @@ impl Hello {
             Hello::Python => LinkTerms::new("running Python code", Client, Worker),
             Hello::Access => LinkTerms::new("tickets", Viewer, Worker),
             Hello::Secret { .. } => LinkTerms::new("a client's credentials", Worker, Client).since(V11),
+            Hello::EntitySession => LinkTerms::new("the state of entities", Worker, Full).since(V11),
+            Hello::Entities => LinkTerms::new("sending messages to entities", Worker, Worker).since(V11),
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::coordination::Step;
@@ -38,6 +39,17 @@ pub enum LedgerEntry {
     FireAndForget(Arc<KeptEntry>),
     /// The fire-and-forget tasks with these indices have ended. With the last one, the ledger forgets the job.
     FireAndForgetFinished(JobId, Vec<u32>),
+    /// Writes to the key-value table that voters store beside the ledger.
+    Table(Arc<TableBatch>),
+}
+
+/// Unconditional writes to the voters' key-value table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableBatch {
+    /// The Raft term whose leader has validated the writes. They have no effect in an entry of another term.
+    pub term: Term,
+    /// Keys with their new values. `None` deletes the key.
+    pub writes: Vec<(Bytes, Option<Bytes>)>,
 }
 
 impl LedgerEntry {
@@ -48,9 +60,10 @@ impl LedgerEntry {
             Founded(_) | JobsBelow(_) | Keep(_) | Forget(_) | Coordinate(_) | Actor(_) | ForgetActor(_) | Label(_) => {
                 10
             }
-            LedgerEntry::WeightedLabel(..) | LedgerEntry::FireAndForget(_) | LedgerEntry::FireAndForgetFinished(..) => {
-                V11
-            }
+            LedgerEntry::WeightedLabel(..)
+            | LedgerEntry::FireAndForget(_)
+            | LedgerEntry::FireAndForgetFinished(..)
+            | LedgerEntry::Table(_) => V11,
         }
     }
 
@@ -74,6 +87,9 @@ pub struct LedgerState {
     /// The unfinished fire-and-forget tasks of jobs without a client.
     #[serde(deserialize_with = "read_or_default")]
     fire_and_forget: BTreeMap<JobId, Arc<KeptEntry>>,
+    /// True from the first [`LedgerEntry::Table`] on.
+    #[serde(deserialize_with = "read_or_default")]
+    has_table: bool,
 }
 
 impl LedgerState {
@@ -92,6 +108,7 @@ impl LedgerState {
                     self.fire_and_forget.remove(&job);
                 }
             }
+            LedgerEntry::Table(_) => self.has_table = true,
             other => other.into_v10().into_iter().for_each(|entry: Entry| self.released.apply(entry)),
         }
     }
@@ -99,6 +116,11 @@ impl LedgerState {
     /// The latest protocol that all nodes are known to support, judging by the applied entries.
     pub fn protocol(&self) -> u32 {
         self.protocol.max(10)
+    }
+
+    /// True if the cluster has a key-value table, whose content is not part of this state.
+    pub fn has_table(&self) -> bool {
+        self.has_table
     }
 
     /// The inputs that restore the ledger's contents in a new scheduler.
