@@ -63,6 +63,14 @@ pub enum Hello {
     EntitySession,
     /// To any node but a client: messages to entities and topics follow.
     Entities,
+    /// To any node but a client: requests about the snapshots of spawned actors follow, and each is answered.
+    Snapshots,
+    /// To a node that can lead: lets the spawned actor of this name start from the node's snapshot, even if a later one
+    /// may exist. The answer is true if the node has a readable snapshot.
+    AcceptSnapshot { name: String },
+    /// To any node but a client: requests the metrics of the node's actors. The answer is a list of
+    /// [`ActorMetrics`](starling_remote::ActorMetrics).
+    ActorMetrics,
 }
 
 impl Hello {
@@ -83,6 +91,9 @@ impl Hello {
             Hello::Secret { .. } => LinkTerms::new("a client's credentials", Worker, Client).since(V11),
             Hello::EntitySession => LinkTerms::new("the state of entities", Worker, Full).since(V11),
             Hello::Entities => LinkTerms::new("sending messages to entities", Worker, Worker).since(V11),
+            Hello::Snapshots => LinkTerms::new("the snapshots of actors", Worker, Worker).since(V11),
+            Hello::AcceptSnapshot { .. } => LinkTerms::new("restoring an actor", Client, Full).since(V11),
+            Hello::ActorMetrics => LinkTerms::new("the metrics of actors", Viewer, Worker).since(V11),
             Hello::Status
             | Hello::Data
             | Hello::WhoHas { .. }

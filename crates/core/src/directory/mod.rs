@@ -25,7 +25,7 @@ mod wire;
 use self::spawned::{EndCause, SpawnPhase, SpawnedActor};
 pub use self::wire::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, ActorStatus, Answer, Ask, End, FromNode, HeldName, Holder, Incarnation,
-    LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Restart, ToNode,
+    LISTED_MAX, NAME_BYTES_MAX, NodeInfo, Placement, Restart, STATE_UNAVAILABLE, ToNode,
 };
 
 /// Another name of [`Placement`], for programs that use it.
@@ -385,6 +385,11 @@ impl Directory {
     }
 
     fn find(&self, name: &str) -> Answer {
+        if let Some(spawned) = self.spawned.get(name)
+            && spawned.lacks_state()
+        {
+            return spawned.lookup_answer();
+        }
         let failed = || self.failed.iter().find(|(failed, _)| failed == name);
         match self.holder(name) {
             None if let Some((_, reason)) = failed() => Answer::GivenUp(reason.clone()),
@@ -447,6 +452,12 @@ impl Directory {
             }
         }
         self.start_due_actors(now, effects);
+    }
+
+    /// True if the request that has spawned the actor of this name still waits for it to run.
+    #[doc(hidden)]
+    pub fn is_first_start(&self, name: &str) -> bool {
+        self.spawned.get(name).is_some_and(SpawnedActor::is_first_start)
     }
 
     /// Panics if the machine's records contradict each other. Meant for tests and simulations.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::{
     ARGS_BYTES_MAX, ActorSpec, ActorState, Answer, Directory, Effects, FAILED_MAX, HeldName, Holder, Incarnation,
-    KnownNode, Placement, ReplyTo, Restart, SPAWNED_BYTES_MAX, SPAWNED_MAX, SPAWNED_ON_NODE_MAX, ToNode, check_name,
+    KnownNode, Placement, ReplyTo, Restart, SPAWNED_BYTES_MAX, SPAWNED_MAX, SPAWNED_ON_NODE_MAX, STATE_UNAVAILABLE,
+    ToNode, check_name,
 };
 use crate::ids::{NodeId, Time};
 use crate::ledger::Entry;
@@ -20,6 +21,10 @@ const FAILURE_WINDOW_US: u64 = 60_000_000;
 const FAILURES_MAX: usize = 1_024;
 /// The delay before placement or a ledger write is retried, in microseconds.
 const RETRY_US: u64 = 500_000;
+/// The delay before loading an actor's state is retried, unless a lookup comes first, in microseconds.
+const LOAD_RETRY_US: u64 = 5_000_000;
+/// The longest time that lookups wait for such a retry, in microseconds.
+const LOAD_WAIT_US: u64 = 2_000_000;
 /// The minimum length of a node id prefix. A shorter string may be the name of an absent node.
 const ID_PREFIX_MIN: usize = 8;
 /// The maximum number of requests that may wait for one actor.
@@ -32,13 +37,15 @@ pub(super) struct SpawnedActor {
     pub(super) phase: SpawnPhase,
     /// The requests that are answered once the actor runs.
     waiters: Vec<ReplyTo>,
-    /// The lookups that wait for an actor restored from the ledger. `None` once this directory has found it, started
-    /// it, or failed to start it.
+    /// The lookups that wait for an actor restored from the ledger, or for another attempt to load its state. Otherwise
+    /// `None`.
     lookups: Option<Vec<ReplyTo>>,
     /// The times of the failures that count.
     failures: VecDeque<Time>,
     /// The node that ran the actor last.
     last_node: Option<NodeId>,
+    /// The time of the last order to start the actor.
+    ordered_at: Time,
     pub(super) restarts: u32,
     pub(super) problem: Option<String>,
 }
@@ -56,6 +63,17 @@ pub(super) enum SpawnPhase {
     /// The actor is being removed from the ledger, and its holder is stopped afterwards. A failed ledger write is
     /// retried at `retry_at`.
     Forgetting { holder: Option<(Holder, Incarnation)>, waiters: Vec<ReplyTo>, retry_at: Option<Time> },
+}
+
+/// How an actor's last node affects the choice of its next one.
+#[derive(Clone, Copy, Debug)]
+enum NodePreference {
+    /// The actor has had no node.
+    None,
+    /// This node, if it is available.
+    Same(NodeId),
+    /// The node that follows this one, in the cyclic order of their ids.
+    After(NodeId),
 }
 
 /// The reason why an actor terminated.
@@ -86,7 +104,17 @@ impl EndCause {
 impl SpawnedActor {
     fn new(spec: Arc<ActorSpec>, phase: SpawnPhase) -> SpawnedActor {
         let (waiters, failures) = Default::default();
-        SpawnedActor { spec, phase, waiters, lookups: None, failures, last_node: None, restarts: 0, problem: None }
+        SpawnedActor {
+            spec,
+            phase,
+            waiters,
+            lookups: None,
+            failures,
+            last_node: None,
+            ordered_at: Time(0),
+            restarts: 0,
+            problem: None,
+        }
     }
 
     /// An actor from the ledger, which may still run somewhere.
@@ -103,8 +131,25 @@ impl SpawnedActor {
 
     fn answer_lookups(&mut self, effects: &mut Effects) {
         for reply_to in self.lookups.take().unwrap_or_default() {
-            effects.answer(reply_to, Answer::Held(self.holder().cloned()));
+            effects.answer(reply_to, self.lookup_answer());
         }
+    }
+
+    pub(super) fn lookup_answer(&self) -> Answer {
+        match &self.problem {
+            Some(problem) if self.lacks_state() => Answer::GivenUp(problem.clone()),
+            _ => Answer::Held(self.holder().cloned()),
+        }
+    }
+
+    /// True if the last start has failed because the actor's state could not be loaded, and another will follow.
+    pub(super) fn lacks_state(&self) -> bool {
+        matches!(self.phase, SpawnPhase::Waiting { .. } | SpawnPhase::Starting { .. })
+            && self.problem.as_ref().is_some_and(|problem| problem.starts_with(STATE_UNAVAILABLE))
+    }
+
+    pub(super) fn is_first_start(&self) -> bool {
+        !self.waiters.is_empty()
     }
 
     pub(super) fn holder(&self) -> Option<&Holder> {
@@ -129,6 +174,7 @@ impl SpawnedActor {
 
     pub(super) fn state(&self) -> ActorState {
         match self.phase {
+            _ if self.lacks_state() => ActorState::Waiting,
             SpawnPhase::Logging | SpawnPhase::Starting { .. } => ActorState::Starting,
             SpawnPhase::Waiting { .. } => ActorState::Waiting,
             SpawnPhase::Running { .. } => ActorState::Running,
@@ -208,7 +254,7 @@ impl Directory {
         if self.spawned_bytes + spec.args.len() > SPAWNED_BYTES_MAX {
             return problem(format!("the arguments of all spawned actors are limited to {SPAWNED_BYTES_MAX} bytes"));
         }
-        self.choose_node(spec, None).map(drop).map_err(Answer::Problem)
+        self.choose_node(spec, NodePreference::None).map(drop).map_err(Answer::Problem)
     }
 
     pub(super) fn on_stop(&mut self, reply_to: ReplyTo, name: &str, effects: &mut Effects) {
@@ -349,6 +395,9 @@ impl Directory {
         for reply_to in spawned.waiters.drain(..) {
             effects.answer(reply_to, Answer::Held(Some(holder.clone())));
         }
+        if spawned.lacks_state() {
+            spawned.problem = None;
+        }
         spawned.last_node = Some(node);
         spawned.phase = SpawnPhase::Running { holder, incarnation };
         spawned.answer_lookups(effects);
@@ -399,6 +448,17 @@ impl Directory {
             return;
         }
         spawned.last_node = spawned.current_node().or(spawned.last_node);
+        // This is no failure of the actor: giving it up would delete its state.
+        if let EndCause::StartFailed(problem) = cause
+            && problem.starts_with(STATE_UNAVAILABLE)
+            && !spawned.is_first_start()
+        {
+            spawned.phase = SpawnPhase::Waiting { from: Time(now.0 + LOAD_RETRY_US) };
+            spawned.problem = Some(problem.clone());
+            spawned.answer_lookups(effects);
+            spawned.lookups = Some(Vec::new());
+            return;
+        }
         spawned.phase = SpawnPhase::Waiting { from: now };
         spawned.problem = Some(cause.describe());
         spawned.answer_lookups(effects);
@@ -456,8 +516,12 @@ impl Directory {
         }
         let mut due = Vec::new();
         for (name, spawned) in &mut self.spawned {
+            let is_wanted = spawned.lacks_state() && spawned.lookups.as_ref().is_some_and(|it| !it.is_empty());
             match &mut spawned.phase {
-                SpawnPhase::Waiting { from } if *from <= now => due.push(name.clone()),
+                SpawnPhase::Waiting { from } if *from <= now || is_wanted => due.push(name.clone()),
+                SpawnPhase::Starting { .. } if is_wanted && now.micros_since(spawned.ordered_at) >= LOAD_WAIT_US => {
+                    spawned.answer_lookups(effects);
+                }
                 SpawnPhase::Forgetting { retry_at, .. } if retry_at.is_some_and(|retry_at| retry_at <= now) => {
                     *retry_at = None;
                     effects.to_log.push(Entry::ForgetActor(name.clone()));
@@ -471,7 +535,13 @@ impl Directory {
     /// Starts an actor on a node, or schedules a retry if no node can host it.
     fn start_actor(&mut self, now: Time, name: &str, effects: &mut Effects) {
         let Some(spawned) = self.spawned.get(name) else { return };
-        let (spec, chosen) = (spawned.spec.clone(), self.choose_node(&spawned.spec, spawned.last_node));
+        let preference = match spawned.last_node {
+            // Another node may run a build that can decode the state.
+            Some(node) if spawned.lacks_state() => NodePreference::After(node),
+            Some(node) => NodePreference::Same(node),
+            None => NodePreference::None,
+        };
+        let (spec, chosen) = (spawned.spec.clone(), self.choose_node(&spawned.spec, preference));
         let Some(spawned) = self.spawned.get_mut(name) else { return };
         match chosen {
             Ok(node) => {
@@ -481,6 +551,7 @@ impl Directory {
                 known_node.spawned.insert(name.to_owned());
                 effects.to_nodes.extend(known_node.link.map(|link| (link, ToNode::Start { spec, incarnation })));
                 spawned.phase = SpawnPhase::Starting { node, incarnation };
+                spawned.ordered_at = now;
             }
             Err(problem) => {
                 spawned.problem = Some(problem);
@@ -490,8 +561,8 @@ impl Directory {
         }
     }
 
-    /// Chooses an actor's node, preferring the one that ran it last. The error explains why there is none.
-    fn choose_node(&self, spec: &ActorSpec, last_node: Option<NodeId>) -> Result<NodeId, String> {
+    /// Chooses an actor's node. The error explains why there is none.
+    fn choose_node(&self, spec: &ActorSpec, preference: NodePreference) -> Result<NodeId, String> {
         let mut nodes_without_type = Vec::new();
         let mut full_nodes = Vec::new();
         let mut best: Option<(usize, NodeId)> = None;
@@ -515,10 +586,12 @@ impl Directory {
                 full_nodes.push(node.info.name.clone());
                 continue;
             }
-            if last_node == Some(id) || spec.placement == Placement::Near(id) && last_node.is_none() {
-                return Ok(id);
-            }
-            let candidate = (node.spawned.len(), id);
+            let candidate = match preference {
+                NodePreference::Same(last) if last == id => return Ok(id),
+                NodePreference::None if spec.placement == Placement::Near(id) => return Ok(id),
+                NodePreference::After(last) => (usize::from(id <= last), id),
+                NodePreference::Same(_) | NodePreference::None => (node.spawned.len(), id),
+            };
             best = Some(best.map_or(candidate, |best| best.min(candidate)));
         }
         if let (Placement::Node(name), true) = (&spec.placement, matching_nodes > 1) {

@@ -12,6 +12,10 @@ use crate::ids::{NodeId, Term};
 pub const ARGS_BYTES_MAX: usize = 1024 * 1024;
 /// The longest name of an actor, in bytes.
 pub const NAME_BYTES_MAX: usize = 256;
+/// The prefix of the problem of a spawned actor that has state, but cannot be started from it. Such a start is retried
+/// without limit, and lookups get [`Answer::GivenUp`] with the problem meanwhile.
+#[doc(hidden)]
+pub const STATE_UNAVAILABLE: &str = "its state cannot be loaded: ";
 
 /// The description of an actor that the cluster creates and restarts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

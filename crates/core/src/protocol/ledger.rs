@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::coordination::Step;
-use crate::directory::ActorSpec;
+use crate::directory::{ActorSpec, Incarnation};
 use crate::ids::{JobId, Term};
 use crate::ledger::{Entry, KeptEntry, KeptLabels, Ledger, read_or_default};
 use crate::share::Weight;
@@ -41,6 +41,19 @@ pub enum LedgerEntry {
     FireAndForgetFinished(JobId, Vec<u32>),
     /// Writes to the key-value table that voters store beside the ledger.
     Table(Arc<TableBatch>),
+    /// The spawned actor of this name has a snapshot of this version.
+    SnapshotFloor(String, SnapshotFloor),
+}
+
+/// The oldest version of a spawned actor's snapshot from which it may be restored. Later versions are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SnapshotFloor {
+    /// The id of the actor's [`ActorSpec`].
+    pub spec: u64,
+    /// The incarnation that has taken the snapshot.
+    pub incarnation: Incarnation,
+    /// The number of the snapshot within the incarnation.
+    pub number: u64,
 }
 
 /// Unconditional writes to the voters' key-value table.
@@ -63,7 +76,8 @@ impl LedgerEntry {
             LedgerEntry::WeightedLabel(..)
             | LedgerEntry::FireAndForget(_)
             | LedgerEntry::FireAndForgetFinished(..)
-            | LedgerEntry::Table(_) => V11,
+            | LedgerEntry::Table(_)
+            | LedgerEntry::SnapshotFloor(..) => V11,
         }
     }
 
@@ -90,6 +104,9 @@ pub struct LedgerState {
     /// True from the first [`LedgerEntry::Table`] on.
     #[serde(deserialize_with = "read_or_default")]
     has_table: bool,
+    /// The snapshot floors of spawned actors, by name.
+    #[serde(deserialize_with = "read_or_default")]
+    snapshot_floors: BTreeMap<String, SnapshotFloor>,
 }
 
 impl LedgerState {
@@ -97,6 +114,11 @@ impl LedgerState {
     pub fn apply(&mut self, entry: LedgerEntry) {
         if entry.protocol() > self.protocol() {
             self.protocol = entry.protocol();
+        }
+        match &entry {
+            LedgerEntry::Actor(spec) => drop(self.snapshot_floors.remove(&spec.name)),
+            LedgerEntry::ForgetActor(name) => drop(self.snapshot_floors.remove(name)),
+            _ => {}
         }
         match entry {
             LedgerEntry::FireAndForget(tasks) => drop(self.fire_and_forget.insert(tasks.job, tasks)),
@@ -109,6 +131,12 @@ impl LedgerState {
                 }
             }
             LedgerEntry::Table(_) => self.has_table = true,
+            LedgerEntry::SnapshotFloor(name, floor) => {
+                if self.released.actors.get(&name).is_some_and(|spec| spec.id == floor.spec) {
+                    let current = self.snapshot_floors.entry(name).or_insert(floor);
+                    *current = floor.max(*current);
+                }
+            }
             other => other.into_v10().into_iter().for_each(|entry: Entry| self.released.apply(entry)),
         }
     }
@@ -121,6 +149,11 @@ impl LedgerState {
     /// True if the cluster has a key-value table, whose content is not part of this state.
     pub fn has_table(&self) -> bool {
         self.has_table
+    }
+
+    /// The snapshot floor of a spawned actor. `None` if the actor is not known to have a snapshot.
+    pub fn snapshot_floor(&self, name: &str) -> Option<SnapshotFloor> {
+        self.snapshot_floors.get(name).copied()
     }
 
     /// The inputs that restore the ledger's contents in a new scheduler.

@@ -338,6 +338,7 @@ impl Scheduler {
             | LedgerEntry::Label(_)
             | LedgerEntry::WeightedLabel(..)
             | LedgerEntry::Table(_)
+            | LedgerEntry::SnapshotFloor(..)
             | LedgerEntry::FireAndForgetFinished(..) => {}
             LedgerEntry::FireAndForget(fire_and_forget_entry) => self.on_fire_and_forget_logged(fire_and_forget_entry),
             LedgerEntry::Keep(persisted_entry) => {
@@ -374,6 +375,7 @@ impl Scheduler {
             | LedgerEntry::ForgetActor(_)
             | LedgerEntry::Label(_)
             | LedgerEntry::Table(_)
+            | LedgerEntry::SnapshotFloor(..)
             | LedgerEntry::WeightedLabel(..) => {}
             LedgerEntry::FireAndForget(fire_and_forget_entry) => {
                 warn_not_logged(fire_and_forget_entry.job, problem, effects);
