@@ -33,9 +33,9 @@ from starling._core.durations import seconds
 from starling._core.event_loop import awaitable
 from starling._core.key_scope import PrivateKeyScope
 from starling._core.session import Session
-from starling._dask_hooks import dask_config
+from starling._dask_hooks import dask_config, native_hooks
 from starling._deploy import connecting
-from starling._deploy.companion import Companion
+from starling._deploy.companion import Companion, startup_hooks
 from starling._diagnostics import displays, stalls
 from starling._diagnostics.events import Subscriptions
 from starling._distributed.refused import no_attribute
@@ -490,6 +490,7 @@ class Client(
 
 open_clients.client_class = Client
 open_clients.listeners.append(dask_config.update_overrides)
+startup_hooks.append(native_hooks.prepare_engine)
 
 
 @functools.cache

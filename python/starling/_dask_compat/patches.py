@@ -67,6 +67,11 @@ def _netcdf_guard(member: str, parameters: str = "self, ...", since: Version = (
     return Patch(f"xarray:{member}", reason, _UNGUARDED, parameters, since, guards=_NETCDF_LOCKS, in_place=True)
 
 
+def _shared_meta(cls: str) -> Patch:
+    reason = "finds the `meta` of equal steps once for each computation"
+    return Patch(f"{_FRAMES}.{cls}._meta.func", reason, "Dask's optimizer is slower", "self", since=(2025, 4))
+
+
 PATCHES: Final[dict[str, Patch]] = {
     # Dask's choice of a scheduler.
     "named_schedulers": Patch(
@@ -175,6 +180,9 @@ PATCHES: Final[dict[str, Patch]] = {
         "self",
         since=(2025, 4),
     ),
+    "blockwise_meta": _shared_meta("_expr:Blockwise"),
+    "assign_meta": _shared_meta("_expr:Assign"),
+    "reduction_meta": _shared_meta("_reductions:ApplyConcatApply"),
     "quantile_seed": Patch(
         f"{_FRAMES}._quantiles:RepartitionQuantiles._defaults",
         "seeds the sample of a sort independently of the name of its input",

@@ -8,23 +8,28 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
+import sys
 import types
 import weakref
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from starling._core import task_context
 from starling._dask_compat import import_hooks, patching, releases
 from starling._dask_compat.parquet_tokens import tokenize_parquet_read
 from starling._dask_compat.private_members import frame_class
 from starling._dask_hooks.scheduler import client_of, find_resumable_client, is_starling
 
 if TYPE_CHECKING:
+    from starling._dask_compat.meta_cache import MetaCache
     from starling.client import Client
 
 _is_planned: Final = ContextVar("is_planned", default=False)
 """True inside a computation that is already planned, so that nested ones, such as a sort's sampling, are not
 intercepted."""
+_metas: Final[ContextVar[MetaCache | None]] = ContextVar("metas", default=None)
+"""Set inside a planned computation."""
 _TASK_HOOKS: Final = (
     ("lower_reduction", "task_order.lower_reduction"),
     ("lower_sort", "task_order.lower_sort"),
@@ -64,6 +69,19 @@ def enable(has_clients: bool) -> None:
         _install()
 
 
+def prepare_engine() -> None:
+    """Does the work of every first computation in advance, if the program has imported dask.dataframe."""
+    if "dask.dataframe" not in sys.modules or task_context.current_slot():
+        return
+    # The first computation reports any problem.
+    with contextlib.suppress(Exception):
+        if not releases.why_unsupported() and _is_engine_enabled():
+            from starling._frames import compute
+
+            with _mark_planned():
+                compute.prepare()
+
+
 @functools.cache
 def _install() -> None:
     import_hooks.after_import("dask.dataframe", _attach)
@@ -86,6 +104,12 @@ def _attach(_: types.ModuleType) -> None:
     patching.modify("quantile_seed", _fix_seed)
     patching.attach("tokenize_parquet", tokenize_parquet_read)
     patching.attach("merge_meta", _merge_meta)
+    for key in ("blockwise_meta", "assign_meta", "reduction_meta"):
+        patching.attach(key, _shared_meta)
+
+
+def _shared_meta(by_dask: Callable[[Any], Any], expression: Any) -> Any:
+    return by_dask(expression) if (metas := _metas.get()) is None else metas.meta_of(by_dask, expression)
 
 
 def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
@@ -93,7 +117,7 @@ def _merge_meta(by_dask: Callable[[Any], Any], merge: Any) -> Any:
         return by_dask(merge)
     from starling._dask_compat.merge_meta import merge_meta
 
-    return merge_meta(by_dask, merge)
+    return _shared_meta(functools.partial(merge_meta, by_dask), merge)
 
 
 def _fix_seed(defaults: dict[str, Any]) -> None:
@@ -260,8 +284,11 @@ def _is_engine_enabled() -> bool:
 
 @contextlib.contextmanager
 def _mark_planned() -> Iterator[None]:
-    token = _is_planned.set(True)
+    from starling._dask_compat.meta_cache import MetaCache
+
+    token, metas_token = _is_planned.set(True), _metas.set(MetaCache())
     try:
         yield
     finally:
+        _metas.reset(metas_token)
         _is_planned.reset(token)

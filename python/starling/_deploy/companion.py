@@ -12,8 +12,8 @@ import subprocess
 import sys
 import sysconfig
 import threading
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 from starling import _os, errors
 from starling._core.addresses import is_ticket
@@ -29,6 +29,8 @@ _LOG = "error,openraft=off,starling_runtime=warn,starling_pyhost=warn"
 would log at every start and shutdown."""
 _has_started = False
 """True once a companion has started. Only the first one reports the features missing from a minimal build."""
+startup_hooks: Final[list[Callable[[], None]]] = []
+"""Called while a companion starts or connects, which the program would otherwise only wait for."""
 
 
 def _install_directories() -> list[str]:
@@ -123,6 +125,8 @@ class Companion:
         hello = {"protocol": wire.PROTOCOL, "python": platform.python_version(), "executable": sys.executable}
         self.connection.put(wire.HELLO, 0, json.dumps(hello).encode())
         self.connection.flush()
+        for hook in startup_hooks:
+            hook()
         parent_socket.settimeout(timeout)
         try:
             frames = self.connection.receive()

@@ -53,6 +53,13 @@ outcomes: Final[Counter[str]] = Counter()
 _NEUTRAL_OPTIONS: Final = {"sync", "asynchronous", "optimize_graph", "traverse", "scheduler", "fuse"}
 
 
+def prepare() -> None:
+    """Runs the self-checks that almost every program needs. They do not depend on a client."""
+    if not engine_status():
+        for name in ("Projection", "ReadParquetFSSpec", "FromMapProjectable"):
+            self_checks.find_change(name)
+
+
 def compute(
     client: Client, roots: list[Expr], options: Mapping[str, Any], compute_with_tasks: Callable[[list[Expr]], list[Any]]
 ) -> list[Any]:
@@ -252,8 +259,9 @@ def _execute(client: Client, plan: Plan) -> list[Expr]:
 
 
 def _check_remainder(roots: list[Expr], request: PlanRequest) -> list[Expr]:
-    sequence = ExprSequence(*roots)
-    (sequence if request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
+    if any(root.dependencies() for root in roots):
+        sequence = ExprSequence(*roots)
+        (sequence if request.is_persisted else FinalizeCompute(sequence)).optimize().__dask_keys__()
     return roots
 
 

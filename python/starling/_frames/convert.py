@@ -107,7 +107,7 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     if len(levels := arrays[count:]) > 1:
         index = (_group_index if shape.has_group_keys else pd.MultiIndex.from_arrays)(levels, names=meta.index.names)
     else:
-        # Clients of protocol 10 omit an index that the program cannot observe.
+        # A query omits default labels. Clients of protocol 10 also omit those that the program cannot observe.
         is_range = not levels or _is_range(levels[0], meta)
         index = pd.Index(range(len(table)) if is_range else levels[0], name=meta.index.name, copy=False)
         if shape.frequency:

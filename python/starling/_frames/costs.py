@@ -11,7 +11,7 @@ from typing import Any, Final
 import numpy as np
 from fsspec.implementations.local import LocalFileSystem
 
-from starling._dask_compat.expressions import InternalsChanged, fused_members
+from starling._dask_compat.expressions import Elemwise, InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
 from starling._frames.column import Column
@@ -24,13 +24,16 @@ from starling._frames.fragment import Fragment
 from starling._frames.frame import Shuffle
 from starling._frames.python_steps import KEY_KINDS, Evaluation, Step
 from starling._frames.rules.aggregates import GROUPINGS, picks_rows
-from starling._frames.rules.csv import require_csv
+from starling._frames.rules.csv import CsvTable, require_csv
+from starling._frames.rules.csv_files import SMALL_CSV_BYTES, tasks_parse_faster
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable, persisted_futures
 from starling._frames.rules.reductions import REDUCTIONS
 from starling._frames.rules.resample import RESAMPLINGS
 from starling._frames.selectivity import estimate_selectivity
 from starling._frames.translator import Translator
+from starling._frames.writing import WritePlan
+from starling._sql.arrow_exchange import CsvFiles
 
 _DISTINCT: Final = {"ValueCounts", "groupby.ValueCounts", "DropDuplicates", "Unique", "GetCategories"}
 _GROUPING: Final = {*GROUPINGS, *RESAMPLINGS, *_DISTINCT, "PivotTable"}
@@ -47,6 +50,8 @@ _PENDING_FRAME_BYTES: Final = 2**30
 _SCANS_MAX: Final = 8
 _NARROW_COLUMNS_MAX: Final = 32
 """Up to this number of columns, a query pays from the minimum size on."""
+_FORMULA_STEPS_MAX: Final = 4
+"""Likewise for the steps of a formula that is only reduced."""
 _SELECTIVITY_MAX: Final = 0.05
 """The engine takes half of pandas' time to return 1% of the rows, about as long for 10%, and twice as long for all."""
 _REMOTE_FILES_MAX: Final = 8
@@ -55,6 +60,7 @@ _REMOTE_FILES_MAX: Final = 8
 _ROWS_OF_JOIN: Final = "all rows of a join are faster in Python"
 _LARGE_RESULT: Final = "too little work for the size of the result"
 _HANDOVER: Final = "too little work for handing the partitions over"
+_CONVERTS_CSV: Final = "converting large CSV is faster in Python"
 _MANY_VALUES: Final = "a cheap step in Python on many distinct values"
 
 
@@ -65,6 +71,10 @@ class CostModel:
         self._nbytes_min = nbytes_min
         self._sizes: dict[str, int] = {}
         self._selectivities: dict[str, float] = {}
+
+    @property
+    def is_enabled(self) -> bool:
+        return bool(self._nbytes_min)
 
     def check_inputs(self, roots: list[Expr]) -> None:
         """A quick check before translation: requires a heavy operation, and large enough inputs."""
@@ -83,6 +93,14 @@ class CostModel:
         require(operations & _REDUCING or sorts_join, _ROWS_OF_JOIN if "Merge" in operations else _LARGE_RESULT)
         if all(persisted_futures(leaf) or operation_of(leaf) == "_DelayedExpr" for leaf in _leaves(roots)):
             require(operations & _HASHING, _HANDOVER)
+        if "Filter" not in operations and operations & HEAVY_OPERATIONS <= set(REDUCTIONS):
+            self._check_formulas(roots)
+
+    def _check_formulas(self, roots: list[Expr]) -> None:
+        """NumPy is about as fast at arithmetic, so only the read pays for the time to plan and check each step."""
+        steps = max(sum(map(_is_arithmetic, walk([root]))) for root in roots)
+        nbytes_min = self._nbytes_min * steps / _FORMULA_STEPS_MAX
+        require(self._input_bytes(roots) >= nbytes_min, "too long a formula for the size of the inputs")
 
     def check_result_width(self, expr: Expr) -> None:
         """:meth:`check` for the number of columns alone, which saves the translation of a wide frame."""
@@ -157,10 +175,26 @@ class CostModel:
             # Dask takes the length of whole files from their footers.
             counts_matches = "Filter" in operations and operations & {"Len", "Size"}
             require(reduces and (counts_matches or operations & {*_HASHING, *REDUCTIONS}), _HANDOVER)
+        if len(hashing) == 1 and not shuffles and not operations & {"Filter", "Merge"}:
+            self._check_grouping_of_csv(fragment, tables)
         for table in tables:
             if isinstance(table, (PersistedTable, ParquetTasks)):
                 fields = [field for field in table.fields if field.name in fragment.names]
                 require(not has_mismatch(table.expr._name, fields), "partitions that have differed from their meta")
+
+    def _check_grouping_of_csv(self, fragment: Fragment, tables: list[Any]) -> None:
+        """If tasks must parse every column anyway, the engine saves only the fixed cost of Dask's graph."""
+        if len(tables) == 1 and isinstance(table := tables[0], CsvTable):
+            fields = {field.name for field in table.fields if field.source == "column"}
+            needs_all = len(fields & fragment.names) == len(require_csv(table.expr).sample.columns)
+            require(not needs_all or self._input_bytes([table.expr]) <= SMALL_CSV_BYTES, _HANDOVER)
+
+    def check_write(self, write: WritePlan, translate: Translator) -> None:
+        """The engine takes up to a fifth longer than tasks to convert CSV, unless it skips most columns."""
+        source = write.table.source
+        if self._nbytes_min and isinstance(source, CsvFiles) and tasks_parse_faster(translate):
+            is_narrow = 2 * len(write.target.schema) < len(source.schema)
+            require(is_narrow or self._input_bytes([write.expr]) <= SMALL_CSV_BYTES, _CONVERTS_CSV)
 
     def check_scans(self, fragments: Iterable[Fragment], translate: Translator) -> None:
         """Declines plans that scan one table many times: each query scans it again, while Dask's tasks share one
@@ -180,6 +214,11 @@ class CostModel:
 def _may_be_lookup(step: Step) -> bool:
     has_keys = all(value.kind in KEY_KINDS for value in step.operands if isinstance(value, Column))
     return has_keys and not has_many_values(step.expr._name)
+
+
+def _is_arithmetic(expr: Expr) -> bool:
+    is_step = isinstance(expr, Elemwise) and operation_of(expr) != "Projection" and ndim_of(expr) == 1
+    return is_step and getattr(expr._meta.dtype, "kind", None) == "f"
 
 
 def _leaves(roots: Iterable[Expr]) -> list[Expr]:

@@ -52,7 +52,7 @@ _UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
 def kind_of(dtype: Dtype) -> Kind | None:
     """The dtype's family, or None if the engine does not support it."""
     if isinstance(dtype, np.dtype):
-        return Kind.FLOAT if dtype.name in ("float32", "float64") else _KINDS.get(dtype.kind)
+        return Kind.FLOAT if dtype.char in "fd" else _KINDS.get(dtype.kind)
     if type(dtype) is pd.StringDtype:
         return Kind.STRING
     if type(dtype) is pd.DatetimeTZDtype:
@@ -125,11 +125,11 @@ def same_dtype(left: Dtype, right: Dtype) -> bool:
 
 def labels_of(data: Any) -> list[Any]:
     """The names of a frame's columns, or the name of a series."""
-    return list(data.columns) if data.ndim == 2 else [data.name]
+    return data.columns.tolist() if data.ndim == 2 else [data.name]
 
 
 def dtypes_of(data: Any) -> list[Dtype]:
-    return list(data.dtypes) if data.ndim == 2 else [data.dtype]
+    return data.dtypes.tolist() if data.ndim == 2 else [data.dtype]
 
 
 def index_dtypes(index: pd.Index) -> list[Dtype]:

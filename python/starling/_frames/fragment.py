@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
+import pandas as pd
+
 from starling._frames.column import require_column
 from starling._frames.convert import Shape
 from starling._frames.decline import Decline, require, unsupported_layout
@@ -41,6 +43,10 @@ def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragmen
 
     values, index = [require_column(item) for item in frame.columns], [require_column(item) for item in frame.index]
     require(values, "a frame without columns")
+    is_whole = goes_to_client or not frame.partition
+    if is_whole and translate.has_default_labels(frame) and isinstance(getattr(expr._meta, "index", 0), pd.RangeIndex):
+        # The engine would sort the rows a second time to number them.
+        index = []
     labels = reduced_labels(expr) if reduces_frame else None
     meta = 0 if operation_of(expr) == "Len" else expr._meta
     if operation_of(expr) == "GetCategories":

@@ -149,10 +149,11 @@ def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:
 
 def _empty_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan:
     changes, inspector = request.upstream_changes, request.inspector
-    return Plan(
-        request,
-        Translator(request.roots, request.is_optimized, changes, inspector, fully_matched, request.step_results),
+    translator = Translator(
+        request.roots, request.is_optimized, changes, inspector, fully_matched, request.step_results
     )
+    translator.estimates_speed = request.costs.is_enabled
+    return Plan(request, translator)
 
 
 def _optimize(request: PlanRequest) -> PlanRequest:
@@ -165,7 +166,9 @@ def _plan_write(plan: Plan) -> Plan:
     origin = plan.translator(root.frame).origin
     is_join = any(expr._name == origin and operation_of(expr) == "Merge" for expr in walk([root]))
     if not (is_join and plan.request.may_write_join):
-        return replace(plan, write=plan_write(plan.translator, root))
+        write = plan_write(plan.translator, root)
+        plan.request.costs.check_write(write, plan.translator)
+        return replace(plan, write=write)
     # The fragments must not inherit the inputs that this plan leaves to Python.
     plan = _empty_plan(plan.request if plan.request.is_optimized else _optimize(plan.request))
     while not plan.write:

@@ -57,11 +57,14 @@ def render(partitions: Sequence[Any]) -> str:
         return " | ".join(" ".join(map(_render_value, index)) for index in partitions)
     if not isinstance(first, (pd.DataFrame, pd.Series)):
         return f"{_render_dtype(np.asarray(first).dtype)} {_render_value(first)}"
-    frames = list(map(pd.DataFrame, partitions))
-    rows = (
-        " ".join(f"{_render_value(row[0])}:{_render_value(row[1:])}" for row in item.itertuples()) for item in frames
-    )
-    return " | ".join([",".join(map(_render_dtype, frames[0].dtypes)), *rows])
+    dtypes = [first.dtype] if first.ndim == 1 else first.dtypes
+    return " | ".join([",".join(map(_render_dtype, dtypes)), *map(_render_rows, partitions)])
+
+
+def _render_rows(partition: Any) -> str:
+    columns = [partition] if partition.ndim == 1 else [column for _, column in partition.items()]
+    rows = zip(partition.index, *columns, strict=True)
+    return " ".join(f"{_render_value(row[0])}:{_render_value(row[1:])}" for row in rows)
 
 
 def _render_dtype(dtype: Any) -> str:
@@ -92,7 +95,10 @@ def _table() -> Any:
         "s": pd.array(["ab", None, "ba", "a"], "string[pyarrow]"),
         "t": np.array([0, 1, 3, 4], "datetime64[D]").astype("datetime64[us]"),
     }
-    return dd.from_pandas(pd.DataFrame(columns), npartitions=2)
+    table = dd.from_pandas(pd.DataFrame(columns), npartitions=2)
+    # Slicing the partitions, and converting their strings, takes longer than most probes.
+    vars(table.expr)["_layer"] = functools.cache(table.expr._layer)
+    return table
 
 
 def _resampled(name: str, expected: str) -> Probe:

@@ -122,6 +122,10 @@ class Translator:
         self._python_inputs: dict[str, str] = {}
         self._translations: dict[str, Frame | UnsupportedColumn] = {}
         self._python_frames: dict[str, Frame] = {}
+        self._numbered: dict[str | None, Frame] = {}
+        """The frames from :meth:`number_rows` whose labels do not restart, by their relations."""
+        self.estimates_speed = False
+        """True if the cost model is on, so that rules may choose by the size of their inputs."""
 
     def __call__(self, expr: Any) -> Frame:
         if not is_expr(expr):
@@ -272,7 +276,15 @@ class Translator:
     def number_rows(self, expr: Expr, frame: Frame, within: Sequence[Value | None]) -> Frame:
         """Resets the index to 0, 1, 2 and so on, restarting for each value of `within`."""
         labels = NEEDS_OPTIMIZER if self.may_move_filter_before(expr) else row_number(frame, within)
-        return self.select(replace(frame, index=(labels,)))
+        frame = self.select(replace(frame, index=(labels,)))
+        if isinstance(labels, Column) and not any(within):
+            self._numbered[frame.relation] = frame
+        return frame
+
+    def has_default_labels(self, frame: Frame) -> bool:
+        """True if the labels are 0, 1, 2 and so on, in the order of the rows."""
+        numbered = self._numbered.get(frame.relation)
+        return numbered is not None and numbered.is_aligned_with(frame) and numbered.order == frame.order
 
     def select(
         self, frame: Frame, tail: str | None = None, *, is_costly: bool = False, is_nondeterministic: bool = False

@@ -32,6 +32,11 @@ class ObjectStrings(UnsupportedColumn):
     converted: Value
 
 
+@dataclass(frozen=True)
+class CsvTable(TaskTable):
+    expr: Expr
+
+
 @rule("FromMapProjectable")
 def _read(translate: Translator, expr: Expr) -> Frame:
     read = require_csv(expr)
@@ -43,7 +48,7 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     fields = [_as_in_blocks(field, read) for field in translate.fields_of(expr._meta)]
     calls, failed_call = functools.partial(_calls, read, expr._name), functools.partial(_failed_call, read, expr._name)
     description = f"{len(read.blocks)} block{'s' * (len(read.blocks) > 1)} of CSV, which tasks parse"
-    frame = translate.scan_fields(expr, TaskTable(fields, calls, description, failed_call=failed_call))
+    frame = translate.scan_fields(expr, CsvTable(fields, calls, description, expr, failed_call=failed_call))
     add_shortcut(translate, read, frame, labels_of(expr._meta))
     columns = (
         ObjectStrings("the dtype object", has_no_fallback=True, converted=value) if label in objects else value

@@ -1,0 +1,111 @@
+"""Shares the `meta` of equal steps on equal columns within one computation.
+
+Dask finds a `meta` by running the step in pandas. Its optimizer rebuilds a step whenever anything below it changes,
+although the columns of its inputs mostly stay the same.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Hashable
+from typing import Any, Final
+
+import numpy as np
+import pandas as pd
+from dask.typing import no_default
+
+from starling._dask_compat.expressions import PACKAGE, FrameExpr
+
+_GROUPINGS: Final = ("Sum", "Mean", "Min", "Max", "Count", "Size", "NUnique", "Var", "Std", "First", "Last")
+_CLASSES: Final = {
+    *((f"{PACKAGE}._expr", name) for name in ("Projection", "Filter", "Assign", "ResetIndex", "RenameFrame")),
+    *((f"{PACKAGE}._groupby", name) for name in (*_GROUPINGS, "DecomposableGroupbyAggregation")),
+    (f"{PACKAGE}._merge", "Merge"),
+}
+"""Their `meta` depends only on their arguments, and on the `meta` of their inputs."""
+_SCALARS: Final = (type(None), bool, int, float, str)
+_DTYPES: Final = (np.dtype, pd.StringDtype, pd.ArrowDtype, pd.Int64Dtype, pd.Float64Dtype, pd.BooleanDtype)
+"""Equal ones are interchangeable, unlike categoricals and time zones."""
+
+
+class _NoKey(Exception):
+    """A value might differ from another one with the same key."""
+
+
+class MetaCache:
+    def __init__(self) -> None:
+        self._metas: dict[Hashable, Any] = {}
+        self._schemas: dict[int, tuple[Any, Hashable]] = {}
+        """By the id of a `meta`, which the entry keeps alive."""
+
+    def meta_of(self, by_dask: Callable[[Any], Any], expr: Any) -> Any:
+        if (type(expr).__module__, type(expr).__name__) not in _CLASSES:
+            return by_dask(expr)
+        # The optimizer replaces `split_out` with a function.
+        skipped = expr._parameters.index("split_out") if "split_out" in expr._parameters else None
+        try:
+            key = type(expr), *(self._key_of(item) for i, item in enumerate(expr.operands) if i != skipped)
+        except _NoKey:
+            key = None
+        if key is None:
+            return by_dask(expr)
+        if key not in self._metas:
+            positions = _selected_positions(expr)
+            self._metas[key] = by_dask(expr) if positions is None else expr.frame._meta.take(positions, axis=1)
+        return self._metas[key]
+
+    def _key_of(self, operand: Any) -> Hashable:
+        if not isinstance(operand, FrameExpr):
+            return _key_of_value(operand)
+        meta = operand._meta
+        if id(meta) not in self._schemas:
+            self._schemas[id(meta)] = meta, _schema_of(meta)
+        return self._schemas[id(meta)][1]
+
+
+def _selected_positions(expr: Any) -> list[int] | None:
+    """For a plain selection of columns. pandas would first build a hash table of the labels, which takes longer."""
+    labels = expr.operand("columns") if type(expr).__name__ == "Projection" else None
+    if type(labels) is not list or getattr(expr, "operation", None) is not operator.getitem:
+        return None
+    columns = getattr(expr.frame._meta, "columns", None)
+    if type(columns) is not pd.Index or not all(type(label) is str for label in labels):
+        return None
+    positions = {label: i for i, label in enumerate(columns.tolist())}
+    is_plain = labels and len(positions) == len(columns) and positions.keys() >= set(labels)
+    return [positions[label] for label in labels] if is_plain else None
+
+
+def _key_of_value(value: Any) -> Hashable:
+    kind = type(value)
+    if kind is str:
+        return value  # type: ignore[no-any-return]
+    if kind in _SCALARS:
+        return kind, repr(value)
+    if kind in (list, tuple, dict):
+        return kind, *map(_key_of_value, value.items() if kind is dict else value)
+    if value is no_default:
+        return kind
+    raise _NoKey
+
+
+def _schema_of(meta: Any) -> Hashable:
+    if type(meta) not in (pd.DataFrame, pd.Series) or len(meta) or meta.attrs or not meta.flags.allows_duplicate_labels:
+        raise _NoKey
+    if meta.ndim == 1:
+        return pd.Series, _key_of_index(meta.index), _key_of_value(meta.name), _key_of_dtype(meta.dtype)
+    labels = _key_of_index(meta.columns), _key_of_value(meta.columns.tolist())
+    return pd.DataFrame, _key_of_index(meta.index), labels, *map(_key_of_dtype, meta.dtypes.tolist())
+
+
+def _key_of_index(index: pd.Index) -> Hashable:
+    """All but the labels."""
+    if type(index) is pd.MultiIndex:
+        return pd.MultiIndex, *map(_key_of_index, index.levels)
+    return type(index), _key_of_value(index.name), _key_of_dtype(index.dtype), repr(getattr(index, "freq", None))
+
+
+def _key_of_dtype(dtype: Any) -> Hashable:
+    if not isinstance(dtype, _DTYPES):
+        raise _NoKey
+    return type(dtype), dtype

@@ -1,0 +1,109 @@
+"""Small computations, and the first one of a program, do no work that they can avoid."""
+
+import subprocess
+import sys
+
+import dask
+import dask.dataframe as dd
+import numpy as np
+import pandas as pd
+import pytest
+from frame_comparison import strict_difference
+
+import starling
+from starling._frames import costs, pandas_quirks
+from starling._frames.compute import outcomes
+from starling._frames.rules import csv_files
+
+pytestmark = pytest.mark.full_program
+
+ROWS = pd.DataFrame({"k": np.arange(60) % 7, "s": ["a", "b", "c"] * 20, "x": np.arange(60) / 4, "y": 1.5})
+TASKS_PARSE_FASTER = not pandas_quirks.PARSES_CSV_SLOWLY
+
+
+@pytest.fixture(autouse=True)
+def engine(client):
+    """The estimates of speed are on, for inputs of any size."""
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 1}):
+        yield
+
+
+@pytest.fixture
+def csv(tmp_path):
+    ROWS.to_csv(tmp_path / "rows.csv", index=False)
+    return tmp_path / "rows.csv"
+
+
+def assert_as_tasks(lazy):
+    outcomes.clear()
+    found = lazy.compute()
+    assert outcomes == {"native": 1}
+    with dask.config.set({"starling.native": "off"}):
+        assert strict_difference({"rows": found}, {"rows": lazy.compute()}) is None
+
+
+def test_a_client_prepares_the_engine_only_for_programs_that_may_use_it():
+    script = """if True:
+        import sys, dask, starling
+        def start():
+            starling.Client(n_workers=0).close()
+            print("starling._frames.compute" in sys.modules)
+        start()
+        import dask.dataframe
+        with dask.config.set({"starling.native": "off"}):
+            start()
+        start()
+        print(sys.modules["starling._frames.self_checks"]._results["ReadParquetFSSpec"])
+    """
+    printed = subprocess.run([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True, check=True).stdout
+    assert printed.split() == ["False", "False", "True", "None"]
+
+
+def test_small_csv_needs_no_tasks(csv, monkeypatch):
+    rows = dd.read_csv(csv)
+    narrow, wide = rows.groupby("s").x.sum(), rows.groupby(["s", "k"]).x.sum()
+
+    def by_tasks():
+        return ["tasks parse" in starling.explain(lazy) for lazy in (narrow, wide)]
+
+    assert by_tasks() == [False, False]
+    assert_as_tasks(wide)
+    monkeypatch.setattr(csv_files, "_TINY_BYTES", 0)
+    assert by_tasks() == [False, TASKS_PARSE_FASTER]
+    monkeypatch.setattr(csv_files, "SMALL_CSV_BYTES", 0)
+    assert by_tasks() == [TASKS_PARSE_FASTER] * 2
+
+
+def test_large_csv_stays_in_python_if_every_column_is_needed(csv, tmp_path, monkeypatch):
+    rows = dd.read_csv(csv, encoding="latin1")
+    groupings = [rows.groupby("s").sum(), rows.groupby("s").x.sum()]
+    plain = dd.read_csv(csv)
+    writes = [it.to_parquet(tmp_path / "out", write_index=False, compute=False) for it in (plain, plain[["x"]])]
+
+    def on_engine():
+        return ["engine:" in starling.explain(lazy) for lazy in (*groupings, *writes)]
+
+    assert on_engine() == [True] * 4
+    monkeypatch.setattr(costs, "SMALL_CSV_BYTES", 0)
+    assert on_engine() == [False, True, not TASKS_PARSE_FASTER, True]
+
+
+def test_a_long_formula_needs_a_larger_input(tmp_path):
+    ROWS.to_parquet(path := tmp_path / "rows.parquet")
+    rows = dd.read_parquet(path)
+    short = (rows.x * rows.y).round()
+    long = ((short + 1) / 3).clip(0, 5)
+    with dask.config.set({"starling.native-min-size": path.stat().st_size}):
+        assert "too long a formula" in starling.explain(long.sum())
+        assert all("Python:" not in starling.explain(it) for it in (short.sum(), long.groupby(rows.k).sum()))
+
+
+def test_default_labels_are_not_computed(tmp_path):
+    ROWS.to_parquet(tmp_path / "rows.parquet")
+    groups = dd.read_parquet(tmp_path / "rows.parquet").groupby(["k", "s"]).x.sum().reset_index()
+    for lazy in (groups, groups.assign(twice=groups.x * 2).twice):
+        assert "row_number" not in starling.explain(lazy)
+        assert_as_tasks(lazy)
+    for lazy in (groups[groups.x > 20], groups.x.mask(groups.k == 1).dropna(), groups.sort_values(["s", "k"])):
+        assert_as_tasks(lazy)
