@@ -77,8 +77,8 @@ pub struct NodeConfig {
     pub tasks_max: u64,
     /// The file in which a scheduler records its events; `None` for no recording.
     pub record: Option<RecordConfig>,
-    /// The directory in which a node that may hold the scheduler keeps its identity and the quorum's log. With `None`
-    /// they stay in memory, and the node has a new identity at each start.
+    /// The directory in which a node that may hold the scheduler keeps its identity, the quorum's log and the snapshots
+    /// of spawned actors. With `None` they stay in memory, and the node has a new identity at each start.
     pub data_dir: Option<DataDir>,
     /// The largest number of nodes that vote for the leader: 1, 3 or 5.
     pub voters: usize,

@@ -1,5 +1,5 @@
-//! The data directory, which persists a node's identity, its Raft log and its `peers` across restarts. This module
-//! imports nothing else from the crate.
+//! The data directory, which persists a node's identity, its Raft log, its `peers` and actors' snapshots across
+//! restarts. This module imports nothing else from the crate.
 
 mod cluster;
 #[cfg(any(test, feature = "fuzzing"))]

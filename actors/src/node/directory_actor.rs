@@ -37,6 +37,8 @@ pub(crate) enum DirectoryInput {
     LinkClosed { link: LinkId },
     /// Membership has declared a node dead, or the node has left.
     NodeDown { node: NodeId },
+    /// Asks for the term, and whether the actor of this name is starting for the first time. Only a leader replies.
+    DescribeStart { name: String, reply: oneshot::Sender<(LeaderTerm, bool)> },
 }
 
 /// The initial state of the directory in a new term.
@@ -188,6 +190,12 @@ impl NodeActor for DirectoryActor {
             }
             DirectoryInput::LinkClosed { link } => self.drop_link(link),
             DirectoryInput::NodeDown { node } => self.event(Event::NodeDown { node }),
+            DirectoryInput::DescribeStart { name, reply } => {
+                if let Some(LeadingDirectory { machine, term, .. }) = &self.leader_state {
+                    // An error means that the node has stopped waiting.
+                    let _ = reply.send((term.clone(), machine.is_first_start(&name)));
+                }
+            }
         }
     }
 

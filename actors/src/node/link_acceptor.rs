@@ -14,6 +14,7 @@ use super::leadership::LeaderInboxes;
 use super::profiler::Profiler;
 use super::quorum_member::QuorumMember;
 use super::registry_actor::{self, Locator};
+use super::snapshots::SnapshotServer;
 use super::vitals::VitalsServer;
 use super::{coordination_actor, directory_actor, mesh_transport, scheduler_actor};
 use starling_link::background::spawn;
@@ -38,6 +39,7 @@ pub(crate) struct LinkAcceptor {
     /// The inboxes of the leader's actors, on a node that may lead.
     pub(crate) inboxes: Option<LeaderInboxes>,
     pub(crate) actors: Actors,
+    pub(crate) snapshots: Arc<SnapshotServer>,
     pub(crate) profiler: Arc<Profiler>,
     pub(crate) name: String,
     pub(crate) vitals: VitalsServer,
@@ -104,6 +106,10 @@ impl LinkAcceptor {
         let refusal = match (hello.and_then(|hello| hello.check_opener(&link).map(|()| hello)), leader_inboxes) {
             (Ok(Hello::Registry), _) => return registry_actor::serve(link, self.registry.inbox).await,
             (Ok(Hello::Actors), _) => return self.actors.serve(link).await,
+            (Ok(Hello::Snapshots), _) => return Box::pin(self.snapshots.serve(link)).await,
+            (Ok(Hello::AcceptSnapshot { name }), _) => {
+                return question::answer(link, self.snapshots.accept(&name)).await;
+            }
             (Ok(Hello::Leads { term }), _) => return self.leaders.observe_claim(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {
                 let quorum_member = self.quorum_member.as_ref();

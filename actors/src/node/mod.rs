@@ -4,6 +4,7 @@
 //! `node_config` and `data_dir`. Only `embedded` imports this module.
 
 mod actor_host;
+mod actor_thread;
 mod cluster_identity;
 mod coordination_actor;
 mod default_directory;
@@ -24,6 +25,7 @@ mod registry_actor;
 mod scheduler_actor;
 mod served_store;
 mod serving;
+mod snapshots;
 mod spans;
 pub(crate) mod spawning;
 mod starting;
@@ -56,6 +58,7 @@ pub use self::handle::NodeHandle;
 pub use self::limits::raise_open_files;
 use self::quorum_member::QuorumMember;
 use self::registry_actor::Locations;
+use self::snapshots::SnapshotServer;
 use self::spawning::Spawner;
 use crate::data_dir::ClaimedDirectory;
 use crate::node_config::{MeshOptions, NodeConfig, NodeRole, Stopped};
@@ -98,6 +101,8 @@ struct NodeParts {
     node_client: Arc<NodeClient>,
     /// The actors that the cluster has spawned on this node.
     spawner: Arc<Spawner>,
+    /// The snapshots that this node keeps for spawned actors.
+    snapshots: Arc<SnapshotServer>,
     /// The system of the node's own actors.
     host: ActorHost,
     /// The node's data directory. No other node uses it before this value is dropped.
@@ -215,7 +220,10 @@ impl Node {
     }
 
     /// Starts an actor on a thread of its own, which is an arbiter of the node's actix system. So the actor may run
-    /// under any runtime, and a panic in it affects no other actor. The thread exits when the node stops.
+    /// under any runtime, and a panic in it affects no other actor.
+    ///
+    /// The thread exits when the actor has ended, and so have the actors and futures that it has started there. If
+    /// any were started through the handle from `Arbiter::current()`, it exits only with `Arbiter::stop` or the node.
     ///
     /// # Errors
     /// Fails if the node's actix system has ended, as it does with the node.
@@ -223,7 +231,7 @@ impl Node {
         &self,
         create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
     ) -> std::io::Result<Addr<A>> {
-        Ok(A::start_in_arbiter(&self.parts().host.new_arbiter()?, create_actor))
+        Ok(actor_thread::start(self.parts().host.new_arbiter()?, create_actor))
     }
 
     /// Registers an actor under a name in the whole cluster: [`Actors::register`].
@@ -348,7 +356,7 @@ impl NodeParts {
         if let Some(registration_task) = &self.registration_task {
             registration_task.abort();
         }
-        self.spawner.leave().await;
+        tokio::join!(self.spawner.leave(), self.snapshots.flush_hosts());
         if let Some(quorum_member) = &self.quorum_member {
             quorum_member.quorum.clone().shutdown().await;
         }

@@ -32,6 +32,7 @@ use super::quorum_member::QuorumMember;
 use super::registry_actor::{Locations, Locator, RegistryActor};
 use super::scheduler_actor::SchedulerActor;
 use super::served_store::ServedStore;
+use super::snapshots::{SnapshotClient, SnapshotServer};
 use super::spawning::{ActorDef, Spawner};
 use super::ticket_expiry::watch_ticket_validity;
 use super::vitals::VitalsServer;
@@ -180,10 +181,11 @@ impl Startup {
             self.start_quorum(saved_peers).await?;
         }
         let node_client = self.create_node_client();
-        let spawner = Arc::new(Spawner::new(self.host.arbiters(), node_client.clone()));
+        let (snapshot_client, snapshots) = self.start_snapshots()?;
+        let spawner = Arc::new(Spawner::new(self.host.arbiters(), node_client.clone(), snapshot_client.clone()));
         let directory_link = self.link_to_directory(&spawner);
         // This comes before joining, because other nodes may open links immediately.
-        self.accept_links(events, &node_client);
+        self.accept_links(events, &node_client, &snapshots);
         self.join_cluster().await?;
         let (stop, stopped) = watch::channel(None);
         let (registration_task, retirement) = if self.config.role.runs_tasks() {
@@ -197,6 +199,8 @@ impl Startup {
             directory_link.known().await;
         }
         self.watch_stop_conditions(stop);
+        // These never end by themselves, so they start when nothing can fail any more.
+        self.tasks.extend([spawn(snapshot_client.follow_voters()), spawn(snapshots.clone().delete_obsolete())]);
         let parts = NodeParts {
             name: self.config.name,
             role: self.config.role,
@@ -207,6 +211,7 @@ impl Startup {
             node_client,
             host: self.host,
             spawner,
+            snapshots,
             claimed: self.claimed,
             has_resumed: self.has_resumed,
             quorum_member: self.quorum_member,
@@ -277,6 +282,15 @@ impl Startup {
         ))
     }
 
+    /// Opens the node's store of snapshots.
+    fn start_snapshots(&mut self) -> Result<(Arc<SnapshotClient>, Arc<SnapshotServer>), NodeError> {
+        let client = Arc::new(SnapshotClient::new(&self.mesh, &self.actors, &self.leaders));
+        let data_dir = self.claimed.as_ref().map(|claimed| claimed.path.as_path());
+        let voter = self.quorum_member.clone().zip(self.inboxes.as_ref().map(|inboxes| inboxes.directory.clone()));
+        let server = Arc::new(SnapshotServer::open(client.clone(), data_dir, voter)?);
+        Ok((client, server))
+    }
+
     /// Connects the node's remote actors and its spawner to the leader's directory.
     fn link_to_directory(&self, spawner: &Arc<Spawner>) -> DirectoryLink {
         let spawner = Arc::downgrade(spawner);
@@ -287,7 +301,12 @@ impl Startup {
     }
 
     /// Starts serving incoming links, and removing hosted actors that have stopped.
-    fn accept_links(&mut self, events: mpsc::Receiver<MeshEvent>, node_client: &Arc<NodeClient>) {
+    fn accept_links(
+        &mut self,
+        events: mpsc::Receiver<MeshEvent>,
+        node_client: &Arc<NodeClient>,
+        snapshots: &Arc<SnapshotServer>,
+    ) {
         let acceptor = LinkAcceptor {
             mesh: self.mesh.clone(),
             registry: self.registry.clone(),
@@ -295,6 +314,7 @@ impl Startup {
             quorum_member: self.quorum_member.clone(),
             inboxes: self.inboxes.clone(),
             actors: self.actors.clone(),
+            snapshots: snapshots.clone(),
             profiler: self.profiler.clone(),
             name: self.config.name.clone(),
             vitals: VitalsServer::new(&self.config, &self.mesh, &self.store, &self.counters),

@@ -16,6 +16,10 @@ pub(super) struct ActorsOptions {
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: ListFormat,
 
+    /// Start this actor, whose state cannot be loaded, from the latest snapshot that is left. Later changes are lost.
+    #[arg(long, value_name = "NAME")]
+    pub(super) restore: Option<String>,
+
     #[command(flatten)]
     pub(super) connection: ConnectionOptions,
 }
@@ -37,6 +41,12 @@ struct ActorJson<'a> {
 pub(super) fn actors(options: &ActorsOptions) -> Result<(), CliError> {
     block_on(async {
         let cluster = connect(&options.connection).await?;
+        if let Some(name) = &options.restore {
+            let restored = cluster.restore_actor(name).await;
+            cluster.shutdown().await;
+            restored?;
+            return print_text("the actor will start from the latest snapshot that is left\n");
+        }
         let actors = cluster.actors_list().await;
         cluster.shutdown().await;
         print_text(&format_actors(&actors?, options.output)?)

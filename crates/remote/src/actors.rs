@@ -303,6 +303,9 @@ impl Actors {
         match directory.ask(self, Ask::Find(name.to_owned())).await {
             Ok(Answer::Held(Some(holder))) => Ok(holder),
             Ok(Answer::Held(None)) => Err(RemoteError::NotHeld { name: name.to_owned(), problem: None }),
+            Ok(Answer::GivenUp(problem)) if problem.starts_with(starling_core::directory::STATE_UNAVAILABLE) => {
+                Err(RemoteError::StateUnavailable { name: name.to_owned(), problem })
+            }
             Ok(Answer::GivenUp(problem)) => Err(RemoteError::GivenUp { name: name.to_owned(), problem }),
             // The holders of names stay reachable while nobody leads.
             answer => {

@@ -106,6 +106,15 @@ pub enum RemoteError {
         /// The reason.
         problem: String,
     },
+    /// The spawned actor has state that cannot be loaded, so it does not run. The message was not handled. The cluster
+    /// keeps the state, and retries.
+    #[error("the actor {name} does not run, because {problem}")]
+    StateUnavailable {
+        /// The name.
+        name: String,
+        /// The reason, and what to do.
+        problem: String,
+    },
     /// An actor of another type holds the name.
     #[error("the name {name} is held by an actor of type {held}, not {wanted}")]
     WrongActor {

@@ -1,4 +1,4 @@
-//! Hosting of spawned actors, and replication of their snapshots between nodes.
+//! Hosting of spawned actors, and the caches in which nodes keep their snapshots.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,7 +21,7 @@ use crate::wire::{ActorId, ToHost, Version};
 
 /// The largest size of an encoded snapshot, in bytes.
 pub const SNAPSHOT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The largest total size of the snapshots that a node stores, in bytes. The oldest are evicted first.
+/// The largest total size of the snapshots that a node has in memory, in bytes. The oldest are evicted first.
 pub const SNAPSHOTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The number of other nodes that store a snapshot.
 const SNAPSHOT_REPLICAS: usize = 2;
@@ -77,10 +77,7 @@ impl Snapshots {
         while stored.bytes + state.len() > SNAPSHOTS_BYTES_MAX {
             let oldest = stored.by_name.iter().min_by_key(|(_, (number, _))| *number).map(|(name, _)| name.clone());
             let Some(oldest) = oldest else { break };
-            tracing::warn!(
-                actor = oldest,
-                "dropping a snapshot of a spawned actor: this node's snapshot storage is full"
-            );
+            tracing::debug!(actor = oldest, "evicting a snapshot of a spawned actor from memory");
             stored.remove(&oldest);
         }
         stored.number += 1;
@@ -185,18 +182,50 @@ impl Actors {
         stored_on
     }
 
-    /// The latest snapshot of an actor that any node stores.
+    /// Stores a snapshot in this node's memory, unless a later one is there.
+    #[doc(hidden)]
+    pub fn cache_snapshot(&self, name: &str, version: Version, state: Bytes) {
+        self.snapshots().put(name, version, state);
+    }
+
+    /// The snapshot of an actor in this node's memory.
+    #[doc(hidden)]
+    pub fn cached_snapshot(&self, name: &str, spec: u64) -> Option<Snapshot> {
+        self.snapshots().get(name, Some(spec))
+    }
+
+    /// Removes the snapshot of an actor from this node's memory.
+    #[doc(hidden)]
+    pub fn uncache_snapshot(&self, spec: u64) {
+        let mut stored = self.snapshots().inner.lock();
+        let entry = stored.by_name.iter().find(|(_, (_, snapshot))| snapshot.version.spec == spec);
+        if let Some(name) = entry.map(|(name, _)| name.clone()) {
+            stored.remove(&name);
+        }
+    }
+
+    /// As [`Actors::latest_snapshot`], with the nodes that did not answer.
+    #[doc(hidden)]
+    pub fn search_snapshot_caches<'a>(
+        &'a self,
+        name: &'a str,
+        spec: u64,
+    ) -> BoxFuture<'a, (Option<Snapshot>, Vec<NodeId>)> {
+        Box::pin(self.find_latest(name, Some(spec)))
+    }
+
+    /// The latest snapshot of an actor that any node has in memory.
     pub async fn latest_snapshot(&self, name: &str, spec: u64) -> Option<Snapshot> {
         self.latest_snapshot_boxed(name, Some(spec)).await
     }
 
     #[inline(never)]
     fn latest_snapshot_boxed<'a>(&'a self, name: &'a str, spec: Option<u64>) -> BoxFuture<'a, Option<Snapshot>> {
-        Box::pin(self.find_latest(name, spec))
+        Box::pin(async move { self.find_latest(name, spec).await.0 })
     }
 
-    async fn find_latest(&self, name: &str, spec: Option<u64>) -> Option<Snapshot> {
-        let mut latest = self.snapshots().get(name, spec);
+    async fn find_latest(&self, name: &str, spec: Option<u64>) -> (Option<Snapshot>, Vec<NodeId>) {
+        let (mut latest, mut silent) = (self.snapshots().get(name, spec), Vec::new());
         let ask = |node| self.ask_node::<Option<Snapshot>>(node, move |ask| ToHost::LatestSnapshot { ask, name, spec });
         let mut answers = futures::stream::iter(self.remote_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
         while let Some((node, answer)) = answers.next().await {
@@ -207,10 +236,13 @@ impl Actors {
                     }
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%node, error, "could not query a node for its snapshot"),
+                Err(error) => {
+                    tracing::debug!(%node, error, "could not query a node for its snapshot");
+                    silent.push(node);
+                }
             }
         }
-        latest
+        (latest, silent)
     }
 
     /// The latest snapshot of an actor with this name, whatever its spec. Meant for tools that inspect a cluster.

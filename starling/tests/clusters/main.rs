@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
+mod actor_threads;
 #[cfg(all(feature = "array", feature = "frame"))]
 mod array_frames;
 #[cfg(feature = "array")]
@@ -16,4 +17,5 @@ mod profile;
 #[cfg(all(feature = "array-linalg", feature = "array-zarr", feature = "formats", feature = "frame"))]
 mod released_tasks;
 mod remote;
+mod snapshots;
 mod spawning;

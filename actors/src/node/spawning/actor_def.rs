@@ -1,7 +1,6 @@
 //! Creates actors from bytes, for each type that is marked with `#[starling::actor]`.
 
 use std::any::type_name;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -15,6 +14,7 @@ use starling_core::directory::{ActorSpec, Incarnation};
 use starling_remote::{Actors, SNAPSHOT_BYTES_MAX};
 use tokio::sync::watch;
 
+use crate::node::snapshots::ActorSnapshot;
 use starling_client::NodeClient;
 use starling_client::{ActorEnv, BoxError, RemoteActor, Snapshot};
 
@@ -36,11 +36,12 @@ pub(super) struct ActorInit {
     pub(super) node_client: Arc<NodeClient>,
     pub(super) spec: Arc<ActorSpec>,
     pub(super) incarnation: Incarnation,
-    pub(super) state: Option<Bytes>,
     /// Becomes `true` when the actor must stop.
     pub(super) stop: watch::Receiver<bool>,
-    /// The last snapshot, with its number.
-    pub(super) snapshots: watch::Sender<Option<(u64, Bytes)>>,
+    /// The last snapshot. At first it has the state to restore, if there is one.
+    pub(super) snapshots: watch::Sender<ActorSnapshot>,
+    /// Changes when the actor must take a snapshot.
+    pub(super) flush_requests: watch::Receiver<u64>,
 }
 
 /// An actor that is hosted, and that runs while its future is polled.
@@ -86,12 +87,14 @@ fn create_from_args<A: RemoteActor>(init: ActorInit) -> Result<StartedActor, Box
     start(init, |env| <A as RemoteActor>::create(args, env), |_| {}, |_| {})
 }
 
-fn restore_from_snapshot<A: Snapshot>(mut init: ActorInit) -> Result<StartedActor, BoxError> {
+fn restore_from_snapshot<A: Snapshot>(init: ActorInit) -> Result<StartedActor, BoxError> {
     let args = init.actors.decode(&init.spec.args)?;
-    let state = init.state.take();
-    let state = state.map(|state| init.actors.decode::<A::State>(&state)).transpose()?;
-    let snapshots = SnapshotWriter { name: init.spec.name.clone(), last: None, latest: init.snapshots.clone() };
-    let snapshots = Rc::new(RefCell::new(snapshots));
+    let state = init.snapshots.borrow().state.clone();
+    let state = state.map(|state| init.actors.decode::<A::State>(&state)).transpose();
+    let state =
+        state.map_err(|error| format!("its snapshot does not decode as {}: {error}", type_name::<A::State>()))?;
+    let (latest, flush_requests) = (init.snapshots.clone(), init.flush_requests.clone());
+    let snapshots = Rc::new(SnapshotWriter { name: init.spec.name.clone(), latest, flush_requests });
     let on_stop = snapshots.clone();
     start(
         init,
@@ -100,11 +103,26 @@ fn restore_from_snapshot<A: Snapshot>(mut init: ActorInit) -> Result<StartedActo
             None => <A as RemoteActor>::create(args, env),
         },
         |context: &mut Context<A>| {
-            context
-                .run_interval(A::EVERY.max(SNAPSHOT_INTERVAL_MIN), move |actor, _| snapshots.borrow_mut().take(actor));
+            take_on_flush(context, snapshots.clone(), snapshots.flush_requests.clone());
+            context.run_interval(A::EVERY.max(SNAPSHOT_INTERVAL_MIN), move |actor, _| snapshots.take(actor));
         },
-        move |actor| on_stop.borrow_mut().take(actor),
+        move |actor| on_stop.take(actor),
     )
+}
+
+/// Takes a snapshot at each change of `requests`.
+fn take_on_flush<A: Snapshot>(
+    context: &mut Context<A>,
+    snapshots: Rc<SnapshotWriter>,
+    mut requests: watch::Receiver<u64>,
+) {
+    let requested = async move { requests.changed().await.ok().map(|()| requests) };
+    context.spawn(wrap_future::<_, A>(requested).map(|requests, actor, context: &mut Context<A>| {
+        if let Some(requests) = requests {
+            snapshots.take(actor);
+            take_on_flush(context, snapshots, requests);
+        }
+    }));
 }
 
 /// Hosts and creates an actor, and stops it on request.
@@ -158,28 +176,36 @@ impl Drop for HostingGuard<'_> {
 /// Takes the snapshots of one actor.
 struct SnapshotWriter {
     name: String,
-    last: Option<(u64, Bytes)>,
-    latest: watch::Sender<Option<(u64, Bytes)>>,
+    latest: watch::Sender<ActorSnapshot>,
+    flush_requests: watch::Receiver<u64>,
 }
 
 impl SnapshotWriter {
-    fn take<A: Snapshot>(&mut self, actor: &A) {
-        let state = match postcard::to_stdvec(&actor.snapshot()) {
-            Ok(state) if state.len() <= SNAPSHOT_BYTES_MAX => Bytes::from(state),
+    fn take<A: Snapshot>(&self, actor: &A) {
+        let flush = *self.flush_requests.borrow();
+        self.publish(postcard::to_stdvec(&actor.snapshot()), flush);
+    }
+
+    fn publish(&self, encoded: Result<Vec<u8>, postcard::Error>, flush: u64) {
+        let state = match encoded {
+            Ok(state) if state.len() <= SNAPSHOT_BYTES_MAX => Some(Bytes::from(state)),
             Ok(state) => {
                 let (bytes, max) = (state.len(), SNAPSHOT_BYTES_MAX);
-                return tracing::error!(actor = self.name, bytes, max, "the state of an actor is too large to be kept");
+                tracing::error!(actor = self.name, bytes, max, "the state of an actor is too large to be kept");
+                None
             }
             Err(error) => {
-                return tracing::error!(actor = self.name, %error, "the state of an actor cannot be encoded");
+                tracing::error!(actor = self.name, %error, "the state of an actor cannot be encoded");
+                None
             }
         };
-        let number = match &self.last {
-            Some((number, last)) if *last == state => *number,
-            Some((number, _)) => number + 1,
-            None => 1,
-        };
-        self.last = Some((number, state));
-        self.latest.send_replace(self.last.clone());
+        let has_changed = state.is_some() && state != self.latest.borrow().state;
+        self.latest.send_if_modified(|latest| {
+            if has_changed {
+                latest.state = state;
+                latest.changes += 1;
+            }
+            std::mem::replace(&mut latest.flush, flush) != flush || has_changed
+        });
     }
 }

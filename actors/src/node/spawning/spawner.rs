@@ -8,27 +8,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
-use starling_core::directory::{ActorSpec, End, FromNode, Incarnation, Restart, SPAWNED_ON_NODE_MAX};
-use starling_core::ids::NodeId;
-use starling_remote::{Actors, Version};
+use starling_core::directory::{
+    ActorSpec, End, FromNode, Incarnation, Restart, SPAWNED_ON_NODE_MAX, STATE_UNAVAILABLE,
+};
+use starling_remote::Actors;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::actor_def::{ActorDef, ActorInit, StartedActor};
 use crate::node::actor_host::Arbiters;
+use crate::node::snapshots::{ActorSnapshot, Replicator, SnapshotClient};
 use starling_client::NodeClient;
 use starling_link::background::spawn_on;
 use starling_link::{ActorSpawner, DirectoryLink};
 
-/// How long an actor may take to stop before it is abandoned.
+/// How long a leaving node waits for the next actor to end, before it abandons the remaining ones.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The end of the message about a state that the program has rejected.
+const RESTORE_REMEDY: &str = "; start a node whose program can restore it, or to discard the state, call `stop_actor` \
+                              and spawn the actor again";
 
 /// Runs spawned actors on this node, each with an arbiter of its own.
 pub(crate) struct Spawner {
     arbiters: Arbiters,
     runtime: Handle,
     node_client: Arc<NodeClient>,
+    snapshots: Arc<SnapshotClient>,
     state: Mutex<SpawnerState>,
     /// The number of actors, for tasks that wait until there are none.
     count: watch::Sender<usize>,
@@ -61,9 +67,9 @@ struct SpawnRequest {
 
 impl Spawner {
     /// Creates the spawner. It runs on the current tokio runtime.
-    pub(crate) fn new(arbiters: Arbiters, node_client: Arc<NodeClient>) -> Spawner {
+    pub(crate) fn new(arbiters: Arbiters, node_client: Arc<NodeClient>, snapshots: Arc<SnapshotClient>) -> Spawner {
         let (runtime, count) = (Handle::current(), watch::Sender::new(0));
-        Spawner { arbiters, runtime, node_client, state: Mutex::default(), count }
+        Spawner { arbiters, runtime, node_client, snapshots, state: Mutex::default(), count }
     }
 
     fn lock(&self) -> MutexGuard<'_, SpawnerState> {
@@ -81,15 +87,17 @@ impl Spawner {
             }
         }
         let mut count = self.count.subscribe();
-        if timeout(STOP_TIMEOUT, count.wait_for(|count| *count == 0)).await.is_err() {
-            tracing::warn!("not all spawned actors have ended in time");
+        while *count.borrow_and_update() > 0 {
+            if timeout(STOP_TIMEOUT, count.changed()).await.is_err() {
+                return tracing::warn!("not all spawned actors have ended in time");
+            }
         }
     }
 
     /// Runs an actor from its creation to its end, and reports both to the directory.
     async fn supervise(self: Arc<Spawner>, request: SpawnRequest) {
         let (name, spec, incarnation) = (request.spec.name.clone(), request.spec.clone(), request.incarnation);
-        let result = self.create_and_run(&request).await;
+        let result = Box::pin(self.create_and_run(&request)).await;
         let (local_actor, is_leaving) = {
             let mut state = self.lock();
             (state.local_actors.remove(&name), state.is_leaving)
@@ -106,8 +114,8 @@ impl Spawner {
                 local_actor.is_some_and(|local_actor| local_actor.is_final) || is_last && !was_stopped
             }
             Err(problem) => {
-                tracing::warn!(actor = name, problem, "an actor could not be created");
                 if !is_leaving {
+                    tracing::warn!(actor = name, problem, "an actor could not be created");
                     let outcome = Err(problem.clone());
                     request.directory.report(FromNode::Started { name: name.clone(), incarnation, outcome });
                 }
@@ -117,8 +125,8 @@ impl Spawner {
         if is_final && !is_leaving && ActorDef::find(&spec.type_name).is_some_and(|def| def.has_snapshots) {
             request.actors.drop_snapshots(&name, spec.id).await;
         }
-        let count = self.lock().local_actors.len();
-        self.count.send_replace(count);
+        let state = self.lock();
+        self.count.send_replace(state.local_actors.len());
     }
 
     /// Creates the actor and waits until it stops. Fails if it cannot be created.
@@ -127,17 +135,23 @@ impl Spawner {
         let (name, incarnation) = (&spec.name, *incarnation);
         let def = ActorDef::find(&spec.type_name)
             .ok_or_else(|| format!("the program of this node cannot create actors of type {}", spec.type_name))?;
-        let state = if def.has_snapshots { actors.latest_snapshot(name, spec.id).await } else { None };
-        let arbiter = self.arbiters.create().await?;
-        let snapshots = watch::Sender::new(None);
+        let state = if def.has_snapshots { self.load_state(request).await? } else { None };
+        // The directory would give the actor up after repeated failures, and its state with it.
+        let has_state = state.is_some();
+        let start_error =
+            |problem: String| if has_state { format!("{STATE_UNAVAILABLE}{problem}{RESTORE_REMEDY}") } else { problem };
+        let arbiter = self.arbiters.create().await;
+        let arbiter =
+            arbiter.map_err(|problem| if has_state { format!("{STATE_UNAVAILABLE}{problem}") } else { problem })?;
+        let (snapshots, latest_snapshot) = watch::channel(ActorSnapshot { state, ..ActorSnapshot::default() });
         let init = ActorInit {
             actors: actors.clone(),
             node_client: self.node_client.clone(),
             spec: spec.clone(),
             incarnation,
-            state: state.map(|snapshot| snapshot.state),
             stop: stop.clone(),
-            snapshots: snapshots.clone(),
+            snapshots,
+            flush_requests: self.snapshots.flush_requests(),
         };
         let (created_tx, created_rx) = oneshot::channel();
         let (end_tx, end_rx) = oneshot::channel();
@@ -147,20 +161,45 @@ impl Spawner {
             Ok(actor) => actor,
             Err(problem) => {
                 arbiter.stop();
-                return Err(problem);
+                return Err(start_error(problem));
             }
         };
+        let mut replicator = None;
+        if def.has_snapshots {
+            replicator = Some(Replicator::start(&self.snapshots, spec, incarnation, latest_snapshot).await);
+        }
         if let Some(local_actor) = self.lock().local_actors.get_mut(name) {
             local_actor.actor = Some(actor);
         }
         tracing::info!(actor = name, type_name = spec.type_name, "a spawned actor runs");
         directory.report(FromNode::Started { name: name.clone(), incarnation, outcome: Ok(actor) });
-        let replicator = SnapshotReplicator { actors, name, spec: spec.id, incarnation, replicated: None };
-        // If the arbiter stops, the sender is dropped.
-        let end = replicator.replicate_until(snapshots.subscribe(), end_rx).await.unwrap_or(End::Panicked);
+        let end = match replicator {
+            None => end_rx.await,
+            Some(mut replicator) => {
+                let end = tokio::select! {
+                    end = end_rx => end,
+                    never = replicator.run() => match never {},
+                };
+                if !self.lock().local_actors.get(name).is_some_and(|local_actor| local_actor.is_final) {
+                    replicator.finish().await;
+                }
+                end
+            }
+        };
         actors.let_go(actor);
         arbiter.stop();
-        Ok(end)
+        // If the arbiter stops, the sender is dropped.
+        Ok(end.unwrap_or(End::Panicked))
+    }
+
+    /// Finds the state that an actor starts from, unless it is told to stop first.
+    async fn load_state(&self, request: &SpawnRequest) -> Result<Option<Bytes>, String> {
+        let mut stop = request.stop.clone();
+        let loaded = tokio::select! {
+            loaded = self.snapshots.load(&request.spec) => loaded,
+            _ = stop.wait_for(|stop| *stop) => Err("its start was cancelled".to_owned()),
+        };
+        loaded.map_err(|problem| format!("{STATE_UNAVAILABLE}{problem}"))
     }
 }
 
@@ -245,49 +284,4 @@ fn describe(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
-}
-
-/// Replicates an actor's snapshots to other nodes.
-struct SnapshotReplicator<'a> {
-    actors: &'a Actors,
-    name: &'a str,
-    spec: u64,
-    incarnation: Incarnation,
-    /// The number of the last replicated snapshot, and the nodes that store it.
-    replicated: Option<(u64, Vec<NodeId>)>,
-}
-
-impl SnapshotReplicator<'_> {
-    /// Replicates snapshots until the actor has stopped, including its final snapshot.
-    async fn replicate_until(
-        mut self,
-        mut snapshots: watch::Receiver<Option<(u64, Bytes)>>,
-        mut end_rx: oneshot::Receiver<End>,
-    ) -> Option<End> {
-        let end = loop {
-            tokio::select! {
-                end = &mut end_rx => break end.ok(),
-                changed = snapshots.changed() => match changed {
-                    Ok(()) => self.replicate_latest(&mut snapshots).await,
-                    Err(_) => break end_rx.await.ok(),
-                },
-            }
-        };
-        self.replicate_latest(&mut snapshots).await;
-        end
-    }
-
-    async fn replicate_latest(&mut self, snapshots: &mut watch::Receiver<Option<(u64, Bytes)>>) {
-        let Some((number, state)) = snapshots.borrow_and_update().clone() else { return };
-        let replica_nodes = self.actors.keepers(self.name);
-        // The same snapshot is sent again if the set of replica nodes changes.
-        if self.replicated.as_ref().is_some_and(|(replicated, stored_on)| {
-            *replicated == number && replica_nodes.iter().all(|node| stored_on.contains(node))
-        }) {
-            return;
-        }
-        let version = Version { spec: self.spec, incarnation: self.incarnation, number };
-        let stored_on = self.actors.keep_snapshot(self.name, version, state).await;
-        self.replicated = Some((number, stored_on));
-    }
 }

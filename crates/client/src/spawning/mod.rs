@@ -3,6 +3,7 @@
 //!
 //! This module adds methods to `Cluster`, and gives spawned actors access to their node's client.
 
+mod recovery;
 mod remote_actor;
 mod spawn;
 

@@ -44,8 +44,8 @@ pub trait RemoteActor: Actor<Context = Context<Self>> {
     fn create(args: Self::Args, env: &ActorEnv) -> Result<Self, BoxError>;
 }
 
-/// An actor that resumes from its last snapshot after a restart. Snapshots are replicated to other nodes. Declared with
-/// `#[starling::actor(snapshot)]`.
+/// An actor that resumes from its last snapshot after a restart. The voters store the snapshots, on disk if they have
+/// data directories. Declared with `#[starling::actor(snapshot)]`.
 ///
 /// Messages that were handled after the last snapshot are lost. If a message must not be lost, answer it only after a
 /// snapshot that includes it, or send it again.
@@ -53,8 +53,8 @@ pub trait Snapshot: RemoteActor {
     /// The actor's state. Its encoding with postcard may have at most 8 MiB.
     type State: Serialize + DeserializeOwned;
 
-    /// The time between two snapshots. A snapshot that equals the last one is not sent. When its node leaves, the actor
-    /// takes one more.
+    /// The time between two snapshots. A snapshot that equals the last one is not sent. When its node or a voter
+    /// leaves, the actor takes one more.
     const EVERY: Duration;
 
     /// Returns the current state.
@@ -63,7 +63,8 @@ pub trait Snapshot: RemoteActor {
     /// Creates the actor from its last known state, as [`RemoteActor::create`] does without one.
     ///
     /// # Errors
-    /// See [`RemoteActor::create`].
+    /// The reason why the actor cannot be created from this state. The cluster keeps the snapshot and retries, and
+    /// callers get the error meanwhile.
     fn restore(args: Self::Args, state: Self::State, env: &ActorEnv) -> Result<Self, BoxError>;
 }
 

@@ -1,0 +1,66 @@
+//! The thread of a program's own actor, which exits when nothing runs on it any more.
+//!
+//! An arbiter cannot tell whether it has tasks. So the actor runs in a nested `LocalSet`, which also gets the actors and
+//! futures that it starts, and completes with the last of them.
+
+use std::time::Duration;
+
+use actix::dev::channel;
+use actix::{Actor, Addr, Arbiter, ArbiterHandle, Context};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::LocalSet;
+use tokio::time::sleep;
+
+/// actix's default.
+const MAILBOX_CAPACITY: usize = 16;
+/// The bounds of the interval between two checks whether an arbiter is still in use, after its actor has ended.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// Starts an actor on a new arbiter, to which the caller keeps no handle.
+pub(super) fn start<A: Actor<Context = Context<A>>>(
+    arbiter: ArbiterHandle,
+    create_actor: impl FnOnce(&mut Context<A>) -> A + Send + 'static,
+) -> Addr<A> {
+    let (sender, mailbox) = channel::channel(MAILBOX_CAPACITY);
+    let start_actor = move || {
+        let mut context = Context::with_receiver(mailbox);
+        let actor = create_actor(&mut context);
+        actix::spawn(context.into_future(actor));
+    };
+    start_on(arbiter, Box::new(start_actor));
+    Addr::new(sender)
+}
+
+fn start_on(arbiter: ArbiterHandle, start_actor: Box<dyn FnOnce() + Send>) {
+    let (release, handle_released) = oneshot::channel::<()>();
+    arbiter.spawn_fn(move || {
+        actix::spawn(async move {
+            // The sender sends nothing.
+            let _ = handle_released.await;
+            run_until_unused(start_actor).await;
+        });
+    });
+    drop(arbiter);
+    drop(release);
+}
+
+async fn run_until_unused(start_actor: Box<dyn FnOnce() + Send>) {
+    let arbiter = Arbiter::current();
+    // Tasks that come through an `ArbiterHandle` run outside the nested set. Only the handle's debug output shows the
+    // number of its clones and of the commands so far. While it differs from this one, the arbiter may be in use.
+    let unused = format!("{arbiter:?}");
+    let tasks = LocalSet::new();
+    tasks.spawn_local(async move { start_actor() });
+    tasks.await;
+    let mut interval = CHECK_INTERVAL_MIN;
+    loop {
+        sleep(interval).await;
+        if Handle::current().metrics().num_alive_tasks() == 0 && format!("{arbiter:?}") == unused {
+            arbiter.stop();
+            return;
+        }
+        interval = (2 * interval).min(CHECK_INTERVAL_MAX);
+    }
+}

@@ -1,0 +1,113 @@
+//! What the snapshots of all actors on a host share: links, the list of voters, and requests to flush.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use starling_core::ids::NodeId;
+use starling_link::{Hello, Leaders, NodeStatus, question};
+use starling_remote::Actors;
+use starling_runtime::mesh::Mesh;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use super::links::{RequestError, SnapshotLinks};
+use super::wire::{SnapshotRequest, SnapshotResponse};
+
+/// The interval at which a host of actors with snapshots asks for the voters.
+const VOTERS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct SnapshotClient {
+    pub(super) mesh: Mesh,
+    pub(super) actors: Actors,
+    pub(super) links: SnapshotLinks,
+    leaders: Leaders,
+    /// The voters that a leader has last reported.
+    voters: Mutex<Vec<NodeId>>,
+    /// The number of the last flush.
+    flush_requests: watch::Sender<u64>,
+    /// For each actor, the number of the last flush that it has completed. Closed when the actor has ended.
+    flushes: Mutex<Vec<watch::Receiver<u64>>>,
+    actor_added: Notify,
+}
+
+impl SnapshotClient {
+    pub(crate) fn new(mesh: &Mesh, actors: &Actors, leaders: &Leaders) -> SnapshotClient {
+        SnapshotClient {
+            mesh: mesh.clone(),
+            actors: actors.clone(),
+            links: SnapshotLinks::new(mesh.clone()),
+            leaders: leaders.clone(),
+            voters: Mutex::default(),
+            flush_requests: watch::Sender::new(0),
+            flushes: Mutex::default(),
+            actor_added: Notify::new(),
+        }
+    }
+
+    /// Keeps the list of voters up to date while this node has actors with snapshots. Never returns.
+    pub(crate) async fn follow_voters(self: Arc<Self>) {
+        loop {
+            if self.running_actors().is_empty() {
+                self.actor_added.notified().await;
+            }
+            sleep(VOTERS_INTERVAL).await;
+            let voters = match self.ask_leader(SnapshotRequest::Voters).await {
+                Ok(SnapshotResponse::Voters(voters)) => Some(voters),
+                Err(RequestError::EarlierProtocol) => self.voters_from_status().await,
+                // Without a leader the voters do not change.
+                _ => None,
+            };
+            voters.into_iter().for_each(|voters| self.set_voters(voters));
+        }
+    }
+
+    /// The voters according to a leader of protocol 10.
+    pub(super) async fn voters_from_status(&self) -> Option<Vec<NodeId>> {
+        let (_, leader) = self.leaders.known()?;
+        Some(question::ask::<NodeStatus>(&self.mesh, leader, &Hello::Status).await.ok()?.quorum?.voters)
+    }
+
+    pub(super) fn voters(&self) -> Vec<NodeId> {
+        self.voters.lock().clone()
+    }
+
+    pub(super) fn set_voters(&self, mut voters: Vec<NodeId>) {
+        voters.sort_unstable();
+        *self.voters.lock() = voters;
+    }
+
+    pub(super) async fn ask_leader(&self, request: SnapshotRequest) -> Result<SnapshotResponse, RequestError> {
+        let (_, leader) = self.leaders.known().ok_or_else(|| RequestError::Failed("nobody leads".to_owned()))?;
+        self.links.ask(leader, request).await
+    }
+
+    /// Changes whenever all actors are to take a snapshot.
+    pub(crate) fn flush_requests(&self) -> watch::Receiver<u64> {
+        self.flush_requests.subscribe()
+    }
+
+    /// Makes flushes wait for an actor, which reports the completed ones to the returned sender.
+    pub(super) fn add_actor(&self) -> watch::Sender<u64> {
+        let (completed, receiver) = watch::channel(0);
+        self.flushes.lock().push(receiver);
+        self.actor_added.notify_one();
+        completed
+    }
+
+    fn running_actors(&self) -> Vec<watch::Receiver<u64>> {
+        let mut flushes = self.flushes.lock();
+        flushes.retain(|flush| flush.has_changed().is_ok());
+        flushes.clone()
+    }
+
+    /// Makes all actors take a snapshot, and waits until these are sent to the keepers.
+    pub(super) async fn flush(&self) {
+        self.flush_requests.send_modify(|number| *number += 1);
+        let number = *self.flush_requests.borrow();
+        // An error means that the actor has ended, and has sent its last snapshot.
+        let wait = |mut flush: watch::Receiver<u64>| async move { drop(flush.wait_for(|done| *done >= number).await) };
+        join_all(self.running_actors().into_iter().map(wait)).await;
+    }
+}

@@ -1,0 +1,25 @@
+//! Durable snapshots of spawned actors.
+//!
+//! The node that runs an actor is its host, and the voters are the keepers of its snapshots. The ledger has only the
+//! *floor*, a version that is known to have been stored, so that a lost snapshot is never taken for none.
+//!
+//! ```text
+//! host:   replicator, loading -> SnapshotClient -> links ==> SnapshotServer -> store -> file    :keeper
+//! ```
+//!
+//! Snapshots are also in the bounded cache of `starling_remote`, which is all that nodes of protocol 10 read and write.
+
+mod client;
+mod file;
+#[cfg(any(test, feature = "fuzzing"))]
+mod fuzzing;
+mod links;
+mod loading;
+mod replicator;
+mod server;
+mod store;
+mod wire;
+
+pub(crate) use self::client::SnapshotClient;
+pub(crate) use self::replicator::{ActorSnapshot, Replicator};
+pub(crate) use self::server::SnapshotServer;

@@ -1,0 +1,197 @@
+//! Answers the requests about snapshots, as a keeper, a host and the leader, and deletes those of stopped actors.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use starling_client::DataError;
+use starling_core::ids::NodeId;
+use starling_core::protocol::{LedgerEntry, SnapshotFloor};
+use starling_link::encode_one;
+use starling_remote::{SNAPSHOT_BYTES_MAX, Version};
+use starling_runtime::inbox::Inbox;
+use starling_runtime::mesh::{Link, LinkReceiver, Offence};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::client::SnapshotClient;
+use super::store::SnapshotStore;
+use super::wire::{ActorDescription, SnapshotRecord, SnapshotRequest, SnapshotResponse};
+use crate::node::directory_actor::DirectoryInput;
+use crate::node::leader_term::LeaderTerm;
+use crate::node::quorum_member::QuorumMember;
+
+/// The number of requests of one link that are handled concurrently. The link is not read meanwhile.
+const CONCURRENT_REQUESTS_MAX: usize = 16;
+/// The number of hosts that are asked to flush concurrently.
+const CONCURRENT_FLUSHES_MAX: usize = 64;
+/// The largest number of keepers in a record.
+const KEEPERS_MAX: usize = 64;
+/// How long a keeper waits for an actor to appear in its copy of the ledger.
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit of a flush.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shortest time between two searches for the snapshots of stopped actors.
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct SnapshotServer {
+    client: Arc<SnapshotClient>,
+    store: SnapshotStore,
+    /// The quorum and the directory, on a node that may lead.
+    voter: Option<(QuorumMember, Inbox<DirectoryInput>)>,
+}
+
+impl SnapshotServer {
+    pub(crate) fn open(
+        client: Arc<SnapshotClient>,
+        data_dir: Option<&Path>,
+        voter: Option<(QuorumMember, Inbox<DirectoryInput>)>,
+    ) -> Result<SnapshotServer, DataError> {
+        Ok(SnapshotServer { store: SnapshotStore::open(data_dir, client.actors.clone())?, client, voter })
+    }
+
+    /// Serves a link until it is closed.
+    pub(crate) async fn serve(&self, Link { peer, tx, rx }: Link) {
+        let tx = &tx;
+        let respond = |(number, request): (u64, SnapshotRequest)| async move {
+            let response = self.answer(peer, request).await.unwrap_or_else(SnapshotResponse::Failed);
+            if let Ok(frame) = encode_one(&(number, response)) {
+                // An error means that the peer has gone.
+                let _ = tx.send(frame).await;
+            }
+        };
+        stream::unfold(rx, next_request).for_each_concurrent(CONCURRENT_REQUESTS_MAX, respond).await;
+    }
+
+    async fn answer(&self, peer: NodeId, request: SnapshotRequest) -> Result<SnapshotResponse, String> {
+        match request {
+            SnapshotRequest::Store { name, record } => {
+                self.check_record(&name, &record).await?;
+                self.store.store(peer, &name, record).await?;
+                Ok(SnapshotResponse::Done)
+            }
+            SnapshotRequest::Load { name, spec } => Ok(SnapshotResponse::Replicas(self.store.load(&name, spec).await)),
+            SnapshotRequest::Flush => {
+                timeout(FLUSH_TIMEOUT, self.client.flush()).await.map_err(|_| "its actors are busy")?;
+                Ok(SnapshotResponse::Done)
+            }
+            SnapshotRequest::Voters => {
+                let (term, _) = self.ask_directory(String::new()).await?;
+                Ok(SnapshotResponse::Voters(term.quorum.view().borrow().voters.clone()))
+            }
+            SnapshotRequest::Describe { name } => Ok(SnapshotResponse::Description(self.describe(name).await?)),
+            SnapshotRequest::RaiseFloor { name, version: Version { spec, incarnation, number } } => {
+                let (term, _) = self.ask_directory(String::new()).await?;
+                if !term.quorum.ledger().actors.contains_key(&name) {
+                    return Err("the actor was stopped".to_owned());
+                }
+                let entry = LedgerEntry::SnapshotFloor(name, SnapshotFloor { spec, incarnation, number });
+                term.commit(&self.client.mesh, &entry).await.map_err(|error| error.problem)?;
+                Ok(SnapshotResponse::Done)
+            }
+            SnapshotRequest::Specs => {
+                let (term, _) = self.ask_directory(String::new()).await?;
+                Ok(SnapshotResponse::Specs(term.quorum.ledger().actors.values().map(|spec| spec.id).collect()))
+            }
+        }
+    }
+
+    /// Fails unless the record is within the limits and its actor is in the ledger, which bounds the disk space.
+    async fn check_record(&self, name: &str, record: &SnapshotRecord) -> Result<(), String> {
+        let (member, _) = self.voter.as_ref().ok_or("it is no voter")?;
+        // The data directory may belong to another node by now.
+        if self.client.mesh.is_closed() {
+            return Err("it has stopped".to_owned());
+        }
+        if record.state.as_ref().is_some_and(|state| state.len() > SNAPSHOT_BYTES_MAX)
+            || record.durable_keepers.len() > KEEPERS_MAX
+        {
+            return Err("the snapshot is too large".to_owned());
+        }
+        let is_spawned = || member.quorum.ledger().actors.get(name).is_some_and(|spec| spec.id == record.version.spec);
+        let mut applied = member.quorum.applied();
+        let catch_up = async { while !is_spawned() && applied.changed().await.is_ok() {} };
+        // The outcome is checked below.
+        let _ = timeout(LEDGER_TIMEOUT, catch_up).await;
+        if is_spawned() { Ok(()) } else { Err("the actor is not in its ledger".to_owned()) }
+    }
+
+    /// This node's term as the leader, and whether the actor of this name is starting for the first time.
+    async fn ask_directory(&self, name: String) -> Result<(LeaderTerm, bool), String> {
+        const NOT_LEADER: &str = "it does not lead";
+        let (_, directory) = self.voter.as_ref().ok_or(NOT_LEADER)?;
+        let (reply, answer) = oneshot::channel();
+        directory.extend_when_free([DirectoryInput::DescribeStart { name, reply }]).await;
+        answer.await.ok().filter(|(term, _)| term.has_leader_lease()).ok_or_else(|| NOT_LEADER.to_owned())
+    }
+
+    async fn describe(&self, name: String) -> Result<ActorDescription, String> {
+        let (term, is_first_start) = self.ask_directory(name.clone()).await?;
+        let floor = term.quorum.ledger().snapshot_floor(&name);
+        let floor = floor.map(|SnapshotFloor { spec, incarnation, number }| Version { spec, incarnation, number });
+        let with_name = |node: NodeId| {
+            let member = self.voter.as_ref().and_then(|(member, _)| member.last_seen(node));
+            (node, member.map_or_else(|| node.to_string(), |member| member.info.name))
+        };
+        let voters = term.quorum.view().borrow().voters.clone();
+        Ok(ActorDescription { voters: voters.into_iter().map(with_name).collect(), floor, is_first_start })
+    }
+
+    /// Lets an actor start from this node's snapshot. False if it has no readable one.
+    pub(crate) async fn accept(&self, name: &str) -> bool {
+        let spec = self.voter.as_ref().and_then(|(member, _)| Some(member.quorum.ledger().actors.get(name)?.id));
+        let Some(spec) = spec else { return false };
+        self.store.accept(name, spec).await
+    }
+
+    /// Collects the current states of the actors on other nodes, before this keeper leaves. They may outlive all
+    /// keepers, and then have no disk for their last snapshots.
+    pub(crate) async fn flush_hosts(&self) {
+        let SnapshotClient { mesh, links, .. } = &*self.client;
+        let mut hosts = self.store.hosts();
+        hosts.retain(|node| *node != mesh.node() && mesh.member(*node).is_some());
+        let flush = |node| async move {
+            if let Err(error) = links.ask(node, SnapshotRequest::Flush).await {
+                tracing::debug!(%node, %error, "a node did not send the last snapshots of its actors");
+            }
+        };
+        let flushes = stream::iter(hosts).for_each_concurrent(CONCURRENT_FLUSHES_MAX, flush);
+        if timeout(FLUSH_TIMEOUT, flushes).await.is_err() {
+            tracing::warn!("not all nodes have sent the last snapshots of their actors in time");
+        }
+    }
+
+    /// Deletes the snapshots of the actors that have left the ledger, until the quorum shuts down.
+    pub(crate) async fn delete_obsolete(self: Arc<Self>) {
+        let Some((member, _)) = &self.voter else { return };
+        let mut applied = member.quorum.applied();
+        loop {
+            applied.mark_unchanged();
+            let stored = self.store.specs();
+            let spawned: HashSet<u64> = member.quorum.ledger().actors.values().map(|spec| spec.id).collect();
+            let mut unknown = Vec::new();
+            for (spec, was_received) in stored.into_iter().filter(|(spec, _)| !spawned.contains(spec)) {
+                // The ledger may be behind a file from before this node's start.
+                if was_received { self.store.delete(spec).await } else { unknown.push(spec) }
+            }
+            if unknown.is_empty() {
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            } else if let Ok(SnapshotResponse::Specs(specs)) = self.client.ask_leader(SnapshotRequest::Specs).await {
+                let spawned: HashSet<u64> = specs.into_iter().collect();
+                for spec in unknown.into_iter().filter(|spec| !spawned.contains(spec)) {
+                    self.store.delete(spec).await;
+                }
+            }
+            sleep(CLEANUP_INTERVAL).await;
+        }
+    }
+}
+
+async fn next_request(mut rx: LinkReceiver) -> Option<((u64, SnapshotRequest), LinkReceiver)> {
+    let request = postcard::from_bytes(&rx.recv().await?);
+    Some((request.inspect_err(|error| rx.account().report(Offence::Malformed, error)).ok()?, rx))
+}

@@ -1,0 +1,203 @@
+//! A keeper's snapshots: one file for each actor, if the node has a data directory.
+//!
+//! The states that are in memory belong to the node's cache, which may evict them. The store remembers their versions.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use starling_client::DataError;
+use starling_core::ids::NodeId;
+use starling_remote::{Actors, SNAPSHOTS_BYTES_MAX, Version};
+use starling_runtime::whole_file;
+use tokio::sync::Semaphore;
+
+use super::file;
+use super::wire::{Replica, SnapshotRecord};
+
+/// The name of the folder in the data directory.
+const FOLDER: &str = "snapshots";
+/// The largest number of threads that wait for the disk.
+const DISK_THREADS_MAX: usize = 16;
+
+pub(super) struct SnapshotStore {
+    folder: Option<PathBuf>,
+    actors: Actors,
+    /// The actors by spec id.
+    entries: Mutex<HashMap<u64, IndexEntry>>,
+    disk_threads: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct IndexEntry {
+    /// The node that has last sent a snapshot, if one has since this node's start.
+    host: Option<NodeId>,
+    /// Locked while the actor's file is used.
+    stored: Arc<Mutex<StoredActor>>,
+}
+
+#[derive(Default)]
+struct StoredActor {
+    /// The version in the actor's file.
+    file: Option<Version>,
+    /// The latest snapshot since this node's start, without its state, and whether it had one.
+    received: Option<(SnapshotRecord, bool)>,
+    is_accepted: bool,
+    is_deleted: bool,
+}
+
+impl SnapshotStore {
+    /// Lists the files of a data directory, and removes those that a crash has left behind.
+    pub(super) fn open(data_dir: Option<&Path>, actors: Actors) -> Result<SnapshotStore, DataError> {
+        let folder = data_dir.map(|data_dir| data_dir.join(FOLDER));
+        let mut entries = HashMap::<u64, IndexEntry>::new();
+        if let Some(folder) = &folder {
+            for version in list_versions(folder).map_err(|source| DataError::Io { path: folder.clone(), source })? {
+                let older = entries.entry(version.spec).or_default().stored.lock().file.replace(version);
+                remove_file(folder, older);
+            }
+        }
+        let disk_threads = Arc::new(Semaphore::new(DISK_THREADS_MAX));
+        Ok(SnapshotStore { folder, actors, entries: Mutex::new(entries), disk_threads })
+    }
+
+    /// Stores a snapshot, unless a later one is here. After an error it is only in memory.
+    pub(super) async fn store(&self, host: NodeId, name: &str, record: SnapshotRecord) -> Result<(), String> {
+        let version = record.version;
+        if let Some(state) = &record.state {
+            self.actors.cache_snapshot(name, version, state.clone());
+        }
+        self.entries.lock().entry(version.spec).or_default().host = Some(host);
+        let stored = self.with_actor(version.spec, move |stored, folder| {
+            let received = stored.received.as_ref().map(|(record, _)| record.version);
+            if stored.is_deleted || Some(version) < received.max(stored.file) {
+                return Ok(());
+            }
+            stored.received = Some((SnapshotRecord { state: None, ..record.clone() }, record.state.is_some()));
+            stored.is_accepted = false;
+            let Some(folder) = folder.filter(|_| stored.file != Some(version)) else { return Ok(()) };
+            write_file(folder, &record).map_err(|error| format!("{} cannot be written: {error}", folder.display()))?;
+            remove_file(folder, stored.file.replace(version));
+            Ok(())
+        });
+        stored.await.unwrap_or_else(|| Err("the actor was stopped, or the node is shutting down".to_owned()))
+    }
+
+    /// The latest snapshot of an actor, and its file if that differs or the other is evicted.
+    pub(super) async fn load(&self, name: &str, spec: u64) -> Vec<Replica> {
+        let cached = self.actors.cached_snapshot(name, spec);
+        let replicas = self.with_actor(spec, move |stored, folder| {
+            let (mut replicas, is_accepted) = (Vec::new(), stored.is_accepted);
+            if let Some((record, has_state)) = stored.received.clone() {
+                let version = record.version;
+                let record = match cached.filter(|cached| cached.version == version) {
+                    None if has_state => Err(format!(
+                        "it was evicted from memory, which holds {} MiB of snapshots: give the voters data directories",
+                        SNAPSHOTS_BYTES_MAX >> 20
+                    )),
+                    cached => Ok(SnapshotRecord { state: cached.map(|cached| cached.state), ..record }),
+                };
+                replicas.push(Replica { version, record, is_current: true, is_accepted });
+            }
+            if let Some((folder, version)) = folder.zip(stored.file)
+                && !replicas.iter().any(|replica| replica.version == version && replica.record.is_ok())
+            {
+                let is_current = replicas.pop_if(|replica| replica.version == version).is_some();
+                replicas.push(Replica { version, record: read_file(folder, version), is_current, is_accepted });
+            }
+            replicas
+        });
+        replicas.await.unwrap_or_default()
+    }
+
+    /// Lets an actor start from this node's snapshot, until a later one arrives. False if there is no readable one.
+    pub(super) async fn accept(&self, name: &str, spec: u64) -> bool {
+        self.load(name, spec).await.iter().any(|replica| replica.record.is_ok())
+            && self.with_actor(spec, |stored, _| stored.is_accepted = true).await.is_some()
+    }
+
+    pub(super) async fn delete(&self, spec: u64) {
+        let deleted = self.with_actor(spec, |stored, folder| {
+            stored.is_deleted = true;
+            if let Some(folder) = folder {
+                remove_file(folder, stored.file.take());
+            }
+        });
+        deleted.await;
+        self.entries.lock().remove(&spec);
+        self.actors.uncache_snapshot(spec);
+    }
+
+    /// The spec ids of all actors, and whether a snapshot of each has arrived since this node's start.
+    pub(super) fn specs(&self) -> Vec<(u64, bool)> {
+        self.entries.lock().iter().map(|(spec, entry)| (*spec, entry.host.is_some())).collect()
+    }
+
+    /// The nodes that send snapshots to this one.
+    pub(super) fn hosts(&self) -> BTreeSet<NodeId> {
+        self.entries.lock().values().filter_map(|entry| entry.host).collect()
+    }
+
+    /// Calls `work` on a thread that may block. `None` if the actor is unknown, or the runtime is shutting down.
+    async fn with_actor<T: Send + 'static>(
+        &self,
+        spec: u64,
+        work: impl FnOnce(&mut StoredActor, Option<&Path>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (stored, folder) = (self.entries.lock().get(&spec)?.stored.clone(), self.folder.clone());
+        let permit = self.disk_threads.clone().acquire_owned().await.ok()?;
+        let done = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work(&mut stored.lock(), folder.as_deref())
+        });
+        done.await.ok()
+    }
+}
+
+/// The versions of the files in a folder, in ascending order. Removes unfinished files.
+fn list_versions(folder: &Path) -> io::Result<BTreeSet<Version>> {
+    let mut versions = BTreeSet::new();
+    let files = match fs::read_dir(folder) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(versions),
+        files => files?,
+    };
+    for entry in files {
+        let name = entry?.file_name();
+        let name = name.to_string_lossy();
+        match name.strip_suffix(".new").and_then(file::parse_name) {
+            Some(_) => fs::remove_file(folder.join(&*name))?,
+            None => versions.extend(file::parse_name(&name)),
+        }
+    }
+    Ok(versions)
+}
+
+fn write_file(folder: &Path, record: &SnapshotRecord) -> io::Result<()> {
+    if !folder.is_dir() {
+        // Not recursive: a data directory that was deleted must not come back.
+        fs::create_dir(folder).or_else(|error| if folder.is_dir() { Ok(()) } else { Err(error) })?;
+        whole_file::sync_directory(&folder.join(".."))?;
+    }
+    let bytes = file::encode(record).map_err(io::Error::other)?;
+    whole_file::write_private(&folder.join(file::name(record.version)), &bytes)
+}
+
+fn read_file(folder: &Path, version: Version) -> Result<SnapshotRecord, String> {
+    let path = folder.join(file::name(version));
+    let bytes = fs::read(&path).map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+    let record = file::decode(&bytes)
+        .and_then(|record| if record.version == version { Ok(record) } else { Err(file::FileError::Damaged) });
+    record.map_err(|error| format!("{} {error}", path.display()))
+}
+
+fn remove_file(folder: &Path, version: Option<Version>) {
+    let Some(path) = version.map(|version| folder.join(file::name(version))) else { return };
+    if let Err(error) = fs::remove_file(&path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "an obsolete snapshot could not be deleted");
+    }
+}
