@@ -162,10 +162,10 @@ def test_unknown_categories_of_a_persisted_frame(client):
 def test_a_join_hashes_all_of_its_keys(rows, monkeypatch, is_filtered):
     joins, fetch_rows = [], execution.fetch_rows
 
-    def explain_and_fetch(client, sql, tables):
+    def explain_and_fetch(client, sql, tables, *others):
         plan = "\n".join(fetch_rows(client, f"EXPLAIN {sql}", tables).columns[-1].to_pylist())
         joins.extend(line for line in plan.splitlines() if "JoinExec" in line)
-        return fetch_rows(client, sql, tables)
+        return fetch_rows(client, sql, tables, *others)
 
     monkeypatch.setattr(execution, "fetch_rows", explain_and_fetch)
     joined = rows[["k", "s", "n"]].merge(rows[["k", "s", "n"]], on=["k", "s"])

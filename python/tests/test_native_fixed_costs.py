@@ -11,9 +11,10 @@ import pytest
 from frame_comparison import strict_difference
 
 import starling
-from starling._frames import costs, pandas_quirks
+from starling._frames import costs, fallback, pandas_quirks, self_checks
 from starling._frames.compute import outcomes
 from starling._frames.rules import csv_files
+from starling._sql import arrow_exchange
 
 pytestmark = pytest.mark.full_program
 
@@ -107,3 +108,16 @@ def test_default_labels_are_not_computed(tmp_path):
         assert_as_tasks(lazy)
     for lazy in (groups[groups.x > 20], groups.x.mask(groups.k == 1).dropna(), groups.sort_values(["s", "k"])):
         assert_as_tasks(lazy)
+
+
+def test_a_check_that_fails_beside_the_query_discards_it(tmp_path, monkeypatch):
+    ROWS.to_parquet(tmp_path / "rows.parquet")
+    events, start_query = [], arrow_exchange.start_query
+    monkeypatch.setattr(fallback, "_warned", set())
+    monkeypatch.setattr(self_checks, "_results", dict.fromkeys(self_checks.PROBES.keys() - {"Max"}))
+    monkeypatch.setattr(self_checks, "_run_probe", lambda name, _: events.append(name) or "Max has changed")
+    monkeypatch.setattr(arrow_exchange, "start_query", lambda *args: events.append("query") or start_query(*args))
+    monkeypatch.setattr(arrow_exchange, "receive_rows", lambda _: pytest.fail("the query's result is used"))
+    with pytest.warns(starling.NativeWarning, match="Max has changed"):
+        assert dd.read_parquet(tmp_path / "rows.parquet").x.max().compute() == ROWS.x.max()
+    assert (events, outcomes) == (["query", "Max"], {"declined": 1})

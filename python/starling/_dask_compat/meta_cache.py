@@ -7,7 +7,7 @@ although the columns of its inputs mostly stay the same.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Any, Final
 
 import numpy as np
@@ -34,8 +34,8 @@ class _NoKey(Exception):
 
 class MetaCache:
     def __init__(self) -> None:
-        self._metas: dict[Hashable, Any] = {}
-        self._schemas: dict[int, tuple[Any, Hashable]] = {}
+        self._metas: dict[object, Any] = {}
+        self._schemas: dict[int, tuple[Any, object]] = {}
         """By the id of a `meta`, which the entry keeps alive."""
 
     def meta_of(self, by_dask: Callable[[Any], Any], expr: Any) -> Any:
@@ -54,7 +54,7 @@ class MetaCache:
             self._metas[key] = by_dask(expr) if positions is None else expr.frame._meta.take(positions, axis=1)
         return self._metas[key]
 
-    def _key_of(self, operand: Any) -> Hashable:
+    def _key_of(self, operand: Any) -> object:
         if not isinstance(operand, FrameExpr):
             return _key_of_value(operand)
         meta = operand._meta
@@ -68,7 +68,7 @@ def _selected_positions(expr: Any) -> list[int] | None:
     labels = expr.operand("columns") if type(expr).__name__ == "Projection" else None
     if type(labels) is not list or getattr(expr, "operation", None) is not operator.getitem:
         return None
-    columns = getattr(expr.frame._meta, "columns", None)
+    columns: Any = getattr(expr.frame._meta, "columns", None)
     if type(columns) is not pd.Index or not all(type(label) is str for label in labels):
         return None
     positions = {label: i for i, label in enumerate(columns.tolist())}
@@ -76,10 +76,10 @@ def _selected_positions(expr: Any) -> list[int] | None:
     return [positions[label] for label in labels] if is_plain else None
 
 
-def _key_of_value(value: Any) -> Hashable:
+def _key_of_value(value: Any) -> object:
     kind = type(value)
     if kind is str:
-        return value  # type: ignore[no-any-return]
+        return value
     if kind in _SCALARS:
         return kind, repr(value)
     if kind in (list, tuple, dict):
@@ -89,7 +89,7 @@ def _key_of_value(value: Any) -> Hashable:
     raise _NoKey
 
 
-def _schema_of(meta: Any) -> Hashable:
+def _schema_of(meta: Any) -> object:
     if type(meta) not in (pd.DataFrame, pd.Series) or len(meta) or meta.attrs or not meta.flags.allows_duplicate_labels:
         raise _NoKey
     if meta.ndim == 1:
@@ -98,14 +98,14 @@ def _schema_of(meta: Any) -> Hashable:
     return pd.DataFrame, _key_of_index(meta.index), labels, *map(_key_of_dtype, meta.dtypes.tolist())
 
 
-def _key_of_index(index: pd.Index) -> Hashable:
+def _key_of_index(index: pd.Index) -> object:
     """All but the labels."""
     if type(index) is pd.MultiIndex:
         return pd.MultiIndex, *map(_key_of_index, index.levels)
     return type(index), _key_of_value(index.name), _key_of_dtype(index.dtype), repr(getattr(index, "freq", None))
 
 
-def _key_of_dtype(dtype: Any) -> Hashable:
+def _key_of_dtype(dtype: Any) -> object:
     if not isinstance(dtype, _DTYPES):
         raise _NoKey
     return type(dtype), dtype

@@ -36,7 +36,7 @@ from starling._frames.explanation import describe
 from starling._frames.expressions import Expr, is_expr, ndim_of, operation_of, walk
 from starling._frames.file_inspection import FileInspector
 from starling._frames.finishing import Remainder
-from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_plan
+from starling._frames.planner import Plan, PlanRequest, are_independent_writes, make_optimistic_plan, make_plan
 from starling._frames.read_failures import ReadError
 from starling._frames.settings import Mode, Settings, engine_status, read_settings
 from starling._frames.summary import summarize
@@ -179,7 +179,8 @@ def _run(
     plan = None
     try:
         # A call that returns futures must not wait for workers.
-        plan = make_plan(replace(request, inspector=FileInspector(None if is_deferred else client)))
+        planner = make_optimistic_plan if settings.mode is Mode.ON and not is_deferred else make_plan
+        plan = planner(replace(request, inspector=FileInspector(None if is_deferred else client)))
         uses_engine = bool(plan.fragments or plan.write)
         obstacle = _find_obstacle(options) if uses_engine else None
         remainder = None

@@ -21,6 +21,7 @@ from starling._frames.read_failures import raise_read_error, switch_reader
 from starling._frames.rules.csv_files import LITERAL_AMONG_TEXT
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable
+from starling._frames.self_checks import find_change
 from starling._frames.sql import Statement, names_in
 from starling._frames.step_execution import PlanOutdated, StageRun, stage_runs
 from starling._frames.translator import FileTable, TaskTable
@@ -282,9 +283,13 @@ class _PlanRun:
         has_partitions = any(fragment.partition_column for fragment in plan.fragments.values())
         return plan.request.is_result and not has_partitions and are_built_in(plan.roots, plan.fragments)
 
+    def _run_postponed_checks(self) -> None:
+        if any(map(find_change, self._plan.postponed_checks)):
+            raise PlanOutdated
+
     def _deliver(self, fragment: Fragment, statement: Statement) -> Expr:
         if fragment.goes_to_client:
-            tables = [fetch_rows(*self._arguments(statement))]
+            tables = [fetch_rows(*self._arguments(statement), self._run_postponed_checks)]
         elif self._may_finish_in_client():
             tables = fetch_or_store_rows(*self._arguments(statement))
         else:

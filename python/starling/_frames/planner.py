@@ -26,6 +26,7 @@ from starling._frames.join_writing import JoinWritePlan, plan_join_write
 from starling._frames.python_steps import Evaluation, Step, StepResults
 from starling._frames.rules.persisted import persisted_futures
 from starling._frames.rules.python_calls import MAY_CALL_USERS
+from starling._frames.self_checks import find_change, postponing
 from starling._frames.translator import DEPENDS_ON_SAMPLE, NEEDS_OPTIMIZER, RULES, FileTable, PythonTable, Translator
 from starling._frames.writing import WritePlan, plan_write, write_target
 
@@ -69,6 +70,8 @@ class Plan:
     """Set instead of `fragments` if the only root is a `to_parquet` that the engine runs."""
     lacks_layout: bool = False
     """True if an operation fell back to Python because the engine could not reproduce its order or partitioning."""
+    postponed_checks: list[str] = field(default_factory=list)
+    """The self-checks that must pass before the result of the only fragment is used. They run beside its query."""
 
     @property
     def roots(self) -> list[Expr]:
@@ -129,6 +132,22 @@ def make_plan(request: PlanRequest, fully_matched: Collection[str] = ()) -> Plan
         plan = _find_fragments(plan)
         plan.reasons[plan.roots[0]._name] = str(decline)
     return plan
+
+
+def make_optimistic_plan(request: PlanRequest) -> Plan:
+    """:func:`make_plan`, which postpones new self-checks if the plan is a query without side effects for the client."""
+    checks: list[str] = []
+    try:
+        with postponing(checks):
+            plan = make_plan(request)
+    except Exception:
+        if not any(map(find_change, checks)):
+            raise
+        return make_plan(request)
+    fragments = list(plan.fragments.values())
+    if len(fragments) == 1 and fragments[0].goes_to_client and not (plan.python_tables or plan.python_steps):
+        return replace(plan, postponed_checks=checks)
+    return make_plan(request) if any(map(find_change, checks)) else plan
 
 
 def are_independent_writes(requests: Iterable[PlanRequest]) -> bool:

@@ -24,6 +24,7 @@ _results: Final[dict[str, str | None]] = {}
 _running: Final = ContextVar[frozenset[str]]("running_probes", default=frozenset())
 """The probes in progress. This prevents recursion: a probe runs patched Dask methods, which consult the same probe."""
 _assumes_wrappers: Final = ContextVar("assumes_wrappers", default=False)
+_postponed: Final = ContextVar[list[str] | None]("postponed_probes", default=None)
 
 
 def find_change(name: str) -> str | None:
@@ -38,7 +39,11 @@ def find_change(name: str) -> str | None:
         return change
     is_assumed = name in _running.get() or (name in WRAPPER_PROBES and _assumes_wrappers.get())
     if name not in _results and not is_assumed:
-        _results[name] = _run_probe(name, probe)
+        # Dask's optimizer calls the wrappers, so their probes affect the expressions themselves.
+        if (postponed := _postponed.get()) is None or name in WRAPPER_PROBES or is_probing():
+            _results[name] = _run_probe(name, probe)
+        elif name not in postponed:
+            postponed.append(name)
     return _results.get(name) or next(filter(None, map(find_change, probe.wrappers)), None)
 
 
@@ -61,6 +66,17 @@ def assuming_wrappers() -> Iterator[None]:
         yield
     finally:
         _assumes_wrappers.reset(token)
+
+
+@contextlib.contextmanager
+def postponing(names: list[str]) -> Iterator[None]:
+    """Assumes that the probes which have not run yet will pass, and appends them to `names`. The caller must run them
+    before it relies on a translation."""
+    token = _postponed.set(names)
+    try:
+        yield
+    finally:
+        _postponed.reset(token)
 
 
 class _MatchesWhileProbing(type):

@@ -29,8 +29,8 @@ _CASES_MAX: Final = 512
 
 
 class PlanOutdated(Exception):
-    """A step has another dtype than its example, or too many distinct values. That has been recorded, and the
-    computation must be planned again."""
+    """A step has another dtype than its example, or too many distinct values, or a postponed self-check has failed.
+    That has been recorded, and the computation must be planned again."""
 
 
 def stage_runs(

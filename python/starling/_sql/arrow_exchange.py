@@ -6,7 +6,7 @@ import json
 import math
 import os
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from starling._core.client_base import ClientBase
@@ -117,9 +117,17 @@ TemporaryTable: TypeAlias = "list[str] | Table | Partitions | NumberedFiles | Cs
 """A table for a single query. A list names Parquet files literally: no globs, directories or partition columns."""
 
 
-def fetch_rows(client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable]) -> pyarrow.Table:
-    """Runs a query, and returns its rows. Raises `StarlingError` if it fails, or a task of its partitions does."""
-    return receive_rows(start_query(client._session, {"sql": sql, "is_isolated": True}, tables))
+def fetch_rows(
+    client: ClientBase, sql: str, tables: Mapping[str, TemporaryTable], on_started: Callable[[], None] | None = None
+) -> pyarrow.Table:
+    """Runs a query, and returns its rows. Raises `StarlingError` if it fails, or a task of its partitions does.
+
+    `on_started` is called while the query runs.
+    """
+    query = start_query(client._session, {"sql": sql, "is_isolated": True}, tables)
+    if on_started:
+        on_started()
+    return receive_rows(query)
 
 
 def store_rows(
