@@ -147,7 +147,8 @@ pub use starling_remote as remote;
 #[doc(hidden)]
 pub use starling_remote::__remote;
 pub use starling_remote::{
-    Accepts, Actors, Asking, Broadcast, Ended, Group, RegisterError, RemoteAddr, RemoteError, RemoteMessage, accept,
+    Accepts, Actors, Asking, Broadcast, EndReason, Ended, Group, RegisterError, RemoteAddr, RemoteError, RemoteMessage,
+    RemoteRecipient, accept,
 };
 #[doc(hidden)]
 pub use starling_runtime::__private;

@@ -228,6 +228,9 @@ impl DirectoryLink {
                 }
             },
             ToNode::Stop { name, actor, is_over } => {
+                if !is_over {
+                    actors.set_end_reason(actor, starling_remote::EndReason::NameLost);
+                }
                 let was_spawned = self.shared.spawner().is_some_and(|spawner| spawner.stop(&name, actor, is_over));
                 if !was_spawned {
                     tracing::warn!(name, "another actor holds the name: this node stops hosting its own");

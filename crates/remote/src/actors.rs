@@ -21,20 +21,22 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::addr::RemoteAddr;
+use crate::end::EndReason;
 use crate::error::{RegisterError, RemoteError};
 use crate::group::Group;
 use crate::hosted::{ActorTable, HostedActor, NameTaken};
+use crate::metrics::ActorMetrics;
 use crate::peer::{LinkLost, RemotePeer, RemoteTarget};
 use crate::serve;
 use crate::spawned::Snapshots;
-use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, ToHost};
+use crate::wire::{ActorId, ActorInfo, NAME_BYTES_MAX, ToHost};
 
 /// The timeout of a request to another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two checks for hosted actors that have stopped. actix does not report an actor's end.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of nodes that are queried concurrently.
-const CONCURRENT_QUERIES: usize = 32;
+pub(crate) const CONCURRENT_QUERIES: usize = 32;
 
 /// Remote actors as one node or client sees them. Clones share their state.
 #[derive(Clone)]
@@ -193,7 +195,7 @@ impl Actors {
             self.release([(name, hosted.id)]);
             return Err(error);
         }
-        Ok(RemoteAddr::local(self, Some(name), &hosted))
+        Ok(RemoteAddr::new(self, Some(name), self.node(), hosted.id))
     }
 
     /// The directory, if the mesh has nodes that may lead.
@@ -240,9 +242,23 @@ impl Actors {
     /// Releases a name that an actor of this node holds. Returns whether the name was registered.
     pub fn unregister(&self, name: &str) -> bool {
         let Some(hosted) = self.shared.table.holder(name) else { return false };
+        hosted.status.set_end_reason(EndReason::Unregistered);
         self.shared.table.remove(hosted.id);
         self.release([(name.to_owned(), hosted.id)]);
         true
+    }
+
+    /// Notes why a hosted actor ends, before its mailbox closes or it is let go. The first reason counts.
+    #[doc(hidden)]
+    pub fn set_end_reason(&self, actor: u64, reason: EndReason) {
+        if let Some(hosted) = self.hosted(actor) {
+            hosted.status.set_end_reason(reason);
+        }
+    }
+
+    /// The metrics of all actors that this node hosts, ordered by name.
+    pub fn metrics(&self) -> Vec<ActorMetrics> {
+        self.shared.table.metrics()
     }
 
     /// Adds an actor to a group, which may have many members on all nodes. The membership ends with the actor or its
@@ -256,7 +272,7 @@ impl Actors {
         addr: Addr<A>,
     ) -> Result<RemoteAddr<A>, RegisterError> {
         let hosted = self.shared.table.join(&group.into(), addr)?;
-        Ok(RemoteAddr::local(self, None, &hosted))
+        Ok(RemoteAddr::new(self, None, self.node(), hosted.id))
     }
 
     /// The group of actors of type `A` with this name. It may be empty.
@@ -334,27 +350,6 @@ impl Actors {
         Err(RemoteError::NotHeld { name: name.to_owned(), problem })
     }
 
-    /// The current members of a group, those of this node first.
-    #[inline(never)]
-    pub(crate) fn members<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Vec<Holder>> {
-        Box::pin(self.find_members(group))
-    }
-
-    async fn find_members(&self, group: &str) -> Vec<Holder> {
-        let local = self.shared.table.group(group).into_iter().map(|hosted| self.holder(hosted.info(), self.node()));
-        let mut members: Vec<Holder> = local.collect();
-        let ask = |node| self.ask_node::<Vec<ActorInfo>>(node, move |ask| ToHost::Group { ask, name: group });
-        let mut answers = futures::stream::iter(self.remote_hosts()).map(ask).buffer_unordered(CONCURRENT_QUERIES);
-        while let Some((node, answer)) = answers.next().await {
-            match answer {
-                Ok(infos) => members.extend(infos.into_iter().take(MEMBERS_MAX).map(|info| self.holder(info, node))),
-                Err(error) => tracing::debug!(%node, %error, "a node could not be asked for members of a group"),
-            }
-        }
-        members.sort_by_key(|member| (member.node != self.node(), member.node, member.actor));
-        members
-    }
-
     /// Sends a request to a node and waits for the answer.
     pub(crate) async fn ask_node<'a, T: DeserializeOwned>(
         &self,
@@ -396,6 +391,10 @@ impl Actors {
         self.shared.table.group(group)
     }
 
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.shared.runtime
+    }
+
     pub(crate) fn table(&self) -> &ActorTable {
         &self.shared.table
     }
@@ -421,16 +420,14 @@ impl Actors {
     }
 
     pub(crate) fn target(&self, node: NodeId, actor: ActorId) -> Result<Arc<RemoteTarget>, LinkLost> {
+        if !self.shared.mesh.may_be_up(node) {
+            return Err(LinkLost("it has left the mesh, or does not answer".into()));
+        }
         self.peer(node).target(actor)
     }
 
     /// Returns whether the node is a live member of the mesh.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
         self.shared.mesh.member(node).is_some()
-    }
-
-    /// Returns whether the node is a member, or may be a client that is connected only with other nodes.
-    pub(crate) fn may_be_up(&self, node: NodeId) -> bool {
-        self.shared.mesh.may_be_up(node)
     }
 }

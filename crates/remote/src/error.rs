@@ -125,6 +125,16 @@ pub enum RemoteError {
         /// The requested type.
         wanted: String,
     },
+    /// A node did not list its members of a group, or not all of them. Those that it did not list got no message.
+    #[error("the node {node} may have members of the group {group} that were not reached: {reason}")]
+    MembersUnknown {
+        /// The group.
+        group: String,
+        /// The node.
+        node: NodeId,
+        /// The reason.
+        reason: String,
+    },
     /// The address was decoded outside of a message or task, so no node is known to send from.
     #[error("this address belongs to no node here: call `bind` with the node or cluster to send from")]
     NotBound,
@@ -136,7 +146,9 @@ pub enum RemoteError {
 fn describe(known: &[u32], version: u32) -> String {
     match known {
         [] => " (it knows no message of this name)".to_owned(),
-        known if known.contains(&version) => " (it knows this version with other fields or another result)".to_owned(),
+        known if known.contains(&version) => {
+            " (it knows this version with other fields or another result, perhaps in a nested type)".to_owned()
+        }
         known => format!(" (it takes versions {known:?})"),
     }
 }

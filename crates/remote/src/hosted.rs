@@ -1,38 +1,70 @@
 //! The table of local actors that other nodes can send to, and flow control for local senders.
 
-use std::any::{Any, TypeId, type_name};
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::any::{TypeId, type_name};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use actix::{Actor, Addr, Context};
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{HeldName, Incarnation};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
+use crate::delivery::Control;
+use crate::end::{EndReason, EndWatch, PanicObserver};
 use crate::error::RegisterError;
-use crate::message::DispatchTable;
+use crate::message::{AnyAddr, DispatchTable, Handling};
+use crate::metrics::{ActorMetrics, HandlerStats};
 use crate::receipt::FlowControl;
-use crate::wire::{ActorId, ActorInfo, MEMBERS_MAX, NAME_BYTES_MAX, WINDOW};
+use crate::serve::LinkFlow;
+use crate::wire::{ActorId, ActorInfo, NAME_BYTES_MAX, WINDOW};
+
+/// The number of ended actors whose reasons a node remembers, for watchers that come late.
+const END_REASONS_MAX: usize = 1_024;
 
 /// An actor of this node that other nodes can send to.
 pub(crate) struct HostedActor {
     pub(crate) id: ActorId,
     pub(crate) type_name: &'static str,
     /// The actor's address, an `Addr<A>`.
-    pub(crate) addr: Box<dyn Any + Send + Sync>,
+    pub(crate) addr: Box<AnyAddr>,
     pub(crate) dispatch: &'static DispatchTable,
+    /// Any registration of the actor's type. Its envelope carries the node's own items.
+    control: &'static Handling,
+    pub(crate) status: Arc<HostedStatus>,
     pub(crate) local: Arc<LocalFlow>,
-    is_connected: Box<dyn Fn() -> bool + Send + Sync>,
-    /// True if the actor is no longer hosted.
-    pub(crate) is_gone: watch::Sender<bool>,
+    /// The flows of the links that lead to the actor.
+    links: Mutex<Vec<Weak<LinkFlow>>>,
+    is_connected: fn(&AnyAddr) -> bool,
+    /// Set once the actor is no longer hosted.
+    end: watch::Sender<Option<EndReason>>,
+    /// Dropping this ends the actor's [`PanicObserver`].
+    _hosting: oneshot::Sender<()>,
     is_removed: AtomicBool,
-    /// The name that the actor holds.
-    name: Option<String>,
+    /// True if the actor is a member of a group, and holds no name.
+    is_group_member: bool,
     /// The id of the spec and the incarnation, if the cluster has spawned the actor.
     spawned: Option<(u64, Incarnation)>,
     /// True if the actor receives no messages, because it may have lost its name.
     is_suspended: AtomicBool,
+}
+
+/// The part of a hosted actor that its own thread writes. It does not keep the actor alive.
+#[derive(Default)]
+pub(crate) struct HostedStatus {
+    /// The name that the actor holds, or the name of its group.
+    pub(crate) name: String,
+    pub(crate) stats: HandlerStats,
+    /// True until the actor's [`PanicObserver`] is dropped.
+    pub(crate) is_observed: AtomicBool,
+    end_reason: OnceLock<EndReason>,
+}
+
+impl HostedStatus {
+    /// Notes why the actor ends. Returns the first reason that was noted, which is the one that counts.
+    pub(crate) fn set_end_reason(&self, reason: EndReason) -> &EndReason {
+        self.end_reason.get_or_init(|| reason)
+    }
 }
 
 /// Flow control for local senders: counts the messages that the actor has not handled yet.
@@ -44,10 +76,7 @@ pub(crate) struct LocalFlow {
     /// cache line of its own.
     sent: CachePadded<AtomicU64>,
     settled: CachePadded<AtomicU64>,
-    /// The number of callers in `flush`.
-    flush_waiters: AtomicU32,
-    all_settled: Notify,
-    dropped: AtomicU64,
+    status: Arc<HostedStatus>,
 }
 
 /// A value on cache lines of its own, for data that two threads write. It takes two lines, since some CPUs fetch
@@ -60,14 +89,12 @@ struct CachePadded<T>(T);
 const PERMIT_BATCH: u64 = 64;
 
 impl LocalFlow {
-    fn new() -> LocalFlow {
+    fn new(status: Arc<HostedStatus>) -> LocalFlow {
         LocalFlow {
             window: CachePadded(Semaphore::new(WINDOW as usize)),
             sent: CachePadded(AtomicU64::new(0)),
             settled: CachePadded(AtomicU64::new(0)),
-            flush_waiters: AtomicU32::new(0),
-            all_settled: Notify::new(),
-            dropped: AtomicU64::new(0),
+            status,
         }
     }
 
@@ -88,81 +115,58 @@ impl LocalFlow {
         true
     }
 
-    fn settle(&self) {
-        let settled = self.settled.0.fetch_add(1, Ordering::SeqCst) + 1;
-        if settled.is_multiple_of(PERMIT_BATCH) {
-            self.window.0.add_permits(PERMIT_BATCH as usize);
-        }
-        if self.flush_waiters.load(Ordering::SeqCst) > 0 {
-            self.all_settled.notify_waiters();
-        }
-    }
-
-    /// Waits until all messages that were sent before are settled.
-    pub(crate) async fn flush(&self) {
-        let sent = self.sent.0.load(Ordering::Relaxed);
-        self.flush_waiters.fetch_add(1, Ordering::SeqCst);
-        let _waiting = FlushWaiter(&self.flush_waiters);
-        loop {
-            let changed = self.all_settled.notified();
-            if self.settled.0.load(Ordering::SeqCst) >= sent {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// The number of messages that were dropped without being handled since the last call.
-    pub(crate) fn take_dropped(&self) -> u64 {
-        // This runs for each message and is nearly always 0, so it avoids the write.
-        if self.dropped.load(Ordering::Acquire) == 0 { 0 } else { self.dropped.swap(0, Ordering::AcqRel) }
-    }
-}
-
-/// Counts a caller of `flush` until this value is dropped.
-struct FlushWaiter<'a>(&'a AtomicU32);
-
-impl Drop for FlushWaiter<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
+    fn unhandled(&self) -> u64 {
+        let settled = self.settled.0.load(Ordering::Acquire);
+        self.sent.0.load(Ordering::Relaxed).saturating_sub(settled)
     }
 }
 
 impl FlowControl for LocalFlow {
+    fn status(&self) -> &HostedStatus {
+        &self.status
+    }
+
     fn handled(&self) {
-        self.settle();
+        let settled = self.settled.0.fetch_add(1, Ordering::Release) + 1;
+        if settled.is_multiple_of(PERMIT_BATCH) {
+            self.window.0.add_permits(PERMIT_BATCH as usize);
+        }
     }
 
     fn dropped(&self) {
-        self.dropped.fetch_add(1, Ordering::AcqRel);
-        self.settle();
+        self.handled();
     }
 }
 
 impl HostedActor {
     fn new<A: Actor<Context = Context<A>>>(
         addr: Addr<A>,
-        name: Option<&str>,
+        name: &str,
+        is_group_member: bool,
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<HostedActor, RegisterError> {
         let dispatch = DispatchTable::of(TypeId::of::<A>());
-        if dispatch.any().is_none() {
-            return Err(RegisterError::TakesNothing(type_name::<A>()));
-        }
+        let control = dispatch.any().ok_or(RegisterError::TakesNothing(type_name::<A>()))?;
         if !addr.connected() {
             return Err(RegisterError::Stopped);
         }
-        let weak = addr.downgrade();
+        let status = Arc::new(HostedStatus { name: name.to_owned(), ..HostedStatus::default() });
+        let (observer, hosting) = PanicObserver::new(status.clone());
+        control.send_control(&addr, Control::Observe(observer));
         Ok(HostedActor {
             id: rand::random(),
             type_name: type_name::<A>(),
             addr: Box::new(addr),
             dispatch,
-            local: Arc::new(LocalFlow::new()),
-            is_connected: Box::new(move || weak.upgrade().is_some_and(|addr| addr.connected())),
-            is_gone: watch::Sender::new(false),
+            control,
+            local: Arc::new(LocalFlow::new(status.clone())),
+            status,
+            links: Mutex::default(),
+            is_connected: |addr| addr.downcast_ref::<Addr<A>>().is_some_and(Addr::connected),
+            end: watch::Sender::new(None),
+            _hosting: hosting,
             is_removed: AtomicBool::new(false),
-            name: name.map(str::to_owned),
+            is_group_member,
             spawned,
             is_suspended: AtomicBool::new(false),
         })
@@ -170,7 +174,39 @@ impl HostedActor {
 
     /// Returns whether the actor gets messages.
     pub(crate) fn is_reachable(&self) -> bool {
-        !self.is_removed.load(Ordering::Acquire) && !self.is_suspended.load(Ordering::Acquire)
+        !self.is_removed.load(Ordering::Acquire)
+            && !self.is_suspended.load(Ordering::Acquire)
+            && (self.is_connected)(&*self.addr)
+    }
+
+    /// Returns whether the actor has ended, and has noted a panic if there was one.
+    fn has_ended(&self) -> bool {
+        !(self.is_connected)(&*self.addr) && !self.status.is_observed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn send_control(&self, control: Control) {
+        self.control.send_control(&*self.addr, control);
+    }
+
+    /// Counts the messages of this link in the mailbox depth.
+    pub(crate) fn add_link(&self, flow: &Arc<LinkFlow>) {
+        let mut links = self.links.lock();
+        if links.len() == links.capacity() {
+            links.retain(|link| link.strong_count() > 0);
+        }
+        links.push(Arc::downgrade(flow));
+    }
+
+    fn metrics(&self) -> ActorMetrics {
+        let remote: u64 = self.links.lock().iter().filter_map(Weak::upgrade).map(|flow| flow.unhandled()).sum();
+        ActorMetrics {
+            name: self.status.name.clone(),
+            is_group_member: self.is_group_member,
+            type_name: self.type_name.to_owned(),
+            mailbox_depth: self.local.unhandled() + remote,
+            handled: self.status.stats.handled(),
+            handling_times: self.status.stats.handling_times(),
+        }
     }
 
     pub(crate) fn info(&self) -> ActorInfo {
@@ -189,8 +225,9 @@ pub(crate) struct ActorTable {
 struct ActorTableState {
     by_id: HashMap<ActorId, Arc<HostedActor>>,
     names: BTreeMap<String, ActorId>,
-    /// The members of each group, in the order in which they joined.
-    groups: BTreeMap<String, Vec<ActorId>>,
+    groups: BTreeMap<String, BTreeSet<ActorId>>,
+    /// The actors that were removed last, the oldest first.
+    end_reasons: VecDeque<(ActorId, EndReason)>,
 }
 
 impl ActorTable {
@@ -206,7 +243,7 @@ impl ActorTable {
         spawned: Option<(u64, Incarnation)>,
     ) -> Result<Result<Arc<HostedActor>, NameTaken>, RegisterError> {
         check_name(name)?;
-        let hosted = Arc::new(HostedActor::new(addr, Some(name), spawned)?);
+        let hosted = Arc::new(HostedActor::new(addr, name, false, spawned)?);
         let mut inner = self.lock();
         if inner.names.get(name).is_some_and(|id| inner.by_id.contains_key(id)) {
             return Ok(Err(NameTaken));
@@ -224,9 +261,9 @@ impl ActorTable {
         addr: Addr<A>,
     ) -> Result<Arc<HostedActor>, RegisterError> {
         check_name(group)?;
-        let hosted = Arc::new(HostedActor::new(addr, None, None)?);
+        let hosted = Arc::new(HostedActor::new(addr, group, true, None)?);
         let mut inner = self.lock();
-        inner.groups.entry(group.to_owned()).or_default().push(hosted.id);
+        inner.groups.entry(group.to_owned()).or_default().insert(hosted.id);
         inner.by_id.insert(hosted.id, hosted.clone());
         self.added.notify_one();
         Ok(hosted)
@@ -250,9 +287,9 @@ impl ActorTable {
     pub(crate) fn holders(&self) -> Vec<HeldName> {
         let inner = self.lock();
         let hosted = inner.names.values().filter_map(|id| inner.by_id.get(id));
-        let holders = hosted.filter_map(|hosted| {
-            let (name, type_name) = (hosted.name.clone()?, hosted.type_name.to_owned());
-            Some(HeldName { name, actor: hosted.id, type_name, spawned: hosted.spawned })
+        let holders = hosted.map(|hosted| {
+            let (name, type_name) = (hosted.status.name.clone(), hosted.type_name.to_owned());
+            HeldName { name, actor: hosted.id, type_name, spawned: hosted.spawned }
         });
         holders.collect()
     }
@@ -268,34 +305,64 @@ impl ActorTable {
     pub(crate) fn group(&self, group: &str) -> Vec<Arc<HostedActor>> {
         let inner = self.lock();
         let members = inner.groups.get(group).into_iter().flatten();
-        members.filter_map(|id| inner.by_id.get(id)).take(MEMBERS_MAX).cloned().collect()
+        members.filter_map(|id| inner.by_id.get(id)).cloned().collect()
     }
 
-    /// Stops hosting the actor, and removes it from its name and its groups.
+    fn all(&self) -> Vec<Arc<HostedActor>> {
+        self.lock().by_id.values().cloned().collect()
+    }
+
+    pub(crate) fn metrics(&self) -> Vec<ActorMetrics> {
+        let mut metrics: Vec<_> = self.all().iter().map(|hosted| hosted.metrics()).collect();
+        metrics.sort_by(|left, right| left.name.cmp(&right.name));
+        metrics
+    }
+
+    /// Watches the end of an actor, which may have ended already.
+    pub(crate) fn watch_end(&self, id: ActorId) -> EndWatch {
+        let inner = self.lock();
+        if let Some(hosted) = inner.by_id.get(&id) {
+            return hosted.end.subscribe();
+        }
+        let ended = inner.end_reasons.iter().rfind(|(ended, _)| *ended == id);
+        watch::channel(Some(ended.map_or(EndReason::Unknown, |(_, reason)| reason.clone()))).1
+    }
+
+    /// Stops hosting the actor, and removes it from its name or its group. Unless another reason was noted, it counts
+    /// as stopped.
     pub(crate) fn remove(&self, id: ActorId) {
         let mut inner = self.lock();
-        let removed = inner.by_id.remove(&id);
-        inner.names.retain(|_, holder| *holder != id);
-        inner.groups.retain(|_, members| {
-            members.retain(|member| *member != id);
-            !members.is_empty()
-        });
-        drop(inner);
-        if let Some(hosted) = removed {
-            hosted.is_removed.store(true, Ordering::Release);
-            hosted.is_gone.send_replace(true);
+        let Some(hosted) = inner.by_id.remove(&id) else { return };
+        let name = &hosted.status.name;
+        if !hosted.is_group_member {
+            inner.names.remove(name);
+        } else if let Some(members) = inner.groups.get_mut(name) {
+            members.remove(&id);
+            if members.is_empty() {
+                inner.groups.remove(name);
+            }
         }
+        let reason = hosted.status.set_end_reason(EndReason::Stopped);
+        if inner.end_reasons.len() == END_REASONS_MAX {
+            inner.end_reasons.pop_front();
+        }
+        inner.end_reasons.push_back((id, reason.clone()));
+        hosted.is_removed.store(true, Ordering::Release);
+        drop(inner);
+        hosted.end.send_replace(Some(reason.clone()));
     }
 
     /// Removes the actors that have stopped, and returns their names. actix does not report that an actor has stopped.
     pub(crate) fn sweep(&self) -> Vec<(String, ActorId)> {
-        let hosted: Vec<Arc<HostedActor>> = self.lock().by_id.values().cloned().collect();
         let mut released = Vec::new();
-        for stopped in hosted.iter().filter(|hosted| !(hosted.is_connected)()) {
-            tracing::debug!(actor = stopped.type_name, "a hosted actor has ended");
-            self.remove(stopped.id);
-            if let (Some(name), None) = (&stopped.name, stopped.spawned) {
-                released.push((name.clone(), stopped.id));
+        for hosted in self.all() {
+            hosted.status.stats.restart_sampling();
+            if hosted.has_ended() {
+                tracing::debug!(actor = hosted.type_name, "a hosted actor has ended");
+                self.remove(hosted.id);
+                if !hosted.is_group_member && hosted.spawned.is_none() {
+                    released.push((hosted.status.name.clone(), hosted.id));
+                }
             }
         }
         released
@@ -310,8 +377,10 @@ impl ActorTable {
 
     /// Stops hosting all actors.
     pub(crate) fn clear(&self) {
-        let ids: Vec<ActorId> = self.lock().by_id.keys().copied().collect();
-        ids.into_iter().for_each(|id| self.remove(id));
+        for hosted in self.all() {
+            hosted.status.set_end_reason(EndReason::NodeShutdown);
+            self.remove(hosted.id);
+        }
     }
 }
 

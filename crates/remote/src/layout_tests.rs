@@ -3,7 +3,7 @@
 use starling_core::wire::PROTOCOL_VERSION;
 use starling_testing::layouts::{assert_layouts, layout_of};
 
-use crate::{addr, spawned, wire};
+use crate::{layout, route, spawned, wire};
 
 #[test]
 fn messages_keep_their_layouts() {
@@ -13,7 +13,8 @@ fn messages_keep_their_layouts() {
         // These are payloads.
         layout_of::<wire::ActorInfo>(),
         layout_of::<spawned::Snapshot>(),
-        layout_of::<addr::SerializedAddr>(),
+        layout_of::<route::SerializedAddr>(),
+        layout_of::<layout::Layout>(),
     ];
     assert_layouts("remote", PROTOCOL_VERSION, layouts);
 }

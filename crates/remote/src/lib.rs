@@ -22,28 +22,41 @@
 mod actors;
 mod addr;
 mod busy_poll;
+mod delivery;
+mod end;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;
 mod group;
 mod hosted;
+mod layout;
 #[cfg(test)]
 mod layout_tests;
 mod message;
+mod metrics;
 mod outgoing;
 mod peer;
 mod receipt;
+mod recipient;
+mod route;
+mod sending;
 mod serve;
+mod spans;
 mod spawned;
+mod tells;
 #[cfg(test)]
 mod tests;
 mod wire;
 
 pub use actors::{Actors, Directory, TaskHost};
-pub use addr::{Asking, Ended, RemoteAddr};
+pub use addr::{Asking, RemoteAddr};
+pub use delivery::Delivered;
+pub use end::{EndReason, Ended};
 pub use error::{Refused, RegisterError, RemoteError};
 pub use group::{Broadcast, Group};
-pub use message::{Accepts, Delivered, Handling, MessageDef, RemoteMessage};
+pub use message::{Accepts, Handling, MessageDef, RemoteMessage};
+pub use metrics::{ActorMetrics, HandlingTimes};
+pub use recipient::{RecipientRequest, RemoteRecipient};
 pub use spawned::{SNAPSHOT_BYTES_MAX, SNAPSHOTS_BYTES_MAX, Snapshot};
 pub use starling_core::directory::Holder;
 pub use starling_macros::RemoteMessage;
@@ -52,6 +65,7 @@ pub use wire::{MESSAGE_BYTES_MAX, NAME_BYTES_MAX, Version};
 /// The names that generated code refers to.
 #[doc(hidden)]
 pub mod __remote {
-    pub use crate::message::{Accepts, Delivered, Handling, MessageDef, RemoteMessage};
+    pub use crate::delivery::Delivered;
+    pub use crate::message::{Accepts, Handling, MessageDef, RemoteMessage};
     pub use {actix, inventory};
 }

@@ -5,17 +5,17 @@
 //! registers a [`Handling`] in the binary.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
 
-use actix::dev::MessageResponse;
 use actix::{Actor, Addr, Context, Handler, Message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
-use tokio::sync::oneshot::error::TryRecvError;
 
+use crate::delivery::{Control, Delivered, ReplyChannel};
+use crate::layout::{find_difference, layout_of};
 use crate::receipt::{Receipt, Reply};
+use crate::spans::TraceContext;
 
 /// A message that can be sent to an actor on another node: `#[derive(RemoteMessage)]`.
 ///
@@ -28,7 +28,8 @@ pub trait RemoteMessage:
     const DEF: MessageDef;
 }
 
-/// The identity of a message type. Two nodes understand each other's messages only if all fields are equal.
+/// The identity of a message type. Two nodes understand each other's messages only if all fields are equal, and if the
+/// types nested in the message and its result match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(clippy::exhaustive_structs)]
 pub struct MessageDef {
@@ -47,81 +48,49 @@ pub struct MessageDef {
 )]
 pub trait Accepts<M: RemoteMessage>: Actor<Context = Context<Self>> + Handler<M> + Handler<Delivered<M>> {}
 
-/// An envelope: a message for an actor, with the reply channel to its sender.
-pub struct Delivered<M: RemoteMessage>(Delivery<M>);
-
-enum Delivery<M: RemoteMessage> {
-    /// A message without an answer.
-    Tell(M, Receipt),
-    /// A message whose sender waits on another node.
-    Ask(M, Reply),
-    /// A message whose sender waits on this node.
-    LocalAsk(M, oneshot::Sender<M::Result>, Receipt),
-    /// A flush marker, which is acknowledged once all earlier messages have been handled.
-    FlushMarker(Reply),
+/// A message type of this program.
+#[derive(Clone, Copy)]
+pub(crate) struct MessageType {
+    pub(crate) id: TypeId,
+    pub(crate) def: MessageDef,
+    pub(crate) layout: fn() -> &'static [u8],
 }
 
-impl<M: RemoteMessage> Message for Delivered<M> {
-    type Result = ();
+impl MessageType {
+    pub(crate) const fn of<M: RemoteMessage>() -> MessageType {
+        MessageType { id: TypeId::of::<M>(), def: M::DEF, layout: layout_of::<M> }
+    }
 }
 
-impl<M: RemoteMessage> Delivered<M> {
-    pub(crate) fn tell(message: M, receipt: Receipt) -> Delivered<M> {
-        Delivered(Delivery::Tell(message, receipt))
-    }
-
-    pub(crate) fn local_ask(message: M, result: oneshot::Sender<M::Result>, receipt: Receipt) -> Delivered<M> {
-        Delivered(Delivery::LocalAsk(message, result, receipt))
-    }
-
-    /// Makes the actor handle the message. Only the generated [`Handler`] calls this.
-    #[doc(hidden)]
-    pub fn hand_to<A: Accepts<M>>(self, actor: &mut A, context: &mut Context<A>) {
-        match self.0 {
-            Delivery::Tell(message, receipt) => {
-                <A as Handler<M>>::handle(actor, message, context).handle(context, None);
-                receipt.handled();
-            }
-            Delivery::LocalAsk(message, result, receipt) => {
-                <A as Handler<M>>::handle(actor, message, context).handle(context, Some(result));
-                receipt.handled();
-            }
-            Delivery::Ask(message, reply) => {
-                let (tx, mut rx) = oneshot::channel();
-                <A as Handler<M>>::handle(actor, message, context).handle(context, Some(tx));
-                match rx.try_recv() {
-                    Ok(result) => reply.send(&result),
-                    // The handler is asynchronous.
-                    Err(TryRecvError::Empty) => drop(actix::spawn(async move {
-                        if let Ok(result) = rx.await {
-                            reply.send(&result);
-                        }
-                    })),
-                    // The handler dropped the sender, so there is no answer. Dropping `reply` reports that.
-                    Err(TryRecvError::Closed) => {}
-                }
-            }
-            Delivery::FlushMarker(reply) => reply.send(&()),
-        }
-    }
+/// A message type as another node has defined it.
+pub(crate) struct PeerMessageType {
+    pub(crate) name: String,
+    pub(crate) version: u32,
+    pub(crate) schema: u64,
+    /// `None` if the node has sent no layout.
+    pub(crate) layout: Option<Vec<u8>>,
 }
 
 /// The reply channel of a message that arrived over a link.
-pub(crate) enum ReplyChannel {
+pub(crate) enum LinkChannel {
     Tell(Receipt),
     Ask(Reply),
 }
 
-type DeliverFn = fn(&(dyn Any + Send + Sync), &[u8], ReplyChannel) -> Result<(), (postcard::Error, ReplyChannel)>;
-type FlushMarkerFn = fn(&(dyn Any + Send + Sync), Reply);
+/// An `Addr<A>` of any actor type.
+pub(crate) type AnyAddr = dyn Any + Send + Sync;
+/// Moves an `Option<Delivered<M>>` into the mailbox of an actor.
+pub(crate) type EnqueueFn = fn(&AnyAddr, &mut dyn Any);
+type DeliverFn = fn(&AnyAddr, &[u8], LinkChannel, Option<TraceContext>) -> Result<(), (postcard::Error, LinkChannel)>;
 
 /// A registration: the actor accepts the message from other nodes.
 #[derive(Clone, Copy)]
 pub struct Handling {
     actor: fn() -> TypeId,
-    message: MessageDef,
+    message: MessageType,
     deliver: DeliverFn,
-    flush_marker: FlushMarkerFn,
+    enqueue: EnqueueFn,
+    send_control: fn(&AnyAddr, Control),
 }
 
 inventory::collect!(Handling);
@@ -131,52 +100,64 @@ impl Handling {
     pub const fn of<A: Accepts<M>, M: RemoteMessage>() -> Handling {
         Handling {
             actor: TypeId::of::<A>,
-            message: M::DEF,
+            message: MessageType::of::<M>(),
             deliver: deliver::<A, M>,
-            flush_marker: flush_marker::<A, M>,
+            enqueue: enqueue::<A, M>,
+            send_control: send_control::<A, M>,
         }
     }
 
     /// Decodes a message and delivers it to the actor at `addr`, which must be an `Addr<A>`. If decoding fails,
-    /// `reply_channel` comes back with the error.
+    /// `channel` comes back with the error.
     pub(crate) fn deliver(
         &self,
-        addr: &(dyn Any + Send + Sync),
+        addr: &AnyAddr,
         payload: &[u8],
-        reply_channel: ReplyChannel,
-    ) -> Result<(), (postcard::Error, ReplyChannel)> {
-        (self.deliver)(addr, payload, reply_channel)
+        channel: LinkChannel,
+        trace: Option<TraceContext>,
+    ) -> Result<(), (postcard::Error, LinkChannel)> {
+        (self.deliver)(addr, payload, channel, trace)
     }
 
-    /// Makes the actor answer once it has handled all earlier messages.
-    pub(crate) fn flush_marker(&self, addr: &(dyn Any + Send + Sync), reply: Reply) {
-        (self.flush_marker)(addr, reply);
+    pub(crate) fn send_control(&self, addr: &AnyAddr, control: Control) {
+        (self.send_control)(addr, control);
     }
 }
 
 fn deliver<A: Accepts<M>, M: RemoteMessage>(
-    addr: &(dyn Any + Send + Sync),
+    addr: &AnyAddr,
     payload: &[u8],
-    reply_channel: ReplyChannel,
-) -> Result<(), (postcard::Error, ReplyChannel)> {
-    // Actors of type `A` are registered with an `Addr<A>`. If the type differs, the dropped receipt reports the message
-    // as not handled.
-    let Some(addr) = addr.downcast_ref::<Addr<A>>() else { return Ok(()) };
+    channel: LinkChannel,
+    trace: Option<TraceContext>,
+) -> Result<(), (postcard::Error, LinkChannel)> {
     let message: M = match postcard::from_bytes(payload) {
         Ok(message) => message,
-        Err(error) => return Err((error, reply_channel)),
+        Err(error) => return Err((error, channel)),
     };
-    // `do_send` ignores the mailbox's bound. The sender's window is the bound instead.
-    addr.do_send(Delivered(match reply_channel {
-        ReplyChannel::Tell(receipt) => Delivery::Tell(message, receipt),
-        ReplyChannel::Ask(reply) => Delivery::Ask(message, reply),
-    }));
+    let channel = match channel {
+        LinkChannel::Tell(receipt) => ReplyChannel::Tell(receipt),
+        LinkChannel::Ask(reply) => ReplyChannel::Ask(reply),
+    };
+    send_envelope::<A, M>(addr, Delivered::new(message, channel, trace));
     Ok(())
 }
 
-fn flush_marker<A: Accepts<M>, M: RemoteMessage>(addr: &(dyn Any + Send + Sync), reply: Reply) {
+pub(crate) fn enqueue<A: Accepts<M>, M: RemoteMessage>(addr: &AnyAddr, envelope: &mut dyn Any) {
+    if let Some(envelope) = envelope.downcast_mut::<Option<Delivered<M>>>().and_then(Option::take) {
+        send_envelope::<A, M>(addr, envelope);
+    }
+}
+
+fn send_control<A: Accepts<M>, M: RemoteMessage>(addr: &AnyAddr, control: Control) {
+    send_envelope::<A, M>(addr, Delivered::control(control));
+}
+
+fn send_envelope<A: Accepts<M>, M: RemoteMessage>(addr: &AnyAddr, envelope: Delivered<M>) {
+    // Actors of type `A` are registered with an `Addr<A>`. If the type differs, the dropped envelope reports the
+    // message as not handled.
     if let Some(addr) = addr.downcast_ref::<Addr<A>>() {
-        addr.do_send(Delivered::<M>(Delivery::FlushMarker(reply)));
+        // `do_send` ignores the mailbox's bound. The sender's window is the bound instead.
+        addr.do_send(envelope);
     }
 }
 
@@ -184,6 +165,7 @@ fn flush_marker<A: Accepts<M>, M: RemoteMessage>(addr: &(dyn Any + Send + Sync),
 #[derive(Default)]
 pub(crate) struct DispatchTable {
     by_name: HashMap<&'static str, Vec<Handling>>,
+    by_type: BTreeMap<TypeId, EnqueueFn>,
 }
 
 impl DispatchTable {
@@ -195,7 +177,8 @@ impl DispatchTable {
             let mut linked: HashMap<TypeId, DispatchTable> = HashMap::new();
             for handling in inventory::iter::<Handling> {
                 let table = linked.entry((handling.actor)()).or_default();
-                table.by_name.entry(handling.message.name).or_default().push(*handling);
+                table.by_name.entry(handling.message.def.name).or_default().push(*handling);
+                table.by_type.insert(handling.message.id, handling.enqueue);
             }
             linked
         });
@@ -203,12 +186,27 @@ impl DispatchTable {
     }
 
     /// The handler registration for a message. `Err` has the known versions of the message with this name.
-    pub(crate) fn find(&self, name: &str, version: u32, schema: u64) -> Result<&Handling, Vec<u32>> {
-        let candidates = self.by_name.get(name).map_or(&[][..], Vec::as_slice);
-        candidates
-            .iter()
-            .find(|handling| handling.message.version == version && handling.message.schema == schema)
-            .ok_or_else(|| candidates.iter().map(|handling| handling.message.version).collect())
+    pub(crate) fn find(&self, sent: &PeerMessageType) -> Result<&Handling, Vec<u32>> {
+        let candidates = self.by_name.get(&*sent.name).map_or(&[][..], Vec::as_slice);
+        let mut difference = None;
+        for handling in candidates {
+            let MessageType { def, layout, .. } = handling.message;
+            if (def.version, def.schema) == (sent.version, sent.schema) {
+                difference = sent.layout.as_ref().and_then(|sent| find_difference(layout(), sent));
+                if difference.is_none() {
+                    return Ok(handling);
+                }
+            }
+        }
+        if let Some(difference) = difference {
+            tracing::warn!(message_type = sent.name, difference, "refusing a message whose nested types differ");
+        }
+        Err(candidates.iter().map(|handling| handling.message.def.version).collect())
+    }
+
+    /// The function that delivers a local message of this type, if the actor accepts it.
+    pub(crate) fn find_enqueue(&self, message: TypeId) -> Option<EnqueueFn> {
+        self.by_type.get(&message).copied()
     }
 
     /// Any one registration, if the actor accepts a message at all.

@@ -3,6 +3,7 @@
 //! A [`RemotePeer`] lasts while its link is open and an address uses it. When the link breaks, its unhandled
 //! messages are reported as lost, and the next use of an address opens a new link.
 
+use std::any::TypeId;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,8 +16,12 @@ use starling_runtime::mesh::{LinkReceiver, Mesh};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::busy_poll::ReplyPoller;
-use crate::message::MessageDef;
+use crate::end::EndReason;
+use crate::layout::LAYOUT_BYTES_MAX;
+use crate::message::{MessageDef, MessageType};
 use crate::outgoing::{Closed, SendQueue};
+use crate::spans::TraceContext;
+use crate::tells::LostTells;
 use crate::wire::{ActorId, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
 
 /// The outcome of a request: the encoded answer, or the reason why there is none.
@@ -35,7 +40,7 @@ pub(crate) struct RemotePeer {
 
 struct RemotePeerState {
     /// The message types that the other side knows, by their numbers.
-    message_types: Vec<MessageDef>,
+    message_types: Vec<TypeId>,
     targets: Vec<Weak<RemoteTarget>>,
     by_actor: HashMap<ActorId, Weak<RemoteTarget>>,
     requests: Slab<PendingRequest>,
@@ -44,30 +49,43 @@ struct RemotePeerState {
 }
 
 /// An in-flight request.
-struct PendingRequest {
-    answer: oneshot::Sender<ReplyResult>,
-    /// The actor whose window the request counts in. `None` if the request is for the node itself.
-    target: Option<Weak<RemoteTarget>>,
+enum PendingRequest {
+    /// A request for the node itself.
+    Node(oneshot::Sender<ReplyResult>),
+    /// A request that counts in this actor's window.
+    Actor(oneshot::Sender<ReplyResult>, Weak<RemoteTarget>),
+    /// The flush marker of [`RemoteTarget::drain`].
+    Drain(Arc<RemoteTarget>),
 }
 
 /// An actor on the other side of the link. All its addresses share this value.
 pub(crate) struct RemoteTarget {
     peer: Arc<RemotePeer>,
     index: u32,
-    /// The flow control window: one permit for each further message that may be in flight.
+    /// The flow control window: one permit for each further message that may be in flight. It closes with the link.
     pub(crate) window: Semaphore,
     /// The number of tells that the other side has not reported as handled.
     unconfirmed: AtomicU64,
-    /// The number of lost tells, and the reason. Each is reported once.
-    lost_tells: Mutex<Option<(u64, NoReply)>>,
+    /// The addresses that have sent tells. Each learns of all losses, since a report does not name the messages.
+    tellers: Mutex<Vec<Weak<LostTells>>>,
+    /// The number of calls of `drain` since its flush marker was sent, including the one that sent it.
+    drains: AtomicU64,
     is_watched: AtomicBool,
-    /// True if the actor has stopped.
-    pub(crate) is_gone: watch::Sender<bool>,
+    /// True if the actor has ended, or was suspended when a message came.
+    is_gone: AtomicBool,
+    /// Set once a watched actor has ended.
+    end: watch::Sender<Option<EndReason>>,
 }
 
 /// The link is closed, for this reason.
 #[derive(Clone, Debug)]
 pub(crate) struct LinkLost(pub(crate) Arc<str>);
+
+impl LinkLost {
+    pub(crate) fn closed() -> LinkLost {
+        LinkLost("the link to it is closed".into())
+    }
+}
 
 impl RemotePeer {
     /// Creates a peer. A new task on the current runtime opens its link.
@@ -93,6 +111,7 @@ impl RemotePeer {
             drop(mesh);
             let reason = match opened {
                 Ok(link) => {
+                    send_queue.set_protocol(link.protocol());
                     if let Some(peer) = weak.upgrade() {
                         peer.was_open.store(true, Ordering::Release);
                     }
@@ -100,7 +119,7 @@ impl RemotePeer {
                         () = read(link.rx, &weak) => {}
                         () = send_queue.write(link.tx) => {}
                     }
-                    "the link to it is closed".into()
+                    LinkLost::closed().0
                 }
                 Err(error) => error.to_string().into(),
             };
@@ -127,6 +146,11 @@ impl RemotePeer {
         self.was_open.load(Ordering::Acquire)
     }
 
+    /// The link's protocol, once it is open.
+    pub(crate) fn protocol(&self) -> Option<u32> {
+        self.send_queue.protocol()
+    }
+
     pub(crate) fn lost(&self) -> Option<LinkLost> {
         self.lock().lost.clone().map(LinkLost)
     }
@@ -135,18 +159,16 @@ impl RemotePeer {
         let mut state = self.lock();
         state.lost = Some(reason);
         let requests = std::mem::take(&mut state.requests);
-        let targets = std::mem::take(&mut state.targets);
+        let targets: Vec<_> = std::mem::take(&mut state.targets).iter().filter_map(Weak::upgrade).collect();
         state.by_actor.clear();
-        drop(state);
-        for target in targets.iter().filter_map(Weak::upgrade) {
+        // Whoever sees that the link is lost also sees its lost tells.
+        for target in &targets {
+            target.add_lost_tells(target.unconfirmed.swap(0, Ordering::AcqRel), NoReply::Stopped);
             target.window.close();
-            let unconfirmed = target.unconfirmed.swap(0, Ordering::AcqRel);
-            if unconfirmed > 0 {
-                target.add_lost_tells(unconfirmed, NoReply::Stopped);
-            }
-            // This wakes the watchers, which also check the link.
-            target.is_gone.send_modify(|_| {});
         }
+        drop(state);
+        // This wakes the watchers, which also check the link.
+        targets.iter().for_each(|target| target.end.send_modify(|_| {}));
         drop(requests);
     }
 
@@ -158,7 +180,7 @@ impl RemotePeer {
         }
         let existing = state.by_actor.get(&actor).and_then(Weak::upgrade);
         // An actor that was reported as gone may have been only suspended, while its name was in doubt.
-        if let Some(target) = existing.filter(|target| !*target.is_gone.borrow()) {
+        if let Some(target) = existing.filter(|target| !target.is_gone()) {
             return Ok(target);
         }
         let target = Arc::new(RemoteTarget {
@@ -166,9 +188,11 @@ impl RemotePeer {
             index: state.targets.len() as u32,
             window: Semaphore::new(WINDOW as usize),
             unconfirmed: AtomicU64::new(0),
-            lost_tells: Mutex::new(None),
+            tellers: Mutex::default(),
+            drains: AtomicU64::new(0),
             is_watched: AtomicBool::new(false),
-            is_gone: watch::Sender::new(false),
+            is_gone: AtomicBool::new(false),
+            end: watch::Sender::new(None),
         });
         state.targets.push(Arc::downgrade(&target));
         state.by_actor.insert(actor, Arc::downgrade(&target));
@@ -187,39 +211,44 @@ impl RemotePeer {
         &self,
         item: impl FnOnce(u32) -> ToHost<'a>,
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
-        let mut state = self.lock();
-        let answer = self.send_request(&mut state, None, item)?;
-        Ok(answer)
+        let (answer_tx, answer_rx) = oneshot::channel();
+        self.send_request(&mut self.lock(), PendingRequest::Node(answer_tx), item)?;
+        Ok(answer_rx)
     }
 
     fn send_request<'a>(
         &self,
         state: &mut RemotePeerState,
-        target: Option<Weak<RemoteTarget>>,
+        request: PendingRequest,
         item: impl FnOnce(u32) -> ToHost<'a>,
-    ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
+    ) -> Result<(), LinkLost> {
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
-        let (answer, reply_rx) = oneshot::channel();
-        let ask = state.requests.insert(PendingRequest { answer, target });
+        let ask = state.requests.insert(request);
         if let Err(Closed) = self.send_queue.queue_now(&item(ask as u32)) {
             state.requests.remove(ask);
-            return Err(LinkLost("the link to it is closed".into()));
+            return Err(LinkLost::closed());
         }
-        Ok(reply_rx)
+        Ok(())
     }
 
-    /// The number of a message type on this link. A new type is announced first.
-    fn message_number(&self, state: &mut RemotePeerState, def: &MessageDef) -> u32 {
-        let existing = state.message_types.iter().position(|existing| existing == def);
+    /// Queues what has to precede a message: the definition of a new type, and the trace context. Returns the number of
+    /// the type on this link. Whoever closes a link reports that, so errors are ignored here.
+    fn announce(&self, state: &mut RemotePeerState, message_type: &MessageType, trace: Option<TraceContext>) -> u32 {
+        let existing = state.message_types.iter().position(|existing| *existing == message_type.id);
         let index = existing.unwrap_or_else(|| {
-            let MessageDef { name, version, schema } = *def;
-            // Whoever closes a link reports it.
+            let (MessageDef { name, version, schema }, layout) = (message_type.def, (message_type.layout)());
             let _ = self.send_queue.queue(&ToHost::Define { name, version, schema });
-            state.message_types.push(*def);
+            if layout.len() <= LAYOUT_BYTES_MAX {
+                let _ = self.send_queue.queue_v11(&ToHost::Layout { layout });
+            }
+            state.message_types.push(message_type.id);
             state.message_types.len() - 1
         });
+        if let Some(trace) = trace {
+            let _ = self.send_queue.queue_v11(&ToHost::Trace(trace));
+        }
         index as u32
     }
 
@@ -242,14 +271,18 @@ impl RemotePeer {
                         target.add_lost_tells(lost, why);
                     }
                 }
-                ToSender::Gone { target } => {
-                    if let Some(target) = self.target_by_number(target) {
-                        target.is_gone.send_replace(true);
-                    }
-                }
+                ToSender::Gone { target } => self.end_target(target, EndReason::Unknown),
+                ToSender::Ended { target, reason } => self.end_target(target, reason),
             }
         }
         Ok(())
+    }
+
+    fn end_target(&self, index: u32, reason: EndReason) {
+        if let Some(target) = self.target_by_number(index) {
+            target.is_gone.store(true, Ordering::Release);
+            target.end.send_replace(Some(reason));
+        }
     }
 
     fn target_by_number(&self, index: u32) -> Option<Arc<RemoteTarget>> {
@@ -258,15 +291,27 @@ impl RemotePeer {
 
     fn complete_request(&self, ask: u32, answer: ReplyResult) {
         // An answer without a request is ignored.
-        let Some(ask) = self.lock().requests.try_remove(ask as usize) else { return };
-        if let Some(target) = ask.target.as_ref().and_then(Weak::upgrade) {
-            target.window.add_permits(1);
-            if answer == Err(NoReply::NoActor) {
-                target.is_gone.send_replace(true);
+        let Some(request) = self.lock().requests.try_remove(ask as usize) else { return };
+        let answer_tx = match request {
+            PendingRequest::Node(answer_tx) => answer_tx,
+            PendingRequest::Actor(answer_tx, target) => {
+                if let Some(target) = target.upgrade() {
+                    target.window.add_permits(1);
+                    if answer == Err(NoReply::NoActor) {
+                        target.is_gone.store(true, Ordering::Release);
+                    }
+                }
+                answer_tx
             }
-        }
+            PendingRequest::Drain(target) => {
+                if target.drains.swap(0, Ordering::AcqRel) > 1 {
+                    target.drain();
+                }
+                return;
+            }
+        };
         // The caller may have stopped waiting.
-        let _ = ask.answer.send(answer);
+        let _ = answer_tx.send(answer);
     }
 }
 
@@ -291,23 +336,27 @@ impl RemoteTarget {
         &self.peer
     }
 
-    /// Returns whether messages may still reach the actor.
-    pub(crate) fn is_usable(&self) -> bool {
-        !*self.is_gone.borrow() && self.peer.lost().is_none()
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_gone.load(Ordering::Acquire)
     }
 
     /// Sends a one-way message. The caller has acquired a permit of the window.
-    pub(crate) fn tell(&self, def: &MessageDef, payload: &[u8]) -> Result<(), LinkLost> {
+    pub(crate) fn tell(
+        &self,
+        message_type: &MessageType,
+        payload: &[u8],
+        trace: Option<TraceContext>,
+    ) -> Result<(), LinkLost> {
         let mut state = self.peer.lock();
         if let Some(reason) = &state.lost {
             return Err(LinkLost(reason.clone()));
         }
-        let message = self.peer.message_number(&mut state, def);
+        let message = self.peer.announce(&mut state, message_type, trace);
         self.unconfirmed.fetch_add(1, Ordering::AcqRel);
         let queued = self.peer.send_queue.queue(&ToHost::Tell { target: self.index, message, payload });
         if queued.is_err() {
             self.unconfirmed.fetch_sub(1, Ordering::AcqRel);
-            return Err(LinkLost("the link to it is closed".into()));
+            return Err(LinkLost::closed());
         }
         Ok(())
     }
@@ -315,30 +364,67 @@ impl RemoteTarget {
     /// Sends a request. The caller has acquired a permit of the window, which the reply releases.
     pub(crate) fn ask(
         self: &Arc<RemoteTarget>,
-        def: &MessageDef,
+        message_type: &MessageType,
         payload: &[u8],
+        trace: Option<TraceContext>,
     ) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
+        let (answer_tx, answer_rx) = oneshot::channel();
+        let (target, request) = (self.index, PendingRequest::Actor(answer_tx, Arc::downgrade(self)));
         let mut state = self.peer.lock();
-        let message = self.peer.message_number(&mut state, def);
-        let target = self.index;
-        let weak = Some(Arc::downgrade(self));
-        self.peer.send_request(&mut state, weak, |ask| ToHost::Ask { target, message, ask, payload })
+        let message = self.peer.announce(&mut state, message_type, trace);
+        self.peer.send_request(&mut state, request, |ask| ToHost::Ask { target, message, ask, payload })?;
+        Ok(answer_rx)
     }
 
-    /// Sends a flush marker, which is acknowledged once all earlier messages are handled. It consumes a permit.
-    pub(crate) fn flush_marker(self: &Arc<RemoteTarget>) -> Result<oneshot::Receiver<ReplyResult>, LinkLost> {
-        let mut state = self.peer.lock();
-        let target = self.index;
-        self.peer.send_request(&mut state, Some(Arc::downgrade(self)), |ask| ToHost::Mark { target, ask })
+    /// Waits until each earlier tell is handled, or reported as lost.
+    pub(crate) async fn flush(self: &Arc<RemoteTarget>) {
+        let Ok(permit) = self.window.acquire().await else { return };
+        let (answer_tx, answer_rx) = oneshot::channel();
+        if self.send_flush_marker(PendingRequest::Actor(answer_tx, Arc::downgrade(self))).is_ok() {
+            permit.forget();
+            let _ = answer_rx.await;
+        } else {
+            // The send queue has closed. The window closes once the lost tells are reported.
+            let _ = self.end.subscribe().wait_for(|_| self.window.is_closed()).await;
+        }
+    }
+
+    /// Keeps this value, and so its window and its link, until the tells so far are settled. Without that, dropping the
+    /// last address would close the link on queued messages. The one marker needs no permit: the other side allows one
+    /// item beyond the window.
+    pub(crate) fn drain(self: &Arc<RemoteTarget>) {
+        if self.has_unconfirmed_tells() && self.drains.fetch_add(1, Ordering::AcqRel) == 0 {
+            // A closed link has nothing left to deliver.
+            let _ = self.send_flush_marker(PendingRequest::Drain(self.clone()));
+        }
+    }
+
+    fn send_flush_marker(&self, request: PendingRequest) -> Result<(), LinkLost> {
+        self.peer.send_request(&mut self.peer.lock(), request, |ask| ToHost::Mark { target: self.index, ask })
+    }
+
+    pub(crate) fn has_unconfirmed_tells(&self) -> bool {
+        self.unconfirmed.load(Ordering::Acquire) > 0
     }
 
     /// Asks the other side to report the actor's end.
-    pub(crate) fn watch(&self) -> watch::Receiver<bool> {
+    pub(crate) fn watch(&self) {
         if !self.is_watched.swap(true, Ordering::AcqRel) {
             // Whoever waits for the actor's end also watches the link.
             let _ = self.peer.send_queue.queue(&ToHost::Watch { target: self.index });
         }
-        self.is_gone.subscribe()
+    }
+
+    /// Waits for the actor's end. `None` if the link closes first.
+    pub(crate) async fn wait_for_end(&self) -> Option<EndReason> {
+        self.watch();
+        let _ = self.end.subscribe().wait_for(|reason| reason.is_some() || self.window.is_closed()).await;
+        self.end_reason()
+    }
+
+    /// The reason for the actor's end, if it is watched and has ended.
+    pub(crate) fn end_reason(&self) -> Option<EndReason> {
+        self.end.borrow().clone()
     }
 
     /// Returns whether the link has so many messages queued that senders should wait.
@@ -362,17 +448,21 @@ impl RemoteTarget {
         settled
     }
 
-    fn add_lost_tells(&self, messages: u64, why: NoReply) {
-        if why == NoReply::NoActor {
-            self.is_gone.send_replace(true);
+    /// Reports further lost tells to this address, too.
+    pub(crate) fn report_losses_to(&self, lost: &Arc<LostTells>) {
+        let mut tellers = self.tellers.lock();
+        if tellers.len() == tellers.capacity() {
+            tellers.retain(|teller| teller.strong_count() > 0);
         }
-        let mut lost = self.lost_tells.lock();
-        let previous = lost.as_ref().map_or(0, |(messages, _)| *messages);
-        *lost = Some((previous + messages, why));
+        tellers.push(Arc::downgrade(lost));
     }
 
-    /// An upper bound on the one-way messages lost since the last call, and the reason.
-    pub(crate) fn take_lost_tells(&self) -> Option<(u64, NoReply)> {
-        self.lost_tells.lock().take()
+    fn add_lost_tells(&self, messages: u64, why: NoReply) {
+        if why == NoReply::NoActor {
+            self.is_gone.store(true, Ordering::Release);
+        }
+        if messages > 0 {
+            self.tellers.lock().iter().filter_map(Weak::upgrade).for_each(|lost| lost.add(messages, why.clone()));
+        }
     }
 }

@@ -5,11 +5,15 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use crate::hosted::HostedStatus;
+use crate::metrics::Sample;
 use crate::outgoing::SendQueue;
 use crate::wire::{MESSAGE_BYTES_MAX, NoReply, ToSender};
 
 /// Flow control callbacks: notified when a message is handled, or dropped unhandled.
 pub(crate) trait FlowControl: Send + Sync {
+    /// The status of the actor that the messages are for.
+    fn status(&self) -> &HostedStatus;
     fn handled(&self);
     fn dropped(&self);
 }
@@ -28,8 +32,14 @@ impl Receipt {
         self.0 = None;
     }
 
-    pub(crate) fn handled(mut self) {
+    pub(crate) fn status(&self) -> Option<&HostedStatus> {
+        self.0.as_deref().map(FlowControl::status)
+    }
+
+    /// Reports the end of the handler, whose start is `sample` if it was timed.
+    pub(crate) fn handled(mut self, sample: Option<Sample>) {
         if let Some(flow) = self.0.take() {
+            flow.status().stats.finish(sample);
             flow.handled();
         }
     }
@@ -55,12 +65,21 @@ impl Reply {
         Reply { ask, send_queue: Some(send_queue), receipt }
     }
 
+    pub(crate) fn status(&self) -> Option<&HostedStatus> {
+        self.receipt.as_ref()?.status()
+    }
+
+    /// Sends a handler's result.
+    pub(crate) fn answer<R: Serialize>(mut self, result: &R, sample: Option<Sample>) {
+        if let Some(receipt) = self.receipt.take() {
+            receipt.handled(sample);
+        }
+        self.send(result);
+    }
+
     pub(crate) fn send<R: Serialize>(mut self, result: &R) {
         let encoded = postcard::to_stdvec(result);
         let Some(send_queue) = self.send_queue.take() else { return };
-        if let Some(receipt) = self.receipt.take() {
-            receipt.handled();
-        }
         let ask = self.ask;
         // After the link is closed nobody waits for the answer.
         let _ = match &encoded {
@@ -76,6 +95,12 @@ impl Reply {
     }
 
     pub(crate) fn refuse(mut self, why: NoReply) {
+        self.send_refusal(why);
+    }
+
+    fn send_refusal(&mut self, why: NoReply) {
+        // The request leaves the window before the sender can use its permit again.
+        self.receipt = None;
         if let Some(send_queue) = self.send_queue.take() {
             // After the link is closed nobody waits for the answer.
             let _ = send_queue.queue(&ToSender::NoReply { ask: self.ask, why });
@@ -85,9 +110,6 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if let Some(send_queue) = self.send_queue.take() {
-            // After the link is closed nobody waits for the answer.
-            let _ = send_queue.queue(&ToSender::NoReply { ask: self.ask, why: NoReply::Stopped });
-        }
+        self.send_refusal(NoReply::Stopped);
     }
 }

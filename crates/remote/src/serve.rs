@@ -10,15 +10,23 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use starling_core::ids::NodeId;
+use starling_core::protocol::V11;
 use starling_runtime::mesh::{Link, Offence};
-use tokio::sync::watch;
 
 use crate::actors::{Actors, scope};
-use crate::hosted::HostedActor;
-use crate::message::{Handling, ReplyChannel};
+use crate::delivery::Control;
+use crate::end::{EndWatch, wait_for_end};
+use crate::hosted::{HostedActor, HostedStatus};
+use crate::layout::LAYOUT_BYTES_MAX;
+use crate::message::{Handling, LinkChannel, PeerMessageType};
 use crate::outgoing::SendQueue;
 use crate::receipt::{FlowControl, Receipt, Reply};
-use crate::wire::{CREDIT_BATCH, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost, ToSender, WINDOW};
+use crate::spans::TraceContext;
+use crate::tells::TellBatch;
+use crate::wire::{
+    ActorId, CREDIT_BATCH, LAYOUTS_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, NoReply, TARGETS_MAX, ToHost, ToSender,
+    WINDOW,
+};
 
 /// The reason why this side closes a link.
 #[derive(Debug, thiserror::Error)]
@@ -33,20 +41,18 @@ enum ProtocolError {
     WindowExceeded,
     #[error("name too long")]
     NameTooLong,
-}
-
-/// A message type as the other side has defined it.
-struct MessageType {
-    name: String,
-    version: u32,
-    schema: u64,
+    #[error("layouts of message types too large")]
+    LayoutsTooLarge,
 }
 
 /// An actor that the other side sends to.
 struct ServedTarget {
+    actor: ActorId,
     /// The reference is weak, so that senders do not keep the actor alive.
     hosted: Weak<HostedActor>,
     flow: Arc<LinkFlow>,
+    /// The tells since the last flush marker.
+    tells: Arc<TellBatch<Arc<LinkFlow>>>,
     /// For each message type, its handling by this actor, or the versions that the actor knows instead. `None` until it
     /// is looked up.
     dispatch: Vec<Option<Result<&'static Handling, Vec<u32>>>>,
@@ -54,31 +60,48 @@ struct ServedTarget {
 }
 
 /// The messages of this link that the actor has not handled yet.
-struct LinkFlow {
+pub(crate) struct LinkFlow {
     target: u32,
+    status: Arc<HostedStatus>,
     send_queue: Arc<SendQueue>,
     unhandled: AtomicU32,
+    /// The number of unanswered flush markers, which count in the window, too.
+    flush_markers: AtomicU32,
     /// The number of handled messages not yet credited to the sender.
     uncredited: AtomicU32,
 }
 
-impl FlowControl for LinkFlow {
+impl FlowControl for TellBatch<Arc<LinkFlow>> {
+    fn status(&self) -> &HostedStatus {
+        &self.flow.status
+    }
+
     fn handled(&self) {
-        self.unhandled.fetch_sub(1, Ordering::Relaxed);
-        if self.uncredited.fetch_add(1, Ordering::Relaxed) + 1 >= CREDIT_BATCH {
-            let messages = self.uncredited.swap(0, Ordering::Relaxed);
+        self.flow.unhandled.fetch_sub(1, Ordering::Relaxed);
+        if self.flow.uncredited.fetch_add(1, Ordering::Relaxed) + 1 >= CREDIT_BATCH {
+            self.flow.send_credit();
+        }
+    }
+
+    fn dropped(&self) {
+        self.flow.unhandled.fetch_sub(1, Ordering::Relaxed);
+        self.flow.report_undelivered(NoReply::Stopped);
+    }
+}
+
+impl LinkFlow {
+    pub(crate) fn unhandled(&self) -> u64 {
+        self.unhandled.load(Ordering::Relaxed).into()
+    }
+
+    fn send_credit(&self) {
+        let messages = self.uncredited.swap(0, Ordering::Relaxed);
+        if messages > 0 {
             // After the link is closed no sender waits for credit.
             let _ = self.send_queue.queue(&ToSender::Credit { target: self.target, messages });
         }
     }
 
-    fn dropped(&self) {
-        self.unhandled.fetch_sub(1, Ordering::Relaxed);
-        self.report_undelivered(NoReply::Stopped);
-    }
-}
-
-impl LinkFlow {
     /// Reports a message that was refused before it reached the actor.
     fn report_refused(&self, receipt: Receipt, why: NoReply) {
         receipt.forget();
@@ -93,11 +116,13 @@ impl LinkFlow {
 }
 
 /// Flow control for a request. It counts in the window, and its reply reports the outcome.
-struct RequestFlow(Arc<LinkFlow>);
+impl FlowControl for LinkFlow {
+    fn status(&self) -> &HostedStatus {
+        &self.status
+    }
 
-impl FlowControl for RequestFlow {
     fn handled(&self) {
-        self.0.unhandled.fetch_sub(1, Ordering::Relaxed);
+        self.unhandled.fetch_sub(1, Ordering::Relaxed);
     }
 
     fn dropped(&self) {
@@ -107,12 +132,16 @@ impl FlowControl for RequestFlow {
 
 /// Serves a link until it ends.
 pub(crate) async fn serve(link: Link, actors: Actors) {
+    let protocol = link.protocol();
     let Link { peer, tx, mut rx } = link;
     let send_queue = Arc::new(SendQueue::new());
+    send_queue.set_protocol(protocol);
     let mut served = ServedLink {
         actors,
         send_queue: send_queue.clone(),
         message_types: Vec::new(),
+        layouts_bytes: 0,
+        trace: None,
         targets: Vec::new(),
         new_watches: Vec::new(),
     };
@@ -126,18 +155,15 @@ pub(crate) async fn serve(link: Link, actors: Actors) {
                 if let Err(error) = served.handle_frame(peer, &frame) {
                     break Err(error);
                 }
-                for (target, is_gone) in served.new_watches.drain(..) {
-                    watches.push(async move {
-                        if let Some(mut is_gone) = is_gone {
-                            // An error means that the actor is gone, too.
-                            let _ = is_gone.wait_for(|is_gone| *is_gone).await;
-                        }
-                        target
-                    });
+                for (flow, end) in served.new_watches.drain(..) {
+                    watches.push(async move { (flow, wait_for_end(end).await) });
                 }
             }
-            Some(target) = watches.next(), if !watches.is_empty() => {
-                if send_queue.queue(&ToSender::Gone { target }).is_err() {
+            Some((flow, reason)) = watches.next(), if !watches.is_empty() => {
+                flow.send_credit();
+                let target = flow.target;
+                let item = if protocol >= V11 { ToSender::Ended { target, reason } } else { ToSender::Gone { target } };
+                if send_queue.queue_now(&item).is_err() {
                     break Ok(());
                 }
             }
@@ -153,10 +179,14 @@ pub(crate) async fn serve(link: Link, actors: Actors) {
 struct ServedLink {
     actors: Actors,
     send_queue: Arc<SendQueue>,
-    message_types: Vec<MessageType>,
+    message_types: Vec<PeerMessageType>,
+    /// The total size of the layouts of the message types.
+    layouts_bytes: usize,
+    /// The trace context of the next message.
+    trace: Option<TraceContext>,
     targets: Vec<ServedTarget>,
-    /// Targets whose end [`serve`] is to watch from now on. The receiver is `None` if the actor is gone already.
-    new_watches: Vec<(u32, Option<watch::Receiver<bool>>)>,
+    /// Targets whose end [`serve`] is to watch from now on.
+    new_watches: Vec<(Arc<LinkFlow>, EndWatch)>,
 }
 
 impl ServedLink {
@@ -180,49 +210,67 @@ impl ServedLink {
                 if self.message_types.len() >= MESSAGES_MAX {
                     return Err(ProtocolError::TooManyIds);
                 }
-                self.message_types.push(MessageType { name: name.to_owned(), version, schema });
+                self.message_types.push(PeerMessageType { name: name.to_owned(), version, schema, layout: None });
             }
+            ToHost::Layout { layout } => {
+                self.layouts_bytes += layout.len();
+                if layout.len() > LAYOUT_BYTES_MAX || self.layouts_bytes > LAYOUTS_BYTES_MAX {
+                    return Err(ProtocolError::LayoutsTooLarge);
+                }
+                self.message_types.last_mut().ok_or(ProtocolError::UnknownId)?.layout = Some(layout.to_vec());
+            }
+            ToHost::Trace(trace) => self.trace = Some(trace),
             ToHost::Bind { actor } => {
                 if self.targets.len() >= TARGETS_MAX {
                     return Err(ProtocolError::TooManyIds);
                 }
-                let flow = LinkFlow {
+                let hosted = self.actors.hosted(actor);
+                let flow = Arc::new(LinkFlow {
                     target: self.targets.len() as u32,
+                    status: hosted.as_ref().map_or_else(Arc::default, |hosted| hosted.status.clone()),
                     send_queue: self.send_queue.clone(),
                     unhandled: AtomicU32::new(0),
+                    flush_markers: AtomicU32::new(0),
                     uncredited: AtomicU32::new(0),
-                };
-                let hosted = self.actors.hosted(actor).map_or_else(Weak::new, |hosted| Arc::downgrade(&hosted));
+                });
+                if let Some(hosted) = &hosted {
+                    hosted.add_link(&flow);
+                }
                 self.targets.push(ServedTarget {
-                    hosted,
-                    flow: Arc::new(flow),
+                    actor,
+                    hosted: hosted.as_ref().map_or_else(Weak::new, Arc::downgrade),
+                    tells: TellBatch::new(flow.clone()),
+                    flow,
                     dispatch: Vec::new(),
                     is_watched: false,
                 });
             }
             ToHost::Tell { target, message, payload } => {
+                let trace = self.trace.take();
                 let (target, handler) = self.find(target, message)?;
-                target.count_arrival()?;
-                let receipt = Receipt::new(target.flow.clone());
+                target.count_arrival(&target.flow.unhandled)?;
+                let receipt = Receipt::new(target.tells.clone());
                 match handler {
                     Ok((hosted, handling)) => {
-                        if let Err((error, _)) = handling.deliver(&*hosted.addr, payload, ReplyChannel::Tell(receipt)) {
+                        if let Err((error, LinkChannel::Tell(receipt))) =
+                            handling.deliver(&*hosted.addr, payload, LinkChannel::Tell(receipt), trace)
+                        {
                             tracing::warn!(%peer, actor = hosted.type_name, %error, "a message cannot be decoded");
+                            target.flow.report_refused(receipt, NoReply::Decode(error.to_string()));
                         }
                     }
                     Err(why) => target.flow.report_refused(receipt, why),
                 }
             }
             ToHost::Ask { target, message, ask, payload } => {
-                let send_queue = self.send_queue.clone();
+                let (send_queue, trace) = (self.send_queue.clone(), self.trace.take());
                 let (target, handler) = self.find(target, message)?;
-                target.count_arrival()?;
-                let receipt = Receipt::new(Arc::new(RequestFlow(target.flow.clone())));
-                let reply = Reply::new(ask, send_queue, Some(receipt));
+                target.count_arrival(&target.flow.unhandled)?;
+                let reply = Reply::new(ask, send_queue, Some(Receipt::new(target.flow.clone())));
                 match handler {
                     Ok((hosted, handling)) => {
-                        if let Err((error, ReplyChannel::Ask(reply))) =
-                            handling.deliver(&*hosted.addr, payload, ReplyChannel::Ask(reply))
+                        if let Err((error, LinkChannel::Ask(reply))) =
+                            handling.deliver(&*hosted.addr, payload, LinkChannel::Ask(reply), trace)
                         {
                             reply.refuse(NoReply::Decode(error.to_string()));
                         }
@@ -231,23 +279,14 @@ impl ServedLink {
                 }
             }
             ToHost::Mark { target, ask } => {
-                let send_queue = self.send_queue.clone();
-                let target = self.targets.get(target as usize).ok_or(ProtocolError::UnknownId)?;
-                target.count_arrival()?;
-                let receipt = Receipt::new(Arc::new(RequestFlow(target.flow.clone())));
-                let reply = Reply::new(ask, send_queue, Some(receipt));
-                let hosted = target.hosted();
-                match hosted.as_ref().and_then(|hosted| Some((hosted, hosted.dispatch.any()?))) {
-                    Some((hosted, handling)) => handling.flush_marker(&*hosted.addr, reply),
-                    None => reply.refuse(NoReply::NoActor),
-                }
+                let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
+                target.count_arrival(&target.flow.flush_markers)?;
+                target.flush(Reply::new(ask, self.send_queue.clone(), None));
             }
             ToHost::Watch { target } => {
-                let index = target;
-                let target = self.targets.get_mut(index as usize).ok_or(ProtocolError::UnknownId)?;
+                let target = self.targets.get_mut(target as usize).ok_or(ProtocolError::UnknownId)?;
                 if !std::mem::replace(&mut target.is_watched, true) {
-                    let hosted = target.hosted.upgrade();
-                    self.new_watches.push((index, hosted.map(|hosted| hosted.is_gone.subscribe())));
+                    self.new_watches.push((target.flow.clone(), self.actors.table().watch_end(target.actor)));
                 }
             }
             ToHost::WhoIs { ask, name } => {
@@ -292,8 +331,7 @@ impl ServedLink {
         if target.dispatch.len() <= index {
             target.dispatch.resize_with(index + 1, || None);
         }
-        let handler = target.dispatch[index]
-            .get_or_insert_with(|| hosted.dispatch.find(&message_type.name, message_type.version, message_type.schema));
+        let handler = target.dispatch[index].get_or_insert_with(|| hosted.dispatch.find(message_type));
         let handler = match handler {
             Ok(handling) => Ok((hosted, *handling)),
             Err(known) => Err(NoReply::UnknownMessage { known: known.clone() }),
@@ -307,8 +345,24 @@ impl ServedTarget {
         self.hosted.upgrade().filter(|hosted| hosted.is_reachable())
     }
 
-    fn count_arrival(&self) -> Result<(), ProtocolError> {
-        let unhandled = self.flow.unhandled.fetch_add(1, Ordering::Relaxed);
+    /// Answers once all earlier tells are settled, and the actor has got past all earlier messages.
+    fn flush(&mut self, reply: Reply) {
+        let (hosted, flow) = (self.hosted(), self.flow.clone());
+        let is_reachable = hosted.is_some();
+        let batch = TellBatch::rotate(&mut self.tells, self.flow.clone(), move || {
+            flow.flush_markers.fetch_sub(1, Ordering::Relaxed);
+            flow.send_credit();
+            if is_reachable { reply.send(&()) } else { reply.refuse(NoReply::NoActor) }
+        });
+        if let Some(hosted) = hosted {
+            hosted.send_control(Control::FlushMarker(batch));
+        }
+    }
+
+    /// Adds a message or a flush marker to its counter.
+    fn count_arrival(&self, counter: &AtomicU32) -> Result<(), ProtocolError> {
+        let unhandled = self.flow.unhandled.load(Ordering::Relaxed) + self.flow.flush_markers.load(Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
         // The sender also counts handled messages that were not reported to it, so a correct one stays within the
         // limit.
         if unhandled > WINDOW { Err(ProtocolError::WindowExceeded) } else { Ok(()) }

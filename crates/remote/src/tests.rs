@@ -17,7 +17,8 @@ use crate::RemoteMessage;
 use crate::actors::Actors;
 use crate::addr::RemoteAddr;
 use crate::error::RemoteError;
-use crate::message::MessageDef;
+use crate::message::{MessageDef, MessageType};
+use crate::tells::LostTells;
 use crate::wire::{NoReply, ToHost, WINDOW};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -99,22 +100,30 @@ async fn a_message_of_another_version_or_shape_is_refused_by_name() {
     let (_other, sender_actors) = node(Some(&mesh)).await;
     let addr = host_actors.register("echo", Echo.start()).await.unwrap();
     let hosted = host_actors.named("echo").unwrap();
-    let target = sender_actors.target(addr.node(), hosted.id).unwrap();
-    let ask = async |def: MessageDef| target.ask(&def, &[5]).unwrap().await.unwrap();
+    // A link defines a Rust type only once, so each definition gets a link of its own.
+    let target = || sender_actors.target(addr.node(), hosted.id).unwrap();
+    let defined_as = |def| MessageType { def, ..MessageType::of::<Ping>() };
+    let ask_with = async |def, payload: &[u8]| {
+        let target = target();
+        target.ask(&defined_as(def), payload, None).unwrap().await.unwrap()
+    };
+    let ask = async |def: MessageDef| ask_with(def, &[5]).await;
     assert_eq!(ask(Ping::DEF).await, Ok(Bytes::from_static(&[5])));
     let known = NoReply::UnknownMessage { known: vec![2] };
     assert_eq!(ask(MessageDef { version: 1, ..Ping::DEF }).await, Err(known.clone()));
     assert_eq!(ask(MessageDef { schema: 1, ..Ping::DEF }).await, Err(known));
     let unknown = NoReply::UnknownMessage { known: Vec::new() };
     assert_eq!(ask(MessageDef { name: "no::Such", ..Ping::DEF }).await, Err(unknown.clone()));
-    // A tell of an unknown type is reported as lost.
-    target.window.try_acquire().unwrap().forget();
-    target.tell(&MessageDef { name: "no::Such", ..Ping::DEF }, &[5]).unwrap();
-    target.flush_marker().unwrap().await.unwrap().unwrap();
-    assert_eq!(target.take_lost_tells(), Some((1, unknown)));
     // A message with malformed bytes is refused.
-    let malformed = target.ask(&Ping::DEF, &[0xff; 12]).unwrap().await.unwrap();
+    let malformed = ask_with(Ping::DEF, &[0xff; 12]).await;
     assert!(matches!(malformed, Err(NoReply::Decode(_))), "{malformed:?}");
+    // A tell of an unknown type is reported as lost.
+    let (target, lost) = (target(), Arc::<LostTells>::default());
+    target.report_losses_to(&lost);
+    target.window.try_acquire().unwrap().forget();
+    target.tell(&defined_as(MessageDef { name: "no::Such", ..Ping::DEF }), &[5], None).unwrap();
+    target.flush().await;
+    assert_eq!(lost.take(), Some((1, unknown)));
 }
 
 #[actix::test]
@@ -135,6 +144,7 @@ async fn a_peer_that_exceeds_the_window_or_sends_malformed_frames_is_disconnecte
         item(&ToHost::Tell { target: 9, message: 0, payload: &[1] }),
         item(&ToHost::Tell { target: 0, message: 9, payload: &[1] }),
         item(&ToHost::Watch { target: 4_000_000_000 }),
+        item(&ToHost::Layout { layout: &vec![0; crate::layout::LAYOUT_BYTES_MAX + 1] }),
         item(&ToHost::Group { ask: 0, name: &"x".repeat(1000) }),
         // All of these arrive before the actor handles the first one, since it runs on the same thread.
         tell.repeat(WINDOW as usize + 2),

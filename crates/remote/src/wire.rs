@@ -4,6 +4,9 @@
 use serde::{Deserialize, Serialize};
 use starling_core::directory::Incarnation;
 
+use crate::end::EndReason;
+use crate::spans::TraceContext;
+
 /// The largest size of an encoded message or result, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The largest length of a name, in bytes.
@@ -17,8 +20,10 @@ pub(crate) const CREDIT_BATCH: u32 = 512;
 pub(crate) const TARGETS_MAX: usize = 65_536;
 /// The largest number of message types on one link.
 pub(crate) const MESSAGES_MAX: usize = 4_096;
-/// The largest number of members of a group that one node reports.
-pub(crate) const MEMBERS_MAX: usize = 10_000;
+/// The largest total size of the layouts of one link's message types, in bytes.
+pub(crate) const LAYOUTS_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The number of members of a group after which a node of protocol 10 ends its list.
+pub(crate) const V10_MEMBERS_MAX: usize = 10_000;
 
 /// A random id for one registration of an actor. A message with a stale id is not delivered.
 pub(crate) type ActorId = u64;
@@ -45,7 +50,7 @@ pub(crate) enum ToHost<'a> {
         #[serde(with = "serde_bytes_ref")]
         payload: &'a [u8],
     },
-    /// Requests an answer once all earlier messages are handled.
+    /// Requests an answer once all earlier tells are handled.
     Mark { target: u32, ask: u32 },
     /// Requests a report when the actor is gone.
     Watch { target: u32 },
@@ -65,6 +70,13 @@ pub(crate) enum ToHost<'a> {
     LatestSnapshot { ask: u32, name: &'a str, spec: Option<u64> },
     /// Deletes the snapshot of this actor with this spec.
     DropSnapshot { ask: u32, name: &'a str, spec: u64 },
+    /// Gives the encoded layout of the message type that was defined last. Since protocol 11.
+    Layout {
+        #[serde(with = "serde_bytes_ref")]
+        layout: &'a [u8],
+    },
+    /// Gives the trace context of the next `Tell` or `Ask`. Since protocol 11.
+    Trace(TraceContext),
 }
 
 /// The version of a spawned actor's snapshot. Of two versions with the same spec the later one is greater.
@@ -96,6 +108,8 @@ pub(crate) enum ToSender<'a> {
     Undelivered { target: u32, messages: u32, why: NoReply },
     /// The actor is gone.
     Gone { target: u32 },
+    /// Replaces `Gone` since protocol 11.
+    Ended { target: u32, reason: EndReason },
 }
 
 /// The reason why a request has no answer.

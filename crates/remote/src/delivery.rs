@@ -1,0 +1,188 @@
+//! The envelope of a message in an actor's mailbox, and the run of its handler.
+//!
+//! A message is handled once its handler has a result, so for an asynchronous handler once its future has ended. Until
+//! then it counts in the sender's window.
+
+use std::any::{Any, TypeId};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+
+use actix::dev::MessageResponse;
+use actix::fut::wrap_future;
+use actix::{Actor, AsyncContext, Context, Handler, Message, MessageResult, ResponseActFuture, ResponseFuture};
+use serde::Serialize;
+use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
+use tracing::{Instrument, Span};
+
+use crate::end::{EndReason, PanicObserver};
+use crate::hosted::HostedStatus;
+use crate::message::{Accepts, RemoteMessage};
+use crate::metrics::Sample;
+use crate::receipt::{FlowControl, Receipt, Reply};
+use crate::spans::{InstrumentedActorFuture, TraceContext, handler_span};
+
+/// An envelope: a message for an actor, with the reply channel to its sender.
+pub struct Delivered<M: RemoteMessage>(Delivery<M>);
+
+enum Delivery<M: RemoteMessage> {
+    Message(M, ReplyChannel<M::Result>, Option<Box<TraceContext>>),
+    Control(Control),
+}
+
+/// An item of the node itself in an actor's mailbox.
+pub(crate) enum Control {
+    /// Holds a [batch](crate::tells::TellBatch) until the actor has got past all earlier messages.
+    FlushMarker(Arc<dyn FlowControl>),
+    Observe(PanicObserver),
+}
+
+/// Where the outcome of a message goes. Dropping it reports that the message was not handled.
+pub(crate) enum ReplyChannel<R> {
+    /// The message has no answer.
+    Tell(Receipt),
+    /// The sender waits on this node.
+    LocalAsk(Receipt, oneshot::Sender<R>),
+    /// The sender waits on another node.
+    Ask(Reply),
+}
+
+impl<M: RemoteMessage> Message for Delivered<M> {
+    type Result = ();
+}
+
+impl<M: RemoteMessage> Delivered<M> {
+    pub(crate) fn new(message: M, channel: ReplyChannel<M::Result>, trace: Option<TraceContext>) -> Delivered<M> {
+        Delivered(Delivery::Message(message, channel, trace.map(Box::new)))
+    }
+
+    pub(crate) fn control(control: Control) -> Delivered<M> {
+        Delivered(Delivery::Control(control))
+    }
+
+    /// Makes the actor handle the message. Only the generated [`Handler`] calls this.
+    #[doc(hidden)]
+    pub fn hand_to<A: Accepts<M>>(self, actor: &mut A, context: &mut Context<A>) {
+        match self.0 {
+            Delivery::Message(message, channel, trace) => run_handler(actor, context, message, channel, trace),
+            Delivery::Control(Control::FlushMarker(batch)) => drop(batch),
+            Delivery::Control(Control::Observe(observer)) => {
+                context.spawn(wrap_future(observer.run()));
+            }
+        }
+    }
+}
+
+fn run_handler<A: Accepts<M>, M: RemoteMessage>(
+    actor: &mut A,
+    context: &mut Context<A>,
+    message: M,
+    channel: ReplyChannel<M::Result>,
+    trace: Option<Box<TraceContext>>,
+) {
+    let status = channel.status();
+    let span = trace.map(|parent| handler_span(*parent, status.map(|status| &*status.name), M::DEF.name));
+    let _entered = span.as_ref().map(Span::enter);
+    let sample = status.and_then(|status| status.stats.start());
+    let outcome = catch_unwind(AssertUnwindSafe(|| <A as Handler<M>>::handle(actor, message, context)));
+    let mut response = outcome.unwrap_or_else(|panic| {
+        if let Some(status) = status {
+            status.set_end_reason(EndReason::from_panic(&*panic));
+        }
+        resume_unwind(panic)
+    });
+    // These responses are the result itself, so no channel has to be allocated to learn when it is there.
+    let response_type = TypeId::of::<<A as Handler<M>>::Result>();
+    let is_result = response_type == TypeId::of::<M::Result>() || response_type == TypeId::of::<MessageResult<M>>();
+    match channel {
+        ReplyChannel::Tell(receipt) if is_result => {
+            response.handle(context, None);
+            receipt.handled(sample);
+        }
+        ReplyChannel::LocalAsk(receipt, result_tx) if is_result => {
+            receipt.handled(sample);
+            response.handle(context, Some(result_tx));
+        }
+        channel => {
+            if let Some(span) = &span {
+                instrument::<A, M::Result>(&mut response, span);
+            }
+            let (result_tx, mut result_rx) = oneshot::channel();
+            response.handle(context, Some(result_tx));
+            match (result_rx.try_recv(), channel) {
+                (Ok(result), channel) => channel.complete(result, sample),
+                (Err(TryRecvError::Empty), channel) => {
+                    let handler = AsyncHandler { result_rx, channel: Some(channel), sample, _span: span.clone() };
+                    drop(actix::spawn(handler.wait()));
+                }
+                // A custom response has dropped the sender. That is a loss only for someone who waits for the answer.
+                (Err(TryRecvError::Closed), ReplyChannel::Tell(receipt)) => receipt.handled(sample),
+                (Err(TryRecvError::Closed), _) => {}
+            }
+        }
+    }
+}
+
+/// Makes a response's future run inside the span. actix's other asynchronous responses keep their futures private.
+fn instrument<A: Actor, R: 'static>(response: &mut dyn Any, span: &Span) {
+    if let Some(slot) = response.downcast_mut::<ResponseFuture<R>>() {
+        let future = std::mem::replace(slot, Box::pin(std::future::pending()));
+        *slot = Box::pin(future.instrument(span.clone()));
+    } else if let Some(slot) = response.downcast_mut::<ResponseActFuture<A, R>>() {
+        let future = std::mem::replace(slot, Box::pin(wrap_future(std::future::pending())));
+        *slot = Box::pin(InstrumentedActorFuture { future, span: span.clone() });
+    }
+}
+
+impl<R: Serialize> ReplyChannel<R> {
+    fn status(&self) -> Option<&HostedStatus> {
+        match self {
+            ReplyChannel::Tell(receipt) | ReplyChannel::LocalAsk(receipt, _) => receipt.status(),
+            ReplyChannel::Ask(reply) => reply.status(),
+        }
+    }
+
+    fn complete(self, result: R, sample: Option<Sample>) {
+        match self {
+            ReplyChannel::Tell(receipt) => receipt.handled(sample),
+            ReplyChannel::LocalAsk(receipt, result_tx) => {
+                receipt.handled(sample);
+                // The caller may have stopped waiting.
+                drop(result_tx.send(result));
+            }
+            ReplyChannel::Ask(reply) => reply.answer(&result, sample),
+        }
+    }
+}
+
+/// An asynchronous handler whose future has not ended.
+struct AsyncHandler<R: Serialize> {
+    result_rx: oneshot::Receiver<R>,
+    /// `None` once the result is passed on.
+    channel: Option<ReplyChannel<R>>,
+    sample: Option<Sample>,
+    _span: Option<Span>,
+}
+
+impl<R: Serialize> AsyncHandler<R> {
+    async fn wait(mut self) {
+        if let Ok(result) = (&mut self.result_rx).await {
+            self.complete(result);
+        }
+    }
+
+    fn complete(&mut self, result: R) {
+        if let Some(channel) = self.channel.take() {
+            channel.complete(result, self.sample.take());
+        }
+    }
+}
+
+impl<R: Serialize> Drop for AsyncHandler<R> {
+    /// The actor's arbiter may stop between the end of the handler and the next poll of this task.
+    fn drop(&mut self) {
+        if let Ok(result) = self.result_rx.try_recv() {
+            self.complete(result);
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! A deserializer that follows one path into a type, notes what the type asks for there, and fails.
+//!
+//! It jumps to a field by its name, and to a map's value without a key. So it builds no value, and no validation can
+//! stop it. Only the earlier elements of a tuple cannot be skipped: they get placeholder values.
+
+use std::any::type_name;
+use std::cell::OnceCell;
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde::de::value::{StrDeserializer, U32Deserializer};
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
+
+use super::Shape;
+
+/// The deserializer of a placeholder value. The depth ends the recursion of a type whose first variant contains itself.
+const PLACEHOLDER: Probe<'static> = Probe::Placeholder { depth: 16 };
+
+/// A step from a type to one inside it.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    /// The element or variant at this position. A map has its key at 0 and its value at 1.
+    Child(usize),
+    /// The field at this position, which is reached by its name.
+    Field(usize),
+}
+
+/// The type at the end of a path.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct Discovery {
+    pub(super) shape: Shape,
+    pub(super) identity: Option<Identity>,
+}
+
+/// The name of a struct or enum, and the path of its visitor, which includes generic arguments. The path depends on the
+/// compiler, so it is never sent.
+type Identity = (&'static str, &'static str);
+
+/// The type at the end of a path into `T`. `None` if the path cannot be followed.
+pub(super) fn probe<T: DeserializeOwned>(path: &[Step]) -> Option<Discovery> {
+    let discovery = OnceCell::new();
+    // A custom impl may panic on a placeholder.
+    let _ = catch_unwind(AssertUnwindSafe(|| drop(T::deserialize(Probe::Follow { path, discovery: &discovery }))));
+    discovery.into_inner()
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the probe of a type's layout has ended")]
+struct ProbeEnded;
+
+impl de::Error for ProbeEnded {
+    fn custom<T: Display>(_: T) -> ProbeEnded {
+        ProbeEnded
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Probe<'a> {
+    Follow { path: &'a [Step], discovery: &'a OnceCell<Discovery> },
+    Placeholder { depth: u32 },
+}
+
+impl<'a> Probe<'a> {
+    /// Enters a type. Returns the step to take, which a placeholder lacks, and the deserializer for what is inside.
+    fn enter(
+        self,
+        identity: Option<Identity>,
+        shape: &dyn Fn() -> Shape,
+    ) -> Result<(Option<Step>, Probe<'a>), ProbeEnded> {
+        match self {
+            Probe::Follow { path: [], discovery } => {
+                discovery.get_or_init(|| Discovery { shape: shape(), identity });
+                Err(ProbeEnded)
+            }
+            Probe::Follow { path: [step, path @ ..], discovery } => {
+                Ok((Some(*step), Probe::Follow { path, discovery }))
+            }
+            Probe::Placeholder { depth: 0 } => Err(ProbeEnded),
+            Probe::Placeholder { depth } => Ok((None, Probe::Placeholder { depth: depth - 1 })),
+        }
+    }
+
+    fn enter_primitive(self, name: &str) -> Result<(), ProbeEnded> {
+        self.enter(None, &|| Shape::Primitive(name.to_owned())).map(drop)
+    }
+
+    fn visit_tuple<'de, V: Visitor<'de>>(
+        self,
+        identity: Option<Identity>,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        let (step, inner) = self.enter(identity, &|| Shape::Tuple(len as u64))?;
+        visitor.visit_seq(Elements::new(step, inner, len))
+    }
+
+    fn visit_struct<'de, V: Visitor<'de>>(
+        self,
+        identity: Option<Identity>,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        match self.enter(identity, &|| Shape::Struct(to_strings(fields)))? {
+            (Some(Step::Field(position)), value) => {
+                visitor.visit_map(Field { name: fields.get(position).copied(), value })
+            }
+            (step, inner) => visitor.visit_seq(Elements::new(step, inner, fields.len())),
+        }
+    }
+}
+
+fn to_strings(names: &[&str]) -> Vec<String> {
+    names.iter().map(|&name| name.to_owned()).collect()
+}
+
+macro_rules! primitives {
+    ($($method:ident: $name:literal => $visit:ident($($placeholder:expr)?),)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeEnded> {
+            self.enter_primitive($name)?;
+            visitor.$visit($($placeholder)?)
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for Probe<'_> {
+    type Error = ProbeEnded;
+
+    // The placeholders are those that common types accept: `NonZero`, numbers as text, UUIDs.
+    primitives! {
+        deserialize_bool: "bool" => visit_bool(false),
+        deserialize_i8: "i8" => visit_i8(1),
+        deserialize_i16: "i16" => visit_i16(1),
+        deserialize_i32: "i32" => visit_i32(1),
+        deserialize_i64: "i64" => visit_i64(1),
+        deserialize_i128: "i128" => visit_i128(1),
+        deserialize_u8: "u8" => visit_u8(1),
+        deserialize_u16: "u16" => visit_u16(1),
+        deserialize_u32: "u32" => visit_u32(1),
+        deserialize_u64: "u64" => visit_u64(1),
+        deserialize_u128: "u128" => visit_u128(1),
+        deserialize_f32: "f32" => visit_f32(1.0),
+        deserialize_f64: "f64" => visit_f64(1.0),
+        deserialize_char: "char" => visit_char('1'),
+        deserialize_str: "string" => visit_str("1"),
+        deserialize_string: "string" => visit_str("1"),
+        deserialize_bytes: "bytes" => visit_bytes(&[1; 16]),
+        deserialize_byte_buf: "bytes" => visit_bytes(&[1; 16]),
+        deserialize_unit: "unit" => visit_unit(),
+        // Postcard does not support these.
+        deserialize_any: "any" => visit_unit(),
+        deserialize_identifier: "any" => visit_unit(),
+        deserialize_ignored_any: "any" => visit_unit(),
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value, ProbeEnded> {
+        self.deserialize_unit(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeEnded> {
+        match self.enter(None, &|| Shape::Option)? {
+            (Some(_), inner) => visitor.visit_some(inner),
+            (None, _) => visitor.visit_none(),
+        }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        let (_, inner) = self.enter(Some((name, type_name::<V>())), &|| Shape::Newtype)?;
+        visitor.visit_newtype_struct(inner)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeEnded> {
+        let (step, inner) = self.enter(None, &|| Shape::Seq)?;
+        visitor.visit_seq(Elements::new(step, inner, 0))
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, ProbeEnded> {
+        self.visit_tuple(None, len, visitor)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        self.visit_tuple(Some((name, type_name::<V>())), len, visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeEnded> {
+        let (step, inner) = self.enter(None, &|| Shape::Map)?;
+        visitor.visit_map(Entry { step, inner })
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        self.visit_struct(Some((name, type_name::<V>())), fields, visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        let (step, content) = self.enter(Some((name, type_name::<V>())), &|| Shape::Enum(to_strings(variants)))?;
+        let index = if let Some(Step::Child(position)) = step { position as u32 } else { 0 };
+        visitor.visit_enum(Variant { index, content })
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+}
+
+/// A sequence of placeholders, and then the element on the path, if there is a path.
+struct Elements<'a> {
+    placeholders: usize,
+    placeholder: Probe<'a>,
+    last: Option<Probe<'a>>,
+}
+
+impl<'a> Elements<'a> {
+    fn new(step: Option<Step>, inner: Probe<'a>, len: usize) -> Elements<'a> {
+        match step {
+            Some(Step::Child(position) | Step::Field(position)) => {
+                Elements { placeholders: position, placeholder: PLACEHOLDER, last: Some(inner) }
+            }
+            None => Elements { placeholders: len, placeholder: inner, last: None },
+        }
+    }
+}
+
+impl<'de> SeqAccess<'de> for Elements<'_> {
+    type Error = ProbeEnded;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, ProbeEnded> {
+        let next = if self.placeholders > 0 { Some(self.placeholder) } else { self.last.take() };
+        self.placeholders = self.placeholders.saturating_sub(1);
+        next.map(|element| seed.deserialize(element)).transpose()
+    }
+}
+
+/// A struct with only one of its fields.
+struct Field<'a> {
+    name: Option<&'static str>,
+    value: Probe<'a>,
+}
+
+impl<'de> MapAccess<'de> for Field<'_> {
+    type Error = ProbeEnded;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, ProbeEnded> {
+        self.name.take().map(|name| seed.deserialize(StrDeserializer::new(name))).transpose()
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, ProbeEnded> {
+        seed.deserialize(self.value)
+    }
+}
+
+/// A map with one entry if there is a step, and otherwise an empty one.
+struct Entry<'a> {
+    step: Option<Step>,
+    inner: Probe<'a>,
+}
+
+impl<'de> MapAccess<'de> for Entry<'_> {
+    type Error = ProbeEnded;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, ProbeEnded> {
+        let key = self.step.take().map(|step| if matches!(step, Step::Child(0)) { self.inner } else { PLACEHOLDER });
+        key.map(|key| seed.deserialize(key)).transpose()
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, ProbeEnded> {
+        seed.deserialize(self.inner)
+    }
+
+    fn next_entry_seed<K: DeserializeSeed<'de>, V: DeserializeSeed<'de>>(
+        &mut self,
+        key: K,
+        value: V,
+    ) -> Result<Option<(K::Value, V::Value)>, ProbeEnded> {
+        match self.step.take() {
+            Some(Step::Child(0)) => key.deserialize(self.inner).and(Err(ProbeEnded)),
+            Some(_) => value.deserialize(self.inner).and(Err(ProbeEnded)),
+            None => Ok(None),
+        }
+    }
+}
+
+struct Variant<'a> {
+    index: u32,
+    content: Probe<'a>,
+}
+
+impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
+    type Error = ProbeEnded;
+    type Variant = Probe<'a>;
+
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Probe<'a>), ProbeEnded> {
+        Ok((seed.deserialize(U32Deserializer::<ProbeEnded>::new(self.index))?, self.content))
+    }
+}
+
+impl<'de> VariantAccess<'de> for Probe<'_> {
+    type Error = ProbeEnded;
+
+    fn unit_variant(self) -> Result<(), ProbeEnded> {
+        self.enter_primitive("unit")
+    }
+
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, ProbeEnded> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, ProbeEnded> {
+        self.visit_tuple(None, len, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, ProbeEnded> {
+        self.visit_struct(None, fields, visitor)
+    }
+}

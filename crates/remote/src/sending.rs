@@ -1,0 +1,207 @@
+//! The three ways to send a message, for addresses and recipients: wait for the answer, for capacity, or not at all.
+
+use std::any::type_name;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{TryAcquireError, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::actors::scope;
+use crate::delivery::{Delivered, ReplyChannel};
+use crate::error::{Refused, RemoteError};
+use crate::hosted::HostedActor;
+use crate::message::{EnqueueFn, MessageType, RemoteMessage};
+use crate::peer::{LinkLost, RemoteTarget, ReplyResult};
+use crate::receipt::Receipt;
+use crate::route::{Address, LOOKUP_RETRY_INTERVAL, Purpose, Route};
+use crate::spans::{TraceContext, send_span};
+use crate::wire::{MESSAGE_BYTES_MAX, NoReply, WINDOW};
+
+/// The default time limit for an answer.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Finds the function that puts a message into a local actor's mailbox. `None` if the actor does not accept it.
+pub(crate) type FindEnqueue = fn(&HostedActor) -> Option<EnqueueFn>;
+
+impl Address {
+    pub(crate) async fn tell<M: RemoteMessage>(&self, message: M, find: FindEnqueue) -> Result<(), RemoteError> {
+        match self.route(Purpose::Tell).await? {
+            Route::Local(hosted) => {
+                let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
+                hosted.local.acquire().await;
+                self.tell_local(&hosted, enqueue, message);
+            }
+            Route::Remote(target) => {
+                if target.is_congested() {
+                    target.wait_until_uncongested().await;
+                }
+                let permit = target.window.acquire().await.map_err(|_| self.link_error(&target))?;
+                self.tell_remote(&target, &message)?;
+                permit.forget();
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn do_send<M: RemoteMessage>(self: &Arc<Self>, message: M, find: FindEnqueue) -> Result<(), Refused<M>> {
+        let full_error = || RemoteError::Full { actor: self.label(), window: WINDOW };
+        let queued = match self.try_route() {
+            Ok(Route::Local(hosted)) => match find(&hosted) {
+                Some(enqueue) if hosted.local.try_acquire() => {
+                    self.tell_local(&hosted, enqueue, message);
+                    return Ok(());
+                }
+                Some(_) => Err(full_error()),
+                None => Err(self.unknown_message_error::<M>(Vec::new())),
+            },
+            Ok(Route::Remote(target)) => match target.window.try_acquire() {
+                Ok(_) if target.is_congested() => Err(full_error()),
+                Ok(permit) => self.tell_remote(&target, &message).map(|()| permit.forget()),
+                Err(TryAcquireError::NoPermits) => Err(full_error()),
+                Err(TryAcquireError::Closed) => Err(self.link_error(&target)),
+            },
+            Err(error) => Err(error),
+        };
+        queued.map_err(|error| Refused { message, error })
+    }
+
+    /// The caller has acquired a permit of the actor's window.
+    fn tell_local<M: RemoteMessage>(&self, hosted: &HostedActor, enqueue: EnqueueFn, message: M) {
+        let channel = ReplyChannel::Tell(self.local_receipt(hosted));
+        enqueue(&*hosted.addr, &mut Some(Delivered::new(message, channel, self.trace_tell::<M>())));
+    }
+
+    /// The caller has acquired a permit of the actor's window.
+    fn tell_remote<M: RemoteMessage>(&self, target: &RemoteTarget, message: &M) -> Result<(), RemoteError> {
+        let trace = self.trace_tell::<M>();
+        let queued = with_encoded(message, |payload| target.tell(&MessageType::of::<M>(), payload, trace))?;
+        queued.map_err(|lost| self.node_lost_error(lost))
+    }
+
+    fn trace_tell<M: RemoteMessage>(&self) -> Option<TraceContext> {
+        send_span(self.name.as_deref(), M::DEF.name).map(|(_, trace)| trace)
+    }
+
+    pub(crate) async fn ask<M: RemoteMessage>(
+        &self,
+        message: M,
+        deadline: Duration,
+        find: FindEnqueue,
+    ) -> Result<M::Result, RemoteError> {
+        let expires_at = Instant::now() + deadline;
+        let mut message = Some(message);
+        // The span lasts until the answer.
+        let (_span, trace) = send_span(self.name.as_deref(), M::DEF.name).unzip();
+        loop {
+            match timeout_at(expires_at, self.ask_once(&mut message, find, trace)).await {
+                Ok(Err(RemoteError::NotHeld { .. } | RemoteError::Stopped { .. } | RemoteError::NodeLost { .. }))
+                    if self.name.is_some()
+                        && message.is_some()
+                        && Instant::now() + LOOKUP_RETRY_INTERVAL < expires_at => {}
+                Ok(outcome) => return outcome,
+                Err(_) => return Err(RemoteError::Deadline { actor: self.label(), deadline }),
+            }
+            // The message was not sent, so the name's next holder gets it.
+            sleep(LOOKUP_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Sends the message and waits for the answer. Takes the message out of `message` once it may have reached the
+    /// actor.
+    pub(crate) async fn ask_once<M: RemoteMessage>(
+        &self,
+        message: &mut Option<M>,
+        find: FindEnqueue,
+        trace: Option<TraceContext>,
+    ) -> Result<M::Result, RemoteError> {
+        match self.route(Purpose::Ask).await? {
+            Route::Local(hosted) => {
+                let enqueue = find(&hosted).ok_or_else(|| self.unknown_message_error::<M>(Vec::new()))?;
+                hosted.local.acquire().await;
+                let receipt = Receipt::new(hosted.local.clone());
+                let Some(message) = message.take() else { return Err(self.stopped_error()) };
+                let (reply_tx, reply_rx) = oneshot::channel();
+                let channel = ReplyChannel::LocalAsk(receipt, reply_tx);
+                enqueue(&*hosted.addr, &mut Some(Delivered::new(message, channel, trace)));
+                drop(hosted);
+                reply_rx.await.map_err(|_| self.stopped_error())
+            }
+            Route::Remote(target) => {
+                let permit = target.window.acquire().await.map_err(|_| self.link_error(&target))?;
+                let Some(request) = message.take() else { return Err(self.stopped_error()) };
+                let sent = with_encoded(&request, |payload| target.ask(&MessageType::of::<M>(), payload, trace))?;
+                let reply_rx = match sent {
+                    Ok(reply_rx) => reply_rx,
+                    Err(lost) => {
+                        *message = Some(request);
+                        return Err(self.node_lost_error(lost));
+                    }
+                };
+                permit.forget();
+                let Ok(answer) = target.peer().poller.wait(reply_rx).await else {
+                    if !target.peer().was_open() {
+                        *message = Some(request);
+                    }
+                    return Err(self.link_error(&target));
+                };
+                if answer == Err(NoReply::NoActor) {
+                    *message = Some(request);
+                }
+                self.decode_answer::<M>(answer)
+            }
+        }
+    }
+
+    /// Addresses inside the answer belong to the same node as this address.
+    fn decode_answer<M: RemoteMessage>(&self, answer: ReplyResult) -> Result<M::Result, RemoteError> {
+        let decode_error = |message| RemoteError::Decode { type_name: type_name::<M>(), message };
+        match answer {
+            Ok(payload) => scope(self.actors()?, || postcard::from_bytes(&payload))
+                .map_err(|error| decode_error(error.to_string())),
+            Err(NoReply::Stopped | NoReply::NoActor) => Err(self.stopped_error()),
+            Err(NoReply::UnknownMessage { known }) => Err(self.unknown_message_error::<M>(known)),
+            Err(NoReply::Decode(message)) => Err(decode_error(message)),
+            Err(NoReply::Encode(message)) => Err(RemoteError::Encode { type_name: type_name::<M::Result>(), message }),
+            Err(NoReply::TooLarge { size }) => Err(RemoteError::TooLarge { size, max: MESSAGE_BYTES_MAX as u64 }),
+        }
+    }
+
+    fn unknown_message_error<M: RemoteMessage>(&self, known: Vec<u32>) -> RemoteError {
+        RemoteError::UnknownMessage { actor: self.label(), message: M::DEF.name, version: M::DEF.version, known }
+    }
+
+    fn link_error(&self, target: &RemoteTarget) -> RemoteError {
+        let lost = target.peer().lost().unwrap_or_else(LinkLost::closed);
+        self.check_lost_tells().err().unwrap_or_else(|| self.node_lost_error(lost))
+    }
+}
+
+/// Encodes a message and passes the bytes to `send`, unless they exceed the limit.
+fn with_encoded<M: RemoteMessage, R>(message: &M, send: impl FnOnce(&[u8]) -> R) -> Result<R, RemoteError> {
+    thread_local! {
+        /// A buffer that all messages of this thread reuse.
+        static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    }
+    /// Larger buffers are freed after use.
+    const SCRATCH_BYTES_MAX: usize = 64 * 1024;
+
+    // A message's `Serialize` may send other messages, so the buffer is taken out meanwhile.
+    let mut buffer = SCRATCH.take();
+    buffer.clear();
+    let buffer = match postcard::to_extend(message, buffer) {
+        Ok(buffer) => buffer,
+        Err(error) => {
+            return Err(RemoteError::Encode { type_name: type_name::<M>(), message: error.to_string() });
+        }
+    };
+    if buffer.len() > MESSAGE_BYTES_MAX {
+        return Err(RemoteError::TooLarge { size: buffer.len() as u64, max: MESSAGE_BYTES_MAX as u64 });
+    }
+    let sent = send(&buffer);
+    if buffer.capacity() <= SCRATCH_BYTES_MAX {
+        SCRATCH.set(buffer);
+    }
+    Ok(sent)
+}
