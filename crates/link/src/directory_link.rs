@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{ActorSpec, Answer, Ask, FromNode, GRACE_US, Incarnation, NodeInfo, ToNode};
 use starling_core::ids::Term;
-use starling_remote::{Actors, Directory};
+use starling_remote::{Actors, Directory, EndReason};
 use starling_runtime::mesh::{Link, Mesh, Role};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -228,9 +228,7 @@ impl DirectoryLink {
                 }
             },
             ToNode::Stop { name, actor, is_over } => {
-                if !is_over {
-                    actors.set_end_reason(actor, starling_remote::EndReason::NameLost);
-                }
+                actors.set_end_reason(actor, if is_over { EndReason::Stopped } else { EndReason::NameLost });
                 let was_spawned = self.shared.spawner().is_some_and(|spawner| spawner.stop(&name, actor, is_over));
                 if !was_spawned {
                     tracing::warn!(name, "another actor holds the name: this node stops hosting its own");

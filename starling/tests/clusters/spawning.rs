@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use starling::actix::{Actor, ActorContext, Addr, Arbiter, Context, Handler, Message, ResponseFuture};
 use starling::core::ids::NodeId;
 use starling::{
-    ActorEnv, ActorState, ActorStatus, ActorsError, BoxError, Cluster, Ended, Node, NodeRole, Placement, RegisterError,
-    RemoteActor, RemoteError, RemoteMessage, Restart, Snapshot, SpawnError,
+    ActorEnv, ActorState, ActorStatus, ActorsError, BoxError, Cluster, EndReason, Ended, Node, NodeRole, Placement,
+    RegisterError, RemoteActor, RemoteError, RemoteMessage, Restart, Snapshot, SpawnError,
 };
 
 use crate::common::{connect, eventually, node, with_timeout};
@@ -220,6 +220,7 @@ async fn a_spawned_actor_is_placed_on_a_node_and_found_by_name() {
     assert_eq!((listed[0].state, listed[0].restarts, &listed[0].node_name), (ActorState::Running, 0, &Some(node_name)));
     with_timeout(cluster.stop_actor("hits")).await.unwrap();
     assert_eq!(with_timeout(counter.ended()).await, Ok(Ended::Stopped));
+    assert_eq!(with_timeout(counter.end_reason()).await, Ok(EndReason::Stopped));
     let expired = with_timeout(counter.send(Add(1)).deadline(Duration::from_millis(300))).await.unwrap_err();
     assert!(matches!(expired, RemoteError::NotHeld { .. } | RemoteError::Deadline { .. }), "{expired}");
     let refused = with_timeout(cluster.stop_actor("hits")).await.unwrap_err();
@@ -267,9 +268,10 @@ async fn a_panicking_actor_is_restarted_up_to_the_restart_limit() {
     for restarts in 1..=2 {
         assert_eq!(with_timeout(counter.send(Add(1))).await, Ok(6), "a restart resets the state");
         let watched = with_timeout(nodes[2].lookup::<Counter>("hits")).await.unwrap();
-        let ended = tokio::spawn(async move { watched.ended().await });
+        let ended = tokio::spawn(async move { (watched.ended().await, watched.end_reason().await) });
         assert!(matches!(with_timeout(counter.send(End::Panic)).await, Err(RemoteError::Stopped { .. })));
-        assert_eq!(with_timeout(ended).await.unwrap(), Ok(Ended::Stopped));
+        let ended = with_timeout(ended).await.unwrap();
+        assert!(matches!(ended, (Ok(Ended::Stopped), Ok(EndReason::Panicked { message: Some(_) }))), "{ended:?}");
         // The address follows the name to the new actor.
         assert_eq!(with_timeout(counter.send(Add(0))).await, Ok(5));
         assert_eq!(counter.node(), host_id, "it stays on its node");

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_core::directory::{
     ActorSpec, End, FromNode, Incarnation, Restart, SPAWNED_ON_NODE_MAX, STATE_UNAVAILABLE,
 };
-use starling_remote::Actors;
+use starling_remote::{Actors, EndReason};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -223,6 +223,7 @@ impl ActorSpawner for Spawner {
                 return;
             }
             if local_actor.incarnation < incarnation {
+                local_actor.actor.into_iter().for_each(|actor| actors.set_end_reason(actor, EndReason::NameLost));
                 local_actor.stop.send_replace(true);
                 drop(state);
                 started(Err("an earlier actor of this name has not ended yet on this node".to_owned()));
@@ -262,12 +263,21 @@ async fn run(
     created_tx: oneshot::Sender<Result<u64, String>>,
     end_tx: oneshot::Sender<End>,
 ) {
+    let (actors, stop) = (init.actors.clone(), init.stop.clone());
     let start_result = catch_unwind(AssertUnwindSafe(|| def.start(init)));
     // The receivers are gone if the node has stopped.
     match start_result {
-        Ok(Ok(StartedActor { actor, running })) => {
+        Ok(Ok(StartedActor { actor, mut running })) => {
             let _ = created_tx.send(Ok(actor));
-            let outcome = AssertUnwindSafe(running).catch_unwind().await;
+            let outcome = AssertUnwindSafe(&mut running).catch_unwind().await;
+            match &outcome {
+                Err(panic) => actors.set_end_reason(actor, EndReason::from_panic(&**panic)),
+                // Other requests to stop have noted their own reasons.
+                Ok(()) if *stop.borrow() => actors.set_end_reason(actor, EndReason::NodeShutdown),
+                Ok(()) => {}
+            }
+            // This closes the mailbox, and watchers then get the reason.
+            drop(running);
             let _ = end_tx.send(if outcome.is_err() { End::Panicked } else { End::Stopped });
         }
         Ok(Err(error)) => drop(created_tx.send(Err(describe(&*error)))),
