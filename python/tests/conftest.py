@@ -60,6 +60,18 @@ def client() -> Iterator[Client]:
 
 
 @pytest.fixture
+def native_frames(client: Client) -> Iterator[None]:
+    """Data frames of any size use the engine of the module's client, and `outcomes` is empty."""
+    import dask
+
+    from starling._frames.compute import outcomes
+
+    outcomes.clear()
+    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
+        yield
+
+
+@pytest.fixture
 def sql(client: Client) -> Session:
     """A `sql_session.Session` on the module's client."""
     return Session(client)

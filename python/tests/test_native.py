@@ -16,7 +16,7 @@ import starling
 from starling._frames import pandas_quirks
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 SEEDS = range(int(os.environ.get("STARLING_SEEDS", "40")))
 SALES = pd.DataFrame({"item": np.arange(200) * 7 % 23, "price": np.arange(200) / 4})
@@ -24,13 +24,6 @@ ITEMS = pd.DataFrame({"item": range(20), "kind": np.arange(20) % 3, "stock": ran
 JOINED = SALES.merge(ITEMS)
 INNER_JOIN_OUTCOME = "declined" if pandas_quirks.REORDERS_INNER_JOINS else "native"
 """The expected outcome of a computation that exposes the row order of an inner join."""
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 def write_and_read(data, folder, partitions):

@@ -11,20 +11,13 @@ import starling
 from starling._frames import execution, fallback, pandas_quirks
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 TASKS = {"scheduler": "sync", "starling.native": "off", "dataframe.shuffle.method": "tasks"}
 INTEGERS = ["int8", "uint8", "UInt8", "uint16", "uint32", "uint64", "Int16", "Int32", "int64[pyarrow]"]
 NUMBERS = [*INTEGERS, "Float64", "double[pyarrow]"]
 BOOLEANS = ["bool", "boolean", "bool[pyarrow]"]
 IS_OLD_PANDAS = pandas_quirks.RANKS_BY_QUICKSORT
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 @pytest.fixture(scope="module")

@@ -15,17 +15,10 @@ import starling
 from starling._frames import footers
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 NAT = -(2**63)
 BILLS = pd.DataFrame({"shop": np.arange(60) * 7 % 11, "cost": np.arange(60) * 100.0, "tip": np.arange(60) / 8})
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 def write_and_read(data, folder, partitions=3):

@@ -157,13 +157,11 @@ def test_a_changed_shuffle_keeps_the_tasks_of_dask(changed_dask):
 
 
 @pytest.fixture
-def engine(client, monkeypatch):
+def engine(client, native_frames, monkeypatch):
     """The engine is on for inputs of any size, and nothing has been reported yet."""
-    outcomes.clear()
     monkeypatch.setattr(fallback, "_warned", set())
     monkeypatch.setattr(open_clients, "default", lambda: client)
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield client
+    return client
 
 
 def test_the_installed_packages_pass_every_check_without_a_scheduler(engine, monkeypatch):

@@ -14,17 +14,10 @@ import starling
 from starling._frames import join_writing, pandas_quirks
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 ORDERED_JOINS = ["left", "right", "outer", *([] if pandas_quirks.REORDERS_INNER_JOINS else ["inner"])]
 TASKS = {"scheduler": "sync", "starling.native": "off", "dataframe.shuffle.method": "tasks"}
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 def store(rows, folder, partitions):

@@ -15,7 +15,7 @@ import starling
 from starling._frames import group_layout, hash_check, pandas_quirks, self_checks
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 RANDOM = np.random.default_rng(0)
 SALES = pd.DataFrame(
@@ -31,13 +31,6 @@ KEYS = KEYS.assign(
     label=pd.Categorical(KEYS.s, ["b", "unused", "a", "ab"]),
     grade=pd.Categorical(KEYS.gap, [2, 0, 1]),
 )
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 def mode(name):

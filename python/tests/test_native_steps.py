@@ -13,7 +13,7 @@ import starling
 from starling._frames import execution, step_execution
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 ROWS = np.arange(60)
 DATA = pd.DataFrame(
@@ -57,13 +57,6 @@ BY_TASKS = {
     "labels": lambda f: f[["n", "k"]].apply(lambda row: row.n * row.name, axis=1, meta=(None, "int64")),
     "after a join": lambda f: (lambda it: it.n.groupby(it.s.str.upper()).sum())(f.merge(f[["k"]], on="k")),
 }
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 @pytest.fixture(scope="module")

@@ -16,16 +16,9 @@ from pandas.testing import assert_frame_equal
 import starling
 from starling._frames.compute import outcomes
 
-pytestmark = pytest.mark.full_program
+pytestmark = [pytest.mark.full_program, pytest.mark.usefixtures("native_frames")]
 
 SEEDS = range(int(os.environ.get("STARLING_SEEDS", "25")))
-
-
-@pytest.fixture(autouse=True)
-def _on_for_small_inputs(client):
-    outcomes.clear()
-    with dask.config.set({"scheduler": client, "starling.native": "on", "starling.native-min-size": 0}):
-        yield
 
 
 @pytest.fixture(scope="module")
