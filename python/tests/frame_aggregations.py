@@ -36,6 +36,13 @@ def by_series(generator):
     return f"f[{generator.names('number')[0]!r}].groupby({key}).{name}", {}
 
 
+def part_of_times(generator):
+    """It is a float only in the partitions with NaT."""
+    rows = f"f.assign(part=f[{generator.names('time')[0]!r}].dt.{generator.pick('year', 'hour')})"
+    rows = generator.pick(rows, f"(lambda f: f[f.n > {generator.pick(0, 6)}])({rows})")
+    return rows + generator.pick(".part", ".groupby('part').n.count()", ".part.max()"), ONLY_TASKS
+
+
 def counts_by_group(generator):
     return f"f.groupby({generator.keys(2)})[{generator.names()[0]!r}].value_counts()", {}
 
@@ -72,6 +79,26 @@ def categories(generator):
     )
 
 
+def unknown_categories(generator):
+    """Converts a column, unless the rows have categoricals."""
+    has_categories = "category" in map(str, generator.program.model.dtypes)
+    key = generator.names("category" if has_categories else generator.pick("string", "string", "number"))[0]
+    rows = "f" if has_categories else f"f.astype({{{key!r}: 'category'}})"
+    test = generator.pick(
+        f"f.n > {generator.pick(-5, 4, 7)}", f"f[{key!r}] != 'a'", f"f[{key!r}].isin(['b', 'p', 'z'])"
+    )
+    rows = generator.pick(rows, f"(lambda f: f[{test}])({rows})")
+    groups = generator.groups(list(dict.fromkeys([key, *generator.keys()][: generator.pick(1, 1, 2)])))
+    step = generator.pick(
+        *[f"{groups[1:]}.n.{generator.pick('sum', 'mean', 'count', 'max', 'first')}()"] * 3,
+        f"[{key!r}].value_counts({generator.options(dropna=[False], sort=[False, True], normalize=[True])[2:]})",
+        f"[{key!r}].value_counts(**only_dask(split_out={generator.pick(1, 1, 2)}))",
+        f"[{[key, 'n']}]",
+    )
+    return rows + step, ONLY_TASKS
+
+
 AGGREGATIONS = [
-    *(first_or_last, label_of_extreme, after_reduction, by_series, counts_by_group, most_frequent, resample, categories)
+    *(first_or_last, label_of_extreme, after_reduction, by_series, counts_by_group, most_frequent, resample),
+    *(categories, unknown_categories, part_of_times),
 ]

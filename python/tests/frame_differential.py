@@ -45,6 +45,7 @@ SMALL_SOURCES = [
     *["files", "pair"] * 8,
     *["file", "typed"] * 5,
     *["arrow", "persisted_categories"] * 3,
+    *["csv_categories", "parquet_categories", "converted_categories"] * 2,
     *["many", "late", "memory", "blocks", "persisted"] * 3,
     *["csv", "options0", "options1", "hive", "filtered"] * 2,
     "staged",

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd
-from frame_aggregations import AGGREGATIONS
+from frame_aggregations import AGGREGATIONS, unknown_categories
 from frame_growth import nested_step
 from frame_templates import TEMPLATES, WORDS
 
@@ -22,7 +22,9 @@ PANDAS = {
     "unique": lambda data: data.drop_duplicates(),
     "leftsemi": lambda left, right, on: left.merge(right[on].drop_duplicates(), on=on),
     "only_dask": lambda **options: {},
-    **dict.fromkeys(["in_python", "persist", "write_and_read", "repartition"], lambda data, *_: data),
+    **dict.fromkeys(
+        ["in_python", "with_wrong_meta", "persist", "write_and_read", "repartition"], lambda data, *_: data
+    ),
 }
 DASK = {
     "head": lambda data, n: data.head(n, compute=False),
@@ -34,6 +36,7 @@ DASK = {
     "leftsemi": lambda left, right, on, **options: left.merge(right, on=on, how="leftsemi", **options),
     "only_dask": dict,
     "in_python": lambda data: data.map_partitions(lambda part: part, meta=data._meta),
+    "with_wrong_meta": lambda data: data.map_partitions(lambda part: part, meta=data._meta.astype({"n": "float32"})),
     "repartition": lambda data, count: data.repartition(npartitions=count),
 }
 """`persist` and `write_and_read` trigger computations, so the caller provides them."""
@@ -88,6 +91,8 @@ class Generator:
         self.sources = sources or [*pandas_frames, *(name for name in ("files", "late") if name in pandas_frames)]
         source = self.pick(*self.sources)
         self.program = Program([source], pandas_frames[source], [pandas_frames[source]])
+        # Unknown categories depend on the partitions that have rows.
+        self.program.has_values = not source.endswith("_categories")
         self.shuffle_keys = []
 
     def generate(self):
@@ -97,6 +102,9 @@ class Generator:
         if self.chance(0.2):
             # These programs are cheap, and no aggregation can mask a wrong expression.
             return self.apply([self.assign, self.assign, self.filter], attempts=3)
+        if self.program.lines[0].endswith("_categories") and self.chance(0.6):
+            before = self.rng.choices([self.filter, self.assign, self.other], k=self.pick(0, 1, 1))
+            return self.apply([*before, lambda: unknown_categories(self)], attempts=3)
         if random.Random(f"written join {self.seed}").random() < 0.1:
             return self.written_join()
         if random.Random(f"nested {self.seed}").random() < 0.04:
@@ -342,6 +350,7 @@ class Generator:
         return self.pick(
             (f"f.dropna(subset={self.names(max_count=2)}, how={self.pick('any', 'all')!r})", {}),
             ("in_python(f)", {}),
+            ("with_wrong_meta(f)", {}),
             (self.by_column(), {}),
             (f"f[{self.shuffled(list(self.program.model))}]", {}),
         )

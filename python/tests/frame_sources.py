@@ -120,7 +120,26 @@ def make_layouts(folder: Path, seed: int) -> Sources:
         dd.from_pandas(data.assign(u=data.n.abs().astype("uint16")), 3).to_parquet(folder / "arrow", write_index=False)
         frames["arrow"] = dd.read_parquet(folder / "arrow", dtype_backend="pyarrow").drop(columns="t")
         frames |= {f"options{i}": csv_with_options(data, folder / f"options{i}", rng) for i in range(2)}
+        frames |= sources_with_unknown_categories(data, folder, rng)
         return frames, {name: frame.compute() for name, frame in frames.items()}
+
+
+def sources_with_unknown_categories(data: pd.DataFrame, folder: Path, rng: random.Random) -> dict[str, dd.DataFrame]:
+    """The partitions agree on the categories of `same`, and usually not on those of `s` and `word`."""
+    data = data[["k", "n", "x", "s", "flag"]].assign(same=["q", "p"] * 20, word=rng.choices("fedcba", k=40))
+    names = ["s", "same", "word"]
+    (folder := folder / "categories").mkdir()
+    for number in range(5):
+        rows = data[number * 8 :][:8]
+        rows.to_csv(folder / f"{number}.csv", index=False)
+        rows = rows.astype(dict.fromkeys(["s", "word"], "category") | {"same": pd.CategoricalDtype([*"qrp"])})
+        rows.to_parquet(folder / f"{number}.parquet", index=False)
+    dtypes = dict.fromkeys(names, "category")
+    return {
+        "csv_categories": dd.read_csv(folder / "*.csv", dtype=dtypes | {"x": float}),
+        "parquet_categories": dd.read_parquet(sorted(map(str, folder.glob("*.parquet")))),
+        "converted_categories": dd.read_csv(folder / "*.csv", dtype={"x": float}).astype(dtypes | {"k": "category"}),
+    }
 
 
 def csv_with_options(data: pd.DataFrame, folder: Path, rng: random.Random) -> dd.DataFrame:

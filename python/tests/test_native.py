@@ -163,10 +163,17 @@ def test_integers_become_floats_only_if_a_row_has_no_match(sales, items, items_m
     assert outcomes == {"native": 1}
 
 
-def test_a_wrong_meta_falls_back(sales):
-    halves = sales.item.map_partitions(lambda part: part / 2, meta=("item", "int64"))
-    assert halves.sum().compute() == SALES.item.sum() / 2
-    assert outcomes == {"failed": 1}
+@pytest.mark.parametrize("change", [lambda item: item / 2, lambda item: item / 2 if item.index[0] else item])
+def test_a_function_with_a_wrong_meta_runs_once(sales, tmp_path, change):
+    def record(part):
+        with (tmp_path / "calls").open("a") as file:
+            file.write("call\n")
+        return part.assign(item=change(part.item))
+
+    lazy = sales.map_partitions(record, meta=sales._meta).groupby("item").price.max()
+    found = lazy.compute()
+    assert (outcomes, len((tmp_path / "calls").read_text().split())) == ({"native": 1}, sales.npartitions)
+    pd.testing.assert_series_equal(found, lazy.compute(scheduler="sync"))
 
 
 def test_the_exceptions_are_those_of_python(sales, tmp_path):

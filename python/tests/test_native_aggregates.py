@@ -104,6 +104,21 @@ def test_resample_has_the_empty_bins(rows, rule, name):
     assert actual.index.freq == expected.index.freq
 
 
+@pytest.mark.parametrize("rule", ["W", "ME", "YE"])
+@pytest.mark.parametrize("end", ["2023-12-31", "2023-12-31 13:00"])
+def test_resample_keeps_a_bin_that_ends_with_the_times(tmp_path, rule, end):
+    times = pd.date_range(end=end, periods=6, freq="80D", name="t", unit="us")
+    data = pd.DataFrame({"x": np.arange(6.0)}, times)
+    dd.from_pandas(data, 2).to_parquet(tmp_path, compute_kwargs={"scheduler": "sync"})
+    _, (by_tasks,) = check(dd.read_parquet(tmp_path, calculate_divisions=True).x.resample(rule).sum())
+    assert by_tasks.to_dict() == data.x.resample(rule).sum().to_dict()
+
+
+def test_the_index_of_a_result(rows):
+    check(rows.s.value_counts().nlargest(2).index, rows.groupby("t").x.sum().index)
+    check(rows.set_index("k").index, is_native=False)
+
+
 def test_resample_leaves_the_bins_of_given_divisions_to_dask(rows):
     divisions = list(pd.to_datetime(["1969-09-01", "1970-02-01", "1970-09-01"]).as_unit("us"))
     (counts,), _ = check(rows.set_index("t", divisions=divisions).x.resample("MS").count(), is_native=False)
@@ -128,27 +143,6 @@ def test_categorize_and_its_uses(rows):
     some = rows[rows.s != "b"].astype({"s": known.s.dtype})
     check(some.s.value_counts(dropna=False), some.groupby(some.s.cat.codes).x.sum())
     check(*(some.dropna(subset=["s"]).pivot_table("k", "s", "x", name) for name in ("sum", "mean", "count")))
-
-
-def test_unknown_categories_of_a_persisted_frame(client):
-    words = pd.array([*"dbdbcac", None, *"ebeb"], "string[pyarrow]")
-    data = pd.DataFrame({"mixed": words, "same": pd.array([*"yx"] * 6, "string[pyarrow]"), "n": range(12)})
-    rows = dd.from_pandas(data, 3).astype({"mixed": "category", "same": "category"}).persist()
-    by_mixed, by_both = (
-        rows.groupby("mixed", observed=True),
-        rows.groupby(["same", "mixed"], observed=True, dropna=False),
-    )
-    (sums, *_), _ = check(
-        by_mixed.n.sum(), by_both.agg({"n": "mean"}), rows[rows.same == "x"].same.value_counts(), scheduler=client
-    )
-    assert list(sums.index) == list(sums.index.categories) == list("bdace")
-    # Without the first partition, or after a shuffle, the categories have another order.
-    check(
-        rows[rows.n > 3].groupby("mixed", observed=True).n.sum(),
-        by_mixed.n.sum(split_out=2),
-        is_native=False,
-        scheduler=client,
-    )
 
 
 @pytest.mark.parametrize("is_filtered", [False, True])

@@ -2,7 +2,6 @@
 
 import os
 
-import dask
 import dask.dataframe as dd
 import numpy as np
 import pandas as pd

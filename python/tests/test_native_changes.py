@@ -267,8 +267,8 @@ def test_a_later_version_alone_turns_nothing_off(engine, monkeypatch):
 
 
 def test_a_failure_warns_once_and_tasks_take_over(engine):
-    halves = dd.from_pandas(pd.Series([1, 2]), 1).map_partitions(lambda part: part / 2, meta=(None, "int64"))
+    halves = dd.from_pandas(pd.Series([1, 2]), 1).map_partitions(lambda part: part / 2, meta=(None, "bool"))
     results = []
     (message,) = native_warnings(lambda: results.extend(halves.sum().compute() for _ in range(2)))
-    assert "but int64 in meta" in message
+    assert "but bool in meta" in message
     assert (results, outcomes) == ([1.5, 1.5], {"failed": 2})

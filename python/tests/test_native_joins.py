@@ -62,6 +62,35 @@ def test_the_files_are_those_of_tasks(sides, tmp_path, how):
     assert outcomes == {"native": 1}
 
 
+@pytest.mark.parametrize("how", [how for how in ORDERED_JOINS if how != "outer"])
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_broadcast_join_is_written_by_partition(sides, tmp_path, how, partitions):
+    large, small = sides[0], sides[1].repartition(npartitions=partitions)
+    joined = dd.merge(*((small, large) if how == "right" else (large, small)), how, "key", broadcast=True)
+    joined = joined[joined.price > 0.2]
+    assert is_written_by_engine(joined, tmp_path)
+    assert_written_as_by_tasks(joined, tmp_path)
+    assert outcomes == {"native": 1}
+
+
+def test_the_engine_writes_a_broadcast_join_by_default_only_after_a_selective_filter(sides, tmp_path):
+    large, small = sides[0], sides[1].repartition(npartitions=1)
+    with dask.config.set({"starling.native-min-size": 1}):
+        assert not is_written_by_engine(large.merge(small, "left", "key"), tmp_path)
+        assert is_written_by_engine(large[large.key == 35].merge(small, "left", "key"), tmp_path)
+
+
+def test_several_lookups_in_fused_files_are_written_together(sides, tmp_path):
+    labels = dd.from_pandas(pd.DataFrame({"key": range(20), "label": np.arange(20) / 2}), 1)
+    joined = sides[0][["key"]].merge(labels, "left").merge(sides[0].groupby("key").price.max().reset_index(), "left")
+    assert "CREATE TABLE" in starling.explain(joined.to_parquet(tmp_path / "explained", compute=False))
+    assert_written_as_by_tasks(joined, tmp_path)
+    assert outcomes == {"native": 1}
+    above_mean = joined[joined.label > joined.label.mean()]
+    assert not is_written_by_engine(above_mean, tmp_path)
+    assert_written_as_by_tasks(above_mean, tmp_path / "above")
+
+
 def test_a_filter_before_the_join_may_repeat_an_expression(sides, tmp_path):
     left = sides[0][sides[0].key % 2 == 0]
     assert_written_as_by_tasks(left.merge(sides[1], "left", "key"), tmp_path)

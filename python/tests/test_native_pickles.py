@@ -16,8 +16,8 @@ import pytest
 from test_pickle_names import RELEASED, pickles_of
 
 from starling._dask_compat.exchange import bundle_of, cuts_of
-from starling._frames import convert, step_tasks
-from starling._frames.execution import ToEngine
+from starling._frames import convert, source_tasks, step_tasks
+from starling._frames.execution import ToEngine, ToEngineWithDtypes
 from starling._protocol import serialization
 
 IN_TASKS_OF_FRAMES = {
@@ -53,6 +53,7 @@ FIELDS = [convert.Field("c0", "column", "x", np.dtype("float64"))]
         lambda rows: rows.set_index("key", divisions=[0, 1, 2]).expr,
         lambda rows: ToEngine(rows.expr, FIELDS, "token"),
         lambda rows: ToEngine(rows.x.expr, FIELDS, "token"),
+        lambda rows: ToEngineWithDtypes(rows.expr, FIELDS, "token"),
     ],
 )
 def test_workers_of_protocol_10_can_run_the_tasks_of_frames(program: Any) -> None:
@@ -77,6 +78,7 @@ def test_workers_of_protocol_10_can_run_steps() -> None:
     shapes = {"x": convert.Shape(ROWS.x[:0], [ROWS.x.dtype], [])}
     compute = partial(step_tasks.compute_columns, [("y", call, ["x"], True)], shapes, ["x"], [], ["y"])
     others = step_tasks.describe_columns, step_tasks.cast_columns, step_tasks.call_on_frame, step_tasks.call_on_column
+    others += source_tasks.categories_to_arrow, source_tasks.read_report, source_tasks.recode
     head, *buffers = serialization.dumps((partial(step_tasks.append_columns, compute), others))
     append, _ = ReleasedUnpickler(io.BytesIO(head), buffers=buffers).load()
     assert pickle.loads(pickle.dumps(append(pa.table({"x": [2.0, 1.0]})), 5)).to_pydict() == {"y": [-1.0, -2.0]}

@@ -103,6 +103,27 @@ def test_a_step_sees_the_dtypes_neighbours_and_labels_of_its_partition(tmp_path,
     assert lazy.compute().to_dict() == lazy.compute(scheduler="sync").to_dict()
 
 
+@pytest.mark.parametrize(
+    ("missing", "step", "outcome"),
+    [
+        ([0], lambda f: f.groupby("day").n.sum(), "native"),
+        ([0], lambda f: f.n[f.t.dt.day > 1].sum(), "native"),
+        ([0], lambda f: f.dropna(subset=["x"]).groupby("day").n.sum(), "declined"),
+        ([0, 1, 2], lambda f: f.groupby("day").n.sum(), "declined"),
+        ([0, 3], lambda f: f.dropna(subset=["x"]).groupby("day").n.sum(), "native"),
+    ],
+)
+def test_parts_of_times_are_floats_only_where_a_partition_has_nat(tmp_path, missing, step, outcome):
+    data = pd.DataFrame({"n": range(6), "x": [np.nan] * 3 + [1.0] * 3, "t": pd.date_range("2020", periods=6)})
+    data.loc[missing, "t"] = pd.NaT
+    for number in range(2):
+        data[number * 3 :][:3].to_parquet(tmp_path / f"{number}.parquet", index=False)
+    rows = dd.read_parquet(tmp_path, columns=["n", "x", "t"])
+    lazy = step(rows.assign(day=rows.t.dt.day))
+    assert strict_difference(lazy.compute(), lazy.compute(scheduler="sync")) is None
+    assert outcomes == {outcome: 1}
+
+
 def test_tasks_run_a_cheap_step_on_many_distinct_values(rows, client, monkeypatch):
     monkeypatch.setattr(step_execution, "_CASES_MAX", 2)
     monkeypatch.setattr(client, "map", lambda *_, **__: pytest.fail("the rows have made a round trip"))

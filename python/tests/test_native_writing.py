@@ -4,7 +4,6 @@ import contextlib
 import os
 import random
 
-import dask
 import dask.dataframe as dd
 import pandas as pd
 import pyarrow.parquet as pq
@@ -88,15 +87,29 @@ def test_a_reduction_is_not_computed_for_each_file(numbers, tmp_path):
     assert pd.read_parquet(tmp_path / "large").n.tolist() == list(range(45_000, 90_000))
 
 
-def test_a_failed_write_leaves_no_files(tmp_path):
-    for number in range(4):
-        (tmp_path / f"{number}.csv").write_text(f"n,word\n{number}{'' if number == 3 else ',a'}\n")
-    lazy = dd.read_csv(tmp_path / "*.csv")
-    with dask.config.set({"starling.native": "require"}), pytest.raises(starling.NativeError, match="engine failed"):
-        lazy.to_parquet(tmp_path / "out", write_index=False)
-    assert os.listdir(tmp_path / "out") == []
+def read_rows(folder, rows):
+    for number, row in enumerate(rows):
+        (folder / f"{number:02}.csv").write_text(f"n,word\n{row}\n")
+    return dd.read_csv(folder / "*.csv")
+
+
+@pytest.mark.parametrize(
+    ("rows", "by_engine"), [(["0,a", "1", "2,b", "3,007"], [0, 2]), (["0,a", *["1"] * 5, "2,b"], [0])]
+)
+def test_tasks_write_only_the_files_that_the_engine_refuses(tmp_path, rows, by_engine):
+    lazy = read_rows(tmp_path, rows)
     lazy.to_parquet(tmp_path / "out", write_index=False)
-    assert pd.read_parquet(tmp_path / "out").n.tolist() == [0, 1, 2, 3]
+    by_tasks(lazy, tmp_path / "tasks", write_index=False)
+    assert_same_dataset(tmp_path / "out", tmp_path / "tasks")
+    writers = [pq.read_metadata(path).created_by for path in sorted((tmp_path / "out").iterdir())]
+    assert [number for number, writer in enumerate(writers) if "parquet-cpp" not in writer] == by_engine
+    assert outcomes == {"native": 1}
+
+
+def test_a_failed_write_leaves_no_files(tmp_path):
+    with pytest.raises(ValueError, match="Mismatched dtypes"):
+        read_rows(tmp_path, ["0,a", "1,b", ",c"]).to_parquet(tmp_path / "out", write_index=False)
+    assert os.listdir(tmp_path / "out") == []
 
 
 def test_fused_and_empty_partitions(tmp_path):

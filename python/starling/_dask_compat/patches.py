@@ -159,6 +159,13 @@ PATCHES: Final[dict[str, Patch]] = {
         _DASK_FAULT,
         "self, parent, dependents",
     ),
+    "resample_divisions": Patch(
+        "dask.dataframe.tseries.resample:ResampleReduction._resample_divisions.func",
+        "keeps the last bin of `resample`",
+        _DASK_FAULT,
+        "self",
+        since=(2025, 4),
+    ),
     "tokenize_parquet": Patch(
         f"{_FRAMES}.io.parquet:ReadParquet.__dask_tokenize__",
         "names a read of many Parquet files without hashing each of its partitions",

@@ -39,6 +39,7 @@ _TASK_HOOKS: Final = (
     ("simplify_reduction", "task_faults.simplify_reduction"),
     ("simplify_set_index", "task_faults.simplify_set_index"),
     ("simplify_sort", "task_faults.simplify_sort"),
+    ("resample_divisions", "task_faults.resample_divisions"),
     ("lower_sort", "exchange.divisions.share_divisions"),
     ("lower_set_partition", "exchange.divisions.share_divisions"),
 )

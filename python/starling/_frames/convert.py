@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, NamedTuple
 
 import numpy as np
@@ -96,6 +96,8 @@ def to_pandas(table: pa.Table, shape: Shape) -> Any:
     meta, count = shape.meta, len(shape.dtypes)
     if type(meta) is tuple:
         return dict(zip(meta, map(_present_values, meta, table.columns, shape.dtypes), strict=True)), None
+    if isinstance(meta, pd.Index):
+        return to_pandas(table, replace(shape, meta=pd.DataFrame(index=meta))).index
     if shape.sort_by:
         table = _sort(table, shape.sort_by)
     arrays = [_values(table.column(i), dtype) for i, dtype in enumerate([*shape.dtypes, *shape.index_dtypes])]

@@ -14,6 +14,7 @@ from fsspec.implementations.local import LocalFileSystem
 from starling._dask_compat.expressions import Elemwise, InternalsChanged, fused_members
 from starling._dask_compat.frames import from_pandas_data, parquet_dataset
 from starling._dask_compat.parquet_reads import arrow_files
+from starling._frames.categories import CategoryColumn
 from starling._frames.column import Column
 from starling._frames.csv_tasks import csv_bytes
 from starling._frames.decline import Decline, require
@@ -122,6 +123,11 @@ class CostModel:
             self._selectivities[expr._name] = estimate_selectivity(expr) if is_large else 1.0
         return self._selectivities[expr._name] <= _SELECTIVITY_MAX
 
+    def check_broadcast_write(self, write: Expr) -> None:
+        """The engine writes no faster than pyarrow, and must number and sort the rows. So it gains only in a filter."""
+        sides = (side for expr in walk([write]) if operation_of(expr) == "Merge" for side in expr.dependencies())
+        require(not self._nbytes_min or any(map(self._is_selective, sides)), "tasks write a broadcast join faster")
+
     def check_size(self, roots: list[Expr]) -> None:
         if self._nbytes_min:
             require(self._input_bytes(roots) >= self._nbytes_min, "inputs below starling.native-min-size")
@@ -175,6 +181,8 @@ class CostModel:
             # Dask takes the length of whole files from their footers.
             counts_matches = "Filter" in operations and operations & {"Len", "Size"}
             require(reduces and (counts_matches or operations & {*_HASHING, *REDUCTIONS}), _HANDOVER)
+        if len(hashing) == 1 and not operations & {"Filter", "Merge"}:
+            _check_grouping_of_categories(hashing[0], fragment, translate)
         if len(hashing) == 1 and not shuffles and not operations & {"Filter", "Merge"}:
             self._check_grouping_of_csv(fragment, tables)
         for table in tables:
@@ -209,6 +217,15 @@ class CostModel:
         leaves = _leaves(roots)
         self._sizes.update({leaf._name: _estimate_bytes(leaf) for leaf in leaves if leaf._name not in self._sizes})
         return sum(self._sizes[leaf._name] for leaf in leaves)
+
+
+def _check_grouping_of_categories(grouping: Expr, fragment: Fragment, translate: Translator) -> None:
+    """Tasks read unknown categories into pandas, which counts and groups their codes as fast as it hands them over."""
+    for name, check in translate.category_checks.items():
+        if name in fragment.names and isinstance(check, CategoryColumn) and check.cache is None:
+            is_parquet = isinstance(translate.tables[check.table], ParquetTasks)
+            is_cheap = operation_of(grouping) == "ValueCounts" or (is_parquet and not _shuffles(grouping, translate))
+            require(not is_cheap, _HANDOVER)
 
 
 def _may_be_lookup(step: Step) -> bool:

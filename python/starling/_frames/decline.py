@@ -30,8 +30,13 @@ class Decline(Exception):
     unknown."""
 
     def __init__(self, cause: str | UnsupportedColumn) -> None:
-        self.unsupported = UnsupportedColumn(cause) if isinstance(cause, str) else cause
-        super().__init__(self.unsupported.reason)
+        if isinstance(cause, str):
+            cause = UnsupportedColumn(cause)
+        elif type(cause) is not UnsupportedColumn:
+            # A subclass describes an operand's values, which the result of the declined operation does not have.
+            cause = UnsupportedColumn(cause.reason, cause.fallback_input, cause.has_no_fallback, cause.is_layout)
+        self.unsupported: UnsupportedColumn = cause
+        super().__init__(cause.reason)
 
 
 def require(condition: object, reason: str) -> None:

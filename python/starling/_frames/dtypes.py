@@ -47,6 +47,8 @@ _ARROW_KINDS: Final = {
 }
 _UNKNOWN_CATEGORIES: Final = "__UNKNOWN_CATEGORIES__"
 """Dask's placeholder category for unknown categories."""
+PROVISIONAL_CATEGORY: Final = "__STARLING_PROVISIONAL__"
+"""See :func:`provisional_dtype`."""
 
 
 def kind_of(dtype: Dtype) -> Kind | None:
@@ -104,6 +106,17 @@ def has_unknown_categories(dtype: Dtype) -> bool:
     """True for a categorical whose categories are in the partitions, and may differ between them."""
     is_categorical = type(dtype) is pd.CategoricalDtype
     return is_categorical and (dtype.categories is None or _UNKNOWN_CATEGORIES in dtype.categories)
+
+
+def provisional_dtype(source: str, is_ordered: bool) -> Dtype:
+    """Stands for unknown categories in a plan that will find them, and then be replaced. Each source has its own."""
+    return pd.CategoricalDtype([PROVISIONAL_CATEGORY + source], is_ordered)
+
+
+@pickled_by_value
+def is_provisional(dtype: Dtype) -> bool:
+    categories = dtype.categories if type(dtype) is pd.CategoricalDtype else None
+    return categories is not None and len(categories) == 1 and str(categories[0]).startswith(PROVISIONAL_CATEGORY)
 
 
 @pickled_by_value

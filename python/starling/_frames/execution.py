@@ -6,22 +6,25 @@ import uuid
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from starling._dask_compat.expressions import Blockwise, BlockwiseIO, ExprSequence, Task, TaskRef
 from starling._frames import convert, failures
-from starling._frames.expressions import Expr
+from starling._frames.broadcast_writing import BroadcastWritePlan, run_broadcast_write
+from starling._frames.expressions import Expr, partition_bound
 from starling._frames.finishing import are_built_in
 from starling._frames.fragment import Fragment
 from starling._frames.hash_check import check_hash
-from starling._frames.join_writing import JoinWritePlan, run_join_write
+from starling._frames.join_writing import OLD_WORKER_ERRORS, JoinWritePlan, run_join_write
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.planner import Plan, make_plan
 from starling._frames.read_failures import raise_read_error, switch_reader
-from starling._frames.rules.csv_files import LITERAL_AMONG_TEXT
 from starling._frames.rules.parquet_tasks import ParquetTasks
 from starling._frames.rules.persisted import PersistedTable
 from starling._frames.self_checks import find_change
+from starling._frames.source_checks import SourcePartitions, category_queries, check_categories, check_dtypes
+from starling._frames.source_tasks import real_dtypes_to_arrow
 from starling._frames.sql import Statement, names_in
 from starling._frames.step_execution import PlanOutdated, StageRun, stage_runs
 from starling._frames.translator import FileTable, TaskTable
@@ -34,6 +37,8 @@ if TYPE_CHECKING:
 
 _OLD_WORKERS: Final = "the workers lack the functions of pandas"
 """In the engine's error if a query needs a function that a node of protocol 10 does not have."""
+_CHECKED_PARTITIONS_MAX: Final = 64
+"""To check the dtypes of users' functions, the workers hold all partitions before the query starts."""
 
 
 class FromEngine(BlockwiseIO):  # type: ignore[misc]
@@ -94,6 +99,14 @@ class ToEngine(Blockwise):  # type: ignore[misc]
         return Task(name, convert.to_arrow, partition, index, self.fields, 1)
 
 
+class ToEngineWithDtypes(ToEngine):
+    """Reports the dtypes of each partition, which may differ from `meta`."""
+
+    def _task(self, name: Any, index: int) -> Any:
+        columns = tuple(self._meta.columns) if self.frame.ndim == 2 else None
+        return Task(name, real_dtypes_to_arrow, TaskRef((self.frame._name, index)), index, self.fields, columns)
+
+
 def run_plan(client: Client, plan: Plan) -> list[Expr]:
     """Waits for the fragments. Returns the roots with the fragments replaced by their results."""
     try:
@@ -108,15 +121,9 @@ def run_plan(client: Client, plan: Plan) -> list[Expr]:
 
 def _run_plan(client: Client, plan: Plan) -> list[Expr]:
     if isinstance(plan.write, JoinWritePlan):
-        is_written = run_join_write(client, plan.write, _PlanRun(client, plan).submit_tables)
-        return [None] if is_written else run_plan(client, make_plan(replace(plan.request, may_write_join=False)))
+        return _write_join(client, plan, plan.write)
     if plan.write:
-        try:
-            run_write(client, plan.write)
-        except StarlingError as error:
-            if LITERAL_AMONG_TEXT not in str(error):
-                raise
-            return plan.roots
+        run_write(client, plan.write)
         return [None]
     roots, fully_matched = plan.roots, set[str]()
     while plan.fragments:
@@ -141,6 +148,20 @@ def _run_plan(client: Client, plan: Plan) -> list[Expr]:
         fully_matched |= outcome
         plan = make_plan(plan.request, fully_matched)
     return roots
+
+
+def _write_join(client: Client, plan: Plan, write: JoinWritePlan) -> list[Expr]:
+    submit_tables = _PlanRun(client, plan).submit_tables
+    try:
+        if isinstance(write, BroadcastWritePlan):
+            run_broadcast_write(client, write, submit_tables)
+        else:
+            run_join_write(client, write, submit_tables)
+    except StarlingError as error:
+        if not any(text in str(error) for text in OLD_WORKER_ERRORS):
+            raise
+        return run_plan(client, make_plan(replace(plan.request, may_write_join=False)))
+    return [None]
 
 
 def _pending(statements: list[Statement], stages: dict[str | None, StageRun]) -> list[Statement]:
@@ -202,14 +223,10 @@ class _PlanRun:
         }
 
     def submit_tables(self, names: set[str]) -> dict[str, Any]:
-        """Submits the sources among these names, and returns their tables for a single query."""
+        """Submits the sources among these names, and returns their tables."""
         self._submit_reads(names)
         self._submit_sources(names)
-        tables = {name: table for name, table in self._tables.items() if name in names}
-        for table in tables.values():
-            if isinstance(table, Partitions):
-                table.release = True
-        return tables
+        return {name: table for name, table in self._tables.items() if name in names}
 
     def _store_tables(self, selects: list[str]) -> list[Statement]:
         """Submits the sources, and stores the tables that these queries read. Returns their statements."""
@@ -217,8 +234,10 @@ class _PlanRun:
         if any(f"{HASH_FUNCTION}(" in statement.sql for statement in (*shared, *queries)):
             check_hash(self._client)
         names = self._names = names_in(_pending([*shared, *queries], stages))
-        self._submit_reads(names)
-        self._submit_sources(names)
+        translator = self._plan.translator
+        self._submit_reads(names | names_in(statement for _, statement in category_queries(translator, names)))
+        check_categories(self._client, translator, names, self._tables)
+        self._submit_sources(names, may_check_dtypes=True)
         for name in list(stages):
             if stages[name].try_formulas(self._tables):
                 shared, queries, stages = self._statements(selects)
@@ -240,33 +259,54 @@ class _PlanRun:
     def keep_reads(self) -> None:
         """Lets the next plan use the sources that have been read, but not consumed."""
         for name, key in self._read_keys.items():
-            if not self._tables[name].release:
+            if name in self._tables and not self._tables[name].release:
                 self._plan.request.step_results.partitions[key] = self._tables[name]
 
     def _submit_reads(self, names: set[str]) -> None:
-        for name, table in self._plan.translator.tables.items():
+        translator = self._plan.translator
+        # If a check fails, the next plan may need the positions.
+        has_checks = not names.isdisjoint([*translator.unmatched_checks, *translator.category_checks])
+        for name, table in translator.tables.items():
             if name in names and isinstance(table, TaskTable):
-                # Even `count(*)` needs at least one column.
-                fields = [field for field in table.fields if field.name in names] or table.fields[-1:]
-                key = self._read_keys[name] = name, table.description, repr(fields)
-                if kept := self._plan.request.step_results.partitions.pop(key, None):
-                    self._tables[name] = kept
+                fields = [field for field in table.fields if field.name in names]
+                if self._take_over(name, fields):
                     continue
+                # Even `count(*)` needs at least one column.
+                if (has_checks or not fields) and table.fields[-1].name not in names:
+                    fields.append(table.fields[-1])
                 layer = f"read_arrow-{uuid.uuid4().hex}"
                 graph = {(layer, i): Task((layer, i), *call) for i, call in enumerate(table.calls(fields))}
                 futures = self._client.get(graph, list(graph), sync=False)
-                self._tables[name] = Partitions(futures, convert.schema_of(fields))
+                self._tables[name] = SourcePartitions(futures, fields)
 
-    def _submit_sources(self, names: set[str]) -> None:
+    def _take_over(self, name: str, fields: list[convert.Field]) -> bool:
+        """True if an earlier plan has left the table's partitions."""
+        key = self._read_keys[name] = name, self._plan.translator.sources[name]
+        kept = self._plan.request.step_results.partitions.pop(key, None)
+        if kept and kept.has_fields(fields):
+            self._tables[name] = kept
+        return name in self._tables
+
+    def _submit_sources(self, names: set[str], may_check_dtypes: bool = False) -> None:
         """Submits the Python tables as one graph, so that shared tasks run once."""
         fields, request = self._plan.python_sources(names)
         if not fields:
             return
-        roots, token = run_plan(self._client, make_plan(request)), uuid.uuid4().hex
-        graph = ExprSequence(*(ToEngine(*item, token) for item in zip(roots, fields.values(), strict=True))).optimize()
-        futures = self._client.get(graph, graph.__dask_keys__(), sync=False)
-        for name, partitions in zip(fields, futures, strict=True):
-            self._tables[name] = Partitions(partitions, convert.schema_of(fields[name]))
+        plan = self._plan
+        is_small = sum(map(partition_bound, request.roots)) <= _CHECKED_PARTITIONS_MAX
+        checks_dtypes = may_check_dtypes and is_small and not plan.is_repeatable()
+        if not all([self._take_over(*item) for item in fields.items()]):  # noqa: C419
+            roots, token = run_plan(self._client, make_plan(request)), uuid.uuid4().hex
+            kind = ToEngineWithDtypes if checks_dtypes else ToEngine
+            graph = ExprSequence(*(kind(*item, token) for item in zip(roots, fields.values(), strict=True))).optimize()
+            futures = self._client.get(graph, graph.__dask_keys__(), sync=False)
+            for name, partitions in zip(fields, futures, strict=True):
+                self._tables[name] = SourcePartitions(partitions, fields[name])
+        if checks_dtypes:
+            is_strict = bool(plan.python_steps) or any(item.partition_column for item in plan.fragments.values())
+            check = partial(check_dtypes, self._client, plan.translator)
+            if not all([check(name, fields[name], self._tables[name], is_strict) for name in fields]):  # noqa: C419
+                raise PlanOutdated
 
     def _arguments(self, statement: Statement) -> tuple[Client, str, dict[str, Any]]:
         """The arguments for running a statement. A table's last reader lets the workers free each partition once it is

@@ -6,9 +6,11 @@ import textwrap
 from collections.abc import Iterable
 
 from starling._frames.advice import advice_for
+from starling._frames.broadcast_writing import BroadcastWritePlan
 from starling._frames.expressions import Expr, walk
 from starling._frames.join_writing import JoinWritePlan
 from starling._frames.planner import Plan, make_plan
+from starling._frames.sql import Statement
 from starling._frames.step_names import replace_class_names, step_name
 from starling._frames.translator import FileTable, PythonTable
 
@@ -28,6 +30,8 @@ def describe(plan: Plan) -> str:
         lines += _source_lines(plan, write.expr, write.used_names)
         for name, item in write.inputs.items():
             lines += [f"  {name}: partitioned by {item.partition}", textwrap.indent(f"{item.sql};", "    ")]
+        if isinstance(write, BroadcastWritePlan):
+            lines += map(_create_table, write.small_inputs)
         lines += [f"  each of {len(write.names)} partitions:", textwrap.indent(f"{write.statement.sql};", "    ")]
     elif write:
         lines += [f"engine: {_operations(walk([write.expr]))}", f"  {write.table_name}: each of {_files(write.table)}"]
@@ -37,10 +41,14 @@ def describe(plan: Plan) -> str:
         steps = plan.translator.python_steps
         lines += [f"  {name}: {steps.steps[name].title} by pandas" for name in steps.needed_for(fragment.names)]
         shared, (last,) = plan.translator.ctes.statements([fragment.select])
-        lines += [textwrap.indent(f"CREATE TABLE {item.stored_as} AS {item.sql};", "    ") for item in shared]
+        lines += map(_create_table, shared)
         lines.append(textwrap.indent(f"{last.sql.rstrip()};", "    "))
     fields, request = plan.python_sources(set())
     return printable("\n".join([*lines, describe(make_plan(request))] if fields else lines))
+
+
+def _create_table(statement: Statement) -> str:
+    return textwrap.indent(f"CREATE TABLE {statement.stored_as} AS {statement.sql};", "    ")
 
 
 def _source_lines(plan: Plan, root: Expr, names: set[str]) -> list[str]:
@@ -54,6 +62,8 @@ def _source_lines(plan: Plan, root: Expr, names: set[str]) -> list[str]:
             lines += _reason_lines(f"{name}: from Python, for", table.reason, [table.expr])
         else:
             lines.append(f"  {name}: {_files(table) if isinstance(table, FileTable) else table.description}")
+    if not names.isdisjoint(plan.translator.category_checks):
+        lines.append("  the codes of unknown categories are provisional until the query has found them")
     return lines
 
 

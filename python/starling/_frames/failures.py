@@ -44,6 +44,15 @@ def has_many_values(step: str) -> bool:
     return step in _failures
 
 
+def record_disagreement(column: str, agreement: int) -> None:
+    """Records that the unknown categories of a column do not reach this `categories.Agreement`."""
+    _record(f"agreement {int(agreement)} of {column}")
+
+
+def has_disagreement(column: str, agreement: int) -> bool:
+    return f"agreement {int(agreement)} of {column}" in _failures
+
+
 def _keys(fields: Iterable[Field]) -> frozenset[str]:
     return frozenset(repr(field.key) for field in fields if field.source != "position")
 

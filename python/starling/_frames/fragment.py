@@ -7,14 +7,17 @@ from typing import Any
 
 import pandas as pd
 
+from starling._frames.categories import concatenate_categories
 from starling._frames.column import require_column
 from starling._frames.convert import Shape
 from starling._frames.decline import Decline, require, unsupported_layout
+from starling._frames.dtypes import Kind
 from starling._frames.expressions import Expr, divisions_of, ndim_of, operation_of, walk
 from starling._frames.frame import Frame, Shuffle
 from starling._frames.rules.aggregates import GROUPINGS
 from starling._frames.rules.reductions import REDUCTIONS, reduce_to_row, reduced_labels
 from starling._frames.rules.resample import index_frequency
+from starling._frames.rules.time_parts import check_float_parts
 from starling._frames.translator import PythonTable, Translator
 
 
@@ -38,12 +41,18 @@ class Fragment:
 def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragment:
     """Declines if the expression cannot be the root of a fragment. With `is_result`, no task consumes it."""
     reduces_frame = operation_of(expr) in REDUCTIONS and expr.frame.ndim == 2
-    frame = reduce_to_row(translate, expr) if reduces_frame else translate(expr)
+    is_index = is_result and operation_of(expr) == "Index"
+    if is_index:
+        frame = _labels_as_frame(translate, expr)
+    else:
+        frame = reduce_to_row(translate, expr) if reduces_frame else translate(expr)
     goes_to_client = is_result or reduces_frame or not ndim_of(expr)
 
-    values, index = [require_column(item) for item in frame.columns], [require_column(item) for item in frame.index]
-    require(values, "a frame without columns")
     is_whole = goes_to_client or not frame.partition
+    if is_whole:
+        frame = replace(frame, columns=tuple(concatenate_categories(translate, expr, frame, frame.columns)))
+    values, index = [require_column(item) for item in frame.columns], [require_column(item) for item in frame.index]
+    require(values or is_index, "a frame without columns")
     if is_whole and translate.has_default_labels(frame) and isinstance(getattr(expr._meta, "index", 0), pd.RangeIndex):
         # The engine would sort the rows a second time to number them.
         index = []
@@ -71,10 +80,20 @@ def make_fragment(translate: Translator, expr: Expr, is_result: bool) -> Fragmen
     names = translate.ctes.required_names(select)
     if partition_column and frame.shuffle is not Shuffle.GROUPS and not names.isdisjoint(translate.unmatched_checks):
         raise Decline(unsupported_layout("integers that are floats only in the partitions with a gap"))
+    check_float_parts(translate, expr, names, bool(partition_column))
     tables = {name: item for name, item in translate.tables.items() if name in names and isinstance(item, PythonTable)}
     has_group_keys = bool(tables) or any(operation_of(item) in GROUPINGS for item in exprs)
     shape = replace(shape, has_group_keys=has_group_keys, frequency=index_frequency(frame, exprs))
     return Fragment(expr, frame, goes_to_client, select, shape, partition_column, divisions, names, tables)
+
+
+def _labels_as_frame(translate: Translator, index: Expr) -> Frame:
+    translate.require_unchanged("Index")
+    require(ndim_of(index.frame) and index._meta.nlevels == 1, "an index with several levels")
+    frame = translate(index.frame)
+    is_integer = getattr(frame.index[0], "kind", None) is Kind.INTEGER
+    require(not is_integer, "an index of integers, which pandas may turn into a RangeIndex")
+    return replace(frame, columns=())
 
 
 def _arrow_order(frame: Frame) -> list[tuple[str, str]]:

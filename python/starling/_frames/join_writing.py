@@ -10,22 +10,22 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 
 from starling._frames.column import Column, require_column
-from starling._frames.decline import require
+from starling._frames.decline import Decline, require
 from starling._frames.dtypes import FLOAT64, Dtype, arrow_type, labels_of, normalize_type
 from starling._frames.expressions import Expr
+from starling._frames.frame import Frame
 from starling._frames.hash_check import check_hash
 from starling._frames.partitioning import HASH_FUNCTION
 from starling._frames.sql import Statement, names_in
 from starling._frames.translator import FileTable, PythonTable, TaskTable, Translator
-from starling._frames.writing import WriteTarget, file_column, temporary_folder, write_target
-from starling._sql.arrow_exchange import JoinInput, write_join
-from starling.errors import StarlingError
+from starling._frames.writing import WriteTarget, file_column, require_fixed_dtypes, temporary_folder, write_target
+from starling._sql.arrow_exchange import JoinInput, Partitions, write_join
 
 if TYPE_CHECKING:
     from starling.client import Client
 
 _EXACT_FLOAT_MAX: Final = 2**53
-_OLD_WORKERS: Final = ("the workers cannot write a join", f"workers do not know the function {HASH_FUNCTION}")
+OLD_WORKER_ERRORS: Final = ("the workers cannot write a join", f"workers do not know the function {HASH_FUNCTION}")
 """In the engine's error if a node is of protocol 10. The check of the hash comes first, and may run on such a node."""
 
 
@@ -44,24 +44,29 @@ class JoinWritePlan:
 
 def plan_join_write(translate: Translator, expr: Expr) -> JoinWritePlan:
     """Declines unless the engine can write the same files as the tasks of this optimized `ToParquet`."""
-    target, frame, meta = write_target(translate, expr), translate(expr.frame), expr.frame._meta
+    target, frame = write_target(translate, expr), translate(expr.frame)
     partitions = translate.shuffled_joins.get(frame.origin, {})
-    # Without a shuffle to save, numbering and sorting the rows costs what the engine gains elsewhere.
-    require(partitions and frame.partition, "tasks write a join without a shuffle as fast as the engine")
-    columns = dict(zip(labels_of(meta), frame.columns, strict=True))
-    outputs = [_file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
-    outputs += [require_column(partition).sql for partition in filter(None, [frame.partition])]
-    select = f"SELECT {', '.join(f'{it} AS out{i}' for i, it in enumerate(outputs))} {frame.from_clause()}"
+    if not (partitions and frame.partition):
+        raise Decline("the partitions of this merge")
+    select = file_select(frame, expr.frame._meta, target, require_column(frame.partition).sql)
     shared, (statement,) = translate.ctes.statements([f"{select} {frame.order_clause()}"], partitions)
 
     is_local = all(statement.names[name] == 1 for name in partitions) and not statement.names.keys() & translate.tables
     require(is_local and len(shared) == len(partitions), "to_parquet of a join that needs the rows of other partitions")
     names = names_in([statement, *shared])
-    require(names.isdisjoint(translate.unmatched_checks), "integers that are floats only in the partitions with a gap")
+    require_fixed_dtypes(translate, names)
     tables = {name: table for name, table in translate.tables.items() if name in names}
     queries = {item.stored_as: item.sql for item in shared}
     inputs = {name: JoinInput(queries[name], Statement(require_column(it).sql).sql) for name, it in partitions.items()}
     return JoinWritePlan(expr, statement, inputs, tables, names, target, target.file_names(frame.npartitions))
+
+
+def file_select(frame: Frame, meta: Any, target: WriteTarget, *more_outputs: str) -> str:
+    """The `SELECT` of the files' columns from the rows of a join, without an order."""
+    columns = dict(zip(labels_of(meta), frame.columns, strict=True))
+    outputs = [_file_column(require_column(columns[it.name]), meta.dtypes[it.name], it.type) for it in target.schema]
+    named = (f"{text} AS out{i}" for i, text in enumerate([*outputs, *more_outputs]))
+    return f"SELECT {', '.join(named)} {frame.from_clause()}"
 
 
 def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
@@ -74,16 +79,13 @@ def _file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
     return f"({integers} / CAST({integers} BETWEEN {-_EXACT_FLOAT_MAX} AND {_EXACT_FLOAT_MAX} AS BIGINT))"
 
 
-def run_join_write(client: Client, write: JoinWritePlan, submit_tables: Callable[[set[str]], dict[str, Any]]) -> bool:
-    """Returns false, without writing anything, if some workers are of an earlier release."""
+def run_join_write(client: Client, write: JoinWritePlan, submit_tables: Callable[[set[str]], dict[str, Any]]) -> None:
     target = write.target
-    try:
-        check_hash(client)
-        with temporary_folder(target.folder, write.names) as folder:
-            files = folder, len(write.names), target.schema, target.compression
-            write_join(client, write.statement.sql, write.inputs, submit_tables(write.used_names), *files)
-    except StarlingError as error:
-        if any(text in str(error) for text in _OLD_WORKERS):
-            return False
-        raise
-    return True
+    check_hash(client)
+    with temporary_folder(target.folder, write.names) as folder:
+        tables = submit_tables(write.used_names)
+        for table in tables.values():
+            if isinstance(table, Partitions):
+                table.release = True
+        files = folder, len(write.names), target.schema, target.compression
+        write_join(client, write.statement.sql, write.inputs, tables, *files)

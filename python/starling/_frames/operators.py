@@ -27,6 +27,7 @@ from starling._frames.dtypes import (
     arrow_type,
     is_arrow,
     is_numpy,
+    is_provisional,
     kind_of,
     same_dtype,
 )
@@ -115,7 +116,7 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
         require(is_weak or common == FLOAT64, "a comparison of float32 with a NumPy scalar")
         return cast(left, common), cast(right, common)
     if left.kind in (Kind.TIMESTAMP, Kind.CATEGORY) and right.constant is not None:
-        return left, literal_like(left, right.constant)
+        return left, _comparand(left, right.constant)
     if kinds <= _INTEGERS and Kind.UNSIGNED in kinds and not same_dtype(left.dtype, right.dtype):
         # The engine fails for a number that does not fit.
         return cast(left, INT64), cast(right, INT64)
@@ -124,10 +125,17 @@ def _comparable(left: Column, right: Column) -> tuple[Column, Column]:
     return left, right
 
 
+def _comparand(column: Column, value: Any) -> Column:
+    """:func:`literal_like` for a comparison. A string that is not a category gets the code -1, which no row has."""
+    if column.kind is Kind.CATEGORY and isinstance(value, str) and column.dtype.categories.inferred_type == "string":
+        return literal(int(column.dtype.categories.get_indexer([value])[0]))
+    return literal_like(column, value)
+
+
 def literal_like(column: Column, value: Any) -> Column:
     """Converts a value to a literal of the column's type. Declines if that is lossy."""
     if column.kind is Kind.CATEGORY:
-        return literal(_code_of(value, column.dtype.categories))
+        return literal(0 if is_provisional(column.dtype) else _code_of(value, column.dtype.categories))
     constant = literal(value)
     if column.kind is Kind.TIMESTAMP and constant.kind in (Kind.TIMESTAMP, Kind.STRING):
         zone = getattr(column.dtype, "tz", None)
@@ -315,7 +323,7 @@ def is_in(values: Collection[Any], column: Column) -> Column:
     require(0 < len(values) <= _ISIN_VALUES_MAX, f"isin with no values, or more than {_ISIN_VALUES_MAX}")
     if column.kind is Kind.TIMESTAMP:
         require(all(isinstance(value, pd.Timestamp) for value in values), "isin of times with other values")
-    choices = [literal_like(column, value) for value in values]
+    choices = [_comparand(column, value) for value in values]
     has_nan = any(item.may_be_null for item in choices)
     require(
         column.kind is not Kind.FLOAT or (same_dtype(column.dtype, FLOAT64) and not has_nan), f"isin on {column.dtype}"

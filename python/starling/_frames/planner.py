@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from starling._frames.broadcast_writing import plan_broadcast_write
 from starling._frames.convert import Field
 from starling._frames.costs import HEAVY_OPERATIONS, CostModel
 from starling._frames.decline import Decline, require
@@ -188,11 +189,16 @@ def _plan_write(plan: Plan) -> Plan:
         write = plan_write(plan.translator, root)
         plan.request.costs.check_write(write, plan.translator)
         return replace(plan, write=write)
+    if origin in plan.translator.broadcast_joins:
+        plan.request.costs.check_broadcast_write(root)
     # The fragments must not inherit the inputs that this plan leaves to Python.
     plan = _empty_plan(plan.request if plan.request.is_optimized else _optimize(plan.request))
     while not plan.write:
         try:
-            plan.write = plan_join_write(plan.translator, plan.roots[0])
+            is_broadcast = plan.translator(plan.roots[0].frame).origin in plan.translator.broadcast_joins
+            if is_broadcast:
+                plan.request.costs.check_broadcast_write(root)
+            plan.write = (plan_broadcast_write if is_broadcast else plan_join_write)(plan.translator, plan.roots[0])
         except Decline as decline:
             if not plan.translator.try_python_fallback(decline.unsupported):
                 raise

@@ -111,7 +111,12 @@ def _resampled(name: str, expected: str) -> Probe:
 
     dtype, *values = expected.split()
     rows = (f"1970-01-{day} 00:00:00:{value}" for day, value in zip(("04", "11", "18"), values, strict=True))
-    return Probe(make_collection, f"{dtype} | {' '.join(rows)}")
+    return Probe(make_collection, f"{dtype} | {' '.join(rows)}", ["last bin of resample"])
+
+
+def _resampled_to_sunday(_: Any) -> Any:
+    days = np.array([0, 4, 10], "datetime64[D]").astype("datetime64[us]")
+    return dd.from_pandas(pd.Series(1.0, days), npartitions=1).repartition(divisions=list(map(pd.Timestamp, days)))
 
 
 def _categories() -> Any:
@@ -333,6 +338,9 @@ _AGGREGATE_PROBES: Final = {
     "known categories": Probe(
         lambda t: t.s.astype(pd.CategoricalDtype(["ba", "a", "ab"])).cat.codes, "i1 | 0:2 1:-1 | 2:0 3:1"
     ),
+    "unknown categories": Probe(
+        lambda t: t.s.astype("category").value_counts(sort=False, split_out=1), "i8 | ab:1 a:1 ba:1"
+    ),
     "Categorize": Probe(
         lambda t: installed_class("Categorize")(t[["k"]], {"k": pd.Series([1, 0])}, None),
         "category | 0:0 1:1 | 2:0 3:1",
@@ -391,6 +399,7 @@ _ORDER_PROBES: Final = {
         classes=["BroadcastJoin"],
     ),
     "Concat": Probe(lambda t: dd.concat([t.n, t.k]), "i8 | 0:3 1:-4 | 2:2 3:7 | 0:0 1:1 | 2:0 3:1"),
+    "Index": Probe(lambda t: t.index, "0 1 | 2 3"),
     "ResetIndex": Probe(lambda t: t.n.reset_index(), "i8,i8 | 0:0,3 1:1,-4 | 0:2,2 1:3,7"),
     "Repartition": Probe(lambda t: t.n.repartition(npartitions=1), "i8 | 0:3 1:-4 2:2 3:7"),
     "Head": Probe(lambda t: t.n.head(3, npartitions=-1, compute=False), "i8 | 0:3 1:-4 2:2", classes=["Elemwise"]),
@@ -462,6 +471,9 @@ WRAPPER_PROBES: Final = {
     ),
     "top-k projection": Probe(
         lambda t: _simplified(t[["x", "n"]].nlargest(1, "x")[["n"]]), "i8 | 3:7", classes=["NLargest", "NSmallest"]
+    ),
+    "last bin of resample": Probe(
+        lambda t: _resampled_to_sunday(t).resample("W").sum(), "f8 | 1970-01-04 00:00:00:1 | 1970-01-11 00:00:00:2"
     ),
     "seeded sample": Probe(
         lambda t: _one_partition(seed=[RepartitionQuantiles(t.n, 2).operand("random_state")]),

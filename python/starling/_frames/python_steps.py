@@ -92,10 +92,12 @@ class Intermediate(UnsupportedColumn):
 
 @dataclass
 class StepResults:
-    """What running the stages has shown. A computation keeps it when it is planned again."""
+    """What running the sources and stages has shown. A computation keeps it when it is planned again."""
 
     dtypes: dict[tuple[str, int], Dtype] = field(default_factory=dict)
     """For the steps whose example had another dtype."""
+    sources: dict[str, Any] = field(default_factory=dict)
+    """What `source_checks` has found out: categories, the partitions that have rows, and dtypes that `meta` lacks."""
     partitions: dict[Any, Any] = field(default_factory=dict)
     """Those of stages, and of sources that no query has consumed yet."""
 

@@ -29,8 +29,8 @@ _CASES_MAX: Final = 512
 
 
 class PlanOutdated(Exception):
-    """A step has another dtype than its example, or too many distinct values, or a postponed self-check has failed.
-    That has been recorded, and the computation must be planned again."""
+    """A step or a source is not as the plan has assumed, or a postponed self-check has failed. That has been recorded,
+    and the computation must be planned again."""
 
 
 def stage_runs(
@@ -158,7 +158,8 @@ class StageRun:
         """`reports` has the length of each partition, and the dtypes of these steps in it."""
         found, known = {}, self._steps.results.dtypes
         for i, name in enumerate(names):
-            dtype, step = self._common_dtype([(rows, dtypes[i]) for rows, dtypes in reports]), self._steps.steps[name]
+            dtype = common_dtype([(rows, dtypes[i]) for rows, dtypes in reports], self._shows_partitions)
+            step = self._steps.steps[name]
             if not same_dtype(dtype, self._steps.dtype_of(name)):
                 if step.key in known:
                     raise MetaMismatch(f"{step.title} has given {known[step.key]}, and then {dtype}")
@@ -167,15 +168,16 @@ class StageRun:
             known.update(found)
             raise PlanOutdated
 
-    def _common_dtype(self, reports: Sequence[tuple[int, Dtype]]) -> Dtype:
-        """The dtype after Dask has concatenated partitions of these lengths and dtypes. `object` is unsupported."""
-        dtypes = [dtype for rows, dtype in reports if rows or self._shows_partitions] or [it for _, it in reports]
-        if all(same_dtype(dtype, dtypes[0]) for dtype in dtypes):
-            return dtypes[0]
-        kinds = set(map(kind_of, dtypes))
-        if self._shows_partitions or not (kinds <= NUMBERS or kinds == {Kind.TIMESTAMP}):
-            return np.dtype(object)
-        return pd.concat([pd.Series(dtype=dtype) for dtype in set(dtypes)]).dtype
+
+def common_dtype(reports: Sequence[tuple[int, Dtype]], shows_partitions: bool) -> Dtype:
+    """The dtype after Dask has concatenated partitions of these lengths and dtypes. `object` is unsupported."""
+    dtypes = [dtype for rows, dtype in reports if rows or shows_partitions] or [it for _, it in reports]
+    if all(same_dtype(dtype, dtypes[0]) for dtype in dtypes):
+        return dtypes[0]
+    kinds = set(map(kind_of, dtypes))
+    if shows_partitions or not (kinds <= NUMBERS or kinds == {Kind.TIMESTAMP}):
+        return np.dtype(object)
+    return pd.concat([pd.Series(dtype=dtype) for dtype in set(dtypes)]).dtype
 
 
 def _lookup(operand: str, keys: pa.ChunkedArray, results: pa.ChunkedArray, dtype: Dtype) -> str:

@@ -76,3 +76,18 @@ def simplify_reduction(simplify_up: Any, expr: Expr, parent: Expr, dependents: A
     if is_projected and may_adjust(expr, "top-k projection") and expr.operand("_columns") is not None:
         return plain_column_projection(expr, parent, dependents, as_list(expr.operand("_columns")))
     return simplify_up(expr, parent, dependents)
+
+
+def resample_divisions(find_divisions: Any, expr: Expr) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
+    """The divisions of the input and of the result. If the times end on the last day of a week, month, quarter or year,
+    Dask's result lacks its last division, or has an earlier one. Its tasks then lose that bin, or raise."""
+    inputs, outputs = find_divisions(expr)
+    options = options_of(expr)
+    has_arguments = any(value is not None for value in (options.get("kwargs") or {}).values())
+    if has_arguments or not is_pandas(expr) or pd.tseries.frequencies.to_offset(options["rule"]).n != 1:
+        return inputs, outputs
+    last = pd.Series(0, [expr.frame.divisions[-1]]).resample(options["rule"]).count().index[0]
+    if (len(inputs) == len(outputs) > 1 and outputs[-1] == last) or not may_adjust(expr, "last bin of resample"):
+        return inputs, outputs
+    inputs = inputs if len(inputs) > 1 else inputs * 2
+    return inputs, (*outputs[: len(inputs) - 1], last)

@@ -11,14 +11,14 @@ import numpy as np
 import pandas as pd
 
 from starling._dask_compat.expressions import InternalsChanged
-from starling._frames.column import Column, Value, literal, table_column
+from starling._frames.column import Column, Value, literal, require_column, table_column
 from starling._frames.convert import ROW_BITS, Field
 from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
 from starling._frames.dtypes import INT64, dtypes_of, index_dtypes, labels_of
 from starling._frames.expressions import Expr, divisions_of, is_expr, ndim_of, operation_of, partition_bound, walk
 from starling._frames.file_inspection import FileInspector
 from starling._frames.frame import Frame, SortKey
-from starling._frames.partitioning import row_number
+from starling._frames.partitioning import FIRST_PARTITION, row_number
 from starling._frames.python_steps import PythonSteps, StepResults
 from starling._frames.repetition import RepetitionLimit
 from starling._frames.self_checks import find_change
@@ -113,6 +113,14 @@ class Translator:
         self.unmatched_checks: dict[str, tuple[str, str]] = {}
         """For each outer join side assumed to have unmatched rows: its id, and a `SELECT` that returns one. Likewise
         for times that are assumed to have no NaT, with a `SELECT` that returns a row if that holds."""
+        self.float_parts: dict[str, tuple[Expr, Frame, Column]] = {}
+        """By the name of its check: each part of times that have NaT, with their frame and column."""
+        self.category_checks: dict[str, Any] = {}
+        """A `CategoryColumn` or `CategoryQuery` for each generated name that depends on unknown categories."""
+        self.sources: dict[str, str] = {}
+        """The name of the expression that each table stands for."""
+        self.broadcast_joins: dict[str, tuple[str, str]] = {}
+        """For each join that keeps the partitions of one input: the origin of that input, and the CTE of the other."""
         self.shuffled_joins: dict[str, dict[str, Value]] = {}
         """For each join whose inputs Dask shuffles: the CTE of each input, with the partition of its rows."""
         self.fully_matched = fully_matched
@@ -211,7 +219,11 @@ class Translator:
         if expr._name not in self._python_frames:
             # If a shortcut failed, the program's functions would run again.
             self.ctes.uses_shortcuts = False
-            fields = self.fields_of(expr._meta)
+            found = self.python_steps.results.sources
+            fields = [
+                field._replace(dtype=found.get(dtype_key(expr._name, field), field.dtype))
+                for field in self.fields_of(expr._meta)
+            ]
             self._python_frames[expr._name] = self.scan_fields(expr, PythonTable(expr, fields, reason))
         return self._python_frames[expr._name]
 
@@ -252,10 +264,17 @@ class Translator:
     ) -> Frame:
         """Registers a table, and returns a frame that scans it."""
         name = self.ctes.new_name("table")
-        self.tables[name] = table
+        self.tables[name], self.sources[name] = table, expr._name
         frame = Frame(name, tuple(columns), filters, tuple(index), (SortKey(position),), origin=expr._name)
         frame = frame.partitioned(self.unknown_layout(expr) or partition, partition_bound(expr))
         return self.select(frame, is_costly=is_costly)
+
+    def source_partition(self, frame: Frame) -> Value:
+        """Each row's partition. For the rows of a scan it is that before Dask fuses any, which needs no optimizer."""
+        tables = [self.tables[name] for name, source in self.sources.items() if source == frame.origin]
+        if not tables or any(isinstance(table, FileTable) and not table.is_file_by_file for table in tables):
+            return frame.partition or FIRST_PARTITION
+        return Column(f"({require_column(frame.order[0].value).sql} / {2**ROW_BITS})", INT64, may_be_null=False)
 
     def unknown_layout(self, expr: Expr, *checks: str) -> UnsupportedColumn | None:
         """A placeholder if the expression's partitioning may still change or requires a computation, and otherwise
@@ -305,6 +324,11 @@ class Translator:
             )
 
         return replace(frame.map_values(rename), relation=cte.name, filters=())
+
+
+def dtype_key(source: str, field: Field) -> str:
+    """The key of a field's real dtype in `StepResults.sources`."""
+    return f"dtype of {field.source} {field.key!r} of {source}"
 
 
 def _require_supported_meta(meta: Any) -> None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import logging
 import os
 import shutil
 import uuid
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pyarrow as pa
 from fsspec.implementations.local import LocalFileSystem
@@ -21,19 +22,28 @@ from starling._frames.column import Column, require_column
 from starling._frames.decline import Decline, require
 from starling._frames.dtypes import Dtype, Kind, arrow_type, labels_of, normalize_type, same_dtype
 from starling._frames.expressions import Expr, operation_of, options_of, walk
+from starling._frames.read_failures import ReadError
 from starling._frames.sql import Statement
 from starling._frames.translator import FileTable, Translator
 from starling._sql.arrow_exchange import CsvFiles, NumberedFiles, receive_rows, start_write
+from starling.errors import ClusterLost, FutureCancelledError, StarlingError
 
 if TYPE_CHECKING:
     from starling._core.session import Task
     from starling.client import Client
+
+logger: Final = logging.getLogger("starling.native")
+
+Query: TypeAlias = tuple[str, dict[str, Any]]
+"""SQL, and its tables."""
 
 _COMPRESSIONS: Final = {"none": "uncompressed", "snappy": "snappy", "zstd": "zstd(1)", "gzip": "gzip(9)"}
 """With pyarrow's default compression levels."""
 _OPTIONS: Final = {"compression", "custom_metadata", "schema", "index_cols"}
 _QUERIES_PER_THREAD: Final = 2
 """Limits concurrency, since each file's rows are buffered in memory until they are written."""
+_REFUSALS_MAX: Final = 2
+"""If the engine has refused this many more files than it has written, tasks write the rest."""
 
 
 class PartlyWritten(OSError):
@@ -96,7 +106,7 @@ def plan_write(translate: Translator, expr: Expr) -> WritePlan:
     shared, (statement,) = translate.ctes.statements([select])
     scans = [name for name, count in statement.names.items() if name in translate.tables for _ in range(min(count, 2))]
     require(len(scans) == 1 and not shared, "to_parquet of rows from several files")
-    require(statement.names.keys().isdisjoint(translate.unmatched_checks), "to_parquet of parts of times with NaT")
+    require_fixed_dtypes(translate, statement.names)
     table = translate.tables[scans[0]]
     if not (isinstance(table, FileTable) and table.is_file_by_file):
         raise Decline("to_parquet of partitions that are not whole files")
@@ -134,21 +144,75 @@ def file_column(column: Column, dtype: Dtype, file_type: pa.DataType) -> str:
     return f"arrow_cast({column.sql}, 'Int64')" if column.kind is Kind.TIMESTAMP else column.without_nan
 
 
+def require_fixed_dtypes(translate: Translator, names: Collection[str]) -> None:
+    """Declines a write that depends on an assumption, since it runs no query that would check one."""
+    reason = "to_parquet of integers that are floats only in the partitions with a gap or NaT"
+    require(translate.unmatched_checks.keys().isdisjoint(names), reason)
+    require(translate.category_checks.keys().isdisjoint(names), "to_parquet that depends on unknown categories")
+
+
 def run_write(client: Client, write: WritePlan) -> None:
-    target, running = write.target, deque["Task"]()
-    with temporary_folder(target.folder, list(write.files)) as folder:
+    """Dask's own task writes each partition of CSV that the engine refuses."""
+    count, written = len(write.files), set[int]()
+    with temporary_folder(write.target.folder, list(write.files)) as folder:
+        queries = (_query_of(write, numbers) for numbers in write.files.values())
+        for number, error in write_files(client, write.target, folder, queries):
+            if error is None:
+                written.add(number)
+                continue
+            if not isinstance(write.table.source, CsvFiles):
+                raise error
+            logger.info("a Python task writes partition %d, since the engine has refused it: %s", number, error)
+            if number + 1 - len(written) > len(written) + _REFUSALS_MAX:
+                break
+        if len(written) < count:
+            _write_by_tasks(client, write, folder, [number for number in range(count) if number not in written])
+
+
+def _query_of(write: WritePlan, numbers: list[int]) -> Query:
+    tables = {f"{write.table_name}_{i}": select_files(write.table.source, [it]) for i, it in enumerate(numbers)}
+    return " UNION ALL ".join(f"({write.statement.with_suffix(f'_{i}').sql})" for i in range(len(numbers))), tables
+
+
+def write_files(
+    client: Client, target: WriteTarget, folder: str, queries: Iterable[Query]
+) -> Iterator[tuple[int, StarlingError | None]]:
+    """Writes the rows of each query to a file that is named by its number. Yields each number in order, with the
+    query's error if it has failed."""
+    running = deque[tuple[int, "Task"]]()
+
+    def finish_oldest() -> tuple[int, StarlingError | None]:
+        number, query = running.popleft()
         try:
-            for number, files in enumerate(write.files.values()):
-                while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
-                    receive_rows(running.popleft())
-                tables = {f"{write.table_name}_{i}": _one_file(write.table.source, it) for i, it in enumerate(files)}
-                sql = " UNION ALL ".join(f"({write.statement.with_suffix(f'_{i}').sql})" for i in range(len(files)))
-                path = os.path.join(folder, str(number))
-                running.append(start_write(client, sql, tables, path, target.schema, target.compression))
-            while running:
-                receive_rows(running.popleft())
-        finally:
-            running.clear()
+            receive_rows(query)
+        except (ClusterLost, FutureCancelledError):
+            raise
+        except StarlingError as error:
+            return number, error
+        return number, None
+
+    try:
+        for number, (sql, tables) in enumerate(queries):
+            while running and len(running) >= _QUERIES_PER_THREAD * sum(client.nthreads().values()):
+                yield finish_oldest()
+            path = os.path.join(folder, str(number))
+            running.append((number, start_write(client, sql, tables, path, target.schema, target.compression)))
+        while running:
+            yield finish_oldest()
+    finally:
+        running.clear()
+
+
+def _write_by_tasks(client: Client, write: WritePlan, folder: str, numbers: list[int]) -> None:
+    # A cancelled query may still have its file open.
+    changes = {"path": folder, "name_function": "task-{}".format, "offset": 0}
+    graph = write.expr.substitute_parameters(changes).optimize(fuse=False).frame.optimize()
+    keys = graph.__dask_keys__()
+    futures = client.get(graph.__dask_graph__(), [keys[number] for number in numbers], sync=False)
+    for number, future in zip(numbers, futures, strict=True):
+        if error := future.exception():
+            raise ReadError(error)
+        os.replace(os.path.join(folder, f"task-{number}"), os.path.join(folder, str(number)))
 
 
 @contextlib.contextmanager
@@ -173,10 +237,12 @@ def _publish(temp_paths: list[str], paths: list[str]) -> None:
             raise PartlyWritten(f"to_parquet has written only {done} of {len(paths)} files: {error}") from error
 
 
-def _one_file(source: NumberedFiles | CsvFiles, number: int) -> NumberedFiles | CsvFiles:
+def select_files(source: NumberedFiles | CsvFiles, numbers: list[int]) -> NumberedFiles | CsvFiles:
+    """The table of these consecutive files."""
+    paths = [source.paths[number] for number in numbers]
     if isinstance(source, NumberedFiles):
-        columns = {name: [values[number]] for name, values in (source.columns or {}).items()}
-        return NumberedFiles([source.paths[number]], number, columns)
-    paths, source = source.paths, copy.copy(source)
-    source.paths = [paths[number]]
+        columns = {name: [values[number] for number in numbers] for name, values in (source.columns or {}).items()}
+        return NumberedFiles(paths, numbers[0], columns)
+    source = copy.copy(source)
+    source.paths = paths
     return source

@@ -55,7 +55,8 @@ def _group_by(translate: Translator, expr: Expr) -> Frame:
     }
     is_supported = extras <= {("numeric_only", True), ("numeric_only", False), ("skipna", True)}
     require(is_supported and options.get("ddof", 1) in (0, 1), "a grouping with these arguments")
-    keys = merge_key_categories(expr, frame, group_keys(translate, expr, frame), may_shuffle(translate, expr, frame))
+    is_shuffled = may_shuffle(translate, expr, frame)
+    keys = merge_key_categories(translate, expr, frame, group_keys(translate, expr, frame), is_shuffled)
     require(options["observed"] or all(key.kind is not Kind.CATEGORY for key in keys), "observed=False")
     # The labels of the rows become their last column, for `idxmin` and `idxmax`.
     labels = frame.index[0] if len(frame.index) == 1 else UnsupportedColumn("labels with several levels")

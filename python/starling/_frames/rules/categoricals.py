@@ -1,24 +1,37 @@
-"""Rules for `categorize`, conversions to known categories, and `cat.codes`."""
+"""Rules for `categorize`, conversions to categoricals, and `cat.codes`."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 import pandas as pd
+import pyarrow as pa
 
 from starling._frames import operators
-from starling._frames.column import Column, cast_to, dtype_in_pandas, literal, require_column, try_translate
-from starling._frames.decline import require
-from starling._frames.dtypes import Dtype, Kind, dtypes_of, kind_of, labels_of, same_dtype
+from starling._frames.categories import (
+    CASES_MAX,
+    PARTITIONS_MAX,
+    CategoryQuery,
+    PartitionCategories,
+    assume_categories,
+    category_column,
+    require_cheap_query,
+)
+from starling._frames.column import Column, Value, cast_to, dtype_in_pandas, literal, require_column, try_translate
+from starling._frames.convert import Shape, to_pandas
+from starling._frames.decline import Decline, require
+from starling._frames.dtypes import Dtype, Kind, dtypes_of, has_unknown_categories, kind_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, options_of
 from starling._frames.frame import Frame
-from starling._frames.translator import Translator, lookup, rule, special_rule
+from starling._frames.partitioning import FIRST_PARTITION
+from starling._frames.translator import NEEDS_OPTIMIZER, RULES, TaskTable, Translator, lookup, rule, special_rule
 
-_CATEGORIES_MAX: Final = 1_000
-"""Each category is a branch in the query, which takes time to plan."""
+_PAIRS_MAX: Final = 200_000
+"""The client receives the distinct pairs of a partition and a value."""
 _COLUMNS_MAX: Final = 32
 _KINDS: Final = {"string": Kind.STRING, "integer": Kind.INTEGER}
 
@@ -62,6 +75,59 @@ def _as_categorical(translate: Translator, expr: Expr) -> Frame:
     return _convert(translate, expr, _conversions(expr))
 
 
+def _is_unknown_categorical(dtype: Any) -> bool:
+    return (isinstance(dtype, str) and dtype == "category") or has_unknown_categories(dtype)
+
+
+@special_rule("AsType", lambda expr: any(map(_is_unknown_categorical, _conversions(expr).values())))
+def _as_unknown_categorical(translate: Translator, expr: Expr) -> Frame:
+    frame, conversions = RULES["AsType"](translate, expr), _conversions(expr)
+    rows, columns = translate(expr.frame), list(frame.columns)
+    for i, (label, value) in enumerate(zip(labels_of(expr._meta), rows.columns, strict=True)):
+        if _is_unknown_categorical(target := conversions.get(label)) and isinstance(value, Column):
+            with contextlib.suppress(Decline):
+                columns[i] = _find_categories(translate, f"{label!r} of {expr._name}", rows, target, value)
+    return replace(frame, columns=tuple(columns))
+
+
+def _find_categories(translate: Translator, key: str, rows: Frame, target: Any, column: Column) -> Value:
+    """The categories of each partition are its distinct values, which a query finds."""
+    is_ordered = getattr(target, "ordered", False)
+    require(column.kind in _KINDS.values() and column.has_fixed_dtype and not is_ordered, "unknown categories")
+    if not translate.is_optimized:
+        # It moves filters before the conversion, and fuses files.
+        return NEEDS_OPTIMIZER
+    translate.require_unchanged("unknown categories")
+    # The tasks' blocks are needed anyway, for their numbers.
+    translate.ctes.uses_shortcuts = False
+    partition, marker = require_column(rows.partition or FIRST_PARTITION), translate.ctes.new_name("gaps")
+    pairs_max = min(_PAIRS_MAX, (CASES_MAX + 1) * rows.npartitions)
+    pairs = f"{partition.sql} AS part, {column.sql} AS category"
+    select = f"SELECT DISTINCT {pairs} {rows.from_clause()} LIMIT {pairs_max + 1}"
+    has_tasks = any(isinstance(translate.tables.get(it), TaskTable) for it in require_cheap_query(translate, select))
+    require(rows.npartitions <= PARTITIONS_MAX or not has_tasks, "unknown categories")
+    # The rows may depend on the assumptions that have failed.
+    key += f", after {len(translate.fully_matched)} checks"
+    categories = assume_categories(translate, key, False, has_strings=column.kind is Kind.STRING)
+    if categories.partitions:
+        translate.category_checks[marker], codes = CategoryQuery(key), _encode(categories.dtype, column).sql
+    else:
+        interpret = partial(_categories_of_partitions, column.dtype, rows.npartitions, pairs_max)
+        translate.category_checks[marker] = CategoryQuery(key, select, interpret, categories)
+        codes = f"CASE WHEN {column.sql} IS NOT NULL THEN 0 END"
+    return category_column(key, f"({codes} /* {marker} */)", categories, rows, partition, range(rows.npartitions + 1))
+
+
+def _categories_of_partitions(dtype: Dtype, count: int, pairs_max: int, pairs: pa.Table) -> list[PartitionCategories]:
+    """The numbers of rows and values count each distinct one once."""
+    values = to_pandas(pairs.select([1]), Shape(pd.Series(dtype=float), [dtype], []))
+    if len(pairs) > pairs_max or values.nunique() > CASES_MAX:
+        return [PartitionCategories(None, len(pairs), len(pairs))]
+    rows = values.groupby(pairs.column(0).to_numpy()).indices
+    partitions = (values.take(rows.get(number, [])).astype("category") for number in range(count))
+    return [PartitionCategories(item.dtype, len(item), item.count()) for item in partitions]
+
+
 def _convert(translate: Translator, expr: Expr, conversions: Mapping[Any, Any]) -> Frame:
     frame = translate(expr.frame)
     require(expr.ndim == 1 or expr._meta.columns.nlevels == 1, "categories in columns with levels")
@@ -80,7 +146,7 @@ def _encode(dtype: Dtype, column: Column) -> Column:
     require(kind_of(dtype), "unknown categories")
     is_supported = column.kind is not None and column.kind is _KINDS.get(dtype.categories.inferred_type)
     require(is_supported and column.has_fixed_dtype, f"these categories for {column.dtype}")
-    require(len(dtype.categories) <= _CATEGORIES_MAX, f"a conversion to more than {_CATEGORIES_MAX} categories")
+    require(len(dtype.categories) <= CASES_MAX, f"a conversion to more than {CASES_MAX} categories")
     cases = " ".join(f"WHEN {literal(value).sql} THEN {code}" for code, value in enumerate(dtype.categories))
     return Column(f"(CASE {column.sql} {cases} END)", dtype)
 

@@ -13,6 +13,7 @@ import pandas as pd
 from pandas.api.types import is_object_dtype
 
 from starling._dask_compat.frames import CsvRead, csv_read
+from starling._frames.categories import TableCategories
 from starling._frames.column import Value
 from starling._frames.convert import Field, frame_to_arrow
 from starling._frames.csv_tasks import block_reader
@@ -21,6 +22,7 @@ from starling._frames.dtypes import dtypes_of, labels_of
 from starling._frames.expressions import Expr
 from starling._frames.frame import Frame
 from starling._frames.rules.csv_files import add_shortcut
+from starling._frames.source_tasks import categories_to_arrow, has_provisional_fields
 from starling._frames.translator import TaskTable, Translator, rule
 from starling._protocol.portable_functions import PortableFunction
 
@@ -46,10 +48,13 @@ def _read(translate: Translator, expr: Expr) -> Frame:
     pairs = zip(labels_of(expr._meta), dtypes_of(expr._meta), strict=True)
     objects = {label for label, dtype in pairs if is_object_dtype(dtype)}
     fields = [_as_in_blocks(field, read) for field in translate.fields_of(expr._meta)]
+    categories = TableCategories(translate, expr)
+    fields = categories.resolve_fields(fields, len(read.blocks))
     calls, failed_call = functools.partial(_calls, read, expr._name), functools.partial(_failed_call, read, expr._name)
     description = f"{len(read.blocks)} block{'s' * (len(read.blocks) > 1)} of CSV, which tasks parse"
     frame = translate.scan_fields(expr, CsvTable(fields, calls, description, expr, failed_call=failed_call))
     add_shortcut(translate, read, frame, labels_of(expr._meta))
+    frame = categories.mark(frame, fields, range(len(read.blocks) + 1))
     columns = (
         ObjectStrings("the dtype object", has_no_fallback=True, converted=value) if label in objects else value
         for label, value in zip(labels_of(expr._meta), frame.columns, strict=True)
@@ -79,7 +84,8 @@ def _calls(read: CsvRead, name: str, fields: list[Field]) -> list[tuple[Any, ...
     needed = {field.key for field in fields if field.source == "column"}
     columns = [label for label in read.sample.columns if label in needed]
     strings = {it.key: it.dtype for it in fields if it.source == "column" and read.sample[it.key].dtype == object}
-    function = functools.partial(block_to_arrow, block_reader(read, columns), columns, strings, fields, name)
+    convert = categories_to_arrow if has_provisional_fields(fields) else None
+    function = functools.partial(block_to_arrow, block_reader(read, columns), convert, columns, strings, fields, name)
     return [(function, number, *block.arguments) for number, block in enumerate(read.blocks)]
 
 
@@ -91,6 +97,7 @@ def _failed_call(read: CsvRead, name: str, message: str) -> tuple[Any, ...] | No
 @PortableFunction
 def block_to_arrow(
     read_block: Callable[..., pd.DataFrame],
+    convert: Callable[..., object] | None,
     columns: list[Any],
     strings: dict[Any, Any],
     fields: Sequence[Field],
@@ -104,4 +111,4 @@ def block_to_arrow(
     except Exception as error:
         # The `repr` of a `UnicodeDecodeError` has the text of the file.
         raise RuntimeError(f"cannot read block {number} of {name}: {type(error).__name__}: {error}") from error
-    return frame_to_arrow(partition.astype(strings) if strings else partition, number, fields, columns)
+    return (convert or frame_to_arrow)(partition.astype(strings) if strings else partition, number, fields, columns)

@@ -39,8 +39,6 @@ _OPTIONS: Final = {
     *("header", "sep", "delimiter", "dtype", "usecols", "parse_dates"),
     *("na_values", "keep_default_na", "encoding", "engine", "low_memory"),
 }
-LITERAL_AMONG_TEXT: Final = "is a literal among text"
-"""A part of the engine's error for a value that Dask might convert."""
 SMALL_CSV_BYTES: Final = 64 * 2**20
 """Either reader parses this in less time than a new worker process takes to import dask.dataframe."""
 _TINY_BYTES: Final = 2**20
@@ -173,7 +171,7 @@ def _field(name: str, column: Column, read: CsvRead, label: Any, sample: list[st
 
 def _without_literals(text: str) -> str:
     """Fails for a number or a boolean. If a block has only such values, Dask gives `7.0` for `007`."""
-    refusal = f"CAST(CAST(concat({text}, ' {LITERAL_AMONG_TEXT}') AS BIGINT) AS VARCHAR)"
+    refusal = f"CAST(CAST(concat({text}, ' is a literal among text') AS BIGINT) AS VARCHAR)"
     words = ", ".join(f"'{word}'" for word in _LITERALS)
     is_number = (
         f"CASE WHEN {text} < ':' THEN TRY_CAST(btrim({text}) AS DOUBLE) IS NOT NULL ELSE {text} IN ({words}) END"

@@ -146,8 +146,10 @@ def _join_layout(translate: Translator, expr: Expr, left: _JoinSide, right: _Joi
     order = _order_of_merge(expr.how, left, right)
     major, minor = (right.frame, left.frame) if expr.how == "right" else (left.frame, right.frame)
     if minor.npartitions == 1 and (major.npartitions == 1 or expr.how != "outer"):
+        translate.broadcast_joins[expr._name] = major.origin, str(minor.relation)
         return replace(major, columns=(major.partition,) if major.partition else (), order=order)
     if major.npartitions == 1 and expr.how == "inner":
+        translate.broadcast_joins[expr._name] = minor.origin, str(major.relation)
         frame = replace(minor, columns=(minor.partition or FIRST_PARTITION,))
     else:
         frame = _distributed_layout(translate, expr, left, right)
@@ -184,6 +186,7 @@ def _distributed_layout(translate: Translator, expr: Expr, left: _JoinSide, righ
         return Frame(None, (unsupported,)).partitioned(unsupported, expr.npartitions)
     if operation_of(lowered) == "BroadcastJoin" and is_supported:
         small, large = (left, right) if expr.broadcast_side == "left" else (right, left)
+        translate.broadcast_joins[expr._name] = large.frame.origin, str(small.frame.relation)
         partition = large.frame.partition or FIRST_PARTITION
         bucket = (
             (small.frame.partition or FIRST_PARTITION)

@@ -26,6 +26,7 @@ from starling._frames.dtypes import (
     arrow_type,
     can_hold_missing,
     dtypes_of,
+    has_unknown_categories,
     index_dtypes,
     is_numpy,
     labels_of,
@@ -61,6 +62,8 @@ class _Dataset:
 
     def column(self, name: Any, dtype: Dtype) -> Value:
         require(isinstance(name, str), "a column whose name is not a string")
+        # Only Dask's reader tells the categories of each file.
+        require(not has_unknown_categories(dtype), "unknown categories")
         has_nulls = {value for value in (True, False, None) if (name, value) in self.footers.has_nulls}
         column = require_column(table_column(sql.identifier(name), dtype, has_nulls != {False}))
         if name in self.info.partition_names:

@@ -27,6 +27,7 @@ from starling._dask_compat.parquet_reads import (
     read_tables,
 )
 from starling._frames.by_value import pickled_by_value
+from starling._frames.categories import TableCategories
 from starling._frames.column import Column, Value, table_column
 from starling._frames.convert import ROW_BITS, Field, schema_of, to_arrow
 from starling._frames.decline import Decline, UnsupportedColumn, require, unsupported_layout
@@ -35,6 +36,7 @@ from starling._frames.expressions import Expr, operation_of
 from starling._frames.footers import NAT, sample_nulls
 from starling._frames.frame import Frame
 from starling._frames.partitioning import range_number
+from starling._frames.source_tasks import categories_to_arrow, has_provisional_fields
 from starling._frames.translator import NEEDS_OPTIMIZER, TaskTable, Translator, rule
 from starling._sql.arrow_exchange import as_partition
 
@@ -56,7 +58,8 @@ def scan_by_tasks(
     translate.require_unchanged("Parquet tables")
     info, parts = parquet_dataset(read), fsspec_parts(read)
     require(parts, "an empty dataset")
-    fields, schema = translate.fields_of(read._meta), info.dataset.schema
+    categories = TableCategories(translate, origin)
+    fields, schema = categories.resolve_fields(translate.fields_of(read._meta), len(parts)), info.dataset.schema
     if nulls is None:
         # pandas has not written nulls into columns that it has described as NumPy's integers.
         is_unknown = schema.pandas_metadata is None and _should_sample_nulls(read, fields, schema)
@@ -66,9 +69,12 @@ def scan_by_tasks(
     def calls(needed: list[Field]) -> list[tuple[Any, ...]]:
         reader = fsspec_reader(read, _labels(needed))
         layout = _layout(needed, schema, nulls, is_plain and set(info.partition_names).isdisjoint(_labels(needed)))
-        return [(_read_part, reader, part, number, layout) for number, part in enumerate(parts)]
+        function = _read_categories if has_provisional_fields(needed) else _read_part
+        return [(function, reader, part, number, layout) for number, part in enumerate(parts)]
 
-    return _scan(translate, origin, read, buckets, fields, calls, nulls)
+    frame = _scan(translate, origin, read, buckets, fields, calls, nulls)
+    boundaries = list(itertools.accumulate(map(len, buckets), initial=0)) if translate.is_optimized else None
+    return categories.mark(frame, fields, boundaries)
 
 
 @rule("ReadParquetPyarrowFS")
@@ -181,6 +187,12 @@ def _read_part(reader: Any, part: Any, number: int, layout: tuple[Any, ...]) -> 
 
 
 @pickled_by_value
+def _read_categories(reader: Any, part: Any, number: int, layout: tuple[Any, ...]) -> object:
+    partition = _widen(reader(part), layout[2])
+    return categories_to_arrow(partition, number, layout[0], partition.columns)
+
+
+@pickled_by_value
 def _convert_table(table: Any, to_pandas: Any, options: dict[str, Any], number: int, layout: tuple[Any, ...]) -> object:
     direct = layout[-1] is not None and _from_tables([table], number, layout)
     return direct or _from_pandas(to_pandas(table, **options), number, layout)
@@ -189,8 +201,13 @@ def _convert_table(table: Any, to_pandas: Any, options: dict[str, Any], number: 
 @pickled_by_value
 def _from_pandas(partition: Any, number: int, layout: tuple[Any, ...]) -> object:
     fields, _, floats, _ = layout
+    return to_arrow(_widen(partition, floats), number, fields, 2)
+
+
+@pickled_by_value
+def _widen(partition: Any, floats: list[str]) -> Any:
     integers = [label for label in floats if partition[label].dtype.kind in "iu"]
-    return to_arrow(partition.astype(dict.fromkeys(integers, float)) if integers else partition, number, fields, 2)
+    return partition.astype(dict.fromkeys(integers, float)) if integers else partition
 
 
 @pickled_by_value

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from starling._frames.by_value import pickled_by_value
-from starling._frames.categories import find_categories, mark_categories, unite_categories
+from starling._frames.categories import Categories, TableCategories
 from starling._frames.convert import Field, MetaMismatch, to_arrow
 from starling._frames.decline import require
 from starling._frames.dtypes import labels_of
 from starling._frames.expressions import Expr, ndim_of, operation_of
 from starling._frames.frame import Frame
+from starling._frames.source_tasks import categories_to_arrow, has_provisional_fields
 from starling._frames.translator import TaskTable, Translator, rule
 from starling.future import Future
+
+_categories: Final[weakref.WeakKeyDictionary[Future, dict[str, Categories]]] = weakref.WeakKeyDictionary()
+"""By a frame's first partition, whose lifetime bounds the entry."""
 
 
 @dataclass(frozen=True)
@@ -37,29 +42,35 @@ def _persisted(translate: Translator, expr: Expr) -> Frame:
     require(ndim_of(expr) and len(futures) == expr.npartitions, "a collection that is built from a graph")
     require(all(future.status not in ("error", "cancelled") for future in futures), "a partition that has failed")
     fields, ndim, labels = translate.fields_of(expr._meta), expr.ndim, labels_of(expr._meta)
-    found = find_categories(translate, expr, futures)
-    fields = [
-        it._replace(dtype=found[it.key].dtype) if it.source == "column" and it.key in found else it for it in fields
-    ]
+    categories = TableCategories(translate, expr, _categories.setdefault(futures[0], {}))
+    fields = categories.resolve_fields(fields) if ndim == 2 else fields
 
     def calls(needed: list[Field]) -> list[tuple[Any, ...]]:
-        keys = [field.key for field in needed if field.source == "column"]
-        mixed = {key: found[key].dtype for key in keys if key in found and not found[key].is_uniform}
+        mixed = categories.mixed_dtypes(needed)
+        convert = (categories_to_arrow, labels) if has_provisional_fields(needed) else (to_arrow, ndim)
         hand_over = (_hand_over_united, mixed) if mixed else (_hand_over,)
-        return [(*hand_over, future, number, needed, ndim, labels) for number, future in enumerate(futures)]
+        return [(*hand_over, future, number, needed, ndim, labels, *convert) for number, future in enumerate(futures)]
 
     table = PersistedTable(fields, calls, f"{len(futures)} persisted partitions", expr)
-    return mark_categories(expr, translate.scan_fields(expr, table), found)
+    return categories.mark(translate.scan_fields(expr, table), fields, range(len(futures) + 1))
 
 
 @pickled_by_value
 def _hand_over_united(dtypes: dict[Any, Any], partition: Any, *arguments: Any) -> object:
-    return _hand_over(unite_categories(partition, dtypes), *arguments)
+    """Gives these columns the categories of all partitions."""
+    partition = partition.copy(deep=False)
+    for label, dtype in dtypes.items():
+        if len(partition) and not partition[label].cat.categories.isin(dtype.categories).all():
+            raise MetaMismatch(f"the categories of {label!r} have changed")
+        partition[label] = partition[label].cat.set_categories(dtype.categories)
+    return _hand_over(partition, *arguments)
 
 
 @pickled_by_value
-def _hand_over(partition: Any, number: int, fields: Sequence[Field], ndim: int, labels: list[Any]) -> object:
-    table = to_arrow(partition, number, fields, ndim)
+def _hand_over(
+    partition: Any, number: int, fields: Sequence[Field], ndim: int, labels: list[Any], convert: Any, shape: Any
+) -> object:
+    table = convert(partition, number, fields, shape)
     # The order matters too, since some steps rename columns by position.
     actual = partition.columns.tolist() if ndim == 2 else [partition.name]
     if len(partition) and actual != labels:

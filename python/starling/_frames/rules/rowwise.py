@@ -13,23 +13,24 @@ from pandas.api.extensions import ExtensionArray
 from pandas.api.types import is_scalar
 
 from starling._frames import accessors, operators
+from starling._frames.categories import codes_of, with_codes
 from starling._frames.column import (
     Column,
     Value,
     cast,
-    cast_to,
     dtype_in_pandas,
     literal,
     require_column,
     try_translate,
 )
 from starling._frames.decline import require
-from starling._frames.dtypes import FLOAT64, NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
+from starling._frames.dtypes import NUMBERS, Dtype, Kind, dtypes_of, labels_of, same_dtype
 from starling._frames.expressions import Expr, as_list, delayed_value, is_expr, ndim_of, operation_of, options_of
 from starling._frames.frame import Frame
 from starling._frames.python_steps import Evaluation
 from starling._frames.rules.csv import ObjectStrings
 from starling._frames.rules.python_calls import row_reduction, row_wise_rule
+from starling._frames.rules.time_parts import date_part
 from starling._frames.translator import NEEDS_OPTIMIZER, Translator, lookup, rule
 
 _BINARY: Final = {
@@ -63,12 +64,15 @@ _VALUE_COLLECTIONS: Final = (
     pd.Series,
     ExtensionArray,
 )
+_VALUE_TESTS: Final = ("EQ", "NE", "EQSeries", "NESeries", "Isin", "IsNa", "NotNull")
 _ALIGNMENT: Final = "alignment by the index"
 
 
 def _elementwise(translate: Translator, expr: Expr, function: Callable[..., Column], *operands: Any) -> Frame:
     """Applies the function to each column of aligned operands, and to scalars."""
     frames = [translate(operand) for operand in operands]
+    if operation_of(expr) in _VALUE_TESTS and sum(map(is_expr, operands)) == 1:
+        frames = list(map(with_codes, frames))
     non_scalars = [
         (frame, operand) for frame, operand in zip(frames, operands, strict=True) if frame.relation is not None
     ]
@@ -199,23 +203,7 @@ def _is_in(translate: Translator, expr: Expr) -> Frame:
 def _property(translate: Translator, expr: Expr) -> Frame:
     require(expr.accessor == "dt" and expr.ndim == 1, f"{expr.accessor}.{expr.attr}")
     frame = translate(expr.frame)
-    return replace(frame, columns=(try_translate(partial(_date_part, translate, expr, frame), *frame.columns),))
-
-
-def _date_part(translate: Translator, expr: Expr, frame: Frame, times: Column) -> Column:
-    """pandas gives floats if any time is NaT. This assumes that none is, and registers a query that checks it."""
-    part = accessors.date_part(expr.attr, times)
-    if part.has_fixed_dtype:
-        return part
-    # Its tasks find the dtype without another query.
-    require(not translate.python_steps.producer(frame, times), f"dt.{expr.attr} of times that may be missing")
-    check, times_id = translate.ctes.new_name("gaps"), f"times of {expr.frame._name}"
-    if times_id in translate.fully_matched:
-        translate.unmatched_checks[check] = times_id, "SELECT 1 AS one"
-        return Column(cast_to(f"{part.sql} /* {check} */", FLOAT64), FLOAT64)
-    select = f"SELECT count(*) AS n {frame.from_clause()} HAVING count(*) = count({times.sql})"
-    translate.unmatched_checks[check] = times_id, select
-    return Column(f"({part.sql} /* {check} */)", part.dtype, may_be_null=False)
+    return replace(frame, columns=(try_translate(partial(date_part, translate, expr, frame), *frame.columns),))
 
 
 @row_wise_rule("FunctionMap")
@@ -322,6 +310,6 @@ def _drop_missing(translate: Translator, expr: Expr) -> Frame:
     subset = options.get("subset")
     columns = frame.columns if subset is None else [lookup(frame, expr.frame._meta, item) for item in as_list(subset)]
     require(columns, "dropna without columns")
-    tests = (operators.is_present(require_column(column)).sql for column in columns)
+    tests = (operators.is_present(require_column(codes_of(column, frame))).sql for column in columns)
     condition = (" OR " if options.get("how") == "all" else " AND ").join(tests)
     return replace(frame, filters=(*frame.filters, f"({condition})"))

@@ -6,12 +6,13 @@ from dataclasses import replace
 
 from starling._frames import pandas_quirks
 from starling._frames.aggregate_functions import ROW_COUNT
+from starling._frames.categories import counted_categories
 from starling._frames.column import Column, cast, dtype_in_pandas, require_column
 from starling._frames.decline import require, unsupported_layout
 from starling._frames.dtypes import FLOAT64, INT64, Kind
 from starling._frames.expressions import Expr, options_of
 from starling._frames.frame import Frame, SortKey
-from starling._frames.group_layout import group_layout
+from starling._frames.group_layout import group_layout, may_shuffle
 from starling._frames.grouping import group_rows, with_group_keys
 from starling._frames.rules.aggregates import group_keys
 from starling._frames.translator import Translator, lookup, rule
@@ -21,7 +22,7 @@ from starling._frames.translator import Translator, lookup, rule
 def _value_counts(translate: Translator, expr: Expr) -> Frame:
     options, frame = options_of(expr), translate.input(expr.frame)
     require(expr.frame.ndim == 1, "value_counts of a frame")
-    column = require_column(frame.columns[0])
+    column = counted_categories(expr, frame, may_shuffle(translate, expr, frame))
     rows, counts = with_group_keys(translate, frame, [column]), ROW_COUNT
     if column.kind is Kind.CATEGORY:
         rows, counts = _with_all_categories(translate, expr, rows)
