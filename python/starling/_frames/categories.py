@@ -261,7 +261,7 @@ def _concatenate(
             translate.category_checks[marker] = CategoryQuery(key, select, lambda it: set(it.column(0).to_pylist()))
             return replace(codes, sql=f"({codes.sql} /* {marker} */)")
         numbers = found[key]
-    if not partitions or numbers >= _first_partitions(partitions):
+    if len(numbers) == len(partitions) or not partitions or numbers >= _first_partitions(partitions):
         return codes
     require(numbers and rows.origin == mixed.rows.origin, MIXED)
     if mixed.boundaries is None:
