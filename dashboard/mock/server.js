@@ -226,10 +226,23 @@ function profile(state) {
   return { samples: stacks.reduce((sum, { samples }) => sum + samples, 0), stacks };
 }
 
+function actorMetrics(state) {
+  if (Object.keys(state.jobs).length === 0) return [];
+  const totals = { name: "totals", type_name: "services::Total", is_group: false, node: "alpha", state: "running", restarts: 0, problem: null, mailbox_depth: 0, handled: 48_210, mean_us: 12.5, p99_us_max: 100 };
+  const problem = "its state cannot be loaded: the nodes [<i>gamma</i>] do not answer, and may have its latest snapshot: start them on their data directories";
+  return [
+    { ...totals, name: "<i>ledger</i>", state: "waiting", problem, mailbox_depth: null, handled: null, mean_us: null, p99_us_max: null },
+    { ...totals, name: "mailer", type_name: "services::Mailer", restarts: 2, problem: "it panicked", mailbox_depth: 3_900, handled: 412, mean_us: 840_000, p99_us_max: null },
+    { ...totals, name: "caches", type_name: "services::Cache", is_group: true, state: null },
+    totals,
+  ];
+}
+
 function answer(state, url) {
   const path = url.pathname.replace("/api/v1/", "");
   if (path === "overview") return state;
   if (path === "actors") return [{ name: "totals", type_name: "services::Total", node: "alpha", state: "running", restarts: 0, problem: null }];
+  if (path === "actor-metrics") return actorMetrics(state);
   if (path === "outputs") return Object.values(state.functions).map(({ name, nbytes, finished }) => ({ name, nbytes: Math.round(nbytes / 9), outputs: Math.round(finished / 9) }));
   if (path === "exchanges") return Object.values(state.functions).slice(0, 2).map(({ name, slowest }, at) => ({ task: slowest, name, sources: 200, partitions: 100, partitions_loaded: 100 - 60 * at, nbytes: (4000 - 2400 * at) * MIB, sent: (3000 - 1800 * at) * MIB, spilled: 2500 * MIB, largest: (400 - 355 * at) * MIB, median: 36 * MIB }));
   const hasJobs = Object.keys(state.jobs).length > 0;

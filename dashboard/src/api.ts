@@ -247,13 +247,19 @@ export interface Graph {
   edges: [number, number, number][];
 }
 
+/** An actor with a name, or the members of a group on one node. */
 export interface Actor {
   name: string;
   type_name: string;
+  is_group: boolean;
   node: string | null;
-  state: string;
+  state: string | null;
   restarts: number;
   problem: string | null;
+  mailbox_depth: number | null;
+  handled: number | null;
+  mean_us: number | null;
+  p99_us_max: number | null;
 }
 
 /** An error response. */

@@ -10,7 +10,7 @@ import { report } from "../mock/report.js";
 import { start } from "../mock/server.js";
 import { hintAt, newPage, open, openFile, show, until } from "./browser.js";
 
-const PAGES = ["", "tasks", "memory", "waiting", "profile", "nodes", "events", "job/1576326952"];
+const PAGES = ["", "tasks", "memory", "waiting", "profile", "actors", "nodes", "events", "job/1576326952"];
 
 for (const scenario of ["empty", "busy", "trouble", "leaderless"]) {
   test(`no page of the cluster "${scenario}" has an error`, async (context) => {
@@ -40,6 +40,12 @@ test("the overview says what ran on the engine, and what was resumed", async (co
   const { page } = await open(context, "busy");
   assert.match(await page.getByRole("row", { name: "groupby(<i>day</i>).sum" }).innerText(), /4 of 5.*to_period/s);
   assert.match(await page.locator(".resumed li").innerText(), /<i>journal<\/i>.*resumed 8.120 of 10.000 tasks.*12 inputs changed/s);
+});
+
+test("the actors are shown with their mailboxes, times and problems", async (context) => {
+  const { page } = await open(context, "busy", { path: "actors" });
+  assert.match(await page.getByRole("row", { name: "mailer" }).innerText(), /3,900\s+412\s+840 ms\s+over 10 s\s+2\s+it panicked/);
+  assert.match(await page.locator(".actor-problem").innerText(), /^<i>ledger<\/i> does not run: .*<i>gamma<\/i>/);
 });
 
 test("a job is watched from its beginning to its end", async (context) => {

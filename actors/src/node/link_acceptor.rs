@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use starling_client::{NodeClient, PythonHandler, SecretRef};
+use starling_core::directory::LISTED_MAX;
 use starling_remote::Actors;
 use starling_runtime::mesh::{Budget, DownReason, Link, LogLimit, Mesh, MeshEvent, Offence, Role};
 use starling_runtime::task::Tasks;
@@ -109,6 +110,12 @@ impl LinkAcceptor {
             (Ok(Hello::Snapshots), _) => return Box::pin(self.snapshots.serve(link)).await,
             (Ok(Hello::AcceptSnapshot { name }), _) => {
                 return question::answer(link, self.snapshots.accept(&name)).await;
+            }
+            (Ok(Hello::ActorMetrics), _) => {
+                let mut metrics = self.actors.metrics();
+                metrics.sort_by_key(|actor| std::cmp::Reverse(actor.mailbox_depth));
+                metrics.truncate(LISTED_MAX);
+                return question::answer(link, async { metrics }).await;
             }
             (Ok(Hello::Leads { term }), _) => return self.leaders.observe_claim(&self.mesh, term, link.peer),
             (Ok(Hello::Status), _) => {

@@ -14,11 +14,13 @@
 //!   with the modules of `starling-page`, which performance reports use too.
 //! - [`api`]: the response types, which `openapi.json` describes. They and the page are in the crate
 //!   `starling-page`. `metrics` formats the data for Prometheus.
+//! - `actors`: the metrics of actors, for the API and for Prometheus.
 //! - `access`: authentication. `names`: this machine's host names. `listener`: connection limits and timeouts.
 //! - `viewer`: the same data for a program that renders it itself, like `node top`.
 //! - `server`: the routes. `assets`: the static files.
 
 mod access;
+mod actors;
 mod assets;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzzing;

@@ -8,7 +8,7 @@ use crate::api::{Counts, Overview, VitalsView, WorkerView};
 
 /// Writes all metrics of a cluster. Every node reports the same cluster, so one of them is enough for a scraper.
 pub(crate) fn text(overview: &Overview) -> String {
-    let mut out = MetricsWriter(String::new());
+    let mut out = MetricsWriter::default();
     let cluster = &overview.cluster;
     out.family("starling_leader", "gauge", "1 if the cluster has a leader");
     out.value("starling_leader", &[], u8::from(cluster.leader.is_some()));
@@ -40,7 +40,7 @@ pub(crate) fn text(overview: &Overview) -> String {
 
 /// Writes the cluster's demand for workers.
 pub(crate) fn demand_text(demand: &Demand) -> String {
-    let mut out = MetricsWriter(String::new());
+    let mut out = MetricsWriter::default();
     out.family("starling_scheduler_desired_workers", "gauge", "The number of workers that the cluster could use");
     out.value("starling_scheduler_desired_workers", &[], demand.desired_workers());
     out.family("starling_scheduler_desired_threads", "gauge", "The number of threads that the cluster could use");
@@ -149,14 +149,19 @@ fn by_state(counts: &Counts) -> [(&'static str, u64); 7] {
 }
 
 /// The output buffer. Writing to a string cannot fail.
-struct MetricsWriter(String);
+#[derive(Default)]
+pub(crate) struct MetricsWriter(String);
 
 impl MetricsWriter {
-    fn family(&mut self, name: &str, kind: &str, help: &str) {
+    pub(crate) fn into_text(self) -> String {
+        self.0
+    }
+
+    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
+    pub(crate) fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
         let labels: Vec<String> =
             labels.iter().map(|(key, text)| format!("{key}=\"{}\"", escape_label(text))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };

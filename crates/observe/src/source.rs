@@ -22,6 +22,8 @@ use starling_core::task_state::TaskState;
 use starling_core::task_stream::StreamPage;
 use starling_runtime::task::ClientError;
 
+use crate::actors::HostMetrics;
+
 /// The errors of a query.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SourceError {
@@ -84,6 +86,8 @@ pub(crate) trait DashboardSource: Send + Sync + 'static {
     ) -> Result<(Vec<(TaskId, String)>, bool), SourceError>;
     async fn graph(&self, job: JobId, tasks_max: u32) -> Result<JobGraph, SourceError>;
     async fn actors(&self) -> Result<Vec<ActorStatus>, SourceError>;
+    /// The metrics of the actors on the nodes that respond.
+    async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError>;
     /// The metrics of the workers that respond. Does not involve the scheduler.
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError>;
     /// The recent warnings and errors of these nodes, omitting unresponsive nodes. Does not need a leader.
@@ -201,6 +205,11 @@ impl DashboardSource for ClusterSource {
 
     async fn actors(&self) -> Result<Vec<ActorStatus>, SourceError> {
         Ok(self.cluster().await?.actors_list().await?)
+    }
+
+    async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError> {
+        let hosts = self.cluster().await?.actor_metrics().await.into_iter();
+        Ok(hosts.map(|(member, actors)| HostMetrics { node: member.node, name: member.info.name, actors }).collect())
     }
 
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError> {

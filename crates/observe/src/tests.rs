@@ -26,6 +26,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::access::TokenSource;
+use crate::actors::HostMetrics;
 use crate::source::{DashboardSource, HasWhat, SourceError};
 use crate::{Dashboard, Token, Viewer};
 
@@ -173,6 +174,13 @@ impl DashboardSource for FakeCluster {
             restarts: 0,
             problem: None,
         }])
+    }
+
+    async fn actor_metrics(&self) -> Result<Vec<HostMetrics>, SourceError> {
+        let mut totals = starling_remote::ActorMetrics::default();
+        (totals.name, totals.type_name) = ("totals".to_owned(), "services::Total".to_owned());
+        (totals.handled, totals.handling_times.counts[1]) = (3, 3);
+        Ok(vec![HostMetrics { node: NODE, name: "alpha".to_owned(), actors: vec![totals] }])
     }
 
     async fn vitals(&self) -> Result<Vec<WorkerVitals>, SourceError> {

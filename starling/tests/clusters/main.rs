@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "a panic in a helper is the test's failure too")]
 
+mod actor_metrics;
 mod actor_threads;
 #[cfg(all(feature = "array", feature = "frame"))]
 mod array_frames;

@@ -24,6 +24,7 @@ use crate::visit::{JoinedMesh, join_mesh};
 use starling_link::NoOutputs;
 use starling_link::{DataReport, Hello, LeaderRoute, NodeStatus, question};
 
+mod actor_metrics;
 mod detached;
 mod fair_share;
 mod introspection;

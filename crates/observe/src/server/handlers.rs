@@ -9,12 +9,14 @@ use axum::http::header::{CONTENT_TYPE, HeaderValue, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
-use starling_actors::{ActorState, ActorStatus};
+use starling_actors::ActorStatus;
 use starling_core::ids::{JobId, TaskId};
 use starling_core::query::NbytesOf;
 use starling_core::task_state::TaskState;
+use tokio::time::timeout;
 
 use super::{ServerState, error_response};
+use crate::actors::{self, ActorMetricsView};
 use crate::api::{
     ActorView, Counts, ExchangeView, ExplanationView, GraphNodeView, GraphView, Overview, TaskView, TasksView,
 };
@@ -28,6 +30,8 @@ const TASKS_LISTED_MAX: u32 = 100;
 /// The timeout after which the demand is omitted from the metrics. A false 0 would make an autoscaler remove all
 /// workers.
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout after which the actors are omitted from the metrics.
+const ACTORS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Exchanges the token of the request for a cookie.
 pub(super) async fn session(State(server): State<Arc<ServerState>>, request_headers: HeaderMap) -> Response {
@@ -51,10 +55,16 @@ pub(super) async fn ready(State(server): State<Arc<ServerState>>) -> Response {
 pub(super) async fn metrics_text(State(server): State<Arc<ServerState>>) -> Response {
     let overview = server.watcher.overview().await;
     let mut text = metrics::text(&overview);
-    if overview.cluster.leader.is_some()
-        && let Ok(Ok(demand)) = tokio::time::timeout(DEMAND_TIMEOUT, server.watcher.source().demand()).await
-    {
-        text += &metrics::demand_text(&demand);
+    if overview.cluster.leader.is_some() {
+        let source = server.watcher.source();
+        let (demand, rows) =
+            tokio::join!(timeout(DEMAND_TIMEOUT, source.demand()), timeout(ACTORS_TIMEOUT, actors::query_rows(source)));
+        if let Ok(Ok(demand)) = demand {
+            text += &metrics::demand_text(&demand);
+        }
+        if let Ok(Ok(rows)) = rows {
+            text += &actors::metrics_text(rows);
+        }
     }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
@@ -147,19 +157,18 @@ pub(super) async fn actors(State(server): State<Arc<ServerState>>) -> Result<Jso
     Ok(Json(server.watcher.source().actors().await?.into_iter().map(actor_view).collect()))
 }
 
+pub(super) async fn actor_metrics(
+    State(server): State<Arc<ServerState>>,
+) -> Result<Json<Vec<ActorMetricsView>>, SourceError> {
+    Ok(Json(actors::views(actors::query_rows(server.watcher.source()).await?)))
+}
+
 fn actor_view(actor: ActorStatus) -> ActorView {
-    let state = match actor.state {
-        ActorState::Registered => "registered",
-        ActorState::Starting => "starting",
-        ActorState::Running => "running",
-        ActorState::Waiting => "waiting",
-        ActorState::Stopping => "stopping",
-    };
     ActorView {
         name: actor.name,
         type_name: actor.type_name,
         node: actor.node_name,
-        state,
+        state: actors::state_name(actor.state),
         restarts: actor.restarts,
         problem: actor.problem,
     }

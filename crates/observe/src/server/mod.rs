@@ -189,6 +189,7 @@ fn router(server: Arc<ServerState>) -> Router {
         .route("/api/v1/round-trips", get(nodes::round_trips))
         .route("/api/v1/scaling", get(scaling::scaling))
         .route("/api/v1/actors", get(handlers::actors))
+        .route("/api/v1/actor-metrics", get(handlers::actor_metrics))
         .route_layer(middleware::from_fn(limit_time))
         // This handler has its own timeout.
         .route("/api/v1/profile", get(profile::profile))
